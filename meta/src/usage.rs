@@ -5,7 +5,7 @@
 //!
 //! Meta servers open no connection to data nodes. Each node therefore reports to the server that it watches,
 //! and a reader takes the newest report from all servers. So charts outlast a dead node, a change of leader
-//! and a lost quorum. A server holds up to 30 KiB for each node, including the arguments of slow commands.
+//! and a lost quorum. A server holds up to 50 KiB for each node, including the arguments of slow commands.
 //!
 //! Figures in heartbeats would grow the one message that must be quick, and be lost with the leader. The
 //! nodes' metrics ports are optional, may be unreachable, and have no past figures or slow log. Nodes report
@@ -18,8 +18,8 @@ use capstan_proto::rpc::convert::BadMessage;
 use capstan_proto::rpc::v1;
 use capstan_proto::topology::Topology;
 use capstan_proto::usage::{
-    DETAILED_NODES_MAX, HOT_SLOTS_MAX, RECENT_SAMPLES, SAMPLE_INTERVAL, SAMPLES_MAX, SLOT_RANGES,
-    SLOW_ARGS_MAX, SLOW_COMMANDS_MAX, SLOW_TEXT_BYTES_MAX,
+    DETAILED_NODES_MAX, HOT_SLOTS_MAX, RECENT_SAMPLES, REPORTED_INDEXES_MAX, SAMPLE_INTERVAL, SAMPLES_MAX,
+    SLOT_RANGES, SLOW_ARGS_MAX, SLOW_COMMANDS_MAX, SLOW_TEXT_BYTES_MAX,
 };
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
@@ -67,7 +67,7 @@ impl UsageStore {
             return Err(BadMessage::Field { field: "node", why: "it is not registered".to_owned() });
         }
         if !is_within_limits(&report) {
-            let why = "it exceeds a limit on its samples, slots or slow commands".to_owned();
+            let why = "it exceeds a limit on its samples, slots, indexes or slow commands".to_owned();
             return Err(BadMessage::Field { field: "report", why });
         }
         // A decoded field shares the buffer of its connection, and would keep all of it allocated.
@@ -104,6 +104,7 @@ impl UsageStore {
                 samples: report.samples[report.samples.len().saturating_sub(RECENT_SAMPLES)..].to_vec(),
                 ranges: report.ranges.clone(),
                 hot: report.hot.clone(),
+                indexes: report.indexes.clone(),
                 slow: Vec::new(),
                 ..*report
             }
@@ -125,6 +126,8 @@ fn is_within_limits(report: &v1::NodeUsage) -> bool {
     };
     report.samples.len() <= SAMPLES_MAX
         && report.ranges.len() <= SLOT_RANGES
+        && report.indexes.len() <= REPORTED_INDEXES_MAX
+        && report.indexes.iter().all(|index| index.name.len() <= capstan_proto::search_index::NAME_BYTES_MAX)
         && report.hot.len() <= HOT_SLOTS_MAX
         && report.slow.len() <= SLOW_COMMANDS_MAX
         && report.slow.iter().all(is_short)

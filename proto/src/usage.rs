@@ -24,3 +24,5 @@ pub const SLOW_ARGS_MAX: usize = 6;
 pub const SLOW_TEXT_BYTES_MAX: usize = 80;
 /// The maximum number of nodes whose details one request may ask for.
 pub const DETAILED_NODES_MAX: usize = 64;
+/// The maximum number of search indexes in a report.
+pub const REPORTED_INDEXES_MAX: usize = 32;

@@ -77,6 +77,7 @@ mod reshard;
 mod restarts;
 mod returns;
 mod scripts;
+mod search;
 mod silence;
 mod staleness;
 mod streams;

@@ -197,13 +197,14 @@ impl MetaRaft {
     pub async fn submit(&self, command: Command) -> Result<Proposed, ProposeError> {
         let not_leader = |_| ProposeError::NotLeader { leader: self.leader_address() };
         self.leads().ok_or(()).map_err(not_leader)?;
+        let bytes_max = propose::size_limit(&command);
         // Convert the command to the format of the current feature level. A command that has no such format
         // is rejected here. It never enters the Raft log, so a retry is evaluated afresh.
         let command = match command.for_log(self.level()) {
             Ok(command) => command,
             Err(why) => return Ok(Proposed { outcome: Outcome::Rejected(why), repeated: false }),
         };
-        match self.shared.proposals.propose(command).await {
+        match self.shared.proposals.propose(command, bytes_max).await {
             Err(ProposeError::NotLeader { .. }) => Err(not_leader(())),
             answer => answer,
         }

@@ -113,8 +113,8 @@ impl Proposals {
 
     /// Proposes one command and waits for its outcome, for at most [`PROPOSE_TIMEOUT`] and only while this
     /// server leads.
-    pub(super) async fn propose(&self, command: Command) -> Answer {
-        let bytes = size(&command)?;
+    pub(super) async fn propose(&self, command: Command, bytes_max: usize) -> Answer {
+        let bytes = size(&command, bytes_max)?;
         let (answer, answered) = oneshot::channel();
         let stage = Arc::new(AtomicU8::new(QUEUED));
         let item = QueuedCommand { command, bytes, stage: Arc::clone(&stage), answer };
@@ -195,16 +195,19 @@ fn gather(
     (together, None)
 }
 
-/// Returns the encoded size of `command`, or an error if it is too large for the log.
-fn size(command: &Command) -> Result<usize, ProposeError> {
+/// Returns the size limit of `command`, which is not in its log format yet.
+pub(super) fn size_limit(command: &Command) -> usize {
+    // Only a group without a cluster accepts a restore, so its size delays no failover.
+    let Operation::Restore(restore) = &command.operation else { return COMMAND_BYTES_MAX };
+    COMMAND_BYTES_MAX
+        + restore.last.search_indexes.bytes().min(capstan_proto::search_index::CATALOG_BYTES_MAX)
+}
+
+/// Returns the encoded size of `command`, or an error if it exceeds `most` bytes.
+fn size(command: &Command, most: usize) -> Result<usize, ProposeError> {
     // An encoding error counts as too large, but cannot occur: a command is plain data, and
     // `Command::for_log` has already rejected commands that have no log format.
     let bytes = codec::encode(0, command).map_or(usize::MAX, |bytes| bytes.len());
-    let mut most = COMMAND_BYTES_MAX;
-    if let Operation::Restore(restore) = &command.operation {
-        // Only a group without a cluster accepts this command, so its size delays no failover.
-        most += restore.last.search_indexes.bytes().min(capstan_proto::search_index::CATALOG_BYTES_MAX);
-    }
     match bytes <= most {
         true => Ok(bytes),
         false => Err(ProposeError::TooLarge { bytes, most }),
@@ -327,7 +330,7 @@ mod tests {
     #[test]
     fn queued_commands_share_an_entry_up_to_the_size_limit() {
         let item = |command: Command| QueuedCommand {
-            bytes: size(&command).expect("not too large"),
+            bytes: size(&command, COMMAND_BYTES_MAX).expect("not too large"),
             command,
             stage: Arc::default(),
             answer: oneshot::channel().0,
@@ -339,8 +342,11 @@ mod tests {
 
     #[test]
     fn a_command_that_would_hold_up_the_log_is_refused_before_it_is_written() {
-        assert!(size(&adding(16_384)).is_ok_and(|bytes| bytes < COMBINED_BYTES_MAX), "every slot on its own");
-        let error = size(&adding(10_000_000)).expect_err("60 MB");
+        assert!(
+            size(&adding(16_384), COMMAND_BYTES_MAX).is_ok_and(|bytes| bytes < COMBINED_BYTES_MAX),
+            "every slot on its own"
+        );
+        let error = size(&adding(10_000_000), COMMAND_BYTES_MAX).expect_err("60 MB");
         assert!(error.to_string().contains("send it in parts"), "{error}");
     }
 }

@@ -19,9 +19,9 @@ pub(super) fn judge(state: &State, change: &IndexChange) -> Result<Change, Rejec
         IndexChange::Create(row) => format!("created search index {}", row.name),
         IndexChange::Replace(row) => format!("restored search index {}", row.name),
         IndexChange::Alter(row) => format!("added fields to search index {}", row.name),
-        IndexChange::Drop { name } => {
-            rows.push(Row::SearchIndexGone(name.clone()));
-            format!("dropped search index {name}")
+        IndexChange::Drop(row) => {
+            rows.push(Row::SearchIndexGone(row.name.clone()));
+            format!("dropped search index {}", row.name)
         }
         IndexChange::AddAlias { alias, index } | IndexChange::UpdateAlias { alias, index } => {
             format!("gave search index {index} the alias {alias}")

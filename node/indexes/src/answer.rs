@@ -53,7 +53,7 @@ pub struct Answer {
     /// The slots that `outcome` covers.
     pub slots: SlotSet,
     pub outcome: Outcome,
-    /// For [`Role::Source`], the keys that `outcome` includes.
+    /// For [`Role::Source`], the keys that `outcome` accounts for, whether they match or not.
     pub counted_keys: Vec<Vec<u8>>,
 }
 
@@ -167,7 +167,7 @@ impl Indexes {
             pace,
         };
         if query.request().is_some() {
-            task.index.complete_with(lanes, pace)?;
+            task.index.complete_with(lanes, &|| self.lacks_memory(), pace)?;
         }
         task.run(&part.slots, None, true).map_err(|why| {
             if let NotLoaded::Failed(failure) = why { failure } else { Failure::slots_moving() }
@@ -217,7 +217,13 @@ impl Task<'_> {
     ) -> Result<Answer, NotLoaded> {
         // The last keys of a scan may still be queued, so completeness is also checked before the queue is applied.
         let indexed_fraction = self.check_complete(slots)?;
-        let last_update = self.index.catch_up(self.pace)?;
+        // All clients wait for a transaction, so other searches give way to it.
+        let last_update = match self.held {
+            Some(_) if self.index.has_queued_updates() => {
+                self.index.ahead_of_searches(|| self.index.catch_up(self.pace))?
+            }
+            _ => self.index.catch_up(self.pace)?,
+        };
         let mut answer = self.index.read(self.pace, |index| {
             // The index cannot change now. If no access has changed either, it shows a moment at which this node
             // had all of `slots`.
@@ -249,8 +255,10 @@ impl Task<'_> {
         self.check_not_retired()?;
         let fraction = self.index.indexed_fraction(slots);
         if fraction < 1.0 && self.query.request().is_some() {
+            let state =
+                if self.indexes.lacks_memory() { "waiting for room within maxmemory" } else { "being built" };
             return Err(Failure::Unavailable(format!(
-                "the index was being built ({}% done)",
+                "the index was {state} ({}% done)",
                 (fraction * 100.0).floor()
             )));
         }
@@ -283,9 +291,7 @@ impl Task<'_> {
                 }
                 (_, Some(request)) => Outcome::Hits(view.search(request, statistics)?),
             };
-            let counted = self.query.request().filter(|_| !matches!(phase, Phase::Statistics));
-            let counted_keys =
-                if matches!(role, Role::Source { .. }) { view.keys(counted)? } else { Vec::new() };
+            let counted_keys = if matches!(role, Role::Source { .. }) { view.keys()? } else { Vec::new() };
             Ok(Answer { slots: slots.clone(), outcome, counted_keys })
         };
         search().or_else(|failure| self.check_not_retired().and(Err(failure)))

@@ -6,10 +6,15 @@
 use crate::live::LiveIndex;
 use crate::registry::Registry;
 use crate::{Failure, Indexes, Pace, SlotScan};
+use capstan_node_store::accounts::Account;
 use capstan_node_store::slot_set::SlotSet;
 use capstan_node_store::{Entry, Locked};
 use capstan_proto::slot::{SLOTS, Slot};
 use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+/// How often a scan that lacks memory checks again.
+const MEMORY_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 #[derive(Default)]
 pub(crate) struct Builder {
@@ -76,7 +81,12 @@ impl LiveIndex {
     }
 
     /// Completes the index for a transaction or script, whose `lanes` the background thread cannot get.
-    pub(crate) fn complete_with(&self, lanes: &Locked<'_>, pace: &Pace<'_>) -> Result<(), Failure> {
+    pub(crate) fn complete_with(
+        &self,
+        lanes: &Locked<'_>,
+        lacks_memory: &dyn Fn() -> bool,
+        pace: &Pace<'_>,
+    ) -> Result<(), Failure> {
         let progress = self.progress.lock();
         if progress.has_removals() || progress.unscanned.is_empty() {
             return Ok(());
@@ -95,6 +105,9 @@ impl LiveIndex {
             };
             while !scan.step(table, &mut add) {
                 pace.require_thread()?;
+                if lacks_memory() {
+                    return Ok(());
+                }
             }
             self.progress.lock().unscanned.remove(slot);
         }
@@ -109,6 +122,13 @@ impl Indexes {
         if has_work || self.registry.load().all.iter().any(|index| index.has_queued_updates()) {
             self.wake_builder();
         }
+    }
+
+    /// Returns whether scans must pause. They may exceed `maxmemory` by a quarter, so that a full node can build
+    /// the indexes that it had before a restart.
+    pub(crate) fn lacks_memory(&self) -> bool {
+        let limit = (self.memory_limit)();
+        limit > 0 && self.lanes.memory_in(Account::Counted) as u64 > limit.saturating_add(limit / 4)
     }
 
     pub(crate) fn wake_builder(&self) {
@@ -140,14 +160,18 @@ impl Indexes {
         (registry, incomplete)
     }
 
-    /// Scans the slots of lane `number` that one of the `incomplete` indexes lacks.
-    fn scan_lane(&self, number: usize, registry: &Registry, incomplete: &[usize]) {
+    /// Scans the slots of lane `number` that one of the `incomplete` indexes lacks. Returns false if it
+    /// has stopped for lack of memory.
+    fn scan_lane(&self, number: usize, registry: &Registry, incomplete: &[usize]) -> bool {
         let mut unscanned = SlotSet::default();
         incomplete
             .iter()
             .for_each(|position| unscanned.add_all(&registry.all[*position].progress.lock().unscanned));
         let in_lane = (number as u16..SLOTS).step_by(self.lanes.count()).filter_map(Slot::new);
         let slots: SlotSet = in_lane.filter(|slot| unscanned.has(*slot)).collect();
+        if !slots.is_empty() && self.lacks_memory() {
+            return false;
+        }
         let (mut scan, mut lane) = (SlotScan::default(), None);
         for slot in slots.slots() {
             let mut add = |entry: &Entry| {
@@ -158,12 +182,16 @@ impl Indexes {
             };
             while !scan.step(lane.get_or_insert_with(|| self.lanes.lock_long(number)).slot(slot), &mut add) {
                 lane = None;
+                if self.lacks_memory() {
+                    return false;
+                }
             }
         }
         drop(lane);
         incomplete
             .iter()
             .for_each(|position| registry.all[*position].progress.lock().unscanned.remove_all(&slots));
+        true
     }
 }
 
@@ -181,7 +209,10 @@ fn run(indexes: &Weak<Indexes>) {
         if has_work {
             ((registry, incomplete), lanes_left) = (indexes.maintain(), indexes.lanes.count());
         }
-        indexes.scan_lane(lane, &registry, &incomplete);
+        if !indexes.scan_lane(lane, &registry, &incomplete) {
+            std::thread::park_timeout(MEMORY_POLL_INTERVAL);
+            continue;
+        }
         (lane, lanes_left) = ((lane + 1) % indexes.lanes.count(), lanes_left - 1);
     }
 }

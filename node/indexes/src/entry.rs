@@ -43,6 +43,12 @@ impl<'a> Contents<'a> {
         }
     }
 
+    /// Returns whether `source` is a JSON path that may visit much more than it returns.
+    pub(crate) fn is_searched_by(self, source: &Source) -> bool {
+        let (Self::Json(_), Source::Path(path, _)) = (self, source) else { return false };
+        path.windows(2).any(|pair| matches!(pair, b".." | [_, b'*' | b'?' | b':' | b',']))
+    }
+
     /// Returns the value for a `source` that [is loaded](Source::is_loaded).
     pub(crate) fn load(self, source: &Source, now: UnixMs) -> Result<Value, Error> {
         Ok(match (self, source) {

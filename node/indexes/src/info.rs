@@ -4,19 +4,22 @@ use crate::live::LiveIndex;
 use crate::{Indexes, Schema};
 use capstan_node_resp::Reply;
 use capstan_node_store::slot_set::SlotSet;
+use capstan_proto::rpc::v1;
+use capstan_proto::usage::REPORTED_INDEXES_MAX;
 use serde::{Deserialize, Serialize};
+use std::cmp::Reverse;
 
 /// An index on one node, including keys that searches do not see.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
-pub struct Usage {
-    pub keys: u64,
+pub(crate) struct Usage {
+    pub(crate) keys: u64,
     /// The distinct words and tags, counted for each field.
-    pub terms: u64,
-    pub bytes: u64,
+    pub(crate) terms: u64,
+    pub(crate) bytes: u64,
     /// How often a key could not be indexed.
-    pub failures: u64,
+    pub(crate) failures: u64,
     /// The last such key, and the reason.
-    pub last_failure: Option<(Vec<u8>, String)>,
+    pub(crate) last_failure: Option<(Vec<u8>, String)>,
 }
 
 /// An index in some slots.
@@ -27,6 +30,25 @@ pub struct Info {
     indexed_slots: f64,
     /// Each with a random number that identifies its node, because a node may answer more than once.
     usages: Vec<(u64, Usage)>,
+}
+
+impl Indexes {
+    /// Returns the incomplete indexes of this node and then the largest. Waits for no lane and no search.
+    pub fn usage_report(&self) -> Vec<v1::IndexUsage> {
+        let order = |index: &v1::IndexUsage| (index.indexed_percent == 100, Reverse(index.bytes));
+        let mut report: Vec<v1::IndexUsage> = Vec::new();
+        for index in &self.registry.load_full().all {
+            let Usage { keys, bytes, failures, .. } = index.usage();
+            let indexed_percent = (index.indexed_fraction(&index.schema.slots) * 100.0) as u64;
+            let usage = v1::IndexUsage { name: String::new(), keys, bytes, indexed_percent, failures };
+            let position = report.partition_point(|other| order(other) <= order(&usage));
+            if position < REPORTED_INDEXES_MAX {
+                report.insert(position, v1::IndexUsage { name: index.schema.name.clone(), ..usage });
+                report.truncate(REPORTED_INDEXES_MAX);
+            }
+        }
+        report
+    }
 }
 
 impl Info {

@@ -20,7 +20,7 @@ mod scan;
 mod schema;
 
 pub use answer::{Answer, Outcome, Part, Phase, Role};
-pub use info::{Info, Usage};
+pub use info::Info;
 pub use pace::{Failure, Pace};
 pub use query::{Command, Plan, Query};
 pub use registry::Indexes;

@@ -9,7 +9,8 @@
 
 use crate::build::Progress;
 use crate::entry::Contents;
-use crate::{Failure, Pace, Schema, Usage};
+use crate::info::Usage;
+use crate::{Failure, Pace, Schema};
 use capstan_node_store::slot_set::SlotSet;
 use capstan_node_store::{Entry, Lanes};
 use capstan_proto::env::UnixMs;
@@ -43,7 +44,7 @@ pub(crate) struct LiveIndex {
     /// For each group of slots, the number of the last update of one of its keys.
     last_changes: [AtomicU64; STRIPES],
     searches: AtomicUsize,
-    /// The number of writers that wait behind a full queue.
+    /// The number of writers to which searches must give way.
     stalled_writers: AtomicUsize,
     /// Set once the index was dropped or replaced. It then misses writes.
     is_retired: AtomicBool,
@@ -104,10 +105,7 @@ impl LiveIndex {
         drop(state);
 
         let index = if is_full {
-            self.stalled_writers.fetch_add(1, SeqCst);
-            let index = self.index.write();
-            self.stalled_writers.fetch_sub(1, SeqCst);
-            Some(index)
+            Some(self.ahead_of_searches(|| self.index.write()))
         } else if is_long && self.searches.load(SeqCst) == 0 {
             self.index.try_write_for(WRITER_WAIT)
         } else {
@@ -117,6 +115,14 @@ impl LiveIndex {
             Some(index) => self.apply_some(index),
             None => self.account(&mut self.state.lock()),
         }
+    }
+
+    /// Makes the running searches give way while `write` runs.
+    pub(crate) fn ahead_of_searches<T>(&self, write: impl FnOnce() -> T) -> T {
+        self.stalled_writers.fetch_add(1, SeqCst);
+        let result = write();
+        self.stalled_writers.fetch_sub(1, SeqCst);
+        result
     }
 
     fn apply_some(&self, mut index: RwLockWriteGuard<'_, Index>) {
@@ -194,7 +200,8 @@ impl LiveIndex {
         let result = search(&index);
         self.searches.fetch_sub(1, SeqCst);
         match result {
-            Err(Failure::Stopped) if self.stalls_writers() => {
+            // The pace has not stopped it.
+            Err(Failure::Stopped) if pace.check_timeout().is_ok() => {
                 Err(Failure::Unavailable("the search gave way to writes".into()))
             }
             result => result,

@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 
 /// Finding a key takes about as long as copying this number of bytes.
 const LOOKUP_BYTES: usize = 256;
-/// Matching a key again takes about as long as copying it this number of times.
+/// Matching a key against a query or a path takes about as long as copying it this number of times.
 const MATCHING_COST: usize = 32;
 /// A larger key is read like a long command, so that no worker thread waits for its lane.
 const SHORT_READ_BYTES_MAX: usize = 256 << 10;
@@ -42,13 +42,13 @@ pub(crate) struct Loader<'a> {
     last_update: u64,
     accepts_gaps: bool,
     loaded_bytes: usize,
-    /// The keys that were left out of the answer because they are gone.
-    dropped_keys: BTreeSet<Vec<u8>>,
+    /// The hits whose keys are no longer on this node.
+    missing_keys: BTreeSet<Vec<u8>>,
 }
 
 impl<'a> Loader<'a> {
     pub(crate) const fn new(task: &'a Task<'a>, last_update: u64, accepts_gaps: bool) -> Self {
-        Self { task, last_update, accepts_gaps, loaded_bytes: 0, dropped_keys: BTreeSet::new() }
+        Self { task, last_update, accepts_gaps, loaded_bytes: 0, missing_keys: BTreeSet::new() }
     }
 
     pub(crate) fn load(mut self, answer: &mut Answer) -> Result<(), NotLoaded> {
@@ -64,9 +64,7 @@ impl<'a> Loader<'a> {
                     // The collector counts what it keeps.
                     self.loaded_bytes = 0;
                     self.load_hit(&mut hit, request, None)?;
-                    if hit.is_gone {
-                        self.dropped_keys.insert(hit.key);
-                    } else {
+                    if !hit.is_gone {
                         collector.add(&mut hit.values)?;
                     }
                 }
@@ -75,7 +73,7 @@ impl<'a> Loader<'a> {
             _ => self.load_page(hits, request)?,
         }
         // The target counts the keys that have moved there since the search.
-        answer.counted_keys.retain(|key| !self.dropped_keys.contains(key));
+        answer.counted_keys.retain(|key| !self.missing_keys.contains(key));
         Ok(())
     }
 
@@ -83,7 +81,7 @@ impl<'a> Loader<'a> {
         if let Some(source) = request.sort_source(&self.task.query.schema.definition) {
             hits.best.iter_mut().try_for_each(|hit| self.load_hit(hit, request, Some(&source)))?;
             if hits.best.len() == hits.total {
-                self.drop_gone(hits);
+                drop_gone(hits);
             }
             hits.trim(request);
         }
@@ -103,16 +101,9 @@ impl<'a> Loader<'a> {
             return Err(NotLoaded::Changed);
         }
         if matches!(self.task.part.role, Role::Source { .. }) {
-            self.drop_gone(hits);
+            drop_gone(hits);
         }
         Ok(())
-    }
-
-    fn drop_gone(&mut self, hits: &mut Hits) {
-        for hit in hits.best.extract_if(.., |hit| hit.is_gone) {
-            hits.total -= 1;
-            self.dropped_keys.insert(hit.key);
-        }
     }
 
     /// Loads the sort value of `hit` if there is a `sort_source`, and otherwise its columns.
@@ -133,6 +124,7 @@ impl<'a> Loader<'a> {
         let is_here = held.is_some() || part.role.fits(lane.slot(slot).access());
         let Some(contents) = entry.and_then(|entry| Contents::of(entry, definition)).filter(|_| is_here)
         else {
+            self.missing_keys.extend(entry.is_none().then(|| hit.key.clone()));
             hit.is_gone = true;
             return if is_here && index.progress.lock().is_complete_for(slot) {
                 Ok(())
@@ -141,8 +133,11 @@ impl<'a> Loader<'a> {
             };
         };
         let bytes = LOOKUP_BYTES + entry.map_or(0, Entry::allocated);
-        pace.count_bytes(bytes)?;
-        if bytes > SHORT_READ_BYTES_MAX {
+        let sources = request.columns.iter().map(|column| &column.source).chain(sort_source);
+        let work =
+            bytes * (1 + MATCHING_COST * sources.filter(|source| contents.is_searched_by(source)).count());
+        pace.count_bytes(work)?;
+        if work > SHORT_READ_BYTES_MAX {
             lane.keep();
         }
         if index.may_have_changed(slot, self.last_update) {
@@ -173,4 +168,8 @@ impl<'a> Loader<'a> {
         self.task.pace.count_bytes(bytes)?;
         Ok(value)
     }
+}
+
+fn drop_gone(hits: &mut Hits) {
+    hits.total -= hits.best.extract_if(.., |hit| hit.is_gone).count();
 }

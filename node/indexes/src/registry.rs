@@ -6,7 +6,7 @@
 use crate::answer::ServedSlots;
 use crate::build::{Builder, Progress};
 use crate::live::LiveIndex;
-use crate::{Failure, Schema, Usage};
+use crate::{Failure, Schema};
 use arc_swap::ArcSwap;
 use capstan_node_store::indexing::{Contents, Indexer};
 use capstan_node_store::slot_set::SlotSet;
@@ -21,6 +21,8 @@ use std::sync::{Arc, Weak};
 pub struct Indexes {
     pub(crate) me: Weak<Self>,
     pub(crate) lanes: Arc<Lanes>,
+    /// Returns `maxmemory` in bytes, or 0 if there is no limit.
+    pub(crate) memory_limit: Box<dyn Fn() -> u64 + Send + Sync>,
     catalog: ArcSwap<Catalog>,
     pub(crate) registry: ArcSwap<Registry>,
     /// Held while `registry` is replaced. Its holder waits for no lane.
@@ -75,11 +77,11 @@ impl Registry {
 
 impl Indexes {
     /// Starts no thread before there is an index.
-    pub fn new(lanes: Arc<Lanes>) -> Arc<Self> {
+    pub fn new(lanes: Arc<Lanes>, memory_limit: Box<dyn Fn() -> u64 + Send + Sync>) -> Arc<Self> {
         Arc::new_cyclic(|me: &Weak<Self>| {
             lanes.observers().indexing.set_indexer(me.clone());
             let (catalog, registry, replacing, builder, served) = Default::default();
-            Self { me: me.clone(), lanes, catalog, registry, replacing, builder, served }
+            Self { me: me.clone(), lanes, memory_limit, catalog, registry, replacing, builder, served }
         })
     }
 
@@ -117,14 +119,6 @@ impl Indexes {
         match registry.unchanged(&row) {
             Some(index) => Ok(Arc::clone(&index.schema)),
             None => Ok(Schema::parse(&row.name, &row.parts)?),
-        }
-    }
-
-    /// Calls `visit` with each index, its size on this node, and the fraction of its slots that is indexed. Waits
-    /// for no lane and no search.
-    pub fn for_each_usage(&self, visit: &mut dyn FnMut(&Schema, Usage, f64)) {
-        for index in &self.registry.load_full().all {
-            visit(&index.schema, index.usage(), index.indexed_fraction(&index.schema.slots));
         }
     }
 

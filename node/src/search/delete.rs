@@ -15,9 +15,9 @@ use capstan_proto::slot::Slot;
 
 impl Search {
     pub(super) fn delete(&self, schema: &Schema, part: &Part, pace: &Pace<'_>) -> Result<Answer, Failure> {
-        let mut slots = SlotSet::default();
+        let (mut slots, mut node_wide_changes) = (SlotSet::default(), None);
         for slot in part.slots.slots() {
-            if self.delete_in_slot(schema, slot, &part.role, pace)? {
+            if self.delete_in_slot(schema, slot, &part.role, &mut node_wide_changes, pace)? {
                 slots.add(slot);
             }
         }
@@ -28,11 +28,13 @@ impl Search {
     }
 
     /// Returns whether the slot is done. Each step checks what a write does (rule `check-under-lane-lock`).
+    /// `node_wide_changes` is their count at the first step of the first slot.
     fn delete_in_slot(
         &self,
         schema: &Schema,
         slot: Slot,
         role: &Role,
+        node_wide_changes: &mut Option<u32>,
         pace: &Pace<'_>,
     ) -> Result<bool, Failure> {
         let (engine, mut scan) = (&self.engine, SlotScan::default());
@@ -42,6 +44,13 @@ impl Search {
             let (now, access) = (engine.now(), lane.slot(slot).access());
             if !(role.fits(access) && access.is_served() && engine.serving.covers(now)) || lane.is_stale() {
                 return Ok(false);
+            }
+            if *node_wide_changes.get_or_insert(lane.node_wide_changes()) != lane.node_wide_changes() {
+                return Err(Failure::Refused("ERR a database was flushed or swapped meanwhile".into()));
+            }
+            // Either the drop has not arrived here yet, or the index was created again and its new keys must stay.
+            if engine.indexes.catalog().get(&schema.name).is_some() {
+                return Err(Failure::other_definition());
             }
             let mut keys = Vec::new();
             let is_done = scan.step(lane.slot(slot), &mut |entry| {

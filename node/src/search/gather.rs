@@ -141,15 +141,20 @@ impl Search {
             }
             tokio::time::sleep(pause).await;
             pause = RETRY_PAUSE_MAX.min(2 * pause);
-            if !matches!(query.plan, Plan::Delete)
-                && self.engine.indexes.schema(query.schema.name.as_bytes())?.fingerprint
-                    != query.schema.fingerprint
-            {
-                return Err(Failure::Refused(
-                    "TRYAGAIN The definition of the index has changed during the search".into(),
-                ));
-            }
+            self.check_definition(query)?;
         }
+    }
+
+    /// Fails if the index has changed so that no node will answer any more.
+    fn check_definition(&self, query: &Query) -> Result<(), Failure> {
+        let (indexes, schema) = (&self.engine.indexes, &query.schema);
+        let error = if matches!(query.plan, Plan::Delete) {
+            indexes.catalog().get(&schema.name).map(|_| "ERR an index of this name exists again")
+        } else {
+            let has_changed = indexes.schema(schema.name.as_bytes())?.fingerprint != schema.fingerprint;
+            has_changed.then_some("TRYAGAIN The definition of the index has changed during the search")
+        };
+        error.map_or(Ok(()), |error| Err(Failure::Refused(error.into())))
     }
 
     /// Returns some of the slots of `part`, and the answers of all nodes that hold their keys.

@@ -12,8 +12,10 @@ mod shard;
 
 use crate::clients::pause::Pause;
 use crate::engine::Engine;
+use crate::metrics::sampled::SampledTimes;
 use crate::resp::{Reply, Resp};
 use crate::services::Services;
+use capstan_io::metrics::Buckets;
 use capstan_node_indexes::{Answer, Command, Failure, Info, Outcome, Pace, Plan, Query, Schema};
 use capstan_proto::env::BootInstant;
 use capstan_search::{Collector, Hits};
@@ -29,14 +31,18 @@ const TIMEOUT_DEFAULT: Duration = Duration::from_secs(10);
 const TIMEOUT_MAX: Duration = Duration::from_secs(600);
 /// The maximum number of searches that run outside the worker threads at once. Others wait.
 const THREADS_MAX: usize = 16;
-/// Running the later stages of an aggregation takes about as long as copying its rows this number of times.
-const STAGES_COST: usize = 8;
+/// Merging and sorting rows takes about as long as copying them this number of times.
+const SORTING_COST: usize = 8;
+/// The commands whose durations are recorded.
+const TIMED_COMMANDS: [&str; 2] = ["ft.search", "ft.aggregate"];
 
 pub(crate) struct Search {
     engine: Arc<Engine>,
     services: Arc<Services>,
     pause: Arc<Pause>,
     links: link::Pool,
+    /// By position in [`TIMED_COMMANDS`].
+    durations: SampledTimes,
     threads: Arc<Semaphore>,
     pub(crate) cursors: Cursors,
 }
@@ -45,6 +51,10 @@ pub(crate) struct Search {
 #[derive(Debug, Clone)]
 pub(crate) struct Caller {
     pub(crate) resp: Resp,
+    /// The name or alias by which the client has asked for the index.
+    pub(crate) index_name: Vec<u8>,
+    /// Whether the user may read every key, and so any index that gets this name during the search.
+    pub(crate) reads_all_keys: bool,
     /// Whether the search reads the copy of this node, a replica of a plain group.
     pub(crate) reads_replica: bool,
 }
@@ -62,6 +72,7 @@ impl Search {
                 pause,
                 links: link::Pool::default(),
                 threads,
+                durations: SampledTimes::new(TIMED_COMMANDS.len()),
                 cursors: Cursors::default(),
             }
         })
@@ -74,6 +85,14 @@ impl Search {
         self.cursors.sweep(now);
     }
 
+    /// Returns the histogram of each command that has run.
+    pub(crate) fn durations(&self) -> Vec<(String, Buckets)> {
+        let commands = TIMED_COMMANDS.iter().enumerate();
+        commands
+            .filter_map(|(position, name)| Some((name.to_string(), self.durations.of(position)?)))
+            .collect()
+    }
+
     /// Runs `command` on all slots of the index, and returns the reply.
     pub(crate) async fn run(
         self: Arc<Self>,
@@ -82,10 +101,46 @@ impl Search {
         caller: Caller,
     ) -> Result<Vec<u8>, Failure> {
         let began = self.engine.now();
-        let query = self.parse(schema, Arc::new(command), began.after(TIMEOUT_DEFAULT)).await?;
-        let deadline = began.after(timeout_of(&query));
-        let (mut answers, search) = (self.gather(&query, &caller, deadline).await?, Arc::clone(&self));
-        let reply = move |pace: &Pace<'_>| search.reply(&query, &mut answers, caller.resp, deadline, pace);
+        let timed = match command {
+            Command::Search(_) => Some(0),
+            Command::Aggregate(_) => Some(1),
+            Command::Info | Command::Delete(_) => None,
+        };
+        let (mut schema, command) = (schema, Arc::new(command));
+        let reply = loop {
+            let reply = self.run_since(began, Arc::clone(&schema), Arc::clone(&command), &caller).await;
+            let may_restart =
+                matches!(reply, Err(Failure::Refused(_))) && !matches!(*command, Command::Delete(_));
+            match may_restart.then(|| self.successor(&schema, &caller)).flatten() {
+                Some(successor) => schema = successor,
+                None => break reply,
+            }
+        };
+        if let Some(position) = timed {
+            self.durations.record(position, self.engine.now().since(began).as_nanos() as u64, 1);
+        }
+        reply
+    }
+
+    /// Returns the index that has taken the place of `old` through FT.ALTER or FT.ALIASUPDATE, if the permission
+    /// to read `old` extends to it.
+    fn successor(&self, old: &Schema, caller: &Caller) -> Option<Arc<Schema>> {
+        let new = self.engine.indexes.schema(&caller.index_name).ok()?;
+        let is_permitted = caller.reads_all_keys || new.definition.prefixes == old.definition.prefixes;
+        (is_permitted && (&new.name, new.fingerprint) != (&old.name, old.fingerprint)).then_some(new)
+    }
+
+    async fn run_since(
+        self: &Arc<Self>,
+        began: BootInstant,
+        schema: Arc<Schema>,
+        command: Arc<Command>,
+        caller: &Caller,
+    ) -> Result<Vec<u8>, Failure> {
+        let query = self.parse(schema, command, began.after(TIMEOUT_DEFAULT)).await?;
+        let (deadline, resp) = (began.after(timeout_of(&query)), caller.resp);
+        let (mut answers, search) = (self.gather(&query, caller, deadline).await?, Arc::clone(self));
+        let reply = move |pace: &Pace<'_>| search.reply(&query, &mut answers, resp, pace);
         self.work(deadline, Box::new(reply)).await
     }
 
@@ -104,17 +159,15 @@ impl Search {
         query: &Query,
         answers: &mut Vec<Answer>,
         resp: Resp,
-        deadline: BootInstant,
         pace: &Pace<'_>,
     ) -> Result<Vec<u8>, Failure> {
         let bytes = capstan_search::limits::RESULT_BYTES
             .check(answers.iter().map(|answer| answer.memory_bytes(query)).sum())?;
-        let cost = if matches!(query.plan, Plan::Aggregate(_)) {
-            STAGES_COST + query.command.bytes() / 16
-        } else {
-            1
-        };
-        pace.count_bytes(bytes.saturating_mul(cost))?;
+        match &query.plan {
+            Plan::Aggregate(aggregation) if aggregation.computes_after_merging() => pace.require_thread()?,
+            Plan::Aggregate(_) => pace.count_bytes(bytes * SORTING_COST)?,
+            Plan::Search(_) | Plan::Info | Plan::Delete => pace.count_bytes(bytes)?,
+        }
         let (mut hits, mut reduced, mut info) = (Hits::default(), Vec::new(), Info::default());
         for answer in answers.drain(..) {
             match (answer.outcome, query.request()) {
@@ -128,15 +181,13 @@ impl Search {
         match &query.plan {
             Plan::Search(request) => hits.into_page(request).write(request, &mut out),
             Plan::Aggregate(aggregation) => {
-                let is_overdue = |_| self.engine.now() >= deadline;
+                // A worker has counted its work beforehand, and must not stop now that the answers are used up.
+                let is_overdue = |_| pace.should_stop(0);
                 let mut collector = Collector::new(aggregation, &is_overdue);
                 let added = collector.add_page(hits.into_page(&aggregation.request));
                 let merged =
                     added.and_then(|()| reduced.into_iter().try_for_each(|more| collector.merge(more)));
-                // The answers are used up, so even a timeout must not lead to another call.
-                let mut table = merged
-                    .and_then(|()| collector.into_table())
-                    .map_err(|error| Failure::Refused(format!("ERR {error}")))?;
+                let mut table = merged.and_then(|()| collector.into_table())?;
                 match aggregation.cursor {
                     Some(options) => {
                         self.cursors.open(&self.engine, &query.schema, table, options, &mut out)?

@@ -138,9 +138,10 @@ impl Meter {
         let slow = core.slow.newest(LogKind::Slow, SLOW_COMMANDS_MAX).into_iter().map(slow_command).collect();
         let memory_max_bytes = core.config().size(Key::Maxmemory);
         let serving = core.engine.serving.covers(reading.at);
-        let refusals = core.control.refusals();
+        let (refusals, indexes) = (core.control.refusals(), core.engine.indexes.usage_report());
         let mut usage = core.control.usage.lock();
         usage.latest.refusals = Some(refusals.to_wire());
+        usage.latest.indexes = indexes;
         usage.add(reading);
         let latest = &mut usage.latest;
         (latest.slow, latest.memory_max_bytes, latest.serving) = (slow, memory_max_bytes, serving);

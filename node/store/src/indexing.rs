@@ -104,6 +104,8 @@ pub(crate) struct Unreported {
     /// The changed keys, one after the other.
     keys: Vec<u8>,
     key_lengths: Vec<usize>,
+    /// The number of keys after duplicates were last removed.
+    distinct_keys: usize,
     cleared: Vec<Slot>,
 }
 
@@ -114,7 +116,23 @@ impl Unreported {
             self.keys.extend_from_slice(key);
             self.key_lengths.push(key.len());
             self.is_due = true;
+            if self.key_lengths.len() > 2 * self.distinct_keys + KEPT_KEYS {
+                self.remove_duplicates();
+            }
         }
+    }
+
+    fn keys(&self) -> impl Iterator<Item = &[u8]> {
+        let mut rest = &self.keys[..];
+        self.key_lengths.iter().filter_map(move |len| rest.split_off(..*len))
+    }
+
+    fn remove_duplicates(&mut self) {
+        let mut keys = Vec::from_iter(self.keys());
+        keys.sort_unstable();
+        keys.dedup();
+        (self.distinct_keys, self.key_lengths, self.keys) =
+            (keys.len(), keys.iter().map(|key| key.len()).collect(), keys.concat());
     }
 
     pub(crate) fn add_cleared(&mut self, slot: Slot) {
@@ -141,16 +159,18 @@ impl Lane {
     }
 
     fn report_to_indexer(&mut self) {
-        if let Some(indexer) = self.watchers.observers().indexing.indexer() {
-            let Unreported { keys, key_lengths, cleared, .. } = &self.watchers.unreported;
-            if !cleared.is_empty() {
-                indexer.slots_cleared(cleared);
-            }
-            let mut rest = &keys[..];
-            let keys = key_lengths.iter().filter_map(|len| rest.split_off(..*len));
-            keys.for_each(|key| indexer.key_changed(self, key));
+        if self.watchers.unreported.key_lengths.len() > 2 {
+            self.watchers.unreported.remove_duplicates();
         }
-        let Unreported { keys, key_lengths, cleared, .. } = &mut self.watchers.unreported;
+        if let Some(indexer) = self.watchers.observers().indexing.indexer() {
+            let unreported = &self.watchers.unreported;
+            if !unreported.cleared.is_empty() {
+                indexer.slots_cleared(&unreported.cleared);
+            }
+            unreported.keys().for_each(|key| indexer.key_changed(self, key));
+        }
+        let Unreported { keys, key_lengths, distinct_keys, cleared, .. } = &mut self.watchers.unreported;
+        *distinct_keys = 0;
         keys.clear();
         keys.shrink_to(KEPT_KEYS * 64);
         key_lengths.clear();

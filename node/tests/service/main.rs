@@ -18,6 +18,7 @@ mod monitor;
 mod patterns;
 mod pause;
 mod redis_8;
+mod search;
 mod wire;
 
 use wire::{Client, Node, Parts, Value, settings, wait_until};

@@ -8,7 +8,11 @@ fn built_in_modules_are_reported_as_redis_reports_modules() {
     let mut client = node.client();
     let listed = client.ask("MODULE LIST");
     let modules = Vec::from_iter(listed.list().iter().map(|it| (it.get("name").string(), it.get("ver"))));
-    assert_eq!(modules, ["ReJSON", "bf"].map(|name| (name.to_owned(), Value::Integer(80800))));
+    assert_eq!(
+        modules,
+        [("ReJSON", 80800), ("bf", 80800), ("search", 21005)]
+            .map(|(name, version)| (name.to_owned(), Value::Integer(version)))
+    );
     assert_eq!(client.ask("HELLO").get("modules"), listed);
     let line = "name=bf,ver=80800,api=1,filters=0,usedby=[],using=[],options=[]";
     for section in ["modules", "default", "all"] {

@@ -52,7 +52,7 @@ impl From<&IndexChange> for v1::SearchIndexChange {
             IndexChange::Create(row) => Change::Create((&row).into()),
             IndexChange::Replace(row) => Change::Replace((&row).into()),
             IndexChange::Alter(row) => Change::Alter((&row).into()),
-            IndexChange::Drop { name } => Change::Drop(name),
+            IndexChange::Drop(row) => Change::Drop((&row).into()),
             IndexChange::AddAlias { alias, index } => Change::AddAlias(v1::SearchAlias { alias, index }),
             IndexChange::UpdateAlias { alias, index } => {
                 Change::UpdateAlias(v1::SearchAlias { alias, index })
@@ -71,7 +71,7 @@ impl TryFrom<v1::SearchIndexChange> for IndexChange {
             Change::Create(row) => Self::Create(row.try_into()?),
             Change::Replace(row) => Self::Replace(row.try_into()?),
             Change::Alter(row) => Self::Alter(row.try_into()?),
-            Change::Drop(name) => Self::Drop { name: checked(name)? },
+            Change::Drop(row) => Self::Drop(row.try_into()?),
             Change::AddAlias(names) => {
                 Self::AddAlias { alias: checked(names.alias)?, index: checked(names.index)? }
             }

@@ -64,10 +64,8 @@ pub enum IndexChange {
     Replace(Arc<IndexRow>),
     /// Appends the last of the row's parts, if the index has exactly the others. The row's aliases are ignored.
     Alter(Arc<IndexRow>),
-    /// Removes an index with its aliases.
-    Drop {
-        name: String,
-    },
+    /// Removes an index with its aliases, if it has exactly the row's parts.
+    Drop(Arc<IndexRow>),
     AddAlias {
         alias: String,
         index: String,
@@ -172,8 +170,8 @@ impl Catalog {
     /// Applies `change`, or changes nothing if it is rejected.
     pub fn apply(&mut self, change: &IndexChange) -> Result<(), Conflict> {
         self.written_rows(change)?.into_iter().for_each(|row| _ = self.put(row));
-        if let IndexChange::Drop { name } = change {
-            self.remove(name);
+        if let IndexChange::Drop(row) = change {
+            self.remove(&row.name);
         }
         Ok(())
     }
@@ -196,7 +194,8 @@ impl Catalog {
                 }
                 vec![edited(old, |row| row.parts.clone_from(&new.parts))]
             }
-            IndexChange::Drop { name } => existing(name).map(|_| Vec::new())?,
+            IndexChange::Drop(row) if existing(&row.name)?.parts == row.parts => Vec::new(),
+            IndexChange::Drop(_) => return Err(Conflict::Outdated),
             IndexChange::AddAlias { alias, .. } if self.aliased(alias).is_some() => {
                 return Err(Conflict::AliasExists);
             }

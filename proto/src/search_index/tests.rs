@@ -23,7 +23,8 @@ fn a_name_belongs_to_one_index_and_a_rejected_change_leaves_no_trace() {
         (IndexChange::Alter(row("new", &["x", "y"])), Ok(())),
         (IndexChange::Alter(row("new", &["x", "z"])), Err(Conflict::Outdated)),
         (add("live", "old"), Err(Conflict::AliasExists)),
-        (IndexChange::Drop { name: "new".into() }, Ok(())),
+        (IndexChange::Drop(row("new", &["x"])), Err(Conflict::Outdated)),
+        (IndexChange::Drop(row("new", &["x", "y"])), Ok(())),
         (IndexChange::DeleteAlias { alias: "live".into() }, Err(Conflict::AliasNotFound)),
     ] {
         let before = catalog.clone();

@@ -61,6 +61,8 @@ impl MonitoredCluster {
 fn cluster_exports_the_metrics_of_the_reference_and_explains_unreadiness() {
     let cluster = MonitoredCluster::start();
     cluster.set(0);
+    assert_eq!(ask(cluster.port(cluster.pair().0), "FT.CREATE index SCHEMA name TAG"), "+OK");
+    NODES.iter().for_each(|node| drop(ask(cluster.port(*node), "FT.SEARCH index *")));
     assert!(NODES.iter().all(|node| ask(cluster.port(*node), "GET").starts_with("-ERR")));
     let (serving, primary) =
         cluster.find(&[0, 2], "a primary with its lease, its replica and a checkpoint", |page| {

@@ -51,7 +51,10 @@ pub(super) fn split(
         let step = reading.step(&window[at..], |it| match it {
             RdbItem::Key(entry) => found = Some((Key::new(entry.db(), entry.key()), entry.expires())),
             RdbItem::Foreign { db, key, expires, .. } => found = Some((Key::new(db, key), expires)),
-            RdbItem::Import { .. } | RdbItem::Functions(_) | RdbItem::SearchIndexes(_) => {}
+            RdbItem::Import { .. }
+            | RdbItem::Functions(_)
+            | RdbItem::SearchIndexes(_)
+            | RdbItem::SkippedIndex(_) => {}
         });
         let record = match step {
             Ok(len) => &window[at..at + len],

@@ -92,16 +92,28 @@ fn read_tag(input: &mut Input<'_>, expected: u64) -> Result<(), FormatError> {
 /// Skips parts up to and including the end marker. Every part takes at least one byte, so the input's size
 /// bounds the work.
 pub fn skip_parts(input: &mut Input<'_>) -> Result<(), FormatError> {
-    loop {
-        match input.number()? {
-            END => return Ok(()),
-            SIGNED | UNSIGNED => input.number().map(drop)?,
-            FLOAT => input.take(size_of::<f32>()).map(drop)?,
-            DOUBLE => input.take(size_of::<f64>()).map(drop)?,
-            TEXT => input.text().map(drop)?,
-            _ => return Err(FormatError::Corrupt("unknown tag in a module's value")),
-        }
-    }
+    while next_part(input)?.is_some() {}
+    Ok(())
+}
+
+/// A part of a value whose layout is not known.
+#[derive(Debug)]
+pub enum Part<'a> {
+    Integer(u64),
+    Float,
+    Text(std::borrow::Cow<'a, [u8]>),
+}
+
+/// Returns `None` at the end marker.
+pub fn next_part<'a>(input: &mut Input<'a>) -> Result<Option<Part<'a>>, FormatError> {
+    Ok(Some(match input.number()? {
+        END => return Ok(None),
+        SIGNED | UNSIGNED => Part::Integer(input.number()?),
+        FLOAT => input.take(size_of::<f32>()).map(|_| Part::Float)?,
+        DOUBLE => input.take(size_of::<f64>()).map(|_| Part::Float)?,
+        TEXT => Part::Text(input.text()?),
+        _ => return Err(FormatError::Corrupt("unknown tag in a module's value")),
+    }))
 }
 
 #[test]

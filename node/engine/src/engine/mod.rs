@@ -125,6 +125,10 @@ pub struct Engine {
     log_shard: Mutex<Option<ShardId>>,
 }
 
+fn new_indexes(lanes: &Arc<Lanes>, config: Arc<Config>) -> Arc<Indexes> {
+    Indexes::new(Arc::clone(lanes), Box::new(move || config.size(Key::Maxmemory)))
+}
+
 impl Engine {
     /// Creates an empty engine. A standalone node serves every slot indefinitely. A cluster node serves
     /// nothing until it has slots and a lease.
@@ -155,7 +159,7 @@ impl Engine {
             mode,
             is_sharded: mode == Mode::Cluster && !config.is_plain(),
             memory: Arc::new(MemoryBudget::new(Arc::clone(&config), Arc::clone(&lanes))),
-            indexes: Indexes::new(Arc::clone(&lanes)),
+            indexes: new_indexes(&lanes, Arc::clone(&config)),
             config,
             lanes,
             log,

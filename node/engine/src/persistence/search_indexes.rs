@@ -3,6 +3,7 @@
 //! With a WAL they are in the file `search-indexes`, to which a change is synced before it takes effect. A dump has
 //! them too. The indexes themselves are not stored, but built from the keys after a start.
 
+use super::import::sources::Source;
 use super::{Persistence, maintenance};
 use crate::config::{Key, Mode};
 use crate::log::wal::error::DiskError;
@@ -94,8 +95,12 @@ fn write(core: &Persistence, stored: &mut Option<Catalog>, catalog: &Catalog) ->
 }
 
 /// Takes the `encoded` definitions of a loaded dump. A cluster keeps its own. Blocking.
-pub fn imported(core: &Persistence, encoded: &[u8]) -> Result<(), String> {
-    let found = search_index::decode(encoded).map_err(|why| format!("cannot read the {why}"))?;
+pub fn imported(core: &Persistence, encoded: Option<&[u8]>, source: &Source) -> Result<(), String> {
+    let found = match encoded {
+        Some(encoded) => search_index::decode(encoded).map_err(|why| format!("cannot read the {why}"))?,
+        None if source.is_foreign() => return Ok(()),
+        None => Catalog::default(),
+    };
     match core.engine.mode {
         Mode::Emulated => replace(core, &found).map_err(|why| why.to_string())?,
         Mode::Cluster => warn_of_skipped(core, &found),

@@ -218,6 +218,7 @@ impl<'a> Collector<'a> {
         };
         let combinations =
             limits::GROUPS_OF_ROW.check(lists().map(<[Value]>::len).fold(1, usize::saturating_mul))?;
+        let steps_per_read = 1 + Value::bytes_of(row) / 256;
         for combination in 0..combinations {
             let values = lists().scan(combination, |rest, list| {
                 // Most rows have one combination, and need no division.
@@ -228,10 +229,12 @@ impl<'a> Collector<'a> {
                 }
             });
             let position = self.group_of(values, reducers)?;
-            let states = &mut self.reduced.groups[position].states;
-            let bytes = reducers.iter().zip(states).map(|(reducer, state)| reducer.add(state, row)).sum();
-            self.reduced.count_bytes(bytes)?;
-            self.deadline.count_steps(1 + cells.len() + reducers.len() + bytes / 4)?;
+            for (number, reducer) in reducers.iter().enumerate() {
+                let bytes = reducer.add(&mut self.reduced.groups[position].states[number], row);
+                self.reduced.count_bytes(bytes)?;
+                self.deadline.count_steps(steps_per_read + bytes / 4)?;
+            }
+            self.deadline.count_steps(steps_per_read * cells.len())?;
         }
         Ok(())
     }

@@ -91,6 +91,12 @@ pub struct Table {
 }
 
 impl Aggregation {
+    /// Returns whether the work on the shards' results is more than merging and sorting them.
+    pub fn computes_after_merging(&self) -> bool {
+        let mut stages = self.stages.iter().skip(usize::from(!self.starts_with_page()));
+        stages.any(|stage| !stage.steps.is_empty() || matches!(stage.end, StageEnd::Group { .. }))
+    }
+
     /// Returns whether the pipeline starts with the best hits of all shards, as after KNN. The shards then send
     /// hits for [`Collector::add_page`] instead of reducing them.
     pub const fn starts_with_page(&self) -> bool {

@@ -54,10 +54,8 @@ impl View<'_> {
         self.visible.len()
     }
 
-    /// Returns the keys that match the filter of `request`, or all keys.
-    pub fn keys(&self, request: Option<&Request>) -> Result<Vec<Vec<u8>>, Error> {
-        let matches = request.map(|request| self.begin(request).matches(&self.visible)).transpose()?;
-        let ids = matches.as_ref().unwrap_or(&self.visible);
+    pub fn keys(&self) -> Result<Vec<Vec<u8>>, Error> {
+        let ids = &self.visible;
         Deadline::new(self.should_stop)
             .count_steps(8 * limits::KEYS_IN_OPEN_SLOT.check(ids.len() as usize)?)?;
         Ok(ids.iter().map(|id| self.index.records[id].name().to_vec()).collect())

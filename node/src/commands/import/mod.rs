@@ -193,6 +193,7 @@ impl Importer<'_> {
             }
             RdbItem::Import { name, slots } => _ = self.imports.insert(name.to_vec(), slots),
             RdbItem::Functions(code) => self.put_library(code),
+            RdbItem::SkippedIndex(what) => tracing::warn!("{what} is skipped: create it with FT.CREATE"),
             RdbItem::SearchIndexes(catalog) => self.result.search_indexes = Some(catalog.to_vec()),
         }
     }
@@ -462,10 +463,8 @@ pub(crate) fn load(core: &NodeCore, source: &Source) -> Result<(), StartError> {
         unknown => tracing::warn!("skipped because of leave-out-unknown: {unknown}"),
     }
     crate::persistence::libraries::imported(&core.disk, &filled.libraries, source)?;
-    if let Some(catalog) = &filled.search_indexes {
-        crate::persistence::search_indexes::imported(&core.disk, catalog)
-            .map_err(|why| StartError::Unknown(from.to_owned(), why))?;
-    }
+    crate::persistence::search_indexes::imported(&core.disk, filled.search_indexes.as_deref(), source)
+        .map_err(|why| StartError::Unknown(from.to_owned(), why))?;
     let took = core.now().since(began);
     tracing::info!(
         keys = filled.keys,

@@ -79,12 +79,15 @@ pub(super) fn drop_index(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
         _ => return Err(Error::Syntax),
     };
     let row = permitted_row(ctx, args, args.at(1), if deletes_keys { Access::FULL } else { Access::READ })?;
+    if deletes_keys && ctx.session.db != INDEXED_DB {
+        return Err(Error::err("DD deletes keys of database 0: select it first"));
+    }
     if deletes_keys && !ctx.within.may_wait() {
         return Err(Error::err("FT.DROPINDEX with DD is not allowed inside a transaction"));
     }
     let schema = deletes_keys.then(|| Schema::parse(&row.name, &row.parts)).transpose().map_err(refused)?;
     let deletion = schema.map(|schema| (schema, Command::Delete(row.parts.clone())));
-    commit(ctx, IndexChange::Drop { name: row.name.clone() }, deletion)
+    commit(ctx, IndexChange::Drop(row), deletion)
 }
 
 /// `FT.ALIASADD alias index`
@@ -166,12 +169,17 @@ fn commit(ctx: &mut Ctx<'_>, change: IndexChange, deletion: Option<Deletion>) ->
 }
 
 async fn delete_keys(search: Arc<Search>, (schema, command): Deletion, resp: Resp) -> Result<Vec<u8>, Error> {
-    search.run(schema, command, Caller { resp, reads_replica: false }).await.map_err(|failure| {
-        let why = Error::from(failure);
-        Error::err(format!(
-            "the index is dropped, but some of its keys may remain. Create it and drop it again ({why})"
-        ))
-    })
+    search
+        .run(
+            schema,
+            command,
+            Caller { resp, reads_replica: false, index_name: Vec::new(), reads_all_keys: false },
+        )
+        .await
+        .map_err(|failure| {
+            let why = Error::from(failure);
+            Error::err(format!("the index is dropped, but some of its keys may remain ({why})"))
+        })
 }
 
 /// Drops the indexes of a standalone node whose database 0 is about to be flushed, as Redis does. With a meta group

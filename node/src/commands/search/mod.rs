@@ -14,7 +14,9 @@ use tokio::runtime::{Handle, RuntimeFlavor};
 /// worker thread, its other tasks move instead.
 fn block_holding_lanes<T>(ctx: &mut Ctx<'_>, work: impl FnOnce(&Ctx<'_>) -> T) -> T {
     ctx.data.keep_lanes();
-    crate::engine::flush::flush_gathered();
+    // This thread may be no worker afterwards, and would then never send the replies that it gathers.
+    crate::engine::flush::suspend();
+    ctx.session.scripts.must_yield = true;
     if Handle::try_current().is_ok_and(|runtime| runtime.runtime_flavor() == RuntimeFlavor::MultiThread) {
         tokio::task::block_in_place(|| work(ctx))
     } else {

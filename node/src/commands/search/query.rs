@@ -71,11 +71,10 @@ fn run(ctx: &mut Ctx<'_>, args: Args<'_>, command: Command) -> Outcome {
         }
         return run_holding_lanes(ctx, &schema, &Arc::new(command));
     }
-    let mut reply = Box::pin(Arc::clone(&core.search).run(
-        schema,
-        command,
-        Caller { resp: ctx.out.resp(), reads_replica },
-    ));
+    let reads_all_keys = acl_check::may_access_prefixes(ctx, args, &[Vec::new()], Access::READ);
+    let caller =
+        Caller { resp: ctx.out.resp(), index_name: args.at(1).to_vec(), reads_all_keys, reads_replica };
+    let mut reply = Box::pin(Arc::clone(&core.search).run(schema, command, caller));
     let began = core.now();
     match reply.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
         Poll::Ready(reply) => {
@@ -96,7 +95,7 @@ fn run_holding_lanes(ctx: &mut Ctx<'_>, schema: &Arc<Schema>, command: &Arc<Comm
     let (core, began) = (ctx.core, ctx.core.now());
     let reply_to = |query: &Query, ctx: &Ctx<'_>, pace: &Pace<'_>| {
         let answer = core.engine.indexes.answer_holding(query, ctx.data.locked(), ctx.now, pace)?;
-        core.search.reply(query, &mut vec![answer], ctx.out.resp(), began.after(timeout_of(query)), pace)
+        core.search.reply(query, &mut vec![answer], ctx.out.resp(), pace)
     };
     let pace = &Pace::on_worker();
     let reply = match Query::parse(schema, command, pace).and_then(|query| reply_to(&query, ctx, pace)) {
@@ -106,6 +105,9 @@ fn run_holding_lanes(ctx: &mut Ctx<'_>, schema: &Arc<Schema>, command: &Arc<Comm
         }),
         reply => reply,
     };
+    if let Err(Failure::Unavailable(why)) = &reply {
+        return Err(Error::err(format!("a transaction or script cannot wait, and {why}: try again later")));
+    }
     ctx.out.raw(&reply?);
     Ok(())
 }

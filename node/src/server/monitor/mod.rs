@@ -3,6 +3,7 @@
 mod cluster;
 mod lag;
 mod ready;
+mod search;
 mod usage;
 
 use crate::commands::server::info::facts::Facts;
@@ -45,6 +46,7 @@ impl Source for Monitor {
         usage::memory(page, &facts);
         usage::keys(page, &facts);
         usage::disk(page, &facts);
+        search::collect(page, core);
     }
 
     fn unready(&self) -> Vec<Reason> {

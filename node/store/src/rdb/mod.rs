@@ -14,6 +14,7 @@ mod field_tests;
 pub mod file;
 pub mod form;
 pub mod functions;
+mod index_names;
 mod intset;
 mod listpack;
 pub mod payload;

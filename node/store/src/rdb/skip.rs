@@ -5,7 +5,7 @@
 
 use super::FormatError;
 use super::input::Input;
-use capstan_node_datatype::rdb::module::skip_parts;
+use capstan_node_datatype::rdb::module::{TypeId, skip_parts};
 
 /// Skips the metadata that modules have attached to a key. Each item is a four-byte identifier followed by
 /// tagged numbers and strings, as in a module's value.
@@ -14,8 +14,13 @@ pub(crate) fn key_metadata(input: &mut Input<'_>) -> Result<(), FormatError> {
 }
 
 /// Skips a module's auxiliary data. It is encoded like a module's value, with two more numbers that say at
-/// which stage of the save it was written.
-pub(crate) fn module_aux(input: &mut Input<'_>) -> Result<(), FormatError> {
-    (0..3).try_for_each(|_| input.number().map(drop))?;
-    skip_parts(input)
+/// which stage of the save it was written. Returns phrases for the search indexes that it defines.
+pub(crate) fn module_aux(input: &mut Input<'_>) -> Result<Vec<String>, FormatError> {
+    let module = TypeId(input.number()?);
+    (0..2).try_for_each(|_| input.number().map(drop))?;
+    match &*module.name() {
+        "ft_index0" => super::index_names::read(input),
+        "Vk-Search" => skip_parts(input).map(|()| vec!["any search index of Valkey".into()]),
+        _ => skip_parts(input).map(|()| Vec::new()),
+    }
 }

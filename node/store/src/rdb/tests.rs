@@ -363,7 +363,8 @@ fn a_file_holds_every_key_with_its_database_and_expiry() {
         RdbItem::Foreign { .. }
         | RdbItem::Import { .. }
         | RdbItem::Functions(_)
-        | RdbItem::SearchIndexes(_) => {
+        | RdbItem::SearchIndexes(_)
+        | RdbItem::SkippedIndex(_) => {
             panic!("{there:?}")
         }
     });

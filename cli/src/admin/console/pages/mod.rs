@@ -8,6 +8,7 @@ mod chart;
 pub(super) mod details;
 pub(super) mod document;
 pub(super) mod history;
+mod indexes;
 pub(super) mod lists;
 pub(super) mod overview;
 pub(super) mod parts;

@@ -1,6 +1,7 @@
-//! The overview: the cluster's health, slots, charts and hosts, autopilot, the latest events and the meta group.
+//! The overview: the cluster's health, slots, charts and hosts, search indexes, autopilot, the latest events and
+//! the meta group.
 
-use super::{Context, Page, history, lists, parts, strip, usage_charts};
+use super::{Context, Page, history, indexes, lists, parts, strip, usage_charts};
 use crate::admin::console::actions::{Action, Verb};
 use crate::admin::console::page_url::{PageUrl, StripQuery};
 use crate::admin::console::trend::AgedSample;
@@ -47,6 +48,7 @@ pub(in crate::admin::console) fn page(
         },
         usage_charts::of_cluster(picture, samples),
         hosts(context),
+        indexes::card(picture),
         autopilot(context),
         parts::card("Latest events", &html! { a href="/history" { "All events" } }, &latest),
         meta_group(picture),

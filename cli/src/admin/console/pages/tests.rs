@@ -115,3 +115,25 @@ fn plain_group_is_shown_with_its_sentinels_and_without_slots() {
         assert!(!page.contains("slot") && !page.contains("rebalance"), "{page}");
     }
 }
+
+#[test]
+fn index_card_shows_size_and_progress_and_escapes_names() {
+    let mut answers = healthy();
+    assert_eq!(indexes::card(&picture(answers.clone())).into_string(), "");
+    let row = capstan_proto::search_index::IndexRow {
+        name: "<b>".into(),
+        parts: Vec::new(),
+        aliases: Default::default(),
+    };
+    let indexes = vec![v1::IndexUsage {
+        name: row.name.clone(),
+        keys: 950,
+        bytes: 700,
+        indexed_percent: 40,
+        failures: 0,
+    }];
+    answers.view.topology.search_indexes.put(row.into());
+    answers.usage = Arc::new([(PRIMARY, v1::NodeUsage { indexes, ..Default::default() })].into());
+    let card = indexes::card(&picture(answers)).into_string();
+    assert!([">&lt;b&gt;<", ">950<", ">700 B<", ">40%<"].iter().all(|cell| card.contains(cell)), "{card}");
+}

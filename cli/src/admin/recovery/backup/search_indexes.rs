@@ -20,13 +20,25 @@ pub(super) fn requests(
         (manifest.state().unwrap_or_default().search_indexes, view.topology.search_indexes.clone());
     let mut requests = Vec::new();
     for row in stored.iter().filter(|row| view.topology.search_indexes.get(&row.name) != Some(row)) {
+        for alias in row.aliases.iter().filter(|_| args.replace) {
+            let change = IndexChange::DeleteAlias { alias: alias.clone() };
+            if catalog.aliased(alias).is_some_and(|other| other.name != row.name)
+                && catalog.apply(&change).is_ok()
+            {
+                requests.push((
+                    Verb::SearchIndex((&change).into()),
+                    format!("the alias {alias} moves to {}", row.name),
+                ));
+            }
+        }
         let change = if args.replace { IndexChange::Replace } else { IndexChange::Create }(Arc::clone(row));
         catalog.apply(&change).map_err(|conflict| {
             let why = if conflict == Conflict::IndexExists {
                 "the cluster has another definition or other aliases for it. Pass --replace to replace them"
                     .to_owned()
             } else if conflict == Conflict::AliasExists {
-                "another index has its name or alias. Remove that with FT.ALIASDEL or FT.DROPINDEX".to_owned()
+                let names = Vec::from_iter(row.names()).join(" or ");
+                format!("another index is called {names}. Remove that name with FT.ALIASDEL or FT.DROPINDEX")
             } else {
                 conflict.to_string()
             };

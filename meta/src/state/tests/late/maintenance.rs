@@ -96,14 +96,16 @@ fn library() -> Case {
 }
 
 fn search_index() -> Case {
+    fn row() -> IndexRow {
+        IndexRow { name: "a".into(), parts: Vec::new(), aliases: Default::default() }
+    }
     Case {
         what: "a search index, after it was dropped",
         command: |bench| {
             bench.done(Operation::Raise { level: Level::NINTH, evidence: String::new() });
-            let row = IndexRow { name: "a".into(), parts: Vec::new(), aliases: Default::default() };
-            Operation::SearchIndex(IndexChange::Create(row.into()))
+            Operation::SearchIndex(IndexChange::Create(row().into()))
         },
-        moves_on: |bench| drop(bench.done(Operation::SearchIndex(IndexChange::Drop { name: "a".into() }))),
+        moves_on: |bench| drop(bench.done(Operation::SearchIndex(IndexChange::Drop(row().into())))),
         then: Expected::NewRequest,
     }
 }

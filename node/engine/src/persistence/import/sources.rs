@@ -180,7 +180,12 @@ pub(crate) fn check(path: PathBuf) -> Result<Checked, ImportError> {
             Item::Found(RdbItem::Key(_)) => checked.keys += 1,
             Item::Found(RdbItem::Foreign { .. }) => checked.unknown += 1,
             Item::Command(_) => checked.commands += 1,
-            Item::Found(RdbItem::Functions(_) | RdbItem::SearchIndexes(_) | RdbItem::Import { .. })
+            Item::Found(
+                RdbItem::Functions(_)
+                | RdbItem::SearchIndexes(_)
+                | RdbItem::SkippedIndex(_)
+                | RdbItem::Import { .. },
+            )
             | Item::Commands
             | Item::Bytes(_) => {}
         }

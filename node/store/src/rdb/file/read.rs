@@ -37,6 +37,8 @@ pub enum RdbItem<'a> {
     },
     /// Capstan's encoded definitions of search indexes.
     SearchIndexes(&'a [u8]),
+    /// A phrase that names a search index of another server.
+    SkippedIndex(&'a str),
     /// The source of a function library.
     Functions(&'a [u8]),
 }
@@ -253,7 +255,8 @@ impl<'h> RdbReader<'h> {
             form::KEY_METADATA => skip::key_metadata(input),
             SLOT_INFO => (0..3).try_for_each(|_| input.number().map(drop)),
             FUNCTIONS => input.text().map(|source| visit(RdbItem::Functions(&source))),
-            MODULE_AUX => skip::module_aux(input),
+            MODULE_AUX => skip::module_aux(input)
+                .map(|skipped| skipped.iter().for_each(|what| visit(RdbItem::SkippedIndex(what)))),
             IDLE => input.number().map(drop),
             FREQUENCY => input.byte().map(drop),
             AUX => {

@@ -1,0 +1,226 @@
+//! Tests of search on a standalone node.
+
+use crate::wire::{Client, Node, Parts, Value, wait_until};
+use capstan_node::store::usage::SplitMix64;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
+const CREATE: &str = "FT.CREATE index PREFIX 1 doc: SCHEMA colour TAG size NUMERIC";
+
+fn start(flags: &[(&str, &str)]) -> (Node, Client) {
+    let node = Node::start(flags);
+    let mut client = node.client();
+    wait_until("it has loaded", || client.info_field("loading") == "0");
+    (node, client)
+}
+
+/// Runs the commands between the semicolons, and returns the last reply.
+#[track_caller]
+fn run(client: &mut Client, commands: &str) -> Value {
+    let replies = Vec::from_iter(commands.split("; ").map(|command| client.ask(command)));
+    assert_eq!(replies.iter().find_map(Value::error), None, "{commands}");
+    replies.into_iter().next_back().expect("a command")
+}
+
+fn found(client: &mut Client, query: &str) -> Vec<String> {
+    let reply = run(client, &format!("FT.SEARCH index {query} NOCONTENT LIMIT 0 100000 TIMEOUT 0"));
+    assert_eq!(reply.list()[0], Value::Integer(reply.list().len() as i64 - 1));
+    reply.list()[1..].iter().map(Parts::string).collect()
+}
+
+fn fill(client: &mut Client, count: usize) {
+    for numbers in Vec::from_iter(0..count).chunks(100) {
+        numbers.iter().for_each(|number| {
+            client.send(&format!("HSET doc:{number} colour red,shade{number} size {number}"))
+        });
+        numbers.iter().for_each(|_| assert_eq!(client.read().expect("a reply").error(), None));
+    }
+}
+
+#[test]
+fn search_agrees_with_the_keys_after_every_kind_of_write() {
+    const WRITES: &str = "HSET A colour red; HSET A colour red size 1; HSETNX A colour red; HSET A colour blue; HDEL A colour; \
+        HSET A size bad; DEL A; SET A text; RENAME A B; COPY A B REPLACE; MOVE A 1; SWAPDB 0 1; PEXPIREAT A 1; EXPIRE A 9999; \
+        HPEXPIREAT A 1 FIELDS 1 colour; HGETDEL A FIELDS 1 colour; HSETEX A EX 9999 FIELDS 1 colour red; SUNIONSTORE A none";
+    let (_node, mut client) = start(&[]);
+    client.ok(CREATE);
+    let (writes, keys) = (Vec::from_iter(WRITES.split("; ")), ["doc:1", "doc:2", "doc:3", "dog"]);
+    let (mut random, mut matches) = (SplitMix64(1), 0);
+    let mut pick = |choices: &[&'static str]| choices[random.next_u64() as usize % choices.len()];
+    for step in 0..600 {
+        let write = pick(&writes)
+            .replace(" A", &format!(" {}", pick(&keys)))
+            .replace(" B", &format!(" {}", pick(&keys)));
+        client.ask(&write);
+        let mut has = |key: &str, field: &str, value: &str| {
+            client
+                .ask(&format!("HGET {key} {field}"))
+                .bytes()
+                .is_some_and(|stored| *stored == *value.as_bytes())
+        };
+        let expected = Vec::from_iter(
+            keys[..3].iter().copied().filter(|key| has(key, "colour", "red") && !has(key, "size", "bad")),
+        );
+        assert_eq!(found(&mut client, "@colour:{red}"), expected, "seed 1, step {step}: {write}");
+        matches += expected.len();
+    }
+    assert!(matches > 100, "only {matches} matches were compared");
+}
+
+#[test]
+fn transaction_and_script_search_their_own_writes_and_a_new_index() {
+    let (_node, mut client) = start(&[]);
+    fill(&mut client, 2000);
+    let replies = run(&mut client, &format!("MULTI; {CREATE}; DEL doc:1; FT.SEARCH index * LIMIT 0 0; EXEC"));
+    assert_eq!(replies.list()[2].list(), [Value::Integer(1999)]);
+    let script = b"redis.call('DEL', 'doc:2') return redis.call('FT.SEARCH', 'index', '*')[1]";
+    assert_eq!(client.ask_args(&[b"EVAL", script, b"0"]), Value::Integer(1998));
+    assert_eq!(found(&mut client, "*").len(), 1998);
+}
+
+#[test]
+fn returned_fields_match_the_query_while_the_keys_change() {
+    let ((node, mut client), is_done) = (start(&[]), &AtomicBool::new(false));
+    client.ok(CREATE);
+    fill(&mut client, 1000);
+    let mut writer = node.client();
+    let replies = std::thread::scope(|scope| {
+        scope.spawn(move || {
+            for number in (0..1_000_000).take_while(|_| !is_done.load(Relaxed)) {
+                run(&mut writer, &format!("HSET doc:x{} colour {}", number % 9, ["red", "blue"][number % 2]));
+            }
+        });
+        let replies = Vec::from_iter(
+            (0..30).map(|_| client.ask("FT.SEARCH index @colour:{red} RETURN 1 colour LIMIT 0 2000")),
+        );
+        is_done.store(true, Relaxed);
+        replies
+    });
+    for reply in replies {
+        let colours = Vec::from_iter(reply.list()[1..].chunks(2).map(|hit| hit[1].get("colour").string()));
+        assert!(colours.iter().all(|colour| colour.starts_with("red")));
+        assert_eq!(colours.iter().filter(|colour| colour.contains("shade")).count(), 1000);
+    }
+}
+
+#[test]
+fn definitions_survive_a_restart_until_a_flush() {
+    for appendonly in ["yes", "no"] {
+        let dir = tempfile::tempdir().expect("a directory");
+        let in_new_node = |commands: &str| {
+            let (mut node, mut client) =
+                start(&[("dir", dir.path().to_str().expect("text")), ("appendonly", appendonly)]);
+            let reply = run(&mut client, commands);
+            if appendonly == "no" {
+                client.ok("SAVE");
+            }
+            node.stop().expect("an orderly stop");
+            reply
+        };
+        in_new_node(
+            "FT.CREATE a SCHEMA name TEXT; FT.ALTER a SCHEMA ADD weight NUMERIC; FT.ALIASADD b a; HSET key weight 1",
+        );
+        assert_eq!(in_new_node("FT.SEARCH b @weight:[1]").list()[1].string(), "key");
+        assert_eq!(in_new_node("SELECT 1; FLUSHDB; FT._LIST").texts(), ["a"]);
+        in_new_node("FLUSHDB");
+        assert_eq!(in_new_node("FT._LIST").list(), []);
+    }
+}
+
+#[test]
+fn index_counts_as_memory_and_eviction_keeps_most_keys() {
+    let (_node, mut client) = start(&[("maxmemory-policy", "allkeys-random"), ("maxmemory", "1gb")]);
+    let used = |client: &mut Client| client.info_field("used_memory").parse::<usize>().expect("bytes");
+    fill(&mut client, 10_000);
+    let without_index = used(&mut client);
+    client.ok(CREATE);
+    assert_eq!(found(&mut client, "*").len(), 10_000);
+    let with_index = used(&mut client);
+    assert!(with_index > without_index + 1_000_000, "{without_index} and {with_index}");
+    run(&mut client, &format!("CONFIG SET maxmemory {}", with_index - 300_000));
+    wait_until("keys are evicted", || found(&mut client, "*").len() < 9500);
+    client.ok("CONFIG SET maxmemory 0");
+    wait_until("the index has the remaining keys", || {
+        Value::Integer(found(&mut client, "*").len() as i64) == client.ask("DBSIZE")
+    });
+    assert!(found(&mut client, "*").len() > 5000);
+}
+
+#[test]
+fn user_needs_every_key_of_the_index_and_dd_deletes_only_indexed_keys() {
+    let (node, mut client) = start(&[]);
+    run(
+        &mut client,
+        &format!(
+            "{CREATE}; HSET doc:1 size 1; HSET doc:2 size 2; HSET doc:bad size x; SET doc:text x; HSET dog size 1"
+        ),
+    );
+    let Value::Integer(cursor) = client.ask("FT.AGGREGATE index * WITHCURSOR COUNT 1").list()[1] else {
+        panic!("no cursor")
+    };
+    let (mut user, read_cursor) = (node.client(), format!("FT.CURSOR READ index {cursor}"));
+    for patterns in ["~doc:", "~doc:1*", "~doc?", "%W~doc:*", "(+get ~*)"] {
+        let rules =
+            ["ACL", "SETUSER", "user", "reset", "on", "nopass", "+@search", patterns].map(str::as_bytes);
+        assert_eq!(client.ask_args(&rules).error(), None);
+        assert_eq!(run(&mut user, "AUTH user any; FT._LIST").list(), []);
+        for command in ["FT.SEARCH index *", "FT.INFO index", "FT.DROPINDEX index", &read_cursor, CREATE] {
+            assert!(user.error(command).starts_with("NOPERM"), "{patterns}: {command}");
+        }
+    }
+    client.ok("ACL SETUSER user %R~do*");
+    assert_eq!(user.ask(&read_cursor).list()[1], Value::Integer(0));
+    assert!(user.error("FT.DROPINDEX index DD").starts_with("NOPERM"));
+    assert_eq!(run(&mut client, "FT.DROPINDEX index DD; EXISTS doc:bad doc:text dog"), Value::Integer(3));
+    assert_eq!(client.ask("DBSIZE"), Value::Integer(3));
+}
+
+#[test]
+fn commands_that_block_while_they_hold_the_lanes_send_their_replies() {
+    let (_node, mut client) = start(&[]);
+    for _ in 0..30 {
+        run(&mut client, &format!("{CREATE}; MULTI; FT.AGGREGATE index * GROUPBY 0 APPLY 1; EXEC; FLUSHALL"));
+    }
+    assert_eq!(client.ask("FT._LIST").list(), []);
+}
+
+#[test]
+fn dd_spares_the_keys_of_an_index_that_is_created_again() {
+    let (node, mut client) = start(&[]);
+    fill(&mut client, 5000);
+    client.ok(CREATE);
+    let mut dropper = node.client();
+    dropper.send("FT.DROPINDEX index DD");
+    wait_until("the name is free", || client.ask(CREATE).error().is_none());
+    fill(&mut client, 100);
+    dropper.read().expect("a reply");
+    assert_eq!(found(&mut client, "@size:[0,99]").len(), 100);
+}
+
+#[test]
+fn index_that_far_exceeds_maxmemory_waits_for_room() {
+    let (_node, mut client) = start(&[]);
+    (0..200).for_each(|number| drop(client.ask(&format!("HSET {number} text {}", "x".repeat(10_000)))));
+    let limit = client.info_field("used_memory").parse::<usize>().expect("bytes") + 1_000_000;
+    let fields: String =
+        (0..40).map(|number| format!(" text AS copy{number} TAG SORTABLE UNF NOINDEX")).collect();
+    run(&mut client, &format!("CONFIG SET maxmemory {limit}; FT.CREATE index SCHEMA{fields}"));
+    wait_until("building has paused", || client.error("FT.SEARCH index * TIMEOUT 50").contains("maxmemory"));
+    client.ok("CONFIG SET maxmemory 0");
+    assert_eq!(found(&mut client, "*").len(), 200);
+}
+
+#[test]
+fn searches_follow_an_alias_to_its_next_index() {
+    let (node, mut client) = start(&[]);
+    fill(&mut client, 2000);
+    run(&mut client, "FT.CREATE 0 SCHEMA colour TAG; FT.ALIASADD index 0");
+    let mut searcher = node.client();
+    for (old, new) in (0..10).zip(1..) {
+        searcher.send("FT.SEARCH index * SORTBY colour TIMEOUT 0");
+        run(
+            &mut client,
+            &format!("FT.CREATE {new} SCHEMA colour TAG; FT.ALIASUPDATE index {new}; FT.DROPINDEX {old}"),
+        );
+        assert_eq!(searcher.read().expect("a reply").list()[0], Value::Integer(2000));
+    }
+}

@@ -1,0 +1,97 @@
+//! Tests that a search gives the same answer wherever the keys are.
+
+use crate::cluster::{Cluster, ClusterAdmin};
+use crate::talk::{Talk, ask, key_in};
+use capstan_tests::dev::Shape;
+use capstan_tests::wire::Value;
+use std::time::Duration;
+
+const SLOTS: u16 = 20;
+const KEYS_PER_SLOT: u16 = 3;
+const QUERIES: [&str; 3] = [
+    "FT.SEARCH index word0|word1|word2 WITHSCORES SCORER BM25STD RETURN 1 text LIMIT 0 100",
+    "FT.SEARCH index * SORTBY text DESC RETURN 1 slot LIMIT 5 10",
+    "FT.AGGREGATE index * GROUPBY 1 @text REDUCE COUNT 0 REDUCE SUM 1 @slot",
+];
+
+fn answers(port: u16) -> [Value; 3] {
+    let Talk(mut wire) = Talk::to(port);
+    QUERIES
+        .map(|query| wire.call(&Vec::from_iter(query.split(' ').chain(["TIMEOUT", "0"]))).expect("a reply"))
+}
+
+fn key(slot: u16, number: u16) -> String {
+    format!("{}{number}", key_in(slot))
+}
+
+/// Moves slot 0 as redis-cli does, and calls `check` in each state. One of them has a key on both nodes.
+fn move_key_by_key(source: u16, target: u16, check: &dyn Fn()) {
+    let [source_id, target_id] = [source, target].map(|port| ask(port, "CLUSTER MYID"));
+    let migrate =
+        |number, option| (source, format!("MIGRATE 127.0.0.1 {target} {} 0 15000 {option}", key(0, number)));
+    let mut steps = vec![
+        (target, format!("CLUSTER SETSLOT 0 IMPORTING {source_id}")),
+        (source, format!("CLUSTER SETSLOT 0 MIGRATING {target_id}")),
+        migrate(0, "COPY"),
+    ];
+    // The source's copy is the one that counts.
+    steps.push((source, format!("HMSET {} mark new", key(0, 0))));
+    steps.extend((0..KEYS_PER_SLOT).map(|number| migrate(number, "REPLACE")));
+    steps.extend([target, source].map(|port| (port, format!("CLUSTER SETSLOT 0 NODE {target_id}"))));
+    for (port, command) in steps {
+        assert_eq!(ask(port, &command), "+OK", "{command}");
+        if command.starts_with("HMSET") {
+            let count = Talk::to(target)
+                .0
+                .call(&["FT.SEARCH", "index", "-@mark:{new}", "LIMIT", "0", "0"])
+                .expect("a reply");
+            assert_eq!(
+                count.items().unwrap_or_default(),
+                [Value::Integer((SLOTS * KEYS_PER_SLOT - 1).into())]
+            );
+        }
+        check();
+    }
+}
+
+#[test]
+fn searches_count_every_key_once_while_slots_move_and_primaries_change() {
+    let cluster = Cluster::with_long_lease(Shape { shards: 2, replicas: 1, meta: 1 });
+    let [first, second] = [1, 2].map(|number| cluster.shard(number));
+    for (slot, number) in (0..SLOTS).flat_map(|slot| (0..KEYS_PER_SLOT).map(move |number| (slot, number))) {
+        let write = format!("HSET {} text word{number},word{} slot {slot}", key(slot, number), slot / 4);
+        assert_eq!(ask(first.primary, &write), ":2");
+    }
+    assert_eq!(ask(second.primary, "FT.CREATE index SCHEMA text TEXT slot NUMERIC mark TAG"), "+OK");
+    let expected = answers(first.primary);
+    assert_eq!(
+        expected.each_ref().map(|answer| answer.items().unwrap_or_default().len()),
+        [1 + 3 * 60, 1 + 2 * 10, 1 + 15]
+    );
+    let ports = [first.primary, second.primary, second.replicas[0]];
+    let check = || ports.into_iter().for_each(|port| assert_eq!(answers(port), expected, "port {port}"));
+    std::thread::scope(|scope| {
+        let changes = scope.spawn(|| {
+            move_key_by_key(first.primary, second.primary, &check);
+            for command in
+                [&["move-slots", "1", "2", "1-12"][..], &["move-slots", "2", "1", "0-6"], &["failover", "1"]]
+            {
+                cluster.done(command);
+            }
+        });
+        while !changes.is_finished() {
+            check();
+            std::thread::park_timeout(Duration::from_millis(2));
+        }
+    });
+    check();
+
+    let (dir, promoted) =
+        (tempfile::tempdir().expect("a directory"), cluster.wait_for_another_primary(&first).primary);
+    let backup = dir.path().join("backup").display().to_string();
+    cluster.wait("a backup is made", || cluster.succeeds(&["backup", "create", &backup]));
+    assert_eq!(ask(second.primary, "FT.DROPINDEX index DD"), "+OK");
+    assert_eq!([promoted, second.primary].map(|port| ask(port, "DBSIZE")), [":0"; 2]);
+    cluster.done(&["backup", "restore", &backup, "--replace", "--yes"]);
+    check();
+}
