@@ -3,6 +3,7 @@
 //!
 //! Times are nanoseconds since the start of the run, on one monotonic clock.
 
+use crate::query::Search;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::io::{self, BufRead, Read, Write};
@@ -94,6 +95,12 @@ pub(crate) enum Action {
         pending: Vec<i64>,
         undelivered: Vec<i64>,
     },
+    /// Writes an indexed hash, or deletes it if there is no value.
+    Store {
+        document: i64,
+        value: Option<i64>,
+    },
+    Search(Search),
 }
 
 /// The kind of object that an action works on; each has its checker.
@@ -105,6 +112,8 @@ pub(crate) enum Model {
     Counter,
     Queue,
     Stream,
+    #[value(skip)]
+    Search,
 }
 
 impl Action {
@@ -115,6 +124,7 @@ impl Action {
             Self::Add { .. } | Self::Remove { .. } | Self::Members { .. } => Model::Set,
             Self::Incr { .. } | Self::Count { .. } => Model::Counter,
             Self::Push { .. } | Self::Pop { .. } | Self::Rest { .. } => Model::Queue,
+            Self::Store { .. } | Self::Search(_) => Model::Search,
             Self::Publish { .. } | Self::Deliver { .. } | Self::Ack { .. } | Self::Audit { .. } => {
                 Model::Stream
             }
@@ -179,6 +189,7 @@ impl Op {
             | Action::Members { .. }
             | Action::Count { .. }
             | Action::Rest { .. }
+            | Action::Search(_)
             | Action::Audit { .. } => false,
             Action::Cas { from, found, .. } => from == found,
             Action::Txn { steps } => steps.iter().any(|step| matches!(step, Step::Append(..))),
@@ -189,6 +200,7 @@ impl Op {
             | Action::Incr { .. }
             | Action::Push { .. }
             | Action::Publish { .. }
+            | Action::Store { .. }
             | Action::Ack { .. } => true,
         };
         writes && self.is_ok()
@@ -238,6 +250,10 @@ impl fmt::Display for Op {
             Action::Publish { value } => format!("add entry {value}"),
             Action::Deliver { value } => format!("read as group{}", result(or_nil(*value))),
             Action::Ack { value } => format!("acknowledge {value}"),
+            Action::Store { document, value } => format!("set document {document} to {}", or_nil(*value)),
+            Action::Search(Search { query, total, hits }) => {
+                format!("search {query:?}{}", result(format!("total {total}, {} returned", hits.len())))
+            }
             Action::Audit { entries, pending, .. } => {
                 format!("read stream{}", result(format!("{}, pending {}", tail(entries), tail(pending))))
             }
@@ -275,7 +291,7 @@ pub(crate) struct Run {
     pub(crate) command: String,
     pub(crate) promise: Promise,
     pub(crate) failovers: usize,
-    /// The faults that this target or these hosts do not support, each with the reason.
+    /// The faults and workloads that this target or these hosts do not support, each with the reason.
     pub(crate) unavailable: Vec<String>,
     /// Reasons why the evidence is incomplete. A run with any of these cannot pass.
     pub(crate) incomplete: Vec<String>,
@@ -422,6 +438,12 @@ impl History {
             to.write_all(b"\n")?;
         }
         to.flush()
+    }
+
+    /// Returns the number of searches, and how many of them got an error or no reply.
+    pub(crate) fn count_searches(&self) -> (usize, usize) {
+        let searches = self.ops.iter().filter(|op| matches!(op.action, Action::Search(_)));
+        (searches.clone().count(), searches.filter(|op| !op.is_ok()).count())
     }
 
     pub(crate) fn count(&self, outcome: Outcome) -> usize {

@@ -23,6 +23,7 @@ mod facts;
 mod history;
 mod html;
 mod increments;
+mod query;
 mod soak;
 mod synthetic;
 mod trial;

@@ -66,7 +66,11 @@ impl Totals {
         }
         let note = if counts { "" } else { " (does not count)" };
         let (seed, verdict) = (history.run.seed, judgement.verdict.words());
-        format!("seed {seed}: {ok} of {all} operations ok, {failovers} failovers{note}; {verdict}")
+        let searches = match history.count_searches() {
+            (0, _) => String::new(),
+            (searches, errors) => format!("{errors} of {searches} searches failed, "),
+        };
+        format!("seed {seed}: {ok} of {all} operations ok, {searches}{failovers} failovers{note}; {verdict}")
     }
 
     fn summary(&self, wanted: u64, verdict: Verdict) -> String {

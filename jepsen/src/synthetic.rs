@@ -1,6 +1,7 @@
 //! Seeded histories of a simulated store, correct or with one defect, for testing the checkers.
 
 use crate::history::{Action, History, Model, Op, Outcome, Step, Window};
+use crate::query::Search;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 
@@ -84,6 +85,7 @@ impl Object {
                 self.pending.extend(*value);
             }
             Action::Ack { value } => self.pending.retain(|other| other != value),
+            Action::Store { .. } | Action::Search(_) => {}
             Action::Audit { entries, pending, undelivered } => {
                 (*entries, *pending) = (self.lists[0].clone(), self.pending.clone());
                 *undelivered = self.lists[0][self.taken..].to_vec();
@@ -124,6 +126,7 @@ pub(crate) fn request(
         (Model::Stream, Some(value)) if dice < 3 => Action::Ack { value },
         (Model::Stream, _) if dice < 6 => Action::Deliver { value: None },
         (Model::Stream, _) => Action::Publish { value },
+        (Model::Search, _) => final_read(model),
     }
 }
 
@@ -135,6 +138,7 @@ pub(crate) fn final_read(model: Model) -> Action {
         Model::Set => Action::Members { values: Vec::new() },
         Model::Counter => Action::Count { value: None },
         Model::Queue => Action::Rest { values: Vec::new() },
+        Model::Search => Action::Search(Search::default()),
         Model::Stream => Action::Audit { entries: Vec::new(), pending: Vec::new(), undelivered: Vec::new() },
     }
 }

@@ -143,6 +143,9 @@ impl Judgement<'_> {
         }
         facts.extend(run.unavailable.iter().map(|why| ("left out", why.clone())));
         facts.push(("operations", format!("{ok} ok, {failed} failed, {unknown} unknown")));
+        if let (searches @ 1.., errors) = history.count_searches() {
+            facts.push(("searches", format!("{searches}, of which {errors} got an error or no reply")));
+        }
         if !history.topologies.is_empty() {
             let (versions, tenures) = (history.topologies.len(), history.tenures.len());
             facts.push((

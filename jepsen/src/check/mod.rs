@@ -12,6 +12,7 @@
 //! * Sets and counters: `lost-write`, `stale-read` and `duplicated`, and for sets `resurrected`.
 //! * Queues and streams: `lost-write`, `redelivered`, `resurrected` and `reordered`, and for streams
 //!   `skipped`.
+//! * Searches: `missed-key`, `repeated-key`, `revived-key`, `outdated-key`, `phantom` and `impossible-total`.
 //! * The topology: `two-owners`, `epoch-not-raised`, `served-without-promotion` and `two-servers`. The last
 //!   means that an old primary executed a command after its successor had, or that shards served a slot in
 //!   another order than they owned it.
@@ -19,6 +20,7 @@
 mod append;
 mod counter;
 mod cycles;
+mod documents;
 mod queue;
 mod register;
 mod search;
@@ -95,7 +97,9 @@ pub(crate) fn check(history: &History, steps_max: u64) -> Findings<'_> {
     let mut findings = Findings::default();
     let mut keys: HashMap<(Model, &str), Vec<&Op>> = HashMap::new();
     for op in &history.ops {
-        keys.entry((op.action.model(), &op.key)).or_default().push(op);
+        // A search reads all documents, so they are checked together.
+        let model = op.action.model();
+        keys.entry((model, if model == Model::Search { "search" } else { &op.key })).or_default().push(op);
         if op.malformed {
             let text = format!("The command cannot return this: {}", op.error.as_deref().unwrap_or_default());
             findings.anomalies.push(Anomaly::corruption("malformed-reply", text, &[op]));
@@ -113,6 +117,7 @@ pub(crate) fn check(history: &History, steps_max: u64) -> Findings<'_> {
             Model::Counter => counter::check(&ops, found),
             Model::Queue => queue::check(&ops, &history.windows, found),
             Model::Stream => stream::check(&ops, found),
+            Model::Search => documents::check(&ops, history, found),
         };
         findings.gave_up.extend(decided.err().map(|why| format!("{key}: {why}")));
     }

@@ -12,6 +12,7 @@ use tokio::time::{sleep, timeout};
 
 /// How long a cluster may take to form or recover, and a planned change to finish.
 pub(super) const CLUSTER_TIMEOUT: Duration = Duration::from_secs(90);
+const MIGRATE_PAUSE: Duration = Duration::from_millis(50);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The `capstan` binary, and the options that connect it to the run's meta group.
@@ -130,7 +131,8 @@ impl Cluster {
     /// The reply of one node. An error reply is an error.
     pub(super) async fn call(&self, node: &str, words: &[&str]) -> Result<Value, String> {
         let reply = facts::call(node, &self.options, words).await.map_err(|why| why.to_string())?;
-        reply.error().map_or(Ok(reply), |error| Err(format!("{} at {node}: {error}", words.join(" "))))
+        let shown = words.split(|word| *word == "AUTH2").next().unwrap_or_default();
+        reply.error().map_or(Ok(reply), |error| Err(format!("{} at {node}: {error}", shown.join(" "))))
     }
 
     pub(super) async fn text(&self, node: &str, words: &[&str]) -> Result<String, String> {
@@ -235,9 +237,25 @@ impl Cluster {
     }
 
     pub(super) async fn move_slot(&self, owner: &Owner, dice: usize) -> Result<String, String> {
+        self.migrate(owner, dice, self.admin.as_ref(), "20").await
+    }
+
+    /// Moves one key at a time, so that clients meet the slot while both shards have a part of it.
+    pub(super) async fn move_keys(&self, owner: &Owner, dice: usize) -> Result<String, String> {
+        self.migrate(owner, dice, None, "1").await
+    }
+
+    /// Moves a slot with `admin`, or else with MIGRATE of `batch` keys at a time.
+    async fn migrate(
+        &self,
+        owner: &Owner,
+        dice: usize,
+        admin: Option<&Admin>,
+        batch: &str,
+    ) -> Result<String, String> {
         let to = owner.others.get(dice % owner.others.len().max(1)).ok_or("there is no other shard")?;
         let (from, slot) = (&owner.primary, &owner.slot.to_string());
-        if let Some(admin) = &self.admin {
+        if let Some(admin) = admin {
             let target =
                 Self::shard_number(admin, to.slots.first().ok_or("the other shard has no slot")?.0).await?;
             admin.run(&["move-slots", &Self::shard_number(admin, owner.slot).await?, &target, slot]).await?;
@@ -246,16 +264,20 @@ impl Cluster {
             self.call(&from.address, &["CLUSTER", "SETSLOT", slot, "MIGRATING", &to.id]).await?;
             let (host, port) = to.address.rsplit_once(':').ok_or("a node has no port")?;
             loop {
-                let keys = self.call(&from.address, &["CLUSTER", "GETKEYSINSLOT", slot, "20"]).await?;
+                let keys = self.call(&from.address, &["CLUSTER", "GETKEYSINSLOT", slot, batch]).await?;
                 let keys: Vec<String> =
                     keys.items().unwrap_or_default().iter().filter_map(Value::text).collect();
                 if keys.is_empty() {
                     break;
                 }
-                let words = ["MIGRATE", host, port, "", "0", "4000", "KEYS"]
+                let auth = self.options.auth.iter().flat_map(|(user, password)| ["AUTH2", user, password]);
+                let words = ["MIGRATE", host, port, "", "0", "4000"]
                     .into_iter()
+                    .chain(auth)
+                    .chain(["KEYS"])
                     .chain(keys.iter().map(String::as_str));
                 self.call(&from.address, &words.collect::<Vec<_>>()).await?;
+                sleep(MIGRATE_PAUSE).await;
             }
             for node in [to, from] {
                 self.call(&node.address, &["CLUSTER", "SETSLOT", slot, "NODE", &to.id]).await?;

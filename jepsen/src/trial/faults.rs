@@ -69,6 +69,8 @@ pub(crate) enum Kind {
     Membership,
     /// Planned: all servers restart in turn
     RollingRestart,
+    /// Planned: a slot in use moves key by key, with MIGRATE; `all` and `planned` do not include it
+    MoveKeys,
 }
 
 /// The features of a target and its hosts, which determine the available faults.
@@ -89,7 +91,10 @@ pub(crate) struct Capabilities {
 
 impl Kind {
     pub(crate) fn is_planned(self) -> bool {
-        matches!(self, Self::MoveSlot | Self::Failover | Self::Membership | Self::RollingRestart)
+        matches!(
+            self,
+            Self::MoveSlot | Self::MoveKeys | Self::Failover | Self::Membership | Self::RollingRestart
+        )
     }
 
     /// Whether it ends in an unplanned failover, if it lasts for its default time.
@@ -142,7 +147,8 @@ impl Kind {
             ),
             (self == Self::CutMove && !means.is_capstan, "the target cannot resume a slot move"),
             (
-                matches!(self, Self::MoveSlot | Self::CutMove | Self::BorrowedWitness) && means.shards < 2,
+                matches!(self, Self::MoveSlot | Self::MoveKeys | Self::CutMove | Self::BorrowedWitness)
+                    && means.shards < 2,
                 "it needs two shards",
             ),
         ];
@@ -178,10 +184,10 @@ pub(crate) fn select(choices: &[Choice], means: Capabilities) -> Result<(Vec<Kin
     let (mut kinds, mut unavailable) = (Vec::new(), Vec::new());
     for kind in Kind::value_variants() {
         let is_named = choices.contains(&Choice::One(*kind));
-        if is_named
-            || choices.contains(&Choice::All)
-            || kind.is_planned() && choices.contains(&Choice::Planned)
-        {
+        let is_in_group =
+            choices.contains(&Choice::All) || kind.is_planned() && choices.contains(&Choice::Planned);
+        // A move by keys exempts its slot from the check that one shard serves it at a time.
+        if is_named || is_in_group && *kind != Kind::MoveKeys {
             match kind.obstacle(means) {
                 None => kinds.push(*kind),
                 Some(why) if is_named => {
@@ -287,7 +293,7 @@ mod tests {
     #[test]
     fn an_unavailable_fault_is_named_and_is_an_error_if_it_was_asked_for() {
         let (kinds, unavailable) = select(&[Choice::All], Capabilities::default()).unwrap();
-        assert_eq!(kinds.len() + unavailable.len(), Kind::value_variants().len());
+        assert_eq!(kinds.len() + unavailable.len(), Kind::value_variants().len() - 1, "all but move-keys");
         assert!(unavailable.contains(&"cut-meta: the target has no meta servers".to_owned()));
         assert!(
             select(&[Choice::One(Kind::Loss)], Capabilities::default())

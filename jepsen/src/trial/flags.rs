@@ -112,7 +112,7 @@ pub(crate) struct Flags {
     /// The kind of client
     #[arg(long, value_enum, default_value_t = Clients::Both)]
     pub(crate) client: Clients,
-    /// Number of clients
+    /// Number of clients, besides those of the workload search
     #[arg(long, default_value_t = 24, value_parser = value_parser!(u32).range(1..=500))]
     pub(crate) clients: u32,
     /// Maximum total operations per second
@@ -175,6 +175,11 @@ impl Flags {
     pub(crate) fn workloads(&self) -> Vec<Workload> {
         let chosen = if self.workloads.is_empty() { Workload::value_variants() } else { &self.workloads };
         chosen.iter().copied().filter(|workload| self.plain || !workload.needs_databases()).collect()
+    }
+
+    /// Whether `--workloads` names this workload.
+    pub(crate) fn names(&self, workload: Workload) -> bool {
+        self.workloads.contains(&workload)
     }
 
     /// The replicas that every shard has, and how many more the first one has.

@@ -4,12 +4,14 @@
 //! so it is the naive clients that reach a deposed primary.
 
 use super::client::{Client, Failure, Request};
+use super::documents::{self, Worker};
 use super::flags::{Clients, Flags};
 use super::moves;
 use super::workload::{self, Answer, Workload};
 use super::{Stopwatch, cluster::Cluster};
-use crate::history::{Action, Op, Outcome, SECOND, name_of};
+use crate::history::{Action, Op, Outcome, Run, SECOND, name_of};
 use crate::synthetic;
+use capstan_jepsen::connection::Options;
 use capstan_proto::env::{Random, RealRandom};
 use rand::rngs::SmallRng;
 use rand::seq::IteratorRandom;
@@ -26,15 +28,15 @@ const OPERATIONS_PER_KEY: u64 = 500;
 /// After MOVED, a naive client avoids slots that its node does not serve for this many operation intervals.
 /// Few operations then fail this way, at any rate.
 const MOVED_PAUSE_INTERVALS: u64 = 8;
-const RETRY_PAUSE: Duration = Duration::from_millis(100);
+pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// How long the final read of one key is retried, in nanoseconds.
 const FINAL_READ_TIMEOUT: u64 = 20 * SECOND;
 
-/// The keys that were used, each with its workload.
+/// The keys that were used, each with its workload. The name of the index stands for all of its keys.
 type Keys = BTreeSet<(Workload, String)>;
 
-struct Shared {
-    stopwatch: Stopwatch,
+pub(super) struct Shared {
+    pub(super) stopwatch: Stopwatch,
     prefix: String,
     /// The parts of the keys that decide their slots. Without cluster support they have no braces, so that
     /// the keys of one operation lie in different slots.
@@ -43,8 +45,8 @@ struct Shared {
     key_lifetime: u64,
     /// The mean time between two operations of a client, in nanoseconds.
     interval: u64,
-    next_value: AtomicI64,
-    is_over: AtomicBool,
+    pub(super) next_value: AtomicI64,
+    pub(super) is_over: AtomicBool,
 }
 
 /// Running clients.
@@ -60,30 +62,56 @@ pub(super) struct Recorded {
     stopwatch: Stopwatch,
 }
 
+/// The names that a run uses in the store.
+pub(super) struct Names {
+    prefix: String,
+    /// Set if the workload `search` runs.
+    index: Option<String>,
+}
+
+impl Names {
+    /// Chooses the names, and creates the index. Notes in `run` if the target cannot have one.
+    pub(super) async fn create(flags: &Flags, cluster: &Cluster, run: &mut Run) -> Result<Self, String> {
+        // Not from the seed: a repeated run must not meet the keys of an earlier one.
+        let prefix = format!("{}:{:012x}:", flags.prefix, RealRandom.u64() >> 16);
+        let index = format!("{prefix}search:");
+        let searches = flags.workloads().contains(&Workload::Search)
+            && documents::create_index(flags, cluster, &index, run).await?;
+        Ok(Self { prefix, index: searches.then_some(index) })
+    }
+}
+
 impl Load {
-    pub(super) fn start(flags: &Flags, cluster: &Cluster, seed: u64, stopwatch: Stopwatch) -> Self {
-        let workloads = flags.workloads();
+    pub(super) fn start(
+        flags: &Flags,
+        cluster: &Cluster,
+        names: Names,
+        seed: u64,
+        stopwatch: Stopwatch,
+    ) -> Self {
+        let (Names { prefix, index }, mut workloads) = (names, flags.workloads());
+        workloads.retain(|workload| *workload != Workload::Search);
+        // Each workload has an equal share of the rate.
+        let shares = workloads.len() as u64 + u64::from(index.is_some());
+        let workload_interval = shares * SECOND / flags.rate;
         let tag =
             |(tag, _): &(String, u16)| if cluster.is_plain() { tag.clone() } else { format!("{{{tag}}}") };
-        let keys = (cluster.tags.len() * workloads.len()) as u64;
+        let keys = cluster.tags.len() as u64 * shares;
         let shared = Arc::new(Shared {
             stopwatch,
-            // Not from the seed: a repeated run must not meet the keys of an earlier one.
-            prefix: format!("{}:{:012x}:", flags.prefix, RealRandom.u64() >> 16),
+            prefix,
             tags: cluster.tags.iter().map(tag).collect(),
-            workloads,
             key_lifetime: (OPERATIONS_PER_KEY * keys * SECOND / flags.rate).min(10 * SECOND),
-            interval: u64::from(flags.clients) * SECOND / flags.rate,
+            interval: u64::from(flags.clients) * workload_interval / workloads.len().max(1) as u64,
+            workloads,
             next_value: AtomicI64::new(1),
             is_over: AtomicBool::new(false),
         });
-        let options = capstan_jepsen::connection::Options {
-            reply_timeout: Duration::from_millis(flags.reply_timeout),
-            ..cluster.options.clone()
-        };
+        let options =
+            Options { reply_timeout: Duration::from_millis(flags.reply_timeout), ..cluster.options.clone() };
         let (mut clients, mut nodes, mut rng) =
             (JoinSet::new(), cluster.nodes.iter().cycle(), SmallRng::seed_from_u64(!seed));
-        for process in 0..flags.clients {
+        for process in (0..flags.clients).filter(|_| !shared.workloads.is_empty()) {
             let is_naive =
                 flags.client == Clients::Naive || flags.client == Clients::Both && !process.is_multiple_of(3);
             let client = match is_naive.then(|| nodes.next()).flatten() {
@@ -92,7 +120,46 @@ impl Load {
             };
             clients.spawn(work(client, process, SmallRng::seed_from_u64(rng.r#gen()), Arc::clone(&shared)));
         }
-        Self { shared, clients }
+        let mut load = Self { shared, clients };
+        if let Some(index) = index {
+            // The final reads have the number `flags.clients`.
+            load.start_search(cluster, &index, &options, flags.clients + 1, workload_interval, &mut rng);
+        }
+        load
+    }
+
+    /// Starts the clients of the workload `search`. Together they send an operation every `interval` nanoseconds.
+    fn start_search(
+        &mut self,
+        cluster: &Cluster,
+        index: &str,
+        options: &Options,
+        first_process: u32,
+        interval: u64,
+        rng: &mut SmallRng,
+    ) {
+        let patient = Options { reply_timeout: documents::SEARCH_TIMEOUT, ..options.clone() };
+        let nodes = (0..documents::WRITERS).map(|_| None).chain(cluster.nodes.iter().map(Some));
+        for (process, node) in (first_process..).zip(nodes) {
+            let (client, peers) = match node {
+                Some(node) => (
+                    Client::naive(node.clone(), cluster.is_plain(), patient.clone()),
+                    cluster.nodes.len() as u64,
+                ),
+                None => (Client::following(cluster, options.clone()), documents::WRITERS.into()),
+            };
+            let rng = SmallRng::seed_from_u64(rng.r#gen());
+            let mut worker = Worker { client, process, rng, interval: 2 * peers * interval, ops: Vec::new() };
+            let (index, shared) = (index.to_owned(), Arc::clone(&self.shared));
+            let tags = node.is_none().then(|| documents::tags(cluster));
+            self.clients.spawn(async move {
+                match tags {
+                    Some(tags) => worker.write(&index, &tags, &shared).await,
+                    None => worker.search(&index, &shared).await,
+                }
+                (worker.ops, Keys::from([(Workload::Search, index)]))
+            });
+        }
     }
 
     /// Waits for each client's last operation.
@@ -189,7 +256,12 @@ fn learned(op: &Op) -> Option<i64> {
 
 /// Sends a request, and fills in the operation's times, outcome and result. Also returns the id of a
 /// delivered entry.
-async fn perform(client: &mut Client, mut op: Op, request: &Request, stopwatch: Stopwatch) -> (Op, String) {
+pub(super) async fn perform(
+    client: &mut Client,
+    mut op: Op,
+    request: &Request,
+    stopwatch: Stopwatch,
+) -> (Op, String) {
     op.start = stopwatch.now();
     let reply = client.call(&op.key, request).await;
     op.node = client.node().map(str::to_owned);
@@ -241,14 +313,21 @@ impl Recorded {
         Ok(())
     }
 
-    /// Deletes exactly the keys that were used.
+    /// Deletes exactly the keys that were used, and the index.
     pub(super) async fn delete_keys(&self, cluster: &Cluster) -> Result<(), String> {
         let connected =
             capstan_jepsen::cluster::ClusterClient::connect(&cluster.nodes, cluster.options.clone()).await;
         let mut client = connected.map_err(|why| why.to_string())?;
-        for key in self.keys.iter().flat_map(|(workload, key)| workload.stored_keys(key)) {
-            let reply = client.call(key.as_bytes(), &["DEL", &key]).await.map_err(|why| why.to_string())?;
-            reply.error().map_or(Ok(()), |error| Err(format!("DEL {key}: {error}")))?;
+        for (workload, key) in &self.keys {
+            for key in workload.stored_keys(key) {
+                let words: &[&str] = if *workload == Workload::Search {
+                    &["FT.DROPINDEX", &key, "DD"]
+                } else {
+                    &["DEL", &key]
+                };
+                let reply = client.call(key.as_bytes(), words).await.map_err(|why| why.to_string())?;
+                reply.error().map_or(Ok(()), |error| Err(format!("{}: {error}", words.join(" "))))?;
+            }
         }
         Ok(())
     }

@@ -3,6 +3,7 @@
 
 mod client;
 mod cluster;
+mod documents;
 mod evidence;
 pub(crate) mod faults;
 pub(crate) mod flags;
@@ -20,11 +21,11 @@ mod traces;
 mod witnesses;
 mod workload;
 
-use crate::history::{History, Promise};
+use crate::history::{History, NOT_COMPLETED, Promise, name_of};
 use capstan_proto::env::{Clock, RealClock};
 use cluster::Cluster;
 use flags::Flags;
-use load::Load;
+use load::{Load, Names};
 use nemesis::{Nemesis, UNFINISHED};
 use site::Site;
 use std::path::Path;
@@ -106,7 +107,8 @@ async fn with_running_cluster(flags: &Flags, seed: u64, interrupt: &Interrupt) -
     let cluster = interrupt.or(target::find(flags)).await?;
     history.run.target = target::version(&cluster).await?;
     history.run.hosts = format!("a running cluster of {} nodes, without faults", cluster.nodes.len());
-    let load = Load::start(flags, &cluster, seed, Stopwatch::start());
+    let names = interrupt.or(Names::create(flags, &cluster, &mut history.run)).await?;
+    let load = Load::start(flags, &cluster, names, seed, Stopwatch::start());
     let _ = tokio::time::timeout(Duration::from_secs(flags.seconds), interrupt.wait()).await;
     let mut recorded = load.stop().await?;
     history.run.incomplete.extend(interrupt.or(recorded.read_all(&cluster, flags.clients)).await.err());
@@ -141,6 +143,7 @@ async fn with_own_cluster(
         if flags.plain { "a group with Sentinel".to_owned() } else { format!("{} shards", cluster.shards) };
     history.run.hosts = format!("{shape} on {} data nodes, {place}", cluster.nodes.len());
     history.run.unavailable = unavailable;
+    let names = interrupt.or(Names::create(flags, &cluster, &mut history.run)).await?;
     let first_event = match &cluster.admin {
         Some(admin) => evidence::newest_event(admin).await?,
         None => 0,
@@ -148,7 +151,7 @@ async fn with_own_cluster(
     eprintln!("seed {seed}: {} is ready; {}", history.run.target, history.run.hosts);
 
     let stopwatch = Stopwatch::start();
-    let load = Load::start(flags, &cluster, seed, stopwatch);
+    let load = Load::start(flags, &cluster, names, seed, stopwatch);
     let mut nemesis = Nemesis {
         flags,
         capabilities: means,
@@ -194,8 +197,15 @@ async fn gather_evidence(
         history.windows.push(whole_run);
     }
     site.kill(&Vec::from_iter(0..site.hosts.len()));
-    let slots = Vec::from_iter(cluster.tags.iter().map(|(_, slot)| *slot));
+    let slots = Vec::from_iter(documents::tags(cluster).iter().map(|(_, slot)| *slot));
     if let Err(why) = traces::read(&site.hosts[..cluster.nodes.len()], &slots, stopwatch, history) {
         history.run.incomplete.push(why);
+    }
+    // Two shards serve a slot while it moves key by key.
+    for fault in history.faults.iter().filter(|fault| fault.name == name_of(&faults::Kind::MoveKeys)) {
+        let is_complete = !fault.detail.is_empty() && !fault.detail.starts_with(NOT_COMPLETED);
+        history
+            .slot_tenures
+            .retain(|tenure| is_complete && !fault.detail.starts_with(&format!("slot {} ", tenure.slot)));
     }
 }

@@ -183,6 +183,7 @@ impl Nemesis<'_> {
             Kind::MoveSlot | Kind::Failover => {
                 return change(self.cluster, kind, owner, rng.gen_range(0..1000)).await;
             }
+            Kind::MoveKeys => return self.cluster.move_keys(owner, rng.gen_range(0..1000)).await,
             Kind::Membership => return self.cluster.replace_replica(owner).await,
             Kind::RollingRestart => return self.rolling_restart().await,
             Kind::KillAll | Kind::PowerLoss => {

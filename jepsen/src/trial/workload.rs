@@ -1,7 +1,7 @@
 //! The workloads: builds the commands for each action, and parses the result from each reply. Pure.
 
 use super::client::Request;
-use super::moves;
+use super::{documents, moves};
 use crate::history::{Action, Model, Step};
 use capstan_jepsen::resp::Value;
 use capstan_proto::slot::{SLOTS, Slot};
@@ -37,6 +37,8 @@ pub(crate) enum Workload {
     AppendDatabases,
     /// A queue whose elements cross slots and databases by LMOVE, BLMOVE, MOVE and scripts; needs --plain
     ListMove,
+    /// HSET and DEL of indexed hashes, with FT.SEARCH and FT.AGGREGATE on every node; needs Capstan
+    Search,
 }
 
 impl Workload {
@@ -48,6 +50,7 @@ impl Workload {
             Self::Counter => Model::Counter,
             Self::Queue | Self::ListMove => Model::Queue,
             Self::Stream => Model::Stream,
+            Self::Search => Model::Search,
         }
     }
 
@@ -105,6 +108,8 @@ pub(super) fn request(workload: Workload, key: &str, action: &Action, entry: &st
             words(&["XREADGROUP", "GROUP", GROUP, "consumer", "COUNT", "1", "STREAMS", key, ">"])
         }
         Action::Ack { value } => words(&["EVAL", ACKNOWLEDGE, "1", key, GROUP, entry, &value.to_string()]),
+        Action::Store { document, value } => documents::store_command(key, *document, *value),
+        Action::Search(search) => documents::search_command(key, search.query),
         Action::Audit { .. } => {
             let pending = words(&["XPENDING", key, GROUP, "-", "+", "100000000"]);
             return Request::Transaction(vec![
@@ -177,6 +182,8 @@ pub(super) fn interpret(action: &mut Action, reply: &Value) -> Option<Answer> {
                 }
             }
         }
+        Action::Store { .. } => reply.integer().map(drop)?,
+        Action::Search(search) => documents::interpret(search, reply)?,
         Action::Deliver { .. } if *reply == Value::Null => {}
         Action::Deliver { value } => {
             let ((time, sequence), number) =
