@@ -38,6 +38,9 @@ APPLICATIONS = [
     Application("rate-limiter", "node", ["node", "rate-limiter.mjs"]),
     Application("socket.io", "node", ["node", "socket.io.mjs"]),
     Application("cache", "python", ["venv/bin/python", "cache.py"]),
+    Application("redisvl", "python", ["venv/bin/python", "redisvl_search.py"]),
+    Application("langgraph", "python", ["venv/bin/python", "langgraph_memory.py"]),
+    Application("redis-om", "python", ["venv/bin/python", "om_models.py"], supports_clusters=False),
 ]
 
 # For each language: the file that pins its packages, the commands that install them, and those that build the programs.
@@ -46,7 +49,7 @@ TOOLCHAINS = {
         "requirements.txt",
         [
             [sys.executable, "-m", "venv", "--clear", "venv"],
-            ["venv/bin/pip", "install", "--disable-pip-version-check", "--no-compile", "-r", "requirements.txt"],
+            ["venv/bin/pip", "install", "--disable-pip-version-check", "--no-compile", "--no-deps", "-r", "requirements.txt"],
         ],
         [],
     ),
