@@ -1,4 +1,4 @@
-//! The identity of a key, a function library or an ACL user, in 16 bytes.
+//! The identity of a key, a function library, a search index or an ACL user, in 16 bytes.
 
 use crate::selection::Key;
 use xxhash_rust::xxh3::xxh3_128;
@@ -22,6 +22,11 @@ impl Id {
 
     pub(crate) fn of_library(name: &[u8]) -> Self {
         Self::of(b'l', 0, name)
+    }
+
+    /// Identifies a search index by its encoded FT.CREATE, instead of its name alone.
+    pub(crate) fn of_index(command: &[u8]) -> Self {
+        Self::of(b'i', 0, command)
     }
 
     pub(crate) fn of_user(name: &[u8]) -> Self {
@@ -49,6 +54,7 @@ mod tests {
     fn the_stored_form_is_the_documented_one() {
         assert_eq!(Id::of_key(&Key::new(3, b"a")).0, xxh3_128(b"k\x03a").to_le_bytes());
         assert_eq!(Id::of_library(b"a").0, xxh3_128(b"l\0a").to_le_bytes());
+        assert_eq!(Id::of_index(b"a").0, xxh3_128(b"i\0a").to_le_bytes());
         assert_eq!(Id::of_user(b"a").0, xxh3_128(b"u\0a").to_le_bytes());
     }
 }

@@ -108,6 +108,9 @@ pub(crate) struct ImportArgs {
     /// Do not copy function libraries
     #[arg(long)]
     pub(crate) no_functions: bool,
+    /// Do not copy search indexes
+    #[arg(long)]
+    pub(crate) no_indexes: bool,
     /// Do not copy ACL users
     #[arg(long)]
     pub(crate) no_users: bool,

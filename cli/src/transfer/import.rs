@@ -49,6 +49,7 @@ fn options(args: &ImportArgs) -> Result<Options, Ended> {
         skips_unsupported: args.skip_unsupported,
         skipped_commands: args.skip_command.clone(),
         copies_functions: !args.no_functions,
+        copies_indexes: !args.no_indexes,
         copies_users: !args.no_users,
     })
 }

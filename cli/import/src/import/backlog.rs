@@ -41,6 +41,9 @@ pub(super) struct Replay {
 /// The changes that one round of the import applies to the target, in the order of the fields.
 #[derive(Default)]
 pub(super) struct Work {
+    /// Whether search indexes or their aliases may have changed.
+    pub(super) indexes: bool,
+    pub(super) aliases: BTreeSet<Vec<u8>>,
     /// The snapshot files, each with the address of the primary that sent it.
     pub(super) snapshots: Vec<(String, PathBuf)>,
     /// Slots to copy again with SCAN.
@@ -57,9 +60,9 @@ pub(super) struct Work {
 }
 
 impl Work {
-    /// Returns the work that copies all keys and libraries with SCAN.
+    /// Returns the work that copies all libraries and indexes, and all keys with SCAN.
     pub(super) fn full_copy() -> Self {
-        Self { rescan: Slot::all().collect(), functions: true, ..Self::default() }
+        Self { rescan: Slot::all().collect(), functions: true, indexes: true, ..Self::default() }
     }
 
     pub(super) fn rescan_all(&mut self) {
@@ -139,7 +142,11 @@ impl Backlog {
                 let selected = keys.into_iter().filter(|(db, name)| selection.has(*db, name));
                 selected.for_each(|(db, name)| self.mark(Key::new(db, name)));
             }
-            (Change::Flush, _) => self.work.sweep = true,
+            (Change::Flush, _) => (self.work.sweep, self.work.indexes) = (true, true),
+            (Change::Indexes { alias }, _) => {
+                self.work.indexes = true;
+                self.work.aliases.extend(alias.map(Vec::from));
+            }
             (Change::Slots(ranges), _) => {
                 self.work.rescan.extend(ranges.into_iter().flatten().filter_map(Slot::new));
             }
@@ -160,6 +167,7 @@ impl Backlog {
     pub(super) fn continued(&mut self, old: &str, new: &str) {
         let was_inherited = self.inherited.remove(old);
         self.work.functions = true;
+        self.work.indexes = true;
         if old == new {
             return;
         }

@@ -29,6 +29,10 @@ pub(super) enum Change<'a> {
     /// Any key of these slots.
     Slots(Vec<RangeInclusive<u16>>),
     Functions,
+    /// Search indexes, or this alias of one.
+    Indexes {
+        alias: Option<&'a [u8]>,
+    },
     /// The command is not one of Redis or Valkey, or is a script without keys (`unknown.rs`).
     Unknown,
     Nothing,
@@ -96,10 +100,26 @@ pub(super) fn of<'a>(words: &[&'a [u8]], db: u8) -> Change<'a> {
         | b"XREADGROUP" | b"ZDIFFSTORE" | b"ZINTERSTORE" | b"ZMPOP" | b"ZRANGESTORE" | b"ZUNIONSTORE" => {
             keys(0, 1, usize::MAX)
         }
+        name if name.starts_with(b"FT.") => of_search(&name[3..], args),
+        name if name.starts_with(b"_FT.") => of_search(&name[4..], args),
         _ => match registered_keys(words) {
             keys if keys.is_empty() => Change::Unknown,
             keys => Change::Keys(keys.into_iter().map(|key| (db, key)).collect()),
         },
+    }
+}
+
+/// Returns the change made by the command `FT.<name>`, which Redis 8.8 prefixes with `_`. The keys that DD
+/// deletes arrive as DEL.
+fn of_search<'a>(name: &[u8], args: &[&'a [u8]]) -> Change<'a> {
+    match name {
+        b"CREATE" | b"_CREATEIFNX" | b"ALTER" | b"_ALTERIFNX" | b"_DROPINDEXIFX" => {
+            Change::Indexes { alias: None }
+        }
+        b"ALIASADD" | b"_ALIASADDIFNX" | b"ALIASUPDATE" | b"ALIASDEL" | b"_ALIASDELIFX" => {
+            Change::Indexes { alias: args.first().copied() }
+        }
+        _ => Change::Unknown,
     }
 }
 
@@ -163,6 +183,9 @@ mod tests {
         assert_eq!(change("TRIMSLOTS RANGES 2 0 1 7 9"), Change::Slots(vec![0..=1, 7..=9]));
         assert_eq!(change("CLUSTER FLUSHSLOT 5 ASYNC"), Change::Slots(vec![5..=5]));
         assert_eq!([change("wipe"), change("EVAL script 0 a")], [Change::Unknown, Change::Unknown]);
+        assert_eq!(change("FT._DROPINDEXIFX i _FORCEKEEPDOCS"), Change::Indexes { alias: None });
+        assert_eq!(change("_FT._ALIASADDIFNX a i"), Change::Indexes { alias: Some(b"a") });
+        assert_eq!(change("FT.SUGADD key a 1"), Change::Unknown);
         assert_eq!(change("SELECT 256"), Change::Select(None));
         assert_eq!(
             [change("bf.madd f a b"), change("TS.ADD t 1 1")],

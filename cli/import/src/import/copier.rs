@@ -8,7 +8,7 @@ use super::large::Anchor;
 use super::state::Runs;
 use super::target::Target;
 use super::usage::Usage;
-use super::{Phase, Shared, functions, snapshot, state};
+use super::{Phase, Shared, functions, indexes, snapshot, state};
 use crate::client::{Client, Retries};
 use crate::selection::Key;
 use crate::values::{Dump, Fetcher};
@@ -38,6 +38,7 @@ pub(super) struct Copier {
     pub(super) fetcher: Fetcher,
     pub(super) target: Target,
     pub(super) anchors: HashMap<Key, Anchor>,
+    pub(super) indexes: indexes::Seen,
     /// How long the source took to dump large keys in the last round.
     pub(super) large_dumps_took: Duration,
 }
@@ -50,6 +51,11 @@ impl Copier {
         }
         if work.is_bulk() || work.has_failed_over {
             self.check_source().await?;
+        }
+        // Indexes come before keys, so that the target has nothing left to index once it has caught up.
+        if work.indexes && self.shared.options.copies_indexes && self.shared.options.selection.has_db(0) {
+            self.indexes.aliases.extend(std::mem::take(&mut work.aliases));
+            self.copy_indexes().await?;
         }
         for (primary, path) in &work.snapshots {
             self.load(primary, path).await?;

@@ -291,6 +291,8 @@ impl Follower {
             self.copy_pending_streams(all).await?;
             self.complete().await?;
         }
+        // A Capstan source does not replicate changes of its search indexes.
+        self.copier.shared.backlog.lock().work.indexes = true;
         for _ in 0..APPROACH_ROUNDS {
             let began = now();
             if self.round(RECEIVE_WITHIN).await? && now().since(began) < QUICK_ROUND {

@@ -147,6 +147,7 @@ async fn synchronize(
             let mut backlog = shared.backlog.lock();
             backlog.work.snapshots.push((address.to_owned(), path));
             backlog.work.functions = true;
+            backlog.work.indexes = true;
             backlog.work.sweep |= known.is_some() || shared.has_resumed;
             if let Some((old, _)) = known {
                 backlog.positions.remove(&old);

@@ -24,6 +24,7 @@ mod changes;
 mod copier;
 mod follow;
 mod functions;
+mod indexes;
 mod large;
 mod link;
 mod pending;
@@ -131,6 +132,8 @@ pub struct Options {
     pub skipped_commands: Vec<String>,
     /// Whether function libraries are copied.
     pub copies_functions: bool,
+    /// Whether search indexes are copied.
+    pub copies_indexes: bool,
     /// Whether ACL users are copied.
     pub copies_users: bool,
 }
@@ -379,6 +382,7 @@ impl Import {
             fetcher,
             target,
             anchors,
+            indexes: indexes::Seen::default(),
             large_dumps_took: Duration::ZERO,
         };
         let mut follower = Follower::new(copier, checkpoint);

@@ -18,6 +18,8 @@ use std::collections::BTreeSet;
 /// The write commands that an import or a slot migration at the target uses, which do not count as client
 /// writes.
 const NON_CLIENT_WRITES: [&str; 4] = ["restore", "unlink", "migrate", "restore-asking"];
+/// The same for the commands that define function libraries and search indexes.
+const DEFINITION_PREFIXES: [&str; 3] = ["function", "ft.", "_ft."];
 
 /// The commands by which clients change keys at a server.
 pub(super) struct WriteCommands(BTreeSet<String>);
@@ -30,8 +32,10 @@ impl WriteCommands {
         let node = node.unwrap_or_default();
         let reply =
             unless_transient(client.call(&node, 0, &command).await?, "ACL CAT", &client.label(&node))?;
-        let is_of_clients =
-            |name: &String| !NON_CLIENT_WRITES.contains(&&**name) && !name.starts_with("function");
+        let is_of_clients = |name: &String| {
+            !NON_CLIENT_WRITES.contains(&&**name)
+                && !DEFINITION_PREFIXES.iter().any(|it| name.to_lowercase().starts_with(it))
+        };
         Ok(Self(reply.items().iter().map(resp::Reply::text).filter(is_of_clients).collect()))
     }
 
