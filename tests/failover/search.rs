@@ -86,8 +86,7 @@ fn searches_count_every_key_once_while_slots_move_and_primaries_change() {
     });
     check();
 
-    let (dir, promoted) =
-        (tempfile::tempdir().expect("a directory"), cluster.wait_for_another_primary(&first).primary);
+    let (dir, promoted) = (tempfile::tempdir().expect("a directory"), first.replicas[0]);
     let backup = dir.path().join("backup").display().to_string();
     cluster.wait("a backup is made", || cluster.succeeds(&["backup", "create", &backup]));
     assert_eq!(ask(second.primary, "FT.DROPINDEX index DD"), "+OK");

@@ -143,10 +143,13 @@ impl Worker {
             let key = format!("{index}{{{}}}:{document}", tags[at].0);
             if self.perform(&key, Action::Store { document, value }, shared).await == Outcome::Unknown {
                 // The write may take effect during any later search, so replace the document.
-                while !shared.is_over.load(Relaxed)
-                    && self.perform(&key, Action::Store { document, value: None }, shared).await
-                        != Outcome::Ok
-                {}
+                while !shared.is_over.load(Relaxed) {
+                    if self.perform(&key, Action::Store { document, value: None }, shared).await
+                        == Outcome::Ok
+                    {
+                        break;
+                    }
+                }
                 documents[at] = fresh();
             }
         }

@@ -65,7 +65,12 @@ impl Pace<'_> {
     pub fn should_stop(&self, steps: usize) -> bool {
         match self {
             Self::Worker(sum) => {
-                sum.set(sum.get().saturating_add(steps));
+                // Work that is announced in one piece is partly counted again, and should not be given up near its end.
+                sum.set(if steps > WORKER_STEPS_MAX / 2 {
+                    usize::MAX
+                } else {
+                    sum.get().saturating_add(steps)
+                });
                 sum.get() > WORKER_STEPS_MAX
             }
             Self::Until(is_overdue) => is_overdue(),

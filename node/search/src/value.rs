@@ -134,8 +134,13 @@ impl PartialOrd for Value {
 }
 
 impl PartialEq for Value {
+    #[inline]
     fn eq(&self, other: &Self) -> bool {
-        self.cmp(other).is_eq()
+        if let (Self::Text(left), Self::Text(right)) = (self, other) {
+            left == right
+        } else {
+            self.cmp(other).is_eq()
+        }
     }
 }
 

@@ -11,6 +11,7 @@ use std::hash::{BuildHasher, Hash, Hasher};
 
 /// The work of storing a row or a group, and of sorting it later.
 const STEPS_PER_STORED_ROW: usize = 64;
+const BYTES_PER_STEP: usize = 64;
 
 /// What a stage has made of some rows.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -211,6 +212,10 @@ impl<'a> Collector<'a> {
 
     /// Adds `row` to its group. If it has lists, each combination of their elements is a group.
     fn add_to_groups(&mut self, row: &Row, cells: &[usize], reducers: &[Reducer]) -> Result<(), Error> {
+        if !cells.iter().any(|cell| matches!(row[*cell], Value::List(_))) {
+            let position = self.group_of(cells.iter().map(|cell| &row[*cell]), reducers)?;
+            return self.reduce_into(position, row, reducers);
+        }
         let lists = || {
             cells.iter().map(|cell| {
                 Some(row[*cell].elements()).filter(|list| !list.is_empty()).unwrap_or(&[Value::Null])
@@ -218,25 +223,24 @@ impl<'a> Collector<'a> {
         };
         let combinations =
             limits::GROUPS_OF_ROW.check(lists().map(<[Value]>::len).fold(1, usize::saturating_mul))?;
-        let steps_per_read = 1 + Value::bytes_of(row) / 256;
         for combination in 0..combinations {
             let values = lists().scan(combination, |rest, list| {
-                // Most rows have one combination, and need no division.
-                if *rest == 0 {
-                    list.first()
-                } else {
-                    list.get(std::mem::replace(rest, *rest / list.len()) % list.len())
-                }
+                list.get(std::mem::replace(rest, *rest / list.len()) % list.len())
             });
             let position = self.group_of(values, reducers)?;
-            for (number, reducer) in reducers.iter().enumerate() {
-                let bytes = reducer.add(&mut self.reduced.groups[position].states[number], row);
-                self.reduced.count_bytes(bytes)?;
-                self.deadline.count_steps(steps_per_read + bytes / 4)?;
-            }
-            self.deadline.count_steps(steps_per_read * cells.len())?;
+            self.deadline.count_steps(cells.len() * Value::bytes_of(row) / BYTES_PER_STEP)?;
+            self.reduce_into(position, row, reducers)?;
         }
         Ok(())
+    }
+
+    fn reduce_into(&mut self, position: usize, row: &Row, reducers: &[Reducer]) -> Result<(), Error> {
+        for (number, reducer) in reducers.iter().enumerate() {
+            let bytes = reducer.add(&mut self.reduced.groups[position].states[number], row);
+            self.reduced.count_bytes(bytes)?;
+            self.deadline.count_steps(1 + bytes / 4 + reducer.bytes_read(row) / BYTES_PER_STEP)?;
+        }
+        self.deadline.count_steps(1)
     }
 
     /// Returns the position of the group with `values`, which it adds if necessary.

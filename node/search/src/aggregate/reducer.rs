@@ -91,6 +91,16 @@ impl Reducer {
         matches!(self.function, Function::First(_) | Function::Sample(_))
     }
 
+    /// Returns at least the bytes of `row` that [`Self::add`] parses or copies.
+    #[inline]
+    pub(super) fn bytes_read(&self, row: &[Value]) -> usize {
+        if self.breaks_ties() || matches!(row[self.cell], Value::Text(_) | Value::List(_)) {
+            Value::bytes_of(row)
+        } else {
+            0
+        }
+    }
+
     pub(super) fn start(&self) -> State {
         match self.function {
             Function::Count

@@ -166,12 +166,11 @@ impl Search<'_> {
     /// Reads the record of each candidate.
     fn scan(&mut self, candidates: &RoaringBitmap, is_match: impl Fn(&Record) -> bool) -> Matches {
         let mut found = Vec::new();
-        for id in candidates {
-            let record = &self.index.records[id];
-            self.deadline.count_read(&record.bytes)?;
+        self.index.records.for_each(candidates, &mut |id, record| {
             found.extend(is_match(record).then_some(id));
-        }
-        Ok(found.into_iter().collect())
+            self.deadline.count_read(&record.bytes)
+        })?;
+        Ok(RoaringBitmap::from_sorted_iter(found).unwrap_or_default())
     }
 }
 

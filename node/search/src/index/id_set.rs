@@ -81,8 +81,18 @@ impl IdSet {
         match self {
             Self::One(id) => vec![*id],
             Self::List(ids) => ids.clone(),
-            Self::Bitmap { ids, .. } => ids.iter().collect(),
+            Self::Bitmap { ids, .. } => to_vec(ids),
         }
+    }
+
+    /// Returns the ids that are among `candidates`, in ascending order.
+    pub(super) fn within(&self, candidates: &RoaringBitmap) -> Vec<Id> {
+        if let Self::Bitmap { ids, .. } = self {
+            return to_vec(&(&**ids & candidates));
+        }
+        let mut ids = self.to_vec();
+        ids.retain(|id| candidates.contains(*id));
+        ids
     }
 
     /// Returns the allocated bytes, which for a bitmap are an estimate.
@@ -98,6 +108,13 @@ impl IdSet {
             }
         }
     }
+}
+
+/// Lists `ids` by internal iteration, which is several times as fast as `collect`.
+pub(super) fn to_vec(ids: &RoaringBitmap) -> Vec<Id> {
+    let mut list = Vec::with_capacity(ids.len() as usize);
+    ids.iter().for_each(|id| list.push(id));
+    list
 }
 
 /// Collects the candidates that are in at least one of many sets.
@@ -120,7 +137,7 @@ impl<'a> Union<'a> {
         match set {
             IdSet::One(id) => self.add_ids([*id]),
             IdSet::List(ids) => self.add_ids(ids.iter().copied()),
-            IdSet::Bitmap { ids, .. } => self.found |= &**ids & self.candidates,
+            IdSet::Bitmap { ids, .. } => self.add_found(&**ids & self.candidates),
         }
     }
 
@@ -136,6 +153,10 @@ impl<'a> Union<'a> {
         self.found
     }
 
+    fn add_found(&mut self, ids: RoaringBitmap) {
+        if self.found.is_empty() { self.found = ids } else { self.found |= ids }
+    }
+
     fn add_pending(&mut self) {
         let Some(highest) = self.pending.iter().max() else { return };
         let dense_bytes = *highest as usize / 8 + 1;
@@ -146,9 +167,10 @@ impl<'a> Union<'a> {
             RoaringBitmap::from_lsb0_bytes(0, &bits)
         } else {
             self.pending.sort_unstable();
-            self.pending.iter().collect()
+            self.pending.dedup();
+            RoaringBitmap::from_sorted_iter(self.pending.iter().copied()).unwrap_or_default()
         };
-        self.found |= ids & self.candidates;
+        self.add_found(ids & self.candidates);
         self.pending.clear();
     }
 }

@@ -132,6 +132,7 @@ impl Index {
     pub fn insert(&mut self, key: &[u8], document: &Document, expires: Option<UnixMs>) -> Result<(), Error> {
         let term_counts = self.fields.iter().filter_map(FieldIndex::terms).map(TermIndex::len);
         limits::ENTRIES.check(term_counts.fold(self.records.len() + 1, usize::max))?;
+        limits::DOCUMENT_BYTES.check(key.len())?;
         let record = self.record_of(key, document, expires);
         let (id, old) = match self.records.find(key) {
             Some(id) => (id, std::mem::replace(&mut self.records[id], record)),
@@ -148,7 +149,7 @@ impl Index {
     /// Builds a record, and gives its new terms their ids.
     fn record_of(&mut self, key: &[u8], document: &Document, expires: Option<UnixMs>) -> Record {
         let (mut bytes, mut term_ids) = (Vec::with_capacity(256), Vec::with_capacity(128));
-        let (mut length, mut frequency_max) = (0.0, 0.0f64);
+        let (mut length, mut frequency_max, mut repeated_words) = (0.0, 0.0f64, 0);
         packed::push_string(&mut bytes, key);
         for ((index, values), field) in
             self.fields.iter_mut().zip(&document.fields).zip(&self.definition.fields)
@@ -159,6 +160,10 @@ impl Index {
                 if field.weight() > 0.0 {
                     let words = terms::sorted_terms(&term_ids);
                     let repeats = words.chunk_by(Id::eq).map(<[Id]>::len).max().unwrap_or(0);
+                    words
+                        .windows(2)
+                        .filter(|pair| pair[0] == pair[1])
+                        .for_each(|pair| repeated_words |= record::word_bit(pair[0]));
                     length += field.weight() * words.len() as f64;
                     frequency_max = frequency_max.max(field.weight() * repeats as f64);
                 }
@@ -168,7 +173,8 @@ impl Index {
             packed::push_string(&mut bytes, &values.sort_text);
         }
         Record {
-            bytes: bytes[..].into(),
+            bytes: Record::lay_out(&bytes),
+            repeated_words,
             slot: Slot::of_key(key),
             expires: expires.unwrap_or(NEVER),
             text_length: length as u32,
@@ -225,7 +231,8 @@ impl Index {
                 ids.remove(id);
             }
         }
-        for (field, (old, new)) in self.fields.iter_mut().zip(old.all_values().zip(new.all_values())) {
+        for (position, field) in self.fields.iter_mut().enumerate() {
+            let (old, new) = (old.values(position), new.values(position));
             match field {
                 _ if old == new => {}
                 FieldIndex::Terms(terms) => terms.update(id, old, new),

@@ -14,7 +14,7 @@ pub(super) struct NumberEntry {
 }
 
 impl NumberEntry {
-    const fn number(&self) -> f64 {
+    pub(super) const fn number(&self) -> f64 {
         f64::from_le_bytes(self.number)
     }
 
@@ -41,6 +41,10 @@ impl NumberIndex {
         self.0.insert(NumberEntry { number: number.to_le_bytes(), record }, |entry| {
             entry.compare(number, record)
         });
+    }
+
+    pub(super) fn iter(&self) -> impl DoubleEndedIterator<Item = &NumberEntry> {
+        self.0.iter()
     }
 
     pub(super) fn range(&self, range: NumberRange) -> Vec<&[NumberEntry]> {

@@ -1,26 +1,66 @@
 //! Everything that an index stores about one key, in one allocation.
 
-use super::table::Named;
-use crate::packed;
+use super::Id;
+use super::id_set::to_vec;
+use super::table::{Named, Table};
 use crate::query::QueryVector;
 use crate::scorer::TextSize;
+use crate::{Error, packed};
 use capstan_base::slot::Slot;
 use capstan_base::time::UnixMs;
 use capstan_node_datatype::memory::allocation_size;
+use roaring::RoaringBitmap;
 
 /// The expiry of a key that has none.
 pub(super) const NEVER: UnixMs = UnixMs(u64::MAX);
+pub(super) const PREFETCHED_RECORDS: usize = 64;
 
 #[derive(Debug)]
 pub(super) struct Record {
-    /// Packed strings: the key, and then the values and the sort text of each field. They are as in a
-    /// [`crate::Document`], except that ids stand for words and tags.
+    /// A table of offsets, and the strings between them: the key, and then the values and the sort text of each
+    /// field. They are as in a [`crate::Document`], except that ids stand for words and tags.
     pub(super) bytes: Box<[u8]>,
+    /// For each word that occurs twice in a field, its [`word_bit`]. Scoring reads `bytes` only for such words.
+    pub(super) repeated_words: u64,
     pub(super) slot: Slot,
     pub(super) expires: UnixMs,
     /// The parts of a [`TextSize`], which fill the padding here.
     pub(super) text_length: u32,
     pub(super) frequency_max: u16,
+}
+
+/// Returns the bytes of each offset in a record of `len` bytes.
+const fn offset_width(len: usize) -> usize {
+    match len {
+        ..=0xff => 1,
+        0x100..=0xffff => 2,
+        _ => 4,
+    }
+}
+
+pub(super) const fn word_bit(word: Id) -> u64 {
+    1 << (word % u64::BITS)
+}
+
+/// Reads both ends of `records`, so that their cache misses overlap before they are processed one by one.
+pub(super) fn prefetch<'a>(records: impl Iterator<Item = &'a Record>) {
+    let ends = records.map(|record| record.bytes.first().unwrap_or(&0) ^ record.bytes.last().unwrap_or(&0));
+    std::hint::black_box(ends.fold(0, u8::wrapping_add));
+}
+
+impl Table<Record> {
+    /// Calls `visit` with each of `ids` and its record, which it prefetches.
+    pub(super) fn for_each<'a>(
+        &'a self,
+        ids: &RoaringBitmap,
+        visit: &mut dyn FnMut(Id, &'a Record) -> Result<(), Error>,
+    ) -> Result<(), Error> {
+        for batch in to_vec(ids).chunks(PREFETCHED_RECORDS) {
+            prefetch(batch.iter().map(|id| &self[*id]));
+            batch.iter().try_for_each(|id| visit(*id, &self[*id]))?;
+        }
+        Ok(())
+    }
 }
 
 impl Default for Record {
@@ -30,6 +70,7 @@ impl Default for Record {
             slot: Slot::of_key(b""),
             expires: NEVER,
             text_length: 0,
+            repeated_words: 0,
             frequency_max: 0,
         }
     }
@@ -43,18 +84,37 @@ impl Named for Record {
 }
 
 impl Record {
+    /// Turns packed `strings` into [`Self::bytes`].
+    pub(super) fn lay_out(strings: &[u8]) -> Box<[u8]> {
+        let (offsets, len) =
+            packed::strings(strings).fold((1, 0), |(offsets, len), string| (offsets + 1, len + string.len()));
+        let width =
+            [1, 2].into_iter().find(|width| offset_width(offsets * width + len) == *width).unwrap_or(4);
+        let mut bytes = Vec::with_capacity(offsets * width + len);
+        bytes.resize(offsets * width, 0);
+        for (position, string) in [&[][..]].into_iter().chain(packed::strings(strings)).enumerate() {
+            bytes.extend_from_slice(string);
+            let end = bytes.len().to_le_bytes();
+            bytes[position * width..][..width].copy_from_slice(&end[..width]);
+        }
+        bytes.into()
+    }
+
+    /// Every string of the default record is empty.
     #[inline]
     fn string(&self, position: usize) -> &[u8] {
-        packed::strings(&self.bytes).nth(position).unwrap_or_default()
+        let bytes = &self.bytes[..];
+        let offset = |position: usize| match offset_width(bytes.len()) {
+            1 => bytes.get(position).map_or(0, |offset| usize::from(*offset)),
+            2 => u16::from_le_bytes(bytes.as_chunks().0[position]).into(),
+            _ => u32::from_le_bytes(bytes.as_chunks().0[position]) as usize,
+        };
+        &bytes[offset(position)..offset(position + 1)]
     }
 
+    #[inline]
     pub(super) fn values(&self, field: usize) -> &[u8] {
         self.string(1 + 2 * field)
-    }
-
-    /// Returns the values of each field, and then empty values without end.
-    pub(super) fn all_values(&self) -> impl Iterator<Item = &[u8]> {
-        packed::strings(&self.bytes).skip(1).step_by(2).chain(std::iter::repeat(&[][..]))
     }
 
     pub(super) const fn text_size(&self) -> TextSize {

@@ -4,7 +4,8 @@
 //! itself, its stem, and the other words with that stem are three terms, so an exact match ranks higher. A
 //! clause without words counts like one word of rarity 1 if it is optional, weighted, or the whole query.
 
-use super::id_set::Union;
+use super::id_set::{Union, to_vec};
+use super::record::word_bit;
 use super::terms::{TermIndex, count_occurrences};
 use super::{Id, Search};
 use crate::Error;
@@ -13,7 +14,7 @@ use crate::query::{Filter, TextFields};
 use crate::scorer::{Scorer, Statistics};
 use roaring::RoaringBitmap;
 
-/// Words that are counted as one: for each field, its position and the ascending ids of the words.
+/// Words that are counted as one: for each field, its position and the ids of the words.
 type ScoredTerm = Vec<(usize, Vec<Id>)>;
 type FindWords<'f> = &'f dyn Fn(&TermIndex, &mut Deadline<'_>) -> Result<Vec<Id>, Error>;
 
@@ -56,8 +57,11 @@ impl Search<'_> {
         matches: &RoaringBitmap,
         statistics: &Statistics,
     ) -> Result<Vec<(Id, f64)>, Error> {
-        let mut scores =
-            Scores { statistics, next_term: 0, sums: matches.iter().map(|id| (id, 0.0)).collect() };
+        let mut scores = Scores {
+            statistics,
+            next_term: 0,
+            sums: to_vec(matches).into_iter().map(|id| (id, 0.0)).collect(),
+        };
         let filter = if self.request.scorer == Scorer::Constant {
             &Filter::EVERYTHING
         } else {
@@ -77,7 +81,7 @@ impl Search<'_> {
         if filter.is_scored() {
             self.add_clause(filter, matches, weight, scores)
         } else {
-            self.add_term(None, matches, weight, scores)
+            self.add_term(to_vec(matches).into_iter().map(|id| (id, 1.0)), weight, scores)
         }
     }
 
@@ -92,8 +96,8 @@ impl Search<'_> {
         for term in self.scored_terms(filter)? {
             let rarity = self.request.scorer.rarity(scores.statistics, scores.next_term);
             scores.next_term += 1;
-            let with_term = self.records_with(&term, matches)?;
-            self.add_term(Some(&term), &with_term, weight * rarity, scores)?;
+            let frequencies = self.frequencies(&term, matches)?;
+            self.add_term(frequencies.into_iter(), weight * rarity, scores)?;
         }
         for clause in filter.scored_clauses() {
             match filter {
@@ -110,7 +114,8 @@ impl Search<'_> {
                     let matches = self.evaluate(clause, matches)?;
                     self.add_at_least_one_term(clause, &matches, weight, scores)?;
                 }
-                Filter::Or(_) if clause.is_scored() => {
+                // A word scores only the keys that have it anyway.
+                Filter::Or(_) if clause.is_scored() && !matches!(clause, Filter::Word { .. }) => {
                     let matches = self.evaluate(clause, matches)?;
                     self.add_clause(clause, &matches, weight, scores)?;
                 }
@@ -120,28 +125,49 @@ impl Search<'_> {
         Ok(())
     }
 
-    /// Adds the score of `term` to the records `ids`. `None` stands for a term that each has once.
+    /// Returns those of `matches` that have `term`, in ascending order, with its weighted frequency.
+    fn frequencies(&mut self, term: &ScoredTerm, matches: &RoaringBitmap) -> Result<Vec<(Id, f64)>, Error> {
+        let (index, mut frequencies) = (self.index, Vec::new());
+        for (field, word) in term.iter().flat_map(|(field, words)| words.iter().map(|word| (*field, *word))) {
+            let Some(terms) = index.fields[field].terms() else { continue };
+            let (ids, weight) =
+                (terms.records_of(word).within(matches), index.definition.fields[field].weight());
+            self.deadline.count_steps(1 + ids.len())?;
+            // Reading all marks first lets the cache misses overlap.
+            let marks = Vec::from_iter(ids.iter().map(|id| index.records[*id].repeated_words));
+            for (id, mark) in ids.into_iter().zip(marks) {
+                let mut count = 1;
+                if mark & word_bit(word) != 0 {
+                    let values = index.records[id].values(field);
+                    self.deadline.count_steps(values.len() / 4)?;
+                    count = count_occurrences(values, word);
+                }
+                frequencies.push((id, weight * count as f64));
+            }
+        }
+        // Equal summands come in the same order on every shard, whatever the ids of their words.
+        frequencies.sort_by(|left, right| left.0.cmp(&right.0).then(left.1.total_cmp(&right.1)));
+        frequencies.dedup_by(|later, earlier| (later.0 == earlier.0).then(|| earlier.1 += later.1).is_some());
+        Ok(frequencies)
+    }
+
+    /// Adds the score of a term with these `frequencies`.
     fn add_term(
         &mut self,
-        term: Option<&ScoredTerm>,
-        ids: &RoaringBitmap,
+        frequencies: impl Iterator<Item = (Id, f64)>,
         weight: f64,
         scores: &mut Scores<'_>,
     ) -> Result<(), Error> {
-        let (index, mean_length) = (self.index, scores.statistics.mean_length());
         self.deadline.count_steps(scores.sums.len() / 8)?;
-        let mut sums = scores.sums.iter_mut();
-        for id in ids {
-            let record = &index.records[id];
-            let mut frequency = f64::from(term.is_none());
-            for (field, words) in term.into_iter().flatten() {
-                let values = record.values(*field);
-                self.deadline.count_steps(1 + values.len() / 8)?;
-                frequency +=
-                    index.definition.fields[*field].weight() * count_occurrences(values, words) as f64;
-            }
+        let (mut sums, mean_length) = (scores.sums.iter_mut(), scores.statistics.mean_length());
+        for (id, frequency) in frequencies {
             if let Some((_, sum)) = sums.find(|(other, _)| *other == id) {
-                *sum += weight * self.request.scorer.relevance(frequency, record.text_size(), mean_length);
+                *sum += weight
+                    * self.request.scorer.relevance(
+                        frequency,
+                        self.index.records[id].text_size(),
+                        mean_length,
+                    );
             }
         }
         Ok(())
@@ -172,9 +198,8 @@ impl Search<'_> {
         let mut term = Vec::new();
         for field in fields.positions(&self.index.definition) {
             let Some(index) = self.index.fields[field].terms() else { continue };
-            let mut words = find(index, &mut self.deadline)?;
+            let words = find(index, &mut self.deadline)?;
             self.deadline.count_steps(1 + words.len())?;
-            words.sort_unstable();
             term.extend((!words.is_empty()).then_some((field, words)));
         }
         Ok(term)

@@ -1,8 +1,8 @@
 //! Counts the matches of a search, and keeps those that can be on the requested page.
 
-use super::record::Record;
+use super::record::{PREFETCHED_RECORDS, Record, prefetch};
 use super::table::Named;
-use super::{Id, Search};
+use super::{FieldIndex, Id, Search};
 use crate::hits::{Hit, Hits, Rank, SortValue};
 use crate::request::{Order, SortBy};
 use crate::{Error, Source, Statistics, Value, limits, packed};
@@ -50,19 +50,65 @@ impl<'a> Search<'a> {
     ) -> Result<RoaringBitmap, Error> {
         let (records, mut best) =
             (&self.index.records, Best { count, order, kept: Vec::new(), cutoff: None });
+        let leading = self.leading_by_number(matches, count, order)?;
+        let matches = leading.as_ref().unwrap_or(matches);
         self.deadline.count_steps(matches.len() as usize * STEPS_PER_MATCH)?;
         if order.by == SortBy::Score {
-            for (id, score) in self.scores(matches, statistics)? {
-                best.offer(Some(SortValue::Number(-score)), id, &records[id]);
+            for batch in self.scores(matches, statistics)?.chunks(PREFETCHED_RECORDS) {
+                // Most records lose by their score, and their keys need not be read.
+                let worst =
+                    best.cutoff.and_then(|cutoff| cutoff.value).unwrap_or(SortValue::Number(f64::INFINITY));
+                let contenders = batch
+                    .iter()
+                    .map(|(id, score)| (*id, SortValue::Number(-score)))
+                    .filter(|(_, value)| *value <= worst);
+                prefetch(contenders.clone().map(|(id, _)| &records[id]));
+                contenders.for_each(|(id, value)| best.offer(Some(value), id, &records[id]));
             }
         } else {
-            for id in matches {
-                self.deadline.count_read(&records[id].bytes)?;
-                best.offer(self.sort_value(&records[id], order.by), id, &records[id]);
-            }
+            records.for_each(matches, &mut |id, record| {
+                best.offer(self.sort_value(record, order.by), id, record);
+                self.deadline.count_read(&record.bytes)
+            })?;
         }
         best.trim();
         Ok(best.kept.iter().map(|(_, id)| id).collect())
+    }
+
+    /// Walks through the sorted numbers until it has the first `count` of `matches` and their ties. Gives up once
+    /// reading all matches would have been as quick.
+    fn leading_by_number(
+        &mut self,
+        matches: &RoaringBitmap,
+        count: usize,
+        order: Order,
+    ) -> Result<Option<RoaringBitmap>, Error> {
+        let SortBy::Number { field } = order.by else { return Ok(None) };
+        let FieldIndex::Numbers(numbers) = &self.index.fields[field] else { return Ok(None) };
+        let (mut entries, mut leading, mut last_number) = (numbers.iter(), Vec::new(), 0.0);
+        let entries_max = 2 * matches.len() as usize;
+        if count * self.index.records.len() / matches.len() as usize > entries_max {
+            return Ok(None);
+        }
+        for entry in
+            std::iter::from_fn(|| if order.is_descending { entries.next_back() } else { entries.next() })
+                .take(entries_max)
+        {
+            if leading.len() >= count && entry.number() != last_number {
+                leading.sort_unstable();
+                return Ok(RoaringBitmap::from_sorted_iter(leading).ok());
+            }
+            self.deadline.count_steps(2)?;
+            // A key with several numbers is sorted by its first.
+            if matches.contains(entry.record)
+                && packed::numbers(self.index.records[entry.record].values(field)).next()
+                    == Some(entry.number())
+            {
+                leading.push(entry.record);
+                last_number = entry.number();
+            }
+        }
+        Ok(None)
     }
 
     #[inline]
@@ -130,12 +176,6 @@ struct Best<'a> {
 impl<'a> Best<'a> {
     #[inline]
     fn offer(&mut self, value: Option<SortValue<'a>>, id: Id, record: &'a Record) {
-        // Most records lose by their value, and their keys need not be read.
-        if self.cutoff.is_some_and(|cutoff| {
-            self.order.compare(&Rank { value, key: b"" }, &Rank { key: b"", ..cutoff }).is_gt()
-        }) {
-            return;
-        }
         let rank = Rank { value, key: record.name() };
         if self.cutoff.is_none_or(|cutoff| self.order.compare(&rank, &cutoff).is_lt()) {
             self.kept.push((rank, id));

@@ -78,6 +78,10 @@ impl<T: Copy> SortedList<T> {
         slices
     }
 
+    pub(super) fn iter(&self) -> impl DoubleEndedIterator<Item = &T> {
+        self.chunks.iter().flatten()
+    }
+
     pub(super) const fn memory_bytes(&self) -> usize {
         self.capacity * size_of::<T>() + self.chunks.len() * size_of::<Vec<T>>()
     }

@@ -84,10 +84,10 @@ impl View<'_> {
         let mut scores =
             if request.has_scores { search.scores(&matches, &statistics)? } else { Vec::new() }.into_iter();
         let (mut collector, mut row) = (Collector::new(aggregation, self.should_stop), Vec::<Value>::new());
-        for id in &matches {
-            search.fill(&mut row, &self.index.records[id], scores.next().map_or(0.0, |(_, score)| score))?;
-            collector.add(&mut row)?;
-        }
+        self.index.records.for_each(&matches, &mut |_, record| {
+            search.fill(&mut row, record, scores.next().map_or(0.0, |(_, score)| score))?;
+            collector.add(&mut row)
+        })?;
         Ok(collector.into_reduced())
     }
 

@@ -90,3 +90,17 @@ fn memory_stays_level_while_every_value_is_replaced() {
     });
     assert!(bytes[0] > 300 * 100 && bytes[5] < bytes[0] * 5 / 4, "{bytes:?}");
 }
+
+#[test]
+fn records_keep_their_values_where_their_offsets_get_wider() {
+    let mut fixture = Fixture::new("SCHEMA price NUMERIC");
+    for key in (230..260).chain(65_500..65_540).map(|len| "k".repeat(len)) {
+        fixture.set(&key, &[("price", b"7")]).unwrap();
+        let hit = fixture.search("*", "SORTBY price").unwrap().hits.remove(0);
+        assert!(
+            hit.key == key.as_bytes() && hit.sort_number == Some(7.0) && fixture.index.remove(&hit.key),
+            "{}",
+            key.len()
+        );
+    }
+}
