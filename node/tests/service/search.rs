@@ -224,3 +224,18 @@ fn searches_follow_an_alias_to_its_next_index() {
         assert_eq!(searcher.read().expect("a reply").list()[0], Value::Integer(2000));
     }
 }
+
+#[test]
+fn aggregation_shows_all_json_values_and_computes_with_the_first() {
+    let (_node, mut client) = start(&[]);
+    run(&mut client, "FT.CREATE index ON JSON SCHEMA $[0] AS sizes NUMERIC; JSON.SET key $ [[5,6],7]");
+    for (dialect, expected) in [(2, ["[5,6]", "7", "12"]), (3, ["[[5,6]]", "[7]", "12"])] {
+        let reply = run(
+            &mut client,
+            &format!(
+                "FT.AGGREGATE index * LOAD 4 @sizes $[1] AS extra APPLY @sizes+@extra AS sum DIALECT {dialect}"
+            ),
+        );
+        assert_eq!(["sizes", "extra", "sum"].map(|name| reply.list()[1].get(name).string()), expected);
+    }
+}

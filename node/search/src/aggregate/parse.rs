@@ -4,7 +4,7 @@ use super::expression::Expression;
 use super::reducer::Reducer;
 use super::{Aggregation, CursorOptions, Sort, SortKey, Stage, StageEnd, Step, TIE_CELL};
 use crate::arguments::Arguments;
-use crate::definition::{FieldKind, Sortable};
+use crate::definition::{FieldKind, KeyType, Sortable};
 use crate::error::{Error, quoted};
 use crate::request::{Options, Order, SortBy, parse_returned};
 use crate::{Column, Definition, JsonForm, Request, Source, limits};
@@ -129,6 +129,8 @@ struct Builder<'a> {
     steps: Vec<Step>,
     /// The names that a step can use, with their cells.
     names: Vec<(Vec<u8>, usize)>,
+    /// The cells that the reply shows in place of the next cell. They have all JSON values, and that one the first.
+    reply_cells: Vec<usize>,
     cell_count: usize,
     is_grouped: bool,
 }
@@ -138,9 +140,18 @@ impl<'a> Builder<'a> {
         let mut columns = request.query.distance_columns();
         columns.extend(request.has_scores.then(|| Column { name: b"__score".into(), source: Source::Score }));
         request.columns = vec![Column { name: Vec::new(), source: Source::Key }];
-        let (stages, steps, names) = Default::default();
-        let mut builder =
-            Self { definition, request, json_form, stages, steps, names, cell_count: 1, is_grouped: false };
+        let (stages, steps, names, reply_cells) = Default::default();
+        let mut builder = Self {
+            definition,
+            request,
+            json_form,
+            stages,
+            steps,
+            names,
+            reply_cells,
+            cell_count: 1,
+            is_grouped: false,
+        };
         for Column { name, source } in columns {
             builder.add_cell(&name, source)?;
         }
@@ -156,7 +167,7 @@ impl<'a> Builder<'a> {
             Clause::Load(items) => {
                 for (source, name) in parse_returned(items)? {
                     if self.find(without_at(name)).is_none() {
-                        self.add_cell(without_at(name), self.source_of(without_at(source), self.json_form))?;
+                        self.load(without_at(source), without_at(name))?;
                     }
                 }
             }
@@ -186,6 +197,16 @@ impl<'a> Builder<'a> {
         Ok(())
     }
 
+    fn load(&mut self, source: &[u8], name: &[u8]) -> Result<(), Error> {
+        let for_steps = self.source_of(source);
+        let for_reply = self.request.query.source_of(self.definition, source, self.json_form);
+        if self.definition.key_type == KeyType::Json && for_reply.is_loaded() && for_reply != for_steps {
+            let cell = self.add_cell(name, for_reply)?;
+            self.reply_cells.push(cell);
+        }
+        self.add_cell(name, for_steps).map(drop)
+    }
+
     /// As in Redis, the SORTBY and LIMIT clauses between two GROUPBY clauses form one step, in either order.
     fn change_sort(&mut self, change: impl FnOnce(&mut Sort)) {
         let mut sort = Sort::default();
@@ -201,12 +222,21 @@ impl<'a> Builder<'a> {
 
     fn add_group(&mut self, names: Arguments<'_>, clauses: &[Reduce<'_>]) -> Result<(), Error> {
         limits::FIELDS.check(names.0.len() + clauses.len())?;
-        let cells = names.0.iter().map(|name| self.cell_of(name)).collect::<Result<_, _>>()?;
+        let cells: Vec<usize> = names.0.iter().map(|name| self.cell_of(name)).collect::<Result<_, _>>()?;
+        if let Some(repeated) =
+            (0..cells.len()).find(|position| cells[..*position].contains(&cells[*position]))
+        {
+            return Err(Error::Invalid(format!(
+                "Property {} specified more than once",
+                quoted(names.0[repeated])
+            )));
+        }
         let reducers = clauses
             .iter()
             .map(|clause| Reducer::parse(clause.function, clause.arguments, &mut |name| self.cell_of(name)));
         let reducers = reducers.collect::<Result<_, _>>()?;
         self.end_stage(StageEnd::Group { cells, reducers });
+        self.reply_cells.drain(..).for_each(|cell| self.request.columns[cell].source = Source::Computed);
         (self.names, self.cell_count, self.is_grouped) = (Vec::new(), 1, true);
         for name in
             names.0.iter().copied().map(without_at).chain(clauses.iter().map(|clause| &clause.name[..]))
@@ -234,7 +264,7 @@ impl<'a> Builder<'a> {
         if self.is_grouped || field.is_none() && name != b"__key" && self.find(b"*").is_none() {
             return Err(Error::Invalid(format!("Property {} not loaded nor in pipeline", quoted(name))));
         }
-        match (self.source_of(name, JsonForm::FirstMatch), field) {
+        match (self.source_of(name), field) {
             // As in Redis, the lower-case copy stands for a SORTABLE field that was not loaded.
             (Source::Path(..), Some(field))
                 if self.definition.fields[field].sortable != Sortable::No && self.find(b"*").is_none() =>
@@ -246,17 +276,13 @@ impl<'a> Builder<'a> {
     }
 
     /// Returns the source of the unchanged value of `name`, which is the index if that has the value.
-    fn source_of(&self, name: &[u8], json_form: JsonForm) -> Source {
+    fn source_of(&self, name: &[u8]) -> Source {
         let field = self.definition.position(name).map(|field| (field, &self.definition.fields[field]));
         match field {
             None if name == b"__key" => Source::Key,
             Some((field, options)) if options.kind == FieldKind::Numeric => Source::Number { field },
-            Some((field, options))
-                if options.sortable == Sortable::Unchanged && json_form == JsonForm::FirstMatch =>
-            {
-                Source::SortText { field }
-            }
-            _ => self.request.query.source_of(self.definition, name, json_form),
+            Some((field, options)) if options.sortable == Sortable::Unchanged => Source::SortText { field },
+            _ => self.request.query.source_of(self.definition, name, JsonForm::FirstMatch),
         }
     }
 
@@ -279,7 +305,8 @@ impl<'a> Builder<'a> {
         if self.stages.is_empty() || !self.steps.is_empty() {
             self.end_stage(StageEnd::Sort(Sort::default()));
         }
-        let Self { mut request, stages, names: output, .. } = self;
+        let Self { mut request, stages, names: mut output, reply_cells, .. } = self;
+        output.iter_mut().for_each(|(_, cell)| *cell -= usize::from(reply_cells.contains(&(*cell - 1))));
         request.page = 0..limits::RESULTS.max;
         match request.query.knn {
             Some(_) => request.keeps_all_matches = false,

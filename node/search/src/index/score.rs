@@ -14,7 +14,10 @@ use crate::query::{Filter, TextFields};
 use crate::scorer::{Scorer, Statistics};
 use roaring::RoaringBitmap;
 
-/// Words that are counted as one: for each field, its position and the ids of the words.
+/// Up to this number of words are counted one by one, mostly without reading a text. For more, each text is read once.
+const SEPARATE_WORDS_MAX: usize = if cfg!(test) { 2 } else { 8 };
+
+/// Words that are counted as one: for each field, its position and the ascending ids of the words.
 type ScoredTerm = Vec<(usize, Vec<Id>)>;
 type FindWords<'f> = &'f dyn Fn(&TermIndex, &mut Deadline<'_>) -> Result<Vec<Id>, Error>;
 
@@ -127,28 +130,52 @@ impl Search<'_> {
 
     /// Returns those of `matches` that have `term`, in ascending order, with its weighted frequency.
     fn frequencies(&mut self, term: &ScoredTerm, matches: &RoaringBitmap) -> Result<Vec<(Id, f64)>, Error> {
-        let (index, mut frequencies) = (self.index, Vec::new());
-        for (field, word) in term.iter().flat_map(|(field, words)| words.iter().map(|word| (*field, *word))) {
-            let Some(terms) = index.fields[field].terms() else { continue };
-            let (ids, weight) =
-                (terms.records_of(word).within(matches), index.definition.fields[field].weight());
+        let mut frequencies = Vec::new();
+        for (field, words) in term {
+            let weight = self.index.definition.fields[*field].weight();
+            frequencies.extend(
+                self.occurrences(*field, words, matches)?.into_iter().map(|(id, count)| (id, weight * count)),
+            );
+            sum_by_id(&mut frequencies);
+        }
+        Ok(frequencies)
+    }
+
+    /// Returns those of `matches` that have one of `words` in `field`, in ascending order, with the number of times.
+    fn occurrences(
+        &mut self,
+        field: usize,
+        words: &[Id],
+        matches: &RoaringBitmap,
+    ) -> Result<Vec<(Id, f64)>, Error> {
+        let (records, mut counts) = (&self.index.records, Vec::new());
+        let Some(terms) = self.index.fields[field].terms() else { return Ok(counts) };
+        if words.len() > SEPARATE_WORDS_MAX {
+            records.for_each(
+                &self.records_with(&vec![(field, words.to_vec())], matches)?,
+                &mut |id, record| {
+                    counts.push((id, count_occurrences(record.values(field), words) as f64));
+                    self.deadline.count_steps(record.values(field).len())
+                },
+            )?;
+            return Ok(counts);
+        }
+        for word in words {
+            let ids = terms.records_of(*word).within(matches);
             self.deadline.count_steps(1 + ids.len())?;
             // Reading all marks first lets the cache misses overlap.
-            let marks = Vec::from_iter(ids.iter().map(|id| index.records[*id].repeated_words));
+            let marks = Vec::from_iter(ids.iter().map(|id| records[*id].repeated_words));
             for (id, mark) in ids.into_iter().zip(marks) {
                 let mut count = 1;
-                if mark & word_bit(word) != 0 {
-                    let values = index.records[id].values(field);
-                    self.deadline.count_steps(values.len() / 4)?;
-                    count = count_occurrences(values, word);
+                if mark & word_bit(*word) != 0 {
+                    self.deadline.count_steps(records[id].values(field).len() / 4)?;
+                    count = count_occurrences(records[id].values(field), &[*word]);
                 }
-                frequencies.push((id, weight * count as f64));
+                counts.push((id, count as f64));
             }
         }
-        // Equal summands come in the same order on every shard, whatever the ids of their words.
-        frequencies.sort_by(|left, right| left.0.cmp(&right.0).then(left.1.total_cmp(&right.1)));
-        frequencies.dedup_by(|later, earlier| (later.0 == earlier.0).then(|| earlier.1 += later.1).is_some());
-        Ok(frequencies)
+        sum_by_id(&mut counts);
+        Ok(counts)
     }
 
     /// Adds the score of a term with these `frequencies`.
@@ -198,8 +225,9 @@ impl Search<'_> {
         let mut term = Vec::new();
         for field in fields.positions(&self.index.definition) {
             let Some(index) = self.index.fields[field].terms() else { continue };
-            let words = find(index, &mut self.deadline)?;
+            let mut words = find(index, &mut self.deadline)?;
             self.deadline.count_steps(1 + words.len())?;
+            words.sort_unstable();
             term.extend((!words.is_empty()).then_some((field, words)));
         }
         Ok(term)
@@ -217,4 +245,10 @@ impl Search<'_> {
         }
         Ok(union.finish())
     }
+}
+
+/// Sorts `values` by id, and adds up those of each id in their order.
+fn sum_by_id(values: &mut Vec<(Id, f64)>) {
+    values.sort_by_key(|(id, _)| *id);
+    values.dedup_by(|later, earlier| (later.0 == earlier.0).then(|| earlier.1 += later.1).is_some());
 }

@@ -176,8 +176,9 @@ fn distinct_terms(values: &[u8]) -> Vec<Id> {
     terms
 }
 
-pub(super) fn count_occurrences(values: &[u8], wanted: Id) -> usize {
-    terms_in(values).filter(|term| *term == Some(wanted)).count()
+/// Counts the terms in a record's `values` that are among the ascending `wanted`.
+pub(super) fn count_occurrences(values: &[u8], wanted: &[Id]) -> usize {
+    terms_in(values).flatten().filter(|term| wanted.binary_search(term).is_ok()).count()
 }
 
 /// Finds consecutive terms in a record's values in linear time, by the method of Knuth, Morris and Pratt.
