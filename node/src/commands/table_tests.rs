@@ -1,6 +1,7 @@
 //! Tests over the whole command table: a write's changes can be rebuilt from its effects alone, and a read
 //! records no effects. A new row fails these tests until it has an example here.
 
+use super::framework::invoke::call::Within;
 use super::framework::lookup::Command;
 use super::test_harness::TestNode;
 use super::{Flags, Group};
@@ -312,6 +313,10 @@ fn the_effects_of_every_write_rebuild_its_data_and_no_read_records_any() {
         if NEED_ANOTHER_SERVER.contains(&&*name) || name.starts_with("function|") {
             continue;
         }
+        // Nor are search indexes, which the next test covers.
+        if row.spec.group == Group::Search {
+            continue;
+        }
         let examples = EXAMPLES
             .iter()
             .chain(COLLECTIONS)
@@ -351,6 +356,36 @@ fn the_effects_of_every_write_rebuild_its_data_and_no_read_records_any() {
                 "{example}: {reply}"
             );
         }
+    }
+}
+
+#[test]
+fn search_commands_change_no_key_and_only_their_writes_change_the_definitions() {
+    let examples = [
+        "ft.create books SCHEMA f TAG",
+        "ft.alter books SCHEMA ADD g NUMERIC",
+        "ft.aliasadd first books",
+        "ft.aliasupdate second books",
+        "ft.aliasdel first",
+        "ft._list",
+        "ft.info books",
+        "ft.search books *",
+        "ft.aggregate books *",
+        "ft.cursor DEL books 1",
+        "ft.dropindex books",
+    ];
+    assert_eq!(built_in_rows().filter(|row| row.spec.group == Group::Search).count(), examples.len());
+    let mut node = prepared();
+    node.within = Within::Exec;
+    let definitions = |node: &TestNode| Vec::from_iter(node.core.engine.indexes.catalog().iter().cloned());
+    for example in examples {
+        let row =
+            built_in_rows().find(|row| example.split(' ').next() == Some(row.spec.name)).expect(example);
+        let before = definitions(&node);
+        let reply = node.run_line(example);
+        assert_eq!(definitions(&node) != before, row.spec.flags.contains(Flags::WRITE), "{example}: {reply}");
+        assert!(node.take_effects().is_empty(), "{example}");
+        assert_eq!(node.content(), prepared().content(), "{example}");
     }
 }
 
