@@ -3,7 +3,7 @@
 use capstan_testkit::dev::{DevCluster, Shape};
 use capstan_testkit::process::{capstan_node_in, signal};
 use capstan_testkit::talk::ask;
-use capstan_testkit::wait::until;
+use capstan_testkit::wait::{eventually, until};
 use rustix::process::Signal;
 
 #[test]
@@ -36,7 +36,10 @@ fn dev_reports_a_failover_and_why_and_history_explain_it() {
     until("the failover is reported", || dev.output().contains("details: capstan why 1"));
     assert_eq!(dev.output().matches("failover: promoted node 127.0.0.1:").count(), 1, "{}", dev.output());
 
-    let why = text(&["why", "1", "--timeout", "1m"]);
+    // The killed node restarts, and `why` reports that too while the node loads its data.
+    let why = eventually("no node of the shard is loading", || {
+        Some(text(&["why", "1", "--timeout", "1m"])).filter(|why| !why.contains("(LOADING)"))
+    });
     assert!(why.contains(" UTC (") && why.contains("acknowledged"), "{why}");
     assert!(why.lines().count() <= 7 && why.lines().all(|line| line.len() <= 120), "{why}");
     let evidence = text(&["why", "1", "--evidence"]);
