@@ -64,14 +64,23 @@ failures() {
     /^(test .* FAILED|FAIL|SKIP|skipped|error|warning: |---- )/' "$1"
 }
 
+# read_cpu_seconds VARIABLE: sets it to the processor time of this shell's children that have ended, and of theirs.
+read_cpu_seconds() {
+  local fields
+  read -ra fields <"/proc/$BASHPID/stat"
+  printf -v "$1" %d $(((fields[15] + fields[16]) / 100))
+}
+
 # step NAME [NICENESS]: runs a step with its time limit, prints its result and records it.
 step() {
-  local name=$1 limit=${limit_of[$1]} log=$logs/$1.log start=$SECONDS code p f s report
+  local name=$1 limit=${limit_of[$1]} log=$logs/$1.log start=$SECONDS code p f s report cpu_before cpu_after
+  read_cpu_seconds cpu_before
   # A shell starts background commands with SIGINT ignored, and tests stop servers with it.
   env --default-signal=INT,QUIT nice -n "${2:-0}" timeout --kill-after=20 "$limit" bash -c "exec ${command_of[$name]}" >"$log" 2>&1 &
   echo $! >"$state/$name.pid"
   wait $!
   code=$?
+  read_cpu_seconds cpu_after
   rm -f "$state/$name.pid"
   read -r p f s < <(count "$log")
   case $code in
@@ -85,8 +94,8 @@ step() {
   fi
   # Printed in one piece: another step may end at the same moment.
   report=$(
-    printf '== %-16s %4d s, done at %2d:%02d  %d passed, %d failed, %d skipped' \
-      "$name" $((SECONDS - start)) $((SECONDS / 60)) $((SECONDS % 60)) "$p" "$f" "$s"
+    printf '== %-16s %4d s, CPU %4d s, done at %2d:%02d  %d passed, %d failed, %d skipped' \
+      "$name" $((SECONDS - start)) $((cpu_after - cpu_before)) $((SECONDS / 60)) $((SECONDS % 60)) "$p" "$f" "$s"
     ((code == 124 || code == 137)) && printf '  (cut off after %d s)' "$limit"
     echo
     if ((f > 0)); then
@@ -106,6 +115,11 @@ await() {
     end=$((SECONDS + limit_of[$name] + 60))
     until [ -e "$state/$name.result" ] || ((SECONDS > end)); do sleep 0.2; done
   done
+}
+
+# await_output NAME PATTERN: waits until a line in the log of a step matches, or the step has ended.
+await_output() {
+  until grep -qs "$2" "$logs/$1.log" || [ -e "$state/$1.result" ]; do sleep 1; done
 }
 
 # in_background NICENESS NAME...: runs steps one after the other, each once the steps it needs have ended, and returns at once.
