@@ -11,6 +11,7 @@ use arc_swap::ArcSwap;
 use capstan_node_store::indexing::{Contents, Indexer};
 use capstan_node_store::slot_set::SlotSet;
 use capstan_node_store::{Lane, Lanes};
+use capstan_proto::env::{BootInstant, Clock};
 use capstan_proto::search_index::{Catalog, IndexRow, NAME_BYTES_MAX};
 use capstan_proto::slot::Slot;
 use foldhash::fast::RandomState;
@@ -23,6 +24,8 @@ pub struct Indexes {
     pub(crate) lanes: Arc<Lanes>,
     /// Returns `maxmemory` in bytes, or 0 if there is no limit.
     pub(crate) memory_limit: Box<dyn Fn() -> u64 + Send + Sync>,
+    clock: Arc<dyn Clock>,
+    last_replacement: Mutex<Option<BootInstant>>,
     catalog: ArcSwap<Catalog>,
     pub(crate) registry: ArcSwap<Registry>,
     /// Held while `registry` is replaced. Its holder waits for no lane.
@@ -77,12 +80,33 @@ impl Registry {
 
 impl Indexes {
     /// Starts no thread before there is an index.
-    pub fn new(lanes: Arc<Lanes>, memory_limit: Box<dyn Fn() -> u64 + Send + Sync>) -> Arc<Self> {
+    pub fn new(
+        lanes: Arc<Lanes>,
+        clock: Arc<dyn Clock>,
+        memory_limit: Box<dyn Fn() -> u64 + Send + Sync>,
+    ) -> Arc<Self> {
         Arc::new_cyclic(|me: &Weak<Self>| {
             lanes.observers().indexing.set_indexer(me.clone());
-            let (catalog, registry, replacing, builder, served) = Default::default();
-            Self { me: me.clone(), lanes, memory_limit, catalog, registry, replacing, builder, served }
+            let (last_replacement, catalog, registry, replacing, builder, served) = Default::default();
+            Self {
+                me: me.clone(),
+                lanes,
+                memory_limit,
+                clock,
+                last_replacement,
+                catalog,
+                registry,
+                replacing,
+                builder,
+                served,
+            }
         })
+    }
+
+    /// Returns when a flush, SWAPDB or full sync last replaced the indexed database. This cannot change while the
+    /// caller holds a lane.
+    pub fn last_replacement(&self) -> Option<BootInstant> {
+        *self.last_replacement.lock()
     }
 
     pub fn catalog(&self) -> Catalog {
@@ -186,6 +210,7 @@ impl Indexer for Indexes {
     }
 
     fn database_replaced(&self, contents: Contents) {
+        *self.last_replacement.lock() = Some(self.clock.boot());
         // An index that is being created right now has scanned nothing, because the caller holds all lanes.
         if !self.registry.load().all.is_empty() {
             self.replace_registry(Some(contents));

@@ -2,7 +2,7 @@
 //!
 //! The index is gone by then, so this scans the slots, and deletes the keys that the definition would index.
 
-use super::Search;
+use super::{Search, TIMEOUT_MAX};
 use crate::key::Key;
 use crate::persistence;
 use crate::resp::Error;
@@ -11,13 +11,21 @@ use crate::store::indexing::INDEXED_DB;
 use crate::store::slot_set::SlotSet;
 use crate::store::{Change, Data, Locked};
 use capstan_node_indexes::{Answer, Failure, Outcome, Pace, Part, Role, Schema, SlotScan};
+use capstan_proto::env::BootInstant;
 use capstan_proto::slot::Slot;
 
 impl Search {
-    pub(super) fn delete(&self, schema: &Schema, part: &Part, pace: &Pace<'_>) -> Result<Answer, Failure> {
-        let (mut slots, mut node_wide_changes) = (SlotSet::default(), None);
+    /// On every node and in every retry, `deadline` is [`TIMEOUT_MAX`] after the start of FT.DROPINDEX.
+    pub(super) fn delete(
+        &self,
+        schema: &Schema,
+        part: &Part,
+        deadline: BootInstant,
+        pace: &Pace<'_>,
+    ) -> Result<Answer, Failure> {
+        let mut slots = SlotSet::default();
         for slot in part.slots.slots() {
-            if self.delete_in_slot(schema, slot, &part.role, &mut node_wide_changes, pace)? {
+            if self.delete_in_slot(schema, slot, &part.role, deadline, pace)? {
                 slots.add(slot);
             }
         }
@@ -28,13 +36,12 @@ impl Search {
     }
 
     /// Returns whether the slot is done. Each step checks what a write does (rule `check-under-lane-lock`).
-    /// `node_wide_changes` is their count at the first step of the first slot.
     fn delete_in_slot(
         &self,
         schema: &Schema,
         slot: Slot,
         role: &Role,
-        node_wide_changes: &mut Option<u32>,
+        deadline: BootInstant,
         pace: &Pace<'_>,
     ) -> Result<bool, Failure> {
         let (engine, mut scan) = (&self.engine, SlotScan::default());
@@ -45,8 +52,9 @@ impl Search {
             if !(role.fits(access) && access.is_served() && engine.serving.covers(now)) || lane.is_stale() {
                 return Ok(false);
             }
-            if *node_wide_changes.get_or_insert(lane.node_wide_changes()) != lane.node_wide_changes() {
-                return Err(Failure::Refused("ERR a database was flushed or swapped meanwhile".into()));
+            // The keys of a database that was replaced after the start of the command were never in the index.
+            if engine.indexes.last_replacement().is_some_and(|time| time.after(TIMEOUT_MAX) > deadline) {
+                return Err(Failure::Refused("ERR database 0 was flushed or swapped meanwhile".into()));
             }
             // Either the drop has not arrived here yet, or the index was created again and its new keys must stay.
             if engine.indexes.catalog().get(&schema.name).is_some() {

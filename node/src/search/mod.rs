@@ -93,14 +93,14 @@ impl Search {
             .collect()
     }
 
-    /// Runs `command` on all slots of the index, and returns the reply.
+    /// Runs `command` on all slots of the index, and returns the reply. Its timeout counts from `began`.
     pub(crate) async fn run(
         self: Arc<Self>,
         schema: Arc<Schema>,
         command: Command,
         caller: Caller,
+        began: BootInstant,
     ) -> Result<Vec<u8>, Failure> {
-        let began = self.engine.now();
         let timed = match command {
             Command::Search(_) => Some(0),
             Command::Aggregate(_) => Some(1),

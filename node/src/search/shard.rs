@@ -26,8 +26,9 @@ impl Search {
         deadline: BootInstant,
     ) -> Result<Answer, Failure> {
         let (search, query) = (Arc::clone(self), Arc::clone(query));
-        let (answer, conditions) =
-            self.work(deadline, Box::new(move |pace| search.run_under_lease(&query, &part, pace))).await?;
+        let (answer, conditions) = self
+            .work(deadline, Box::new(move |pace| search.run_under_lease(&query, &part, deadline, pace)))
+            .await?;
         let (written, conditions) = (conditions.batch, conditions.with_reads(&self.engine));
         loop {
             let has_passed_gate = conditions.batch == 0 || conditions.batch <= self.engine.log.reply_gate();
@@ -50,6 +51,7 @@ impl Search {
         &self,
         query: &Query,
         part: &Part,
+        deadline: BootInstant,
         pace: &Pace<'_>,
     ) -> Result<(Answer, ReplyConditions), Failure> {
         let (engine, now) = (&self.engine, self.engine.now());
@@ -62,7 +64,7 @@ impl Search {
             return Err(no_lease());
         }
         let answer = if matches!(query.plan, Plan::Delete) {
-            let answer = self.delete(&query.schema, part, pace)?;
+            let answer = self.delete(&query.schema, part, deadline, pace)?;
             // The keys may have been deleted by an earlier question whose answer was lost.
             conditions.batch = engine.lanes.open_batch().newest();
             answer

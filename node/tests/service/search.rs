@@ -197,6 +197,21 @@ fn dd_spares_the_keys_of_an_index_that_is_created_again() {
 }
 
 #[test]
+fn dd_spares_a_database_that_is_swapped_in_while_it_waits() {
+    let (node, mut client) = start(&[]);
+    run(&mut client, &format!("{CREATE}; HSET doc:1 size 1; SELECT 1; HSET doc:2 size 2; SELECT 0"));
+    let mut dropper = node.client();
+    fill(&mut client, 20_000);
+    dropper.send("FT.DROPINDEX index DD");
+    wait_until("the index is dropped", || client.ask("FT._LIST").list().is_empty());
+    // The deletions give way to the pause. SWAPDB runs as soon as it ends, before their next attempt.
+    run(&mut client, "CLIENT PAUSE 300 WRITE; SWAPDB 0 1");
+    let reply = dropper.read().expect("a reply");
+    assert!(reply.error().is_none_or(|error| error.contains("flushed or swapped")), "{reply:?}");
+    assert_eq!(client.ask("EXISTS doc:2"), Value::Integer(1));
+}
+
+#[test]
 fn index_that_far_exceeds_maxmemory_waits_for_room() {
     let (_node, mut client) = start(&[]);
     (0..200).for_each(|number| drop(client.ask(&format!("HSET {number} text {}", "x".repeat(10_000)))));

@@ -125,8 +125,8 @@ pub struct Engine {
     log_shard: Mutex<Option<ShardId>>,
 }
 
-fn new_indexes(lanes: &Arc<Lanes>, config: Arc<Config>) -> Arc<Indexes> {
-    Indexes::new(Arc::clone(lanes), Box::new(move || config.size(Key::Maxmemory)))
+fn new_indexes(lanes: &Arc<Lanes>, env: &Env, config: Arc<Config>) -> Arc<Indexes> {
+    Indexes::new(Arc::clone(lanes), Arc::clone(&env.clock), Box::new(move || config.size(Key::Maxmemory)))
 }
 
 impl Engine {
@@ -159,7 +159,7 @@ impl Engine {
             mode,
             is_sharded: mode == Mode::Cluster && !config.is_plain(),
             memory: Arc::new(MemoryBudget::new(Arc::clone(&config), Arc::clone(&lanes))),
-            indexes: new_indexes(&lanes, Arc::clone(&config)),
+            indexes: new_indexes(&lanes, &env, Arc::clone(&config)),
             config,
             lanes,
             log,

@@ -14,6 +14,7 @@ use crate::resp::{Error, Resp};
 use crate::search::{Caller, Search};
 use crate::store::indexing::INDEXED_DB;
 use capstan_node_indexes::{Command, Schema};
+use capstan_proto::env::BootInstant;
 use capstan_proto::rpc::v1::verb::Verb;
 use capstan_proto::search_index::{self, Catalog, Conflict, IndexChange, IndexRow, ROW_BYTES_MAX};
 use std::collections::BTreeSet;
@@ -126,6 +127,7 @@ fn permitted_row(ctx: &Ctx<'_>, args: Args<'_>, name: &[u8], needs: Access) -> R
 }
 
 fn commit(ctx: &mut Ctx<'_>, change: IndexChange, deletion: Option<Deletion>) -> Outcome {
+    let began = ctx.core.now();
     let proposer = match ctx.core.engine.mode {
         Mode::Emulated => {
             search_indexes::change(&ctx.core.disk, &|catalog| catalog.apply(&change)).map_err(refused)?;
@@ -158,7 +160,7 @@ fn commit(ctx: &mut Ctx<'_>, change: IndexChange, deletion: Option<Deletion>) ->
             }
         }
         match deletion {
-            Some(deletion) => delete_keys(search, deletion, resp).await,
+            Some(deletion) => delete_keys(search, deletion, resp, began).await,
             None => Ok(b"+OK\r\n".to_vec()),
         }
     };
@@ -168,12 +170,18 @@ fn commit(ctx: &mut Ctx<'_>, change: IndexChange, deletion: Option<Deletion>) ->
     Ok(())
 }
 
-async fn delete_keys(search: Arc<Search>, (schema, command): Deletion, resp: Resp) -> Result<Vec<u8>, Error> {
+async fn delete_keys(
+    search: Arc<Search>,
+    (schema, command): Deletion,
+    resp: Resp,
+    began: BootInstant,
+) -> Result<Vec<u8>, Error> {
     search
         .run(
             schema,
             command,
             Caller { resp, reads_replica: false, index_name: Vec::new(), reads_all_keys: false },
+            began,
         )
         .await
         .map_err(|failure| {

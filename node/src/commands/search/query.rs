@@ -74,8 +74,8 @@ fn run(ctx: &mut Ctx<'_>, args: Args<'_>, command: Command) -> Outcome {
     let reads_all_keys = acl_check::may_access_prefixes(ctx, args, &[Vec::new()], Access::READ);
     let caller =
         Caller { resp: ctx.out.resp(), index_name: args.at(1).to_vec(), reads_all_keys, reads_replica };
-    let mut reply = Box::pin(Arc::clone(&core.search).run(schema, command, caller));
     let began = core.now();
+    let mut reply = Box::pin(Arc::clone(&core.search).run(schema, command, caller, began));
     match reply.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
         Poll::Ready(reply) => {
             ctx.session.scripts.must_yield |= core.now().since(began) > YIELD_AFTER;
