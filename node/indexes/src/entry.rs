@@ -6,7 +6,7 @@ use capstan_node_store::registered::Registered;
 use capstan_proto::env::UnixMs;
 use capstan_search::definition::KeyType;
 use capstan_search::{Definition, Document, Error, JsonForm, JsonValue, Source, Value, limits, quoted};
-use capstan_type_json::read::{Content, Node};
+use capstan_type_json::read::{Content, Node, PathEvaluator};
 
 /// Up to this magnitude, an `f64` holds every integer.
 const EXACT_INTEGER_MAX: f64 = ((1u64 << f64::MANTISSA_DIGITS) - 1) as f64;
@@ -31,22 +31,30 @@ impl<'a> Contents<'a> {
     pub(crate) fn document(self, definition: &Definition) -> Result<Document, Error> {
         match self {
             Self::Hash(hash) => Document::from_hash(definition, |field| hash.get(&field.path)),
-            Self::Json(root) => Document::from_json(definition, |field| {
-                let matches = select(root, &field.path)?;
-                limits::DOCUMENT_BYTES.check(matches.iter().map(|node| node.size()).sum())?;
-                let indexed = matches.into_iter().map(|node| match node.content() {
-                    Content::Array => JsonValue::Array(node.elements().map(scalar).collect()),
-                    _ => scalar(node),
-                });
-                Ok(indexed.collect())
-            }),
+            Self::Json(root) => {
+                let mut evaluator = PathEvaluator::new(root);
+                Document::from_json(definition, |field| {
+                    let matches = select(&mut evaluator, &field.path)?;
+                    limits::DOCUMENT_BYTES.check(matches.iter().map(|node| node.size()).sum())?;
+                    let indexed = matches.into_iter().map(|node| match node.content() {
+                        Content::Array => JsonValue::Array(node.elements().map(scalar).collect()),
+                        _ => scalar(node),
+                    });
+                    Ok(indexed.collect())
+                })
+            }
         }
     }
 
     /// Returns whether `source` is a JSON path that may visit much more than it returns.
     pub(crate) fn is_searched_by(self, source: &Source) -> bool {
         let (Self::Json(_), Source::Path(path, _)) = (self, source) else { return false };
-        path.windows(2).any(|pair| matches!(pair, b".." | [_, b'*' | b'?' | b':' | b',']))
+        may_revisit(path) || path.iter().any(|byte| b"*:".contains(byte))
+    }
+
+    /// Returns whether `source` is a JSON path whose work is not bounded by the size of the document.
+    pub(crate) fn is_revisited_by(self, source: &Source) -> bool {
+        matches!((self, source), (Self::Json(_), Source::Path(path, _)) if may_revisit(path))
     }
 
     /// Returns the value for a `source` that [is loaded](Source::is_loaded).
@@ -60,11 +68,13 @@ impl<'a> Contents<'a> {
                 hash::Live { stored, now }.each(|name, value| fields.push((name.to_vec(), value.to_vec())));
                 Value::Fields(fields)
             }
-            (Self::Json(root), Source::Path(path, form)) => match (&select(root, path)?[..], form) {
-                ([], _) => Value::Missing,
-                ([first, ..], JsonForm::FirstMatch) => returned(*first),
-                (matches, JsonForm::AllMatches) => Value::Text(array_text(matches)?),
-            },
+            (Self::Json(root), Source::Path(path, form)) => {
+                match (&select(&mut PathEvaluator::new(root), path)?[..], form) {
+                    ([], _) => Value::Missing,
+                    ([first, ..], JsonForm::FirstMatch) => returned(*first),
+                    (matches, JsonForm::AllMatches) => Value::Text(array_text(matches)?),
+                }
+            }
             (Self::Json(root), Source::Everything(form)) => {
                 let text = if *form == JsonForm::FirstMatch { root.to_text() } else { array_text(&[root])? };
                 Value::Fields(vec![(b"$".to_vec(), text)])
@@ -74,8 +84,13 @@ impl<'a> Contents<'a> {
     }
 }
 
-fn select<'a>(root: Node<'a>, path: &[u8]) -> Result<Vec<Node<'a>>, Error> {
-    root.select(path).map_err(|why| path_error(path, &why))
+/// Returns whether `path` may have a recursive descent, a filter or a union, which can visit a value many times.
+fn may_revisit(path: &[u8]) -> bool {
+    path.windows(2).any(|pair| matches!(pair, b".." | [_, b'?' | b',']))
+}
+
+fn select<'a>(evaluator: &mut PathEvaluator<'a>, path: &[u8]) -> Result<Vec<Node<'a>>, Error> {
+    evaluator.select(path).map_err(|why| path_error(path, &why))
 }
 
 pub(crate) fn path_error(path: &[u8], why: &capstan_node_resp::Error) -> Error {

@@ -134,8 +134,11 @@ impl<'a> Loader<'a> {
         };
         let bytes = LOOKUP_BYTES + entry.map_or(0, Entry::allocated);
         let sources = request.columns.iter().map(|column| &column.source).chain(sort_source);
-        let work =
-            bytes * (1 + MATCHING_COST * sources.filter(|source| contents.is_searched_by(source)).count());
+        let work = if sources.clone().any(|source| contents.is_revisited_by(source)) {
+            usize::MAX
+        } else {
+            bytes * (1 + MATCHING_COST * sources.filter(|source| contents.is_searched_by(source)).count())
+        };
         pace.count_bytes(work)?;
         if work > SHORT_READ_BYTES_MAX {
             lane.keep();

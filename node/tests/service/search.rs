@@ -241,6 +241,20 @@ fn searches_follow_an_alias_to_its_next_index() {
 }
 
 #[test]
+fn paths_of_one_definition_share_their_limit_of_work() {
+    let (_node, mut client) = start(&[]);
+    let path = format!("${}.name", format!("[{}]", ["0"; 100].join(",")).repeat(3));
+    for (fields, indexed) in [(1, 1), (20, 0)] {
+        let schema: String = (0..fields).map(|number| format!(" {path} AS field{number} TAG")).collect();
+        run(
+            &mut client,
+            &format!("FLUSHALL; FT.CREATE index ON JSON SCHEMA{schema}; JSON.SET key $ [[[1]]]"),
+        );
+        assert_eq!(found(&mut client, "*").len(), indexed);
+    }
+}
+
+#[test]
 fn aggregation_shows_all_json_values_and_computes_with_the_first() {
     let (_node, mut client) = start(&[]);
     run(&mut client, "FT.CREATE index ON JSON SCHEMA $[0] AS sizes NUMERIC; JSON.SET key $ [[5,6],7]");

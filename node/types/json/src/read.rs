@@ -24,6 +24,20 @@ pub enum Content<'a> {
     Object,
 }
 
+/// Evaluates paths in one document. They share one limit of work, like the paths of one command.
+pub struct PathEvaluator<'a>(Search<'a>);
+
+impl<'a> PathEvaluator<'a> {
+    pub fn new(root: Node<'a>) -> Self {
+        Self(Search::new(root.0))
+    }
+
+    /// Returns the matches of `path`.
+    pub fn select(&mut self, path: &[u8]) -> Result<Vec<Node<'a>>, Error> {
+        Ok(self.0.all(&parse(path)?)?.into_iter().map(Node).collect())
+    }
+}
+
 pub fn check_path(path: &[u8]) -> Result<(), Error> {
     parse(path).map(drop)
 }
@@ -36,11 +50,6 @@ impl<'a> Node<'a> {
     /// Returns the root of `value`, if that is a JSON document.
     pub fn root(value: AnyValue<'a>) -> Option<Self> {
         value.view::<Document>().flatten().map(Self)
-    }
-
-    /// Returns the matches of `path` in this document.
-    pub fn select(self, path: &[u8]) -> Result<Vec<Self>, Error> {
-        Ok(Search::new(self.0).all(&parse(path)?)?.into_iter().map(Self).collect())
     }
 
     pub fn content(self) -> Content<'a> {
