@@ -52,6 +52,7 @@ impl Cursors {
         table.write(rows_per_read, out);
         let mut id = 0;
         if !table.is_empty() {
+            table.shrink_to_fit();
             let (bytes, mut cursors) = (table.memory_bytes(), self.0.lock());
             if cursors.len() >= CURSORS_MAX
                 || cursors.values().fold(bytes, |sum, cursor| sum + cursor.bytes) > BYTES_MAX

@@ -255,6 +255,18 @@ fn paths_of_one_definition_share_their_limit_of_work() {
 }
 
 #[test]
+fn names_of_loaded_fields_count_towards_the_memory_of_cursors() {
+    let (_node, mut client) = start(&[]);
+    run(&mut client, &format!("{CREATE}; HSET doc:1 size 1; HSET doc:2 size 2"));
+    let names = Vec::from_iter((0..1000).map(|number| format!("@{number:x<4000}")));
+    let mut command =
+        Vec::from_iter("FT.AGGREGATE index * WITHCURSOR COUNT 1 LOAD 1000".split(' ').map(str::as_bytes));
+    command.extend(names.iter().map(String::as_bytes));
+    let refusal = (0..70).map(|_| client.ask_args(&command)).find(|reply| reply.error().is_some());
+    assert!(refusal.expect("a refusal").error().is_some_and(|error| error.contains("Too many cursors")));
+}
+
+#[test]
 fn aggregation_shows_all_json_values_and_computes_with_the_first() {
     let (_node, mut client) = start(&[]);
     run(&mut client, "FT.CREATE index ON JSON SCHEMA $[0] AS sizes NUMERIC; JSON.SET key $ [[5,6],7]");

@@ -109,9 +109,16 @@ impl Table {
         self.rows.is_empty()
     }
 
-    /// Returns an estimate of the memory of the rows.
+    /// Returns an estimate of the memory of the rows and the names of their fields.
     pub fn memory_bytes(&self) -> usize {
-        self.rows.iter().map(|row| size_of::<Row>() + Value::bytes_of(row)).sum()
+        let names: usize = self.names.iter().map(|name| size_of_val(name) + name.len()).sum();
+        let values: usize = self.rows.iter().map(|row| Value::bytes_of(row)).sum();
+        names + values + self.rows.capacity() * size_of::<Row>()
+    }
+
+    /// Frees the room of the rows that were removed.
+    pub fn shrink_to_fit(&mut self) {
+        self.rows.shrink_to_fit();
     }
 
     /// Removes up to `count` rows, and writes them as a reply.
