@@ -64,23 +64,23 @@ failures() {
     /^(test .* FAILED|FAIL|SKIP|skipped|error|warning: |---- )/' "$1"
 }
 
-# read_cpu_seconds VARIABLE: sets it to the processor time of this shell's children that have ended, and of theirs.
-read_cpu_seconds() {
-  local fields
-  read -ra fields <"/proc/$BASHPID/stat"
-  printf -v "$1" %d $(((fields[15] + fields[16]) / 100))
+# run_command NAME NICENESS: runs the command of a step, and prints its exit code and its seconds of processor time. Call this
+# in a subshell, because the time covers all children of the shell.
+run_command() {
+  local code stat
+  # A shell starts background commands with SIGINT ignored, and tests stop servers with it.
+  env --default-signal=INT,QUIT nice -n "$2" timeout --kill-after=20 "${limit_of[$1]}" bash -c "exec ${command_of[$1]}" >"$logs/$1.log" 2>&1 &
+  echo $! >"$state/$1.pid"
+  wait $!
+  code=$?
+  read -ra stat <"/proc/$BASHPID/stat"
+  echo "$code $(((stat[15] + stat[16]) / 100))"
 }
 
 # step NAME [NICENESS]: runs a step with its time limit, prints its result and records it.
 step() {
-  local name=$1 limit=${limit_of[$1]} log=$logs/$1.log start=$SECONDS code p f s report cpu_before cpu_after
-  read_cpu_seconds cpu_before
-  # A shell starts background commands with SIGINT ignored, and tests stop servers with it.
-  env --default-signal=INT,QUIT nice -n "${2:-0}" timeout --kill-after=20 "$limit" bash -c "exec ${command_of[$name]}" >"$log" 2>&1 &
-  echo $! >"$state/$name.pid"
-  wait $!
-  code=$?
-  read_cpu_seconds cpu_after
+  local name=$1 limit=${limit_of[$1]} log=$logs/$1.log start=$SECONDS code cpu_seconds p f s report
+  read -r code cpu_seconds < <(run_command "$name" "${2:-0}")
   rm -f "$state/$name.pid"
   read -r p f s < <(count "$log")
   case $code in
@@ -95,7 +95,7 @@ step() {
   # Printed in one piece: another step may end at the same moment.
   report=$(
     printf '== %-16s %4d s, CPU %4d s, done at %2d:%02d  %d passed, %d failed, %d skipped' \
-      "$name" $((SECONDS - start)) $((cpu_after - cpu_before)) $((SECONDS / 60)) $((SECONDS % 60)) "$p" "$f" "$s"
+      "$name" $((SECONDS - start)) "$cpu_seconds" $((SECONDS / 60)) $((SECONDS % 60)) "$p" "$f" "$s"
     ((code == 124 || code == 137)) && printf '  (cut off after %d s)' "$limit"
     echo
     if ((f > 0)); then
