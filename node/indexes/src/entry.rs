@@ -5,7 +5,9 @@ use capstan_node_store::object::{self, Collection, Hash, hash};
 use capstan_node_store::registered::Registered;
 use capstan_proto::env::UnixMs;
 use capstan_search::definition::KeyType;
-use capstan_search::{Definition, Document, Error, JsonForm, JsonValue, Source, Value, limits, quoted};
+use capstan_search::{
+    Definition, Document, Error, Fields, JsonForm, JsonValue, Source, Value, limits, quoted,
+};
 use capstan_type_json::read::{Content, Node, PathEvaluator};
 
 /// Up to this magnitude, an `f64` holds every integer.
@@ -64,8 +66,10 @@ impl<'a> Contents<'a> {
                 .get(field)
                 .map_or(Value::Missing, |value| Value::Text(value.to_vec())),
             (Self::Hash(stored), Source::Everything(_)) => {
-                let mut fields = Vec::with_capacity(stored.len());
-                hash::Live { stored, now }.each(|name, value| fields.push((name.to_vec(), value.to_vec())));
+                let (live, mut bytes) = (hash::Live { stored, now }, 0);
+                live.each(|name, value| bytes += name.len() + value.len());
+                let mut fields = Fields::with_capacity(stored.len(), bytes);
+                live.each(|name, value| fields.push(name, value));
                 Value::Fields(fields)
             }
             (Self::Json(root), Source::Path(path, form)) => {
@@ -77,7 +81,9 @@ impl<'a> Contents<'a> {
             }
             (Self::Json(root), Source::Everything(form)) => {
                 let text = if *form == JsonForm::FirstMatch { root.to_text() } else { array_text(&[root])? };
-                Value::Fields(vec![(b"$".to_vec(), text)])
+                let mut fields = Fields::with_capacity(1, 1 + text.len());
+                fields.push(b"$", &text);
+                Value::Fields(fields)
             }
             _ => Value::Missing,
         })

@@ -43,4 +43,4 @@ pub use hits::{Hit, Hits, Page};
 pub use index::{Index, Scope, View};
 pub use request::Request;
 pub use scorer::Statistics;
-pub use value::{Column, JsonForm, Source, Value};
+pub use value::{Column, Fields, JsonForm, Source, Value};

@@ -1,7 +1,7 @@
 //! Writes the replies of FT.SEARCH and FT.AGGREGATE, in RESP2 and RESP3.
 
 use crate::value::rounded_text;
-use crate::{Hit, Page, Request, Source, Value};
+use crate::{Fields, Hit, Page, Request, Source, Value};
 use capstan_node_resp::numbers::double;
 use capstan_node_resp::{Reply, Resp};
 
@@ -73,21 +73,25 @@ pub(crate) fn write_results(
 pub(crate) fn write_fields(names: &[&[u8]], values: &[Value], out: &mut Reply) {
     let named =
         || names.iter().zip(values).filter(|(_, value)| !matches!(value, Value::Missing | Value::Fields(_)));
+    let named_count = named().count();
     let others = || {
-        let fields =
-            values.iter().flat_map(|value| if let Value::Fields(fields) = value { &fields[..] } else { &[] });
-        fields.filter(|(name, _)| named().all(|(other, _)| other != name))
+        let fields = values
+            .iter()
+            .filter_map(|value| if let Value::Fields(fields) = value { Some(fields) } else { None });
+        fields
+            .flat_map(Fields::iter)
+            .filter(|(name, _)| named_count == 0 || named().all(|(other, _)| other != name))
     };
     label("extra_attributes", out);
-    out.map(named().count() + others().count());
+    out.map(named_count + others().count());
     for (name, value) in named() {
         out.bulk(name);
         write_value(value, out);
     }
-    for (name, value) in others() {
+    others().for_each(|(name, value)| {
         out.bulk(name);
         out.bulk(value);
-    }
+    });
 }
 
 fn write_value(value: &Value, out: &mut Reply) {

@@ -13,11 +13,43 @@ pub enum Value {
     Text(Vec<u8>),
     List(Vec<Self>),
     /// The names and values of [`Source::Everything`].
-    Fields(Vec<(Vec<u8>, Vec<u8>)>),
+    Fields(Fields),
     Null,
     /// Left out of the reply.
     #[default]
     Missing,
+}
+
+/// Pairs of a name and a value, in one allocation.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Fields {
+    /// Each name and each value, after its length as a little-endian `u32`.
+    bytes: Vec<u8>,
+}
+
+impl Fields {
+    /// Makes room for `count` fields, whose names and values have `bytes` in all.
+    pub fn with_capacity(count: usize, bytes: usize) -> Self {
+        Self { bytes: Vec::with_capacity(count * 2 * size_of::<u32>() + bytes) }
+    }
+
+    #[inline]
+    pub fn push(&mut self, name: &[u8], value: &[u8]) {
+        for string in [name, value] {
+            self.bytes.extend_from_slice(&(string.len() as u32).to_le_bytes());
+            self.bytes.extend_from_slice(string);
+        }
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (&[u8], &[u8])> {
+        let mut bytes = &self.bytes[..];
+        let mut next_string = move || {
+            let len;
+            (len, bytes) = bytes.split_first_chunk()?;
+            bytes.split_off(..u32::from_le_bytes(*len) as usize)
+        };
+        std::iter::from_fn(move || next_string().zip(next_string()))
+    }
 }
 
 /// A named value of each hit.
@@ -95,9 +127,7 @@ impl Value {
         let allocated = values.iter().map(|value| match value {
             Self::Text(text) => text.len(),
             Self::List(elements) => Self::bytes_of(elements),
-            Self::Fields(fields) => {
-                fields.iter().map(|pair| size_of_val(pair) + pair.0.len() + pair.1.len()).sum()
-            }
+            Self::Fields(fields) => fields.bytes.capacity(),
             Self::Number(_) | Self::Null | Self::Missing => 0,
         });
         size_of_val(values) + allocated.sum::<usize>()

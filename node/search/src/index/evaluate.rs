@@ -3,10 +3,10 @@
 //! Each clause gets the candidates that are left, and returns a subset. An intersection runs its cheap clauses
 //! first, so that phrases and vectors read few records.
 
-use super::id_set::Union;
+use super::id_set::{IdSet, Union};
 use super::record::Record;
-use super::terms::{PhraseFinder, TermIndex};
-use super::{FieldIndex, Id, Search};
+use super::terms::PhraseFinder;
+use super::{FieldIndex, Search};
 use crate::geo::Point;
 use crate::query::{Filter, NumberRange, Pattern};
 use crate::{Error, packed};
@@ -18,7 +18,7 @@ const IDS_PER_RECORD_READ: usize = 16;
 
 type Matches = Result<RoaringBitmap, Error>;
 
-impl Search<'_> {
+impl<'a> Search<'a> {
     /// Returns the matches of the query. KNN leaves out the keys that lack its vector.
     pub(super) fn matches(&mut self, visible: &RoaringBitmap) -> Matches {
         let query = &self.request.query;
@@ -42,7 +42,7 @@ impl Search<'_> {
             Filter::Optional(_) => found = candidates.clone(),
             Filter::Weighted(clause, _) => return self.evaluate(clause, candidates),
             Filter::Absent { field, absence } => {
-                let mut union = Union::within(candidates);
+                let mut union = self.union_within(candidates);
                 let set = index
                     .absent
                     .iter()
@@ -63,16 +63,19 @@ impl Search<'_> {
                 }
             }
             Filter::Tags { field, any_of } => {
-                let mut union = Union::within(candidates);
-                any_of.iter().try_for_each(|tag| self.add_matches(*field, tag, None, &mut union))?;
+                let mut union = self.union_within(candidates);
+                for tag in any_of {
+                    let mut sets = self.matching_sets(*field, tag, None)?;
+                    self.add_sets(&mut sets, &mut union)?;
+                }
                 found = union.finish();
             }
             Filter::Word { fields, pattern, stem } => {
-                let mut union = Union::within(candidates);
+                let mut sets = Vec::new();
                 for field in fields.positions(&index.definition) {
-                    self.add_matches(field, pattern, stem.as_deref(), &mut union)?;
+                    sets.extend(self.matching_sets(field, pattern, stem.as_deref())?);
                 }
-                found = union.finish();
+                return self.union_of(&mut sets, candidates);
             }
             Filter::Phrase { fields, words } => {
                 for field in fields.positions(&index.definition) {
@@ -88,6 +91,14 @@ impl Search<'_> {
         Ok(found)
     }
 
+    pub(super) fn is_everything(&self, ids: &RoaringBitmap) -> bool {
+        ids.len() == self.index.records.len() as u64
+    }
+
+    fn union_within<'c>(&self, candidates: &'c RoaringBitmap) -> Union<'c> {
+        Union::within((!self.is_everything(candidates)).then_some(candidates))
+    }
+
     fn intersection(&mut self, clauses: &[Filter], candidates: &RoaringBitmap) -> Matches {
         let mut clauses = Vec::from_iter(clauses);
         clauses.sort_by_cached_key(|clause| cost_class(clause));
@@ -96,33 +107,32 @@ impl Search<'_> {
         others.iter().try_fold(remaining, |remaining, clause| self.evaluate(clause, &remaining))
     }
 
-    /// Adds the records with a term in `field` that matches `pattern` or has `stem`.
-    fn add_matches(
+    /// Returns the records of each term in `field` that matches `pattern` or has `stem`.
+    fn matching_sets(
         &mut self,
         field: usize,
         pattern: &Pattern,
         stem: Option<&[u8]>,
-        union: &mut Union<'_>,
-    ) -> Result<(), Error> {
-        let Some(index) = self.index.fields[field].terms() else { return Ok(()) };
+    ) -> Result<Vec<&'a IdSet>, Error> {
+        let Some(index) = self.index.fields[field].terms() else { return Ok(Vec::new()) };
         let mut terms = index.matching(pattern, &mut self.deadline)?;
         if let Some(stem) = stem {
             terms.extend(index.inflections(stem).into_iter().chain(index.find_stem(stem)));
             terms.sort_unstable();
             terms.dedup();
         }
-        terms.into_iter().try_for_each(|term| self.add_records(index, term, union))
+        Ok(terms.into_iter().map(|term| index.records_of(term)).collect())
     }
 
-    pub(super) fn add_records(
-        &mut self,
-        index: &TermIndex,
-        term: Id,
-        union: &mut Union<'_>,
-    ) -> Result<(), Error> {
-        let records = index.records_of(term);
-        union.add_set(records);
-        self.deadline.count_steps(records.len())
+    pub(super) fn union_of(&mut self, sets: &mut [&IdSet], candidates: &RoaringBitmap) -> Matches {
+        let mut union = self.union_within(candidates);
+        self.add_sets(sets, &mut union).map(|()| union.finish())
+    }
+
+    /// Adds the small sets first, because each merge copies what was found before.
+    fn add_sets(&mut self, sets: &mut [&IdSet], union: &mut Union<'_>) -> Result<(), Error> {
+        sets.sort_unstable_by_key(|set| set.len());
+        sets.iter().try_for_each(|set| self.deadline.count_steps(set.len()).map(|()| union.add_set(set)))
     }
 
     fn phrase(&mut self, field: usize, words: &[Vec<u8>], candidates: &RoaringBitmap) -> Matches {
@@ -135,9 +145,8 @@ impl Search<'_> {
         terms.sort_by_key(|term| index.records_of(*term).len());
         let mut remaining = None;
         for term in terms {
-            let mut union = Union::within(remaining.as_ref().unwrap_or(candidates));
-            self.add_records(index, term, &mut union)?;
-            remaining = Some(union.finish());
+            remaining =
+                Some(self.union_of(&mut [index.records_of(term)], remaining.as_ref().unwrap_or(candidates))?);
         }
         self.scan(&remaining.unwrap_or_default(), |record| finder.is_in(record.values(field)))
     }
@@ -155,7 +164,7 @@ impl Search<'_> {
                 packed::numbers(record.values(field)).any(|number| range.contains(&number))
             });
         }
-        let mut union = Union::within(candidates);
+        let mut union = self.union_within(candidates);
         for slice in slices {
             self.deadline.count_steps(slice.len())?;
             union.add_ids(slice.iter().map(|entry| entry.record));

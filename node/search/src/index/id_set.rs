@@ -119,7 +119,8 @@ pub(super) fn to_vec(ids: &RoaringBitmap) -> Vec<Id> {
 
 /// Collects the candidates that are in at least one of many sets.
 pub(super) struct Union<'a> {
-    candidates: &'a RoaringBitmap,
+    /// `None` if every record is a candidate.
+    candidates: Option<&'a RoaringBitmap>,
     found: RoaringBitmap,
     /// Ids in any order, which are cheaper to add together.
     pending: Vec<Id>,
@@ -129,7 +130,7 @@ impl<'a> Union<'a> {
     /// Bounds the memory of a query that names the same sets many times.
     const PENDING_IDS_MAX: usize = if cfg!(test) { 32 } else { 1 << 16 };
 
-    pub(super) fn within(candidates: &'a RoaringBitmap) -> Self {
+    pub(super) fn within(candidates: Option<&'a RoaringBitmap>) -> Self {
         Self { candidates, found: RoaringBitmap::new(), pending: Vec::new() }
     }
 
@@ -137,7 +138,15 @@ impl<'a> Union<'a> {
         match set {
             IdSet::One(id) => self.add_ids([*id]),
             IdSet::List(ids) => self.add_ids(ids.iter().copied()),
-            IdSet::Bitmap { ids, .. } => self.add_found(&**ids & self.candidates),
+            IdSet::Bitmap { ids, .. } => {
+                if self.found.is_empty() {
+                    self.add_pending();
+                }
+                match self.candidates {
+                    Some(candidates) => self.add_found(&**ids & candidates),
+                    None => self.found |= &**ids,
+                }
+            }
         }
     }
 
@@ -161,7 +170,7 @@ impl<'a> Union<'a> {
         let Some(highest) = self.pending.iter().max() else { return };
         let dense_bytes = *highest as usize / 8 + 1;
         // Setting bits is faster than sorting, unless the ids are sparse.
-        let ids = if dense_bytes <= 32 * self.pending.len() {
+        let mut ids = if dense_bytes <= 32 * self.pending.len() {
             let mut bits = vec![0u8; dense_bytes];
             self.pending.iter().for_each(|id| bits[*id as usize / 8] |= 1 << (id % 8));
             RoaringBitmap::from_lsb0_bytes(0, &bits)
@@ -170,7 +179,10 @@ impl<'a> Union<'a> {
             self.pending.dedup();
             RoaringBitmap::from_sorted_iter(self.pending.iter().copied()).unwrap_or_default()
         };
-        self.add_found(ids & self.candidates);
+        if let Some(candidates) = self.candidates {
+            ids &= candidates;
+        }
+        self.add_found(ids);
         self.pending.clear();
     }
 }

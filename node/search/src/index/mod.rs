@@ -7,6 +7,7 @@
 mod dictionary;
 mod evaluate;
 mod id_set;
+mod key_code;
 mod numbers;
 mod record;
 mod score;
@@ -28,6 +29,7 @@ use capstan_base::slot_set::SlotSet;
 use capstan_base::time::UnixMs;
 use hashbrown::HashMap;
 use id_set::IdSet;
+use key_code::Pivot;
 use numbers::NumberIndex;
 use record::{NEVER, Record};
 use std::sync::Arc;
@@ -43,6 +45,8 @@ pub struct Index {
     records: Table<Record>,
     /// The sum of the records' allocations.
     record_bytes: usize,
+    /// The first key that was inserted since the index was last empty.
+    pivot: Pivot,
     /// One for each field of the definition.
     fields: Vec<FieldIndex>,
     /// The records in which a field with INDEXMISSING or INDEXEMPTY has that absence.
@@ -95,6 +99,7 @@ impl Index {
             definition,
             records,
             record_bytes: 0,
+            pivot: Pivot::default(),
             absent,
             expiries,
             text_length: 0,
@@ -133,6 +138,9 @@ impl Index {
         let term_counts = self.fields.iter().filter_map(FieldIndex::terms).map(TermIndex::len);
         limits::ENTRIES.check(term_counts.fold(self.records.len() + 1, usize::max))?;
         limits::DOCUMENT_BYTES.check(key.len())?;
+        if self.records.len() == 0 {
+            self.pivot = Pivot::new(key);
+        }
         let record = self.record_of(key, document, expires);
         let (id, old) = match self.records.find(key) {
             Some(id) => (id, std::mem::replace(&mut self.records[id], record)),
@@ -175,6 +183,7 @@ impl Index {
         Record {
             bytes: Record::lay_out(&bytes),
             repeated_words,
+            key_code: self.pivot.code_of(key),
             slot: Slot::of_key(key),
             expires: expires.unwrap_or(NEVER),
             text_length: length as u32,

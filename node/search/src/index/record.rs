@@ -2,6 +2,7 @@
 
 use super::Id;
 use super::id_set::to_vec;
+use super::key_code::KeyCode;
 use super::table::{Named, Table};
 use crate::query::QueryVector;
 use crate::scorer::TextSize;
@@ -21,7 +22,8 @@ pub(super) struct Record {
     /// field. They are as in a [`crate::Document`], except that ids stand for words and tags.
     pub(super) bytes: Box<[u8]>,
     /// For each word that occurs twice in a field, its [`word_bit`]. Scoring reads `bytes` only for such words.
-    pub(super) repeated_words: u64,
+    pub(super) repeated_words: u32,
+    pub(super) key_code: KeyCode,
     pub(super) slot: Slot,
     pub(super) expires: UnixMs,
     /// The parts of a [`TextSize`], which fill the padding here.
@@ -38,8 +40,8 @@ const fn offset_width(len: usize) -> usize {
     }
 }
 
-pub(super) const fn word_bit(word: Id) -> u64 {
-    1 << (word % u64::BITS)
+pub(super) const fn word_bit(word: Id) -> u32 {
+    1 << (word % u32::BITS)
 }
 
 /// Reads both ends of `records`, so that their cache misses overlap before they are processed one by one.
@@ -71,6 +73,7 @@ impl Default for Record {
             expires: NEVER,
             text_length: 0,
             repeated_words: 0,
+            key_code: KeyCode::default(),
             frequency_max: 0,
         }
     }

@@ -4,29 +4,77 @@
 //! itself, its stem, and the other words with that stem are three terms, so an exact match ranks higher. A
 //! clause without words counts like one word of rarity 1 if it is optional, weighted, or the whole query.
 
-use super::id_set::{Union, to_vec};
-use super::record::word_bit;
+use super::id_set::to_vec;
+use super::key_code::KeyCode;
+use super::record::{PREFETCHED_RECORDS, Record, prefetch, word_bit};
 use super::terms::{TermIndex, count_occurrences};
 use super::{Id, Search};
 use crate::Error;
 use crate::deadline::Deadline;
 use crate::query::{Filter, TextFields};
-use crate::scorer::{Scorer, Statistics};
+use crate::scorer::{Scorer, Statistics, TextSize};
 use roaring::RoaringBitmap;
-
-/// Up to this number of words are counted one by one, mostly without reading a text. For more, each text is read once.
-const SEPARATE_WORDS_MAX: usize = if cfg!(test) { 2 } else { 8 };
+use std::cmp::Ordering;
 
 /// Words that are counted as one: for each field, its position and the ascending ids of the words.
 type ScoredTerm = Vec<(usize, Vec<Id>)>;
 type FindWords<'f> = &'f dyn Fn(&TermIndex, &mut Deadline<'_>) -> Result<Vec<Id>, Error>;
+
+/// A match with its score. It copies what ranking needs from its record, which is then read only once.
+#[derive(Clone, Copy)]
+pub(super) struct Scored {
+    pub(super) id: Id,
+    key_code: KeyCode,
+    pub(super) score: f64,
+    text_size: TextSize,
+    repeated_words: u32,
+    /// How many words of the current term are in the current field, or [`REPEATED`].
+    words_found: u32,
+}
+
+impl Scored {
+    /// Puts the higher score first, and then the lower key as far as the codes tell.
+    #[inline]
+    pub(super) fn compare(&self, other: &Self) -> Ordering {
+        other
+            .score
+            .partial_cmp(&self.score)
+            .unwrap_or(Ordering::Equal)
+            .then(self.key_code.cmp(&other.key_code))
+    }
+}
+
+/// Marks a match whose text must be read, because it may have a word more than once.
+const REPEATED: u32 = u32::MAX;
+/// The most matches that one step skips on the way to an id.
+const LONG_STRIDE: usize = if cfg!(test) { 9 } else { 256 };
 
 struct Scores<'a> {
     statistics: &'a Statistics,
     /// The position of the next term in `statistics`.
     next_term: usize,
     /// In ascending order of the ids.
-    sums: Vec<(Id, f64)>,
+    matches: Vec<Scored>,
+    /// For each match, the weighted frequency of the current term.
+    frequencies: Vec<f64>,
+}
+
+impl Scores<'_> {
+    /// Calls `visit` with each match that is among the ascending `ids`, and with its position.
+    fn for_each(&mut self, ids: &[Id], mut visit: impl FnMut(usize, &mut Scored)) {
+        let mut position = 0;
+        for id in ids {
+            for stride in [LONG_STRIDE, LONG_STRIDE.isqrt(), 1] {
+                while self.matches.get(position + stride - 1).is_some_and(|other| other.id < *id) {
+                    position += stride;
+                }
+            }
+            if let Some(found) = self.matches.get_mut(position).filter(|other| other.id == *id) {
+                visit(position, found);
+                position += 1;
+            }
+        }
+    }
 }
 
 impl Search<'_> {
@@ -49,7 +97,7 @@ impl Search<'_> {
         counts: &mut Vec<u64>,
     ) -> Result<(), Error> {
         for term in self.scored_terms(filter)? {
-            counts.push(self.records_with(&term, visible)?.len());
+            counts.push(self.count_records(&term, visible)?);
         }
         filter.scored_clauses().iter().try_for_each(|clause| self.count_keys(clause, visible, counts))
     }
@@ -59,19 +107,20 @@ impl Search<'_> {
         &mut self,
         matches: &RoaringBitmap,
         statistics: &Statistics,
-    ) -> Result<Vec<(Id, f64)>, Error> {
-        let mut scores = Scores {
-            statistics,
-            next_term: 0,
-            sums: to_vec(matches).into_iter().map(|id| (id, 0.0)).collect(),
-        };
+    ) -> Result<Vec<Scored>, Error> {
+        let unscored = to_vec(matches).into_iter().map(|id| {
+            let record @ &Record { key_code, repeated_words, .. } = &self.index.records[id];
+            Scored { id, key_code, score: 0.0, text_size: record.text_size(), repeated_words, words_found: 0 }
+        });
+        let mut scores =
+            Scores { statistics, next_term: 0, matches: unscored.collect(), frequencies: Vec::new() };
         let filter = if self.request.scorer == Scorer::Constant {
             &Filter::EVERYTHING
         } else {
             &self.request.query.filter
         };
         self.add_at_least_one_term(filter, matches, self.index.definition.default_score, &mut scores)?;
-        Ok(scores.sums)
+        Ok(scores.matches)
     }
 
     fn add_at_least_one_term(
@@ -82,10 +131,19 @@ impl Search<'_> {
         scores: &mut Scores<'_>,
     ) -> Result<(), Error> {
         if filter.is_scored() {
-            self.add_clause(filter, matches, weight, scores)
-        } else {
-            self.add_term(to_vec(matches).into_iter().map(|id| (id, 1.0)), weight, scores)
+            return self.add_clause(filter, matches, weight, scores);
         }
+        self.deadline.count_steps(matches.len() as usize / 4)?;
+        let (scorer, mean_length) = (self.request.scorer, scores.statistics.mean_length());
+        let add = |scored: &mut Scored| {
+            scored.score += weight * scorer.relevance(1.0, scored.text_size, mean_length)
+        };
+        if matches.len() == scores.matches.len() as u64 {
+            scores.matches.iter_mut().for_each(add);
+        } else {
+            scores.for_each(&to_vec(matches), |_, scored| add(scored));
+        }
+        Ok(())
     }
 
     /// Adds the score of `filter` to its `matches`. It visits the terms in the order of `count_keys`.
@@ -99,8 +157,7 @@ impl Search<'_> {
         for term in self.scored_terms(filter)? {
             let rarity = self.request.scorer.rarity(scores.statistics, scores.next_term);
             scores.next_term += 1;
-            let frequencies = self.frequencies(&term, matches)?;
-            self.add_term(frequencies.into_iter(), weight * rarity, scores)?;
+            self.add_term(&term, matches, weight * rarity, scores)?;
         }
         for clause in filter.scored_clauses() {
             match filter {
@@ -128,76 +185,76 @@ impl Search<'_> {
         Ok(())
     }
 
-    /// Returns those of `matches` that have `term`, in ascending order, with its weighted frequency.
-    fn frequencies(&mut self, term: &ScoredTerm, matches: &RoaringBitmap) -> Result<Vec<(Id, f64)>, Error> {
-        let mut frequencies = Vec::new();
+    /// Adds the score of `term` to those of `matches` that have it.
+    fn add_term(
+        &mut self,
+        term: &ScoredTerm,
+        matches: &RoaringBitmap,
+        weight: f64,
+        scores: &mut Scores<'_>,
+    ) -> Result<(), Error> {
+        scores.frequencies.resize(scores.matches.len(), 0.0);
+        let mut with_term = Vec::new();
         for (field, words) in term {
-            let weight = self.index.definition.fields[*field].weight();
-            frequencies.extend(
-                self.occurrences(*field, words, matches)?.into_iter().map(|(id, count)| (id, weight * count)),
-            );
-            sum_by_id(&mut frequencies);
+            let field_weight = self.index.definition.fields[*field].weight();
+            let mut positions = self.count_words(*field, words, matches, scores)?;
+            positions.retain(|position| {
+                let (frequency, scored) =
+                    (&mut scores.frequencies[*position], &mut scores.matches[*position]);
+                let was_absent = *frequency == 0.0;
+                *frequency += field_weight * f64::from(std::mem::take(&mut scored.words_found));
+                was_absent && *frequency > 0.0
+            });
+            with_term.push(positions);
         }
-        Ok(frequencies)
+        let (scorer, mean_length) = (self.request.scorer, scores.statistics.mean_length());
+        with_term.iter().flatten().for_each(|position| {
+            let (frequency, scored) =
+                (std::mem::take(&mut scores.frequencies[*position]), &mut scores.matches[*position]);
+            scored.score += weight * scorer.relevance(frequency, scored.text_size, mean_length);
+        });
+        Ok(())
     }
 
-    /// Returns those of `matches` that have one of `words` in `field`, in ascending order, with the number of times.
-    fn occurrences(
+    /// Sets `words_found` in those of `matches` that have one of `words` in `field`, and returns their positions.
+    fn count_words(
         &mut self,
         field: usize,
         words: &[Id],
         matches: &RoaringBitmap,
-    ) -> Result<Vec<(Id, f64)>, Error> {
-        let (records, mut counts) = (&self.index.records, Vec::new());
-        let Some(terms) = self.index.fields[field].terms() else { return Ok(counts) };
-        if words.len() > SEPARATE_WORDS_MAX {
-            records.for_each(
-                &self.records_with(&vec![(field, words.to_vec())], matches)?,
-                &mut |id, record| {
-                    counts.push((id, count_occurrences(record.values(field), words) as f64));
-                    self.deadline.count_steps(record.values(field).len())
-                },
-            )?;
-            return Ok(counts);
-        }
-        for word in words {
-            let ids = terms.records_of(*word).within(matches);
-            self.deadline.count_steps(1 + ids.len())?;
-            // Reading all marks first lets the cache misses overlap.
-            let marks = Vec::from_iter(ids.iter().map(|id| records[*id].repeated_words));
-            for (id, mark) in ids.into_iter().zip(marks) {
-                let mut count = 1;
-                if mark & word_bit(*word) != 0 {
-                    self.deadline.count_steps(records[id].values(field).len() / 4)?;
-                    count = count_occurrences(records[id].values(field), &[*word]);
-                }
-                counts.push((id, count as f64));
-            }
-        }
-        sum_by_id(&mut counts);
-        Ok(counts)
-    }
-
-    /// Adds the score of a term with these `frequencies`.
-    fn add_term(
-        &mut self,
-        frequencies: impl Iterator<Item = (Id, f64)>,
-        weight: f64,
         scores: &mut Scores<'_>,
-    ) -> Result<(), Error> {
-        self.deadline.count_steps(scores.sums.len() / 8)?;
-        let (mut sums, mean_length) = (scores.sums.iter_mut(), scores.statistics.mean_length());
-        for (id, frequency) in frequencies {
-            if let Some((_, sum)) = sums.find(|(other, _)| *other == id) {
-                *sum += weight
-                    * self.request.scorer.relevance(
-                        frequency,
-                        self.index.records[id].text_size(),
-                        mean_length,
-                    );
+    ) -> Result<Vec<usize>, Error> {
+        let (records, mut positions, mut repeating) = (&self.index.records, Vec::new(), Vec::new());
+        let Some(terms) = self.index.fields[field].terms() else { return Ok(positions) };
+        let has_all_matches = matches.len() == scores.matches.len() as u64;
+        for word in words {
+            let ids = terms.records_of(*word);
+            let ids = if has_all_matches && ids.len() <= scores.matches.len() {
+                ids.to_vec()
+            } else {
+                ids.within(matches)
+            };
+            self.deadline.count_steps(1 + 2 * ids.len() + scores.matches.len() / LONG_STRIDE)?;
+            positions.reserve(ids.len());
+            scores.for_each(&ids, |position, scored| {
+                if scored.words_found == 0 {
+                    positions.push(position);
+                }
+                if scored.repeated_words & word_bit(*word) == 0 {
+                    scored.words_found = scored.words_found.saturating_add(1);
+                } else if std::mem::replace(&mut scored.words_found, REPEATED) != REPEATED {
+                    repeating.push((position, &records[scored.id]));
+                }
+            });
+        }
+        for batch in repeating.chunks(PREFETCHED_RECORDS) {
+            prefetch(batch.iter().map(|(_, record)| *record));
+            for (position, record) in batch {
+                self.deadline.count_steps(record.values(field).len() / 2)?;
+                scores.matches[*position].words_found = count_occurrences(record.values(field), words) as u32;
             }
         }
-        Ok(())
+        Ok(positions)
     }
 
     /// Returns the terms of a word or a phrase. Their number depends only on the query.
@@ -233,22 +290,15 @@ impl Search<'_> {
         Ok(term)
     }
 
-    fn records_with(
-        &mut self,
-        term: &ScoredTerm,
-        candidates: &RoaringBitmap,
-    ) -> Result<RoaringBitmap, Error> {
-        let mut union = Union::within(candidates);
+    fn count_records(&mut self, term: &ScoredTerm, visible: &RoaringBitmap) -> Result<u64, Error> {
+        let mut sets = Vec::new();
         for (field, words) in term {
             let Some(index) = self.index.fields[*field].terms() else { continue };
-            words.iter().try_for_each(|word| self.add_records(index, *word, &mut union))?;
+            sets.extend(words.iter().map(|word| index.records_of(*word)));
         }
-        Ok(union.finish())
+        match sets[..] {
+            [only] if self.is_everything(visible) => Ok(only.len() as u64),
+            _ => Ok(self.union_of(&mut sets, visible)?.len()),
+        }
     }
-}
-
-/// Sorts `values` by id, and adds up those of each id in their order.
-fn sum_by_id(values: &mut Vec<(Id, f64)>) {
-    values.sort_by_key(|(id, _)| *id);
-    values.dedup_by(|later, earlier| (later.0 == earlier.0).then(|| earlier.1 += later.1).is_some());
 }

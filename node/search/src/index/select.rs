@@ -1,12 +1,14 @@
 //! Counts the matches of a search, and keeps those that can be on the requested page.
 
-use super::record::{PREFETCHED_RECORDS, Record, prefetch};
+use super::record::Record;
+use super::score::Scored;
 use super::table::Named;
 use super::{FieldIndex, Id, Search};
 use crate::hits::{Hit, Hits, Rank, SortValue};
 use crate::request::{Order, SortBy};
 use crate::{Error, Source, Statistics, Value, limits, packed};
 use roaring::RoaringBitmap;
+use std::cmp::Ordering;
 
 /// The work of ranking a match and of reporting a hit. It is counted beforehand, so that a search that is too
 /// long for its thread stops early.
@@ -20,59 +22,64 @@ impl<'a> Search<'a> {
         if count == 0 {
             return Ok(Hits { total, best: Vec::new() });
         }
-        let chosen = if request.keeps_all_matches {
-            limits::LOADED_MATCHES.check(total)?;
-            matches
-        } else if total <= count {
-            matches
+        let count =
+            if request.keeps_all_matches { limits::LOADED_MATCHES.check(total)? } else { count.min(total) };
+        self.deadline.count_steps(count * STEPS_PER_HIT)?;
+        let chosen = if order.by == SortBy::Score {
+            self.best_by_score(matches, count, statistics)?
         } else {
-            &self.best(matches, count, order, statistics)?
+            let ids = if count == total { matches } else { &self.best_by_value(matches, count, order)? };
+            if request.has_scores {
+                self.scores(ids, statistics)?.iter().map(|scored| (scored.id, scored.score)).collect()
+            } else {
+                ids.iter().map(|id| (id, 0.0)).collect()
+            }
         };
-        self.deadline.count_steps(chosen.len() as usize * STEPS_PER_HIT)?;
-        let is_scored = request.has_scores || order.by == SortBy::Score;
-        let mut scores = if is_scored { self.scores(chosen, statistics)? } else { Vec::new() }.into_iter();
-        let (mut best, mut bytes) = (Vec::with_capacity(chosen.len() as usize), 0);
-        for id in chosen {
-            let hit = self.hit(&self.index.records[id], scores.next().map_or(0.0, |(_, score)| score))?;
+        let (mut best, mut bytes) = (Vec::with_capacity(count), 0);
+        for (id, score) in chosen {
+            let hit = self.hit(&self.index.records[id], score)?;
             bytes = limits::RESULT_BYTES.check(bytes + hit.key.len() + Value::bytes_of(&hit.values))?;
             best.push(hit);
         }
         Ok(Hits { total, best })
     }
 
-    /// Returns the first `count` of `matches` in `order`.
-    fn best(
+    /// Returns the `count` best of `matches`, with their scores.
+    fn best_by_score(
+        &mut self,
+        matches: &RoaringBitmap,
+        count: usize,
+        statistics: &Statistics,
+    ) -> Result<Vec<(Id, f64)>, Error> {
+        self.deadline.count_steps(matches.len() as usize * STEPS_PER_MATCH)?;
+        let records = &self.index.records;
+        let mut best = Best::new(count, |left: &Scored, right: &Scored| {
+            left.compare(right).then_with(|| records[left.id].name().cmp(records[right.id].name()))
+        });
+        for scored in &self.scores(matches, statistics)? {
+            if best.cutoff.as_ref().is_none_or(|cutoff| scored.compare(cutoff).is_le()) {
+                best.offer(*scored);
+            }
+        }
+        Ok(best.finish().iter().map(|scored| (scored.id, scored.score)).collect())
+    }
+
+    /// Returns the first `count` of `matches` in an `order` that needs no scores.
+    fn best_by_value(
         &mut self,
         matches: &RoaringBitmap,
         count: usize,
         order: Order,
-        statistics: &Statistics,
     ) -> Result<RoaringBitmap, Error> {
-        let (records, mut best) =
-            (&self.index.records, Best { count, order, kept: Vec::new(), cutoff: None });
         let leading = self.leading_by_number(matches, count, order)?;
         let matches = leading.as_ref().unwrap_or(matches);
         self.deadline.count_steps(matches.len() as usize * STEPS_PER_MATCH)?;
-        if order.by == SortBy::Score {
-            for batch in self.scores(matches, statistics)?.chunks(PREFETCHED_RECORDS) {
-                // Most records lose by their score, and their keys need not be read.
-                let worst =
-                    best.cutoff.and_then(|cutoff| cutoff.value).unwrap_or(SortValue::Number(f64::INFINITY));
-                let contenders = batch
-                    .iter()
-                    .map(|(id, score)| (*id, SortValue::Number(-score)))
-                    .filter(|(_, value)| *value <= worst);
-                prefetch(contenders.clone().map(|(id, _)| &records[id]));
-                contenders.for_each(|(id, value)| best.offer(Some(value), id, &records[id]));
-            }
-        } else {
-            records.for_each(matches, &mut |id, record| {
-                best.offer(self.sort_value(record, order.by), id, record);
-                self.deadline.count_read(&record.bytes)
-            })?;
-        }
-        best.trim();
-        Ok(best.kept.iter().map(|(_, id)| id).collect())
+        let mut best = Best::new(count, |(left, _): &(Rank<'_>, Id), (right, _)| order.compare(left, right));
+        self.index.records.for_each(matches, &mut |id, record| {
+            best.offer((Rank { value: self.sort_value(record, order.by), key: record.name() }, id));
+            self.deadline.count_read(&record.bytes)
+        })?;
+        Ok(best.finish().iter().map(|(_, id)| id).collect())
     }
 
     /// Walks through the sorted numbers until it has the first `count` of `matches` and their ties. Gives up once
@@ -164,22 +171,25 @@ impl<'a> Search<'a> {
     }
 }
 
-/// Keeps the first `count` records in `order`. Unlike a heap, it takes linear time for any order of arrival.
-struct Best<'a> {
+/// Keeps the `count` lowest items. Unlike a heap, it takes linear time for any order of arrival.
+struct Best<T, F> {
     count: usize,
-    order: Order,
-    kept: Vec<(Rank<'a>, Id)>,
-    /// The best rank that was dropped.
-    cutoff: Option<Rank<'a>>,
+    compare: F,
+    kept: Vec<T>,
+    /// The lowest item that was dropped.
+    cutoff: Option<T>,
 }
 
-impl<'a> Best<'a> {
+impl<T: Copy, F: Fn(&T, &T) -> Ordering> Best<T, F> {
+    fn new(count: usize, compare: F) -> Self {
+        Self { count, compare, kept: Vec::with_capacity(2 * count + 16), cutoff: None }
+    }
+
     #[inline]
-    fn offer(&mut self, value: Option<SortValue<'a>>, id: Id, record: &'a Record) {
-        let rank = Rank { value, key: record.name() };
-        if self.cutoff.is_none_or(|cutoff| self.order.compare(&rank, &cutoff).is_lt()) {
-            self.kept.push((rank, id));
-            if self.kept.len() > 2 * self.count + 16 {
+    fn offer(&mut self, item: T) {
+        if self.cutoff.as_ref().is_none_or(|cutoff| (self.compare)(&item, cutoff).is_lt()) {
+            self.kept.push(item);
+            if self.kept.len() == self.kept.capacity() {
                 self.trim();
             }
         }
@@ -187,11 +197,13 @@ impl<'a> Best<'a> {
 
     fn trim(&mut self) {
         if self.kept.len() > self.count {
-            let (_, (cutoff, _), _) = self
-                .kept
-                .select_nth_unstable_by(self.count, |left, right| self.order.compare(&left.0, &right.0));
-            self.cutoff = Some(*cutoff);
+            self.cutoff = Some(*self.kept.select_nth_unstable_by(self.count, &self.compare).1);
             self.kept.truncate(self.count);
         }
+    }
+
+    fn finish(mut self) -> Vec<T> {
+        self.trim();
+        self.kept
     }
 }

@@ -85,7 +85,7 @@ impl View<'_> {
             if request.has_scores { search.scores(&matches, &statistics)? } else { Vec::new() }.into_iter();
         let (mut collector, mut row) = (Collector::new(aggregation, self.should_stop), Vec::<Value>::new());
         self.index.records.for_each(&matches, &mut |_, record| {
-            search.fill(&mut row, record, scores.next().map_or(0.0, |(_, score)| score))?;
+            search.fill(&mut row, record, scores.next().map_or(0.0, |scored| scored.score))?;
             collector.add(&mut row)
         })?;
         Ok(collector.into_reduced())
