@@ -59,8 +59,14 @@ impl<'a> Contents<'a> {
         matches!((self, source), (Self::Json(_), Source::Path(path, _)) if may_revisit(path))
     }
 
-    /// Returns the value for a `source` that [is loaded](Source::is_loaded).
-    pub(crate) fn load(self, source: &Source, now: UnixMs) -> Result<Value, Error> {
+    /// Returns the value for a `source` that [is loaded](Source::is_loaded). The loads from one key share an `evaluator`, and
+    /// so its limit of work.
+    pub(crate) fn load(
+        self,
+        source: &Source,
+        evaluator: &mut Option<PathEvaluator<'a>>,
+        now: UnixMs,
+    ) -> Result<Value, Error> {
         Ok(match (self, source) {
             (Self::Hash(stored), Source::Path(field, _)) => hash::Live { stored, now }
                 .get(field)
@@ -73,7 +79,7 @@ impl<'a> Contents<'a> {
                 Value::Fields(fields)
             }
             (Self::Json(root), Source::Path(path, form)) => {
-                match (&select(&mut PathEvaluator::new(root), path)?[..], form) {
+                match (&select(evaluator.get_or_insert_with(|| PathEvaluator::new(root)), path)?[..], form) {
                     ([], _) => Value::Missing,
                     ([first, ..], JsonForm::FirstMatch) => returned(*first),
                     (matches, JsonForm::AllMatches) => Value::Text(array_text(matches)?),

@@ -152,20 +152,22 @@ impl<'a> Loader<'a> {
                 Err(_) => hit.is_gone = true,
             }
         }
+        let mut evaluator = None;
+        let mut load = |source| self.count_value(contents.load(source, &mut evaluator, *now)?);
         if let Some(source) = sort_source {
-            hit.set_sort_value(&self.load_value(contents, source)?);
+            hit.set_sort_value(&load(source)?);
             return Ok(());
         }
         for (value, column) in
             hit.values.iter_mut().zip(&request.columns).filter(|(_, column)| column.source.is_loaded())
         {
-            *value = self.load_value(contents, &column.source)?;
+            *value = load(&column.source)?;
         }
         Ok(())
     }
 
-    fn load_value(&mut self, contents: Contents<'_>, source: &Source) -> Result<Value, NotLoaded> {
-        let value = contents.load(source, self.task.now)?;
+    /// Returns `value`, if the result has room for it.
+    fn count_value(&mut self, value: Value) -> Result<Value, NotLoaded> {
         let bytes = Value::bytes_of(std::slice::from_ref(&value));
         self.loaded_bytes = limits::RESULT_BYTES.check(self.loaded_bytes + bytes)?;
         self.task.pace.count_bytes(bytes)?;

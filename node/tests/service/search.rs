@@ -241,7 +241,7 @@ fn searches_follow_an_alias_to_its_next_index() {
 }
 
 #[test]
-fn paths_of_one_definition_share_their_limit_of_work() {
+fn paths_of_one_definition_or_hit_share_their_limit_of_work() {
     let (_node, mut client) = start(&[]);
     let path = format!("${}.name", format!("[{}]", ["0"; 100].join(",")).repeat(3));
     for (fields, indexed) in [(1, 1), (20, 0)] {
@@ -251,6 +251,12 @@ fn paths_of_one_definition_share_their_limit_of_work() {
             &format!("FLUSHALL; FT.CREATE index ON JSON SCHEMA{schema}; JSON.SET key $ [[[1]]]"),
         );
         assert_eq!(found(&mut client, "*").len(), indexed);
+    }
+    run(&mut client, "FT.CREATE other ON JSON SCHEMA $.name TAG");
+    for (fields, is_refused) in [(1, false), (20, true)] {
+        let returned: String = (0..fields).map(|number| format!(" {path} AS field{number}")).collect();
+        let reply = client.ask(&format!("FT.SEARCH other * TIMEOUT 0 RETURN {}{returned}", 3 * fields));
+        assert_eq!(reply.error().is_some(), is_refused, "{reply:?}");
     }
 }
 
