@@ -15,7 +15,8 @@ use capstan_proto::env::BootInstant;
 use capstan_proto::slot::Slot;
 
 impl Search {
-    /// On every node and in every retry, `deadline` is [`TIMEOUT_MAX`] after the start of FT.DROPINDEX.
+    /// On every node and in every retry, `deadline` is [`TIMEOUT_MAX`] after the start of FT.DROPINDEX, plus the time
+    /// that the question took to arrive.
     pub(super) fn delete(
         &self,
         schema: &Schema,

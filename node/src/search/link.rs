@@ -118,6 +118,14 @@ impl Search {
     ) -> io::Result<Result<Answer, Failure>> {
         let peer = self.links.peer(node);
         let _permit = peer.permits.acquire().await;
+        let idle = peer.idle.lock().pop();
+        let mut link = match idle {
+            Some((link, _)) => link,
+            None => Link {
+                stream: Box::pin(search_link::dial(&self.services, node)).await?,
+                received: BytesMut::new(),
+            },
+        };
         let key_bytes =
             if let Role::Target { counted_keys } = &part.role { size_of_val(&counted_keys[..]) } else { 0 };
         let bytes = query.command.bytes() + key_bytes;
@@ -131,14 +139,6 @@ impl Search {
         {
             Ok(message) => message,
             Err(failure) => return Ok(Err(failure)),
-        };
-        let idle = peer.idle.lock().pop();
-        let mut link = match idle {
-            Some((link, _)) => link,
-            None => Link {
-                stream: Box::pin(search_link::dial(&self.services, node)).await?,
-                received: BytesMut::new(),
-            },
         };
         let exchanged = async {
             link.send(&message).await?;
