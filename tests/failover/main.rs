@@ -85,6 +85,7 @@ mod strict;
 mod strict_replies;
 mod tracking;
 mod under_way;
+mod vectors;
 mod waiting;
 mod wired;
 mod witnesses;

@@ -116,11 +116,14 @@ impl LiveIndex {
 }
 
 impl Indexes {
-    /// Has updates applied that stayed queued when the writes ended. Call this regularly.
+    /// Starts the work that was left when the writes ended. Call this regularly.
     pub fn tick(&self) {
         let has_work = self.builder.lock().has_work;
         if has_work || self.registry.load().all.iter().any(|index| index.has_queued_updates()) {
             self.wake_builder();
+        }
+        if self.registry.load().all.iter().any(|index| index.link_queue.has_work()) {
+            self.wake_linker();
         }
     }
 

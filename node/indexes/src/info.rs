@@ -16,6 +16,8 @@ pub(crate) struct Usage {
     /// The distinct words and tags, counted for each field.
     pub(crate) terms: u64,
     pub(crate) bytes: u64,
+    /// The vectors that wait to be linked into a graph.
+    pub(crate) pending_vectors: u64,
     /// How often a key could not be indexed.
     pub(crate) failures: u64,
     /// The last such key, and the reason.
@@ -78,6 +80,7 @@ impl Info {
             ("num_docs", self.keys),
             ("num_terms", sum(|usage| usage.terms)),
             ("hash_indexing_failures", failures),
+            ("pending_vectors", sum(|usage| usage.pending_vectors)),
             ("indexing", u64::from(self.indexed_slots < self.slots)),
         ];
         let stop_words = schema.definition.custom_stop_words();

@@ -11,6 +11,7 @@ mod answer;
 mod build;
 mod entry;
 mod info;
+mod linker;
 mod live;
 mod load;
 mod pace;
@@ -21,6 +22,7 @@ mod schema;
 
 pub use answer::{Answer, Outcome, Part, Phase, Role};
 pub use info::Info;
+pub use linker::LinkingDebt;
 pub use pace::{Failure, Pace};
 pub use query::{Command, Plan, Query};
 pub use registry::Indexes;

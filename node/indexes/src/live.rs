@@ -10,6 +10,7 @@
 use crate::build::Progress;
 use crate::entry::Contents;
 use crate::info::Usage;
+use crate::linker::LinkQueue;
 use crate::{Failure, Pace, Schema};
 use capstan_node_store::slot_set::SlotSet;
 use capstan_node_store::{Entry, Lanes};
@@ -38,11 +39,13 @@ const FAILED_KEY_BYTES_MAX: usize = 256;
 pub(crate) struct LiveIndex {
     pub(crate) schema: Arc<Schema>,
     pub(crate) progress: Mutex<Progress>,
+    pub(crate) link_queue: LinkQueue,
     lanes: Arc<Lanes>,
     index: RwLock<Index>,
     state: Mutex<State>,
     /// For each group of slots, the number of the last update of one of its keys.
     last_changes: [AtomicU64; STRIPES],
+    /// The number of searches that hold the index. A step of linking counts as one.
     searches: AtomicUsize,
     /// The number of writers to which searches must give way.
     stalled_writers: AtomicUsize,
@@ -76,6 +79,7 @@ impl LiveIndex {
             index: RwLock::new(Index::new(Arc::clone(&schema.definition))),
             schema,
             progress: Mutex::new(progress),
+            link_queue: LinkQueue::default(),
             lanes,
             state: Mutex::default(),
             last_changes: [const { AtomicU64::new(0) }; STRIPES],
@@ -92,6 +96,10 @@ impl LiveIndex {
         let document = contents.and_then(|contents| {
             contents.document(definition).inspect_err(|why| self.record_failure(key, why)).ok()
         });
+        if let Some(document) = document.as_ref().filter(|_| self.link_queue.is_full()) {
+            let index = self.index.try_read_recursive_for(WRITER_WAIT);
+            self.link_queue.charge(index.map_or(0, |index| index.count_new_vectors(document)));
+        }
         let bytes = size_of::<Update>() + key.len() + document.as_ref().map_or(0, Document::memory_bytes);
         let update = Update { key: key.to_vec(), document, expires: entry.and_then(Entry::expires), bytes };
 
@@ -145,6 +153,7 @@ impl LiveIndex {
         if state.queue.is_empty() {
             state.queue.shrink_to(2 * SHORT_QUEUE_LEN);
         }
+        self.link_queue.refresh(&index);
         let usage = &mut state.usage;
         (usage.keys, usage.terms, usage.bytes) =
             (index.key_count() as u64, index.term_count() as u64, index.memory_bytes() as u64);
@@ -208,6 +217,27 @@ impl LiveIndex {
         }
     }
 
+    /// Does one step of the work on graphs, beside searches. Returns the number of vectors that it has linked, or
+    /// `None` if the index was not free within `wait`.
+    pub(crate) fn advance_graphs(&self, wait: Duration) -> Option<usize> {
+        let index = self.index.try_read_for(wait)?;
+        let pending_before = index.pending_vectors();
+        self.searches.fetch_add(1, SeqCst);
+        let had_work = index.advance_graphs(&|| self.stalls_writers() || self.is_retired());
+        self.searches.fetch_sub(1, SeqCst);
+        self.link_queue.refresh(&index);
+        let linked = pending_before - index.pending_vectors();
+        drop(index);
+        // New searches queue behind a waiting writer, so this waits only if nothing else is left to do.
+        let index = if had_work { self.index.try_write() } else { Some(self.index.try_write_for(wait)?) };
+        if let Some(mut index) = index {
+            index.reclaim_vectors();
+            self.apply_some(index);
+            self.apply_leftovers();
+        }
+        Some(linked)
+    }
+
     pub(crate) fn stalls_writers(&self) -> bool {
         self.stalled_writers.load(SeqCst) > 0
     }
@@ -230,7 +260,7 @@ impl LiveIndex {
     }
 
     pub(crate) fn usage(&self) -> Usage {
-        self.state.lock().usage.clone()
+        Usage { pending_vectors: self.link_queue.vectors() as u64, ..self.state.lock().usage.clone() }
     }
 
     pub(crate) fn is_retired(&self) -> bool {

@@ -5,6 +5,7 @@
 
 use crate::answer::ServedSlots;
 use crate::build::{Builder, Progress};
+use crate::linker::Linker;
 use crate::live::LiveIndex;
 use crate::{Failure, Schema};
 use arc_swap::ArcSwap;
@@ -24,13 +25,14 @@ pub struct Indexes {
     pub(crate) lanes: Arc<Lanes>,
     /// Returns `maxmemory` in bytes, or 0 if there is no limit.
     pub(crate) memory_limit: Box<dyn Fn() -> u64 + Send + Sync>,
-    clock: Arc<dyn Clock>,
+    pub(crate) clock: Arc<dyn Clock>,
     last_replacement: Mutex<Option<BootInstant>>,
     catalog: ArcSwap<Catalog>,
     pub(crate) registry: ArcSwap<Registry>,
     /// Held while `registry` is replaced. Its holder waits for no lane.
     replacing: Mutex<()>,
     pub(crate) builder: Mutex<Builder>,
+    pub(crate) linker: Linker,
     pub(crate) served: ArcSwap<ServedSlots>,
 }
 
@@ -98,6 +100,7 @@ impl Indexes {
                 registry,
                 replacing,
                 builder,
+                linker: Linker::default(),
                 served,
             }
         })
@@ -190,8 +193,11 @@ impl Indexer for Indexes {
     fn key_changed(&self, lane: &Lane, key: &[u8]) {
         let registry = self.registry.load();
         for position in registry.covering(key) {
-            let slot = Slot::of_key(key);
-            registry.all[position].update(slot, key, lane.find_indexed(slot, key));
+            let (slot, index) = (Slot::of_key(key), &registry.all[position]);
+            index.update(slot, key, lane.find_indexed(slot, key));
+            if index.link_queue.should_wake_linker() {
+                self.wake_linker();
+            }
         }
     }
 

@@ -10,14 +10,20 @@ const BYTES_PER_STEP: usize = 32;
 /// [`Error::Timeout`] once it returns true.
 pub type ShouldStop<'a> = &'a dyn Fn(usize) -> bool;
 
+pub(crate) const fn steps_to_read(bytes: usize) -> usize {
+    1 + bytes / BYTES_PER_STEP
+}
+
 pub(crate) struct Deadline<'a> {
     should_stop: ShouldStop<'a>,
     steps_since_poll: usize,
+    /// The part of `steps_since_poll` that was counted before.
+    announced_steps: usize,
 }
 
 impl<'a> Deadline<'a> {
     pub(crate) fn new(should_stop: ShouldStop<'a>) -> Self {
-        Self { should_stop, steps_since_poll: 0 }
+        Self { should_stop, steps_since_poll: 0, announced_steps: 0 }
     }
 
     #[inline]
@@ -26,16 +32,24 @@ impl<'a> Deadline<'a> {
         if self.steps_since_poll < STEPS_BETWEEN_POLLS {
             return Ok(());
         }
-        if (self.should_stop)(std::mem::take(&mut self.steps_since_poll)) {
+        if (self.should_stop)(
+            std::mem::take(&mut self.steps_since_poll) - std::mem::take(&mut self.announced_steps),
+        ) {
             Err(Error::Timeout)
         } else {
             Ok(())
         }
     }
 
+    /// Polls during work that was counted beforehand.
+    pub(crate) fn count_announced(&mut self, steps: usize) -> Result<(), Error> {
+        self.announced_steps += steps;
+        self.count_steps(steps)
+    }
+
     /// Counts the work of reading `bytes`.
     #[inline]
     pub(crate) fn count_read(&mut self, bytes: &[u8]) -> Result<(), Error> {
-        self.count_steps(1 + bytes.len() / BYTES_PER_STEP)
+        self.count_steps(steps_to_read(bytes.len()))
     }
 }

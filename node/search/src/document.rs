@@ -7,6 +7,7 @@ use crate::error::{Error, quoted};
 use crate::geo::Point;
 use crate::text::{for_each_word, lower_case};
 use crate::{limits, packed};
+use capstan_distance::Expected;
 use capstan_node_resp::numbers::text::parse_float;
 
 /// The indexed values of one key. Valid only for an index with the same definition.
@@ -114,7 +115,7 @@ impl FieldBuilder<'_> {
                 self.add_number(parse_float(value).ok_or_else(|| self.expected("a number"))?)
             }
             FieldKind::Geo => self.add_point(value),
-            FieldKind::Vector(options) => self.add_vector(options.prepare(value)),
+            FieldKind::Vector(options) => self.add_vector(options.space.prepare(value)),
         }
     }
 
@@ -129,11 +130,11 @@ impl FieldBuilder<'_> {
             (FieldKind::Geo, JsonValue::String(text)) => self.add_point(text),
             (FieldKind::Vector(options), JsonValue::Array(elements)) => {
                 let components = elements.iter().map(|element| match element {
-                    JsonValue::Number(number) => Ok(*number as f32),
+                    JsonValue::Number(number) => Ok(*number),
                     _ => Err(self.expected("an array of numbers")),
                 });
                 let components = components.collect::<Result<Vec<_>, _>>()?;
-                self.add_vector(options.prepare_components(&components))
+                self.add_vector(options.space.prepare_components(&components))
             }
             (FieldKind::Tag { .. }, _) => Err(self.expected("a string or a boolean")),
             (FieldKind::Text { .. } | FieldKind::Geo, _) => Err(self.expected("a string")),
@@ -201,9 +202,10 @@ impl FieldBuilder<'_> {
         Ok(())
     }
 
-    fn add_vector(&mut self, prepared: Result<Vec<u8>, String>) -> Result<(), Error> {
-        let prepared = prepared.map_err(|expected| self.expected(&expected))?;
+    fn add_vector(&mut self, prepared: Result<Vec<u8>, Expected>) -> Result<(), Error> {
+        let prepared = prepared.map_err(|expected| self.expected(&expected.to_string()))?;
         self.count_bytes(prepared.len())?;
+        limits::VECTORS_IN_FIELD.check(self.out.values.len() / prepared.len() + 1)?;
         self.out.values.extend(prepared);
         Ok(())
     }

@@ -29,7 +29,7 @@ pub struct Hit {
     /// The value of the SORTBY field, if it is a tag or a text.
     pub(crate) sort_text: Option<Vec<u8>>,
     /// The distance to each vector of the query, or `None` if the key has no vector within the radius.
-    pub(crate) distances: Vec<Option<f32>>,
+    pub(crate) distances: Vec<Option<f64>>,
 }
 
 /// The result of a search.
@@ -113,12 +113,9 @@ impl Hit {
             SortBy::StoredText { .. } | SortBy::LoadedText { .. } => {
                 self.sort_text.as_deref().map(SortValue::Text)
             }
-            SortBy::Distance { vector } => self
-                .distances
-                .get(vector)
-                .copied()
-                .flatten()
-                .map(|distance| SortValue::Number(distance.into())),
+            SortBy::Distance { vector } => {
+                self.distances.get(vector).copied().flatten().map(SortValue::Number)
+            }
         };
         Rank { value, key: &self.key }
     }

@@ -1,4 +1,4 @@
-//! Search indexes over hashes and JSON documents: tags, numbers, text, points, and vectors by exact search.
+//! Search indexes over hashes and JSON documents: tags, numbers, text, points, and vectors.
 //!
 //! A [`Definition`] is a parsed FT.CREATE, and a [`Request`] a parsed FT.SEARCH. A [`Document`] holds the
 //! values of one key, already split into words and tags, so that this work needs no lock. An [`Index`] stores
@@ -7,7 +7,7 @@
 //! **A successful result does not depend on how the keys are spread over indexes.** Ties are broken by key. A
 //! search that exceeds a [limit](limits) fails instead of leaving out matches. So the merged hits of several
 //! indexes with different keys equal the hits of one index with all keys, if all are scored with their merged
-//! [`Statistics`].
+//! [`Statistics`]. Only the graph of an HNSW field may miss matches.
 //!
 //! The crate knows no store, network or cluster, takes no lock, and reads no clock. It is internal to Capstan
 //! and has no stable API. `docs/reference/search.md` has the language and its differences from Redis.
@@ -32,7 +32,6 @@ mod scorer;
 mod tests;
 mod text;
 mod value;
-mod vector;
 
 pub use aggregate::{Aggregation, Collector, CursorOptions, Reduced, Table};
 pub use deadline::ShouldStop;

@@ -14,10 +14,15 @@ pub const ARGUMENTS: Limit = Limit { max: 100_000, counted: "arguments" };
 pub const DEFINITION_BYTES: Limit = Limit { max: 256 << 10, counted: "bytes in the definition of an index" };
 pub const FIELDS: Limit = Limit { max: 1024, counted: "fields" };
 pub const TEXT_FIELDS: Limit = Limit { max: u128::BITS as usize, counted: "TEXT fields" };
-pub const DIMENSIONS: Limit = Limit { max: 32_768, counted: "dimensions of a vector" };
+pub const DIMENSIONS: Limit =
+    Limit { max: capstan_distance::DIMENSIONS_MAX, counted: "dimensions of a vector" };
+pub const VECTORS_IN_FIELD: Limit = Limit { max: 10_000, counted: "vectors in one field of a key" };
+pub const LINKS: Limit = Limit { max: 512, counted: "links in a layer (M)" };
+pub const LINK_CANDIDATES: Limit = Limit { max: 10_000, counted: "candidates for links (EF_CONSTRUCTION)" };
 pub const DOCUMENT_BYTES: Limit = Limit { max: 16 << 20, counted: "bytes in the indexed fields of a key" };
-/// Checked before an insert, so it leaves room below `u32::MAX` for one document's terms.
-pub const ENTRIES: Limit = Limit { max: 4_000_000_000, counted: "keys in an index, or terms in a field" };
+/// Checked before an insert, so it leaves room below `u32::MAX` for one document's terms, and for removed vectors.
+pub const ENTRIES: Limit =
+    Limit { max: 2_000_000_000, counted: "keys in an index, or terms or vectors in a field" };
 /// Each use of a parameter counts.
 pub const QUERY_BYTES: Limit = Limit { max: 1 << 20, counted: "bytes in a query with its parameters" };
 pub const REQUEST_BYTES: Limit = Limit { max: 16 << 20, counted: "bytes in the arguments of a search" };
@@ -39,7 +44,7 @@ pub const GROUPS_OF_ROW: Limit = Limit { max: 100_000, counted: "combinations of
 pub(crate) const FACTOR_MAX: f64 = 1e9;
 
 const _: () = assert!(ENTRIES.max + DOCUMENT_BYTES.max < u32::MAX as usize);
-const _: () = assert!(DIMENSIONS.max * size_of::<f32>() < QUERY_BYTES.max);
+const _: () = assert!(DIMENSIONS.max * size_of::<f64>() < QUERY_BYTES.max);
 
 impl Limit {
     /// Returns `count` if it is within the limit.

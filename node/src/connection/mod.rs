@@ -193,6 +193,13 @@ impl Connection {
     /// Executes all complete commands in the input, unless their client has left during a gap in the lease.
     async fn run_input(&mut self) -> Result<(), End> {
         loop {
+            if let Some(until) = self.session.throttled_until.take() {
+                // The timer counts milliseconds. The remainder is added to the next delay.
+                let millis = until.since(self.core.now()).as_millis() as u64;
+                if millis > 0 {
+                    tokio::time::sleep(std::time::Duration::from_millis(millis)).await;
+                }
+            }
             if self.has_waited_through_gap() {
                 Box::pin(self.check_still_connected()).await?;
             }

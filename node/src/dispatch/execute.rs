@@ -69,6 +69,7 @@ impl LongCall {
         out: &mut Reply,
     ) -> Result<RunSummary, Option<Arc<KeyTransfer>>> {
         take_logged();
+        capstan_node_indexes::LinkingDebt::clear();
         let call = Call { command: self.command, args: self.args.args(), keys: self.args.key_positions() };
         let now = Now::read(core);
         crate::commands::framework::login::refresh(core, session, now.boot);
@@ -95,6 +96,7 @@ impl LongCall {
             super::set_log_wait(core, session, [call].into_iter(), &mut ran);
         }
         ran.note_logged(session);
+        super::throttle_for_vectors(core, session);
         Ok(ran)
     }
 }

@@ -33,6 +33,7 @@ pub use chunk::Scratch;
 pub use execute::LongCall;
 pub use script::wait_for_lane;
 
+use capstan_node_indexes::LinkingDebt;
 use capstan_proto::env::BootInstant;
 use chunk::{Chunk, End};
 use execute::Runner;
@@ -130,9 +131,9 @@ pub fn run(
     scratch: &mut Scratch,
     ran: &mut RunSummary,
 ) -> NextStep {
-    // Forget the batch that this thread last wrote to: that was for another connection, and these replies
-    // need not wait for it.
+    // Forget what this thread has written before: that was for another connection, and this one need not wait for it.
     take_logged();
+    LinkingDebt::clear();
     crate::engine::flush::resume();
     let mut began = None;
     loop {
@@ -145,6 +146,7 @@ pub fn run(
         let all = chunk.len();
         let (done, step) = if all == 0 { (0, None) } else { run_chunk(core, session, out, chunk, ran) };
         ran.note_logged(session);
+        throttle_for_vectors(core, session);
         if done == all {
             input.consume(read);
         } else {
@@ -162,6 +164,14 @@ pub fn run(
             End::Unfinished => return NextStep::Drained,
             End::Failed(error) => return protocol_error(core, session, input, out, error),
         }
+    }
+}
+
+/// Makes the client wait for the vectors that its commands have just written.
+#[inline]
+fn throttle_for_vectors(core: &NodeCore, session: &mut Session) {
+    if let Some(debt) = LinkingDebt::take() {
+        session.throttled_until = Some(core.engine.indexes.throttle(debt));
     }
 }
 

@@ -1,6 +1,6 @@
 //! Describes a definition for FT.INFO. Client libraries read the items by position, so their order is that of Redis.
 
-use super::{Definition, ElementType, Field, FieldKind, KeyType, Metric, Sortable};
+use super::{Definition, ELEMENT_TYPES, Field, FieldKind, KeyType, METRICS, Sortable};
 use crate::text::{Language, STOP_WORDS};
 use capstan_node_resp::{Reply, Resp};
 
@@ -64,9 +64,9 @@ impl Field {
             }
             FieldKind::Vector(options) => {
                 write_words(&["VECTOR", "algorithm", options.hnsw.map_or("FLAT", |_| "HNSW")], out);
-                write_words(&["data_type", name_of(ElementType::NAMES, options.element_type), "dim"], out);
-                out.count(options.dimensions);
-                write_words(&["distance_metric", name_of(Metric::NAMES, options.metric)], out);
+                write_words(&["data_type", name_of(ELEMENT_TYPES, options.space.element_type), "dim"], out);
+                out.count(options.space.dimensions);
+                write_words(&["distance_metric", name_of(METRICS, options.space.metric)], out);
                 for (name, value) in options
                     .hnsw
                     .iter()

@@ -6,6 +6,7 @@ mod parse;
 use crate::text::Language;
 use capstan_base::slot::Slot;
 use capstan_base::slot_set::SlotSet;
+use capstan_distance::{ElementType, Metric, Space};
 use hashbrown::HashSet;
 
 #[derive(Debug, Clone, PartialEq)]
@@ -61,32 +62,9 @@ pub enum Sortable {
 
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct VectorOptions {
-    pub element_type: ElementType,
-    pub dimensions: usize,
-    pub metric: Metric,
-    /// The parameters of a field that was declared HNSW. Such a field is searched exactly too.
+    pub space: Space,
+    /// `None` for a FLAT field.
     pub hnsw: Option<HnswOptions>,
-}
-
-/// The type of the components in a hash or a query. The index converts them to `f32`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ElementType {
-    Float32,
-    Float64,
-    Float16,
-    BFloat16,
-    Int8,
-    UInt8,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Metric {
-    /// The square of the Euclidean distance.
-    L2,
-    /// One minus the inner product.
-    InnerProduct,
-    /// One minus the cosine of the angle.
-    Cosine,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -97,20 +75,16 @@ pub struct HnswOptions {
     pub epsilon: f64,
 }
 
-impl ElementType {
-    const NAMES: &[(&str, Self)] = &[
-        ("FLOAT32", Self::Float32),
-        ("FLOAT64", Self::Float64),
-        ("FLOAT16", Self::Float16),
-        ("BFLOAT16", Self::BFloat16),
-        ("INT8", Self::Int8),
-        ("UINT8", Self::UInt8),
-    ];
-}
-
-impl Metric {
-    const NAMES: &[(&str, Self)] = &[("L2", Self::L2), ("IP", Self::InnerProduct), ("COSINE", Self::Cosine)];
-}
+const ELEMENT_TYPES: &[(&str, ElementType)] = &[
+    ("FLOAT32", ElementType::Float32),
+    ("FLOAT64", ElementType::Float64),
+    ("FLOAT16", ElementType::Float16),
+    ("BFLOAT16", ElementType::BFloat16),
+    ("INT8", ElementType::Int8),
+    ("UINT8", ElementType::UInt8),
+];
+const METRICS: &[(&str, Metric)] =
+    &[("L2", Metric::L2), ("IP", Metric::InnerProduct), ("COSINE", Metric::Cosine)];
 
 impl Field {
     /// Returns how much each word of the field counts in a score.

@@ -1,12 +1,13 @@
 //! Parses the arguments of FT.CREATE.
 
 use super::{
-    Definition, ElementType, Field, FieldKind, HnswOptions, KeyType, Metric, Sortable, VectorOptions,
+    Definition, ELEMENT_TYPES, Field, FieldKind, HnswOptions, KeyType, METRICS, Sortable, VectorOptions,
 };
 use crate::arguments::{Arguments, bad_value, unknown};
 use crate::error::{Error, quoted};
 use crate::limits::{self, FACTOR_MAX};
 use crate::text::{Language, STOP_WORDS, lower_case};
+use capstan_distance::Space;
 
 const UNSUPPORTED_OPTIONS: &[&str] =
     &["FILTER", "INDEXALL", "LANGUAGE_FIELD", "PAYLOAD_FIELD", "SCORE_FIELD", "SKIPINITIALSCAN", "TEMPORARY"];
@@ -159,13 +160,15 @@ fn parse_vector_options(arguments: &mut Arguments<'_>) -> Result<VectorOptions, 
     let (mut element_type, mut dimensions, mut metric) = (None, None, None);
     while let Some(option) = options.next() {
         match (&option.to_ascii_uppercase()[..], &mut hnsw) {
-            (b"TYPE", _) => element_type = Some(options.choice("TYPE", ElementType::NAMES)?),
+            (b"TYPE", _) => element_type = Some(options.choice("TYPE", ELEMENT_TYPES)?),
             (b"DIM", _) => dimensions = Some(limits::DIMENSIONS.check(options.positive("DIM")?)?),
-            (b"DISTANCE_METRIC", _) => metric = Some(options.choice("DISTANCE_METRIC", Metric::NAMES)?),
+            (b"DISTANCE_METRIC", _) => metric = Some(options.choice("DISTANCE_METRIC", METRICS)?),
             (b"INITIAL_CAP", _) => _ = options.count("INITIAL_CAP")?,
             (b"BLOCK_SIZE", _) => _ = options.positive("BLOCK_SIZE")?,
-            (b"M", Some(hnsw)) => hnsw.m = options.positive("M")?,
-            (b"EF_CONSTRUCTION", Some(hnsw)) => hnsw.ef_construction = options.positive("EF_CONSTRUCTION")?,
+            (b"M", Some(hnsw)) => hnsw.m = limits::LINKS.check(options.positive("M")?)?,
+            (b"EF_CONSTRUCTION", Some(hnsw)) => {
+                hnsw.ef_construction = limits::LINK_CANDIDATES.check(options.positive("EF_CONSTRUCTION")?)?
+            }
             (b"EF_RUNTIME", Some(hnsw)) => hnsw.ef_runtime = options.positive("EF_RUNTIME")?,
             (b"EPSILON", Some(hnsw)) => hnsw.epsilon = options.number("EPSILON", 0.0..=FACTOR_MAX)?,
             _ => return Err(unknown(option)),
@@ -173,7 +176,7 @@ fn parse_vector_options(arguments: &mut Arguments<'_>) -> Result<VectorOptions, 
     }
     match (element_type, dimensions, metric) {
         (Some(element_type), Some(dimensions), Some(metric)) => {
-            Ok(VectorOptions { element_type, dimensions, metric, hnsw })
+            Ok(VectorOptions { space: Space { element_type, dimensions, metric }, hnsw })
         }
         _ => Err(Error::Invalid(
             "Missing mandatory parameter: VECTOR needs TYPE, DIM and DISTANCE_METRIC".into(),

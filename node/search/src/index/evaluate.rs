@@ -11,6 +11,7 @@ use crate::geo::Point;
 use crate::query::{Filter, NumberRange, Pattern};
 use crate::{Error, packed};
 use roaring::RoaringBitmap;
+use std::borrow::Cow;
 use std::ops::RangeBounds;
 
 /// Reading a record takes about as long as collecting this number of ids from a range.
@@ -20,11 +21,21 @@ type Matches = Result<RoaringBitmap, Error>;
 
 impl<'a> Search<'a> {
     /// Returns the matches of the query. KNN leaves out the keys that lack its vector.
-    pub(super) fn matches(&mut self, visible: &RoaringBitmap) -> Matches {
+    pub(super) fn matches<'v>(
+        &mut self,
+        visible: &'v RoaringBitmap,
+    ) -> Result<Cow<'v, RoaringBitmap>, Error> {
         let query = &self.request.query;
-        let matches = self.evaluate(&query.filter, visible)?;
-        let Some(knn) = query.knn else { return Ok(matches) };
-        self.scan(&matches, |record| !record.values(query.vectors[knn.vector].field).is_empty())
+        let mut matches = if query.filter == Filter::EVERYTHING {
+            Cow::Borrowed(visible)
+        } else {
+            Cow::Owned(self.evaluate(&query.filter, visible)?)
+        };
+        let vectors = query.knn.and_then(|knn| self.index.fields[query.vectors[knn.vector].field].vectors());
+        if let Some(vectors) = vectors.filter(|vectors| !self.is_everything(&vectors.records)) {
+            *matches.to_mut() &= &vectors.records;
+        }
+        Ok(matches)
     }
 
     pub(super) fn evaluate(&mut self, filter: &Filter, candidates: &RoaringBitmap) -> Matches {
@@ -38,7 +49,11 @@ impl<'a> Search<'a> {
                     found |= self.evaluate(clause, candidates)?;
                 }
             }
-            Filter::Not(clause) => found = candidates - self.evaluate(clause, candidates)?,
+            Filter::Not(clause) => {
+                let was_negated = std::mem::replace(&mut self.is_negated, true);
+                found = candidates - self.evaluate(clause, candidates)?;
+                self.is_negated = was_negated;
+            }
             Filter::Optional(_) => found = candidates.clone(),
             Filter::Weighted(clause, _) => return self.evaluate(clause, candidates),
             Filter::Absent { field, absence } => {
@@ -84,8 +99,7 @@ impl<'a> Search<'a> {
             }
             Filter::Range { field, range } => return self.range(*field, *range, candidates),
             Filter::VectorRange { vector } => {
-                let vector = &self.request.query.vectors[*vector];
-                return self.scan(candidates, |record| record.distance(vector).is_some());
+                return self.within_radius(&self.request.query.vectors[*vector], candidates);
             }
         }
         Ok(found)

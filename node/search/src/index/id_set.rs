@@ -85,6 +85,14 @@ impl IdSet {
         }
     }
 
+    pub(super) fn intersects(&self, candidates: &RoaringBitmap) -> bool {
+        match self {
+            Self::One(id) => candidates.contains(*id),
+            Self::List(ids) => ids.iter().any(|id| candidates.contains(*id)),
+            Self::Bitmap { ids, .. } => !ids.is_disjoint(candidates),
+        }
+    }
+
     /// Returns the ids that are among `candidates`, in ascending order.
     pub(super) fn within(&self, candidates: &RoaringBitmap) -> Vec<Id> {
         if let Self::Bitmap { ids, .. } = self {
@@ -110,10 +118,10 @@ impl IdSet {
     }
 }
 
-/// Lists `ids` by internal iteration, which is several times as fast as `collect`.
+/// Lists `ids` in bulk, which is several times as fast as `collect`.
 pub(super) fn to_vec(ids: &RoaringBitmap) -> Vec<Id> {
-    let mut list = Vec::with_capacity(ids.len() as usize);
-    ids.iter().for_each(|id| list.push(id));
+    let mut list = vec![0; ids.len() as usize];
+    let _ = ids.iter().next_many(&mut list);
     list
 }
 

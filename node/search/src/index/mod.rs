@@ -8,6 +8,7 @@ mod dictionary;
 mod evaluate;
 mod id_set;
 mod key_code;
+mod nearest;
 mod numbers;
 mod record;
 mod score;
@@ -15,6 +16,7 @@ mod select;
 mod sorted;
 mod table;
 mod terms;
+mod vectors;
 mod view;
 
 pub use view::{Scope, View};
@@ -35,6 +37,7 @@ use record::{NEVER, Record};
 use std::sync::Arc;
 use table::Table;
 use terms::TermIndex;
+use vectors::VectorIndex;
 
 /// A position in a [`Table`] of records or of terms. Ids are reused.
 type Id = u32;
@@ -65,7 +68,8 @@ enum FieldIndex {
     Terms(Box<TermIndex>),
     Numbers(NumberIndex),
     Latitudes(NumberIndex),
-    /// For vectors and NOINDEX fields, whose values are only in the records.
+    Vectors(Box<VectorIndex>),
+    /// For NOINDEX fields, whose values are only in the records.
     None,
 }
 
@@ -74,6 +78,8 @@ struct Search<'a> {
     index: &'a Index,
     request: &'a Request,
     deadline: Deadline<'a>,
+    /// Whether the current clause is within a negation.
+    is_negated: bool,
 }
 
 impl Index {
@@ -86,7 +92,7 @@ impl Index {
             }
             FieldKind::Numeric => FieldIndex::Numbers(NumberIndex::default()),
             FieldKind::Geo => FieldIndex::Latitudes(NumberIndex::default()),
-            FieldKind::Vector(_) => FieldIndex::None,
+            FieldKind::Vector(options) => FieldIndex::Vectors(VectorIndex::new(options).into()),
         });
         let mut absent = Vec::new();
         for (position, field) in definition.fields.iter().enumerate() {
@@ -123,6 +129,7 @@ impl Index {
         let fields = self.fields.iter().map(|field| match field {
             FieldIndex::Terms(terms) => terms.memory_bytes(),
             FieldIndex::Numbers(numbers) | FieldIndex::Latitudes(numbers) => numbers.memory_bytes(),
+            FieldIndex::Vectors(vectors) => vectors.memory_bytes(),
             FieldIndex::None => 0,
         });
         let absent = self.absent.iter().map(|(.., ids)| ids.memory_bytes());
@@ -136,7 +143,8 @@ impl Index {
     /// Adds `key`, or replaces its values and its expiry. An error leaves the index unchanged.
     pub fn insert(&mut self, key: &[u8], document: &Document, expires: Option<UnixMs>) -> Result<(), Error> {
         let term_counts = self.fields.iter().filter_map(FieldIndex::terms).map(TermIndex::len);
-        limits::ENTRIES.check(term_counts.fold(self.records.len() + 1, usize::max))?;
+        let vector_counts = self.graphs().map(capstan_hnsw::Graph::vector_count);
+        limits::ENTRIES.check(term_counts.chain(vector_counts).fold(self.records.len() + 1, usize::max))?;
         limits::DOCUMENT_BYTES.check(key.len())?;
         if self.records.len() == 0 {
             self.pivot = Pivot::new(key);
@@ -154,7 +162,7 @@ impl Index {
         Ok(())
     }
 
-    /// Builds a record, and gives its new terms their ids.
+    /// Builds a record, and gives its new terms and vectors their ids.
     fn record_of(&mut self, key: &[u8], document: &Document, expires: Option<UnixMs>) -> Record {
         let (mut bytes, mut term_ids) = (Vec::with_capacity(256), Vec::with_capacity(128));
         let (mut length, mut frequency_max, mut repeated_words) = (0.0, 0.0f64, 0);
@@ -175,6 +183,8 @@ impl Index {
                     length += field.weight() * words.len() as f64;
                     frequency_max = frequency_max.max(field.weight() * repeats as f64);
                 }
+            } else if let FieldIndex::Vectors(vectors) = index {
+                packed::push_string(&mut bytes, &vectors.assign_ids(&values.values));
             } else {
                 packed::push_string(&mut bytes, &values.values);
             }
@@ -248,6 +258,7 @@ impl Index {
                 FieldIndex::Numbers(numbers) => numbers.update(id, [old, new].map(packed::numbers)),
                 FieldIndex::Latitudes(numbers) => numbers
                     .update(id, [old, new].map(|points| Point::unpack(points).map(|point| point.latitude))),
+                FieldIndex::Vectors(vectors) => vectors.update(id, old, new),
                 FieldIndex::None => {}
             }
         }
@@ -255,6 +266,10 @@ impl Index {
 }
 
 impl FieldIndex {
+    fn vectors(&self) -> Option<&VectorIndex> {
+        if let Self::Vectors(vectors) = self { Some(vectors) } else { None }
+    }
+
     fn terms(&self) -> Option<&TermIndex> {
         if let Self::Terms(terms) = self { Some(terms) } else { None }
     }

@@ -4,7 +4,6 @@ use super::Id;
 use super::id_set::to_vec;
 use super::key_code::KeyCode;
 use super::table::{Named, Table};
-use crate::query::QueryVector;
 use crate::scorer::TextSize;
 use crate::{Error, packed};
 use capstan_base::slot::Slot;
@@ -19,7 +18,7 @@ pub(super) const PREFETCHED_RECORDS: usize = 64;
 #[derive(Debug)]
 pub(super) struct Record {
     /// A table of offsets, and the strings between them: the key, and then the values and the sort text of each
-    /// field. They are as in a [`crate::Document`], except that ids stand for words and tags.
+    /// field. They are as in a [`crate::Document`], except that ids stand for words, tags and vectors.
     pub(super) bytes: Box<[u8]>,
     /// For each word that occurs twice in a field, its [`word_bit`]. Scoring reads `bytes` only for such words.
     pub(super) repeated_words: u32,
@@ -126,13 +125,6 @@ impl Record {
 
     pub(super) fn sort_text(&self, field: usize) -> Option<&[u8]> {
         packed::strings(self.string(2 + 2 * field)).next()
-    }
-
-    /// Returns the distance of the record's nearest vector, if that is within the radius of `query`.
-    pub(super) fn distance(&self, query: &QueryVector) -> Option<f32> {
-        let vectors = self.values(query.field).chunks_exact(query.prepared.len());
-        let nearest = vectors.map(|vector| query.metric.distance(vector, &query.prepared)).reduce(f32::min);
-        nearest.filter(|distance| *distance <= query.radius)
     }
 
     pub(super) fn memory_bytes(&self) -> usize {

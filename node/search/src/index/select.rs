@@ -14,6 +14,8 @@ use std::cmp::Ordering;
 /// long for its thread stops early.
 const STEPS_PER_MATCH: usize = 4;
 const STEPS_PER_HIT: usize = 128;
+/// The most unused capacity in a text of a row.
+const SPARE_BYTES_MAX: usize = 32;
 
 impl<'a> Search<'a> {
     pub(super) fn select(&mut self, matches: &RoaringBitmap, statistics: &Statistics) -> Result<Hits, Error> {
@@ -71,12 +73,16 @@ impl<'a> Search<'a> {
         count: usize,
         order: Order,
     ) -> Result<RoaringBitmap, Error> {
-        let leading = self.leading_by_number(matches, count, order)?;
+        let query = &self.request.query;
+        let leading = match query.knn {
+            Some(knn) => Some(self.nearest(&query.vectors[knn.vector], count, matches)?),
+            None => self.leading_by_number(matches, count, order)?,
+        };
         let matches = leading.as_ref().unwrap_or(matches);
         self.deadline.count_steps(matches.len() as usize * STEPS_PER_MATCH)?;
         let mut best = Best::new(count, |(left, _): &(Rank<'_>, Id), (right, _)| order.compare(left, right));
         self.index.records.for_each(matches, &mut |id, record| {
-            best.offer((Rank { value: self.sort_value(record, order.by), key: record.name() }, id));
+            best.offer((Rank { value: self.sort_value(record, order.by)?, key: record.name() }, id));
             self.deadline.count_read(&record.bytes)
         })?;
         Ok(best.finish().iter().map(|(_, id)| id).collect())
@@ -119,22 +125,28 @@ impl<'a> Search<'a> {
     }
 
     #[inline]
-    fn sort_value(&self, record: &'a Record, by: SortBy) -> Option<SortValue<'a>> {
-        match by {
+    fn sort_value(&mut self, record: &'a Record, by: SortBy) -> Result<Option<SortValue<'a>>, Error> {
+        Ok(match by {
             SortBy::Key | SortBy::Score | SortBy::LoadedText { .. } => None,
             SortBy::Number { field } => packed::numbers(record.values(field)).next().map(SortValue::Number),
             SortBy::StoredText { field } => record.sort_text(field).map(SortValue::Text),
-            SortBy::Distance { vector } => record
-                .distance(&self.request.query.vectors[vector])
-                .map(|distance| SortValue::Number(distance.into())),
-        }
+            SortBy::Distance { vector } => {
+                self.distance(record, &self.request.query.vectors[vector])?.map(SortValue::Number)
+            }
+        })
     }
 
     fn hit(&mut self, record: &'a Record, score: f64) -> Result<Hit, Error> {
         self.deadline.count_read(&record.bytes)?;
-        let distances = self.request.query.vectors.iter().map(|vector| record.distance(vector)).collect();
+        let distances = self
+            .request
+            .query
+            .vectors
+            .iter()
+            .map(|vector| self.distance(record, vector))
+            .collect::<Result<_, _>>()?;
         let mut hit = Hit { key: record.name().to_vec(), score, distances, ..Hit::default() };
-        match self.sort_value(record, self.request.order.by) {
+        match self.sort_value(record, self.request.order.by)? {
             Some(SortValue::Number(number)) => hit.sort_number = Some(number),
             Some(SortValue::Text(text)) => hit.sort_text = Some(text.to_vec()),
             None => {}
@@ -151,9 +163,9 @@ impl<'a> Search<'a> {
             let stored = match column.source {
                 Source::Key => Some(SortValue::Text(record.name())),
                 Source::Score => Some(SortValue::Number(score)),
-                Source::Distance { vector } => self.sort_value(record, SortBy::Distance { vector }),
-                Source::Number { field } => self.sort_value(record, SortBy::Number { field }),
-                Source::SortText { field } => self.sort_value(record, SortBy::StoredText { field }),
+                Source::Distance { vector } => self.sort_value(record, SortBy::Distance { vector })?,
+                Source::Number { field } => self.sort_value(record, SortBy::Number { field })?,
+                Source::SortText { field } => self.sort_value(record, SortBy::StoredText { field })?,
                 Source::Path(..) | Source::Everything(_) | Source::Computed => None,
             };
             if let Some(SortValue::Text(text)) = stored {
@@ -161,7 +173,12 @@ impl<'a> Search<'a> {
                 self.deadline.count_read(text)?;
             }
             match (stored, value) {
-                (Some(SortValue::Text(text)), Value::Text(buffer)) => text.clone_into(buffer),
+                // The row may be kept, and its spare capacity is not counted.
+                (Some(SortValue::Text(text)), Value::Text(buffer))
+                    if buffer.capacity() <= text.len() + SPARE_BYTES_MAX =>
+                {
+                    text.clone_into(buffer)
+                }
                 (Some(SortValue::Text(text)), value) => *value = Value::Text(text.to_vec()),
                 (Some(SortValue::Number(number)), value) => *value = Value::Number(number),
                 (None, value) => *value = Value::Missing,

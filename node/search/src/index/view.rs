@@ -103,6 +103,6 @@ impl View<'_> {
     }
 
     fn begin<'a>(&'a self, request: &'a Request) -> Search<'a> {
-        Search { index: self.index, request, deadline: Deadline::new(self.should_stop) }
+        Search { index: self.index, request, deadline: Deadline::new(self.should_stop), is_negated: false }
     }
 }

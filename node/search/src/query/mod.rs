@@ -7,7 +7,7 @@ mod parser;
 mod tokens;
 mod vectors;
 
-use crate::definition::{Definition, KeyType, Metric};
+use crate::definition::{Definition, KeyType};
 use crate::document::Absence;
 use crate::geo::Circle;
 use crate::text::Language;
@@ -157,10 +157,15 @@ impl TextFields {
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct QueryVector {
     pub(crate) field: usize,
-    pub(crate) metric: Metric,
     pub(crate) prepared: Vec<u8>,
     /// The largest distance that matches. Infinite for KNN.
-    pub(crate) radius: f32,
+    pub(crate) radius: f64,
+    /// Whether every candidate is measured, even in an HNSW field.
+    pub(crate) is_exact: bool,
+    /// The number of vectors that a walk through the graph keeps.
+    pub(crate) ef: usize,
+    /// How far a walk goes beyond the radius, as a fraction of it.
+    pub(crate) epsilon: f64,
     /// The name of the distance in SORTBY and in the reply.
     pub(crate) distance_name: Option<Vec<u8>>,
 }

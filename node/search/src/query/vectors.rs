@@ -20,7 +20,7 @@ impl Parser<'_> {
         let Token::Field(name) = self.tokens.current else { return Err(self.expected("@field")) };
         self.tokens.advance();
         let name = unescape(name);
-        let vector = self.query_vector(&name, f32::INFINITY)?;
+        let vector = self.query_vector(&name, f64::INFINITY)?;
         while !self.tokens.accept("]") {
             let option = self.value("an option or ]")?;
             self.vector_option(vector, &option)?;
@@ -38,11 +38,11 @@ impl Parser<'_> {
         if radius < 0.0 {
             return Err(Error::Invalid("The radius of VECTOR_RANGE must not be negative".into()));
         }
-        Ok(Filter::VectorRange { vector: self.query_vector(name, radius as f32)? })
+        Ok(Filter::VectorRange { vector: self.query_vector(name, radius)? })
     }
 
     /// Reads the vector for the field `name`, and returns its position in `vectors`.
-    fn query_vector(&mut self, name: &[u8], radius: f32) -> Result<usize, Error> {
+    fn query_vector(&mut self, name: &[u8], radius: f64) -> Result<usize, Error> {
         const EXPECTED: &str = "a $parameter with the vector";
         let Some((field, FieldKind::Vector(options))) = self.field(name) else {
             return Err(self.field_error(name, "VECTOR"));
@@ -53,12 +53,14 @@ impl Parser<'_> {
         let invalid = |expected| {
             Error::Invalid(format!("Invalid query vector for {}: expected {expected}", quoted(name)))
         };
-        let prepared = options.prepare(&self.value(EXPECTED)?).map_err(invalid)?;
+        let prepared = options.space.prepare(&self.value(EXPECTED)?).map_err(invalid)?;
         self.vectors.push(QueryVector {
             field,
-            metric: options.metric,
             prepared,
-            radius,
+            radius: options.space.round(radius),
+            is_exact: false,
+            ef: options.hnsw.map_or(0, |hnsw| hnsw.ef_runtime),
+            epsilon: options.hnsw.map_or(0.0, |hnsw| hnsw.epsilon),
             distance_name: None,
         });
         Ok(limits::QUERY_VECTORS.check(self.vectors.len())? - 1)
@@ -87,18 +89,22 @@ impl Parser<'_> {
         self.expect("}").map(|()| weight)
     }
 
-    /// Reads the value of `option`. Options that tune an approximate search are only checked.
+    /// Reads the value of `option`.
     fn vector_option(&mut self, vector: usize, option: &[u8]) -> Result<(), Error> {
         let text = self.value("the value of the option")?;
-        let mut value = Arguments(&[&text]);
+        let (mut value, query) = (Arguments(&[&text]), &mut self.vectors[vector]);
         match &option.to_ascii_uppercase()[..] {
-            b"AS" | b"YIELD_DISTANCE_AS" => self.name_distance(vector, text),
-            b"EF_RUNTIME" => value.positive("EF_RUNTIME").map(drop),
-            b"BATCH_SIZE" => value.positive("BATCH_SIZE").map(drop),
-            b"EPSILON" => value.number("EPSILON", 0.0..=f64::INFINITY).map(drop),
-            b"HYBRID_POLICY" => value.choice("HYBRID_POLICY", &[("BATCHES", ()), ("ADHOC_BF", ())]),
-            _ => Err(unknown(option)),
+            b"AS" | b"YIELD_DISTANCE_AS" => self.name_distance(vector, text)?,
+            b"EF_RUNTIME" => query.ef = value.positive("EF_RUNTIME")?,
+            // The filter applies during the walk, so there are no batches.
+            b"BATCH_SIZE" => _ = value.positive("BATCH_SIZE")?,
+            b"EPSILON" => query.epsilon = value.number("EPSILON", 0.0..=f64::INFINITY)?,
+            b"HYBRID_POLICY" => {
+                query.is_exact = value.choice("HYBRID_POLICY", &[("BATCHES", false), ("ADHOC_BF", true)])?
+            }
+            _ => return Err(unknown(option)),
         }
+        Ok(())
     }
 
     fn name_distance(&mut self, vector: usize, name: Vec<u8>) -> Result<(), Error> {

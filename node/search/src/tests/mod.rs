@@ -6,6 +6,7 @@ mod model;
 mod queries;
 mod ranking;
 mod refusals;
+mod vectors;
 mod writes;
 
 use crate::{Definition, Document, Error, Index, Page, Request, Scope};

@@ -17,6 +17,7 @@ mod freed;
 mod gap;
 mod open;
 mod stopped;
+mod vectors;
 mod work;
 
 /// A manually advanced clock. The fields are the time in nanoseconds, the number of reads, and the amount by

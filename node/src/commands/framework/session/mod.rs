@@ -86,6 +86,9 @@ pub struct Session {
     pub feed: Option<Box<sync::FeedRequest>>,
     /// The number of consecutive times that the next command could not run because a lane was locked.
     pub lock_attempts: u32,
+    /// When the next command may run, if the client has written vectors faster than they are linked. Its replies are not
+    /// delayed instead, because a failover meanwhile would discard them.
+    pub throttled_until: Option<BootInstant>,
     /// The position of the newest batch that contains a write of this connection. WAIT waits for this
     /// position.
     pub written: Position,

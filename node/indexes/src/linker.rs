@@ -1,0 +1,177 @@
+//! The background work of HNSW fields, and the throttling of clients that write vectors faster than it links them.
+//!
+//! One thread serves all indexes in turn, and ends when nothing is left. A write does not wait for its vector to be
+//! linked. If many vectors are pending, the writing thread gets a [`LinkingDebt`], which a client's connection pays by
+//! waiting before its next command. Replication, migration and loading never pay.
+
+use crate::Indexes;
+use crate::live::LiveIndex;
+use capstan_proto::env::{BootInstant, Clock};
+use parking_lot::Mutex;
+use std::cell::Cell;
+use std::sync::Weak;
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed};
+use std::time::Duration;
+
+/// With this number of pending vectors in an index, a write starts the thread. Fewer wait for the next tick.
+const WAKING_QUEUE_LEN: usize = 64;
+/// With this number of pending vectors in an index, clients wait for each new one.
+const FULL_QUEUE_LEN: usize = 4096;
+/// A client waits this much longer than linking takes, so that the queue shrinks. The factor grows with the queue.
+const DELAY_FACTOR_MIN: f64 = 1.25;
+const DELAY_FACTOR_MAX: f64 = 4.0;
+/// Stays below clients' timeouts. Many deep pipelines can therefore outrun the thread, which costs the time of
+/// searches, but no memory.
+const DELAY_MAX: Duration = Duration::from_secs(1);
+/// The number of recent steps that dominate the mean time of linking.
+const AVERAGED_STEPS: u64 = 64;
+/// How long the thread works on one index before it turns to the next.
+const TURN: Duration = Duration::from_millis(10);
+
+thread_local! {
+    static OWED_NANOS: Cell<u64> = const { Cell::new(0) };
+}
+
+/// The time that linking will take for the vectors that one thread has added to full queues.
+#[derive(Debug)]
+pub struct LinkingDebt(Duration);
+
+impl LinkingDebt {
+    /// Forgets what this thread owes for the writes of others, such as replication.
+    #[inline]
+    pub fn clear() {
+        OWED_NANOS.set(0);
+    }
+
+    /// Returns this thread's debt since the last call.
+    #[inline]
+    pub fn take() -> Option<Self> {
+        Some(OWED_NANOS.take()).filter(|nanos| *nanos > 0).map(|nanos| Self(Duration::from_nanos(nanos)))
+    }
+}
+
+#[derive(Default)]
+pub(crate) struct Linker {
+    is_running: AtomicBool,
+    /// When the debts so far are paid. Those of all connections add up.
+    paid_until: Mutex<BootInstant>,
+}
+
+/// The state of an index's graphs, readable without its lock.
+#[derive(Default)]
+pub(crate) struct LinkQueue {
+    vectors: AtomicUsize,
+    has_work: AtomicBool,
+    nanos_per_vector: AtomicU64,
+}
+
+impl LinkQueue {
+    pub(crate) fn vectors(&self) -> usize {
+        self.vectors.load(Relaxed)
+    }
+
+    pub(crate) fn has_work(&self) -> bool {
+        self.has_work.load(Relaxed)
+    }
+
+    pub(crate) fn should_wake_linker(&self) -> bool {
+        self.vectors() >= WAKING_QUEUE_LEN
+    }
+
+    pub(crate) fn is_full(&self) -> bool {
+        self.vectors() >= FULL_QUEUE_LEN
+    }
+
+    pub(crate) fn refresh(&self, index: &capstan_search::Index) {
+        self.vectors.store(index.pending_vectors(), Relaxed);
+        self.has_work.store(index.has_graph_work(), Relaxed);
+    }
+
+    /// Adds the linking of `vectors` to this thread's [`LinkingDebt`].
+    pub(crate) fn charge(&self, vectors: usize) {
+        let factor =
+            (self.vectors() as f64 / FULL_QUEUE_LEN as f64).clamp(DELAY_FACTOR_MIN, DELAY_FACTOR_MAX);
+        let nanos = (vectors as f64 * self.nanos_per_vector.load(Relaxed) as f64 * factor) as u64;
+        OWED_NANOS.set(OWED_NANOS.get().saturating_add(nanos));
+    }
+
+    fn record_step(&self, linked: usize, took: Duration) {
+        if let Some(nanos) = (took.min(DELAY_MAX).as_nanos() as u64).checked_div(linked as u64) {
+            let mean = self.nanos_per_vector.load(Relaxed);
+            self.nanos_per_vector.store((mean * (AVERAGED_STEPS - 1) + nanos) / AVERAGED_STEPS, Relaxed);
+        }
+    }
+}
+
+impl Linker {
+    fn add_debt(&self, debt: LinkingDebt, now: BootInstant) -> BootInstant {
+        let mut paid_until = self.paid_until.lock();
+        *paid_until = now.after((paid_until.since(now) + debt.0).min(DELAY_MAX));
+        *paid_until
+    }
+}
+
+impl Indexes {
+    /// Returns when a client with this `debt` may run its next command.
+    #[cold]
+    pub fn throttle(&self, debt: LinkingDebt) -> BootInstant {
+        self.linker.add_debt(debt, self.clock.boot())
+    }
+
+    /// Starts the thread unless it runs. Work that arrives just as it ends waits for the next tick.
+    pub(crate) fn wake_linker(&self) {
+        if !self.linker.is_running.swap(true, Relaxed) {
+            let indexes = self.me.clone();
+            if let Err(error) =
+                std::thread::Builder::new().name("vector-linker".into()).spawn(move || run(&indexes))
+            {
+                self.linker.is_running.store(false, Relaxed);
+                tracing::error!(%error, "cannot start the thread that links vectors: trying again");
+            }
+        }
+    }
+}
+
+fn run(indexes: &Weak<Indexes>) {
+    while let Some(indexes) = indexes.upgrade() {
+        let registry = indexes.registry.load_full();
+        let mut has_worked = false;
+        for index in &registry.all {
+            has_worked |= take_turn(index, &*indexes.clock);
+        }
+        if !has_worked {
+            return indexes.linker.is_running.store(false, Relaxed);
+        }
+    }
+}
+
+/// Works on `index` for up to one turn, and returns whether it could.
+fn take_turn(index: &LiveIndex, clock: &dyn Clock) -> bool {
+    let (mut spent, mut has_worked) = (Duration::ZERO, false);
+    while spent < TURN && index.link_queue.has_work() && !index.is_retired() {
+        let began = clock.boot();
+        let Some(linked) = index.advance_graphs(TURN) else { break };
+        let took = clock.boot().since(began);
+        index.link_queue.record_step(linked, took);
+        (spent, has_worked) = (spent + took, true);
+    }
+    has_worked
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn delays_of_all_writers_add_up_to_a_limit_and_run_out() {
+        let (linker, queue) =
+            (Linker::default(), LinkQueue { nanos_per_vector: 400_000.into(), ..LinkQueue::default() });
+        let delay_ms = |(at_ms, vectors)| {
+            queue.charge(vectors);
+            let now = BootInstant::default().after(Duration::from_millis(at_ms));
+            LinkingDebt::take().map_or(0, |debt| linker.add_debt(debt, now).since(now).as_millis())
+        };
+        let writes = [(0, 1), (0, 1), (0, 10), (0, 0), (4, 2), (4, 10_000), (2000, 2)];
+        assert_eq!(writes.map(delay_ms), [0, 1, 6, 0, 3, 1000, 1]);
+    }
+}
