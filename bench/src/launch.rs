@@ -6,14 +6,14 @@ use crate::report::{Report, Row};
 use crate::scenarios::tails::Phase;
 use crate::scenarios::{
     applications, collections, control, disk, failovers, held, import, kills, memory, modules, moves, ratios,
-    replica, resync, search, security, standalone, strict, tails, thousand, types,
+    replica, resync, search, security, standalone, strict, tails, thousand, types, vectors,
 };
 use crate::servers::{Configuration, Kind};
 use crate::{floor, page, servers, smoke};
 use capstan_proto::env::{Random, RealRandom};
 use capstan_testkit::newer::Newer;
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// Runs what the command line asks for. Returns whether every bound holds.
@@ -117,6 +117,7 @@ fn measure(args: &Args, kinds: [&Kind; 2], scenario: Scenario) -> io::Result<boo
         Scenario::Types { everysec, elements } => every_type(args, kinds, everysec, elements),
         Scenario::Modules { peer } => module_types(args, kinds, peer.as_deref()),
         Scenario::Search { peer, copies } => search_index(args, kinds[0], &peer, copies),
+        Scenario::Vectors { peer, embeddings } => vector_index(args, kinds, &peer, &embeddings),
         Scenario::Applications => for_applications(args, kinds),
         Scenario::Security => secured(args, kinds),
         Scenario::Strict => strict_mode(args, kinds),
@@ -295,6 +296,12 @@ fn search_index(args: &Args, capstan: &Kind, peer: &str, copies: u64) -> io::Res
     let (rounds, scale, only) = (args.rounds, args.scale, args.only.as_str());
     let (servers, rows) = search::Plan { capstan, peer, copies, rounds, scale, only }.run()?;
     finish(args, &format!("search-{copies}"), servers, rows)
+}
+
+fn vector_index(args: &Args, kinds: [&Kind; 2], peer: &str, embeddings: &Path) -> io::Result<bool> {
+    let (servers, rows) =
+        vectors::Plan { kinds, peer, embeddings, rounds: args.rounds, scale: args.scale }.run()?;
+    finish(args, "vectors", servers, rows)
 }
 
 fn module_types(args: &Args, kinds: [&Kind; 2], peer: Option<&str>) -> io::Result<bool> {

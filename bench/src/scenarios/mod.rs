@@ -23,6 +23,7 @@ pub(crate) mod strict;
 pub(crate) mod tails;
 pub(crate) mod thousand;
 pub(crate) mod types;
+pub(crate) mod vectors;
 
 use crate::admin::Admin;
 use crate::commands::{CommandKind, Commands, Keys};
