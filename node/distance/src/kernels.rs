@@ -13,7 +13,9 @@ const _: () = assert!(cfg!(target_endian = "little"));
 
 pub(crate) type Function = fn(Level, &[u8], &[u8]) -> f64;
 
-const REGISTER_BYTES: usize = 64;
+pub(crate) type Estimate = fn(Level, &[u8], &[u8], &[u8]) -> f64;
+
+pub(crate) const REGISTER_BYTES: usize = 64;
 
 // The metrics as numbers, because a const parameter cannot be an enum.
 const L2: u8 = Metric::L2 as u8;
@@ -35,7 +37,89 @@ pub(crate) fn select(space: Space) -> Function {
         ElementType::Int8 => with_lengths::<i8>(),
         ElementType::UInt8 => with_lengths::<u8>(),
     };
-    by_metric[space.metric as usize]
+    if space.metric == Metric::Hamming { hamming } else { by_metric[space.metric as usize] }
+}
+
+fn hamming(level: Level, left: &[u8], right: &[u8]) -> f64 {
+    dispatch!(level, _simd => {
+        let mut bits = 0;
+        for (left, right) in left.as_chunks().0.iter().zip(right.as_chunks().0) {
+            bits += (u64::from_le_bytes(*left) ^ u64::from_le_bytes(*right)).count_ones();
+        }
+        f64::from(bits)
+    })
+}
+
+/// Returns the exact and the estimating function for a split vector on the right.
+pub(crate) fn select_split(metric: Metric) -> Option<(Function, Estimate)> {
+    match metric {
+        Metric::L2 => Some((exact_split_kernel::<L2>, split_kernel::<L2, false>)),
+        Metric::InnerProduct | Metric::Cosine => {
+            Some((exact_split_kernel::<INNER_PRODUCT>, split_kernel::<INNER_PRODUCT, false>))
+        }
+        Metric::Hamming => None,
+    }
+}
+
+fn exact_split_kernel<const METRIC: u8>(level: Level, left: &[u8], split: &[u8]) -> f64 {
+    split_kernel::<METRIC, true>(level, left, split, split)
+}
+
+#[inline]
+fn split_kernel<const METRIC: u8, const IS_EXACT: bool>(
+    level: Level,
+    left: &[u8],
+    split: &[u8],
+    upcoming: &[u8],
+) -> f64 {
+    dispatch!(level, simd => {
+        let mut sums = [f32x16::splat(simd, 0.0); 3];
+        let blocks = left.chunks_exact(f32::BLOCK_BYTES).zip(split_blocks(split));
+        for ((left, (upper, lower)), upcoming) in blocks.zip(upcoming.chunks_exact(REGISTER_BYTES)) {
+            if !IS_EXACT {
+                crate::prefetch(upcoming);
+            }
+            let lower = if IS_EXACT { load(simd, lower) } else { u32x16::splat(simd, 0) };
+            let [first, second] = join_block(load(simd, upper), lower);
+            add_block::<_, _, METRIC>(&mut sums, f32::unpack(simd, left), [first.bitcast(), second.bitcast()]);
+        }
+        let total = f64::from(sums[0].reduce_sum());
+        if METRIC == L2 { total } else { 1.0 - total }
+    })
+}
+
+/// Returns the upper and the lower bits of each block.
+#[inline(always)]
+fn split_blocks(split: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
+    let (upper, lower) = split.split_at(split.len() / 2);
+    upper.chunks_exact(REGISTER_BYTES).zip(lower.chunks_exact(REGISTER_BYTES))
+}
+
+#[inline(always)]
+fn join_block<S: Simd>(upper: u32x16<S>, lower: u32x16<S>) -> [u32x16<S>; 2] {
+    [(upper & 0xffff_0000) | (lower & 0xffff), (upper << 16) | (lower >> 16)]
+}
+
+pub(crate) fn split(level: Level, vector: &[u8]) -> Vec<u8> {
+    let mut split = vec![0; vector.len()];
+    let (upper, lower) = split.split_at_mut(vector.len() / 2);
+    let halves = upper.chunks_exact_mut(REGISTER_BYTES).zip(lower.chunks_exact_mut(REGISTER_BYTES));
+    dispatch!(level, simd => for (block, (upper, lower)) in vector.chunks_exact(f32::BLOCK_BYTES).zip(halves) {
+        let [first, second]: [u32x16<_>; 2] = [load(simd, block), load(simd, &block[REGISTER_BYTES..])];
+        ((first & 0xffff_0000) | (second >> 16)).to_bytes().store_slice(upper);
+        ((first & 0xffff) | (second << 16)).to_bytes().store_slice(lower);
+    });
+    split
+}
+
+pub(crate) fn join(level: Level, split: &[u8]) -> Vec<u8> {
+    let mut vector = Vec::with_capacity(split.len());
+    dispatch!(level, simd => for (upper, lower) in split_blocks(split) {
+        for register in join_block(load(simd, upper), load(simd, lower)) {
+            vector.extend_from_slice(register.to_bytes().as_slice());
+        }
+    });
+    vector
 }
 
 fn kernel<E: Element, const METRIC: u8>(level: Level, left: &[u8], right: &[u8]) -> f64 {

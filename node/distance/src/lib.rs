@@ -8,10 +8,12 @@
 
 mod element;
 mod kernels;
+mod split;
 #[cfg(test)]
 mod tests;
 
 pub use element::ElementType;
+pub use split::SplitKernel;
 
 use fearless_simd::Level;
 
@@ -27,13 +29,15 @@ pub enum Metric {
     InnerProduct,
     /// One minus the cosine of the angle, or 1 if a vector is zero.
     Cosine,
+    /// The number of bits that differ, in vectors of whole 64-bit words.
+    Hamming,
 }
 
 /// What all vectors of one collection have in common.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Space {
     pub element_type: ElementType,
-    /// From 1 to [`DIMENSIONS_MAX`].
+    /// From 1 to [`DIMENSIONS_MAX`]. Floats, and INT8 with the cosine, may have twice as many.
     pub dimensions: usize,
     pub metric: Metric,
 }
@@ -117,6 +121,10 @@ pub struct Kernel {
 impl Kernel {
     pub fn new(space: Space) -> Self {
         Self { space, level: Level::new(), function: kernels::select(space) }
+    }
+
+    pub const fn space(&self) -> Space {
+        self.space
     }
 
     /// Returns the distance of two prepared vectors, which is never NaN.

@@ -2,7 +2,7 @@
 
 use crate::ElementType::{self, BFloat16, Float16, Float32, Float64, Int8, UInt8};
 use crate::Metric::{self, Cosine, InnerProduct, L2};
-use crate::{DIMENSIONS_MAX, Expected, Kernel, Space};
+use crate::{DIMENSIONS_MAX, Expected, Kernel, Space, SplitKernel};
 use fearless_simd::Level;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
@@ -22,8 +22,22 @@ fn distance(element_type: ElementType, metric: Metric, left: &[f64], right: &[f6
         best.level.as_avx2().map(Level::Avx2),
     ];
     let distance = best.distance(&left, &right);
-    for level in other_levels.into_iter().flatten() {
+    for level in other_levels.into_iter().flatten().chain([best.level]) {
         assert_eq!(Kernel { level, ..best }.distance(&left, &right), distance, "{space:?} on {level:?}");
+        if let Some(mut kernel) = SplitKernel::new(space) {
+            kernel.exact.level = level;
+            let split = kernel.split(&right);
+            assert_eq!((kernel.distance(&left, &split), &kernel.join(&split)), (distance, &right));
+            assert!(
+                !kernel.exceeds(
+                    &left,
+                    &split,
+                    kernel.estimate_limit(distance, kernel.length(&left), kernel.length(&right)),
+                    &split
+                ),
+                "{space:?}"
+            );
+        }
     }
     distance
 }
@@ -53,6 +67,25 @@ fn kernels_agree_with_plain_loops_at_every_length() {
                 "{metric:?} of {dimensions} {element_type:?}: {found}, not {expected}"
             );
         }
+    }
+}
+
+#[test]
+fn estimate_keeps_a_near_vector_whose_lower_bits_are_all_set() {
+    let vector = [f64::from(f32::from_bits(0x4480_ffff)); 128];
+    assert_eq!(distance(Float32, L2, &vector, &vector), 0.0);
+    assert!(distance(Float32, InnerProduct, &vector, &vector) < -1e8);
+}
+
+#[test]
+fn hamming_distance_counts_the_differing_bits() {
+    for bytes in (8..=136).step_by(8).chain([1536]) {
+        let numbers = Vec::from_iter((0..bytes).map(|position| (position * 37) as u8));
+        let expected: u32 = numbers.iter().map(|number| (number ^ 5).count_ones()).sum();
+        assert_eq!(
+            distance(UInt8, Metric::Hamming, &UInt8.decode(&numbers), &vec![5.0; bytes]),
+            f64::from(expected)
+        );
     }
 }
 
