@@ -137,22 +137,6 @@ fn a_node_holds_what_a_newer_server_has_logged_or_saved() {
 }
 
 #[test]
-fn a_vector_set_is_named_and_can_be_left_out() {
-    let Some(program) = Newer::Redis.program("server") else { return };
-    let server = redis_server(&program, &LOGGING).expect("it starts");
-    tell(&server, "SET plain 1; VADD items VALUES 2 1 0 x; VADD items VALUES 2 0 1 y; SAVE");
-    for (name, what) in
-        [("appendonlydir", "a vector set"), ("dump.rdb", "a value of module type vectorset version 0")]
-    {
-        let dir = tempfile::tempdir().expect("a directory");
-        let why = node_with(&server, name, dir.path(), &[]).err().expect("refused").to_string();
-        assert!(why.contains(&format!("'items' ({what})")) && !why.contains("another copy"), "{why}");
-        let node = capstan_node_in(dir.path(), &["--leave-out-unknown", "yes"]).expect("it starts");
-        assert_eq!(ask(node.address(), "DBSIZE; INCR plain"), ":1;:2");
-    }
-}
-
-#[test]
 fn the_files_of_both_sides_of_an_atomic_slot_migration_load() {
     for newer in [Newer::Redis, Newer::Valkey] {
         let Some(program) = newer.program("server") else { continue };

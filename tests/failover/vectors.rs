@@ -4,8 +4,12 @@ use crate::cluster::{Cluster, ClusterAdmin};
 use crate::talk::{Talk, ask, key_in};
 use capstan_node_store::usage::SplitMix64;
 use capstan_tests::dev::Shape;
+use capstan_tests::process::{Server, capstan_node_in, signal};
+use capstan_tests::wait::until;
 use capstan_tests::wire::{Value, encode};
+use rustix::process::Signal;
 
+const CREATE: &str = "FT.CREATE index SCHEMA number NUMERIC v VECTOR HNSW 8 TYPE UINT8 DIM 8 DISTANCE_METRIC L2 EF_CONSTRUCTION 50";
 const KEYS: u16 = 2000;
 const SLOTS: u16 = 10;
 const QUERIES: u16 = 30;
@@ -60,8 +64,7 @@ fn has_complete_graphs(port: u16) -> bool {
 fn graphs_keep_their_recall_through_updates_a_failover_and_a_migration() {
     let cluster = Cluster::with_long_lease(Shape { shards: 2, replicas: 1, meta: 1 });
     let [first, second] = [1, 2].map(|number| cluster.shard(number).primary);
-    let create = "FT.CREATE index SCHEMA number NUMERIC v VECTOR HNSW 8 TYPE UINT8 DIM 8 DISTANCE_METRIC L2 EF_CONSTRUCTION 50";
-    assert_eq!(ask(first, create), "+OK");
+    assert_eq!(ask(first, CREATE), "+OK");
     let check = || {
         check_recall(second);
         cluster.wait("all vectors are linked", || has_complete_graphs(second));
@@ -75,4 +78,42 @@ fn graphs_keep_their_recall_through_updates_a_failover_and_a_migration() {
         cluster.done(command);
         check();
     }
+}
+
+#[test]
+fn restart_uses_the_stored_graph_and_rebuilds_a_damaged_one() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let start = || capstan_node_in(dir.path(), &["--appendonly", "yes"]).expect("the node starts");
+    let check_and_stop = |mut node: Server| {
+        let port = node.address().port();
+        check_recall(port);
+        until("all vectors are linked", || has_complete_graphs(port));
+        check_recall(port);
+        signal(node.pid(), Signal::TERM);
+        assert!(node.ends_well());
+        node.output()
+    };
+    let node = start();
+    assert_eq!(ask(node.address().port(), CREATE), "+OK");
+    write_all(node.address().port(), 1);
+    check_and_stop(node);
+
+    let log = check_and_stop(start());
+    let linked = log.split_once("linked=").and_then(|(_, rest)| rest.split_whitespace().next()?.parse().ok());
+    assert!(linked > Some(KEYS * 4 / 5), "{log}");
+
+    let file = dir
+        .path()
+        .join("vector-graphs")
+        .read_dir()
+        .expect("the directory")
+        .flatten()
+        .next()
+        .expect("a graph")
+        .path();
+    let mut bytes = std::fs::read(&file).expect("the graph");
+    bytes[1000] ^= 1;
+    std::fs::write(&file, bytes).expect("the file is written");
+    assert!(check_and_stop(start()).contains("cannot read a vector graph"));
+    assert!(check_and_stop(start()).contains("vector graph restored"));
 }

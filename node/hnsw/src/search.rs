@@ -1,17 +1,12 @@
 //! Walks the graph towards a vector.
 
+use crate::measure::{BATCH_LEN, Probe};
 use crate::vertices::State;
 use crate::visited::Visited;
 use crate::{Graph, Meter, Stopped, VertexId};
 use capstan_distance::prefetch;
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
-
-/// The number of vectors whose first bytes are requested from memory together.
-const BATCH_LEN: usize = 32;
-const FIRST_BYTES: usize = 256;
-/// How much of the next vector is requested while one is measured. The processor fetches the rest by itself.
-const NEXT_VECTOR_BYTES: usize = 2048;
 
 #[derive(Clone, Copy)]
 pub struct Query<'a> {
@@ -30,11 +25,18 @@ pub struct Query<'a> {
 pub struct Neighbour(i64);
 
 impl Neighbour {
+    pub(crate) const FARTHEST: Self = Self(i64::MAX);
+
     #[inline]
-    pub(crate) fn new(id: VertexId, distance: f64) -> Self {
+    pub fn new(id: VertexId, distance: f64) -> Self {
         let bits = (distance as f32).to_bits().cast_signed();
         let ordered = if bits < 0 { bits ^ i32::MAX } else { bits };
         Self(i64::from(ordered) << VertexId::BITS | i64::from(id))
+    }
+
+    pub const fn distance(self) -> f32 {
+        let ordered = (self.0 >> VertexId::BITS) as i32;
+        f32::from_bits((if ordered < 0 { ordered ^ i32::MAX } else { ordered }).cast_unsigned())
     }
 
     pub const fn id(self) -> VertexId {
@@ -58,7 +60,7 @@ impl Nearest {
             heap: BinaryHeap::with_capacity(query.ef.min(1024)),
             ef: query.ef,
             radius,
-            bound: Neighbour(i64::MAX),
+            bound: Neighbour::FARTHEST,
         }
     }
 
@@ -90,37 +92,9 @@ impl Graph {
     pub fn search(&self, query: &Query<'_>, meter: Meter<'_>) -> Result<Vec<Neighbour>, Stopped> {
         // This is read first, so that a vector that is being linked is in the list or in the graph.
         let pending = self.pending();
+        // With stored links, the descent can end at a vertex whose own links are missing. So the entry is a start too.
         let start = self.descend(query.vector, 0, meter)?;
-        self.search_layer(query, 0, start.as_slice(), pending, meter)
-    }
-
-    /// Calls `visit` with each of `ids` in their order, and with its distance to the prepared `vector`.
-    #[inline]
-    pub fn measure(
-        &self,
-        vector: &[u8],
-        ids: &[VertexId],
-        meter: Meter<'_>,
-        mut visit: impl FnMut(VertexId, f64),
-    ) -> Result<(), Stopped> {
-        let fetch =
-            |id: &VertexId, bytes: usize| prefetch(&self.vertices[*id].vector[..bytes.min(vector.len())]);
-        for batch in ids.chunks(BATCH_LEN) {
-            meter(batch.len())?;
-            batch.iter().for_each(|id| fetch(id, FIRST_BYTES));
-            for (position, id) in batch.iter().enumerate() {
-                if let Some(next) = batch.get(position + 1) {
-                    fetch(next, NEXT_VECTOR_BYTES);
-                }
-                visit(*id, self.distance(vector, *id));
-            }
-        }
-        Ok(())
-    }
-
-    #[inline]
-    pub fn distance(&self, vector: &[u8], id: VertexId) -> f64 {
-        self.kernel.distance(vector, &self.vertices[id].vector)
+        self.search_layer(query, 0, &Vec::from_iter(start.into_iter().chain(self.entry())), pending, meter)
     }
 
     /// Walks greedily through the layers above `layer`, and returns the vertex at which to enter that.
@@ -133,12 +107,14 @@ impl Graph {
         let Some(entry) = self.entry() else { return Ok(None) };
         let (mut nearest, mut visited) =
             (Neighbour::new(entry, self.distance(vector, entry)), Visited::new(self.vertices.end()));
-        let mut current_layer = self.top_layer(entry);
+        let (mut current_layer, mut probe) = (self.top_layer(entry), Probe::new(self, vector));
         while current_layer > layer {
             let before = nearest;
             let ids = visited.add(self.links(nearest.id(), current_layer));
-            self.measure(vector, ids, meter, |id, distance| {
-                nearest = nearest.min(Neighbour::new(id, distance))
+            probe.measure(ids, current_layer, before, meter, |id, distance| {
+                if !self.is_pending(id) {
+                    nearest = nearest.min(Neighbour::new(id, distance));
+                }
             })?;
             current_layer -= usize::from(nearest == before);
         }
@@ -156,10 +132,10 @@ impl Graph {
     ) -> Result<Vec<Neighbour>, Stopped> {
         let (mut nearest, mut visited) = (Nearest::new(query), Visited::new(self.vertices.end()));
         let is_wanted = |id: VertexId| self.vertices[id].state == State::Live && (query.filter)(id);
-        let mut frontier = BinaryHeap::with_capacity(128);
+        let (mut frontier, mut probe) = (BinaryHeap::with_capacity(128), Probe::new(self, query.vector));
         let mut ids = visited.add(starts.iter().copied());
         loop {
-            self.measure(query.vector, ids, meter, |id, distance| {
+            probe.measure(ids, layer, nearest.bound, meter, |id, distance| {
                 let vertex = Neighbour::new(id, distance);
                 if vertex < nearest.bound {
                     prefetch(self.link_cells(id, layer));
@@ -178,7 +154,7 @@ impl Graph {
         }
         for batch in pending.chunks(8 * BATCH_LEN) {
             let ids = visited.add(batch.iter().copied().filter(|id| (query.filter)(*id)));
-            self.measure(query.vector, ids, meter, |id, distance| {
+            probe.measure(ids, layer, nearest.bound, meter, |id, distance| {
                 let vertex = Neighbour::new(id, distance);
                 if vertex < nearest.bound {
                     nearest.add(vertex);

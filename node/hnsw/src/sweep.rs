@@ -33,7 +33,21 @@ pub(crate) struct Sweep {
     unreachable: Vec<VertexId>,
 }
 
+impl Clone for Sweep {
+    fn clone(&self) -> Self {
+        let [waiting, leaving, unreachable] =
+            [&self.waiting, &self.leaving, &self.unreachable].map(Vec::clone);
+        Self { number: self.number, cursor: self.cursor.load(SeqCst).into(), waiting, leaving, unreachable }
+    }
+}
+
 impl Sweep {
+    /// Starts to unlink the waiting vertices. The previous sweep must have visited all vertices.
+    pub(crate) fn start(&mut self) {
+        (self.number, self.cursor, self.leaving) =
+            (self.next_number(), 0.into(), std::mem::take(&mut self.waiting));
+    }
+
     pub(crate) const fn next_number(&self) -> u8 {
         self.number.wrapping_add(1)
     }
@@ -50,6 +64,9 @@ impl Sweep {
 impl Graph {
     /// Frees some of the vertices that a sweep has unlinked, and starts the next sweep if it is due.
     pub fn reclaim(&mut self) {
+        if self.is_restoring {
+            return;
+        }
         let linked = self.linked_count();
         if *self.sweep.cursor.get_mut() == FINISHED {
             self.sweep.unreachable.extend(std::mem::take(&mut self.sweep.leaving));
@@ -65,11 +82,7 @@ impl Graph {
         if !sweep.is_running() {
             sweep.unreachable.shrink_to_fit();
             if sweep.waiting.len() * LINKED_PER_REMOVED > linked {
-                *sweep = Sweep {
-                    number: sweep.next_number(),
-                    leaving: std::mem::take(&mut sweep.waiting),
-                    ..Sweep::default()
-                };
+                sweep.start();
             }
         }
         self.pending.truncate(*self.pending_len.get_mut());
@@ -79,7 +92,7 @@ impl Graph {
     }
 
     /// Makes every vector pending. Its old links are not read again.
-    fn unlink_all(&mut self) {
+    pub(crate) fn unlink_all(&mut self) {
         *self.entry.get_mut() = NO_VERTEX;
         for id in 0..self.vertices.end() {
             if self.linked_count() == 0 {
@@ -112,14 +125,18 @@ impl Graph {
         }
         if cursor.load(SeqCst) >= end {
             if self.entry().is_some_and(|entry| self.is_leaving(entry)) {
-                let highest = (0..end)
-                    .filter(|id| self.stays_linked(*id))
-                    .max_by_key(|id| self.vertices[*id].links.len());
-                self.entry.store(highest.unwrap_or(NO_VERTEX), SeqCst);
+                self.choose_entry();
             }
             cursor.store(FINISHED, SeqCst);
         }
         Ok(true)
+    }
+
+    pub(crate) fn choose_entry(&self) {
+        let highest = (0..self.vertices.end())
+            .filter(|id| self.stays_linked(*id))
+            .max_by_key(|id| self.vertices[*id].links.len());
+        self.entry.store(highest.unwrap_or(NO_VERTEX), SeqCst);
     }
 
     fn is_leaving(&self, id: VertexId) -> bool {
@@ -127,15 +144,16 @@ impl Graph {
     }
 
     fn stays_linked(&self, id: VertexId) -> bool {
-        self.vertices[id].state != State::Free && !self.is_leaving(id) && !self.is_pending(id)
+        self.vertex_in(id, 0).is_some() && !self.is_leaving(id) && !self.is_pending(id)
     }
 
     /// Replaces the links of `id` to leaving vertices with links to their neighbours. Returns false instead if it
     /// loses half of its links in the bottom layer: it then needs a search for new ones.
     fn repair(&self, id: VertexId, meter: Meter<'_>) -> Result<bool, Stopped> {
         for layer in 0..=self.top_layer(id) {
-            let (lost, mut links): (Vec<_>, Vec<_>) =
-                self.links(id, layer).partition(|other| self.is_leaving(*other));
+            let (lost, mut links): (Vec<_>, Vec<_>) = self
+                .links(id, layer)
+                .partition(|other| self.is_leaving(*other) || self.vertex_in(*other, layer).is_none());
             let kept = links.len();
             if layer == 0 && lost.len() >= kept {
                 return Ok(false);

@@ -129,6 +129,54 @@ fn mass_removal_frees_the_vertices_and_keeps_the_recall() {
 }
 
 #[test]
+fn restored_graph_links_only_the_vectors_that_are_new() {
+    let (mut original, mut saved) = (Fixture::new(4, 1000), Vec::new());
+    original.settle();
+    assert_eq!(original.graph.save(0, usize::MAX, &mut saved), None);
+    for (gone, expected_pending) in [(0, 100), (200, 100), (500, 600)] {
+        let mut restored = Fixture::new(4, 1100);
+        restored.live.drain(..gone).for_each(|id| restored.graph.remove(id));
+        assert!(restored.graph.restore(&saved).is_some() && !restored.graph.is_walkable());
+        restored.graph.remove(restored.live.remove(0));
+        restored.graph.finish_restoring();
+        assert!(restored.graph.queue_len().abs_diff(expected_pending) <= 1, "{gone} gone");
+        assert!(restored.recall(30, 30) > 0.9, "{gone} gone");
+        restored.settle();
+        restored.check_links();
+        assert!(
+            restored.recall(30, 30) > 0.97 && restored.allocated_vertices() == restored.live.len(),
+            "{gone} gone"
+        );
+    }
+}
+
+#[test]
+fn estimates_from_split_vectors_change_no_link() {
+    for (metric, offset) in
+        [(Metric::L2, 0.0), (Metric::L2, 1000.0), (Metric::InnerProduct, 5.0), (Metric::Cosine, 0.0)]
+    {
+        let space = Space { dimensions: 128, metric, ..SPACE };
+        let [split, whole] = [true, false].map(|is_split| {
+            let (mut graph, mut rng) = (
+                Graph::new(space, Some(Parameters { m: 4, ef_construction: 8 })),
+                SmallRng::seed_from_u64(5),
+            );
+            graph.split = is_split.then_some(graph.split.unwrap());
+            for _ in 0..200 {
+                graph.insert(
+                    &space
+                        .prepare_components(&[(); 128].map(|()| offset + rng.gen_range(-1.0..1.0)))
+                        .unwrap(),
+                );
+                graph.build_step(&mut |_| Ok(())).unwrap();
+            }
+            Vec::from_iter((0..200).flat_map(|id| graph.links(id, 0)))
+        });
+        assert_eq!(split, whole, "{metric:?} around {offset}");
+    }
+}
+
+#[test]
 fn graph_stays_valid_under_random_writes_and_stopped_steps() {
     for seed in 0..20 {
         let mut fixture = Fixture::new(seed, 0);

@@ -10,6 +10,7 @@
 mod answer;
 mod build;
 mod entry;
+mod graph_file;
 mod info;
 mod linker;
 mod live;
@@ -19,6 +20,7 @@ mod query;
 mod registry;
 mod scan;
 mod schema;
+mod stored_graphs;
 
 pub use answer::{Answer, Outcome, Part, Phase, Role};
 pub use info::Info;

@@ -27,6 +27,8 @@ const DELAY_MAX: Duration = Duration::from_secs(1);
 const AVERAGED_STEPS: u64 = 64;
 /// How long the thread works on one index before it turns to the next.
 const TURN: Duration = Duration::from_millis(10);
+/// How often the thread looks at an index that is still reading its keys.
+const SCAN_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 thread_local! {
     static OWED_NANOS: Cell<u64> = const { Cell::new(0) };
@@ -135,11 +137,17 @@ impl Indexes {
 fn run(indexes: &Weak<Indexes>) {
     while let Some(indexes) = indexes.upgrade() {
         let registry = indexes.registry.load_full();
-        let mut has_worked = false;
-        for index in &registry.all {
-            has_worked |= take_turn(index, &*indexes.clock);
+        let (mut has_worked, mut awaits_scan) = (false, false);
+        for index in registry.all.iter().filter(|index| index.link_queue.has_work()) {
+            if indexes.restore_graphs(index) {
+                has_worked |= take_turn(index, &*indexes.clock);
+            } else {
+                awaits_scan = true;
+            }
         }
-        if !has_worked {
+        if !has_worked && awaits_scan {
+            std::thread::park_timeout(SCAN_POLL_INTERVAL);
+        } else if !has_worked {
             return indexes.linker.is_running.store(false, Relaxed);
         }
     }

@@ -11,6 +11,7 @@ use crate::build::Progress;
 use crate::entry::Contents;
 use crate::info::Usage;
 use crate::linker::LinkQueue;
+use crate::stored_graphs::StoredChanges;
 use crate::{Failure, Pace, Schema};
 use capstan_node_store::slot_set::SlotSet;
 use capstan_node_store::{Entry, Lanes};
@@ -40,6 +41,7 @@ pub(crate) struct LiveIndex {
     pub(crate) schema: Arc<Schema>,
     pub(crate) progress: Mutex<Progress>,
     pub(crate) link_queue: LinkQueue,
+    pub(crate) stored_changes: StoredChanges,
     lanes: Arc<Lanes>,
     index: RwLock<Index>,
     state: Mutex<State>,
@@ -80,6 +82,7 @@ impl LiveIndex {
             schema,
             progress: Mutex::new(progress),
             link_queue: LinkQueue::default(),
+            stored_changes: StoredChanges::default(),
             lanes,
             state: Mutex::default(),
             last_changes: [const { AtomicU64::new(0) }; STRIPES],
@@ -217,6 +220,23 @@ impl LiveIndex {
         }
     }
 
+    /// Runs a short `read` for a background thread.
+    pub(crate) fn read_blocking<T>(&self, read: impl FnOnce(&Index) -> T) -> T {
+        let index = self.index.read();
+        self.searches.fetch_add(1, SeqCst);
+        let result = read(&index);
+        self.searches.fetch_sub(1, SeqCst);
+        result
+    }
+
+    /// Runs a short `change` for a background thread.
+    pub(crate) fn write_blocking<T>(&self, change: impl FnOnce(&mut Index) -> T) -> T {
+        let mut index = self.index.write();
+        let result = change(&mut index);
+        self.apply_some(index);
+        result
+    }
+
     /// Does one step of the work on graphs, beside searches. Returns the number of vectors that it has linked, or
     /// `None` if the index was not free within `wait`.
     pub(crate) fn advance_graphs(&self, wait: Duration) -> Option<usize> {
@@ -253,9 +273,7 @@ impl LiveIndex {
         let _ = self.catch_up(&Pace::Until(&|| false));
         let mut next = Some(0);
         while let Some(cursor) = next {
-            let mut index = self.index.write();
-            next = index.remove_slots(slots, cursor);
-            self.apply_some(index);
+            next = self.write_blocking(|index| index.remove_slots(slots, cursor));
         }
     }
 

@@ -7,6 +7,7 @@ use crate::answer::ServedSlots;
 use crate::build::{Builder, Progress};
 use crate::linker::Linker;
 use crate::live::LiveIndex;
+use crate::stored_graphs::GraphDir;
 use crate::{Failure, Schema};
 use arc_swap::ArcSwap;
 use capstan_node_store::indexing::{Contents, Indexer};
@@ -18,7 +19,7 @@ use capstan_proto::slot::Slot;
 use foldhash::fast::RandomState;
 use parking_lot::Mutex;
 use std::collections::HashMap;
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 
 pub struct Indexes {
     pub(crate) me: Weak<Self>,
@@ -33,6 +34,7 @@ pub struct Indexes {
     replacing: Mutex<()>,
     pub(crate) builder: Mutex<Builder>,
     pub(crate) linker: Linker,
+    pub(crate) graph_dir: OnceLock<GraphDir>,
     pub(crate) served: ArcSwap<ServedSlots>,
 }
 
@@ -101,6 +103,7 @@ impl Indexes {
                 replacing,
                 builder,
                 linker: Linker::default(),
+                graph_dir: OnceLock::new(),
                 served,
             }
         })

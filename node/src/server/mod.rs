@@ -261,7 +261,10 @@ impl Server {
         peers.shutdown().await;
         let closed = crate::persistence::close(&core.disk).await;
         let saved = save_on_shutdown(&core).await;
-        if !end_incarnation(&core, cluster_dir.get(), closed.is_busy).await {
+        // The graphs are only a cache, so neither the data nor a failover waits for them.
+        if !end_incarnation(&core, cluster_dir.get(), closed.is_busy).await
+            || !crate::persistence::vector_graphs::store_at_shutdown(&core.disk).await
+        {
             // A disk operation or a script may still change something, so the directory stays locked until
             // the process exits.
             std::mem::forget((self.dir.clone(), cluster_dir.clone()));

@@ -70,8 +70,8 @@ impl Level {
     /// An operator's command that autopilot would undo also pauses it.
     pub const EIGHTH: Self = Self(8);
     /// Adds the stored forms of release 0.5.0, such as the kinds and facts of history events. Allows JSON
-    /// documents, Bloom and cuckoo filters, count-min sketches, top-k sketches and t-digests. Adds the
-    /// definitions of search indexes, and searches on the peer port.
+    /// documents, Bloom and cuckoo filters, count-min sketches, top-k sketches, t-digests and vector sets.
+    /// Adds the definitions of search indexes, and searches on the peer port.
     ///
     /// A raise from below level 7 stores the settings that an operator had set to their default. The history
     /// calls no primary empty that has keys without a log position. Autopilot may move a replica from one

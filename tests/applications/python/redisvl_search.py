@@ -4,11 +4,14 @@ Every round rewrites the same keys, which have no hash tag, and its queries must
 """
 
 import sys
+from typing import Any
 
 from embedding import embed
 from redis import Redis, RedisCluster
 from redisvl.extensions.cache.llm import SemanticCache
+from redisvl.extensions.cache.llm.schema import SemanticCacheIndexSchema
 from redisvl.extensions.router import Route, SemanticRouter
+from redisvl.extensions.router.schema import SemanticRouterIndexSchema
 from redisvl.index import SearchIndex
 from redisvl.query import AggregateHybridQuery, CountQuery, FilterQuery, TextQuery, VectorQuery, VectorRangeQuery
 from redisvl.query.filter import Geo, GeoRadius, Num, Tag, Text
@@ -61,6 +64,20 @@ def check_cache(cache: SemanticCache, number: int) -> None:
     cache.store("which shoe fits", "the right")
 
 
+def use_hnsw(schema_class: Any) -> None:
+    """Gives an extension an HNSW field in place of its FLAT one, for which RedisVL has no option."""
+    flat_schema = schema_class.from_params
+
+    def hnsw_schema(*args: Any) -> Any:
+        schema = flat_schema(*args)
+        field = next(field for field in schema.fields.values() if field.type == "vector")
+        schema.remove_field(field.name)
+        schema.add_field({"name": field.name, "type": "vector", "attrs": {"dims": field.attrs.dims, "algorithm": "hnsw"}})
+        return schema
+
+    schema_class.from_params = hnsw_schema
+
+
 def main() -> None:
     options = {"host": "127.0.0.1", "port": int(sys.argv[2]), "socket_timeout": 60}
     # With a cluster client, RedisVL cannot read the map that FT.INFO returns in RESP3.
@@ -70,14 +87,24 @@ def main() -> None:
     described = SearchIndex.from_existing(index.name, redis_client=client).schema
     assert described.field_names == index.schema.field_names, described
     vectorizer = CustomVectorizer(embed)
-    cache = SemanticCache("redisvl-cache", vectorizer=vectorizer, redis_client=client)
     routes = [Route(name="weather", references=["rain", "more rain"]), Route(name="travel", references=["train", "night train"])]
-    router = SemanticRouter("redisvl-router", routes, vectorizer, redis_client=client)
+
+    def create_extensions(algorithm: str) -> tuple[SemanticCache, SemanticRouter]:
+        cache = SemanticCache(f"redisvl-cache-{algorithm}", vectorizer=vectorizer, redis_client=client)
+        router = SemanticRouter(f"redisvl-router-{algorithm}", routes, vectorizer, redis_client=client)
+        assert all(algorithm in str(index.info(name)["attributes"]) for name in (cache.name, router.name))
+        return cache, router
+
+    extensions = [create_extensions("FLAT")]
+    use_hnsw(SemanticCacheIndexSchema)
+    use_hnsw(SemanticRouterIndexSchema)
+    extensions.append(create_extensions("HNSW"))
     for number, _ in enumerate(sys.stdin, 1):
         check_index(index, number)
-        check_cache(cache, number)
-        chosen = [router(text).name for text in ("rain today", "the next train", "a shoe")]
-        assert chosen == ["weather", "travel", None], chosen
+        for cache, router in extensions:
+            check_cache(cache, number)
+            chosen = [router(text).name for text in ("rain today", "the next train", "a shoe")]
+            assert chosen == ["weather", "travel", None], chosen
         print("done", flush=True)
 
 

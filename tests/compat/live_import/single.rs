@@ -256,3 +256,17 @@ fn a_value_that_the_target_cannot_store_is_named() {
     job.refused(&["--once"], r#"refuses the key "newer""#);
     assert_eq!(job.import(&["--once", "--skip-unsupported"])["skipped"], 1);
 }
+
+#[test]
+fn vector_set_follows_its_source() {
+    let Some(program) = Newer::Redis.program("server") else { return };
+    let (source, target) =
+        (redis_server(&program, &["--repl-diskless-sync-delay", "0"]).expect("it starts"), node());
+    run(&source, "VADD items VALUES 2 1 0 a BIN; VADD items VALUES 2 0.3 1 b BIN");
+    let job = Job::new(source.address(), target.address());
+    let mut import = job.start(&[]);
+    import.event("in_sync", "");
+    run(&source, "VADD items VALUES 2 5 7 c BIN CAS; VREM items a; VSETATTR items b new");
+    arrives(&target, "VGETATTR items b", "new");
+    job.compare(&[], 0);
+}

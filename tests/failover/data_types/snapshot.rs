@@ -2,6 +2,9 @@
 //! deadlines.
 
 use super::{pipeline, words};
+use capstan_node_store::hash::Hasher;
+use capstan_node_store::object;
+use capstan_node_store::rdb::{decode::TargetKey, payload};
 use capstan_tests::ports::local;
 use capstan_tests::wait::{LIMIT, try_until};
 use capstan_tests::wire::{Value, Wire};
@@ -14,8 +17,7 @@ pub(super) type Snapshot = BTreeMap<String, Fingerprint>;
 /// Identifies a value and its deadline.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Fingerprint {
-    dump_bytes: usize,
-    /// The CRC-64 with which the DUMP ends.
+    size: usize,
     checksum: u64,
     /// The Unix time in milliseconds at which the key expires.
     pub(super) deadline: Option<i64>,
@@ -28,6 +30,16 @@ pub(super) fn queries(keys: &[String]) -> Vec<Vec<String>> {
         .collect()
 }
 
+/// Returns the length of a DUMP and its CRC-64. Equal vector sets may have different graphs, so only their elements count.
+fn size_and_checksum(dump: &[u8]) -> (usize, u64) {
+    let entry =
+        payload::read(dump, TargetKey { db: 0, key: b"", hasher: &Hasher::seeded(0) }).expect("a valid DUMP");
+    match object::Value::of(&entry) {
+        object::Value::Registered(set) if set.data_type.name == "vectorset" => (set.len(), set.checksum()),
+        _ => (dump.len(), u64::from_le_bytes(*dump.last_chunk().expect("a DUMP has a checksum"))),
+    }
+}
+
 /// Updates `keys` in `snapshot` from the `replies` to their [`queries`].
 pub(super) fn record(snapshot: &mut Snapshot, keys: &[String], replies: &[Value]) -> io::Result<()> {
     assert_eq!(replies.len(), 2 * keys.len());
@@ -35,9 +47,9 @@ pub(super) fn record(snapshot: &mut Snapshot, keys: &[String], replies: &[Value]
         match pair {
             [Value::Null, Value::Integer(_)] => _ = snapshot.remove(key),
             [Value::Bulk(dump), Value::Integer(deadline)] => {
-                let checksum = u64::from_le_bytes(*dump.last_chunk().expect("a DUMP has a checksum"));
+                let (size, checksum) = size_and_checksum(dump);
                 let deadline = Some(*deadline).filter(|deadline| *deadline > 0);
-                snapshot.insert(key.clone(), Fingerprint { dump_bytes: dump.len(), checksum, deadline });
+                snapshot.insert(key.clone(), Fingerprint { size, checksum, deadline });
             }
             other => return Err(io::Error::other(format!("cannot read {key}: {other:?}"))),
         }

@@ -59,9 +59,8 @@ pub(super) fn of<'a>(words: &[&'a [u8]], db: u8) -> Change<'a> {
         b"XGROUP" => replayable(1),
         // The other writes of modules are not replayed. A top-k draws random numbers, Redis compresses a t-digest
         // on reads, CF.INSERT reports a full filter as -1, and JSON's paths and numbers differ between servers.
-        b"BF.ADD" | b"BF.MADD" | b"BF.INSERT" | b"CF.ADD" | b"CF.ADDNX" | b"CF.DEL" | b"CMS.INCRBY" => {
-            replayable(0)
-        }
+        b"BF.ADD" | b"BF.MADD" | b"BF.INSERT" | b"CF.ADD" | b"CF.ADDNX" | b"CF.DEL" | b"CMS.INCRBY"
+        | b"VADD" | b"VREM" | b"VSETATTR" => replayable(0),
         // Capstan replicates scripts that have one key. Redis 6 can be set to replicate any script.
         b"EVAL" if is(1, "1") => keys(2, 1, 1),
         b"EVAL" | b"EVALSHA" if !is(1, "0") => keys(2, 1, usize::MAX),

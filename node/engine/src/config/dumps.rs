@@ -33,7 +33,7 @@ impl Config {
     }
 
     /// Returns whether both the WAL and automatic dumps are off.
-    pub(super) fn is_persistence_off(&self) -> bool {
+    pub(crate) fn is_persistence_off(&self) -> bool {
         self.number(Key::Appendonly) == 0 && self.text(Key::Save).is_empty()
     }
 

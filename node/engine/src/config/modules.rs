@@ -4,14 +4,15 @@
 use super::foreign::Omission;
 
 /// The names of the files that provide each module in Redis and Valkey, as [`stem`] returns them.
-const FILES: [(&str, &[&str]); 3] = [
+const FILES: [(&str, &[&str]); 4] = [
     ("ReJSON", &["json", "redisjson", "rejson", "valkeyjson"]),
     ("bf", &["rebloom", "redisbloom", "valkeybloom"]),
     ("search", &["redisearch", "search", "valkeysearch"]),
+    ("vectorset", &["vset"]),
 ];
 
 pub(super) const NOT_BUILT_IN: Omission = Omission::Unsafe(
-    "modules cannot be loaded, and only those for JSON, search and the probabilistic types are built in. \
+    "modules cannot be loaded, and only those for JSON, search, vector sets and the probabilistic types are built in. \
      Remove the line if no client needs this module's commands or keys",
 );
 

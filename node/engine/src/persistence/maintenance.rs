@@ -7,7 +7,7 @@
 use super::checkpoint::{self, CheckpointError};
 use super::stall_detector::{StallDetector, StallVerdict, Wait};
 use super::status::{Checkpoints, Progress, Trouble};
-use super::{Persistence, aside, high_water_mark, watchdog};
+use super::{Persistence, aside, high_water_mark, vector_graphs, watchdog};
 use crate::config::Key;
 use crate::engine::awake::AwakeClock;
 use crate::engine::offload::Offload;
@@ -94,6 +94,7 @@ pub(super) fn start(core: &Arc<Persistence>, dir: WalDir) {
             never = monitor_disk(&tended.0) => match never {},
             never = high_water_mark::run(&tended.0.engine, &dir) => match never {},
             never = aside::review_periodically(&tended.0) => match never {},
+            never = vector_graphs::store_regularly(&tended.0) => match never {},
             () = checkpoints(&tended.0, &dir) => {}
         }
         drop(tended);

@@ -14,6 +14,7 @@
 //! 6. [`saving`] and [`dump`] write RDB files, and [`transfer`] sends them, unless [`completeness`] refuses.
 //!    [`import`] decides which Redis files are read at startup.
 //! 7. [`libraries`] stores function libraries in a separate file, and [`search_indexes`] definitions in another.
+//!    [`vector_graphs`] keeps a cache of the indexes' graphs.
 //!
 //! A *WAL stream* is a log without a gap, identified by its stream id. When the data changes in a way that
 //! the log does not record, a new stream begins. The old one stays on disk until the first manifest of the
@@ -42,6 +43,7 @@ pub mod standalone;
 mod start;
 mod status;
 pub mod transfer;
+pub mod vector_graphs;
 pub mod versions;
 pub mod watchdog;
 

@@ -146,6 +146,7 @@ pub(super) fn open(core: &Persistence, dir: &WalDir) -> Result<ImportOutcome, Di
     maintenance::apply_settings(core);
     let is_wanted = maintenance::is_wal_configured(core);
     libraries::open(core)?;
+    super::vector_graphs::open(core, dir);
     super::search_indexes::open(core)?;
     let mut loaded = load(core, dir)?;
     let own = match &loaded {

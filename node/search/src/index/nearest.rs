@@ -98,10 +98,7 @@ impl Search<'_> {
         let walk_distances = walk.ef as f64 * DISTANCES_PER_KEPT_VERTEX as f64 * visited_per_accepted;
         let expected_distances = (walk_distances + graph.queue_len() as f64 / visited_per_accepted) as usize;
         // A key that a walk misses under a negation would be a wrong match.
-        if query.is_exact
-            || self.is_negated
-            || graph.linked_count() == 0
-            || expected_distances >= exact_distances
+        if query.is_exact || self.is_negated || !graph.is_walkable() || expected_distances >= exact_distances
         {
             return Ok(None);
         }

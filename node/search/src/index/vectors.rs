@@ -134,14 +134,18 @@ impl Index {
 
     /// Frees some of the removed vectors that no graph needs any more.
     pub fn reclaim_vectors(&mut self) {
-        for field in &mut self.fields {
-            if let FieldIndex::Vectors(vectors) = field {
-                vectors.graph.reclaim();
-            }
-        }
+        self.graphs_mut().for_each(Graph::reclaim);
     }
 
-    pub(super) fn graphs(&self) -> impl Iterator<Item = &Graph> {
+    /// Like [`Self::graphs`]. The caller must not insert or remove vectors.
+    pub fn graphs_mut(&mut self) -> impl Iterator<Item = &mut Graph> {
+        self.fields.iter_mut().filter_map(|field| {
+            if let FieldIndex::Vectors(vectors) = field { Some(&mut vectors.graph) } else { None }
+        })
+    }
+
+    /// Returns the graph of each VECTOR field.
+    pub fn graphs(&self) -> impl Iterator<Item = &Graph> {
         self.fields.iter().filter_map(FieldIndex::vectors).map(|vectors| &vectors.graph)
     }
 }

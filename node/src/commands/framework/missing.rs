@@ -1,21 +1,6 @@
 //! Explanations for well-known commands that Capstan does not implement. `reference/missing.txt` has the full
 //! list, for the command reference.
 
-const VECTOR_SETS: [&str; 13] = [
-    "VADD",
-    "VCARD",
-    "VDIM",
-    "VEMB",
-    "VGETATTR",
-    "VINFO",
-    "VISMEMBER",
-    "VLINKS",
-    "VRANDMEMBER",
-    "VRANGE",
-    "VREM",
-    "VSETATTR",
-    "VSIM",
-];
 /// Command prefixes (the part before the dot) of the modules of Redis or Valkey that are not built in.
 const MODULES: [&str; 2] = ["GRAPH", "TS"];
 
@@ -30,7 +15,6 @@ pub(crate) fn reason(name: &[u8]) -> Option<&'static str> {
         Some(dot) if is_among(&name[..dot], &["FT"]) => {
             Some("(Capstan does not support this search command)")
         }
-        None if is_among(name, &VECTOR_SETS) => Some("(Capstan does not support vector sets)"),
         None if is_among(name, &["TRIMSLOTS"]) => {
             Some("(Capstan frees a slot's keys when the slot has moved; `capstan repair` handles stray keys)")
         }

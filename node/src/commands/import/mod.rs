@@ -54,9 +54,6 @@ const LISTED_KEYS_MAX: usize = 100;
 const NAME_BYTES_MAX: usize = 200;
 /// Commands that Redis logs although they change no key.
 const IGNORED_COMMANDS: [&str; 5] = ["SCRIPT", "PUBLISH", "SPUBLISH", "PING", "REPLCONF"];
-/// Appended to the description in a placeholder (the stand-in for a key of an unsupported type) if the last
-/// command on the key may have removed its last element, which would have deleted the key.
-const MAYBE_GONE: &str = ", unless it was emptied";
 
 /// A function that replays, in the selected database, a logged command that the normal handlers cannot run.
 type Replay = fn(&mut Importer<'_>, Args<'_>) -> Outcome;
@@ -127,8 +124,8 @@ struct Importer<'a> {
     /// A random prefix that distinguishes real values from placeholders, the strings that stand in for keys
     /// of unsupported types.
     placeholder_prefix: [u8; 16],
-    /// Whether any placeholder for an unsupported key has been marked as possibly deleted ([`MAYBE_GONE`]).
-    has_maybe_gone: bool,
+    /// Whether any placeholder for an unsupported key has been marked as possibly deleted ([`modules::EMPTIED_ROOT`]).
+    has_emptied_root: bool,
     /// Whether a Bloom filter that does not scale got the default capacity. The source's may have been larger.
     has_filter_of_unknown_capacity: bool,
     /// The slots of each Valkey slot import that has started but not finished, by job name.
@@ -151,7 +148,7 @@ pub(super) fn fill<T, E>(
         ctx,
         db: 0,
         placeholder_prefix: [0; 16],
-        has_maybe_gone: false,
+        has_emptied_root: false,
         has_filter_of_unknown_capacity: false,
         imports: BTreeMap::new(),
         result: ImportResult::default(),
@@ -272,18 +269,16 @@ impl Importer<'_> {
     }
 
     /// Deletes `key` if it is a placeholder for an unsupported value that may have been emptied
-    /// (`MAYBE_GONE`). Called when the file has a command for another type on this key. That command
+    /// (`modules::EMPTIED_ROOT`). Called when the file has a command for another type on this key. That command
     /// succeeded, so the old value was indeed gone.
     fn drop_if_emptied(&mut self, key: &[u8]) {
-        if !self.has_maybe_gone {
+        if !self.has_emptied_root {
             return;
         }
         let key = self.key(key);
         let what =
             self.ctx.data.peek(key).and_then(|entry| placeholder_text(entry, &self.placeholder_prefix));
-        if what.is_some_and(|what| {
-            what.ends_with(MAYBE_GONE.as_bytes()) || what == modules::EMPTIED_ROOT.as_bytes()
-        }) {
+        if what.is_some_and(|what| what == modules::EMPTIED_ROOT.as_bytes()) {
             self.ctx.data.apply(key, Change::DELETE);
         }
     }
@@ -394,7 +389,6 @@ impl Importer<'_> {
                 _ if Lane::has_expired(entry, now) => self.result.expired += 1,
                 Some(what) => {
                     let unknown = &mut self.result.unknown;
-                    unknown.remedies.extend(what.ends_with(MAYBE_GONE.as_bytes()).then_some(Remedy::Rewrite));
                     unknown.note(
                         entry.key(),
                         String::from_utf8_lossy(&what[..what.len().min(NAME_BYTES_MAX)])

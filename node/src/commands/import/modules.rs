@@ -3,7 +3,7 @@
 //! A command that fails here may have succeeded on its server, whose module has other limits and options. Its keys
 //! then become placeholders, so that they are reported by name and never served without the write.
 
-use super::{Importer, MAYBE_GONE, NAME_BYTES_MAX, Remedy};
+use super::{Importer, NAME_BYTES_MAX, Remedy};
 use crate::commands::framework::table::KeyUse;
 use crate::commands::{Args, Spec};
 use crate::store::{Change, Entry};
@@ -36,7 +36,7 @@ impl Importer<'_> {
         let failure = match spec.run.call(&mut self.ctx, args) {
             Err(why) => Some(why.to_string()),
             Ok(()) if deletes_part && !self.has_key(args.at(1)) => {
-                self.has_maybe_gone = true;
+                self.has_emptied_root = true;
                 return self.replace_changed_keys(spec, args, EMPTIED_ROOT);
             }
             Ok(()) if spec.name.starts_with("bf.") || spec.name.starts_with("cf.") => {
@@ -88,8 +88,6 @@ impl Importer<'_> {
     pub(super) fn replay_unsupported(&mut self, args: Args<'_>) -> Option<()> {
         let name = args.at(0)[..args.at(0).len().min(NAME_BYTES_MAX)].to_ascii_uppercase();
         let what = match &name[..] {
-            b"VADD" | b"VSETATTR" => "a vector set".to_owned(),
-            b"VREM" => format!("a vector set{MAYBE_GONE}"),
             b"BF.LOAD" => VALKEY_FILTER.to_owned(),
             // These commands of old search modules change a key that is not their first argument.
             b"FT.ADD" | b"FT.SAFEADD" | b"FT.DEL" => return None,
@@ -106,7 +104,6 @@ impl Importer<'_> {
             }
             _ => return None,
         };
-        self.has_maybe_gone |= what.ends_with(MAYBE_GONE);
         self.put_placeholder(self.db, args.get(1)?, what, None);
         Some(())
     }

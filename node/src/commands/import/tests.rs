@@ -65,9 +65,8 @@ fn fields_keep_their_deadlines_and_expired_ones_are_dropped() {
 fn advice_lists_lossless_remedies_first() {
     for (lines, first) in [
         ("RESTORE r 0 unreadable", "First run BGREWRITEAOF"),
-        ("VADD a VALUES 1 1 x; VREM a x", "First run BGREWRITEAOF"),
         ("SELECT 99; SET far 1", "To keep the keys of another database"),
-        ("VADD a VALUES 1 1 x", "With --leave-out-unknown yes"),
+        ("TS.ADD a 1 1", "With --leave-out-unknown yes"),
     ] {
         assert!(load(b"", lines).unwrap().1.unknown.advice().starts_with(first), "{lines}");
     }

@@ -14,6 +14,7 @@ pub const TYPES: &[&Descriptor] = &[
     &capstan_type_sketches::COUNT_MIN,
     &capstan_type_sketches::TOP_K,
     &capstan_type_sketches::T_DIGEST,
+    &capstan_type_vector_set::VECTOR_SET,
 ];
 
 /// The number of the first registered type.
