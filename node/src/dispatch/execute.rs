@@ -77,7 +77,7 @@ impl LongCall {
         let _running = self.command.map(|command| core.control.busy.begin(command.spec.name, now.boot));
         let touched = TracedChunk::begin(&core.engine, core.trace.get(), now.boot);
         let account = Account::of_each(core, now.boot);
-        let mut runner = Runner { wait_policy: WaitPolicy::Blocks, now, account };
+        let mut runner = Runner { wait_policy: WaitPolicy::Blocks, now, account, work: 0 };
         ran.under_lease = match run_command(core, session, out, &call, &mut runner) {
             Ok(under_lease) => under_lease,
             Err(WaitReason::Moving(transfer)) => return Err(Some(transfer)),
@@ -110,6 +110,8 @@ pub(super) struct Runner<'c> {
     pub(super) now: Now,
     /// Records the commands' statistics.
     pub(super) account: Account<'c>,
+    /// The estimated work of the commands so far, in elements.
+    pub(super) work: usize,
 }
 
 /// Runs, queues or refuses one command, and writes its reply. Handles CLIENT REPLY SKIP and ASKING, which
@@ -240,15 +242,7 @@ fn attempt(
     }
     let mut under_lease = depends_on_lease(core, (spec, call), locked, (*now, leased))?;
     match wait_policy {
-        WaitPolicy::Worker => {
-            let lane = |slot| Some(&**locked.lane(core.lanes().of(slot))?);
-            if work::may_be_long(spec, call.args)
-                && work::of(spec, call.args, ctx.session.db, lane) > work::LARGE
-                || work::must_preserve_large(core.lanes(), locked, spec, call.args, ctx.session.db)
-            {
-                return Err(WaitReason::Long.into());
-            }
-        }
+        WaitPolicy::Worker => runner.work += short_work(core, (spec, call), locked, ctx.session.db)?,
         WaitPolicy::Blocks => account.restart_timer(now.boot),
     }
     call::call(&mut ctx, account, command, call.args)?;
@@ -261,6 +255,23 @@ fn attempt(
         ctx.data.log_together();
     }
     Ok(under_lease)
+}
+
+/// Returns the estimated work of a command, unless that is too much for a worker thread.
+#[inline]
+fn short_work(
+    core: &NodeCore,
+    (spec, call): (&Spec, &Call<'_>),
+    locked: &Locked<'_>,
+    db: u8,
+) -> Result<usize, WaitReason> {
+    let lane = |slot| Some(&**locked.lane(core.lanes().of(slot))?);
+    let work = if work::may_be_long(spec, call.args) { work::of(spec, call.args, db, lane) } else { 0 };
+    if work > work::LARGE || work::must_preserve_large(core.lanes(), locked, spec, call.args, db) {
+        Err(WaitReason::Long)
+    } else {
+        Ok(work)
+    }
 }
 
 #[cold]

@@ -45,6 +45,8 @@ use std::time::Duration;
 /// How long a pipeline runs before it yields to the other tasks of its worker thread, such as other
 /// connections and the batcher.
 const TIME_SLICE: Duration = Duration::from_millis(1);
+/// The clock is read only between chunks, so a chunk ends early after this much estimated work.
+const CHUNK_WORK_MAX: usize = 4 * crate::commands::framework::work::LARGE;
 
 /// After finding a lane busy this many times in a row, a command moves to a blocking thread, where it queues
 /// for its lanes. Otherwise it might never find all of them free at once, if long commands take them in turn.
@@ -245,7 +247,7 @@ fn run_chunk(
     ran.at = now.boot;
     let mut touched = TracedChunk::begin(&core.engine, core.trace.get(), now.boot);
     let account = Account::of_chunk(core, now.boot);
-    let mut runner = Runner { wait_policy: WaitPolicy::Worker, now, account };
+    let mut runner = Runner { wait_policy: WaitPolicy::Worker, now, account, work: 0 };
     chunk.prefetch(core.lanes());
     let (mut done, mut step) = (0, None);
     for call in chunk.calls() {
@@ -274,7 +276,7 @@ fn run_chunk(
         }
         done += 1;
         session.take_pushes(out);
-        step = pending_step(session, out);
+        step = pending_step(session, out).or((runner.work > CHUNK_WORK_MAX).then_some(NextStep::Yield));
         if step.is_some() {
             break;
         }

@@ -27,3 +27,14 @@ fn only_writers_of_vectors_wait_and_only_behind_a_full_queue() {
         assert!(!is_throttled(&mut bench, command), "{command}");
     }
 }
+
+#[test]
+fn pipeline_of_costly_commands_yields_within_a_chunk() {
+    let mut bench = Bench::new();
+    (0..200).for_each(|number| {
+        assert_eq!(emptied(&mut bench, &format!("VADD set VALUES 2 1 {number} {number}")), ":1\r\n")
+    });
+    bench.arrive("VADD set VALUES 2 1 1 1\n".repeat(40).as_bytes());
+    let (replies, step, ..) = bench.run();
+    assert!(matches!(step, NextStep::Yield) && replies.lines().count() < 20, "{step:?}: {replies}");
+}
