@@ -105,15 +105,8 @@ pub(crate) enum Scenario {
         #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..=100))]
         copies: u64,
     },
-    /// An HNSW index of real embeddings: queries per second at equal recall, and the graph's time and memory.
-    Vectors {
-        /// Command line of a Redis with the search module, with `{port}` in place of its port.
-        #[arg(long)]
-        peer: String,
-        /// The file that `bench/embeddings` has made.
-        #[arg(long)]
-        embeddings: PathBuf,
-    },
+    /// HNSW graphs of real embeddings: queries per second at equal recall, and each graph's time and memory.
+    Vectors(crate::scenarios::vectors::Options),
     /// Server CPU per EVALSHA, per PUBLISH and per SET while evicting; hit rates and resident memory of a
     /// cache.
     Applications,

@@ -13,7 +13,7 @@ use crate::{floor, page, servers, smoke};
 use capstan_proto::env::{Random, RealRandom};
 use capstan_testkit::newer::Newer;
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 /// Runs what the command line asks for. Returns whether every bound holds.
@@ -117,7 +117,7 @@ fn measure(args: &Args, kinds: [&Kind; 2], scenario: Scenario) -> io::Result<boo
         Scenario::Types { everysec, elements } => every_type(args, kinds, everysec, elements),
         Scenario::Modules { peer } => module_types(args, kinds, peer.as_deref()),
         Scenario::Search { peer, copies } => search_index(args, kinds[0], &peer, copies),
-        Scenario::Vectors { peer, embeddings } => vector_index(args, kinds, &peer, &embeddings),
+        Scenario::Vectors(options) => vector_graphs(args, kinds, &options),
         Scenario::Applications => for_applications(args, kinds),
         Scenario::Security => secured(args, kinds),
         Scenario::Strict => strict_mode(args, kinds),
@@ -298,9 +298,11 @@ fn search_index(args: &Args, capstan: &Kind, peer: &str, copies: u64) -> io::Res
     finish(args, &format!("search-{copies}"), servers, rows)
 }
 
-fn vector_index(args: &Args, kinds: [&Kind; 2], peer: &str, embeddings: &Path) -> io::Result<bool> {
+fn vector_graphs(args: &Args, kinds: [&Kind; 2], options: &vectors::Options) -> io::Result<bool> {
+    std::fs::create_dir_all(&args.out)?;
+    let (only, chart) = (args.only.as_str(), &args.out.join("vectors-recall.svg"));
     let (servers, rows) =
-        vectors::Plan { kinds, peer, embeddings, rounds: args.rounds, scale: args.scale }.run()?;
+        vectors::Plan { kinds, options, rounds: args.rounds, scale: args.scale, only, chart }.run()?;
     finish(args, "vectors", servers, rows)
 }
 

@@ -60,6 +60,14 @@ fn first_number(text: &str) -> io::Result<u64> {
     number.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, format!("no number in {text:?}")))
 }
 
+/// Returns the CPU time of a process in steps of about 10 ms. Unlike [`Cpu`], it includes threads that have ended.
+pub(crate) fn lifetime_cpu_seconds(pid: u32) -> io::Result<f64> {
+    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat"))?;
+    let user_and_system = stat.rsplit(')').next().unwrap_or_default().split_whitespace().skip(11).take(2);
+    let ticks = user_and_system.map(str::parse::<f64>).sum::<Result<f64, _>>().map_err(io::Error::other)?;
+    Ok(ticks / rustix::param::clock_ticks_per_second() as f64)
+}
+
 /// Resident bytes of a process, exact (`VmRSS` of `status` lags behind by some pages a thread).
 pub(crate) fn resident_bytes(pid: u32) -> io::Result<u64> {
     let text = std::fs::read_to_string(format!("/proc/{pid}/smaps_rollup"))?;

@@ -105,6 +105,20 @@ impl Running {
     pub(crate) fn kill_and_start(&mut self, limit: Duration) -> io::Result<Duration> {
         let before = self.server.admin()?.keys()?;
         kill_9(self.server.pid)?;
+        self.start_again(before, limit)
+    }
+
+    /// Like [`Self::kill_and_start`], with SIGTERM.
+    pub(crate) fn stop_and_start(&mut self, limit: Duration) -> io::Result<Duration> {
+        let (before, pid) = (self.server.admin()?.keys()?, self.server.pid);
+        capstan_testkit::process::try_signal(pid, rustix::process::Signal::TERM)?;
+        capstan_testkit::wait::try_until(limit, "the server does not stop", || {
+            if capstan_testkit::process::alive(pid) { Err(io::Error::other("it still runs")) } else { Ok(()) }
+        })?;
+        self.start_again(before, limit)
+    }
+
+    fn start_again(&mut self, before: u64, limit: Duration) -> io::Result<Duration> {
         self.process.start_again()?;
         let began = now();
         self.server.pid = self.process.pid();
