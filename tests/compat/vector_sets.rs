@@ -40,10 +40,15 @@ fn content(wire: &mut Wire) -> Vec<Value> {
         let (names, mut missed) = (call(wire, &format!("VRANGE {key} - +")), 0);
         for element in names.items().expect("an array") {
             let name = element.text().expect("a name");
+            let raw = call(wire, &format!("VEMB {key} {name} RAW"));
+            let (vector, numbers) = raw.items().expect("an array").split_at(2);
+            // Redis does not always print the shortest digits of a double.
+            let bits = |number: &Value| number.text()?.parse().ok().map(f64::to_bits);
             content.extend(
-                [format!("VEMB {key} {name} RAW"), format!("VGETATTR {key} {name}")]
-                    .map(|line| call(wire, &line)),
+                numbers.iter().map(|number| Value::Integer(bits(number).expect("a double").cast_signed())),
             );
+            content.extend_from_slice(vector);
+            content.push(call(wire, &format!("VGETATTR {key} {name}")));
             missed += u64::from(
                 !call(wire, &format!("VSIM {key} ELE {name} EF 20"))
                     .items()
