@@ -2,7 +2,7 @@
 
 use super::{MAGIC, Message, PREFIX, READ_BYTES, RESERVE_MAX, Side, VERSION, WireError, length_max};
 use crate::store::frame::{FRAME_HEADER_BYTES, Frame, Head};
-use bytes::{Buf, BytesMut};
+use bytes::{Buf, Bytes, BytesMut};
 use capstan_proto::ids::Position;
 
 /// A decoded frame or message.
@@ -20,12 +20,15 @@ pub(crate) struct Inbox {
     bytes: BytesMut,
     /// Bytes still missing from the first message, or 0 if its header has not arrived.
     missing_bytes: usize,
+    /// By how many bytes the recent messages outweigh the frames since. A frame among mostly messages is copied:
+    /// it stays in the log for long, and the markers of a full sync would keep all of its pieces in memory.
+    message_surplus: usize,
 }
 
 impl Inbox {
     #[must_use]
     pub(crate) fn new(side: Side) -> Self {
-        Self { side, bytes: BytesMut::new(), missing_bytes: 0 }
+        Self { side, bytes: BytesMut::new(), missing_bytes: 0, message_surplus: 0 }
     }
 
     /// Returns the buffer to read into, after ensuring that it has spare capacity.
@@ -60,6 +63,7 @@ impl Inbox {
             return Ok(None);
         }
         let mut message = self.bytes.split_to(PREFIX + length).freeze();
+        self.message_surplus = (self.message_surplus + message.len()).min(RESERVE_MAX.max(message.len()));
         message.advance(PREFIX);
         Message::read(kind, message).map(|message| Some(Received::Message(message)))
     }
@@ -76,7 +80,10 @@ impl Inbox {
         if self.is_short_of(length) {
             return Ok(None);
         }
-        let frame = Frame::parse(self.bytes.split_to(length).freeze())?;
+        let bytes = self.bytes.split_to(length).freeze();
+        self.message_surplus = self.message_surplus.saturating_sub(length);
+        let frame =
+            Frame::parse(if self.message_surplus > 0 { Bytes::copy_from_slice(&bytes) } else { bytes })?;
         Ok(Some(Received::Frame(frame)))
     }
 

@@ -158,3 +158,19 @@ proptest! {
         let _ = Message::read(kind, body.into());
     }
 }
+
+#[test]
+fn frame_among_pieces_does_not_keep_them_in_memory() {
+    let (mut inbox, marker) = (Inbox::new(Side::Replica), Frame::epoch_opened(at(1, 1)));
+    let piece = piece(0, vec![0; 100_000]).to_bytes().expect("encodes");
+    [marker.bytes(), &piece, marker.bytes()]
+        .iter()
+        .for_each(|bytes| inbox.buffer_mut().extend_from_slice(bytes));
+    let buffer = inbox.buffer_mut().as_ptr_range();
+    let is_in_buffer =
+        std::iter::from_fn(|| inbox.pop().expect("valid")).filter_map(|received| match received {
+            Received::Frame(frame) => Some(buffer.contains(&frame.bytes().as_ptr())),
+            Received::Message(_) => None,
+        });
+    assert_eq!(Vec::from_iter(is_in_buffer), [true, false]);
+}
