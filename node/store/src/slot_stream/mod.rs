@@ -63,8 +63,9 @@ const ATTEMPTS_MAX: u32 = 32;
 /// The maximum number of long strings for which the receiver reserves capacity when the copy of their slot
 /// starts. For the others it does so when the scan reaches them.
 const SURVEYED_MAX: usize = 256;
-/// The scan of a slot's table prefetches the entry that is this many buckets ahead.
-const PREFETCH_DISTANCE: usize = 16;
+/// The scan of a slot's table prefetches the start of the entry that is this many buckets ahead, and the rest of
+/// the one halfway there.
+const PREFETCH_DISTANCE: usize = 32;
 
 /// A database and a key.
 type Name = (u8, Box<[u8]>);
@@ -194,6 +195,9 @@ impl<'a> Visit<'a> {
                 .get_bucket(*bucket + PREFETCH_DISTANCE)
                 .into_iter()
                 .for_each(|entry| entry.first_line().fetch());
+            if let Some(entry) = table.get_bucket(*bucket + PREFETCH_DISTANCE / 2) {
+                entry.further_lines().fetch();
+            }
             table.get_bucket(*bucket).into_iter().for_each(|entry| each(self, entry));
             *bucket += 1;
         }
