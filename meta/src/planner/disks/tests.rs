@@ -73,6 +73,21 @@ fn caught_up_replica_is_promoted_without_waiting_for_disks() {
 }
 
 #[test]
+fn member_that_has_just_overtaken_a_caught_up_replica_does_not_block_the_failover() {
+    let mut scene = scene(&[REPLICA, OTHER]);
+    let heartbeat = scene.heartbeat(PRIMARY);
+    (heartbeat.disk, heartbeat.reached) =
+        (Some(TRUNCATED), Some(PrimaryProgress { last: at(4, 100), near: at(4, 80) }));
+    scene.node(PRIMARY).dead = true;
+    scene.ask();
+    is_back(&mut scene, OTHER, INTACT, 91);
+    report(&mut scene, REPLICA, TRUNCATED, 79);
+    assert_eq!(scene.plan(), [], "the replica lags too much to vouch for it");
+    report(&mut scene, REPLICA, TRUNCATED, 90);
+    assert_eq!(scene.promotion().candidate, OTHER);
+}
+
+#[test]
 fn lagging_replica_is_promoted_after_a_bounded_wait_with_loss_recorded() {
     let mut scene = killed(79);
     scene.advance(9999);

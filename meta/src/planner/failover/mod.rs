@@ -67,21 +67,23 @@ pub fn plan(view: &View<'_>, shard: &ShardRow) -> Option<Decision> {
             .then_some(in_sync::NOTHING_LOST)?
             .to_owned()
     } else {
-        let stake = if row.whole {
-            loss_risk(view, (shard, fence), (&candidates, &answers), row)
+        let judged = candidate_to_judge(view, (shard, fence), &answers, best);
+        let judged_row = view.topology.nodes.get(&judged.node)?;
+        let stake = if judged_row.whole {
+            loss_risk(view, (shard, fence), (&candidates, &answers), judged_row)
         } else {
             LossRisk::InFlight
         };
-        let wait = disks::wait(view, shard, fence, best);
+        let wait = disks::wait(view, shard, fence, judged);
         if waited < answer_timeout(view, (fence, stake), all_answered)
             || wait.as_ref().is_some_and(|wait| waited < wait.limit)
-            || replica_validity::is_too_stale(view, shard, best)
+            || replica_validity::is_too_stale(view, shard, judged)
             || in_sync::must_wait(view, shard, best)
         {
             return None;
         }
-        let loss = disks::loss(view, shard, best, wait.as_ref())
-            .or_else(|| replica_validity::loss(view, shard, best));
+        let loss = disks::loss(view, shard, judged, wait.as_ref())
+            .or_else(|| replica_validity::loss(view, shard, judged));
         loss.unwrap_or_else(|| stake.history_suffix().to_owned())
     };
     let reached = disks::primary_progress(view, shard)
@@ -98,6 +100,27 @@ pub fn plan(view: &View<'_>, shard: &ShardRow) -> Option<Decision> {
         evidence: evidence(view, old, (fence, &candidates), (&answers, waited))
             + &reached.unwrap_or_default(),
     })))
+}
+
+/// Returns the candidate by which the risk of promoting `best` is judged. A member that has just caught up may have
+/// the most data before the cluster state says that it is in sync. It then loses no more than a replica that could
+/// be promoted at once.
+fn candidate_to_judge(
+    view: &View<'_>,
+    (shard, fence): (&ShardRow, Fence),
+    answers: &[CandidatePosition],
+    best: CandidatePosition,
+) -> CandidatePosition {
+    let needs_no_wait = |candidate: CandidatePosition| disks::wait(view, shard, fence, candidate).is_none();
+    if needs_no_wait(best) {
+        return best;
+    }
+    let ready = answers.iter().copied().filter(|other| {
+        other.position <= best.position
+            && candidates::follows(view, shard, other.node)
+            && needs_no_wait(*other)
+    });
+    candidates::highest(ready).unwrap_or(best)
 }
 
 /// The writes that may be lost by promoting the best candidate that has answered.
