@@ -11,6 +11,9 @@ use std::time::Duration;
 /// Time in which the process computes or waits for a CPU is divided by this. It still counts, so that an
 /// endless loop, or a stall beside other work, is detected in the end.
 const BUSY_TIME_DIVISOR: u32 = 10;
+/// A sample without progress is ignored this soon after the last. Looking at the threads reads a file for each,
+/// which would add to the overload during a burst of heartbeats.
+const SAMPLE_GAP_MIN: Duration = Duration::from_millis(50);
 
 /// What the other threads of the process are doing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -41,6 +44,9 @@ impl StallDetector {
         gap_max: Duration,
         now: BootInstant,
     ) -> Duration {
+        if progress.is_some() && progress == self.progress && now.since(self.sampled_at) < SAMPLE_GAP_MIN {
+            return self.stalled_for;
+        }
         let gap = now.since(std::mem::replace(&mut self.sampled_at, now)).min(gap_max);
         let is_stalled = std::mem::replace(&mut self.progress, progress) == progress && progress.is_some();
         self.stalled_for = match is_stalled.then(threads) {
@@ -70,6 +76,24 @@ mod tests {
         let samples =
             [(1, None), (2, Some(5)), (3, Some(6)), (4, Some(6)), (5, Some(6)), (6, None), (7, Some(6))];
         assert_eq!(stalls(Threads::Blocked, samples), [0, 0, 0, 1000, 2000, 0, 0]);
+    }
+
+    #[test]
+    fn burst_of_samples_rarely_looks_at_the_threads_and_loses_no_time() {
+        let (mut detector, mut looks, mut stall) = (StallDetector::default(), 0, Duration::ZERO);
+        for ms in 0..=100 {
+            let threads = || {
+                looks += 1;
+                Threads::Blocked
+            };
+            stall = detector.observe(
+                Some(5),
+                threads,
+                Duration::MAX,
+                BootInstant(0).after(Duration::from_millis(ms)),
+            );
+        }
+        assert_eq!((looks, stall.as_millis()), (2, 100));
     }
 
     #[test]
