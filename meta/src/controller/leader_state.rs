@@ -7,6 +7,7 @@
 
 use super::backoffs::{Backoffs, Situation};
 use super::drains::Drains;
+use super::lateness::Lateness;
 use super::restarts::Restarts;
 use crate::lease::{LeaseHolder, LeaseTable};
 use crate::planner::failure_detector::Detector;
@@ -19,6 +20,7 @@ use capstan_proto::migration::MigrationId;
 use capstan_proto::rpc::v1;
 use capstan_proto::rules::Break;
 use capstan_proto::topology::{ShardPhase, Topology};
+use capstan_proto::witness::FenceStage;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
@@ -41,7 +43,7 @@ pub(super) struct Pending {
 
 /// A node's last heartbeat to this leader, and why it was refused a grant, for status output. The planner
 /// uses [`LastHeartbeat`] instead.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub(super) struct Report {
     pub(super) last: v1::HeartbeatRequest,
     pub(super) refused: String,
@@ -101,6 +103,7 @@ pub(super) struct LeaderState {
     pub(super) proposed: BTreeMap<ShardId, BootInstant>,
     pub(super) promotion_times: BTreeMap<ShardId, PromotionTimes>,
     pub(super) detector: Detector,
+    pub(super) lateness: Lateness,
     pub(super) fences: Fences,
     /// For each shard, the epoch and revision of the last confirmed fence that this leader has decided to
     /// lift.
@@ -136,6 +139,7 @@ impl LeaderState {
             proposed: BTreeMap::new(),
             promotion_times: BTreeMap::new(),
             detector: Detector::default(),
+            lateness: Lateness::default(),
             fences: Fences::default(),
             lifts: BTreeMap::new(),
             drains: Drains::default(),
@@ -210,6 +214,33 @@ impl LeaderState {
         let lasts = |shard: &&ShardId| held.get(shard).is_some_and(|until| *until > now);
         let over = topology.shards.keys().filter(|shard| !lasts(shard)).copied().collect();
         (over, held.values().filter(|until| **until > now).min().copied())
+    }
+
+    /// Hides the expired grants that may be this leader's fault, so that they begin no failover. Checks that protect
+    /// data must still see them.
+    pub(super) fn excuse_silence(
+        &self,
+        PlanningSnapshot { expired, state, now, .. }: &mut PlanningSnapshot<'_>,
+    ) {
+        expired.retain(|shard| !self.is_silence_excused(state.topology(), *shard, *now));
+    }
+
+    /// Returns whether the grant of a shard may have expired only because this leader is late. That is no excuse once
+    /// a failover has begun, or if a witness does not hear from the primary either.
+    fn is_silence_excused(&self, topology: &Topology, id: ShardId, now: BootInstant) -> bool {
+        let (Some(shard), Some((_, epoch_seen))) = (topology.shards.get(&id), self.epoch_seen.get(&id))
+        else {
+            return false;
+        };
+        let heard = self.heartbeats.get(&shard.primary).map_or(*epoch_seen, |heartbeat| heartbeat.received);
+        let witnesses =
+            shard.witness_set.listed().iter().filter_map(|witness| self.heartbeats.get(&witness.node));
+        let mut reports = witnesses.flat_map(|heartbeat| &heartbeat.witnessed);
+        self.lateness.excuses(heard, Duration::from_millis(topology.failure_timeout_ms()), now)
+            && !reports.any(|report| report.silent && (report.shard, report.epoch) == (id, shard.epoch))
+            && shard.witness_set.stage == FenceStage::Open
+            && !matches!(shard.phase, ShardPhase::Forced { .. })
+            && !self.asked.contains_key(&id)
     }
 
     /// Returns the shards whose epoch began less than the failure timeout ago, and the next instant at which
@@ -364,6 +395,37 @@ impl LeaderState {
             if holds(&old) {
                 self.resume(old, version);
             }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::planner::scene::{PRIMARY, REPLICA, SHARD, Scene, nth_incarnation};
+    use capstan_proto::ids::{LeaderId, MetaId};
+    use capstan_proto::rules::Rules;
+    use capstan_proto::witness::{Witness, WitnessReport, WitnessStatus};
+
+    #[test]
+    fn late_leader_excuses_a_silent_primary_unless_a_witness_misses_it_too() {
+        let mut scene = Scene::new(&[REPLICA]);
+        let witness =
+            Witness { node: REPLICA, incarnation: nth_incarnation(1), status: WitnessStatus::Running };
+        scene.shard().witness_set.witnesses = Some(vec![witness]);
+        let (epoch, leader_id) = (scene.shard().epoch, LeaderId { term: 1, node: MetaId(1) });
+        let mut leader = LeaderState::new(LeaseTable::new(leader_id, scene.now, Rules::ALL));
+        leader.epoch_seen.insert(SHARD, (epoch, scene.now));
+        leader.heartbeats.insert(PRIMARY, scene.heartbeat(PRIMARY).clone());
+        leader.lateness.record_turn(scene.now);
+        assert!(!leader.is_silence_excused(&scene.topology, SHARD, scene.now));
+        scene.advance(2000);
+        for silent in [false, true] {
+            let witnessed = vec![WitnessReport { shard: SHARD, epoch, revision: 0, silent, stopped: false }];
+            leader
+                .heartbeats
+                .insert(REPLICA, LastHeartbeat { witnessed, ..scene.heartbeat(REPLICA).clone() });
+            assert_eq!(leader.is_silence_excused(&scene.topology, SHARD, scene.now), !silent);
         }
     }
 }

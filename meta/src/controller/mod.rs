@@ -9,6 +9,7 @@
 //! * [`streams`] receives heartbeats, and [`rounds`] answers them once a quorum has confirmed the leader.
 //! * [`reconcile`] runs the planner and proposes its decisions.
 //! * [`watchdog`] makes a leader hand over that answers no heartbeats.
+//! * `pace` spaces the work in a large cluster, and `lateness` notices that the leader cannot keep up.
 //! * `leader_state` holds everything that belongs to one leader id.
 //! * `fencing` stops incarnations that are to be replaced or declared dead.
 //! * `manual_failover`, `importing`, `leaving` and `restarts` check requests against what the nodes have
@@ -31,6 +32,7 @@ mod heartbeat;
 mod importing;
 #[cfg(debug_assertions)]
 mod injected_hang;
+mod lateness;
 mod layout;
 mod leader_state;
 mod leaving;
@@ -40,6 +42,7 @@ mod manual_failover;
 mod offsets;
 mod old_config;
 mod orphans;
+mod pace;
 mod propagation;
 pub mod reconcile;
 mod restarts;

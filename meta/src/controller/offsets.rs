@@ -24,8 +24,9 @@ pub(super) fn of(heartbeats: &BTreeMap<NodeId, LastHeartbeat>) -> Vec<(NodeId, u
 pub(super) fn share(all: &[(NodeId, u64)], sequence: u64) -> Vec<v1::Offset> {
     let turn = sequence.checked_rem(all.len().div_ceil(OFFSETS_PER_REPLY) as u64).unwrap_or_default();
     let part = all.chunks(OFFSETS_PER_REPLY).nth(turn as usize).unwrap_or_default();
+    let mut ids = Bytes::from(Vec::from_iter(part.iter().map(|(node, _)| node.0)).into_flattened());
     part.iter()
-        .map(|(node, offset)| v1::Offset { node: Bytes::copy_from_slice(&node.0), offset: *offset })
+        .map(|(node, offset)| v1::Offset { node: ids.split_to(node.0.len()), offset: *offset })
         .collect()
 }
 

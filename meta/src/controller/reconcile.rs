@@ -8,9 +8,9 @@
 //! The loop wakes on every change of the cluster state, on heartbeats with news for the planner, and at
 //! deadlines, so it acts on a proof of death within milliseconds.
 
-use super::Controller;
 use super::backoffs::Situation;
 use super::leader_state::{LeaderState, Pending, PlanningSnapshot, PromotionTimes};
+use super::{Controller, pace};
 use crate::lease::LeaseHolder;
 use crate::planner::{self, Decision, PositionQuery, Promotion};
 use crate::state::{Command, Done, Fence, MigrationOutcome, Operation, Outcome, Promote, WitnessChange};
@@ -21,14 +21,10 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::sync::broadcast::error::RecvError;
 
-/// The longest interval between planner passes.
+/// The longest interval between planner passes in a small cluster.
 const TICK: Duration = Duration::from_millis(100);
 /// The shortest sleep, so that waking slightly before a deadline does not cause a busy loop.
 const TICK_MIN: Duration = Duration::from_millis(1);
-/// The minimum interval between planner passes, per node in the cluster. It leaves time for heartbeats, which
-/// need the lock that a pass holds for about a microsecond per node. With a thousand nodes the interval is 4
-/// ms; below 250 nodes it is under `TICK_MIN`, and is ignored.
-const PASS_INTERVAL_PER_NODE: Duration = Duration::from_micros(4);
 /// How long the planner skips a shard after a promotion or planned failover was rejected or aborted.
 const REJECTED_BACKOFF: Duration = Duration::from_secs(1);
 /// How long the planner skips a shard whose failover candidates did not report their positions, so that a
@@ -69,12 +65,12 @@ impl Controller {
             tokio::time::sleep(TICK).await;
         }
         self.with_leader(leader_id, |leader, _| leader.ready = true);
-        let mut changes = self.raft.watch();
+        let (mut changes, mut routine_due) = (self.raft.watch(), BootInstant(0));
         loop {
             // Skip the queued notifications: one pass covers all changes so far.
             changes = changes.resubscribe();
-            let nodes = self.raft.state().topology().nodes.len() as u32;
-            let not_before = self.env.clock.boot().after(PASS_INTERVAL_PER_NODE * nodes);
+            let nodes = self.raft.state().topology().nodes.len();
+            let not_before = self.env.clock.boot().after(pace::pass_interval(nodes));
             let Some(due) = self.with_leader(leader_id, |leader, now| self.due(leader_id, leader, now))
             else {
                 return;
@@ -83,10 +79,16 @@ impl Controller {
             for chunk in due.promotions.chunks(BATCH_COMMANDS_MAX) {
                 self.promote(leader_id, chunk).await;
             }
-            for chunk in due.proposals.chunks(BATCH_COMMANDS_MAX) {
-                self.propose_once(leader_id, chunk).await;
+            // Proposals that are left out now are made again by a later pass.
+            let is_urgent = due.proposals.iter().any(|proposal| !pace::is_routine(&proposal.operation));
+            if is_urgent || self.env.clock.boot() >= routine_due {
+                for chunk in due.proposals.chunks(BATCH_COMMANDS_MAX) {
+                    self.propose_once(leader_id, chunk).await;
+                    routine_due = self.env.clock.boot().after(pace::routine_commit_interval(nodes));
+                }
             }
-            let left = due.next.map_or(TICK, |next| next.since(self.env.clock.boot()));
+            let tick = TICK + pace::idle_pass_delay(nodes);
+            let left = due.next.map_or(tick, |next| next.since(self.env.clock.boot()));
             tokio::select! {
                 biased;
                 change = changes.recv() => match change {
@@ -94,7 +96,7 @@ impl Controller {
                     Err(RecvError::Closed) => return,
                 },
                 () = self.planner_wakeup.notified() => {}
-                () = tokio::time::sleep(left.clamp(TICK_MIN, TICK)) => {}
+                () = tokio::time::sleep(left.clamp(TICK_MIN, tick)) => {}
             }
             let early = not_before.since(self.env.clock.boot());
             if early >= TICK_MIN {
@@ -106,8 +108,10 @@ impl Controller {
     fn due(&self, leader_id: LeaderId, leader: &mut LeaderState, now: BootInstant) -> PassActions {
         let state = self.raft.state();
         leader.tidy(&state, now);
-        let moment = leader.snapshot(&state, self.ttl_max(&state), now);
+        let mut moment = leader.snapshot(&state, self.ttl_max(&state), now);
+        leader.excuse_silence(&mut moment);
         let mut detector = std::mem::take(&mut leader.detector);
+        detector.leader_late_at = leader.lateness.last_late(now).unwrap_or_default();
         let mut fences = std::mem::take(&mut leader.fences);
         let view = leader.view(&moment);
         let mut decisions = planner::plan(&view);

@@ -2,17 +2,16 @@
 //! quorum has confirmed this leader.
 //!
 //! This module only sets the pace: one round runs while heartbeats queue for the next, and rounds start at
-//! least [`GRANT_ROUND_MIN_MS`] apart. The lease table decides each answer.
+//! least `pace::round_interval` apart. The lease table decides each answer.
 
 use super::leader_state::LeaderState;
-use super::{Controller, offsets};
+use super::{Controller, lateness, offsets, pace};
 use crate::lease::{Answer, NodeStatus, Read, Refusal, RoundId, Verdict};
 use bytes::Bytes;
 use capstan_proto::autopilot::Mode;
 use capstan_proto::env::BootInstant;
 use capstan_proto::ids::LeaderId;
 use capstan_proto::rpc::v1;
-use capstan_proto::timing::GRANT_ROUND_MIN_MS;
 use std::time::Duration;
 use tonic::Status;
 
@@ -23,11 +22,13 @@ impl Controller {
     /// Answers heartbeats for as long as this server is the leader under `mine`.
     pub(super) async fn answer_rounds(&self, mine: LeaderId) {
         loop {
-            self.heartbeat_arrived.notified().await;
-            let pause = tokio::time::sleep(Duration::from_millis(GRANT_ROUND_MIN_MS));
-            let Some(started) = self.with_leader(mine, |leader, _| leader.table.start_round()) else {
-                return;
-            };
+            let _ = tokio::time::timeout(lateness::IDLE_TICK, self.heartbeat_arrived.notified()).await;
+            let pause = tokio::time::sleep(pace::round_interval(self.raft.state().topology().nodes.len()));
+            let started = self.with_leader(mine, |leader, now| {
+                leader.lateness.record_turn(now);
+                leader.table.start_round()
+            });
+            let Some(started) = started else { return };
             let Some(round) = started else { continue };
             // Have a quorum confirm that this server still leads. The read must start after all heartbeats
             // that it will answer have arrived (docs/internals/leases.md).

@@ -215,7 +215,6 @@ impl Controller {
             let known = self.raft.state().topology().nodes.get(&sender.0).map(|row| (row.shard, row.reach));
             let mut wakes_planner = false;
             if let Some((shard, reach)) = known {
-                let refused = leader.reports.remove(&sender.0).map(|old| old.refused).unwrap_or_default();
                 let ParsedHeartbeat { reported, last, .. } = beat;
                 leader.heartbeat_count += 1;
                 leader.drains.record_position(sender.0, reported.position.unwrap_or_default(), now);
@@ -233,7 +232,7 @@ impl Controller {
                 wakes_planner = reach.unreachable || is_awaited(leader, (sender.0, shard), &reported);
                 leader.marks.record(&reported, &last);
                 leader.heartbeats.insert(sender.0, reported);
-                leader.reports.insert(sender.0, Report { last, refused });
+                leader.reports.entry(sender.0).or_default().last = last;
             }
             leader.table.arrived(beat.heartbeat, now);
             wakes_planner

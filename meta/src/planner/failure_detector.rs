@@ -1,7 +1,7 @@
 //! The failure detector: decides which members to mark as unreachable, and which marks to clear.
 //!
 //! Missing heartbeats count only while this leader was able to receive them. A new leader, or one that was
-//! stalled, gives every node the full failure timeout, and keeps existing marks until those nodes send a
+//! stalled or late, gives every node the full failure timeout, and keeps existing marks until those nodes send a
 //! heartbeat. A primary that serves on promises is not unreachable for its clients, so it gets no mark.
 
 use super::{Decision, View, witnesses};
@@ -19,6 +19,8 @@ use std::collections::BTreeMap;
 pub(crate) struct Detector {
     since: BTreeMap<NodeId, (Incarnation, BootInstant)>,
     last_poll: BootInstant,
+    /// When the leader last answered heartbeats late.
+    pub(crate) leader_late_at: BootInstant,
 }
 
 impl Detector {
@@ -50,7 +52,11 @@ impl Detector {
                 });
             let is_due = match row.reach.unreachable {
                 true => is_heard,
-                false => !is_heard && row.shard.is_some() && now.since(listening) >= timeout,
+                false => {
+                    !is_heard
+                        && row.shard.is_some()
+                        && now.since(listening.max(self.leader_late_at)) >= timeout
+                }
             };
             let what = NodeUpdate::Reachable(is_heard);
             let operation = Operation::Update { node: row.id, incarnation: row.incarnation, what };
@@ -125,6 +131,19 @@ mod tests {
         scene.node(REPLICA).incarnation = nth_incarnation(2);
         assert_eq!(listen(&mut scene, &mut detector, TIMEOUT - 100), []);
         assert_eq!(listen(&mut scene, &mut detector, 100).len(), 1);
+    }
+
+    #[test]
+    fn late_leader_sets_no_mark_but_clears_one() {
+        let (mut scene, mut detector) = scene();
+        for _ in 0..5 {
+            detector.leader_late_at = scene.now;
+            assert_eq!(listen(&mut scene, &mut detector, TIMEOUT - 100), []);
+        }
+        assert_eq!(listen(&mut scene, &mut detector, 100), replica_is(false));
+        (scene.node(REPLICA).reach.unreachable, detector.leader_late_at) = (true, scene.now);
+        scene.heartbeat(REPLICA);
+        assert_eq!(listen(&mut scene, &mut detector, 0), replica_is(true));
     }
 
     #[test]

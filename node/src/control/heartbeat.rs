@@ -21,7 +21,8 @@ use capstan_proto::migration::MigrationId;
 use capstan_proto::rpc::convert::BadMessage;
 use capstan_proto::rpc::{redirect, v1};
 use capstan_proto::timing::{
-    LEASE_TTL_CEILING_MS, LEASE_TTL_FLOOR_MS, RAFT_HEARTBEAT_MS, heartbeat_every_ms,
+    LEASE_TTL_CEILING_MS, LEASE_TTL_FLOOR_MS, RAFT_HEARTBEAT_MS, SMALL_CLUSTER_NODES_MAX, heartbeat_every_ms,
+    replica_heartbeat_every_ms,
 };
 use capstan_proto::topology::Topology;
 use std::sync::Arc;
@@ -36,6 +37,8 @@ const SEARCH_AFTER: Duration = Duration::from_millis(4 * RAFT_HEARTBEAT_MS);
 /// The node closes a stream whose heartbeats have been unanswered for this many intervals. The interval here
 /// is a tenth of the failure timeout, and at most 500 ms.
 const UNANSWERED_MAX: u32 = 3;
+/// The same in a large cluster, whose leader may be overloaded. New connections from all nodes would add to that.
+const UNANSWERED_MAX_IF_LARGE: u32 = 8;
 
 /// Sends heartbeats until the incarnation ends. `seen` gives the newest cluster state that this node has
 /// received.
@@ -152,18 +155,26 @@ impl<'a> Stream<'a> {
             if !due {
                 continue;
             }
-            if self.unanswered >= UNANSWERED_MAX * interval(self.incarnation.failure_timeout()) || !sent {
+            let nodes = self.seen.borrow().nodes.len();
+            let intervals =
+                if nodes > SMALL_CLUSTER_NODES_MAX { UNANSWERED_MAX_IF_LARGE } else { UNANSWERED_MAX };
+            if self.unanswered >= intervals * interval(self.incarnation.failure_timeout()) || !sent {
                 self.incarnation.group.mark_unreachable(&self.address);
                 return Err(format!("{} does not answer heartbeats", self.address));
             }
             if self.unanswered >= SEARCH_AFTER && search.is_none() {
-                let nodes = self.seen.borrow().nodes.len();
                 search =
                     Some(Box::pin(leader_search::find(self.incarnation, nodes, Some(self.address.clone()))));
             }
             // Add up the intervals instead of reading the clock, so that a suspension of this process does
             // not count against the server.
-            let pause = interval(self.incarnation.ttl());
+            let pause = match self.seen.borrow().led_by(self.incarnation.node) {
+                Some(_) => interval(self.incarnation.ttl()),
+                None => Duration::from_millis(replica_heartbeat_every_ms(
+                    self.incarnation.ttl().as_millis() as u64,
+                    nodes,
+                )),
+            };
             self.unanswered += pause;
             next = Box::pin(tokio::time::sleep(pause));
         }

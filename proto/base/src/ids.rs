@@ -21,8 +21,26 @@ pub struct BadId {
 macro_rules! hex_id {
     ($(#[$doc:meta])* $name:ident, $bytes:literal, $what:literal, $want:literal) => {
         $(#[$doc])*
-        #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+        #[derive(Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
         pub struct $name(pub [u8; $bytes]);
+
+        /// The order of the bytes, without a call to `memcmp`. The two halves overlap or are the same.
+        impl Ord for $name {
+            #[inline]
+            fn cmp(&self, other: &Self) -> std::cmp::Ordering {
+                const _: () = assert!(matches!($bytes, 16..=32));
+                let number = |half: Option<&[u8; 16]>| half.copied().map(u128::from_be_bytes);
+                let halves = |id: &Self| (number(id.0.first_chunk()), number(id.0.last_chunk()));
+                halves(self).cmp(&halves(other))
+            }
+        }
+
+        impl PartialOrd for $name {
+            #[inline]
+            fn partial_cmp(&self, other: &Self) -> Option<std::cmp::Ordering> {
+                Some(self.cmp(other))
+            }
+        }
 
         impl fmt::Display for $name {
             fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -206,6 +224,15 @@ impl fmt::Display for LeaderId {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn ids_are_ordered_like_their_bytes() {
+        let with = |place: usize, byte| NodeId(std::array::from_fn(|at| if at == place { byte } else { 7 }));
+        let ids = Vec::from_iter((0..20).flat_map(|place| [with(place, 0), with(place, 200)]));
+        for (a, b) in ids.iter().flat_map(|a| ids.iter().map(move |b| (a, b))) {
+            assert_eq!(a.cmp(b), a.0.cmp(&b.0));
+        }
+    }
 
     #[test]
     fn a_node_id_reads_back_from_the_40_digits_it_prints() {

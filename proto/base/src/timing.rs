@@ -87,6 +87,15 @@ pub const fn heartbeat_every_ms(ttl_ms: u64) -> u64 {
     }
 }
 
+/// Beyond this many nodes, servers save work at the price of short delays (docs/internals/scale.md).
+pub const SMALL_CLUSTER_NODES_MAX: usize = 32;
+
+/// Returns the heartbeat interval of a node that needs no grant, in a cluster of `nodes` nodes.
+#[must_use]
+pub const fn replica_heartbeat_every_ms(ttl_ms: u64, nodes: usize) -> u64 {
+    if nodes > SMALL_CLUSTER_NODES_MAX { HEARTBEAT_MAX_MS } else { heartbeat_every_ms(ttl_ms) }
+}
+
 /// Returns the duration of a grant at feature level `level` while `cluster-node-timeout` is not set.
 #[must_use]
 pub const fn default_lease_ttl_ms(level: Level) -> u64 {

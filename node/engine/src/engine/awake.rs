@@ -21,7 +21,7 @@
 //!   an isolation.
 //! * Times that a client chose: expiry, and the timeouts of blocking commands, WAIT and MIGRATE.
 //! * `stalled-member-timeout`, which restarts after a suspension and while the worker threads are late.
-//! * The meta leader's failure timeout, which restarts after a stall of the leader.
+//! * The meta leader's failure timeout, which restarts whenever the leader is stalled or late.
 //!
 //! A handshake counts only its wait for the client, and the watchdog of WAL writes counts checks, not time.
 
