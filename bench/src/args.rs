@@ -1,6 +1,6 @@
 //! The command line: the scenarios and their options.
 
-use crate::scenarios::{control, disk, import, memory, moves, thousand, types};
+use crate::scenarios::{control, disk, import, large_shard, memory, moves, thousand, types};
 use clap::{Parser, Subcommand};
 use std::path::PathBuf;
 
@@ -191,6 +191,12 @@ pub(crate) enum Scenario {
     /// A thousand light stand-ins for nodes: the idle meta leader, the time until its console shows a
     /// change, and autopilot's planning rounds (Capstan only).
     StandIns(thousand::large::Plan),
+    /// Meta servers that are short of CPU form a cluster of stand-ins, which then loses a third of its hosts
+    /// (Capstan only).
+    OverloadedMeta(thousand::overload::Plan),
+    /// Start, full sync, checkpoint, backup, planned stop and rolling restart of a shard of 6 GiB under writes.
+    /// `--only` takes the name of one kind of server.
+    LargeShard(large_shard::Plan),
     /// Server CPU per SET with an open console, compared with that without (Capstan only).
     Console,
     /// A quarter of the nodes of `thousand`.

@@ -5,8 +5,8 @@ use crate::pairs::Pair;
 use crate::report::{Report, Row};
 use crate::scenarios::tails::Phase;
 use crate::scenarios::{
-    applications, collections, control, disk, failovers, held, import, kills, memory, modules, moves, ratios,
-    replica, resync, search, security, standalone, strict, tails, thousand, types, vectors,
+    applications, collections, control, disk, failovers, held, import, kills, large_shard, memory, modules,
+    moves, ratios, replica, resync, search, security, standalone, strict, tails, thousand, types, vectors,
 };
 use crate::servers::{Configuration, Kind};
 use crate::{floor, page, servers, smoke};
@@ -147,6 +147,8 @@ fn measure(args: &Args, kinds: [&Kind; 2], scenario: Scenario) -> io::Result<boo
         Scenario::Disk(plan) => on_disk(args, kinds, plan),
         Scenario::Thousand(plan) => many_nodes(args, plan),
         Scenario::StandIns(plan) => stand_ins(args, plan),
+        Scenario::OverloadedMeta(plan) => overloaded_meta(args, plan),
+        Scenario::LargeShard(plan) => maintenance(args, kinds, plan),
         Scenario::Console => open_console(args),
         Scenario::Moves(_)
         | Scenario::Draw { .. }
@@ -180,6 +182,20 @@ pub(crate) fn many_nodes(args: &Args, plan: thousand::Plan) -> io::Result<bool> 
 
 pub(crate) fn stand_ins(args: &Args, plan: thousand::large::Plan) -> io::Result<bool> {
     finish(args, "stand-ins", Vec::new(), thousand::large::run(&own_binary(args)?, plan, &mut say)?)
+}
+
+pub(crate) fn overloaded_meta(args: &Args, plan: thousand::overload::Plan) -> io::Result<bool> {
+    finish(args, "overloaded-meta", Vec::new(), thousand::overload::run(&own_binary(args)?, plan)?)
+}
+
+pub(crate) fn maintenance(args: &Args, kinds: [&Kind; 2], plan: large_shard::Plan) -> io::Result<bool> {
+    let mut kinds = with_valkey(args, kinds);
+    kinds.retain(|kind| kind.name().contains(&args.only));
+    if kinds.is_empty() {
+        return Err(io::Error::other("--only names no server: use capstan, redis or valkey"));
+    }
+    let (servers, rows) = plan.run(&kinds)?;
+    finish(args, "large-shard", servers, rows)
 }
 
 fn open_console(args: &Args) -> io::Result<bool> {

@@ -1,17 +1,20 @@
 //! `capstan-bench smoke`: checks that the scenarios run.
 
 use crate::args::Args;
-use crate::launch::{finish, kills_plan, many_nodes, of_pairs, say, stand_ins, start_pairs, with_valkey};
+use crate::launch::{
+    finish, kills_plan, maintenance, many_nodes, of_pairs, overloaded_meta, say, stand_ins, start_pairs,
+    with_valkey,
+};
 use crate::report::Row;
 use crate::scenarios::tails::Phase;
 use crate::scenarios::{
-    collections, kills, memory, modules, ratios, replica, resync, standalone, tails, thousand,
+    collections, kills, large_shard, memory, modules, ratios, replica, resync, standalone, tails, thousand,
 };
 use crate::servers::{Configuration, Kind};
 use std::io;
 use std::time::Duration;
 
-/// Each scenario once, in small, within two minutes.
+/// Each scenario once, in small, within three minutes.
 pub(crate) fn run(args: &Args, kinds: [&Kind; 2]) -> io::Result<()> {
     let running = [kinds[0].start()?, kinds[1].start()?];
     let both = [&running[0].server, &running[1].server];
@@ -33,6 +36,8 @@ pub(crate) fn run(args: &Args, kinds: [&Kind; 2]) -> io::Result<()> {
     }
     many_nodes(args, thousand::Plan::SMALL)?;
     stand_ins(args, thousand::large::Plan::SMALL)?;
+    overloaded_meta(args, thousand::overload::Plan { nodes: 60, percent: 50 })?;
+    maintenance(args, kinds, large_shard::Plan { mib: 16, value_bytes: 980 })?;
     finish(args, "smoke", servers, rows)?;
     crate::page::draw(&[args.out.join("smoke.json")], &args.out)
 }

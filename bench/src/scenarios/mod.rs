@@ -9,6 +9,7 @@ pub(crate) mod failovers;
 pub(crate) mod held;
 pub(crate) mod import;
 pub(crate) mod kills;
+pub(crate) mod large_shard;
 mod load;
 pub(crate) mod memory;
 pub(crate) mod modules;

@@ -15,7 +15,7 @@ use std::io;
 use std::time::Duration;
 
 /// Timeout for a checkpoint or a startup.
-const DISK_TIMEOUT: Duration = Duration::from_secs(180);
+const DISK_TIMEOUT: Duration = Duration::from_secs(600);
 /// Interval for polling the progress of a checkpoint.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -98,7 +98,7 @@ impl Run<'_> {
 }
 
 /// BGREWRITEAOF, to its end.
-fn rewrite(server: &Server) -> io::Result<()> {
+pub(super) fn rewrite(server: &Server) -> io::Result<()> {
     let done = [
         ("aof_rewrite_in_progress", "0"),
         ("aof_rewrite_scheduled", "0"),
@@ -108,7 +108,7 @@ fn rewrite(server: &Server) -> io::Result<()> {
 }
 
 /// BGSAVE, to its end.
-fn save(server: &Server) -> io::Result<()> {
+pub(super) fn save(server: &Server) -> io::Result<()> {
     run_in_background(server, "BGSAVE", &[("rdb_bgsave_in_progress", "0"), ("rdb_last_bgsave_status", "ok")])
 }
 

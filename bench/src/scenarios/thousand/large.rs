@@ -1,28 +1,21 @@
 //! A meta group with a thousand [stand-ins](super::stand_ins) (Capstan only). Measures the idle leader's CPU,
 //! the time until an open console shows a change, and the time of autopilot's planning rounds.
 
+use super::fleet::Fleet;
 use super::metas::Metas;
-use super::stand_ins::{NODES_PER_HOST, StandIn, follow_state};
-use super::{CHANGE_INTERVAL, LEADER_CORES_MAX, founding, row, seconds};
+use super::{CHANGE_INTERVAL, LEADER_CORES_MAX, row, seconds};
 use crate::proc::Cpu;
 use crate::report::{Row, short};
 use crate::scenarios::console::OpenPage;
-use crate::servers::READY_TIMEOUT;
 use crate::stats::median;
 use bytes::Bytes;
-use capstan_node::control::client::MetaGroup;
-use capstan_proto::auth::Secret;
-use capstan_proto::env::{Clock, Env, RealClock, RealNet};
+use capstan_proto::env::{Clock, RealClock, RealNet};
 use capstan_proto::rpc::v1::{self, autopilot_change::Switch, verb::Verb};
 use capstan_proto::timing::{LEASE_TTL_DEFAULT_MS, heartbeat_every_ms};
-use capstan_proto::topology::Topology;
 use capstan_testkit::process::wait_until;
-use capstan_testkit::wait::try_until;
 use std::io;
 use std::path::Path;
-use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::watch;
 
 const ON_SCREEN_MS_MAX: f64 = 1000.0;
 /// How long the cluster is left alone before it counts as idle.
@@ -58,52 +51,19 @@ pub(crate) fn run(binary: &Path, plan: Plan, say: &mut dyn FnMut(String)) -> io:
     RealNet::raise_descriptors()?;
     let dir = tempfile::tempdir()?;
     let metas = Metas::start(binary, dir.path())?;
-    let group = metas.led()?.topology.group.ok_or_else(|| io::Error::other("the meta group has no id"))?;
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
-    let (sender, state) = watch::channel(Arc::<Topology>::default());
-    let (mut ids, mut tasks) = (Vec::new(), Vec::new());
-    {
-        let _context = runtime.enter();
-        let client = MetaGroup::new(&Env::real(), &Secret::NONE, &metas.list).map_err(io::Error::other)?;
-        tokio::spawn(follow_state(client, group, sender));
-        for number in 0..plan.nodes {
-            let stand_in = StandIn::new(number, &metas.list, group, state.clone())?;
-            ids.push(Bytes::copy_from_slice(&stand_in.id.0));
-            tasks.push(tokio::spawn(stand_in.run()));
-            if (number + 1).is_multiple_of(NODES_PER_HOST) {
-                until(&state, "the stand-ins have not registered", |state| state.nodes.len() == ids.len())?;
-            }
-        }
-    }
-    until(&state, "the stand-ins have not registered", |state| state.nodes.len() == ids.len())?;
-    let (primaries, replicas) = ids.split_at(ids.len() / 2);
-    let pairs = Vec::from_iter(primaries.iter().cloned().zip(replicas.iter().cloned()));
-    founding(&pairs).into_iter().try_for_each(|verbs| metas.commit(verbs).map(drop))?;
-    until(&state, "some shard has no witness", |state| {
-        state.shards.len() == pairs.len()
-            && state.shards.values().all(|shard| !shard.witness_set.listed().is_empty())
-    })?;
+    let fleet = Fleet::form(&metas, plan.nodes)?;
+    let replica = Bytes::copy_from_slice(&fleet.ids[fleet.ids.len() - 1].0);
     wait_until(SETTLE_TIME, || false);
-    let mut rows = measure(&metas, plan, &pairs[0].1)?;
-    rows.extend(planning_rounds(&metas, plan, pairs.len() as u32)?);
+    let mut rows = measure(&metas, plan, &replica)?;
+    rows.extend(planning_rounds(&metas, plan, plan.nodes / 2)?);
     if plan.linger > 0 {
         say(format!("console: http://{}/", metas.consoles[0]));
         wait_until(Duration::from_secs(plan.linger), || false);
-        tasks.iter().take(NODES_PER_HOST as usize).for_each(tokio::task::JoinHandle::abort);
+        fleet.lose_hosts(1);
         say("the first host is lost".to_owned());
         wait_until(Duration::from_secs(plan.linger), || false);
     }
     Ok(rows)
-}
-
-fn until(
-    state: &watch::Receiver<Arc<Topology>>,
-    failure: &str,
-    holds: impl Fn(&Topology) -> bool,
-) -> io::Result<()> {
-    try_until(READY_TIMEOUT, failure, || {
-        holds(&state.borrow()).then_some(()).ok_or_else(|| io::Error::other("not yet"))
-    })
 }
 
 /// Fails if anything has changed beside the drains of `replica`, which are the changes that are timed.

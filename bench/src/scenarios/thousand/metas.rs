@@ -13,7 +13,7 @@ use capstan_proto::rpc::v1::verb::Verb;
 use capstan_proto::rpc::{transport, v1};
 use capstan_proto::topology::{Row, Topology};
 use capstan_testkit::ports::local;
-use capstan_testkit::process::free_port;
+use capstan_testkit::process::{free_port, try_signal};
 use capstan_testkit::wait::try_until;
 use std::io::{self, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -87,6 +87,10 @@ impl Metas {
             is_raised.then_some(()).ok_or_else(|| io::Error::other("its feature level is not this program's"))
         })?;
         Ok(metas)
+    }
+
+    pub(super) fn signal(&self, signal: rustix::process::Signal) -> io::Result<()> {
+        self.processes.iter().try_for_each(|process| try_signal(process.pid(), signal))
     }
 
     /// Asks until a leader answers.

@@ -5,8 +5,10 @@
 //! of each half. They share this machine with the meta servers, so all times include waiting for a core.
 
 pub(crate) mod crowd;
+mod fleet;
 pub(crate) mod large;
 mod metas;
+pub(crate) mod overload;
 mod stand_ins;
 
 use crate::proc::Cpu;
@@ -27,7 +29,7 @@ use std::net::Ipv4Addr;
 use std::path::Path;
 use std::time::Duration;
 
-const LEADER_CORES_MAX: f64 = 0.5;
+const LEADER_CORES_MAX: f64 = 0.35;
 const CHANGE_MS_MAX: f64 = 250.0;
 const REPLACED_S_MAX: f64 = 2.0;
 /// Interval between the starts of consecutive changes.

@@ -8,19 +8,23 @@ use bytes::Bytes;
 use capstan_node::control::client::MetaGroup;
 use capstan_node::control::watch::apply_event;
 use capstan_proto::auth::Secret;
-use capstan_proto::env::{Clock, Env, Random, RealClock, RealRandom};
+use capstan_proto::env::{BootInstant, Clock, Env, Random, RealClock, RealRandom};
 use capstan_proto::ids::{GroupId, NodeId};
 use capstan_proto::level::Level;
 use capstan_proto::rpc::v1;
 use capstan_proto::rpc::v1::nodes_client::NodesClient;
 use capstan_proto::rpc::v1::watch_client::WatchClient;
-use capstan_proto::timing::{LEASE_TTL_DEFAULT_MS, heartbeat_every_ms};
+use capstan_proto::timing::{
+    LEASE_TTL_DEFAULT_MS, PROMISE_MS, heartbeat_every_ms, replica_heartbeat_every_ms,
+};
 use capstan_proto::topology::{NodeRow, ShardRow, Topology};
 use capstan_proto::usage::RANGE_SLOTS;
 use capstan_proto::witness::FenceStage;
+use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::io;
-use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
@@ -35,6 +39,32 @@ const RANGE_KEYS: u64 = 2000;
 const KEY_BYTES: u64 = 120;
 const RANGE_COMMANDS: u64 = 20;
 
+/// What all stand-ins share.
+#[derive(Default)]
+pub(super) struct Shared {
+    pub(super) state: watch::Sender<Arc<Topology>>,
+    /// The nodes that have been stopped, and when.
+    pub(super) lost: OnceLock<(BTreeSet<NodeId>, BootInstant)>,
+    /// How often a running node was marked as failed.
+    pub(super) wrong_marks: AtomicUsize,
+}
+
+impl Shared {
+    fn lost_at(&self, node: NodeId) -> Option<BootInstant> {
+        self.lost.get().filter(|(nodes, _)| nodes.contains(&node)).map(|(_, time)| *time)
+    }
+
+    fn replace_state(&self, next: Topology) {
+        let next = Arc::new(next);
+        let before = self.state.send_replace(Arc::clone(&next));
+        let marked = next
+            .nodes
+            .written_since(&before.nodes)
+            .filter(|row| row.is_failed() && !before.nodes.get(&row.id).is_some_and(NodeRow::is_failed));
+        self.wrong_marks.fetch_add(marked.filter(|row| self.lost_at(row.id).is_none()).count(), Relaxed);
+    }
+}
+
 /// One stand-in.
 pub(super) struct StandIn {
     pub(super) id: NodeId,
@@ -44,7 +74,7 @@ pub(super) struct StandIn {
     /// The connection for heartbeats, and that for the watch and the usage reports.
     leader: MetaGroup,
     watched: MetaGroup,
-    state: watch::Receiver<Arc<Topology>>,
+    shared: Arc<Shared>,
 }
 
 /// Calls `attempt` again and again, with the server that `group` chooses after each failure.
@@ -74,17 +104,13 @@ async fn open_watch(
 }
 
 /// Keeps the shared copy of the cluster state up to date.
-pub(super) async fn follow_state(
-    metas: MetaGroup,
-    group: GroupId,
-    state: watch::Sender<Arc<Topology>>,
-) -> Infallible {
+pub(super) async fn follow_state(metas: MetaGroup, group: GroupId, shared: Arc<Shared>) -> Infallible {
     let follow = async |channel| {
         let mut events = open_watch(channel, NodeId([0; 20]), None).await?;
         while let Some(event) = events.message().await? {
-            let next = apply_event(&state.borrow(), event, group)
+            let next = apply_event(&shared.state.borrow(), event, group)
                 .map_err(|why| Status::internal(why.to_string()))?;
-            next.into_iter().for_each(|next| drop(state.send_replace(Arc::new(next))));
+            next.into_iter().for_each(|next| shared.replace_state(next));
         }
         Ok(())
     };
@@ -93,12 +119,7 @@ pub(super) async fn follow_state(
 
 impl StandIn {
     /// Creates the stand-in with this `number`. Its address is reserved for benchmarks, and is never dialled.
-    pub(super) fn new(
-        number: u32,
-        metas: &str,
-        group: GroupId,
-        state: watch::Receiver<Arc<Topology>>,
-    ) -> io::Result<Self> {
+    pub(super) fn new(number: u32, metas: &str, group: GroupId, shared: Arc<Shared>) -> io::Result<Self> {
         let (mut id, port) = ([0; 20], 7000 + number % NODES_PER_HOST);
         RealRandom.fill(&mut id);
         let ip = format!("198.18.0.{}", 1 + number / NODES_PER_HOST);
@@ -106,7 +127,7 @@ impl StandIn {
         let client = || MetaGroup::new(&Env::real(), &Secret::NONE, metas).map_err(io::Error::other);
         let (leader, watched) = (client()?, client()?);
         watched.randomize();
-        Ok(Self { id: NodeId(id), addresses, group, leader, watched, state })
+        Ok(Self { id: NodeId(id), addresses, group, leader, watched, shared })
     }
 
     /// Registers, and then acts as a node until the future is dropped.
@@ -116,8 +137,7 @@ impl StandIn {
         tokio::select! { biased; never = beating => never, never = watching => never }
     }
 
-    async fn register_and_beat(&self, channel: Channel) -> Result<(), Status> {
-        let mut server = NodesClient::new(channel);
+    async fn register(&self, server: &mut NodesClient<Channel>) -> Result<(), Status> {
         let request = v1::RegisterRequest {
             node: self.id.0.to_vec().into(),
             token: self.id.0[..16].to_vec().into(),
@@ -131,17 +151,33 @@ impl StandIn {
         if reply.incarnation.is_none() {
             return Err(Status::unavailable(reply.rejected_why + &reply.wait_why));
         }
+        Ok(())
+    }
+
+    fn heartbeat_interval(&self) -> Duration {
+        let state = self.shared.state.borrow();
+        Duration::from_millis(match state.led_by(self.id) {
+            Some(_) => heartbeat_every_ms(LEASE_TTL_DEFAULT_MS),
+            None => replica_heartbeat_every_ms(LEASE_TTL_DEFAULT_MS, state.nodes.len()),
+        })
+    }
+
+    async fn register_and_beat(&self, channel: Channel) -> Result<(), Status> {
+        let mut server = NodesClient::new(channel);
+        if !self.shared.state.borrow().nodes.contains_key(&self.id) {
+            self.register(&mut server).await?;
+        }
         let (sender, heartbeats) = mpsc::channel(4);
         let mut replies = server.heartbeat(ReceiverStream::new(heartbeats)).await?.into_inner();
-        let interval = Duration::from_millis(heartbeat_every_ms(LEASE_TTL_DEFAULT_MS));
         // Real nodes have started at different times, so their heartbeats do not arrive together.
-        let mut due =
-            Box::pin(tokio::time::sleep(interval.mul_f64((RealRandom.u64() % 1000) as f64 / 1000.0)));
+        let mut due = Box::pin(tokio::time::sleep(
+            self.heartbeat_interval().mul_f64((RealRandom.u64() % 1000) as f64 / 1000.0),
+        ));
         for sequence in 1.. {
             loop {
                 tokio::select! {
                     biased;
-                    () = &mut due => break due = Box::pin(tokio::time::sleep(interval)),
+                    () = &mut due => break due = Box::pin(tokio::time::sleep(self.heartbeat_interval())),
                     reply = replies.message() => match reply? {
                         Some(reply) if reply.ask => break,
                         Some(_) => {}
@@ -157,7 +193,7 @@ impl StandIn {
 
     /// Returns the next heartbeat, or `None` if the shared state does not have this node yet.
     fn heartbeat(&self, sequence: u64) -> Option<v1::HeartbeatRequest> {
-        let state = Arc::clone(&self.state.borrow());
+        let state = Arc::clone(&self.shared.state.borrow());
         let (row, version) = (state.nodes.get(&self.id)?, Some((&state.version).into()));
         let plain = v1::HeartbeatRequest {
             sequence,
@@ -195,13 +231,17 @@ impl StandIn {
             });
         }
         let (revision, stopped) = (shard.witness_set.revision, shard.witness_set.stage != FenceStage::Open);
-        let report = v1::WitnessReport { shard: id.clone(), epoch, revision, silent: stopped, stopped };
+        let silent = self
+            .shared
+            .lost_at(shard.primary)
+            .is_some_and(|lost| RealClock.boot().since(lost) >= Duration::from_millis(PROMISE_MS));
+        let report = v1::WitnessReport { shard: id.clone(), epoch, revision, silent, stopped };
         let witnessed = Vec::from_iter(shard.witness_set.lists(self.id, row.incarnation).then_some(report));
         Some(v1::HeartbeatRequest { role: 2, whole_of: id, whole_epoch: epoch, witnessed, ..member })
     }
 
     async fn watch_and_report(&self, channel: Channel) -> Result<(), Status> {
-        let mut state = self.state.clone();
+        let mut state = self.shared.state.subscribe();
         let registered = state
             .wait_for(|state| state.nodes.contains_key(&self.id))
             .await
@@ -223,7 +263,7 @@ impl StandIn {
 
     /// Returns a made-up usage report of the usual size.
     fn usage(&self) -> v1::NodeUsage {
-        let state = Arc::clone(&self.state.borrow());
+        let state = Arc::clone(&self.shared.state.borrow());
         let runs = state.led_by(self.id).map(|shard| state.runs_of(shard.id)).unwrap_or_default();
         let slots = runs.iter().flat_map(|run| run.first.index()..=run.last.index());
         let range = |first: usize| {
