@@ -282,6 +282,7 @@ impl Run {
             |size| send(primary, 0, &[command(&["CONFIG", "SET", "repl-backlog-size", size])]);
         let full_syncs = info(primary, "sync_full");
         self.site.stop_node(replica);
+        send(primary, 0, &[command(&["CONFIG", "SET", "repl-wal-size", "0"])]);
         resize_backlog("16kb");
         self.churn();
         self.churn();

@@ -38,7 +38,7 @@ fn burst_of_scripts_is_answered_and_is_no_stall() {
 }
 
 #[test]
-fn stopped_replica_needs_a_full_sync_only_beyond_its_output_buffer_limit() {
+fn stopped_replica_needs_a_full_sync_only_beyond_its_output_buffer_limit_and_the_wal() {
     let cluster = Cluster::with_long_lease(ONE_SHARD);
     let shard = cluster.shard(1);
     let (replica, mut client) = (cluster.worker(shard.replicas[0]), Talk::to(shard.primary));
@@ -58,12 +58,18 @@ fn stopped_replica_needs_a_full_sync_only_beyond_its_output_buffer_limit() {
     assert_eq!(client.ask("WAIT 1 0"), ":1");
     assert_eq!(number("sync_full"), full_syncs);
 
-    pause(replica);
-    write_megabytes(&mut client, 60);
-    cluster.wait("the buffer is given up", || number("mem_clients_slaves") == 0);
-    signal(replica, Signal::CONT);
-    assert_eq!(client.ask("WAIT 1 0"), ":1");
-    assert_eq!(number("sync_full"), full_syncs + 1);
+    // The WAL is worth sending up to 64 MiB, because there is less data than that.
+    assert_eq!(client.ask("CONFIG SET appendonly yes"), "+OK");
+    cluster.wait("the WAL is on", || number("aof_rewrite_in_progress") == 0);
+    for (megabytes, new_full_syncs) in [(52, 0), (140, 1)] {
+        pause(replica);
+        write_megabytes(&mut client, megabytes);
+        cluster.wait("the buffer is given up", || number("mem_clients_slaves") == 0);
+        signal(replica, Signal::CONT);
+        assert_eq!(client.ask("WAIT 1 0"), ":1");
+        assert_eq!(number("sync_full"), full_syncs + new_full_syncs);
+        assert!(number("capstan_wal_sent_bytes") > 0);
+    }
 }
 
 #[test]

@@ -25,7 +25,7 @@ const SERVER_GROUPS: &[Group] = &[
     (
         "Replication and failover",
         "write-safety min-in-sync strict-reads stalled-member-timeout cluster-* failover-max-loss hold-limit \
-         restart-wait min-replicas-* repl-backlog-size replica-* log-retention*",
+         restart-wait min-replicas-* repl-* replica-* log-retention*",
     ),
     ("Persistence", "append* auto-aof-* save dbfilename leave-out-unknown recover disk-* set-aside*"),
     ("Memory", "maxmemory* lfu-* lazyfree-* activedefrag active-defrag-*"),

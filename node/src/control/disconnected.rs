@@ -1,5 +1,5 @@
-//! Tracks the replicas that have missed writes while disconnected from their primary (rule
-//! `wait-for-holders`).
+//! Tracks the replicas that have missed writes while disconnected from their primary, or that lag by more
+//! than its backlog (rule `wait-for-holders`).
 //!
 //! The meta group records them, so that such a replica is not promoted while the primary's disk has the
 //! writes that it missed.
@@ -8,6 +8,15 @@ use capstan_proto::env::BootInstant;
 use capstan_proto::ids::{NodeId, Position};
 use std::collections::BTreeMap;
 use std::time::Duration;
+
+/// The last acknowledgement of a connected replica.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct LastAck {
+    pub(super) at: BootInstant,
+    pub(super) batch: u64,
+    /// Whether only the WAL has the next batch. The replica may then lack gigabytes.
+    pub(super) is_beyond_backlog: bool,
+}
 
 /// The primary's record of one replica.
 #[derive(Debug, Clone, Copy)]
@@ -29,11 +38,10 @@ pub(super) struct Disconnected {
 
 impl Disconnected {
     /// Updates the records, and returns the replicas that have missed writes: they lacked batches after more
-    /// than `limit` without an acknowledgement, and have not caught up since. For each connected replica,
-    /// `replicas` gives the time and the batch of its last acknowledgement.
+    /// than `limit` without an acknowledgement or fell behind the backlog, and have not caught up since.
     pub(super) fn update(
         &mut self,
-        replicas: impl Iterator<Item = (NodeId, Option<(BootInstant, u64)>)>,
+        replicas: impl Iterator<Item = (NodeId, Option<LastAck>)>,
         last: Position,
         (now, limit): (BootInstant, Duration),
     ) -> Vec<NodeId> {
@@ -47,8 +55,9 @@ impl Disconnected {
                 acked_batch: 0,
                 missed_writes: false,
             });
-            if let Some((heard, has)) = ack {
-                (replica.last_ack_at, replica.acked_batch) = (replica.last_ack_at.max(heard), has);
+            if let Some(ack) = ack {
+                (replica.last_ack_at, replica.acked_batch) = (replica.last_ack_at.max(ack.at), ack.batch);
+                replica.missed_writes |= ack.is_beyond_backlog;
             }
             replica.missed_writes = match now.since(replica.last_ack_at) > limit {
                 true => replica.acked_batch < last.batch.0,
@@ -72,7 +81,10 @@ mod tests {
         let mut seen = Disconnected::default();
         let mut misses = |second, (epoch, batch), has: Option<u64>| {
             let last = Position { epoch: ShardEpoch(epoch), batch: BatchNumber(batch) };
-            let replica = (NodeId([1; 20]), has.map(|has| (at(second), has)));
+            let replica = (
+                NodeId([1; 20]),
+                has.map(|has| LastAck { at: at(second), batch: has, is_beyond_backlog: batch - has > 1000 }),
+            );
             !seen.update([replica].into_iter(), last, (at(second), Duration::from_secs(5))).is_empty()
         };
         assert!(!misses(1, (1, 10), Some(10)));
@@ -84,5 +96,8 @@ mod tests {
         assert!(!misses(69, (1, 901), None));
         assert!(misses(70, (1, 901), None));
         assert!(!misses(71, (2, 902), None), "a new epoch begins with a full timeout");
+        assert!(misses(72, (2, 5000), Some(901)), "it is connected, but catches up from the WAL");
+        assert!(misses(73, (2, 5100), Some(4900)));
+        assert!(!misses(74, (2, 5200), Some(5100)));
     }
 }

@@ -66,7 +66,7 @@ fn follow_settings(core: &Control, topology: &Topology) {
 pub(crate) async fn run(incarnation: Arc<IncarnationContext>, mut states: watch::Receiver<Arc<Topology>>) {
     let mut installer =
         Installer { incarnation: Arc::clone(&incarnation), receiver: None, log: None, local_view: None };
-    let mut loaded_of = incarnation.core.services.disk.recovered().and_then(|recovered| recovered.shard);
+    let mut loaded_of = incarnation.core.services.disk.shard_at_start();
     while states.changed().await.is_ok() {
         let topology = super::settings::next_state(&incarnation, &mut states).await;
         // Drop the data loaded from disk if the node left that shard while it was down. Do not decide that

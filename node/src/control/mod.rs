@@ -61,6 +61,7 @@ use crate::engine::offload::Offload;
 use crate::metrics::busy::Busy;
 use crate::metrics::usage::UsageLog;
 use crate::persistence::identity::{DataDir, DataDirError, Identity};
+use crate::replication::sync_at_start;
 use crate::services::Services;
 use crate::view::notices::Board;
 use adoption::AdoptionHandler;
@@ -75,6 +76,7 @@ use std::io;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 use supervised::{Supervised, WorkerMessage};
+use tokio::sync::oneshot;
 
 /// What the control path needs beside the node's settings.
 #[derive(Debug, Clone, Default)]
@@ -144,7 +146,7 @@ pub enum ControlError {
 /// Runs the control path on its own thread, so that no command, script or disk I/O delays a heartbeat.
 /// Returns when the node stops, or with the error that forces it to stop.
 pub async fn run_on_own_thread(core: Arc<Control>, config: ControlConfig) -> Result<(), ControlError> {
-    let (ended, end) = tokio::sync::oneshot::channel();
+    let (ended, end) = oneshot::channel();
     std::thread::Builder::new().name("capstan-control".to_owned()).spawn(move || {
         // Witness links are accepted by the worker threads, but must not depend on them afterwards.
         capstan_proto::env::take_over_sockets();
@@ -184,22 +186,34 @@ pub async fn run(core: Arc<Control>, config: ControlConfig) -> Result<(), Contro
     let supervisor = config.supervisor.as_deref();
     let ties = AdoptionHandler { core: &core, dir: dir.clone(), groups: groups.clone(), supervisor };
     adopted.iter().try_for_each(|adoption| ties.apply(adoption))?;
+    let (on_registered, registered) = oneshot::channel();
     tokio::select! {
         biased;
         () = ties.run() => Err(ControlError::TaskStopped("adoptions")),
-        ended = load(&core) => ended,
-        ended = run_incarnation(Arc::clone(&core), &config, groups, (dir, identity, known, place)) => ended,
+        ended = load(&core, registered) => ended,
+        ended = run_incarnation(Arc::clone(&core), &config, groups, (dir, identity, known, place), on_registered) => ended,
     }
 }
 
 /// Loads the data. Returns only if loading fails, or if shutdown is requested before it completes.
-async fn load(core: &Arc<Control>) -> Result<(), ControlError> {
+async fn load(core: &Arc<Control>, registered: oneshot::Receiver<Registered>) -> Result<(), ControlError> {
     /// How long to keep running after loading fails. This allows for an election, the registration, and a
     /// heartbeat that reports the error for `capstan status`.
     const ERROR_REPORT_GRACE: std::time::Duration = std::time::Duration::from_secs(2);
+    let first_state = async {
+        let (ours, mut states) = registered.await.ok()?;
+        let node = core.engine.id()?;
+        let listed =
+            states.wait_for(|state| state.nodes.get(node).is_some_and(|row| row.incarnation == ours));
+        listed.await.ok().map(|state| (ours, Arc::clone(&state)))
+    };
+    let starting = async {
+        let replacement = sync_at_start::fetch(&core.services.replication, first_state).await;
+        crate::persistence::start_with(&core.services.disk, replacement).await
+    };
     let started = tokio::select! {
         biased;
-        started = crate::persistence::start(&core.services.disk) => started,
+        started = starting => started,
         () = core.engine.stopping.requested() => return Ok(()),
     };
     let Err(error) = started else { return std::future::pending().await };
@@ -210,6 +224,8 @@ async fn load(core: &Arc<Control>) -> Result<(), ControlError> {
 }
 
 type Opened = (DataDir, Identity, Topology, ProcessPlace);
+/// This incarnation, and the cluster states that it receives.
+type Registered = (Incarnation, tokio::sync::watch::Receiver<Arc<Topology>>);
 
 /// Registers this incarnation, and runs its tasks until it ends.
 async fn run_incarnation(
@@ -217,6 +233,7 @@ async fn run_incarnation(
     config: &ControlConfig,
     [leader, any, admin]: [Arc<MetaGroup>; 3],
     (dir, mut identity, known, place): Opened,
+    on_registered: oneshot::Sender<Registered>,
 ) -> Result<(), ControlError> {
     let node = identity.node;
     let supervisor = config.supervisor.as_deref();
@@ -252,6 +269,7 @@ async fn run_incarnation(
         "watch or heartbeats",
         adoption::run_watch_and_heartbeats(Arc::clone(&context), obeyed, known, states),
     );
+    let _ = on_registered.send((incarnation, seen.clone()));
     core.services.disk.until_open().await;
     // Tell the supervisor of the registration only once the data has loaded. It restarts a worker that got
     // this far, and a failure to load would only repeat.

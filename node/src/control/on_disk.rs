@@ -1,6 +1,7 @@
 //! Builds the part of a heartbeat that describes this node's WAL: whether it is loaded, which shard it
 //! belongs to, whether it accepts writes, and how far a replica may lag and still be promoted at once.
 
+use super::disconnected::LastAck;
 use super::incarnation::IncarnationContext;
 use crate::config::Key;
 use bytes::Bytes;
@@ -100,7 +101,18 @@ fn disconnected(incarnation: &IncarnationContext, last: Position) -> Vec<Bytes> 
     let last_ack = |node: &NodeId| {
         let of_node = followers.iter().filter(|follower| follower.node == *node);
         let heard = |last_ack| incarnation.core.services.replication.last_heard(*node, last_ack);
-        (*node, of_node.filter_map(|it| Some((heard(it.last_ack?), it.acked.max(it.applied)))).max())
+        (
+            *node,
+            of_node
+                .filter_map(|it| {
+                    Some(LastAck {
+                        at: heard(it.last_ack?),
+                        batch: it.acked.max(it.applied),
+                        is_beyond_backlog: it.is_beyond_backlog,
+                    })
+                })
+                .max(),
+        )
     };
     let replicas =
         topology.led_by(incarnation.node).into_iter().flat_map(|shard| &shard.replicas).map(last_ack);

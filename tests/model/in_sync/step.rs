@@ -158,6 +158,7 @@ impl InSync {
                 applied: 0,
                 last_ack: None,
                 is_streaming: true,
+                is_beyond_backlog: false,
             })
         };
         let followers: Vec<FollowerStatus> =

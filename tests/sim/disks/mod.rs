@@ -16,6 +16,7 @@
 //! * The shard is not served within 60 s after every machine is back, or its members end with different keys.
 //!   In this phase the operator acts only if a disk was lost.
 
+mod catch_up;
 mod copies;
 mod history;
 mod judge;

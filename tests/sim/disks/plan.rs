@@ -53,6 +53,23 @@ impl Return {
         [Self::Copy, Self::CopyWithSameInode, Self::OtherMachine, Self::CopyOnOtherMachine];
 }
 
+/// Which member is away in the catch-up scenario, and what happens meanwhile. It is a replica unless stated.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Absence {
+    Replica,
+    Primary,
+    /// The primary has a write that no replica gets, so it must be rewound.
+    PrimaryWithTail,
+    Failover,
+    /// The primary fails while the member catches up.
+    FailoverOnReturn,
+    DamagedSegment,
+    /// The member misses more than `repl-wal-size`.
+    TooLong,
+    /// The same, and all other members fail during its full sync.
+    TooLongThenAlone,
+}
+
 /// An event of the schedule. It is applied to one of the eligible nodes, chosen by [`Step::pick`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Event {
@@ -111,6 +128,8 @@ pub(super) struct Setup {
     pub(super) steps: usize,
     /// In the return scenario, how all nodes stop and return once the shard has recovered from the schedule.
     pub(super) finale: Option<(Stop, Return)>,
+    /// In the catch-up scenario, what happens instead of the schedule.
+    pub(super) absence: Option<Absence>,
     /// Whether nodes record an orderly stop.
     pub(super) records_stops: bool,
     /// Whether the operator may run `capstan confirm-stopped`.
@@ -156,6 +175,7 @@ impl Plan {
             checkpoint_size: one_of(rng, &[(1, "1kb"), (3, "64mb")]),
             steps: rng.gen_range(6..=16),
             finale: None,
+            absence: None,
             records_stops: true,
             confirms_stops: false,
             stops: (0..4).map(|_| one_of(rng, &stops)).collect(),
@@ -183,6 +203,25 @@ impl Plan {
             setup: Setup { steps, finale, confirms_stops: has_crashes, stops, operator: false, ..setup },
             rng,
         }
+    }
+
+    /// Returns a plan of the catch-up scenario.
+    pub(super) fn with_absence(seed: u64) -> Self {
+        use Absence::*;
+        let all = [
+            Replica,
+            Primary,
+            PrimaryWithTail,
+            Failover,
+            FailoverOnReturn,
+            DamagedSegment,
+            TooLong,
+            TooLongThenAlone,
+        ];
+        let Self { setup, mut rng } = Self::new(seed);
+        let logs = vec![one_of(&mut rng, &[(1, Log::Always), (1, Log::EverySecond)]); 4];
+        let absence = Some(all[seed as usize % all.len()]);
+        Self { setup: Setup { logs, absence, checkpoint_size: "64mb", ..setup }, rng }
     }
 
     /// The next step, while so many nodes run and so many are down. An operator is more likely to act while

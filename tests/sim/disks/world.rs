@@ -5,7 +5,7 @@
 //! step costs the same.
 
 use super::operator::{Command, Operator, Shared};
-use super::plan::{Log, Setup};
+use super::plan::{Absence, Log, Setup};
 use crate::node::{live, secret};
 use crate::operator::supervise;
 use crate::sim_env::Machine;
@@ -189,13 +189,23 @@ fn add_node(
         Log::EverySecond => ("yes", "everysec"),
         Log::NoSync => ("yes", "no"),
     };
-    let settings = [
+    let mut settings = vec![
         ("meta", meta_address(0)),
         ("appendonly", appendonly.to_owned()),
         ("appendfsync", appendfsync.to_owned()),
         ("lanes", "2".to_owned()),
         ("auto-aof-rewrite-min-size", setup.checkpoint_size.to_owned()),
     ];
+    if let Some(absence) = setup.absence {
+        let wal_size =
+            if matches!(absence, Absence::TooLong | Absence::TooLongThenAlone) { "100kb" } else { "1gb" };
+        let limits = [
+            ("repl-backlog-size", "16kb"),
+            ("client-output-buffer-limit", "replica 32kb 0 0"),
+            ("repl-wal-size", wal_size),
+        ];
+        settings.extend(limits.map(|(name, value)| (name, value.to_owned())));
+    }
     let (stage, machine, disk, incarnations) =
         (stage.clone(), host.machine.clone(), Rc::clone(&host.disk), Cell::new(0));
     sim.host(host.machine.name.as_str(), move || {

@@ -161,10 +161,12 @@ rows! {
         LfuLogFactor "lfu-log-factor": Kind::Int { min: 0, max: INT_MAX }, "10", Node, Running, "How slowly a key's LFU counter rises; 0 counts every access";
         LfuDecayTime "lfu-decay-time": Kind::Int { min: 0, max: INT_MAX }, "1" in "min", Node, Running, "Time in which a key's LFU counter falls by one; 0 means never";
         LazyfreeLazyEviction "lazyfree-lazy-eviction": Kind::Fixed("large evicted values are always freed in the background"), "yes", Node, Running, "Large evicted values are always freed in the background";
-        ClientOutputBufferLimit "client-output-buffer-limit": Kind::OutputLimits, "normal 0 0 0 slave 268435456 67108864 60 pubsub 33554432 8388608 60", Node, Running, "Size of a client's pending replies, or of the log that a replica lacks, at which it is disconnected: class, hard limit, soft limit, seconds over the soft limit";
+        ClientOutputBufferLimit "client-output-buffer-limit": Kind::OutputLimits, "normal 0 0 0 slave 268435456 67108864 60 pubsub 33554432 8388608 60", Node, Running, "Size of a client's pending replies, or of the log in memory for a replica, at which it is disconnected or continues from the WAL: class, hard limit, soft limit, seconds over the soft limit";
         ClientQueryBufferLimit "client-query-buffer-limit": Kind::Memory { min: MIB, max: i64::MAX }, "1073741824", Node, Running, "Size of an incomplete request at which a client is disconnected";
         ProtoMaxBulkLen "proto-max-bulk-len": Kind::Memory { min: MIB, max: i64::MAX }, "536870912", Node, Running, "Maximum size of an argument and of a string value";
         ReplBacklogSize "repl-backlog-size": Kind::Memory { min: 16384, max: i64::MAX }, "67108864", Node, Running, "Size of the in-memory backlog of recent writes, used for partial syncs of replicas";
+        ReplWalSize "repl-wal-size": Kind::Memory { min: 0, max: i64::MAX }, "17179869184", Node, Running, "Most WAL that is kept and sent for a replica to catch up; the size of the data limits it too, and 0 disables it";
+        ReplWalTtl "repl-wal-ttl": SECONDS, "3600" in "s", Node, Running, "How long old WAL segments are kept for an absent member of the shard";
         Requirepass "requirepass": Kind::Secret, "", Node, Running, "Password of the default user on this node; empty means none";
         Aclfile "aclfile": Kind::Text, "", Node, Start, "File with ACL users, read at startup and by ACL LOAD; a relative path starts at the data directory";
         User "user": Kind::Secret, "", Node, Start, "Name and rules of an ACL user, one entry per user. A cluster applies these entries only if it has never had users";

@@ -90,6 +90,7 @@ mod tests {
             last_ack: heard,
             applied: 0,
             is_streaming: true,
+            is_beyond_backlog: false,
         };
         let required = MinReplicas { replicas: 1, lag_max: Duration::from_nanos(10) };
         let now = BootInstant(100);

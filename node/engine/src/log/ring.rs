@@ -27,7 +27,7 @@ pub struct EpochStart {
 /// Why the frames after a position cannot be read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum BacklogError {
-    /// The backlog no longer holds the frames after this position, so a full sync is needed.
+    /// The backlog no longer holds the frames after this position.
     #[error("the backlog no longer reaches back to {0}")]
     TooOld(Position),
     /// The position is not known to be part of this log, so the reader's log may have diverged from it (I6).

@@ -53,7 +53,9 @@ fn all_have(log: &Log, topology: &Topology, shard: ShardId, batch: u64) -> Optio
     let has = |replica| {
         let Some(row) = topology.nodes.get(replica).filter(|row| !row.dead) else { return true };
         match followers.iter().find(|it| (it.node, it.incarnation) == (row.id, row.incarnation)) {
-            Some(it) if it.is_streaming || it.acked > 0 => it.acked.max(it.applied) >= batch,
+            Some(it) if it.is_streaming || it.acked > 0 && !it.is_beyond_backlog => {
+                it.acked.max(it.applied) >= batch
+            }
             Some(_) | None => !row.whole,
         }
     };

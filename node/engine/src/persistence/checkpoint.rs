@@ -44,7 +44,7 @@ const SPARES_MAX: usize = 16;
 /// Why a checkpoint was not completed.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum CheckpointError {
-    #[error("its WAL stream has ended, or the node is stopping")]
+    #[error("its WAL stream has ended or is about to, or the node is stopping")]
     Cancelled,
     #[error(transparent)]
     Io(#[from] io::Error),
@@ -148,14 +148,20 @@ async fn monitored_io<T: Send + 'static>(
     done
 }
 
-/// Deletes obsolete checkpoints and WAL segments. Keeps the segments that `log-retention` covers, and up to
-/// `spares_max` others whose files can be reused. Blocking.
+/// Deletes obsolete checkpoints and WAL segments. Keeps the segments that a member may catch up from, those
+/// that `log-retention` covers, and up to `spares_max` others whose files can be reused. Blocking.
 pub(super) fn delete_obsolete(core: &Persistence, dir: &WalDir, spares_max: usize) -> io::Result<()> {
     let state = &core.engine.log.wal().state;
+    let mut kept = core.catch_up.kept.lock();
     let mut needless = dir.obsolete_files(|| state.lock().watermarks.current.stream)?;
+    *kept = super::catch_up_segments::select(core, dir, &mut needless);
     super::retention::retain_obsolete(core, dir, &mut needless)?;
     {
         let history = &mut state.lock().watermarks.current;
+        // Readers must not begin in a spare: it may be overwritten, and the segments after it deleted.
+        let dropped = needless.keys().filter_map(|name| name.first_batch_in(history.stream));
+        history.readable_from =
+            dropped.fold(history.readable_from, |from, first| from.max(first.saturating_add(1)));
         let own = |first| FileName::Segment { stream: history.stream, first };
         let own = own(history.inherited + 1)..=own(u64::MAX);
         let spares = needless.extract_if(own, |_, len| (SEGMENT_BYTES..2 * SEGMENT_BYTES).contains(len));
@@ -201,7 +207,7 @@ impl CheckpointWriter<'_> {
             let (taken, stream, at) = self.next(lane, &mut place).await?;
             let can_wait =
                 self.core.close_requested.load(Relaxed) && self.core.engine.log.wal().durable().is_some();
-            if stream != self.manifest.stream || can_wait {
+            if stream != self.manifest.stream || can_wait || self.core.is_checkpoint_wasted() {
                 return Err(CheckpointError::Cancelled);
             }
             let Some(taken) = taken else { continue };

@@ -7,7 +7,7 @@
 use super::checkpoint::{self, CheckpointError};
 use super::stall_detector::{StallDetector, StallVerdict, Wait};
 use super::status::{Checkpoints, Progress, Trouble};
-use super::{Persistence, aside, high_water_mark, vector_graphs, watchdog};
+use super::{Persistence, aside, catch_up_segments, high_water_mark, vector_graphs, watchdog};
 use crate::config::Key;
 use crate::engine::awake::AwakeClock;
 use crate::engine::offload::Offload;
@@ -94,6 +94,7 @@ pub(super) fn start(core: &Arc<Persistence>, dir: WalDir) {
             never = monitor_disk(&tended.0) => match never {},
             never = high_water_mark::run(&tended.0.engine, &dir) => match never {},
             never = aside::review_periodically(&tended.0) => match never {},
+            never = catch_up_segments::review_periodically(&tended.0, &dir) => match never {},
             never = vector_graphs::store_regularly(&tended.0) => match never {},
             () = checkpoints(&tended.0, &dir) => {}
         }
@@ -339,7 +340,9 @@ fn is_due(
             last.failures == 0 || rested >= took.clamp(2 * TICK, 10 * TICK)
         }
         StreamPhase::Active => {
-            last.is_requested || (is_long || is_old) && rested >= rest.min(CHECKPOINT_PAUSE_MAX)
+            last.is_requested
+                || (is_long || is_old || watermarks.current.needs_unreadable_batch())
+                    && rested >= rest.min(CHECKPOINT_PAUSE_MAX)
         }
     }
 }
@@ -362,7 +365,9 @@ async fn checkpoints(core: &Arc<Persistence>, dir: &WalDir) {
             core.engine.config.size(Key::AutoAofRewriteMinSize),
         );
         let last = *core.checkpoints.lock();
-        if is_due(&wal.state.lock().watermarks, &last, limits, core.engine.now()) {
+        if !core.is_checkpoint_wasted()
+            && is_due(&wal.state.lock().watermarks, &last, limits, core.engine.now())
+        {
             run_checkpoint(core, dir).await;
         } else {
             next_check(core, &mut alarm).await;

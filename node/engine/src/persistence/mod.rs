@@ -15,12 +15,14 @@
 //!    [`import`] decides which Redis files are read at startup.
 //! 7. [`libraries`] stores function libraries in a separate file, and [`search_indexes`] definitions in another.
 //!    [`vector_graphs`] keeps a cache of the indexes' graphs.
+//! 8. `wal_reader.rs` reads the WAL for a replica that is behind, and `catch_up_segments.rs` keeps it for one.
 //!
 //! A *WAL stream* is a log without a gap, identified by its stream id. When the data changes in a way that
 //! the log does not record, a new stream begins. The old one stays on disk until the first manifest of the
 //! new one is in place.
 
 pub mod aside;
+mod catch_up_segments;
 mod checkpoint;
 pub mod completeness;
 pub mod dump;
@@ -45,6 +47,7 @@ mod status;
 pub mod transfer;
 pub mod vector_graphs;
 pub mod versions;
+pub(crate) mod wal_reader;
 pub mod watchdog;
 
 use crate::log::wal::format;
@@ -52,7 +55,9 @@ pub use maintenance::{Closed, apply_settings, close};
 pub use owner::until_owned;
 pub use recovery::{Recovered, verify};
 pub(crate) use stamp::log_end;
-pub use start::{has_data, start};
+pub use start::{Replacement, has_data, start, start_with};
+pub(crate) use start::{StoredCopy, replaceable_copy};
+pub(crate) use status::CheckpointPause;
 pub use status::rewrite;
 pub use status::{Persistence, info_fields, refusal};
 

@@ -118,7 +118,7 @@ impl StoredLog {
     }
 
     /// Returns the names and sizes of the segments that begin after `batch`.
-    fn segments_after(&self, batch: u64) -> impl Iterator<Item = (&FileName, &u64)> {
+    fn segments_after(&self, batch: u64) -> impl DoubleEndedIterator<Item = (&FileName, &u64)> {
         self.listing.range(self.segment(batch.saturating_add(1))..=self.segment(u64::MAX))
     }
 
@@ -137,9 +137,24 @@ impl StoredLog {
     pub(super) fn last(&self) -> u64 {
         let from = self.manifest.from.batch.0;
         let Some((&name, _)) = self.segments_after(from).last() else { return from };
-        let mut reader = Reader::open(&self.dir, &self.listing, name).ok();
-        let last = std::iter::from_fn(|| reader.as_mut()?.next().ok()?).last();
-        last.map_or(self.manifest.first_of(name).map_or(from, |first| first - 1), |frame| frame.number())
+        self.end_of(name)
+            .map_or(self.manifest.first_of(name).map_or(from, |first| first - 1), |end| end.batch.0)
+    }
+
+    /// Returns the position of the last readable batch of a segment.
+    fn end_of(&self, segment: FileName) -> Option<Position> {
+        let mut reader = Reader::open(&self.dir, &self.listing, segment).ok()?;
+        std::iter::from_fn(|| reader.next().ok()?).last().map(|frame| frame.position())
+    }
+
+    /// Returns the highest position that recovery could reach, or `None` if the log may once have been longer.
+    pub(super) fn intact_end(&self) -> Option<Position> {
+        let Manifest { from, shard, .. } = self.manifest;
+        let end =
+            self.segments_after(from.batch.0).rev().find_map(|(name, _)| self.end_of(*name)).unwrap_or(from);
+        let is_marked = self.mark.as_ref().is_some_and(|mark| mark.promise != Promise::Nothing);
+        let reached = high_water_mark::reached(&self.dir, shard);
+        (is_marked && end.batch.0 >= self.synced() && Some(end) >= reached).then_some(end)
     }
 
     /// Returns a backlog of at most `budget` bytes that ends at the position where the checkpoint began.

@@ -23,7 +23,7 @@ use tokio::sync::watch::Receiver;
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Retained WAL segments are deleted to keep this much disk space free. That is enough for the WAL and a
 /// checkpoint to write at 1 GB/s until the next check.
-const FREE_BYTES_MIN: u64 = 1 << 30;
+pub(super) const FREE_BYTES_MIN: u64 = 1 << 30;
 
 /// A WAL segment file. The field order sorts the segments kept for `log-retention` in the order in which they
 /// are deleted.

@@ -32,12 +32,53 @@ const THREADS_MAX: usize = 16;
 /// batches that never reached this node's WAL, but never this many, so no position is used twice (I6).
 const IMPORT_BATCHES: u64 = 1_000_000_000;
 
+/// Files of up to this many times `repl-backlog-size` load so quickly that the node does not ask its primary first.
+const SMALL_COPY_BACKLOGS: u64 = 4;
+
+/// A copy of a shard in this node's files, which has not been loaded.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct StoredCopy {
+    pub(crate) shard: ShardId,
+    pub(crate) position: Position,
+    pub(crate) bytes: u64,
+}
+
+/// A copy of a shard that includes everything in the node's files, and is used in their place.
+#[allow(missing_debug_implementations)]
+pub struct Replacement {
+    pub(crate) shard: ShardId,
+    /// Puts the copy into the lanes and the log. Blocking.
+    pub(crate) install: Box<dyn FnOnce() -> Result<(), DiskError> + Send>,
+}
+
+/// Returns the stored copy if it is large, and if its position describes all keys in the directory. Blocking.
+pub(crate) fn replaceable_copy(core: &Persistence) -> Option<StoredCopy> {
+    let dir =
+        WalDir::of(&core.engine.env, &core.engine.config).filter(|_| maintenance::is_wal_configured(core))?;
+    let small_bytes = core.engine.config.size(Key::ReplBacklogSize).saturating_mul(SMALL_COPY_BACKLOGS);
+    (dir.list().ok()?.into_values().fold(0, u64::saturating_add) > small_bytes).then_some(())?;
+    let found = StoredLog::in_dir(&dir).ok()??;
+    let position = found.intact_end().filter(|end| *end != Position::default())?;
+    let copy = StoredCopy { shard: found.manifest.shard?, position, bytes: found.bytes() };
+    (!import::may_have_other_keys(core)).then_some(copy)
+}
+
 /// Loads the data of the previous incarnation, and starts the WAL if it is configured. The data directory
 /// must be locked, and no command is served yet.
 pub async fn start(core: &Arc<Persistence>) -> Result<(), DiskError> {
+    start_with(core, None).await
+}
+
+/// Like [`start`], but uses the `replacement`, if any, instead of the stored keys.
+pub async fn start_with(core: &Arc<Persistence>, replacement: Option<Replacement>) -> Result<(), DiskError> {
     if let Some(dir) = WalDir::of(&core.engine.env, &core.engine.config) {
         let (of, at) = (Arc::clone(core), dir.clone());
-        let opened = Offload::of(&core.engine.env).run(move || open(&of, &at)).await;
+        let opened = Offload::of(&core.engine.env)
+            .run(move || match replacement {
+                Some(replacement) => open_replaced(&of, &at, replacement),
+                None => open(&of, &at),
+            })
+            .await;
         let failed = || DiskError::Refused("loading the data has failed".into());
         let (mut outcome, of) = (opened.ok_or_else(failed)??, Arc::clone(core));
         maintenance::start(core, dir);
@@ -139,15 +180,35 @@ fn place_import(core: &Persistence, dir: &WalDir, outcome: &ImportOutcome, log: 
     core.set_recovered(recovered, 0);
 }
 
-/// Recovers the WAL, imports other files if needed, and prepares the WAL for new batches. Blocking.
-pub(super) fn open(core: &Persistence, dir: &WalDir) -> Result<ImportOutcome, DiskError> {
-    let wal = core.engine.log.wal();
-    wal.prepare(dir, core.engine.env.random.u64());
+/// Opens everything but the keys. Blocking.
+fn prepare(core: &Persistence, dir: &WalDir) -> Result<(), DiskError> {
+    core.engine.log.wal().prepare(dir, core.engine.env.random.u64());
     maintenance::apply_settings(core);
-    let is_wanted = maintenance::is_wal_configured(core);
     libraries::open(core)?;
     super::vector_graphs::open(core, dir);
     super::search_indexes::open(core)?;
+    Ok(())
+}
+
+/// Installs `replacement`, and begins a new WAL stream for it. Blocking.
+fn open_replaced(
+    core: &Persistence,
+    dir: &WalDir,
+    replacement: Replacement,
+) -> Result<ImportOutcome, DiskError> {
+    prepare(core, dir)?;
+    (replacement.install)()?;
+    core.engine.log.wal().set_shard(replacement.shard);
+    core.engine.set_log_shard(replacement.shard);
+    core.copied_shard.get_or_init(|| replacement.shard);
+    maintenance::switch(core, |watermarks, last| watermarks.begin(StreamPhase::AwaitingCheckpoint, last));
+    Ok(ImportOutcome::default())
+}
+
+/// Recovers the WAL, imports other files if needed, and prepares the WAL for new batches. Blocking.
+pub(super) fn open(core: &Persistence, dir: &WalDir) -> Result<ImportOutcome, DiskError> {
+    let (wal, is_wanted) = (core.engine.log.wal(), maintenance::is_wal_configured(core));
+    prepare(core, dir)?;
     let mut loaded = load(core, dir)?;
     let own = match &loaded {
         Some((_, recovered)) if recovered.keys > 0 => WalContents::Keys,

@@ -2,6 +2,7 @@
 //! fields of INFO.
 
 use super::aside::Aside;
+use super::catch_up_segments::CatchUpSegments;
 use super::saving::{SavePermit, Saves};
 use super::{Frontend, Recovered, maintenance};
 use crate::config::Mode;
@@ -10,8 +11,9 @@ use crate::key::KeyAt;
 use crate::log::wal::watermarks::StreamPhase;
 use crate::resp::Error;
 use capstan_proto::env::{BootInstant, Clock};
+use capstan_proto::ids::ShardId;
 use parking_lot::Mutex;
-use std::sync::atomic::{AtomicBool, AtomicU8, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 use tokio::sync::watch;
@@ -115,6 +117,8 @@ pub struct Persistence {
     phase: watch::Sender<Phase>,
     loading: Mutex<Option<Progress>>,
     recovered: OnceLock<Recovered>,
+    /// The shard whose primary sent the data at the start, instead of its being recovered.
+    pub(super) copied_shard: OnceLock<ShardId>,
     /// Why loading failed, if it did.
     pub unreadable: OnceLock<String>,
     pub(super) checkpoints: Mutex<Checkpoints>,
@@ -122,6 +126,11 @@ pub struct Persistence {
     /// Held while listing or renaming the WAL segments that `retention.rs` manages. Worker threads never take
     /// it.
     pub(super) retention_lock: Mutex<()>,
+    pub(super) catch_up: CatchUpSegments,
+    /// Total bytes that were read from the WAL and sent to replicas.
+    pub wal_bytes_sent: AtomicU64,
+    /// Whether a full sync or a rewind is running, after which the WAL will start over.
+    pub(super) is_being_replaced: AtomicBool,
     /// Shutdown was requested, and the checkpoint loop in `maintenance.rs` has not seen the request yet.
     pub(super) close_requested: AtomicBool,
     /// The number of running dumps that BGREWRITEAOF started instead of a checkpoint, because there is no
@@ -134,6 +143,22 @@ pub struct Persistence {
     /// Tracks the keys that this node has set aside, or is setting aside now.
     pub aside: Aside,
     pub(super) maintenance_task: Mutex<Option<JoinHandle<()>>>,
+}
+
+/// While this exists, the node writes no checkpoint that would only shorten its WAL.
+pub(crate) struct CheckpointPause<'a>(&'a Persistence);
+
+impl<'a> CheckpointPause<'a> {
+    pub(crate) fn begin(disk: &'a Persistence) -> Self {
+        disk.is_being_replaced.store(true, Relaxed);
+        Self(disk)
+    }
+}
+
+impl Drop for CheckpointPause<'_> {
+    fn drop(&mut self) {
+        self.0.is_being_replaced.store(false, Relaxed);
+    }
 }
 
 impl Persistence {
@@ -156,10 +181,14 @@ impl Persistence {
             phase: watch::Sender::new(Phase::Unopened),
             loading: Mutex::default(),
             recovered: OnceLock::new(),
+            copied_shard: OnceLock::new(),
             unreadable: OnceLock::new(),
             checkpoints: Mutex::new(Checkpoints { ended: clock.boot(), ..Checkpoints::default() }),
             batches: tokio::sync::Mutex::default(),
             retention_lock: Mutex::default(),
+            catch_up: CatchUpSegments::default(),
+            wal_bytes_sent: AtomicU64::new(0),
+            is_being_replaced: AtomicBool::new(false),
             close_requested: AtomicBool::new(false),
             rewrite_dumps: AtomicU8::new(0),
             has_unread_wal: AtomicBool::new(false),
@@ -237,6 +266,12 @@ impl Persistence {
         self.recovered.get()
     }
 
+    /// Returns the shard of the copy with which this incarnation began.
+    #[must_use]
+    pub fn shard_at_start(&self) -> Option<ShardId> {
+        self.copied_shard.get().copied().or_else(|| self.recovered()?.shard)
+    }
+
     pub(super) fn opened(&self) {
         self.set(Trouble::LOADING, false);
         *self.loading.lock() = None;
@@ -281,6 +316,14 @@ impl Persistence {
     /// Like [`Self::between_batches`], for a thread that may block.
     pub(super) fn between_batches_blocking(&self) -> tokio::sync::MutexGuard<'_, ()> {
         self.batches.blocking_lock()
+    }
+
+    /// Returns whether a checkpoint would be wasted: the data is about to be replaced, can be recovered until
+    /// then, and nobody has asked for one.
+    pub(super) fn is_checkpoint_wasted(&self) -> bool {
+        self.is_being_replaced.load(Relaxed)
+            && self.engine.log.wal().durable().is_some()
+            && !self.checkpoints.lock().is_requested
     }
 
     /// Requests a checkpoint. Returns `false` if one is already running or requested.
@@ -372,6 +415,8 @@ pub fn info_fields(core: &Persistence) -> Vec<(&'static str, String)> {
         add("aof_base_size", &checkpoints.bytes);
         add("aof_buffer_length", &state.watermarks.current.queued);
         add("capstan_synced_offset", &state.watermarks.durable().unwrap_or(0));
+        add("capstan_wal_catch_up_bytes", &core.catch_up.bytes.load(Relaxed));
+        add("capstan_wal_sent_bytes", &core.wal_bytes_sent.load(Relaxed));
     }
     if let Some(progress) = checkpoints.under_way {
         add("capstan_checkpoint_perc", &progress.percent());

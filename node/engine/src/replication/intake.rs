@@ -12,12 +12,18 @@ use super::wire::{Ack, Answer, Fork, Message, Received};
 use super::{HUGE_FRAME_BYTES, apply, replaced};
 use crate::engine::offload::Offload;
 use crate::persistence::aside::{self, Loss};
-use crate::persistence::dump;
+use crate::persistence::{CheckpointPause, dump};
 use crate::replication::Replication;
 use crate::store::frame::{Frame, Kind};
 use crate::view::report::SyncedWith;
+use capstan_proto::env::BootInstant;
 use capstan_proto::ids::Position;
 use std::sync::Arc;
+use std::time::Duration;
+
+/// A replica reports that it is in sync only when it lags by no more than this. After catching up for a long time,
+/// it may still lack much that was written meanwhile, and a rolling restart must not stop its primary yet.
+const IN_SYNC_LAG_MAX: Duration = Duration::from_secs(2);
 
 /// The phase of the link.
 enum State {
@@ -42,11 +48,28 @@ pub(super) struct Intake<'a> {
     ack_requested: bool,
     /// A message to send before the next acknowledgement.
     reply: Option<Message>,
+    /// When the primary's log ended at `synced_at`, approximately.
+    synced_at_time: BootInstant,
+    /// Set during a full sync or a rewind.
+    checkpoint_pause: Option<CheckpointPause<'a>>,
+    /// For a starting node, the position of the copy that it has not loaded. It accepts only a full sync that
+    /// includes that copy, and leaves the result for [`Self::take_complete_copy`].
+    pub(super) unloaded: Option<Position>,
 }
 
 impl<'a> Intake<'a> {
-    pub(crate) const fn new(core: &'a Arc<Replication>, target: Target) -> Self {
-        Self { core, target, state: State::AwaitingAnswer, copied: 0, ack_requested: false, reply: None }
+    pub(crate) fn new(core: &'a Arc<Replication>, target: Target) -> Self {
+        Self {
+            core,
+            target,
+            state: State::AwaitingAnswer,
+            copied: 0,
+            ack_requested: false,
+            reply: None,
+            synced_at_time: core.engine.now(),
+            checkpoint_pause: None,
+            unloaded: None,
+        }
     }
 
     /// Returns the acknowledgement to send. It covers a batch only if the batch is applied to the data that
@@ -99,6 +122,7 @@ impl<'a> Intake<'a> {
             Received::Message(Message::Echo { clock_ms }) => {
                 if matches!(self.state, State::Following { .. }) {
                     self.core.echoed(clock_ms);
+                    self.report_applied();
                 }
                 Ok(())
             }
@@ -132,6 +156,9 @@ impl<'a> Intake<'a> {
         if !matches!(self.state, State::AwaitingAnswer) {
             return Err(LinkError::OutOfPlace("a second answer"));
         }
+        if let Some(reason) = self.unloaded.and_then(|stored| reason_to_load(&answer, stored)) {
+            return Err(LinkError::NeedsStoredCopy(reason));
+        }
         match answer {
             Answer::Continue { level } => {
                 self.state = State::Following { synced_at: Some(level) };
@@ -148,6 +175,9 @@ impl<'a> Intake<'a> {
             }
             Answer::Forked(fork) => self.forked(fork).await?,
             Answer::Refused(refusal) => return Err(LinkError::Refused(refusal)),
+        }
+        if matches!(self.state, State::Copying(_) | State::Rewinding(_)) {
+            self.checkpoint_pause = Some(CheckpointPause::begin(&self.core.disk));
         }
         self.core.with_link(|link| link.up = true);
         Ok(())
@@ -183,7 +213,7 @@ impl<'a> Intake<'a> {
             .run(move || rewinding.swap(&core.engine.lanes, &core.engine.log))
             .await;
         let level = swapped.ok_or(LinkError::Stopping)?.map_err(|error| self.invalidate_position(error))?;
-        self.state = State::Following { synced_at: Some(level) };
+        (self.state, self.checkpoint_pause) = (State::Following { synced_at: Some(level) }, None);
         self.report_applied();
         Ok(())
     }
@@ -217,6 +247,9 @@ impl<'a> Intake<'a> {
                 let copying = self.copying()?;
                 copying.log_progress(now);
                 let progress = copying.progress();
+                if self.unloaded.is_some() {
+                    self.core.disk.loaded(progress.bytes - self.copied);
+                }
                 self.copied = progress.bytes;
                 self.core.with_link(|link| link.copying = Some(progress));
                 self.complete().await
@@ -281,6 +314,7 @@ impl<'a> Intake<'a> {
         self.core.applied.set(self.core.engine.log.last());
         if let State::Following { synced_at: level } = &mut self.state
             && level.is_some_and(|level| self.core.engine.log.last() >= level)
+            && self.core.lags_at_most(IN_SYNC_LAG_MAX, self.synced_at_time)
         {
             *level = None;
             let Target { shard, epoch, .. } = self.target;
@@ -289,15 +323,26 @@ impl<'a> Intake<'a> {
         }
     }
 
-    /// Replaces this node's data with the copy from the full sync, if that copy is complete.
+    pub(super) fn has_complete_copy(&self) -> bool {
+        matches!(&self.state, State::Copying(copying) if copying.is_complete())
+    }
+
+    /// Takes the copy of the full sync, if it is complete.
+    pub(super) fn take_complete_copy(&mut self) -> Option<Box<IncomingFullSync>> {
+        let state =
+            self.has_complete_copy().then(|| std::mem::replace(&mut self.state, State::AwaitingAnswer));
+        let Some(State::Copying(copying)) = state else { return None };
+        self.core.engine.report.record_full_sync();
+        Some(copying)
+    }
+
+    /// Replaces this node's data with the copy from the full sync, if that copy is complete. A starting
+    /// node does that later, when it has opened its other files.
     async fn complete(&mut self) -> Result<(), LinkError> {
-        if !matches!(&self.state, State::Copying(copying) if copying.is_complete()) {
+        if self.unloaded.is_some() {
             return Ok(());
         }
-        self.core.engine.report.record_full_sync();
-        let State::Copying(copying) = std::mem::replace(&mut self.state, State::AwaitingAnswer) else {
-            return Ok(());
-        };
+        let Some(copying) = self.take_complete_copy() else { return Ok(()) };
         let core = Arc::clone(self.core);
         let now = core.engine.now();
         let swapped = Offload::of(&self.core.engine.env)
@@ -306,8 +351,21 @@ impl<'a> Intake<'a> {
         let position = swapped.ok_or(LinkError::Stopping)??;
         self.core.disk.aside.mark_data_changed();
         self.core.with_link(|link| link.copying = None);
-        self.state = State::Following { synced_at: Some(position) };
+        (self.state, self.checkpoint_pause) = (State::Following { synced_at: Some(position) }, None);
+        self.synced_at_time = now;
         self.report_applied();
         Ok(())
+    }
+}
+
+/// Returns why a node whose stored copy ends at `stored` must load that copy to act on `answer`, if it must.
+fn reason_to_load(answer: &Answer, stored: Position) -> Option<&'static str> {
+    match answer {
+        Answer::Continue { .. } => Some("the primary can send the missing writes"),
+        Answer::Refused(_) => None,
+        Answer::Copy { from, starts, .. } if replaced::lacked((&[], stored), (starts, *from)).is_none() => {
+            None
+        }
+        Answer::Copy { .. } | Answer::Forked(_) => Some("it may have writes that the primary lacks"),
     }
 }

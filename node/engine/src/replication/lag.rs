@@ -119,6 +119,13 @@ impl Replication {
         Some(now.since(BootInstant(echoed_ms * 1_000_000)))
     }
 
+    /// Returns whether a replica that has the writes up to the time `reached` lags by at most `limit`. Below
+    /// feature level 6 the lag is unknown, and the answer is yes.
+    pub(super) fn lags_at_most(&self, limit: Duration, reached: BootInstant) -> bool {
+        let now = self.engine.now();
+        now.since(reached) <= limit || !self.trusts_echoes() || self.lag(now).is_some_and(|lag| lag <= limit)
+    }
+
     /// Returns whether `replica-max-lag` forbids reads. Costs one atomic load while the setting is off.
     #[inline]
     #[must_use]

@@ -5,10 +5,10 @@
 //! 2. The primary checks the replica (`admission.rs`), and then continues from that position or runs a full
 //!    sync (`session.rs`, `full_sync_primary.rs`, rule `marker-begins-copy`). If the logs have diverged, it
 //!    sends the keys that the replica's tail has touched (`rewind_primary.rs`, `rewind_replica.rs`, rule
-//!    `rewind-diverged-log`).
+//!    `rewind-diverged-log`). Batches that have left the backlog come from the WAL (`catch_up.rs`).
 //! 3. The replica logs and applies what it receives (`intake.rs`, `apply/`). A full sync goes into a shadow
 //!    (`full_sync_replica.rs`). Old data that the primary may lack is set aside first (`replaced.rs`, rule
-//!    `set-aside-only-copy`).
+//!    `set-aside-only-copy`). A starting node may take its full sync without loading its files (`sync_at_start.rs`).
 //! 4. The replica acknowledges at most once a millisecond, or immediately on request. The primary's log
 //!    tracks the acknowledgements (`log/follower/`).
 //!
@@ -18,6 +18,7 @@
 pub(crate) mod admission;
 pub mod applied;
 pub(crate) mod apply;
+mod catch_up;
 pub mod facts;
 pub mod feed;
 mod full_sync_primary;
@@ -33,6 +34,7 @@ pub(crate) mod scripts;
 pub(crate) mod session;
 pub mod snapshot;
 pub mod status;
+pub mod sync_at_start;
 pub(crate) mod wire;
 
 pub use receiver::Receiver;

@@ -21,7 +21,7 @@ use crate::persistence::aside;
 use crate::replication::Replication;
 use crate::store::codec::DecodeError;
 use capstan_proto::auth::Service;
-use capstan_proto::env::BootInstant;
+use capstan_proto::env::{BootInstant, Stream};
 use capstan_proto::ids::{NodeId, Position, ShardEpoch, ShardId};
 use capstan_proto::level::Level;
 use capstan_proto::rpc::transport;
@@ -108,6 +108,8 @@ pub(crate) enum LinkError {
     /// is done.
     #[error("data that the primary may lack is being set aside")]
     SettingAside,
+    #[error("{0}")]
+    NeedsStoredCopy(&'static str),
     #[error("the node is stopping")]
     Stopping,
 }
@@ -226,20 +228,20 @@ async fn follow(
     stop: &mut watch::Receiver<bool>,
 ) -> Result<(), LinkError> {
     let hello = hello(core, target).ok_or(LinkError::Unknown)?;
-    let hello = Message::Hello(hello).to_bytes()?;
-    let secret = core.secret();
-    let opening = async {
-        let mut stream = transport::dial(&core.engine.env, Service::Peer, &secret, address).await?;
-        stream.write_all(&hello).await?;
-        stream.flush().await?;
-        Ok::<_, io::Error>(stream)
-    };
     let stream = tokio::select! {
         biased;
         () = stop_requested(stop) => return Ok(()),
-        opened = opening => opened?,
+        opened = connect(core, address, hello) => opened?,
     };
     Link::new(core, target, stream).run(stop).await
+}
+
+/// Connects to the primary at `address`, and sends `hello`.
+pub(super) async fn connect(core: &Replication, address: &str, hello: Hello) -> Result<Stream, LinkError> {
+    let mut stream = transport::dial(&core.engine.env, Service::Peer, &core.secret(), address).await?;
+    stream.write_all(&Message::Hello(hello).to_bytes()?).await?;
+    stream.flush().await?;
+    Ok(stream)
 }
 
 /// Returns the last batch that the WAL allows to be acknowledged, and the last batch that is fsynced.
@@ -250,14 +252,14 @@ fn on_disk(wal: &Wal) -> (u64, Option<u64>) {
 /// An open connection to the primary.
 pub(super) struct Link<'a> {
     core: &'a Arc<Replication>,
-    read: ReadHalf<capstan_proto::env::Stream>,
+    read: ReadHalf<Stream>,
     /// The write half of the connection, for acknowledgements. `None` after a write has failed; incoming data
     /// is then still read to its end.
     acks: Option<FollowerOut>,
     /// The last acknowledgement that was sent.
     sent_ack: Option<Ack>,
     inbox: Inbox,
-    intake: Intake<'a>,
+    pub(super) intake: Intake<'a>,
     moderation: Moderation,
     /// Data has arrived that is not acknowledged yet.
     ack_pending: bool,
@@ -273,11 +275,7 @@ pub(super) struct Link<'a> {
 }
 
 impl<'a> Link<'a> {
-    pub(crate) fn new(
-        core: &'a Arc<Replication>,
-        target: Target,
-        stream: capstan_proto::env::Stream,
-    ) -> Self {
+    pub(crate) fn new(core: &'a Arc<Replication>, target: Target, stream: Stream) -> Self {
         let (read, write) = tokio::io::split(stream);
         Self {
             core,
@@ -296,6 +294,7 @@ impl<'a> Link<'a> {
         }
     }
 
+    /// Runs until the link breaks or is stopped, or until a starting node has its copy (`sync_at_start.rs`).
     pub(super) async fn run(&mut self, stop: &mut watch::Receiver<bool>) -> Result<(), LinkError> {
         loop {
             let (wal, known) = (self.core.engine.log.wal(), self.on_disk);
@@ -316,6 +315,9 @@ impl<'a> Link<'a> {
                 Ok(Err(error)) => return Err(error.into()),
                 Ok(Ok(read)) => {
                     self.process_inbox().await?;
+                    if self.intake.has_complete_copy() {
+                        return Ok(());
+                    }
                     self.ack_pending = true;
                     let asked =
                         self.intake.take_ack_request() || self.core.engine.log.in_sync().is_of_strict_shard();

@@ -40,7 +40,7 @@ const _: () = assert!(SET_ASIDE_WAIT.as_millis() + PROBE_TIMEOUT.as_millis() < L
 type History<'a> = (&'a [Start], Position);
 
 /// Returns the part of `ours` that the other log lacks, or `None` if `ours` is a prefix of it.
-fn lacked(ours: History<'_>, (starts, last): History<'_>) -> Option<Loss> {
+pub(super) fn lacked(ours: History<'_>, (starts, last): History<'_>) -> Option<Loss> {
     let start = |&(epoch, first): &Start| EpochStart { epoch: ShardEpoch(epoch), first: BatchNumber(first) };
     let mut theirs = Ring::new(0);
     theirs.start_over(last, starts.iter().map(start).collect());

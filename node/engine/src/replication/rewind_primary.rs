@@ -5,10 +5,10 @@
 //! `marker-begins-copy`). All pieces are sent first, followed by the log from the fork on. A value that is
 //! too large to copy in one short lock hold ends the session, and the replica then requests a full sync.
 
-use super::LINK_TIMEOUT;
 use super::session::{Session, SessionError};
 use super::snapshot::{PieceTaker, SlotSelection, put_mark, with_lane};
 use super::wire::{Answer, Fork, Hello, Inbox, Message, Piece, Received, Start};
+use super::{LINK_TIMEOUT, catch_up};
 use crate::engine::awake;
 use crate::engine::offload::Offload;
 use crate::key::Key;
@@ -52,15 +52,15 @@ pub(super) fn common_position(ours: (&[Start], u64), theirs: (&[Start], u64)) ->
     })
 }
 
-/// Returns the point where the replica's log diverges from this node's, if it does and the backlog still has
+/// Returns the point where the replica's log diverges from this node's, if it does and this node can send
 /// everything after that point.
-fn find(core: &Replication, hello: &Hello) -> Option<Fork> {
+async fn find(core: &Replication, hello: &Hello) -> Option<Fork> {
     let theirs = hello.position.filter(|_| core.engine.topology().level >= Level::FIFTH)?;
     let starts: Vec<Start> =
         core.engine.log.epochs().iter().map(|start| (start.epoch.0, start.first.0)).collect();
     let level = core.engine.log.last();
     let at = common_position((&starts, level.batch.0), (&hello.starts, theirs.batch.0))?;
-    (at != theirs && core.engine.log.read_after(at, 0).is_ok()).then(|| Fork {
+    (at != theirs && catch_up::check_available(core, at).await.is_ok()).then(|| Fork {
         at,
         copy: core.engine.env.random.u64(),
         level,
@@ -75,7 +75,7 @@ pub(super) async fn offer(
     out: &FollowerOut,
     (read, inbox): (&mut ReadHalf<Stream>, &mut Inbox),
 ) -> Result<Option<Rewind>, SessionError> {
-    let Some(fork) = find(core, hello) else { return Ok(None) };
+    let Some(fork) = find(core, hello).await else { return Ok(None) };
     out.send(Message::Answer(Answer::Forked(fork)).to_bytes()?).await?;
     let touched = loop {
         match inbox.pop()? {

@@ -19,9 +19,9 @@ use capstan_proto::ids::Position;
 use capstan_proto::rules::Rule;
 use std::collections::BTreeSet;
 
-/// Maximum bytes of pieces and frames that a rewind buffers before it fails: twice the default size of the
-/// backlog.
-const BUFFERED_BYTES_MAX: usize = 128 << 20;
+/// A rewind may buffer this many bytes of pieces and frames, or as many as the node's data takes. The shadow of a
+/// full sync would need that memory too.
+const SHORT_REWIND_BYTES: usize = 128 << 20;
 
 /// A rewind in progress.
 pub(crate) struct Rewinding {
@@ -34,6 +34,7 @@ pub(crate) struct Rewinding {
     markers: usize,
     frames: Vec<Frame>,
     bytes: usize,
+    bytes_max: usize,
 }
 
 impl Rewinding {
@@ -75,9 +76,10 @@ impl Rewinding {
             }
         }
         tracing::warn!(after = %fork.at, up_to = %last, keys = wrong.len(), "discarding writes that the primary never had");
+        let bytes_max = core.engine.lanes.memory().max(SHORT_REWIND_BYTES);
         let (pieces, frames) = (Vec::new(), Vec::new());
         Some((
-            Self { fork, wrong, pieces, has_all_pieces: false, markers: 0, frames, bytes: 0 },
+            Self { fork, wrong, pieces, has_all_pieces: false, markers: 0, frames, bytes: 0, bytes_max },
             asked.into(),
         ))
     }
@@ -96,7 +98,7 @@ impl Rewinding {
             Received::Message(_) => return Err(LinkError::OutOfPlace("a part of another copy")),
             Received::Frame(frame) => self.frame(frame)?,
         }
-        if self.bytes > BUFFERED_BYTES_MAX {
+        if self.bytes > self.bytes_max {
             Err(LinkError::NoRewind("the changes exceed the buffer for a rewind"))
         } else {
             Ok(())
@@ -124,7 +126,7 @@ impl Rewinding {
                 self.wrong.insert((effect.db, to.to_vec()));
             }
         }
-        self.bytes += frame.bytes().len();
+        self.bytes += size_of::<Frame>() + frame.bytes().len();
         self.frames.push(frame);
         Ok(())
     }
@@ -163,6 +165,10 @@ impl Rewinding {
         }
         log.start_over(self.fork.at, log.epochs());
         self.frames.iter().try_for_each(|frame| log.append_received(frame)).map_err(LinkError::NotNext)?;
+        if self.bytes > SHORT_REWIND_BYTES {
+            // The checkpoint that follows includes these frames, so spare the disk from writing them too.
+            log.wal().restart_stream(log.last());
+        }
         tracing::info!(fork = %self.fork.at, position = %log.last(), bytes = self.bytes, "rewound by keys");
         Ok(self.fork.level)
     }

@@ -3,17 +3,18 @@
 //!
 //! Four loops run concurrently: receiving, sending, echoes and scripts. The session ends when any of them
 //! does. A replica that cannot keep up is served from the backlog, which keeps its frames up to its
-//! `client-output-buffer-limit` (`log/holds/`). A replica that exceeds that limit needs a full sync.
+//! `client-output-buffer-limit` (`log/holds/`). Beyond that it is served from the WAL, or needs a full sync.
 
 use super::lag::{EchoTimer, Echoes};
 use super::rewind_primary::{self, Rewind};
 use super::scripts::{self, Recipient};
 use super::status::SessionPhase;
 use super::wire::{Ack, Answer, Hello, Inbox, Message, Received, Refusal, WireError};
-use super::{ECHO_INTERVAL, LINK_TIMEOUT, admission};
+use super::{ECHO_INTERVAL, LINK_TIMEOUT, admission, catch_up};
 use crate::engine::awake;
 use crate::log::holds::Hold;
 use crate::log::{BacklogError, Follower, FollowerOut};
+use crate::persistence::wal_reader::WalReadError;
 use crate::replication::Replication;
 use crate::view::View;
 use crate::view::lease::PrimaryRole;
@@ -61,10 +62,10 @@ pub(crate) enum SessionError {
     SecondHello,
     #[error("refused: {0}")]
     Refused(#[from] Refusal),
-    #[error(
-        "the replica has fallen behind the backlog: {0}. If this repeats, raise `client-output-buffer-limit replica`"
-    )]
-    Gone(#[from] BacklogError),
+    #[error("the replica has fallen behind the backlog, and needs a full sync: {0}")]
+    FellBehind(#[from] WalReadError),
+    #[error(transparent)]
+    Backlog(#[from] BacklogError),
     #[error("it cannot be rewound by keys: {0}")]
     NoRewind(&'static str),
     #[error("the roles have changed")]
@@ -115,7 +116,7 @@ pub(crate) async fn serve(
     tracing::info!(replica = %session.name(), %ended, "a replica has disconnected");
     if matches!(ended, SessionError::TimedOut) {
         session.hold.keep_until(core.engine.now().after(SILENT_REPLICA_WAIT));
-    } else if matches!(ended, SessionError::Gone(BacklogError::TooOld(_))) {
+    } else if matches!(ended, SessionError::FellBehind(_)) {
         core.output_limit_disconnects.fetch_add(1, Relaxed);
     }
     ended
@@ -237,13 +238,14 @@ impl Session<'_> {
 
     /// Brings the replica up to date and then streams the log, until an error occurs.
     async fn send(&self, rewind: Option<Rewind>) -> Endless {
-        let mut position = match rewind.ok_or_else(|| self.resumable()) {
-            Ok(rewind) => {
+        let resumable = if rewind.is_none() { self.resumable().await } else { None };
+        let mut position = match (rewind, resumable) {
+            (Some(rewind), _) => {
                 self.core.set_session_phase(self.hello.node, SessionPhase::Following);
                 self.core.partial_syncs.fetch_add(1, Relaxed);
                 self.rewind(rewind).await?
             }
-            Err(Some(position)) => {
+            (None, Some(position)) => {
                 self.core.set_session_phase(self.hello.node, SessionPhase::Following);
                 self.core.partial_syncs.fetch_add(1, Relaxed);
                 self.hold.advance(position.batch.0);
@@ -251,7 +253,7 @@ impl Session<'_> {
                 self.out.send(Message::Answer(Answer::Continue { level }).to_bytes()?).await?;
                 position
             }
-            Err(None) => {
+            (None, None) => {
                 self.core.set_session_phase(self.hello.node, SessionPhase::Copying);
                 let position = self.full_sync().await?;
                 self.core.set_session_phase(self.hello.node, SessionPhase::Following);
@@ -260,7 +262,8 @@ impl Session<'_> {
         };
         loop {
             position = self.catch_up(position).await?;
-            if !self.follower.start_streaming(position)? {
+            // After an error, the next `catch_up` reads the WAL or reports that error.
+            if self.follower.start_streaming(position) != Ok(true) {
                 continue;
             }
             while self.follower.is_streaming() {
@@ -278,37 +281,17 @@ impl Session<'_> {
     }
 
     /// Returns the position for a partial sync, if the replica's log is a prefix of this node's and the
-    /// backlog has the rest (I6, rule `rewind-diverged-log`).
-    fn resumable(&self) -> Option<Position> {
+    /// backlog or the WAL has the rest (I6, rule `rewind-diverged-log`).
+    async fn resumable(&self) -> Option<Position> {
         let (log, position) = (&self.core.engine.log, self.hello.position?);
-        if log.continues(position) && log.read_after(position, 0).is_ok() {
-            return Some(position);
-        }
+        let available = match log.continues(position) {
+            true => catch_up::check_available(self.core, position).await,
+            false => Err("its log has diverged".to_owned()),
+        };
+        let Err(reason) = available else { return Some(position) };
         self.core.partial_syncs_refused.fetch_add(1, Relaxed);
-        tracing::info!(
-            replica = %self.name(),
-            theirs = %position,
-            ours = %log.last(),
-            "partial sync is not possible: the replica's log has diverged or is too far behind"
-        );
+        tracing::info!(replica = %self.name(), theirs = %position, ours = %log.last(), reason, "partial sync is not possible");
         None
-    }
-
-    /// Sends all frames after `position`, and returns the position of the last one.
-    pub(super) async fn catch_up(&self, mut position: Position) -> Result<Position, SessionError> {
-        loop {
-            if self.follower.has_ended() {
-                return Err(SessionError::Ended);
-            }
-            let frames = self.core.engine.log.read_after(position, CATCH_UP_BYTES)?;
-            if frames.is_empty() {
-                return Ok(position);
-            }
-            for frame in &frames {
-                self.out.send_frame(frame).await?;
-                position = frame.position();
-            }
-        }
     }
 
     /// Sends periodic echoes. They keep the link alive and, while the lease is valid, return a reading of the

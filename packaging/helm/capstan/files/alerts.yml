@@ -212,7 +212,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "The replicas of {{ $labels.instance }} keep needing full syncs"
-          description: "Raise repl-backlog-size."
+          description: "The primary's log says why. Free disk space, or raise repl-backlog-size."
       - alert: CapstanWalFailed
         expr: capstan_wal_failed == 1
         labels: { severity: critical }

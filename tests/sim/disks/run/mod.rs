@@ -4,6 +4,7 @@
 //! The driver is also the client. After each step it passes every node's data to the judge, so the first
 //! wrong promotion ends the run.
 
+mod absence;
 mod starts;
 
 use super::history::{Keys, Serial};
@@ -117,6 +118,9 @@ impl Run {
         (0..self.nodes.len() - 1).for_each(|node| self.start(node));
         self.world.command(Command::Form);
         self.must("the shard is formed", |run| run.is_idle() && run.is_served() && run.unwell().is_none())?;
+        if let Some(absence) = self.setup.absence {
+            return self.absence(absence);
+        }
         for _ in 0..plan.setup.steps {
             let step = plan.next(self.running().len(), self.down().len(), self.server().is_some());
             self.apply(step)?;
@@ -336,6 +340,10 @@ impl Run {
         }
         if deleted.is_some_and(|old| send(&["DEL".to_owned(), key(old)]).1 != b":1\r\n") {
             return Err(format!("missing: the primary does not have key {deleted:?}"));
+        }
+        if self.setup.absence.is_some() {
+            // This fills the backlog, and shows a batch that is skipped or applied twice.
+            send(&["RPUSH".to_owned(), format!("{{c}}{}", serial % 7), format!("{serial:3000}")]);
         }
         self.nodes[node].waiting.push((serial, ran.reply_conditions()));
         self.nodes[node].seen = None;

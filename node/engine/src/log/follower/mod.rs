@@ -7,133 +7,23 @@
 //! blocked follower delays only callers that wait for acknowledgements.
 
 mod fsync;
+mod out;
+
+pub use out::FollowerOut;
 
 use super::{BacklogError, Log};
 use crate::store::frame::Frame;
-use bytes::{Buf, Bytes};
+use bytes::Bytes;
 use capstan_proto::env::BootInstant;
 use capstan_proto::ids::{BatchNumber, Incarnation, NodeId, Position};
-use parking_lot::Mutex;
-use std::collections::VecDeque;
-use std::future::poll_fn;
-use std::io;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::task::{Context, Poll, Waker};
-use tokio::io::AsyncWrite;
 use tokio::sync::Notify;
 
 /// Maximum bytes of frames queued for the socket of a follower that has caught up. Beyond it, the follower
 /// must catch up from the backlog again.
 pub(crate) const QUEUE_BYTES_MAX: usize = 16 << 20;
-
-/// The write half of a follower's connection, shared by the task that serves the follower and the batcher.
-#[derive(Clone)]
-pub struct FollowerOut {
-    shared: Arc<Mutex<Out>>,
-    /// The encoded message that requests an acknowledgement from the replica.
-    ack_request: Bytes,
-}
-
-impl std::fmt::Debug for FollowerOut {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("FollowerOut(..)")
-    }
-}
-
-struct Out {
-    sink: Box<dyn AsyncWrite + Send + Unpin>,
-    queue: VecDeque<(Bytes, u64)>,
-    queued: usize,
-    /// The newest batch that was queued.
-    newest: u64,
-    /// The newest batch that was completely written to the socket.
-    sent: u64,
-    failed: Option<io::ErrorKind>,
-}
-
-impl Out {
-    fn add(&mut self, bytes: Bytes, number: u64) {
-        self.queued += bytes.len();
-        self.newest = self.newest.max(number);
-        self.queue.push_back((bytes, number));
-    }
-
-    /// Writes queued bytes until the queue is empty or the socket is full.
-    fn write(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        if let Some(kind) = self.failed {
-            return Poll::Ready(Err(kind.into()));
-        }
-        while let Some((bytes, number)) = self.queue.front_mut() {
-            if bytes.is_empty() {
-                self.sent = self.sent.max(*number);
-                self.queue.pop_front();
-                continue;
-            }
-            match Pin::new(&mut *self.sink).poll_write(context, bytes) {
-                Poll::Pending => return Poll::Pending,
-                Poll::Ready(Ok(0)) => return self.fail(io::ErrorKind::WriteZero.into()),
-                Poll::Ready(Err(error)) => return self.fail(error),
-                Poll::Ready(Ok(taken)) => {
-                    bytes.advance(taken);
-                    self.queued -= taken;
-                }
-            }
-        }
-        match Pin::new(&mut *self.sink).poll_flush(context) {
-            Poll::Ready(Err(error)) => self.fail(error),
-            done @ (Poll::Ready(Ok(())) | Poll::Pending) => done,
-        }
-    }
-
-    fn fail(&mut self, error: io::Error) -> Poll<io::Result<()>> {
-        self.failed = Some(error.kind());
-        self.queue.clear();
-        self.queued = 0;
-        Poll::Ready(Err(error))
-    }
-}
-
-impl FollowerOut {
-    /// Wraps the write half of a connection.
-    #[must_use]
-    pub fn new(sink: impl AsyncWrite + Send + Unpin + 'static) -> Self {
-        let out =
-            Out { sink: Box::new(sink), queue: VecDeque::new(), queued: 0, newest: 0, sent: 0, failed: None };
-        Self { shared: Arc::new(Mutex::new(out)), ack_request: Bytes::new() }
-    }
-
-    /// Sets the message that requests an acknowledgement from the replica.
-    #[must_use]
-    pub fn with_ack_request(self, ask: Bytes) -> Self {
-        Self { ack_request: ask, ..self }
-    }
-
-    /// Sends bytes other than a log frame, and waits until they and all earlier bytes are written to the
-    /// socket.
-    pub async fn send(&self, bytes: Bytes) -> io::Result<()> {
-        self.shared.lock().add(bytes, 0);
-        self.flush().await
-    }
-
-    /// Sends a frame that was read from the log, and waits like [`Self::send`].
-    pub async fn send_frame(&self, frame: &Frame) -> io::Result<()> {
-        self.shared.lock().add(frame.bytes().clone(), frame.number());
-        self.flush().await
-    }
-
-    /// Waits until everything queued is written to the socket. Cancel safe.
-    pub async fn flush(&self) -> io::Result<()> {
-        poll_fn(|context| self.shared.lock().write(context)).await
-    }
-
-    /// Returns the number of queued bytes.
-    #[must_use]
-    pub fn queued(&self) -> usize {
-        self.shared.lock().queued
-    }
-}
 
 /// The outcome of pushing a frame to a follower.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -273,6 +163,8 @@ pub struct FollowerStatus {
     pub last_ack: Option<BootInstant>,
     /// Whether the batcher sends it new frames directly.
     pub is_streaming: bool,
+    /// Whether it follows the log so far behind that the backlog lacks its next batch.
+    pub is_beyond_backlog: bool,
 }
 
 /// The handle that the task serving a replica holds to its registration in the log. Dropping it unregisters
@@ -413,6 +305,9 @@ impl Log {
             applied: slot.applied.load(SeqCst),
             last_ack: Some(BootInstant(slot.last_ack.load(SeqCst))).filter(|heard| heard.0 > 0),
             is_streaming: slot.streaming.load(SeqCst),
+            is_beyond_backlog: !slot.streaming.load(SeqCst)
+                && (2..shared.ring.first())
+                    .contains(&(slot.acked.load(SeqCst).max(slot.applied.load(SeqCst)) + 1)),
         };
         shared.followers.iter().map(standing).collect()
     }

@@ -3,8 +3,8 @@
 //!
 //! These frames are what Redis calls a replica's output buffer, and the `replica` class of
 //! `client-output-buffer-limit` bounds them. All readers share them. A reader that exceeds the limit is no
-//! longer waited for, and learns of that when it next reads the log. As in Redis, a limit below the size of
-//! the backlog has no effect.
+//! longer waited for, and learns of that when it next reads the log. A replica then continues from the WAL, if it
+//! can. As in Redis, a limit below the size of the backlog has no effect.
 
 use super::Log;
 use crate::config::{Limit, LimitVerdict};

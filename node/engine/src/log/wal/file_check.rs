@@ -62,6 +62,11 @@ impl NeededFiles {
         self.manifest = Some(manifest.clone());
     }
 
+    /// Returns whether recovery would read `batch`.
+    pub(crate) fn includes(&self, batch: u64) -> bool {
+        self.manifest.as_ref().is_some_and(|manifest| batch > manifest.from.batch.0)
+    }
+
     /// Records frames that were written or recovered. `begins` is the segment that starts with them, if any.
     pub(crate) fn add(&mut self, begins: Option<FileName>, frames: &[Frame]) {
         self.segments.extend(begins.map(|name| ExpectedFile::new(name, FILE_HEADER_BYTES as u64)));

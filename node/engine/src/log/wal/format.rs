@@ -54,6 +54,12 @@ impl FileName {
         .find(|name| name.to_string() == text)
     }
 
+    /// Returns the first batch of a segment of the stream `wanted`, and `None` for any other file.
+    pub(crate) fn first_batch_in(self, wanted: u64) -> Option<u64> {
+        let Self::Segment { stream, first } = self else { return None };
+        (stream == wanted).then_some(first)
+    }
+
     /// Returns the header of a segment or checkpoint. It is derived entirely from the file's name, so a
     /// reader can check every byte of it without a checksum.
     pub(crate) fn header(self) -> Vec<u8> {
@@ -112,8 +118,7 @@ impl Manifest {
 
     /// Returns the first batch of a file, if it is a segment of this manifest's stream.
     pub(crate) fn first_of(&self, name: FileName) -> Option<u64> {
-        let FileName::Segment { stream, first } = name else { return None };
-        (stream == self.stream).then_some(first)
+        name.first_batch_in(self.stream)
     }
 
     /// Returns the newest segment among `names` that recovery no longer needs. It is kept to refill the

@@ -88,8 +88,11 @@ pub(crate) struct SyncRound {
 pub(crate) struct WalStream {
     pub(crate) stream: u64,
     pub(crate) last: Position,
-    written: u64,
+    pub(crate) written: u64,
     pub(crate) synced: u64,
+    /// Segments that begin before this batch are not read for replicas, because one of them is unreadable or
+    /// about to be reused.
+    pub(crate) readable_from: u64,
     /// The last batch that the stream had when this incarnation began or recovered it. Segments up to there
     /// may contain leftover frames from before a crash, so their files are never reused.
     pub(crate) inherited: u64,
@@ -113,6 +116,11 @@ pub(crate) struct WalStream {
 }
 
 impl WalStream {
+    /// Returns whether recovery would need a batch that could not be read for a replica.
+    pub(crate) fn needs_unreadable_batch(&self) -> bool {
+        self.needed.includes(self.readable_from.saturating_sub(1))
+    }
+
     fn new(stream: u64, last: Position) -> Self {
         let at = last.batch.0;
         Self { stream, last, written: at, synced: at, inherited: at, ..Self::default() }

@@ -159,6 +159,15 @@ pub(crate) fn read(
     Ok(ImportOutcome { was_read: chosen.is_some(), stamp: stamp.filter(|_| chosen == ours), renames: aside })
 }
 
+/// Returns whether the directory has a dump or Redis files with keys that an intact WAL may lack. Blocking.
+pub(super) fn may_have_other_keys(core: &Persistence) -> bool {
+    let dump = saving::path(core).filter(|_| !core.engine.env.disk.inline());
+    dump.into_iter().flat_map(Source::all).any(|source| {
+        let stamp = || Stamp::new(&aux_field(source.path(), dump::LOG_FIELD).unwrap_or_default());
+        source.is_foreign() || !matches!(stamp().age(core), Age::Same | Age::Older)
+    })
+}
+
 /// Hard-links the dump under a second name if it may hold keys that the node has not loaded, so that the next
 /// save cannot destroy them. Warns if the choice between dump and WAL may be surprising.
 fn protect_dump(

@@ -51,6 +51,7 @@ impl Primary {
             applied: 0,
             last_ack: None,
             is_streaming: true,
+            is_beyond_backlog: false,
         });
         self.tracker.acked(EPOCH, member, acked);
     }
