@@ -109,7 +109,7 @@ fn shown(entry: &Entry) -> Value {
     let string = |bytes: &[u8]| Value::String(text(bytes));
     match Stored::of(entry) {
         Stored::Text(value) => string(value),
-        Stored::List(list) => list.iter_from(0).map(string).collect(),
+        Stored::List(list) => list.iter_from(0).map(|element| string(&element)).collect(),
         Stored::Stream(stream) => {
             stream.entries.by_node().flatten().map(|it| Value::String(it.id.to_string())).collect()
         }
@@ -118,7 +118,7 @@ fn shown(entry: &Entry) -> Value {
         Stored::Hash(hash) => hash.iter().map(|(field, value)| (text(field), string(value))).collect(),
         Stored::Zset(zset) => zset
             .iter()
-            .map(|(member, score)| (text(member), Value::String(score.value().to_string())))
+            .map(|(member, score)| (text(&member), Value::String(score.value().to_string())))
             .collect(),
     }
 }

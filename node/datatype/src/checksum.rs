@@ -3,9 +3,9 @@
 use crate::rdb::crc64;
 
 /// Returns the checksum of a sequence of byte strings.
-pub fn in_order<'t>(texts: impl IntoIterator<Item = &'t [u8]>) -> u64 {
+pub fn in_order(texts: impl IntoIterator<Item: AsRef<[u8]>>) -> u64 {
     let add = |sum, text: &[u8]| crc64::update(crc64::update(sum, &(text.len() as u64).to_le_bytes()), text);
-    texts.into_iter().fold(1, add)
+    texts.into_iter().fold(1, |sum, text| add(sum, text.as_ref()))
 }
 
 /// Combines checksums regardless of their order. Each is mixed first: a CRC is linear, so two swapped values

@@ -285,6 +285,9 @@ impl Connection {
         let step = flush::gathering_pushes(|| {
             Scratch::with(|scratch| dispatch::run(core, session, input, &mut out, scratch, &mut ran))
         });
+        if ran.batch > 0 {
+            core.engine.publish_if_full();
+        }
         self.record_activity(&ran, &step);
         if !matches!(step, NextStep::Drained | NextStep::Close)
             && self.input.pending().len() <= LONG_INPUT_BYTES

@@ -256,7 +256,8 @@ impl IncarnationContext {
         let timeout = self.failure_timeout();
         let engine = &self.core.engine;
         // A simulation has no threads of its own.
-        let threads = || match self.offload == Offload::Threads && threads::is_another_runnable() {
+        let threads = || match self.offload == Offload::Threads && threads::was_another_runnable(engine.now())
+        {
             true => Threads::Busy,
             false => Threads::Blocked,
         };

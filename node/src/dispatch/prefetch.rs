@@ -90,13 +90,17 @@ pub(crate) fn prefetch(lanes: &Lanes) -> usize {
     })
 }
 
-/// Returns the first argument after the command name, where nearly every command has its first key, if
-/// `bytes` is exactly one complete command.
+/// Returns the argument in which the command probably has its first key, if `bytes` is exactly one complete
+/// command. That is the first argument after the name, or the third in a call of a script.
 #[inline]
 fn key_of_single(bytes: &[u8]) -> Option<&[u8]> {
-    let (mut key, mut args) = (None, 0);
+    let (mut key, mut key_index, mut args) = (None, 1, 0);
     let len = short::command(bytes, |span| {
-        key = if args == 1 { Some(span) } else { key };
+        let start = || bytes.get(span.at as usize..)?.first_chunk();
+        if args == 0 && matches!(start(), Some(b"EVAL" | b"eval" | b"FCAL" | b"fcal")) {
+            key_index = 3;
+        }
+        key = if args == key_index { Some(span) } else { key };
         args += 1;
     })?;
     let key = key.filter(|_| len == bytes.len())?;
@@ -169,6 +173,14 @@ mod tests {
             assert!(!announce(core.lanes(), bytes), "{}", bytes.escape_ascii());
         }
         assert_eq!(prefetch(core.lanes()), 0);
+    }
+
+    #[test]
+    fn a_script_announces_its_first_key() {
+        for name in ["EVALSHA", "eval", "FCALL_RO"] {
+            let call = encoded(&[name, "script", "1", "key", "argument"].map(Vec::from));
+            assert_eq!(key_of_single(&call), Some(&b"key"[..]));
+        }
     }
 
     proptest! {

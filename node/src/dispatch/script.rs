@@ -113,8 +113,7 @@ pub(super) fn before<'c>(
         let lanes = || super::queue::lanes(core, session);
         return Ok((gate_in_cluster(core, reach::of_transaction(core, session), lanes, wait_policy)?, spec));
     }
-    let flags = script::declared_flags(core, spec, call.args);
-    let reach = reach::of_call(core, (spec, call.args), flags, &mut session.scripts.source_digest);
+    let (flags, reach) = reach::of_call(core, (spec, call.args), &mut session.scripts.source_digest);
     let lanes = || LaneSet::of(core, call.keys);
     Ok((gate_in_cluster(core, reach, lanes, wait_policy)?, row_for_flags(core, session, spec, flags)))
 }

@@ -1,10 +1,25 @@
 //! Reads from `/proc` whether the threads of this process want a CPU.
 
+use capstan_proto::env::BootInstant;
+use parking_lot::Mutex;
 use std::fs;
+use std::time::Duration;
+
+/// How long an answer is reused. If a process runs many nodes, each would read the threads of all.
+const REUSED_FOR: Duration = Duration::from_millis(50);
+
+/// Like [`is_another_runnable`], but may repeat a recent answer.
+pub(crate) fn was_another_runnable(now: BootInstant) -> bool {
+    static LATEST: Mutex<Option<(BootInstant, bool)>> = Mutex::new(None);
+    let recent = LATEST.lock().filter(|(at, _)| now.since(*at) < REUSED_FOR);
+    let (at, answer) = recent.unwrap_or_else(|| (now, is_another_runnable()));
+    *LATEST.lock() = Some((at, answer));
+    answer
+}
 
 /// Returns whether any thread of this process, other than the caller, runs or waits for a CPU. That includes
 /// a thread that its cgroup has throttled. Returns `false` if `/proc` cannot be read.
-pub(crate) fn is_another_runnable() -> bool {
+fn is_another_runnable() -> bool {
     let (Ok(caller), Ok(threads)) = (fs::read_link("/proc/thread-self"), fs::read_dir("/proc/self/task"))
     else {
         return false;

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 
-/// The thread takes over when two consecutive checks find effects waiting for the same batch.
+/// The thread takes over when two consecutive checks find the same batch waiting.
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A handle to the thread, which ends when this is dropped.
@@ -28,12 +28,10 @@ impl Standby {
 }
 
 fn run(engine: &Engine, stopped: &mpsc::Receiver<()>) {
-    let (mut was_pending_after, mut last_keepalive) = (None, engine.now());
+    let (mut was_waiting, mut last_keepalive) = (None, engine.now());
     while stopped.recv_timeout(CHECK_INTERVAL) == Err(RecvTimeoutError::Timeout) {
-        let pending_after = engine.lanes.open_batch().has_work().then(|| engine.log.sent());
-        if std::mem::replace(&mut was_pending_after, pending_after) == pending_after
-            && pending_after.is_some()
-        {
+        let waiting = engine.awaiting_batcher();
+        if std::mem::replace(&mut was_waiting, waiting) == waiting && waiting.is_some() {
             engine.stand_in_for_batcher();
         }
         let now = engine.now();

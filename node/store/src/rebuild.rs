@@ -54,7 +54,7 @@ pub(super) fn part(
             while bytes < max_bytes
                 && let Some(value) = rest.next()
             {
-                each(Change::List(list::Change::Push { end: End::Right, value }));
+                each(Change::List(list::Change::Push { end: End::Right, value: &value }));
                 (index, bytes) = (index + 1, bytes + value.len() + OVERHEAD);
             }
             rest.peek().map(|_| EntryCursor(index))
@@ -64,7 +64,7 @@ pub(super) fn part(
             member.len()
         }),
         Value::Zset(zset) => by_place(zset, from, max_bytes, |(member, score)| {
-            each(Change::Zset(zset::Change::Set { member, score }));
+            each(Change::Zset(zset::Change::Set { member: &member, score }));
             member.len()
         }),
         Value::Registered(value) => value

@@ -113,7 +113,7 @@ fn of_entry(entry: &Entry) -> u64 {
         Value::Registered(value) => value.checksum(),
         // Adding 0.0 normalizes -0.0 to 0.0.
         Value::Zset(zset) => in_any_order(
-            zset.iter().map(|(member, score)| in_order([member, &(score.value() + 0.0).to_le_bytes()])),
+            zset.iter().map(|(member, score)| in_order([&*member, &(score.value() + 0.0).to_le_bytes()])),
         ),
     };
     let expires = entry.expires().map_or(0, |at| at.0);

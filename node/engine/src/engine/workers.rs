@@ -21,6 +21,8 @@ pub struct Workers {
     last_turn: AtomicU64,
     /// Whether another thread has done the batcher's work, and the batcher task has not run since.
     batcher_is_overdue: AtomicBool,
+    /// The first batch that a connection has published since the batcher's work was last done, or 0.
+    first_early_batch: AtomicU64,
     /// The number of scripts that have left their worker thread's tasks to another thread.
     handoffs: AtomicU64,
 }
@@ -46,6 +48,7 @@ impl Workers {
 
     #[inline]
     pub(super) fn record_batcher_turn(&self) {
+        self.first_early_batch.store(0, SeqCst);
         if self.batcher_is_overdue.load(SeqCst) {
             self.batcher_is_overdue.store(false, SeqCst);
         }
@@ -53,6 +56,27 @@ impl Workers {
 }
 
 impl Engine {
+    /// Publishes the open batch if it is full. A connection calls this after its writes: if many clients write
+    /// large values, the first ones would leave the CPU cache before the batcher's turn. The batcher still
+    /// writes the WAL and releases the replies, once for all such batches.
+    #[inline]
+    pub fn publish_if_full(&self) {
+        if self.lanes.open_batch().is_full() {
+            self.log.drain_once();
+            let _ = self.workers.first_early_batch.compare_exchange(0, self.log.sent(), SeqCst, SeqCst);
+            self.lanes.open_batch().schedule();
+        }
+    }
+
+    /// Returns the oldest batch that waits for the batcher, if any.
+    #[must_use]
+    pub fn awaiting_batcher(&self) -> Option<u64> {
+        match self.workers.first_early_batch.load(SeqCst) {
+            0 => self.lanes.open_batch().has_work().then(|| self.log.sent() + 1),
+            published => Some(published),
+        }
+    }
+
     /// Does one round of the batcher's work on the calling thread, because the batcher task has not had its
     /// turn. It leaves the WAL write to the disk threads, so a hung disk cannot block the caller.
     pub fn stand_in_for_batcher(&self) {
@@ -60,6 +84,7 @@ impl Engine {
         // The task may have run just now. Wake it again, so that it is certain to clear the flag.
         self.lanes.open_batch().unschedule();
         self.lanes.open_batch().schedule();
+        self.workers.first_early_batch.store(0, SeqCst);
         self.log.drain();
         self.log.wal().change(|_| ());
         self.releases.release(self, self.log.sent());
@@ -103,6 +128,23 @@ mod tests {
 
         tokio::spawn(run_batcher(engine.clone()));
         until("the batcher task has run", || engine.write_path_progress().is_none()).await;
+    }
+
+    #[tokio::test]
+    async fn full_batches_are_published_early_and_still_await_the_batcher() {
+        let core = Services::bare(Env::real(), config(1 << 20));
+        promote(&core, 1);
+        let (engine, opened) = (&core.engine, core.engine.log.sent());
+        for (value_bytes, published) in [(100_000, 0), (100_000, 1), (100_000, 1), (300_000, 2)] {
+            set(&core, "key", &vec![7; value_bytes]);
+            engine.publish_if_full();
+            assert_eq!(
+                (engine.log.sent(), engine.awaiting_batcher()),
+                (opened + published, Some(opened + 1))
+            );
+        }
+        engine.stand_in_for_batcher();
+        assert_eq!(engine.awaiting_batcher(), None);
     }
 
     #[test]

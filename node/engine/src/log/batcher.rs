@@ -121,6 +121,17 @@ impl Log {
         }
     }
 
+    /// Like [`Self::drain`], but closes only one batch, however much other threads write. The caller must
+    /// schedule the batcher afterwards, which may have found its lock held.
+    pub(crate) fn drain_once(&self) {
+        let Some(mut drain) = self.drain.try_lock() else { return };
+        self.seal_closed(&mut drain);
+        if let Some(lanes) = self.lanes.open_batch().close(drain.next) {
+            self.drain_lanes(&mut drain, lanes);
+            self.seal_closed(&mut drain);
+        }
+    }
+
     /// Returns the newest sent batch, as a measure of progress, while the batcher has effects to collect or a
     /// worker thread is in a WAL write. Returns `None` otherwise.
     #[must_use]

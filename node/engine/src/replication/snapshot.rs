@@ -2,8 +2,8 @@
 //! under one hold of its lane lock (rule `marker-begins-copy`). The copy is paced to leave CPU time for
 //! clients.
 
-use crate::engine::Engine;
 use crate::engine::offload::Offload;
+use crate::engine::{Engine, flush};
 use crate::store::slot_set::SlotSet;
 use crate::store::slot_stream::{self, Budget, SlotPiece, StreamCursor};
 use crate::store::{Lane, Lanes};
@@ -15,8 +15,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-/// How long a slot stream works before it may sleep to leave CPU time for clients.
-const WORK_SLICE: Duration = Duration::from_millis(1);
 /// The longest that a slot stream sleeps between two periods of work.
 const REST_MAX: Duration = Duration::from_millis(4);
 
@@ -35,6 +33,15 @@ impl SlotSelection {
         match self {
             Self::All => Budget::STANDARD,
             Self::Some(_) => Budget::MIGRATION,
+        }
+    }
+
+    /// Returns how long the copy works before it may sleep. A full sync has larger pieces, and a write waits
+    /// for up to three in a row.
+    const fn work_slice(&self) -> Duration {
+        match self {
+            Self::All => Duration::from_micros(400),
+            Self::Some(_) => Duration::from_millis(1),
         }
     }
 
@@ -109,12 +116,14 @@ impl<'a> PieceTaker<'a> {
         taken
     }
 
-    /// Sleeps for twice the time worked, up to `REST_MAX`, once the copy has worked for `WORK_SLICE` and if
+    /// Sleeps for twice the time worked, up to `REST_MAX`, once the copy has worked for its slice and if
     /// clients ran commands meanwhile. Without this the copy would finish sooner, but would delay clients.
     pub(crate) async fn rest(&mut self) {
+        // A worker thread writes its deferred replies when it parks, which the copy keeps it from.
+        flush::flush_gathered();
         let (clock, stats) = (&self.core.env.clock, &self.core.stats);
         let worked = clock.boot().since(self.since);
-        if worked < WORK_SLICE {
+        if worked < self.slots.work_slice() {
             return;
         }
         if stats.processed.load(Relaxed) != self.processed {

@@ -81,7 +81,7 @@ pub(super) fn store_counts(importer: &mut Importer<'_>, args: Args<'_>) -> Outco
             sums.entry(member.to_vec()).and_modify(add).or_insert((1, weight));
         };
         match importer.source(args.at(at))?.map(Value::of) {
-            Some(Value::Zset(zset)) => zset.iter().for_each(|(member, _)| count(member)),
+            Some(Value::Zset(zset)) => zset.iter().for_each(|(member, _)| count(&member)),
             Some(Value::Set(set)) => set.iter().for_each(|member| count(&member)),
             Some(
                 Value::Text(_) | Value::Hash(_) | Value::List(_) | Value::Stream(_) | Value::Registered(_),

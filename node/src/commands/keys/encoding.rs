@@ -88,9 +88,9 @@ fn of_list(list: list::View<'_>, size_setting: i64) -> &'static str {
         0.. => (usize::try_from(size_setting).unwrap_or(usize::MAX).max(1), LIST_BYTES_MAX),
         _ => (usize::MAX, 4096 << (size_setting.unsigned_abs().min(5) - 1)),
     };
-    let size = |element: &[u8]| element.len() + LISTPACK_ELEMENT;
     let fits = list.len() <= elements.min(bytes / LISTPACK_ELEMENT)
-        && LISTPACK_HEAD + list.iter_from(0).map(size).sum::<usize>() <= bytes;
+        && LISTPACK_HEAD + list.iter_from(0).map(|element| element.len() + LISTPACK_ELEMENT).sum::<usize>()
+            <= bytes;
     if fits { "listpack" } else { "quicklist" }
 }
 

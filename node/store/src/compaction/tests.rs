@@ -134,8 +134,8 @@ fn collections(lanes: &Lanes) -> (Vec<String>, Vec<usize>) {
         for entry in lane.slots().flat_map(|(_, table)| table.entries()) {
             described.push(format!("{:?} {}", entry.key(), entry.allocated()));
             crate::rebuild::all(entry, |change| described.push(format!("{change:?}")));
-            let first: Option<&[u8]> = match Value::of(entry) {
-                Value::Hash(hash) => hash.iter().next().map(|(_, value)| value),
+            let first = match Value::of(entry) {
+                Value::Hash(hash) => hash.iter().next().map(|(_, value)| crate::object::Member::Text(value)),
                 Value::List(list) => list.get(0),
                 Value::Zset(zset) => zset.iter().next().map(|(member, _)| member),
                 Value::Set(_) | Value::Text(_) | Value::Stream(_) | Value::Registered(_) => None,

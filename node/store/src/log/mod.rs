@@ -35,7 +35,7 @@ use parking_lot::{Mutex, MutexGuard};
 use std::cell::Cell;
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering::Relaxed, Ordering::SeqCst};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering::Relaxed, Ordering::SeqCst};
 use tokio::sync::Notify;
 
 /// The initial capacity of a lane's buffer.
@@ -43,6 +43,12 @@ const BUFFER_INITIAL_BYTES: usize = 1024;
 /// A lane's buffer of effects is copied and reused up to this capacity. A larger one is given to the batcher
 /// as it is.
 const BUFFER_REUSE_BYTES_MAX: usize = 64 * 1024;
+
+/// Effects of fewer bytes from one hold of a lane do not count towards a full batch. This spares small writes
+/// an update of a counter that all threads share.
+const COUNTED_BYTES_MIN: usize = 1024;
+/// A batch of this many bytes is full. It still fits the CPU cache while it is copied, checksummed and sent.
+const FULL_BATCH_BYTES: usize = 192 * 1024;
 
 thread_local! {
     /// The newest batch in which this thread has recorded an effect.
@@ -103,6 +109,8 @@ pub enum Order {
 pub struct OpenBatch {
     open: AtomicU64,
     newest: AtomicU64,
+    /// About the bytes of the large effects in the open batch.
+    counted_bytes: AtomicUsize,
     dirty: [DirtyLanes; 2],
     closed: Mutex<VecDeque<Closed>>,
     scheduled: AtomicBool,
@@ -117,6 +125,7 @@ impl OpenBatch {
         Self {
             open: AtomicU64::new(1),
             newest: AtomicU64::new(0),
+            counted_bytes: AtomicUsize::new(0),
             dirty: Default::default(),
             closed: Mutex::default(),
             scheduled: AtomicBool::new(false),
@@ -155,6 +164,13 @@ impl OpenBatch {
     #[must_use]
     pub fn has_work(&self) -> bool {
         self.dirty.iter().any(DirtyLanes::any) || !self.closed.lock().is_empty()
+    }
+
+    /// Returns whether the open batch should be closed without waiting for further writes. This is a hint.
+    #[inline]
+    #[must_use]
+    pub fn is_full(&self) -> bool {
+        self.counted_bytes.load(Relaxed) >= FULL_BATCH_BYTES
     }
 
     /// Marks `lane` as having effects in the open batch, and returns that batch's number. The caller holds
@@ -216,6 +232,7 @@ impl OpenBatch {
         // sees the new number and retries. The exchange fails if a node-wide change has already incremented
         // it.
         self.open.compare_exchange(number, number + 1, SeqCst, SeqCst).ok()?;
+        self.counted_bytes.store(0, Relaxed);
         Some(self.dirty[parity(number)].take())
     }
 
@@ -400,6 +417,9 @@ impl BatchBuffers {
             if self.open_batch.newest.load(Relaxed) < tag {
                 self.open_batch.newest.fetch_max(tag, Relaxed);
             }
+        }
+        if gathered.pending.bytes.len() >= COUNTED_BYTES_MIN {
+            self.open_batch.counted_bytes.fetch_add(gathered.pending.bytes.len(), Relaxed);
         }
         buffer.pending.append(&mut gathered.pending);
         drop(buffers);

@@ -4,6 +4,7 @@
 //! list's elements, a set's members, or a sorted set's members, each preceded by the eight bytes of its
 //! score.
 
+use super::member::Stored;
 use super::name_filter::NameFilter;
 use super::packed::{self, Packed};
 use super::{
@@ -68,7 +69,7 @@ impl<'a> EncodedCollection<'a> {
             Kind::Hash => (can_be_packed(|| all().step_by(2), PACKED_FIELDS_MAX, hasher)
                 && all().all(|text| text.len() <= PACKED_TEXT_MAX))
             .then(|| hash::inline_value(self.elements)),
-            Kind::List => list::inline_value(all()).map(Cow::from),
+            Kind::List => list::inline_value(all().map(Stored::of)).map(Cow::from),
             Kind::Set => set::of_texts(self.elements, || can_be_packed(all, PACKED_ELEMENTS_MAX, hasher))
                 .map(Cow::from),
             Kind::Zset => {
@@ -130,7 +131,7 @@ fn can_be_packed<'a, I: Iterator<Item = &'a [u8]>>(
     })
 }
 
-fn scored(element: &[u8]) -> Option<zset::Element<'_>> {
+fn scored(element: &[u8]) -> Option<(&[u8], Score)> {
     let (score, member) = element.split_first_chunk()?;
     Some((member, Score::new(f64::from_le_bytes(*score))?))
 }

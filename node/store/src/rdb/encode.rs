@@ -123,8 +123,8 @@ pub(crate) fn unknown_to_valkey(entry: &Entry) -> Option<&'static str> {
 }
 
 /// Returns whether a collection of `len` elements with these `texts` is small enough for a listpack.
-fn is_small<'t, I: Iterator<Item = &'t [u8]>>(len: usize, texts: impl FnOnce() -> I) -> bool {
-    len <= PACKED_ELEMENTS_MAX && texts().all(|text| text.len() <= PACKED_TEXT_MAX)
+fn is_small<I: Iterator<Item: AsRef<[u8]>>>(len: usize, texts: impl FnOnce() -> I) -> bool {
+    len <= PACKED_ELEMENTS_MAX && texts().all(|text| text.as_ref().len() <= PACKED_TEXT_MAX)
 }
 
 fn integers_of(set: set::View<'_>) -> Option<Vec<i64>> {
@@ -147,10 +147,10 @@ fn write_list(list: list::View<'_>, out: &mut Vec<u8>) {
             end(&mut packing, &mut parts);
         }
         if element.len() < PLAIN_ELEMENT_BYTES_MIN {
-            packing.push(element);
+            packing.push(&element);
         } else {
             output::number(&mut parts, ONE_ELEMENT);
-            output::plain(&mut parts, element);
+            output::plain(&mut parts, &element);
             single += 1;
         }
     }
@@ -184,7 +184,7 @@ fn write_zset(zset: zset::View<'_>, small: bool, out: &mut Vec<u8>) {
     if small {
         let mut packing = ListpackBuilder::default();
         for (member, score) in zset.iter() {
-            packing.push(member);
+            packing.push(&member);
             packing.push(&double::text(score.value()));
         }
         return output::text(out, &packing.finish());
@@ -193,7 +193,7 @@ fn write_zset(zset: zset::View<'_>, small: bool, out: &mut Vec<u8>) {
     // Write in descending order, so that Redis can insert each member at the head of its skiplist when it
     // loads them.
     for (member, score) in zset.iter().rev() {
-        output::text(out, member);
+        output::text(out, &member);
         out.extend_from_slice(&score.value().to_le_bytes());
     }
 }

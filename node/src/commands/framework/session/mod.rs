@@ -208,7 +208,7 @@ pub struct ScriptState {
     pub(crate) checked_slot: Option<capstan_proto::slot::Slot>,
     /// The time of a script's last reading of the clock.
     pub(crate) last_clock_read: BootInstant,
-    /// The digest of the current EVAL's source, if `dispatch` has computed it.
+    /// The digest of the current EVAL's or EVALSHA's script, if `dispatch` has it.
     pub(crate) source_digest: Option<capstan_node_lua::Sha>,
     /// Whether the client has sent SCRIPT DEBUG YES or SYNC, and so expects a debugging session instead of a
     /// normal run of its scripts.

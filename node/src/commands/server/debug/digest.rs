@@ -63,7 +63,7 @@ fn of_entry(entry: &Entry) -> Digest {
         }
         Value::List(list) => {
             begin(1);
-            list.iter_from(0).for_each(|element| append(&mut digest, element));
+            list.iter_from(0).for_each(|element| append(&mut digest, &element));
         }
         Value::Set(set) => {
             begin(2);
@@ -72,7 +72,7 @@ fn of_entry(entry: &Entry) -> Digest {
         Value::Zset(zset) => {
             begin(3);
             zset.iter()
-                .for_each(|(member, score)| add(&mut digest, &pair(member, &double::text(score.value()))));
+                .for_each(|(member, score)| add(&mut digest, &pair(&member, &double::text(score.value()))));
         }
         Value::Hash(hash) => {
             begin(4);

@@ -72,7 +72,7 @@ pub(super) fn by_digest(core: &NodeCore, sha: Sha) -> Option<Rc<FoundScript>> {
 
 /// Looks up a script by its SHA-1 digest in hexadecimal.
 #[inline]
-pub(super) fn by_sha(core: &NodeCore, hex: &[u8]) -> Option<Rc<FoundScript>> {
+fn by_sha(core: &NodeCore, hex: &[u8]) -> Option<Rc<FoundScript>> {
     by_digest(core, Sha::parse(hex)?)
 }
 

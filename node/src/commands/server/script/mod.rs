@@ -48,7 +48,8 @@ fn evalsha(ctx: &mut Ctx<'_>, args: Args<'_>, form: Form) -> Outcome {
         return Err(unknown());
     }
     let keys = key_count(args)?;
-    let script = find::by_sha(ctx.core, args.at(1)).ok_or_else(unknown)?;
+    let sha = ctx.session.scripts.source_digest.take().or_else(|| lua::Sha::parse(args.at(1)));
+    let script = sha.and_then(|sha| find::by_digest(ctx.core, sha)).ok_or_else(unknown)?;
     run_script(ctx, args, form, &script, keys)
 }
 

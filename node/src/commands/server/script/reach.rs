@@ -24,39 +24,41 @@ use std::time::Duration;
 /// keeps the gate busy has run for this long.
 pub(crate) const FIRST_RUN_WAIT_MAX: Duration = Duration::from_millis(100);
 
-/// Returns whether the script that a command calls is expected to use one slot or several. `flags` are the
-/// script's declared flags. The digest of an EVAL's source is stored in `digest`, so that it is computed only
-/// once.
+/// Returns the declared flags of the script that a command calls, and whether it is expected to use one slot
+/// or several. The script's digest is stored in `digest`, so that it is computed or parsed only once.
 pub(crate) fn of_call(
     core: &NodeCore,
     (spec, args): (&Spec, Args<'_>),
-    flags: Option<lua::Flags>,
     digest: &mut Option<Sha>,
-) -> Reach {
-    let sha = match (flags, spec.name) {
-        (Some(flags), _) if flags.contains(lua::Flags::ALLOW_CROSS_SLOT_KEYS) => {
-            return Reach::SeveralSlots;
+) -> (Option<lua::Flags>, Reach) {
+    let (flags, script) = if spec.name.starts_with("evalsha") {
+        *digest = Sha::parse(args.at(1));
+        let script = digest.and_then(|sha| find::by_digest(core, sha));
+        (script.as_ref().and_then(|script| script.code.flags()), script)
+    } else {
+        (find::declared_flags(core, spec, args), None)
+    };
+    let script = match (flags, spec.name) {
+        (Some(declared), _) if declared.contains(lua::Flags::ALLOW_CROSS_SLOT_KEYS) => {
+            return (flags, Reach::SeveralSlots);
         }
-        (None, "evalsha" | "evalsha_ro") => Sha::parse(args.at(1)),
+        (None, "evalsha" | "evalsha_ro") => script,
         // Hashing a long source is too much work for a worker thread. Without the digest, the script's
         // earlier runs cannot be looked up, so assume several slots.
         (None, "eval" | "eval_ro") if args.at(1).len() > find::INLINE_SOURCE_BYTES_MAX => {
-            return Reach::SeveralSlots;
+            return (flags, Reach::SeveralSlots);
         }
-        (None, "eval" | "eval_ro") => Some(*digest.insert(Sha::of(args.at(1)))),
-        _ => return Reach::OneSlot,
+        (None, "eval" | "eval_ro") => find::by_digest(core, *digest.insert(Sha::of(args.at(1)))),
+        _ => return (flags, Reach::OneSlot),
     };
-    sha.and_then(|sha| find::by_digest(core, sha)).map_or(Reach::Unknown, |script| script.cached.reach())
+    (flags, script.map_or(Reach::Unknown, |script| script.cached.reach()))
 }
 
 /// Returns the widest `Reach` (expected number of slots) among the scripts that a transaction has queued.
 pub(crate) fn of_transaction(core: &NodeCore, session: &Session) -> Reach {
     let queue = session.multi.iter().flat_map(|multi| &multi.queue);
     let scripts = queue.filter(|(command, _)| command.spec.flags.contains(Flags::SCRIPT));
-    let reaches = scripts.map(|(command, args)| {
-        let flags = find::declared_flags(core, command.spec, args.args());
-        of_call(core, (command.spec, args.args()), flags, &mut None)
-    });
+    let reaches = scripts.map(|(command, args)| of_call(core, (command.spec, args.args()), &mut None).1);
     let width = |reach: &Reach| match reach {
         Reach::OneSlot => 0,
         Reach::Unknown => 1,

@@ -9,12 +9,12 @@ use crate::commands::{Args, DataCtx, Outcome};
 use crate::resp::Reply;
 use crate::store::events::Class;
 use crate::store::object::zset::{Change, View};
-use crate::store::object::{Score, Zset};
+use crate::store::object::{Member, Score, Zset};
 
 /// A member inside the area.
 #[derive(Debug, Clone, Copy)]
 struct Found<'a> {
-    member: &'a [u8],
+    member: Member<'a>,
     score: Score,
     metres: f64,
     /// The position in discovery order, which breaks ties between equal distances.
@@ -85,7 +85,7 @@ fn reply(out: &mut Reply, found: &[Found<'_>], area: &Area, output: &Output) {
         if extras > 0 {
             out.array(1 + extras);
         }
-        out.bulk(it.member);
+        out.bulk(&it.member);
         if output.with_distance {
             digits::distance(out, it.metres / area.unit_m);
         }

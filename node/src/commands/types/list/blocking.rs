@@ -47,7 +47,7 @@ fn pop_one(data: &mut Data<'_>, out: &mut Reply, key: Key<'_>, end: End) -> Resu
     let Some(element) = list.view().map(|list| list.at_end(end)) else { return Ok(false) };
     out.array(2);
     out.bulk(key.bytes);
-    out.bulk(element.unwrap_or_default());
+    out.bulk(element.as_deref().unwrap_or_default());
     remove_from_end(&mut list, end, 1);
     drop(list);
     notify_pop(data, key, end);

@@ -88,7 +88,7 @@ fn pop(ctx: &mut DataCtx<'_, '_>, args: Args<'_>, end: End, command: &str) -> Ou
             0
         }
         (Some(list), None) => {
-            ctx.out.bulk_or_null(list.at_end(end));
+            ctx.out.bulk_or_null(list.at_end(end).as_deref());
             1
         }
         (Some(list), Some(count)) => write_from_end(ctx.out, list, end, count),
@@ -108,8 +108,8 @@ pub(super) fn write_from_end(out: &mut Reply, list: View<'_>, end: End, count: u
     let count = count.min(len);
     out.array(count);
     match end {
-        End::Left => list.iter_between(0, count).for_each(|element| out.bulk(element)),
-        End::Right => list.iter_from(len - count).rev().for_each(|element| out.bulk(element)),
+        End::Left => list.iter_between(0, count).for_each(|element| out.bulk(&element)),
+        End::Right => list.iter_from(len - count).rev().for_each(|element| out.bulk(&element)),
     }
     count
 }

@@ -36,7 +36,8 @@ pub(super) fn linsert(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
         return Ok(());
     };
     let new = checked_len(view.len(), 1)?;
-    match view.iter_from(0).position(|element| element == pivot) {
+    let found = view.iter_from(0).equal_to(pivot).position(|is_equal| is_equal);
+    match found {
         Some(at) => {
             let index = (at + behind) as u32;
             list.apply(Change::Insert { index, value: args.at(4) });
@@ -59,15 +60,16 @@ pub(super) fn lrem(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     };
     let most =
         if count == 0 { usize::MAX } else { usize::try_from(count.unsigned_abs()).unwrap_or(usize::MAX) };
-    let matching = |(at, there): (usize, &[u8])| (there == element).then_some(at as u32);
+    let matching = |(at, is_equal): (usize, bool)| is_equal.then_some(at as u32);
     let found: Vec<u32> = if count < 0 {
         let last = list.len().saturating_sub(1);
-        let from_end = list.iter_from(0).rev().enumerate().map(|(i, there)| (last - i, there));
+        let from_end =
+            list.iter_from(0).equal_to(element).rev().enumerate().map(|(i, is_equal)| (last - i, is_equal));
         let mut found: Vec<u32> = from_end.filter_map(matching).take(most).collect();
         found.reverse();
         found
     } else {
-        list.iter_from(0).enumerate().filter_map(matching).take(most).collect()
+        list.iter_from(0).equal_to(element).enumerate().filter_map(matching).take(most).collect()
     };
     if !found.is_empty() {
         let bytes: Vec<u8> = found.iter().flat_map(|at| at.to_le_bytes()).collect();

@@ -36,7 +36,8 @@ pub(super) fn move_one(
     (target, to): (Key<'_>, End),
 ) -> Result<bool, Error> {
     let mut list = data.edit::<List>(source)?;
-    let Some(element) = list.view().map(|list| list.at_end(from).unwrap_or_default().to_vec()) else {
+    let Some(element) = list.view().map(|list| list.at_end(from).as_deref().unwrap_or_default().to_vec())
+    else {
         return Ok(false);
     };
     let (pop, push) = (Change::Pop { end: from, count: 1 }, Change::Push { end: to, value: &element });

@@ -53,13 +53,13 @@ pub(super) fn lpos(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
         Some(count) => count,
         None => 1,
     };
-    let matching = |(at, there): (usize, &[u8])| (there == element).then_some(at);
-    let all = list.into_iter().flat_map(|list| list.iter_from(0));
+    let matching = |(at, is_equal): (usize, bool)| is_equal.then_some(at);
+    let all = list.into_iter().flat_map(|list| list.iter_from(0).equal_to(element));
     let found: Vec<usize> = if options.rank > 0 {
         all.enumerate().take(max_len).filter_map(matching).skip(skip).take(most).collect()
     } else {
-        let from_end = list.into_iter().flat_map(|list| list.iter_from(0).rev());
-        let counted = from_end.enumerate().map(|(i, there)| (len - 1 - i, there));
+        let from_end = list.into_iter().flat_map(|list| list.iter_from(0).equal_to(element).rev());
+        let counted = from_end.enumerate().map(|(i, is_equal)| (len - 1 - i, is_equal));
         counted.take(max_len).filter_map(matching).skip(skip).take(most).collect()
     };
     match (options.count, found.first()) {

@@ -17,7 +17,7 @@ pub(super) fn lindex(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
         return Ok(());
     };
     let index = resolve_index(list.len(), args.int(2)?);
-    ctx.out.bulk_or_null(index.and_then(|index| list.get(index)));
+    ctx.out.bulk_or_null(index.and_then(|index| list.get(index)).as_deref());
     Ok(())
 }
 
@@ -35,7 +35,7 @@ pub(super) fn lrange(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let (begin, end) = list.map_or((0, 0), |list| resolve_range(list.len(), start, stop));
     ctx.out.array(end - begin);
     let shown = list.into_iter().flat_map(|list| list.iter_between(begin, end));
-    shown.for_each(|element| ctx.out.bulk(element));
+    shown.for_each(|element| ctx.out.bulk(&element));
     Ok(())
 }
 

@@ -6,7 +6,7 @@ use crate::commands::{Args, DataCtx, Outcome};
 use crate::key::Key;
 use crate::numbers::text::{parse_float, parse_int};
 use crate::resp::Error;
-use crate::store::object::{Kind, Score, Value, ensure_room};
+use crate::store::object::{Kind, Member, Score, Value, ensure_room};
 use crate::store::{Data, Entry};
 use std::collections::HashMap;
 
@@ -125,7 +125,9 @@ fn run(ctx: &mut DataCtx<'_, '_>, args: Args<'_>, shape: Shape) -> Outcome {
         Purpose::Answered => {
             elements.sort_unstable_by(|a, b| a.1.cmp(&b.1).then_with(|| a.0.cmp(&b.0)));
             begin(ctx.out, elements.len(), options.shown);
-            elements.iter().for_each(|(member, score)| element(ctx.out, (member, *score), options.shown));
+            elements
+                .iter()
+                .for_each(|(member, score)| element(ctx.out, (Member::Text(member), *score), options.shown));
         }
     }
     Ok(())
@@ -179,7 +181,7 @@ impl Options {
 /// Calls `visit` with every member of a set or sorted set and its unweighted score.
 fn each(data: &mut Data<'_>, key: Key<'_>, mut visit: impl FnMut(&[u8], Score)) {
     match data.peek(key).map(Value::of) {
-        Some(Value::Zset(zset)) => zset.iter().for_each(|(member, score)| visit(member, score)),
+        Some(Value::Zset(zset)) => zset.iter().for_each(|(member, score)| visit(&member, score)),
         Some(Value::Set(set)) => set.iter().for_each(|member| visit(&member, Score::ONE)),
         Some(Value::Text(_) | Value::Hash(_) | Value::List(_) | Value::Stream(_) | Value::Registered(_))
         | None => {}

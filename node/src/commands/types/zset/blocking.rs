@@ -47,7 +47,7 @@ fn pop_one(data: &mut Data<'_>, out: &mut Reply, key: Key<'_>, side: Side) -> Re
     let Some((member, score)) = zset.range(ranks.0, ranks.1).next() else { return Ok(false) };
     out.array(3);
     out.bulk(key.bytes);
-    out.bulk(member);
+    out.bulk(&member);
     out.double(score.value());
     remove_ranks(&mut edit, ranks);
     drop(edit);

@@ -51,7 +51,7 @@ fn element(out: &mut Reply, (member, score): Element<'_>, shown: ReplyFormat) {
     if shown == ReplyFormat::Scores && out.resp() == Resp::Three {
         out.array(2);
     }
-    out.bulk(member);
+    out.bulk(&member);
     if shown == ReplyFormat::Scores {
         out.double(score.value());
     }

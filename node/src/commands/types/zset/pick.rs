@@ -13,7 +13,7 @@ pub(super) fn zrandmember(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome 
     if args.len() == 2 {
         let zset = typed::zset(ctx.data.read(args.key(0)))?;
         let chosen = zset.and_then(|zset| zset.at_place(sample::place(zset, random)));
-        ctx.out.bulk_or_null(chosen.map(|(member, _)| member));
+        ctx.out.bulk_or_null(chosen.map(|(member, _)| member).as_deref());
         return Ok(());
     }
     let number = args.int_between(2, -i64::MAX, i64::MAX)?;
@@ -47,9 +47,9 @@ pub(super) fn zscan(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
         ctx.out,
         zset,
         &options,
-        |one, name| name(one.0),
+        |one, name| name(&one.0),
         |(member, score), out| {
-            out.bulk(member);
+            out.bulk(&member);
             out.bulk(&double::text(score.value()));
             2
         },

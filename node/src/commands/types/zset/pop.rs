@@ -82,7 +82,7 @@ fn pop_ranks(
         if nested {
             out.array(2);
         }
-        out.bulk(member);
+        out.bulk(&member);
         out.double(score.value());
     };
     let mut range = zset.range(begin, end);

@@ -3,6 +3,7 @@
 use super::run::{self, RUN_BYTES_MAX, Run, Shape};
 use crate::compaction::Relocator;
 use crate::object::buffer::Buffer;
+use crate::object::member::Stored;
 use std::ops::Range;
 
 /// An element of more than this many bytes gets a bare chunk, whose buffer holds nothing else. Large values
@@ -19,16 +20,17 @@ pub(super) struct Chunk {
 impl Chunk {
     /// Creates a chunk with one element of any size.
     pub(super) fn single(element: &[u8]) -> Self {
-        let with_length =
-            (element.len() <= BARE_ABOVE_BYTES).then(|| Self::of([element].into_iter())).flatten();
+        let with_length = (element.len() <= BARE_ABOVE_BYTES)
+            .then(|| Self::of([Stored::of(element)].into_iter()))
+            .flatten();
         with_length.unwrap_or_else(|| Self {
             bytes: Buffer::of(&[element]),
-            shape: Shape { elements: 1, length_bytes: 0 },
+            shape: Shape { elements: 1, ..Shape::default() },
         })
     }
 
     /// Creates a chunk with `elements`, or returns `None` if they are too large for one.
-    pub(super) fn of<'e>(elements: impl Iterator<Item = &'e [u8]>) -> Option<Self> {
+    pub(super) fn of<'e>(elements: impl Iterator<Item = Stored<'e>>) -> Option<Self> {
         let mut bytes = Vec::new();
         run::write(elements, &mut bytes).map(|shape| Self { bytes: Buffer::of(&[&bytes]), shape })
     }
@@ -48,7 +50,7 @@ impl Chunk {
     /// twice.
     #[inline]
     pub(super) fn listpack_bytes(&self) -> usize {
-        self.bytes.len() + usize::from(self.shape.length_bytes)
+        self.bytes.len() - usize::from(self.shape.gap) + usize::from(self.shape.length_bytes)
     }
 
     /// Returns the bytes allocated on the heap.
@@ -66,7 +68,7 @@ impl Chunk {
     /// if `new` does not fit or the chunk is bare.
     #[inline]
     pub(super) fn replace(&mut self, indexes: Range<usize>, new: Option<&[u8]>) -> bool {
-        let Some(replacement) = self.elements().replace(indexes, new) else { return false };
+        let Some(replacement) = self.elements().replace(self.shape.gap, indexes, new) else { return false };
         self.shape = replacement.shape;
         replacement.apply(|range, content| self.bytes.splice(range, &[content]));
         true
@@ -84,6 +86,6 @@ impl Chunk {
 fn power_of_two_element_has_no_chunk_overhead() {
     for size in [4 << 10, 16 << 10] {
         let chunk = Chunk::single(&vec![7; size]);
-        assert_eq!((chunk.memory(), chunk.elements().get(0).map(<[u8]>::len)), (size, Some(size)));
+        assert_eq!((chunk.memory(), chunk.elements().get(0).map(Stored::size)), (size, Some(size)));
     }
 }

@@ -8,6 +8,7 @@ use crate::compaction::Relocator;
 use crate::effect::Indices;
 use crate::object::Done;
 use crate::object::blocks::Relocatable;
+use crate::object::member::{Member, Stored};
 use std::collections::{VecDeque, vec_deque};
 
 /// OBJECT ENCODING shows `quicklist` once a list has more bytes than this (Redis' `list-max-listpack-size
@@ -97,9 +98,9 @@ impl Chunks {
     }
 
     #[must_use]
-    pub fn get(&self, index: usize) -> Option<&[u8]> {
+    pub fn get(&self, index: usize) -> Option<Member<'_>> {
         let (number, inside) = self.locate(index)?;
-        self.chunks.get(number)?.elements().get(inside)
+        self.chunks.get(number)?.elements().get(inside).map(Stored::member)
     }
 
     /// Iterates over the elements in `begin..end`.
@@ -310,27 +311,39 @@ impl<'a> Iter<'a> {
     pub(super) fn of(front: Run<'a>) -> Self {
         Self { front, ..Self::default() }
     }
+
+    /// Yields for each element whether it equals `value`. This is faster than comparing the members.
+    #[inline]
+    pub fn equal_to(self, value: &'a [u8]) -> impl DoubleEndedIterator<Item = bool> {
+        let wanted = Stored::of(value);
+        self.stored().map(move |element| element == wanted)
+    }
+
+    #[inline]
+    pub(super) fn stored(self) -> impl DoubleEndedIterator<Item = Stored<'a>> {
+        self.front.chain(self.middle.flat_map(Chunk::elements)).chain(self.back)
+    }
 }
 
 impl<'a> Iterator for Iter<'a> {
-    type Item = &'a [u8];
+    type Item = Member<'a>;
 
     #[inline]
-    fn next(&mut self) -> Option<&'a [u8]> {
-        self.front.next().or_else(|| {
+    fn next(&mut self) -> Option<Member<'a>> {
+        if self.front.len() == 0 {
             self.front = self.middle.next().map_or_else(|| std::mem::take(&mut self.back), Chunk::elements);
-            self.front.next()
-        })
+        }
+        self.front.next().map(Stored::member)
     }
 }
 
 impl DoubleEndedIterator for Iter<'_> {
     #[inline]
     fn next_back(&mut self) -> Option<Self::Item> {
-        self.back.next_back().or_else(|| {
+        if self.back.len() == 0 {
             self.back =
                 self.middle.next_back().map_or_else(|| std::mem::take(&mut self.front), Chunk::elements);
-            self.back.next_back()
-        })
+        }
+        self.back.next_back().map(Stored::member)
     }
 }

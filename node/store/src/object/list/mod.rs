@@ -11,6 +11,7 @@ pub(crate) use change_counters::{ChangeCounters, InvalidTail};
 pub use chunks::{Chunks, Iter};
 pub(super) use small::inline_value;
 
+use super::member::{Member, Stored};
 use super::{Collection, Done, Kind, Object, Value};
 use crate::effect::{self, Indices};
 use crate::hash::Hasher;
@@ -85,7 +86,7 @@ impl Collection for List {
         };
         let done = chunks.change(change);
         if chunks.can_repack(REPACK_BYTES)
-            && let Some(bytes) = inline_value(chunks.iter_between(0, usize::MAX))
+            && let Some(bytes) = inline_value(chunks.iter_between(0, usize::MAX).stored())
         {
             entry.replace_with(Entry::packed(entry.db(), entry.key(), Kind::List, &bytes, entry.expires()));
         }
@@ -110,10 +111,10 @@ fn enlarge(entry: &mut Entry, change: Change<'_>) -> Done {
 /// Iterates over `elements` without those at the ascending indexes in `gone`. `base` is the index of the
 /// first element.
 fn without<'a>(
-    elements: impl Iterator<Item = &'a [u8]>,
+    elements: impl Iterator<Item = Stored<'a>>,
     base: usize,
     gone: &mut Peekable<impl Iterator<Item = usize>>,
-) -> impl Iterator<Item = &'a [u8]> {
+) -> impl Iterator<Item = Stored<'a>> {
     (base..).zip(elements).filter_map(|(index, element)| {
         while gone.next_if(|at| *at < index).is_some() {}
         gone.next_if_eq(&index).is_none().then_some(element)
@@ -147,16 +148,16 @@ impl<'a> View<'a> {
     }
 
     #[must_use]
-    pub fn get(self, index: usize) -> Option<&'a [u8]> {
+    pub fn get(self, index: usize) -> Option<Member<'a>> {
         match self {
-            Self::Small(bytes) => small::elements(bytes).get(index),
+            Self::Small(bytes) => small::elements(bytes).get(index).map(Stored::member),
             Self::Large(chunks) => chunks.get(index),
         }
     }
 
     /// Returns the first or the last element.
     #[must_use]
-    pub fn at_end(self, end: End) -> Option<&'a [u8]> {
+    pub fn at_end(self, end: End) -> Option<Member<'a>> {
         match end {
             End::Left => self.get(0),
             End::Right => self.get(self.len().checked_sub(1)?),

@@ -1,8 +1,12 @@
-//! A small list: one [`Run`] in its entry, after one byte each for the two numbers of its [`Shape`].
+//! A small list: one [`Run`] in its entry, after one byte each for its elements and its length bytes.
+//!
+//! If the run has a gap, the head is longer and reaches into the gap: a zero, those two bytes, and two for the
+//! size of the gap. So a list without a gap pays nothing for it.
 
-use super::run::{self, Run, Shape};
+use super::run::{self, GAP_BYTES_MIN, Run, Shape};
 use super::{Change, End};
 use crate::object::Done;
+use crate::object::member::Stored;
 use crate::raw::Entry;
 
 /// The most bytes that the lengths of a small list take, and so the most elements that it has.
@@ -15,15 +19,27 @@ fn head(shape: Shape) -> Option<[u8; HEAD_BYTES]> {
     Some([shape.elements.try_into().ok()?, shape.length_bytes.try_into().ok()?])
 }
 
-/// Interprets an entry's inline bytes. A new list has none.
+/// Reads the head of an entry's inline bytes. A new list has none.
+#[inline]
+fn shape(bytes: &[u8]) -> Shape {
+    let (elements, length_bytes, gap) = match *bytes {
+        [0, elements, length_bytes, low, high, ..] => {
+            (elements, length_bytes, u16::from_le_bytes([low, high]))
+        }
+        [elements, length_bytes, ..] => (elements, length_bytes, 0),
+        _ => (0, 0, 0),
+    };
+    Shape { elements: elements.into(), length_bytes: length_bytes.into(), gap }
+}
+
+/// Interprets an entry's inline bytes.
 #[inline]
 pub(super) fn elements(bytes: &[u8]) -> Run<'_> {
-    let Some((&[elements, length_bytes], run)) = bytes.split_first_chunk() else { return Run::default() };
-    Run::new(run, Shape { elements: elements.into(), length_bytes: length_bytes.into() })
+    Run::new(bytes.get(HEAD_BYTES..).unwrap_or_default(), shape(bytes))
 }
 
 /// Returns the inline value of a list of `elements`, or `None` if they are too many or too long.
-pub(in crate::object) fn inline_value<'e>(elements: impl Iterator<Item = &'e [u8]>) -> Option<Vec<u8>> {
+pub(in crate::object) fn inline_value<'e>(elements: impl Iterator<Item = Stored<'e>>) -> Option<Vec<u8>> {
     let mut bytes = vec![0; HEAD_BYTES];
     let head = head(run::write(elements, &mut bytes)?)?;
     bytes[..HEAD_BYTES].copy_from_slice(&head);
@@ -54,8 +70,12 @@ pub(super) fn change(entry: &mut Entry, change: Change<'_>) -> Option<Done> {
             return Some(done);
         }
     };
-    let replacement = list.replace(indexes, new)?;
-    entry.splice(0, size.min(HEAD_BYTES), &[&head(replacement.shape)?]);
+    let replacement = list.replace(shape(bytes).gap, indexes, new)?;
+    let head = head(replacement.shape)?;
+    match replacement.shape.gap {
+        0 => entry.splice(0, size.min(HEAD_BYTES), &[&head]),
+        gap => entry.splice(0, HEAD_BYTES + GAP_BYTES_MIN, &[&[0], &head, &gap.to_le_bytes()]),
+    }
     replacement.apply(|range, content| entry.splice(HEAD_BYTES + range.start, range.len(), &[content]));
     Some(done)
 }

@@ -14,9 +14,10 @@ enum Step {
 }
 
 fn step() -> impl Strategy<Value = Step> {
-    let len = || prop_oneof![9 => 0usize..40, 6 => 0usize..900, 1 => 3_000usize..20_000];
+    let len = || prop_oneof![5 => Just(0), 9 => 0usize..40, 6 => 0usize..900, 1 => 3_000usize..20_000];
     prop_oneof![
         8 => (any::<bool>(), len()).prop_map(|(left, len)| Step::Push(left, len)),
+        3 => Just(Step::Pop(true, 1)),
         2 => (any::<bool>(), 0usize..30).prop_map(|(left, count)| Step::Pop(left, count)),
         2 => (any::<usize>(), len()).prop_map(|(at, len)| Step::Set(at, len)),
         4 => (any::<usize>(), len()).prop_map(|(at, len)| Step::Insert(at, len)),
@@ -25,7 +26,7 @@ fn step() -> impl Strategy<Value = Step> {
 }
 
 fn text(number: usize, len: usize) -> Vec<u8> {
-    let mut text = number.to_string().into_bytes();
+    let mut text = number.pow(3).to_string().into_bytes();
     text.resize(text.len() + len, b'x');
     text
 }
@@ -99,19 +100,20 @@ proptest! {
         for (number, step) in steps.into_iter().enumerate() {
             apply(&mut list, &mut model, number, step);
             prop_assert_eq!((view(&list).len(), view(&list).is_empty()), (model.len(), model.is_empty()));
-            let held: usize = model.iter().map(Vec::len).sum();
+            let held: usize = model.iter().map(|text| Stored::of(text).size()).sum();
             prop_assert!(list.allocated() >= held, "{} for {held}", list.allocated());
         }
         let list = view(&list);
-        prop_assert_eq!(list.at_end(End::Left), model.front().map(Vec::as_slice));
-        prop_assert_eq!(list.at_end(End::Right), model.back().map(Vec::as_slice));
+        prop_assert_eq!(list.at_end(End::Left), model.front().map(|text| Member::Text(text)));
+        prop_assert_eq!(list.at_end(End::Right), model.back().map(|text| Member::Text(text)));
         prop_assert!(list.iter_from(0).eq(model.iter().map(Vec::as_slice)));
         prop_assert!(list.iter_from(0).rev().eq(model.iter().rev().map(Vec::as_slice)));
         let (third, two) = (model.len() / 3, model.len() * 2 / 3);
         prop_assert!(list.iter_between(third, two).eq(model.range(third..two).map(Vec::as_slice)));
         prop_assert!(list.iter_between(third, two).rev().eq(model.range(third..two).rev().map(Vec::as_slice)));
         for (i, text) in model.iter().enumerate() {
-            prop_assert_eq!(list.get(i), Some(&text[..]));
+            prop_assert_eq!(list.get(i), Some(Member::Text(text)));
+            prop_assert!(list.iter_from(0).equal_to(text).eq(model.iter().map(|other| other == text)));
         }
     }
 }
@@ -129,6 +131,29 @@ fn a_list_is_chunked_when_it_has_many_elements_or_many_bytes() {
         [0, 15, 99, 199].map(leaves_at),
         [256, 256, run::RUN_BYTES_MAX / 100 + 1, run::RUN_BYTES_MAX / 201 + 1].map(Some)
     );
+}
+
+#[test]
+fn a_list_that_is_popped_from_the_left_keeps_its_elements_and_frees_its_memory() {
+    for (count, len) in [(12, 500), (40, 500), (250, 0), (3000, 0)] {
+        let (mut list, mut model) = (empty(), VecDeque::new());
+        (0..count).for_each(|number| apply(&mut list, &mut model, number, Step::Push(false, len)));
+        while !model.is_empty() {
+            apply(&mut list, &mut model, 0, Step::Pop(true, 1));
+            assert_eq!(view(&list).len(), model.len());
+            assert!(view(&list).iter_between(0, 20).eq(model.iter().take(20)));
+            assert!(list.allocated() <= 3 * model.len() * (len + 6) + 512, "{} elements", model.len());
+        }
+    }
+}
+
+#[test]
+fn integers_of_seven_digits_take_four_bytes_each() {
+    let mut list = empty();
+    for number in 1_000_000..1_000_100 {
+        change(&mut list, Change::Push { end: End::Right, value: number.to_string().as_bytes() });
+    }
+    assert_eq!(list.inline_value().map(<[u8]>::len), Some(2 + 100 * 4));
 }
 
 #[test]

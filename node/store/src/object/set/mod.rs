@@ -5,14 +5,13 @@
 
 use super::packed::{self, Head, Packed};
 use super::table::Table;
-use super::{Collection, Done, Kind, Object, PACKED_ELEMENTS_MAX, PACKED_TEXT_MAX, Places, Value};
+use super::{Collection, Done, Kind, Member, Object, PACKED_ELEMENTS_MAX, PACKED_TEXT_MAX, Places, Value};
 use crate::effect;
 use crate::hash::Hasher;
 use crate::key::same;
 use crate::numbers::text::parse_int;
 use crate::raw::Entry;
 use integers::Integers;
-use std::ops::Deref;
 
 mod integers;
 
@@ -41,35 +40,6 @@ pub enum View<'a> {
     Small(Packed<'a>),
     /// A hash table.
     Large(&'a Table),
-}
-
-/// A member as a byte string.
-#[derive(Debug, Clone, Copy)]
-pub enum Member<'a> {
-    /// A member that is stored as a string.
-    Text(&'a [u8]),
-    /// A member that is stored as an integer: its decimal text, and the length of that text.
-    Digits([u8; 20], u8),
-}
-
-impl Member<'_> {
-    fn integer(value: i64) -> Self {
-        let (mut digits, mut buffer) = ([0; 20], itoa::Buffer::new());
-        let text = buffer.format(value).as_bytes();
-        digits[..text.len()].copy_from_slice(text);
-        Self::Digits(digits, text.len() as u8)
-    }
-}
-
-impl Deref for Member<'_> {
-    type Target = [u8];
-
-    fn deref(&self) -> &[u8] {
-        match self {
-            Self::Text(text) => text,
-            Self::Digits(digits, len) => &digits[..usize::from(*len)],
-        }
-    }
 }
 
 /// Returns the inline value for a set that stores `members` as packed strings. Returns `None` if the first

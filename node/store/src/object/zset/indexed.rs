@@ -8,7 +8,7 @@ use crate::hash::Hasher;
 use crate::object::blocks::Relocatable;
 use crate::object::ranked::Ranked;
 use crate::object::table::{self, ElementId, Renumbered, Table};
-use crate::object::{Done, Places, Score};
+use crate::object::{Done, Member, Places, Score};
 
 /// A large sorted set, indexed by member and by rank.
 #[derive(Debug, Clone)]
@@ -44,7 +44,7 @@ fn decoded(code: &[u8]) -> Score {
 
 #[inline]
 fn with_score((member, code): table::Element<'_>) -> Element<'_> {
-    (member, decoded(code))
+    (Member::Text(member), decoded(code))
 }
 
 impl Indexed {
@@ -134,14 +134,14 @@ impl Indexed {
         self.members.remove(found, |members, Renumbered { from, to }| {
             let Some((member, score)) = members.element(to).map(with_score) else { return };
             let old = RankedMember { score, id: from };
-            self.ranks.replace(RankedMember { score, id: to }, up_to(members, old, member));
+            self.ranks.replace(RankedMember { score, id: to }, up_to(members, old, &member));
         });
         true
     }
 
     #[inline]
     fn element(&self, ranked: RankedMember) -> Element<'_> {
-        (self.members.key(ranked.id), ranked.score)
+        (Member::Text(self.members.key(ranked.id)), ranked.score)
     }
 }
 

@@ -5,14 +5,17 @@ mod indexed;
 
 pub use indexed::Indexed;
 
+use super::member::{Member, Stored};
 use super::packed::{self, Head, Packed};
 use super::score::Score;
 use super::{Collection, Done, Kind, Object, PACKED_ELEMENTS_MAX, PACKED_TEXT_MAX, Places, Value};
 use crate::effect;
 use crate::hash::Hasher;
-use crate::key::same;
 use crate::raw::Entry;
 use std::cmp::Ordering;
+
+/// Begins a packed element whose member is stored as an integer. No encoded score begins with this byte.
+const INTEGER_MARK: u8 = u8::MAX;
 
 /// The marker type that implements `Collection` for sorted sets.
 #[derive(Debug)]
@@ -34,33 +37,54 @@ pub enum Change<'a> {
 /// A read-only view of a sorted set.
 #[derive(Debug, Clone, Copy)]
 pub enum View<'a> {
-    /// Packed elements in order, each an encoded score followed by the member.
+    /// Packed elements in order, each an encoded score followed by the member. `INTEGER_MARK` comes first
+    /// if the member is an integer in binary.
     Small(Packed<'a>),
     /// A table and a tree.
     Large(&'a Indexed),
 }
 
 /// A member and its score, as returned to readers.
-pub type Element<'a> = (&'a [u8], Score);
+pub type Element<'a> = (Member<'a>, Score);
+/// An element of a small sorted set.
+type StoredElement<'a> = (Stored<'a>, Score);
+
+#[inline]
+fn stored(bytes: &[u8]) -> StoredElement<'_> {
+    let marked = bytes.strip_prefix(&[INTEGER_MARK]);
+    // Cannot fail: every packed element has a score.
+    let (score, member) = Score::decode(marked.unwrap_or(bytes)).unwrap_or((Score::ONE, b""));
+    (if marked.is_some() { Stored::integer(member) } else { Stored::Text(member) }, score)
+}
 
 #[inline]
 fn unpacked(bytes: &[u8]) -> Element<'_> {
-    // Cannot fail: every packed element starts with a score.
-    let (score, member) = Score::decode(bytes).unwrap_or((Score::ONE, b""));
-    (member, score)
+    let (member, score) = stored(bytes);
+    (member.member(), score)
 }
 
-/// Compares by score, then by member.
-fn order(a: Element<'_>, b: Element<'_>) -> Ordering {
-    a.1.cmp(&b.1).then_with(|| a.0.cmp(b.0))
+/// Returns the bytes that precede the score of `member`.
+const fn mark(member: Stored<'_>) -> &'static [u8] {
+    match member {
+        Stored::Text(_) => &[],
+        Stored::Integer(_) => &[INTEGER_MARK],
+    }
+}
+
+/// Compares a stored element with `member` and `score`: by score, then by the members' text.
+#[inline]
+fn order((there, its_score): StoredElement<'_>, member: &[u8], score: Score) -> Ordering {
+    its_score.cmp(&score).then_with(|| (*there.member()).cmp(member))
 }
 
 /// Returns the inline value of a small sorted set with `elements`, or `None` if they are not in order.
-pub(super) fn of_sorted<'a>(elements: impl Iterator<Item = Element<'a>>) -> Option<Vec<u8>> {
+pub(super) fn of_sorted<'a>(elements: impl Iterator<Item = (&'a [u8], Score)>) -> Option<Vec<u8>> {
     let mut inside = Vec::new();
-    let put =
-        |(member, score): &Element<'_>| super::packed::push(&mut inside, &[score.code().bytes(), member]);
-    elements.inspect(put).is_sorted_by(|a, b| order(*a, *b).is_lt()).then_some(inside)
+    let put = |(member, score): &(&[u8], Score)| {
+        let member = Stored::of(member);
+        packed::push(&mut inside, &[mark(member), score.code().bytes(), member.bytes(&mut [0; 8])]);
+    };
+    elements.inspect(put).is_sorted_by(|a, b| (a.1, a.0) < (b.1, b.0)).then_some(inside)
 }
 
 impl Collection for Zset {
@@ -97,10 +121,10 @@ impl Collection for Zset {
 
 /// Returns the score of a packed `member`, its offset, and the offset of the next element.
 fn find(packed: Packed<'_>, member: &[u8]) -> Option<(Score, usize, usize)> {
-    let mut at = 0;
+    let (mut at, wanted) = (0, Stored::of(member));
     while let Some((bytes, next)) = packed.read(at) {
-        let (there, score) = unpacked(bytes);
-        if same(there, member) {
+        let (there, score) = stored(bytes);
+        if there == wanted {
             return Some((score, at, next));
         }
         at = next;
@@ -114,14 +138,15 @@ fn set(entry: &mut Entry, hasher: &Hasher, member: &[u8], score: Score) -> Done 
     }
     let packed = Packed::new(entry.inline_value().unwrap_or_default());
     let (mut at, mut members, mut place, mut old) = (0, 0, None, None);
+    let new = Stored::of(member);
     while let Some((bytes, next)) = packed.read(at) {
-        let there = unpacked(bytes);
-        if same(there.0, member) {
+        let there = stored(bytes);
+        if there.0 == new {
             if there.1 == score {
                 return Done::Nothing;
             }
             old = Some((at, next));
-        } else if place.is_none() && order(there, (member, score)).is_gt() {
+        } else if place.is_none() && order(there, member, score).is_gt() {
             place = Some(at);
         }
         (at, members) = (next, members + 1);
@@ -129,15 +154,15 @@ fn set(entry: &mut Entry, hasher: &Hasher, member: &[u8], score: Score) -> Done 
     if old.is_none() && (members >= PACKED_ELEMENTS_MAX || member.len() > PACKED_TEXT_MAX) {
         let mut large = Indexed::new(hasher);
         for (member, score) in packed.iter().map(unpacked) {
-            large.set(member, score);
+            large.set(&member, score);
         }
         entry.enlarge(Object::Zset(large));
         return set(entry, hasher, member, score);
     }
     let place = place.unwrap_or(packed.size());
-    let code = score.code();
-    let head = Head::of(code.bytes().len() + member.len());
-    let parts = [head.bytes(), code.bytes(), member];
+    let (code, mut buffer) = (score.code(), [0; 8]);
+    let head = Head::of(mark(new).len() + code.bytes().len() + new.size());
+    let parts = [head.bytes(), mark(new), code.bytes(), new.bytes(&mut buffer)];
     let Some((at, next)) = old else {
         entry.splice(place, 0, &parts);
         return Done::Added;
@@ -204,7 +229,10 @@ impl<'a> View<'a> {
     #[must_use]
     pub fn rank(self, member: &[u8]) -> Option<usize> {
         match self {
-            Self::Small(packed) => packed.iter().map(unpacked).position(|(there, _)| there == member),
+            Self::Small(packed) => {
+                let wanted = Stored::of(member);
+                packed.iter().map(stored).position(|(there, _)| there == wanted)
+            }
             Self::Large(large) => large.rank(member),
         }
     }
@@ -214,7 +242,7 @@ impl<'a> View<'a> {
     pub fn partition_by_score(self, mut is_in_prefix: impl FnMut(Score) -> bool) -> usize {
         match self {
             Self::Small(packed) => {
-                packed.iter().map(unpacked).take_while(|(_, score)| is_in_prefix(*score)).count()
+                packed.iter().map(stored).take_while(|(_, score)| is_in_prefix(*score)).count()
             }
             Self::Large(large) => large.partition_by_score(is_in_prefix),
         }

@@ -25,7 +25,8 @@ proptest! {
         let hasher = Hasher::seeded(7);
         let (mut zset, mut model) = (empty(), BTreeMap::new());
         for (what, member, value) in steps {
-            let member = format!("m{}", member % members).into_bytes();
+            let number = u64::from(member % members);
+            let member = format!("{}{}", ["m", "", "-", "0"][number as usize % 4], number.pow(5)).into_bytes();
             if what > 0 {
                 let change = Change::Set { member: &member, score: score(value) };
                 let done = Zset::change(&mut zset, &hasher, change);
@@ -42,8 +43,8 @@ proptest! {
             prop_assert_eq!((view(&zset).len(), view(&zset).is_empty()), (model.len(), model.is_empty()));
         }
         let zset = view(&zset);
-        let mut sorted: Vec<Element<'_>> = model.iter().map(|(m, s)| (&m[..], *s)).collect();
-        sorted.sort_by(|a, b| order(*a, *b));
+        let mut sorted: Vec<Element<'_>> = model.iter().map(|(m, s)| (Member::Text(m), *s)).collect();
+        sorted.sort_by(|a, b| (a.1, &*a.0).cmp(&(b.1, &*b.0)));
         prop_assert!(zset.iter().eq(sorted.iter().copied()));
         prop_assert!(zset.iter().rev().eq(sorted.iter().rev().copied()));
         let (third, two) = (sorted.len() / 3, sorted.len() * 2 / 3);
@@ -113,8 +114,8 @@ fn a_large_sorted_set_is_emptied_from_both_ends_with_prefetching() {
         zset.prefetch_lowest();
         zset.prefetch_highest();
         let mut all = zset.range(0, zset.len());
-        assert_eq!(all.next(), Some((&member(lowest)[..], score(lowest))));
-        assert_eq!(all.next_back(), Some((&member(highest)[..], score(highest))));
+        assert_eq!(all.next(), Some((Member::Text(&member(lowest)), score(lowest))));
+        assert_eq!(all.next_back(), Some((Member::Text(&member(highest)), score(highest))));
         assert!(zset.remove(&member(lowest)) && zset.remove(&member(highest)));
     }
     assert_eq!(zset.len(), 0);
