@@ -58,7 +58,7 @@ pub(super) fn evicting(plan: &Plan<'_>, servers: &[&Server]) -> io::Result<Vec<R
         servers,
         &resident,
     );
-    let memory = Row { result: resident[0][0], bound: Some(1.1 * (LIMIT / MIB) as f64 + 20.0), ..memory }
+    let memory = Row { bound: Some(1.0), ..memory }
         .captioned(("memory", "Resident memory while evicting, in MiB"), "maxmemory 128mb");
     Ok(vec![cpu, memory])
 }

@@ -70,13 +70,13 @@ fn scripts(plan: &Plan<'_>, servers: &[&Server]) -> io::Result<Vec<Row>> {
     for server in servers {
         server.admin()?.text(&["SCRIPT", "LOAD", LIMITER])?;
     }
-    let cell = |pipeline, ops| Cell {
+    let cell = |pipeline, ops, bound| Cell {
         command: CommandKind::Evalsha,
         pipeline,
         ops: plan.scaled(ops),
-        bound: Some(0.8),
+        bound: Some(bound),
     };
-    [cell(1, 200_000), cell(16, 600_000)]
+    [cell(1, 200_000, 1.0), cell(16, 600_000, 0.8)]
         .map(|cell| plan.cpu(servers, "EVALSHA", cell, 10_000))
         .into_iter()
         .collect()

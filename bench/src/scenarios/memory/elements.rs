@@ -204,7 +204,8 @@ pub(super) fn run(plan: &Plan<'_>) -> io::Result<Vec<Row>> {
         measure((name.clone(), name), (ELEMENTS, Some(COMPACT_BOUND)), options.elements, &fill)?;
     }
     for shape in with_integers(options) {
-        measure(names(shape, " integers"), (INTEGERS, None), shape.elements, &|server| shape.fill(server))?;
+        let bound = matches!(shape.collection, Collection::List | Collection::SortedSet).then_some(1.0);
+        measure(names(shape, " integers"), (INTEGERS, bound), shape.elements, &|server| shape.fill(server))?;
     }
     for shape in with_other_lengths(options) {
         let names = names(shape, &format!(", each {} bytes", shape.member_bytes));

@@ -41,7 +41,7 @@ const DEPTHS: [Depth; 2] = [
     Depth {
         pipeline: 1,
         requests: 30_000,
-        median_bound: 0.85,
+        median_bound: 0.95,
         script_bound: 1.0,
         cpu_unit: "us of server CPU per command at pipeline 1",
         rate_unit: "requests per second at pipeline 1",
@@ -52,7 +52,7 @@ const DEPTHS: [Depth; 2] = [
         pipeline: 16,
         requests: 200_000,
         median_bound: 0.7,
-        script_bound: 0.7,
+        script_bound: 0.8,
         cpu_unit: "us of server CPU per command at pipeline 16",
         rate_unit: "requests per second at pipeline 16",
         cpu_topic: ("cpu-16", "Server CPU per command under redis-benchmark at pipeline 16, in µs"),
