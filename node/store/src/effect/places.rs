@@ -174,8 +174,6 @@ fn discard(lane: &Lane, entry: Entry, claim: Option<Claim>) {
         lane.captures.fulfil(claim, entry);
     } else if entry.allocated() >= Garbage::BACKGROUND_BYTES_MIN {
         lane.reclaimer.free(Garbage::Entry(entry));
-    } else {
-        crate::raw::spare::offer(entry);
     }
 }
 

@@ -6,7 +6,7 @@
 //!
 //! Each group is a separate allocation, of a size that entries often have. With one table per slot, thousands
 //! of tables grow at about the same time. Contiguous tables would leave holes of their former sizes, in total
-//! as large as the tables themselves, whereas a table of groups only adds some.
+//! as large as the tables themselves, whereas a freed group is reused by the next entry.
 //!
 //! An entry stays in its bucket until the table grows or shrinks. SCAN and slot copies rely on that.
 //!
@@ -360,24 +360,17 @@ impl Entries {
 
     /// Rebuilds the table with `count` groups, which must be enough for all entries.
     fn resize(&mut self, count: usize, hash_of: impl Fn(&Entry) -> u64, mut moved: impl FnMut(usize, usize)) {
-        let mut blocks = std::mem::take(self).groups.into_vec();
-        let mut old: Vec<Group> = blocks.iter_mut().map(|group| std::mem::take(&mut **group)).collect();
-        // A growing table keeps its blocks, because the allocator is slow to reuse holes in full pages. Those
-        // of a shrinking table may be the last in their pages.
-        if count < blocks.len() {
-            blocks.clear();
-        }
-        let mut kept = blocks.into_iter();
-        self.groups = (0..count).map(|_| kept.next().unwrap_or_default()).collect();
-        for at in 0..old.len() {
+        let mut old = std::mem::take(self);
+        self.groups = (0..count).map(|_| Box::default()).collect();
+        for at in 0..old.groups.len() {
             // Prefetch the entries, because hashing reads each of them.
             if at % RESIZE_PREFETCH_GROUPS == 0 {
-                let soon = at..(at + 2 * RESIZE_PREFETCH_GROUPS).min(old.len());
+                let soon = at..(at + 2 * RESIZE_PREFETCH_GROUPS).min(old.groups.len());
                 soon.for_each(|at| {
-                    old[at].entries.iter().flatten().for_each(|entry| entry.first_line().fetch())
+                    old.groups[at].entries.iter().flatten().for_each(|entry| entry.first_line().fetch())
                 });
             }
-            for (bucket, entry) in (at * STRIDE..).zip(&mut old[at].entries) {
+            for (bucket, entry) in (at * STRIDE..).zip(&mut old.groups[at].entries) {
                 if let Some(entry) = entry.take() {
                     moved(bucket, self.put(hash_of(&entry), entry));
                 }

@@ -24,7 +24,7 @@ use super::effect::{Change, Effect};
 use super::entries::Entries;
 use super::lane::{Lane, SlotTable};
 use super::lanes::Lanes;
-use super::raw::{Entry, spare};
+use super::raw::Entry;
 use super::usage::{SplitMix64, UsageSnapshot};
 use crate::key::Key;
 use capstan_base::slot::Slot;
@@ -249,7 +249,7 @@ impl Evictor {
         if rank == RANK_MAX {
             lane.expire(db, key)
         } else {
-            spare::while_evicting(|| lane.evict(db, key))
+            lane.evict(db, key)
         }
         lane.free_empty_table(slot);
         lane.report_memory();

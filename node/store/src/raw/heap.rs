@@ -110,7 +110,6 @@ impl Heap {
 
     /// Returns all free memory to the system immediately, on this thread. Blocking.
     pub fn release_free_memory_blocking() {
-        super::spare::clear();
         // SAFETY: as in `collect_own_pages`.
         unsafe { mi::mi_collect(true) };
     }

@@ -43,7 +43,6 @@ pub(crate) mod pages;
 mod relocate;
 mod shape;
 mod shared;
-pub(crate) mod spare;
 mod zeros;
 
 pub use fetch::{Lines, prefetch};
@@ -97,7 +96,7 @@ impl Entry {
     #[must_use]
     pub fn packed(db: u8, key: &[u8], kind: Kind, value: &[u8], expires: Option<UnixMs>) -> Self {
         let shape = Shape::new(key.len(), value.len(), form(kind), expires.is_some());
-        let mut entry = Self::reuse_or_allocate(shape, db, expires);
+        let mut entry = Self::allocate(shape, db, expires);
         entry.fill(key, value);
         entry
     }
@@ -449,7 +448,7 @@ impl Entry {
             }
             self.write_head(shape, header.db, header.access, expires);
         } else {
-            let mut moved = Self::reuse_or_allocate(shape, header.db, expires);
+            let mut moved = Self::allocate(shape, header.db, expires);
             moved.fill(self.key(), self.bytes(old.value_at(), at));
             moved.write_value(at + room, self.bytes(old.value_at() + at + gone, rest));
             self.replace_with(moved);
