@@ -266,9 +266,9 @@ mod tests {
     #[test]
     fn summary_has_the_median_and_the_worst_cells() {
         let rows =
-            [("a", 0.5), ("b", 1.2), ("c", 0.9)].map(|(name, ratio)| Row::summary(name.into(), ratio, None));
+            [("a", 0.5), ("b", 1.2), ("c", 1.0)].map(|(name, ratio)| Row::summary(name.into(), ratio, None));
         let summary = summary(&rows, &rows, &DEPTHS[0]);
-        assert_eq!((summary[0].result, summary[0].holds()), (0.9, false));
+        assert_eq!((summary[0].result, summary[0].holds()), (1.0, false));
         assert_eq!(summary[2].name, "worst CPU ratios: b");
     }
 }
