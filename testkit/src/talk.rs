@@ -47,7 +47,8 @@ pub fn key_in(slot: u16) -> String {
     keys.find(|key| Slot::of_key(key.as_bytes()).number() == slot).expect("every slot has keys")
 }
 
-/// A cluster client that follows MOVED, and retries after any other error or a lost connection.
+/// A cluster client that follows MOVED, and retries after any other error. After a lost connection it starts
+/// from its seed again.
 pub struct Routed {
     seed: SocketAddr,
     owners: BTreeMap<Slot, SocketAddr>,
@@ -73,13 +74,37 @@ impl Routed {
     }
 
     fn ask_owner(&mut self, slot: Slot, line: &str) -> std::io::Result<String> {
-        let owner = *self.owners.get(&slot).unwrap_or(&self.seed);
+        // Only an owner that answers is remembered: during a failover, MOVED can name the stopped primary.
+        let owner = self.owners.remove(&slot).unwrap_or(self.seed);
         let mut wire = self.connections.remove(&owner).map_or_else(|| Wire::connect(owner), Ok)?;
         let reply = wire.tell(line)?;
         self.connections.insert(owner, wire);
-        if let Some((_, to)) = reply.strip_prefix("-MOVED ").and_then(|rest| rest.split_once(' ')) {
-            self.owners.insert(slot, to.parse().expect("HOST:PORT"));
-        }
+        let redirect = reply.strip_prefix("-MOVED ").and_then(|rest| rest.split_once(' '));
+        self.owners.insert(slot, redirect.map_or(owner, |(_, to)| to.parse().expect("HOST:PORT")));
         Ok(reply)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ports::free_port;
+    use std::io::{BufRead, BufReader, Write};
+    use std::net::TcpListener;
+
+    #[test]
+    fn client_returns_to_its_seed_after_a_redirect_to_a_stopped_node() {
+        let seed = TcpListener::bind(local(0)).unwrap();
+        let mut client = Routed::of(&seed.local_addr().unwrap().to_string());
+        let redirect = format!("-MOVED 12539 {}\r\n", local(free_port().unwrap()));
+        let server = std::thread::spawn(move || {
+            let mut connection = BufReader::new(seed.accept().unwrap().0);
+            for reply in [redirect.as_str(), "+OK\r\n"] {
+                connection.read_line(&mut String::new()).unwrap();
+                connection.get_mut().write_all(reply.as_bytes()).unwrap();
+            }
+        });
+        assert_eq!(client.ask("SET key value"), "+OK");
+        server.join().unwrap();
     }
 }
