@@ -243,6 +243,8 @@ impl Report {
         let width = self.rows.iter().map(|row| row.name.len()).fold(28, usize::max);
         for row in &self.rows {
             let verdict = match row.bound {
+                // A run without peers has figures, but no ratio.
+                None if row.result.is_nan() => continue,
                 None if row.better == Some(Better::Higher) => "of the rate of the better peer".to_owned(),
                 None => String::new(),
                 Some(bound) if row.holds() => format!("at most {} asked: reached", short(bound)),
@@ -295,6 +297,14 @@ mod tests {
         let report = Report::new("ratios", vec![], rows);
         let text = report.text();
         assert!(text.contains("reached") && text.contains("MISSED"), "{text}");
+    }
+
+    #[test]
+    fn row_without_a_ratio_shows_its_figures_but_reaches_no_bound() {
+        let text = |row| Report::new("ratios", vec![], vec![row]).text();
+        let unbounded = text(Row { bound: None, ..row(f64::NAN, 1.0) });
+        assert!(unbounded.contains("[1.000 2.000]") && !unbounded.contains("NaN"), "{unbounded}");
+        assert!(text(row(f64::NAN, 1.0)).contains("MISSED"));
     }
 
     #[test]
