@@ -37,17 +37,54 @@ const TRACKED_REGIONS: usize = 1 << 16;
 /// region is faulted in by the thread that first uses it.
 const WAITING_MAX: usize = 64;
 
-static SEEN: [AtomicU64; TRACKED_REGIONS / 64] = [const { AtomicU64::new(0) }; TRACKED_REGIONS / 64];
+static SEEN: SeenRegions = SeenRegions::new();
 /// Whether regions are faulted in ahead of use.
 static IS_ON: AtomicBool = AtomicBool::new(false);
 static THREAD: OnceLock<Option<SyncSender<usize>>> = OnceLock::new();
+
+/// The regions in whose second half an entry has been allocated.
+struct SeenRegions([AtomicU64; TRACKED_REGIONS / 64]);
+
+impl SeenRegions {
+    const fn new() -> Self {
+        Self([const { AtomicU64::new(0) }; TRACKED_REGIONS / 64])
+    }
+
+    #[inline]
+    const fn word_and_bit(&self, region: usize) -> (&AtomicU64, u64) {
+        (&self.0[region % TRACKED_REGIONS / 64], 1 << (region % 64))
+    }
+
+    #[inline]
+    fn contains(&self, region: usize) -> bool {
+        let (word, bit) = self.word_and_bit(region);
+        word.load(Ordering::Relaxed) & bit != 0
+    }
+
+    /// Records an allocation at `address`. Returns the next region if this is the first allocation in the
+    /// second half of its own.
+    #[inline]
+    fn record(&self, address: usize) -> Option<usize> {
+        let region = address >> REGION_BITS;
+        if address & HALF == 0 || self.contains(region) {
+            return None;
+        }
+        let (word, bit) = self.word_and_bit(region);
+        word.fetch_or(bit, Ordering::Relaxed);
+        Some(region + 1)
+    }
+
+    fn clear(&self) {
+        self.0.iter().for_each(|word| word.store(0, Ordering::Relaxed));
+    }
+}
 
 /// Starts the thread that faults in memory ahead of use, once per process. If this is not called or the
 /// thread cannot be spawned, memory is faulted in on first use.
 pub fn start() {
     THREAD.get_or_init(|| {
-        let (sender, parts) = sync_channel(WAITING_MAX);
-        let thread = std::thread::Builder::new().name("ahead".into()).spawn(move || run(&parts));
+        let (sender, regions) = sync_channel(WAITING_MAX);
+        let thread = std::thread::Builder::new().name("ahead".into()).spawn(move || run(&regions));
         if let Err(error) = &thread {
             tracing::warn!(%error, "cannot start the thread that prepares memory in the background");
         }
@@ -59,9 +96,8 @@ pub fn start() {
 /// region makes the background thread fault in the next region.
 #[inline]
 pub(super) fn note(address: usize) {
-    let part = address >> REGION_BITS;
-    if address & HALF != 0 && !is_seen(part) {
-        first_seen(part);
+    if let Some(next_region) = SEEN.record(address) {
+        request(next_region);
     }
 }
 
@@ -69,37 +105,25 @@ pub(super) fn note(address: usize) {
 /// their pages may have been returned to the system since.
 pub(super) fn set_page_size(size: PageSize) {
     IS_ON.store(size == PageSize::Huge, Ordering::Relaxed);
-    SEEN.iter().for_each(|word| word.store(0, Ordering::Relaxed));
-}
-
-const fn bit(part: usize) -> (usize, u64) {
-    (part % TRACKED_REGIONS / 64, 1 << (part % 64))
-}
-
-#[inline]
-fn is_seen(part: usize) -> bool {
-    let (word, bit) = bit(part);
-    SEEN[word].load(Ordering::Relaxed) & bit != 0
+    SEEN.clear();
 }
 
 #[cold]
-fn first_seen(part: usize) {
-    let (word, bit) = bit(part);
-    SEEN[word].fetch_or(bit, Ordering::Relaxed);
+fn request(region: usize) {
     if IS_ON.load(Ordering::Relaxed)
         && let Some(Some(thread)) = THREAD.get()
     {
         // If the queue is full, the thread is already behind, so drop the request.
-        let _ = thread.try_send(part + 1);
+        let _ = thread.try_send(region);
     }
 }
 
-fn run(parts: &Receiver<usize>) {
+fn run(regions: &Receiver<usize>) {
     // On Linux the nice value is per thread. Failing to lower the priority is harmless.
     let _ = rustix::process::setpriority_process(None, 19);
-    while let Ok(part) = parts.recv() {
-        if !is_seen(part) {
-            pages::populate(part << REGION_BITS, REGION_BYTES);
+    while let Ok(region) = regions.recv() {
+        if !SEEN.contains(region) {
+            pages::populate(region << REGION_BITS, REGION_BYTES);
         }
     }
 }
@@ -108,20 +132,21 @@ fn run(parts: &Receiver<usize>) {
 mod tests {
     use super::*;
 
-    /// A region outside any process's address space.
-    const NOWHERE: usize = 0x7fff_0000_0000_0000 >> REGION_BITS;
-
     #[test]
-    fn a_region_is_seen_from_its_second_half_until_the_page_size_changes() {
-        note(NOWHERE << REGION_BITS);
-        note((NOWHERE << REGION_BITS) + HALF - 1);
-        assert!(!is_seen(NOWHERE), "the next part is far");
-        note((NOWHERE << REGION_BITS) + HALF);
-        assert!(is_seen(NOWHERE) && !is_seen(NOWHERE + 1));
-        note((NOWHERE << REGION_BITS) + REGION_BYTES - 1);
-        assert!(!is_seen(NOWHERE + 1), "the last byte belongs to the same part");
-        // Other tests allocate entries concurrently, but only this one calls `follow` or uses these regions.
-        set_page_size(PageSize::Small);
-        assert!(!is_seen(NOWHERE));
+    fn next_region_is_requested_once_from_the_second_half_of_a_region() {
+        // Not `SEEN`: the allocations of other tests can set any of its bits.
+        let seen = SeenRegions::new();
+        let start = 7 * REGION_BYTES;
+        assert_eq!(seen.record(start), None);
+        assert_eq!(seen.record(start + HALF - 1), None);
+        assert!(!seen.contains(7));
+
+        assert_eq!(seen.record(start + HALF), Some(8));
+        assert_eq!(seen.record(start + REGION_BYTES - 1), None);
+        assert!(seen.contains(7) && !seen.contains(8));
+        assert!(seen.contains(7 + TRACKED_REGIONS), "distant regions share a bit");
+
+        seen.clear();
+        assert_eq!(seen.record(start + HALF), Some(8));
     }
 }
