@@ -244,7 +244,7 @@ impl Report {
         for row in &self.rows {
             let verdict = match row.bound {
                 // A run without peers has figures, but no ratio.
-                None if row.result.is_nan() => continue,
+                None if row.result.is_nan() && row.redis.is_empty() => continue,
                 None if row.better == Some(Better::Higher) => "of the rate of the better peer".to_owned(),
                 None => String::new(),
                 Some(bound) if row.holds() => format!("at most {} asked: reached", short(bound)),
@@ -302,9 +302,11 @@ mod tests {
     #[test]
     fn row_without_a_ratio_shows_its_figures_but_reaches_no_bound() {
         let text = |row| Report::new("ratios", vec![], vec![row]).text();
-        let unbounded = text(Row { bound: None, ..row(f64::NAN, 1.0) });
+        let unbounded = text(Row { bound: None, redis: vec![], ..row(f64::NAN, 1.0) });
         assert!(unbounded.contains("[1.000 2.000]") && !unbounded.contains("NaN"), "{unbounded}");
         assert!(text(row(f64::NAN, 1.0)).contains("MISSED"));
+        let with_peer = text(Row { bound: None, ..row(f64::NAN, 1.0) });
+        assert!(with_peer.contains("NaN"), "{with_peer}");
     }
 
     #[test]
