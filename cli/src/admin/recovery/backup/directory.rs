@@ -14,7 +14,8 @@ use tokio::io::{AsyncWriteExt, BufWriter};
 use tokio::task::JoinHandle;
 
 /// A file is fsynced in the background after this many bytes. The kernel would otherwise write a gigabyte at
-/// once, and the WAL of a node on the same disk would queue behind it.
+/// once, and the WAL of a node on the same disk would queue behind it. Appends do not wait for the fsync,
+/// so on a disk that is slower than the source, each fsync covers more.
 const SYNC_INTERVAL_BYTES: usize = 4 << 20;
 
 fn create(path: &Path) -> Result<fs::File, Ended> {
@@ -46,7 +47,7 @@ impl ShardFile {
         Ok(checksum)
     }
 
-    /// Every result counts: the kernel reports a failed write to one fsync only.
+    /// Waits for the background fsync and returns its result. The kernel reports a failed write only once.
     async fn join_background_sync(&mut self) -> io::Result<()> {
         match self.background_sync.take() {
             Some(sync) => sync.await?,
@@ -139,6 +140,18 @@ mod tests {
             assert_eq!(file.background_sync.is_some(), has_started_sync);
         }
         file.sync().await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn failed_background_sync_fails_the_append_that_starts_the_next() {
+        let mut file = ShardFile::new(tempfile::tempfile().unwrap());
+        let failed_sync = tokio::spawn(async { Err(io::ErrorKind::StorageFull.into()) });
+        while !failed_sync.is_finished() {
+            tokio::task::yield_now().await;
+        }
+        file.background_sync = Some(failed_sync);
+        let error = file.append(&vec![7; SYNC_INTERVAL_BYTES]).await.unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::StorageFull);
     }
 
     #[tokio::test]
