@@ -62,7 +62,7 @@ impl SeenRegions {
     }
 
     /// Records an allocation at `address`. Returns the next region if this is the first allocation in the
-    /// second half of its own.
+    /// second half of its region.
     #[inline]
     fn record(&self, address: usize) -> Option<usize> {
         let region = address >> REGION_BITS;
