@@ -43,6 +43,12 @@ impl Servers {
         self.fleet.log(name).lines().filter(|line| line.contains(text)).count()
     }
 
+    #[track_caller]
+    fn expect_one_line(&self, name: &str, text: &str) {
+        until(text, || self.lines(name, text) > 0);
+        assert_eq!(self.lines(name, text), 1, "{text}");
+    }
+
     fn setting(&self, name: &str) -> String {
         self.admin.run(&["settings", "get", name]).1.trim().to_owned()
     }
@@ -115,13 +121,13 @@ fn primary_logs_once_when_it_stops_and_resumes_serving() {
     servers.admin.json(&["settings", "set", "cluster-serve-without-meta", "no"]);
     servers.admin.json(&["create", &local(port).to_string(), "--replicas", "0", "--yes"]);
     until("it serves", || tell(port, "SET k v") == "+OK");
-    assert_eq!(servers.lines("a", "this node is now the primary of shard 1"), 1);
+    servers.expect_one_line("a", "this node is now the primary of shard 1");
     let (lines, warnings) = (servers.lines("a", ""), servers.lines("a", "WARN"));
 
     servers.fleet.take("meta").stop(Signal::KILL);
     until("it warns", || servers.lines("a", "primary of shard 1 stopped serving: its lease has expired") > 0);
     assert!(tell(port, "SET k v").starts_with("-CLUSTERDOWN"));
-    assert_eq!(servers.lines("a", "no meta leader is reachable"), 1);
+    servers.expect_one_line("a", "no meta leader is reachable");
     servers.start_meta();
     until("it is back", || servers.lines("a", "primary of shard 1 is serving again") > 0);
     assert_eq!(servers.lines("a", "WARN"), warnings + 1);

@@ -51,7 +51,7 @@ fn a_primary_cut_from_everybody_loses_half_a_second_of_writes_at_most() {
         load.wait_for(RATE);
         cluster.cuts.mend();
         most = most.max(say_lost("cut-from-everybody", round, &load.finish()));
-        assert!(cluster.log(before.primary).contains(HELD_BACK), "it noticed nothing");
+        cluster.wait("the held replies are logged", || cluster.log(before.primary).contains(HELD_BACK));
         cluster.wait_until_whole();
     }
     assert!(most <= LOST_MS, "{most} ms of acknowledged writes lost");

@@ -69,9 +69,8 @@ fn console_refuses_foreign_large_and_too_many_requests_and_logs_no_token() {
     drop(silent);
     streams.pop();
     until("the closed stream's place is free", || status(&open().0) == "200");
-    assert!(
-        dev.log("meta-1").contains("a login to the console failed") && !dev.log("meta-1").contains(&token)
-    );
+    until("the failed login is logged", || dev.log("meta-1").contains("a login to the console failed"));
+    assert!(!dev.log("meta-1").contains(&token));
 }
 
 #[test]

@@ -299,8 +299,10 @@ fn roles_are_enforced_and_recorded_in_the_history() {
         Vec::from_iter(listed.as_array().into_iter().flatten().map(|it| &it["name"])),
         ["operator", "owner"]
     );
-    let logs = String::from_iter((1..=3).map(|id| site.cluster.log(&format!("meta-{id}"))));
-    ["an admin login failed", "an admin request was denied"].iter().for_each(|line| assert_says(&logs, line));
+    let logs = || String::from_iter((1..=3).map(|id| site.cluster.log(&format!("meta-{id}"))));
+    for line in ["an admin login failed", "an admin request was denied"] {
+        until(line, || logs().contains(line));
+    }
 }
 
 /// `.ci/setup` installs it beside the newer servers.

@@ -166,5 +166,5 @@ fn follower_that_does_not_read_is_disconnected_at_the_buffer_limit() {
     (0..100).for_each(|_| assert_eq!(writer.ask(&["SET", "key", &value]).expect("a reply"), b"+OK\r\n"));
     follower.send(b"REPLCONF ACK 0\r\n").expect("it is connected");
     until("the feed ends", || info(&primary, "replication").contains("psync_clients:0"));
-    assert!(primary.output().contains("the client reads too slowly"), "{}", primary.output());
+    until("the reason is logged", || primary.output().contains("the client reads too slowly"));
 }
