@@ -129,5 +129,5 @@ fn restarted_cluster_keeps_its_topology_and_reports_lost_data() {
     let lost = history.iter().filter(|event| event.what.contains("data lost")).count();
     assert_eq!(lost, 1, "one shard has lost its disks: {history:#?}");
     assert_eq!(ask(before[0].primary, &format!("GET {key}")), "value");
-    cluster.wait("the loss is reported", || cluster.0.output().contains("data lost"));
+    assert!(cluster.0.output().contains("data lost"), "{}", cluster.0.output());
 }
