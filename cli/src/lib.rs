@@ -36,6 +36,10 @@ use output::Ended;
 use std::process::ExitCode;
 use supervisor::Announce;
 
+/// What `capstan dev` prints and every server logs at its start, in a build with debug assertions.
+const DEBUG_BUILD_NOTICE: &str =
+    "this is a slow debug build for trying out; get the fast one with `cargo install --locked --path cli`";
+
 /// Runs the command line of this process.
 pub fn main() -> ExitCode {
     let (cli, settings) = args::read();

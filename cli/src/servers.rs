@@ -358,6 +358,9 @@ fn run<F>(name: &str, threads: usize, serve: impl FnOnce(Env, Signals) -> F) -> 
 where
     F: Future<Output = Result<(), Ended>>,
 {
+    if cfg!(debug_assertions) {
+        tracing::info!("{}", crate::DEBUG_BUILD_NOTICE);
+    }
     if let Err(error) = capstan_proto::env::RealNet::raise_descriptors() {
         tracing::warn!(%error, "the limit of open files cannot be raised: set it with `ulimit -n`");
     }

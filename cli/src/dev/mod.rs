@@ -46,6 +46,9 @@ const REFUSALS_MAX: u32 = 20;
 pub(crate) fn run(args: DevArgs) -> Ended {
     let start = || {
         let cluster = Cluster::prepare(&args)?;
+        if cfg!(debug_assertions) {
+            output::verbatim(crate::DEBUG_BUILD_NOTICE);
+        }
         let (client, watcher) = (cluster.client(REQUEST_TIMEOUT)?, cluster.client(REPORT_OUTAGE_AFTER)?);
         // This future is first polled once the cluster is ready, and reads the clock only then. The
         // promotions during startup are earlier, and so are not reported.
@@ -259,7 +262,9 @@ impl Cluster {
             Some(port) => format!("  try:   redis-cli{tls} -p {port} sentinel masters"),
             None => format!("  try:   redis-cli{tls} -c -p {} set hello world", self.layout.port),
         });
-        output::verbatim(format!("  look:  capstan status{flags}"));
+        // Under `cargo run`, the program is not on the PATH.
+        let program = std::env::args_os().next().unwrap_or_else(|| "capstan".into());
+        output::verbatim(format!("  look:  {} status{flags}", program.display()));
         output::line("  stop:  Ctrl-C");
     }
 }
