@@ -3,13 +3,10 @@
 #
 # A cargo test counts as itself. A script that ends with `N passed, N failed, N skipped` counts as it says. A line
 # `SKIPPED: reason` counts as one skipped, and so does exit code 77. Any other step counts as one; a step that fails without
-# naming a failure counts as one failure. A step that skips anything fails too, unless `may_skip` names it. Logs: target/ci/STEP.log.
+# naming a failure counts as one failure. A step that skips anything fails too. An ignored test counts as skipped, unless
+# `may_ignore` names the step. Logs: target/ci/STEP.log.
 exec </dev/null
 export CARGO_TERM_COLOR=never CI=true
-# Everything is built once. Without incremental compilation that is quicker, and the code is faster.
-export CARGO_INCREMENTAL=0
-# Several codegen units only help with cores to spare: each compiles its own copy of inlined code.
-(($(nproc) <= 4)) && export CARGO_PROFILE_DEV_CODEGEN_UNITS=1
 # The clients and their tools run for seconds, so optimising them costs more than it saves.
 export MAVEN_OPTS=${MAVEN_OPTS:--XX:TieredStopAtLevel=1 -XX:+UseSerialGC} GOFLAGS="${GOFLAGS:+$GOFLAGS }-gcflags=all=-l"
 # A stall of this machine's disk is no reason for a failover. The Rust harnesses set this themselves; the scripts do not.
@@ -20,7 +17,7 @@ mkdir -p "$logs"
 # STEP.pid while a step runs, STEP.result when it has ended.
 state=$(mktemp -d)
 scratch=
-steps=() lanes=() may_skip=()
+steps=() lanes=() may_ignore=()
 declare -A limit_of needs_of command_of
 
 stop_steps() {
@@ -64,6 +61,11 @@ failures() {
     /^(test .* FAILED|FAIL|SKIP|skipped|error|warning: |---- )/' "$1"
 }
 
+# slowest_tests LOG: the ten tests that took longest, if the log has their times.
+slowest_tests() {
+  sed -nE 's/^test (\S+) .*<([0-9.]+)s>$/\2 \1/p' "$1" | sort -rn | awk 'NR <= 10 { printf "%22.1f s  %s\n", $1, $2 }'
+}
+
 # run_command NAME NICENESS: runs the command of a step, and prints its exit code and its seconds of processor time. Call this
 # in a subshell, because the time covers all children of the shell.
 run_command() {
@@ -83,25 +85,25 @@ step() {
   read -r code cpu_seconds < <(run_command "$name" "${2:-0}")
   rm -f "$state/$name.pid"
   read -r p f s < <(count "$log")
+  [[ " ${may_ignore[*]} " == *" $name "* ]] && s=0
   case $code in
     0) ((p + f + s == 0)) && p=1 ;;
     77) ((s == 0)) && s=1 ;;
     *) ((f == 0)) && f=1 ;;
   esac
-  if ((s > 0 && f == 0)) && [[ " ${may_skip[*]} " != *" $name "* ]]; then
+  if ((s > 0 && f == 0)); then
     f=1
     echo "FAIL: step $name skipped $s, and CI must skip nothing" >>"$log"
   fi
   # Printed in one piece: another step may end at the same moment.
   report=$(
-    printf '== %-16s %4d s, CPU %4d s, done at %2d:%02d  %d passed, %d failed, %d skipped' \
+    printf '== %-17s %4d s, CPU %4d s, done at %2d:%02d  %d passed, %d failed, %d skipped' \
       "$name" $((SECONDS - start)) "$cpu_seconds" $((SECONDS / 60)) $((SECONDS % 60)) "$p" "$f" "$s"
     ((code == 124 || code == 137)) && printf '  (cut off after %d s)' "$limit"
     echo
+    slowest_tests "$log"
     if ((f > 0)); then
       { failures "$log" | head -30; tail -n 25 "$log"; echo "all of it: $log"; } | sed 's/^/     | /'
-    elif ((s > 0)); then
-      grep -hiE '^skip|\bskipped\b' "$log" | grep -vE '^[0-9]+ passed' | head -5 | sed 's/^/     | /'
     fi
   )
   echo "$report"
@@ -115,11 +117,6 @@ await() {
     end=$((SECONDS + limit_of[$name] + 60))
     until [ -e "$state/$name.result" ] || ((SECONDS > end)); do sleep 0.2; done
   done
-}
-
-# await_output NAME PATTERN: waits until a line in the log of a step matches, or the step has ended.
-await_output() {
-  until grep -qs "$2" "$logs/$1.log" || [ -e "$state/$1.result" ]; do sleep 1; done
 }
 
 # in_background NICENESS NAME...: runs steps one after the other, each once the steps it needs have ended, and returns at once.

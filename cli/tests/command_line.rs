@@ -77,6 +77,7 @@ fn help_and_version_end_with_0() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn help_fits_the_width_of_the_terminal() {
     let help = |path: &[String], flag: &str| {
         let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_capstan"));

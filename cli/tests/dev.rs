@@ -16,6 +16,7 @@ fn text(value: &Value, field: &str) -> String {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_subcommand_answers_with_its_exit_code() {
     let dev = start();
     let status = dev.admin.json(&["status", "--check"]);
@@ -56,6 +57,7 @@ fn every_subcommand_answers_with_its_exit_code() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_change_is_done_once_refused_or_unknown_and_says_which() {
     let dev = start();
     let id = "0123456789abcdef0123456789abcdef";
@@ -101,6 +103,7 @@ fn a_new_cluster_accepts_a_stream_as_soon_as_it_is_ready() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_second_start_on_the_same_dir_is_the_same_cluster() {
     let mut dev = start();
     let pick = |list: Value, fields: &[&str]| -> Vec<Vec<Value>> {
@@ -132,6 +135,7 @@ fn a_second_start_on_the_same_dir_is_the_same_cluster() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn meta_server_that_refuses_its_store_is_reported_and_the_cluster_runs_without_it() {
     let mut dev = start();
     assert_eq!(dev.process.stop(Signal::TERM).code(), Some(0));
@@ -143,6 +147,7 @@ fn meta_server_that_refuses_its_store_is_reported_and_the_cluster_runs_without_i
 }
 
 #[test]
+#[ignore = "slow"]
 fn start_fails_if_a_majority_of_the_meta_servers_refuse_their_stores() {
     let mut dev = start();
     assert_eq!(dev.process.stop(Signal::TERM).code(), Some(0));
@@ -154,6 +159,7 @@ fn start_fails_if_a_majority_of_the_meta_servers_refuse_their_stores() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn killed_node_restarts_and_no_process_outlives_a_killed_cluster() {
     let dev = start();
     let before = dev.serving();

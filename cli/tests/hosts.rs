@@ -2,7 +2,7 @@
 //! a shell script in its own namespaces, so its ports are free and isolated, and all its processes exit with
 //! it.
 
-use capstan_testkit::skip::{require, skip};
+use capstan_testkit::needs;
 use std::process::Command;
 
 /// Setup for every script. `eventually COMMAND` retries for a minute. The host has the address 192.0.2.7 in
@@ -40,17 +40,16 @@ fn in_a_container(script: &str) {
         let said = [output.stdout, output.stderr, logs.expect("sh runs").stdout].concat();
         (output.status.success(), String::from_utf8_lossy(&said).into_owned())
     };
-    if !require(&["timeout", "unshare", "sh", "ip", "redis-cli"]) {
-        return;
-    }
+    needs::programs(&["timeout", "unshare", "sh", "ip", "redis-cli"]);
     if !unshare("ip link set lo up").0 {
-        return skip("needs user namespaces (`unshare -r`)");
+        needs::missing("user namespaces (`unshare -r`)");
     }
     let (passed, said) = unshare(&format!("{PRELUDE}{script}"));
     assert!(passed, "{said}");
 }
 
 #[test]
+#[ignore = "needs redis-cli and user namespaces"]
 fn nodes_bound_to_wildcards_learn_their_address_and_replicate() {
     in_a_container(
         r#"
@@ -70,6 +69,7 @@ for port in 7000 7001 7002; do eventually has_it $port; done
 }
 
 #[test]
+#[ignore = "needs redis-cli and user namespaces"]
 fn node_without_ipv6_or_machine_id_starts_and_restart_proves_its_exit() {
     in_a_container(
         r#"
@@ -92,6 +92,7 @@ eventually is_proved
 }
 
 #[test]
+#[ignore = "needs redis-cli and user namespaces"]
 fn a_node_names_itself_before_it_has_registered() {
     in_a_container(
         r#"
@@ -103,6 +104,7 @@ eventually names_itself
 }
 
 #[test]
+#[ignore = "needs redis-cli and user namespaces"]
 fn as_process_1_the_keeper_reaps_the_worker_of_a_killed_supervisor() {
     in_a_container(
         r#"

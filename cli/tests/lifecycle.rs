@@ -250,6 +250,7 @@ echo "$MEMBERSHIP" >cgroup; mount --bind cgroup /proc/$$/cgroup; mount -t tmpfs 
 exec "$0" "$@""#;
 
 #[test]
+#[ignore = "needs user namespaces"]
 fn threads_follow_the_cpu_limit_of_cgroup_v1_and_v2() {
     let in_a_cgroup = |program: &str, membership: &str, quota: &str| {
         let mut command = Command::new("unshare");
@@ -261,7 +262,7 @@ fn threads_follow_the_cpu_limit_of_cgroup_v1_and_v2() {
     let trial = in_a_cgroup("true", "", "").current_dir(dir.path()).output_in_time();
     let has_cpus = std::thread::available_parallelism().is_ok_and(|cpus| cpus.get() > 1);
     if !has_cpus || !trial.is_ok_and(|output| output.status.success()) {
-        return capstan_testkit::skip::skip("needs `unshare -rm` and two CPUs");
+        capstan_testkit::needs::missing("`unshare -rm` and two CPUs");
     }
     for membership in ["0::/pod/app", "1:cpu,cpuacct:/app"] {
         for (quota, cpus) in [("50000", 1), ("150000", 1), ("200000", 2)] {

@@ -51,6 +51,7 @@ fn a_node_goes_on_when_the_reader_of_its_log_has_gone() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn node_survives_an_unread_log_and_reports_the_lost_lines() {
     let (mut node, mut log) = Node::start();
     // More lines than the pipe and the node's queue can hold.

@@ -152,6 +152,7 @@ fn watch_and_follow_print_changes_until_interrupted() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn meta_leadership_transfers_and_a_moved_server_is_found() {
     let mut servers = Servers::start(3, &[]);
     servers.wait("a quorum", |all| all.json(&["meta", "members"])["quorum"] == true);
@@ -184,6 +185,7 @@ fn meta_leadership_transfers_and_a_moved_server_is_found() {
 
 /// The supervisors keep their PIDs, so a service manager does not notice the restart.
 #[test]
+#[ignore = "slow"]
 fn rolling_restart_restarts_every_process_and_keeps_the_data() {
     let mut servers = Servers::start(3, &["127.0.0.1", "127.0.0.1", "127.0.0.1", "127.0.0.1"]);
     servers.wait("all have registered", |all| addresses(all).len() == 4);

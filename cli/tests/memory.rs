@@ -46,9 +46,10 @@ fn heap_bytes(node: &Server) -> u64 {
 }
 
 #[test]
+#[ignore = "needs transparent huge pages"]
 fn only_a_large_heap_gets_huge_pages() {
     if status(std::process::id(), "THP_enabled") == 0 {
-        return capstan_testkit::skip::skip("needs transparent huge pages");
+        capstan_testkit::needs::missing("transparent huge pages");
     }
     let node = capstan_node(&[]).expect("a node");
     assert_eq!(status(node.pid(), "THP_enabled"), 0);
@@ -63,9 +64,10 @@ fn only_a_large_heap_gets_huge_pages() {
 }
 
 #[test]
+#[ignore = "needs transparent huge pages"]
 fn large_heap_gets_no_huge_pages_if_the_environment_forbids_them() {
     if status(std::process::id(), "THP_enabled") == 0 {
-        return capstan_testkit::skip::skip("needs transparent huge pages");
+        capstan_testkit::needs::missing("transparent huge pages");
     }
     let binary = capstan_binary().expect("the capstan binary").display().to_string();
     let forbidden = Server::start(Path::new("/usr/bin/env"), |port, _| {
@@ -80,6 +82,7 @@ fn large_heap_gets_no_huge_pages_if_the_environment_forbids_them() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn memory_comes_back_after_most_keys_are_deleted_once_activedefrag_is_on() {
     let node = capstan_node(&["--activedefrag", "no"]).expect("a node");
     for_each_key(&node, FILL);

@@ -117,6 +117,7 @@ impl Watched {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_refusal_is_named_first_by_status_top_and_the_console() {
     let mut cluster = Watched::start();
     cluster.runs_out_of_memory();

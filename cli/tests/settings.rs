@@ -59,6 +59,7 @@ fn tell(port: u16, command: &str) -> String {
 }
 
 #[test]
+#[ignore = "slow"]
 fn cluster_wide_setting_in_a_file_is_only_the_initial_value() {
     const NAME: &str = "min-replicas-to-write";
     let (mut servers, [a, b]) = (Servers::new(), [(); 2].map(|()| free_port().expect("a port")));
@@ -114,6 +115,7 @@ fn new_cluster_accepts_every_setting_and_flags_typos_and_no_ops() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn primary_logs_once_when_it_stops_and_resumes_serving() {
     let (mut servers, port) = (Servers::new(), free_port().expect("a port"));
     servers.start_meta();

@@ -45,10 +45,10 @@ fn generation(store: &dyn Store) -> u64 {
     generation
 }
 
-/// The entry point of the child process. It does nothing when run as an ordinary test.
 #[test]
-fn writer() {
-    let Some(dir) = std::env::var_os(DIR_VAR) else { return };
+#[ignore = "the entry point of a child process"]
+fn child_process_writer() {
+    let dir = std::env::var_os(DIR_VAR).expect("this is not a test: the test below starts it");
     let store = open(Path::new(&dir));
     let mut generation = generation(&*store);
     let mut said = std::io::stdout().lock();
@@ -68,7 +68,7 @@ fn what_was_durable_survives_kill_9() {
     let mut steps = 0;
     for kill in 0..kills {
         let mut child = Command::new(std::env::current_exe().expect("this test"))
-            .args(["--exact", "writer", "--nocapture", "--test-threads=1"])
+            .args(["--exact", "child_process_writer", "--ignored", "--nocapture", "--test-threads=1"])
             .env(DIR_VAR, dir.path())
             .stdout(Stdio::piped())
             .spawn()

@@ -6,7 +6,7 @@ FROM rust:1.95-bookworm AS build
 ARG PROFILE=dist
 WORKDIR /src
 COPY . .
-RUN cargo build --locked --profile "$PROFILE" --bin capstan && install --strip "target/$PROFILE/capstan" /capstan
+RUN cargo build --locked --profile "$PROFILE" -p capstan && install --strip "target/$PROFILE/capstan" /capstan
 
 FROM debian:bookworm-slim
 COPY --from=build /capstan /usr/local/bin/capstan

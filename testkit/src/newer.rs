@@ -1,6 +1,6 @@
 //! Locates the binaries of Redis 8.8 and Valkey 9.1, which `.ci/setup` installs under `target/newer`.
 
-use crate::skip::skip;
+use crate::needs;
 use std::path::{Path, PathBuf};
 
 /// A server that is newer than Debian's, with its tools.
@@ -13,15 +13,14 @@ pub enum Newer {
 }
 
 impl Newer {
-    /// Returns the path of its `server` or `cli`. If that is missing, reports that the test is skipped.
+    /// Returns the path of its `server` or `cli`. If that is missing, fails the test.
     #[must_use]
     #[track_caller]
-    pub fn program(self, kind: &str) -> Option<PathBuf> {
-        let program = self.installed(kind);
-        if program.is_none() {
+    pub fn program(self, kind: &str) -> PathBuf {
+        let Some(program) = self.installed(kind) else {
             let (name, variable) = self.name_and_variable();
-            skip(&format!("needs a recent {name}-{kind}: run .ci/setup with micromamba, or set {variable}"));
-        }
+            needs::missing(&format!("a recent {name}-{kind}, from .ci/setup or in the directory {variable}"))
+        };
         program
     }
 

@@ -48,6 +48,7 @@ fn admin(cluster: &DevCluster, args: &[&str], code: i32) -> String {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_library_is_in_force_everywhere_and_survives_a_backup_and_a_restart() {
     let mut cluster = DevCluster::start(Shape { shards: 2, replicas: 1, meta: 1 }, &[]).expect("a cluster");
     let (all, (primaries, replicas)) = (cluster.nodes(), roles(&cluster));
@@ -85,6 +86,7 @@ fn a_library_is_in_force_everywhere_and_survives_a_backup_and_a_restart() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn scripts_reach_the_target_of_a_move_and_survive_failovers() {
     let cluster = DevCluster::start(Shape { shards: 2, replicas: 1, meta: 1 }, &[]).expect("a cluster");
     let (all, (primaries, _), key) = (cluster.nodes(), roles(&cluster), key_in(0));
@@ -122,6 +124,7 @@ fn scripts_reach_the_target_of_a_move_and_survive_failovers() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn imported_libraries_join_those_of_the_cluster_and_replace_none() {
     let mut cluster = DevCluster::start(Shape { shards: 1, replicas: 0, meta: 1 }, &[]).expect("a cluster");
     let at = cluster.nodes()[0];
@@ -141,6 +144,7 @@ fn imported_libraries_join_those_of_the_cluster_and_replace_none() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_member_without_a_log_offers_the_libraries_of_another_servers_dump_once() {
     let mut fleet = start_meta_group();
     let other = capstan_node_in(&fleet.path("other"), &[]).expect("a node");
@@ -173,8 +177,9 @@ fn a_member_without_a_log_offers_the_libraries_of_another_servers_dump_once() {
 }
 
 #[test]
+#[ignore = "needs redis-cli"]
 fn a_spare_node_changes_no_library_and_gets_all_when_redis_cli_adds_it() {
-    let Some(cli) = RedisCli::found() else { return };
+    let cli = RedisCli::found();
     let mut fleet = start_meta_group();
     let nodes = add_nodes(&mut fleet, 2);
     let (member, spare) = (nodes[0], nodes[1]);

@@ -15,6 +15,7 @@ fn shows(at: SocketAddr, facts: &[&str]) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn meet_keeps_each_nodes_slots_and_a_forgotten_node_keeps_its_id() {
     let mut fleet = start_meta_group();
     let nodes = add_nodes(&mut fleet, 3);

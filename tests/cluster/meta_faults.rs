@@ -159,12 +159,14 @@ fn leaders_are_lost(take_away: fn(&mut Fleet, u64), bring_back: fn(&mut Fleet, u
 }
 
 #[test]
+#[ignore = "slow"]
 fn leaders_are_killed_under_a_stream_of_commands() {
     leaders_are_lost(Fleet::kill_meta, Fleet::restart_meta);
 }
 
 /// A frozen leader accepts commands but does not answer. When it resumes, it may still try to commit them.
 #[test]
+#[ignore = "slow"]
 fn leaders_are_frozen_under_a_stream_of_commands() {
     leaders_are_lost(Fleet::pause_meta, Fleet::resume_meta);
 }
@@ -172,6 +174,7 @@ fn leaders_are_frozen_under_a_stream_of_commands() {
 /// A command that was in the leader's log when it lost its quorum is committed if, and only if, that server
 /// leads again.
 #[test]
+#[ignore = "slow"]
 fn lost_quorum_exits_with_3_and_the_outcome_is_resolved_later() {
     let mut group = start_meta_group();
     let operator = Operator::of(&group);
@@ -210,6 +213,7 @@ fn lost_quorum_exits_with_3_and_the_outcome_is_resolved_later() {
 /// A restarted server has stale state until it catches up. A history requested right after an acknowledgement
 /// must not be read from that state.
 #[test]
+#[ignore = "slow"]
 fn history_includes_acknowledged_changes_after_a_server_restart() {
     let mut group = start_meta_group();
     let operator = Operator::of(&group);
@@ -233,6 +237,7 @@ fn history_includes_acknowledged_changes_after_a_server_restart() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn meta_group_recovers_after_two_of_three_servers_are_killed() {
     let mut group = start_meta_group();
     let operator = Operator::of(&group);
@@ -251,6 +256,7 @@ fn meta_group_recovers_after_two_of_three_servers_are_killed() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_member_that_lost_its_dir_is_replaced_and_one_is_added_and_removed() {
     let mut group = start_meta_group();
     let stream = Stream::start(&Operator::of(&group));
@@ -289,6 +295,7 @@ fn a_member_that_lost_its_dir_is_replaced_and_one_is_added_and_removed() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_whole_group_is_restarted_in_order_and_by_kill_9() {
     let mut group = start_meta_group();
     let operator = Operator::of(&group);
@@ -307,6 +314,7 @@ fn the_whole_group_is_restarted_in_order_and_by_kill_9() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_second_process_on_the_same_dir_is_refused() {
     let (group, port) = (start_meta_group(), free_port().expect("a free port"));
     let mut second = capstan(&["meta", "--port", &port.to_string(), "--dir"]);

@@ -2,7 +2,7 @@
 
 use capstan_tests::deadline::WaitInTime;
 use capstan_tests::fleet::Fleet;
-use capstan_tests::skip;
+use capstan_tests::needs;
 use capstan_tests::wire::tell;
 use std::fs::File;
 use std::io::Write;
@@ -27,10 +27,9 @@ pub(crate) struct RedisCli {
 }
 
 impl RedisCli {
-    /// Returns `None`, and reports the skip, if redis-cli is not installed.
-    pub(crate) fn found() -> Option<Self> {
-        let program = skip::program("redis-cli")?;
-        Some(Self::at(program))
+    /// Returns the redis-cli on the PATH.
+    pub(crate) fn found() -> Self {
+        Self::at(needs::program("redis-cli"))
     }
 
     /// This build of it, or of valkey-cli.

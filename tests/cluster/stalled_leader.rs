@@ -55,6 +55,7 @@ fn first_stall_ms(fleet: &Fleet, meta: u64) -> Option<u64> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn stalled_leader_hands_over_within_the_failure_timeout_and_failovers_work_again() {
     let mut fleet = fleet();
     fleet.start_meta_group(&[(); 3].map(|()| free_port().expect("a free port")));
@@ -78,6 +79,7 @@ fn stalled_leader_hands_over_within_the_failure_timeout_and_failovers_work_again
 }
 
 #[test]
+#[ignore = "slow"]
 fn stalled_single_server_is_unready_and_named_by_check_until_a_restart_of_its_controller_helps() {
     let (mut fleet, metrics_port) = (fleet(), free_port().expect("a free port"));
     let flags = ["--id", "1", "--metrics-port", &metrics_port.to_string()];

@@ -52,6 +52,7 @@ fn all(writers: &Writers, what: &str, so: impl Fn(&Seen) -> bool) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn clients_notice_nothing_while_the_leader_of_the_meta_group_is_killed_and_while_it_hangs() {
     let (cluster, operator) = cluster();
     let writers = Writers::start(&cluster.nodes());
@@ -83,6 +84,7 @@ fn clients_notice_nothing_while_the_leader_of_the_meta_group_is_killed_and_while
 }
 
 #[test]
+#[ignore = "slow"]
 fn without_a_quorum_clients_are_served_to_the_end_of_the_leases_and_again_when_it_is_back() {
     let (cluster, operator) = cluster();
     cluster.admin.json(&["settings", "set", "cluster-node-timeout", &TTL.as_millis().to_string()]);

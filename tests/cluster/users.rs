@@ -55,6 +55,7 @@ impl Drop for Stop<'_> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn no_node_executes_a_forbidden_command_after_setuser_has_answered() {
     const FORBIDDEN: [&str; 4] = ["GET {a}", "SET {b} 1", "PUBLISH c m", "ECHO keyless"];
     let rounds = std::env::var("CAPSTAN_ACL_ROUNDS").map_or(20, |text| text.parse().expect("a number"));
@@ -161,6 +162,7 @@ fn plant_tokens(cluster: &DevCluster, password_hash: &str) -> (Vec<String>, Stri
 }
 
 #[test]
+#[ignore = "slow"]
 fn passwords_and_tokens_never_leak_and_backups_include_users() {
     let cluster = DevCluster::start(Shape { shards: 1, replicas: 1, meta: 1 }, &[]).expect("a cluster");
     let [port, other] = [0, 1].map(|at| cluster.nodes()[at].port());
@@ -221,6 +223,7 @@ fn passwords_and_tokens_never_leak_and_backups_include_users() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn stale_file_or_restart_with_no_meta_group_grants_no_access() {
     let mut fleet = Fleet::with_secret();
     let [meta, port, new] = [(); 3].map(|()| free_port().expect("a free port"));
@@ -255,6 +258,7 @@ fn stale_file_or_restart_with_no_meta_group_grants_no_access() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_cluster_whose_default_user_may_do_nothing_is_ready_after_a_restart() {
     let mut cluster = DevCluster::start(Shape { shards: 1, replicas: 0, meta: 1 }, &[]).expect("a cluster");
     let port = cluster.nodes()[0].port();
@@ -283,6 +287,7 @@ fn set_user(talk: &mut Talk, rules: &str) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn missing_users_file_refuses_clients_until_the_meta_group_answers() {
     let mut fleet = Fleet::with_secret();
     let (mut node, port) = one_node(&mut fleet, "meta");
@@ -307,6 +312,7 @@ fn missing_users_file_refuses_clients_until_the_meta_group_answers() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_new_node_drops_the_users_that_another_cluster_left_in_its_directory() {
     let mut fleet = Fleet::with_secret();
     let mut client = Talk::to(one_node(&mut fleet, "old-meta").1);

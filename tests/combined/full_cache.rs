@@ -39,6 +39,7 @@ fn backed_up_cache() -> (Site, String) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_restore_is_refused_or_keeps_every_key_and_warns_of_an_excess() {
     let (site, backup) = backed_up_cache();
     let restore = format!("backup restore {backup} --replace --yes");

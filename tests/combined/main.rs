@@ -11,7 +11,7 @@ mod model;
 mod site;
 mod steps;
 
-use capstan_tests::skip;
+use capstan_tests::needs;
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
 use rand::seq::SliceRandom;
@@ -41,7 +41,7 @@ fn seeds() -> RangeInclusive<u64> {
 
 /// Runs each of `steps` once for every seed, in a random order and with random writes between them.
 fn run_seeds(steps: &[Step], start: impl Fn(&str, u64) -> Site) {
-    let Some(redis) = skip::program("redis-server") else { return };
+    let redis = needs::program("redis-server");
     for seed in seeds() {
         let policy = POLICIES[seed as usize % POLICIES.len()];
         println!("seed {seed} ({policy}); replay with CAPSTAN_SEED={seed}");
@@ -60,6 +60,7 @@ fn run_seeds(steps: &[Step], start: impl Fn(&str, u64) -> Site) {
 }
 
 #[test]
+#[ignore = "needs Redis"]
 fn nearly_full_cluster_keeps_every_key_through_all_steps() {
     let steps = [
         Step::RestoreOverData,
@@ -75,6 +76,7 @@ fn nearly_full_cluster_keeps_every_key_through_all_steps() {
 }
 
 #[test]
+#[ignore = "needs Redis"]
 fn nearly_full_standalone_node_keeps_every_database_through_all_steps() {
     let steps = [Step::Import, Step::Import, Step::Import, Step::Restart, Step::SwapDatabases];
     let appendonly = |seed: u64| if (seed + seed / 8).is_multiple_of(2) { "yes" } else { "no" };

@@ -92,18 +92,21 @@ fn run_seeded(pair: &Pair, is_exact: bool) {
 }
 
 #[test]
+#[ignore = "needs Redis"]
 fn seeded_rules_decide_as_in_redis() {
-    let Some(pair) = Pair::start(&[]) else { return };
+    let pair = Pair::start(&[]);
     run_seeded(&pair, false);
 }
 
 #[test]
+#[ignore = "needs Redis"]
 fn seeded_rules_are_shown_and_answered_as_in_redis_8() {
-    let Some(program) = Newer::Redis.program("server") else { return };
+    let program = Newer::Redis.program("server");
     run_seeded(&Pair::beside(&program, &[]), true);
 }
 
 #[test]
+#[ignore = "needs Redis"]
 fn logins_transactions_scripts_and_blocked_commands_answer_as_in_redis_8() {
     const LINES: &str = "0 ACL SETUSER u on >p ~a* &a* +@all -set;1 AUTH u wrong;1 AUTH nobody p;1 AUTH p;1 AUTH u p;\
         1 ACL WHOAMI;1 MULTI;1 GET b;1 EXEC;1 MULTI;1 GET a;1 INCR a;1 PUBLISH a m;0 ACL SETUSER u -get resetchannels;1 EXEC;\
@@ -116,7 +119,7 @@ fn logins_transactions_scripts_and_blocked_commands_answer_as_in_redis_8() {
         0 ACL SETUSER default on;0 ACL GENPASS 0;0 ACL GENPASS 1 2;0 ACL CAT nope;0 ACL LOG x;0 ACL LOG 0;0 ACL SAVE;0 ACL LOAD;\
         0 ACL DRYRUN nobody GET a;0 ACL DRYRUN default nope;0 ACL DRYRUN default GET;0 CONFIG SET acl-pubsub-default allchannels;\
         0 ACL SETUSER v on nopass ~* +@all (+get);0 ACL GETUSER v;1 AUTH v x";
-    let Some(program) = Newer::Redis.program("server") else { return };
+    let program = Newer::Redis.program("server");
     let pair = Pair::beside(&program, &[]);
     let mut both = [pair.connect(Protocol::Resp2), pair.connect(Protocol::Resp2)];
     for line in LINES.split(';') {

@@ -93,10 +93,10 @@ fn run(servers: [&Server; 2], protocol: &str, steps: u64) {
     }
 }
 
-fn started(settings: &[&str]) -> Option<(Server, Server)> {
+fn started(settings: &[&str]) -> (Server, Server) {
     let redis =
-        redis_server(&Newer::Redis.program("server")?, &[&DEBUGGING, settings].concat()).expect("it starts");
-    Some((redis, capstan_node(&DEBUGGING).expect("it starts")))
+        redis_server(&Newer::Redis.program("server"), &[&DEBUGGING, settings].concat()).expect("it starts");
+    (redis, capstan_node(&DEBUGGING).expect("it starts"))
 }
 
 fn content(server: &Server) -> String {
@@ -105,16 +105,18 @@ fn content(server: &Server) -> String {
 }
 
 #[test]
+#[ignore = "needs Redis"]
 fn random_array_commands_answer_as_in_redis() {
     for protocol in ["2", "3"] {
-        let Some((redis, node)) = started(&[]) else { return };
+        let (redis, node) = started(&[]);
         run([&redis, &node], protocol, 3000);
     }
 }
 
 #[test]
+#[ignore = "needs Redis"]
 fn array_commands_raise_the_events_of_redis() {
-    let Some((redis, node)) = started(&[]) else { return };
+    let (redis, node) = started(&[]);
     let [theirs, ours] = [redis, node].map(|server| {
         let mut subscriber = server.connect().expect("it accepts");
         subscriber.ask(&["PSUBSCRIBE", "__key*"]).expect("a confirmation");
@@ -130,9 +132,10 @@ fn array_commands_raise_the_events_of_redis() {
 }
 
 #[test]
+#[ignore = "needs Redis"]
 fn arrays_travel_in_payloads_and_files_in_both_directions() {
     let logging = ["--appendonly", "yes", "--appendfsync", "no", "--auto-aof-rewrite-percentage", "0"];
-    let Some((redis, node)) = started(&logging) else { return };
+    let (redis, node) = started(&logging);
     run([&redis, &node], "2", 600);
     let values: String = (0..3000).map(|n| format!(" {}", f64::from(n * 37 % 1999 - 900) / 100.0)).collect();
     // Redis stores a quarter of these as doubles, some of which lie halfway between two shortest texts.
@@ -151,7 +154,7 @@ fn arrays_travel_in_payloads_and_files_in_both_directions() {
         let loaded = capstan_node_in(dir.path(), &DEBUGGING).expect(name);
         assert!(content(&loaded) == wanted, "{name}");
         assert_eq!(ask(loaded.address(), "SAVE"), "+OK");
-        let (back, _) = started(&["--dir", &dir.path().display().to_string()]).expect("Redis is there");
+        let (back, _) = started(&["--dir", &dir.path().display().to_string()]);
         assert!(content(&back) == wanted, "{name}, and back");
     }
     for (from, to) in [(&redis, &node), (&node, &redis)] {

@@ -96,8 +96,9 @@ const SINCE_7_2: &str = "7.2 says so";
 const NEVER_SHOWN: &str = "no_async_loading";
 
 #[test]
+#[ignore = "needs Redis"]
 fn commands_are_described_with_the_facts_of_redis() {
-    let Some(pair) = Pair::start(&[]) else { return };
+    let pair = Pair::start(&[]);
     let mut both = pair.connect(Protocol::Resp3);
     let (mut redis, mut capstan) = (Facts::new(), Facts::new());
     let (theirs, ours) = ask(&mut both, &["COMMAND"]);
@@ -123,8 +124,9 @@ fn commands_are_described_with_the_facts_of_redis() {
 }
 
 #[test]
+#[ignore = "needs Redis"]
 fn command_keys_and_their_flags_match_redis() {
-    let Some(pair) = Pair::start(&[]) else { return };
+    let pair = Pair::start(&[]);
     let mut both = pair.connect(Protocol::Resp3);
     for line in [
         "COPY a b",

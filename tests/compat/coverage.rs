@@ -19,11 +19,9 @@ fn listed(state: &str) -> BTreeSet<String> {
 }
 
 #[test]
+#[ignore = "needs Redis and Valkey"]
 fn the_list_of_missing_commands_is_complete_and_true() {
-    let (Some(redis), Some(valkey)) = (Newer::Redis.program("server"), Newer::Valkey.program("server"))
-    else {
-        return;
-    };
+    let (redis, valkey) = (Newer::Redis.program("server"), Newer::Valkey.program("server"));
     let theirs: BTreeSet<String> = [redis, valkey]
         .iter()
         .flat_map(|program| commands(&redis_server(program, &[]).expect("it starts")))

@@ -198,6 +198,7 @@ fn of_cluster_state() -> Vec<String> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn each_start_on_a_damaged_dir_ends_as_documented() {
     let top = tempfile::tempdir().expect("a directory");
     prepare(top.path());

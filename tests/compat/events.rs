@@ -101,12 +101,13 @@ fn number(name: &str) -> Option<u64> {
 }
 
 #[test]
+#[ignore = "needs Redis"]
 fn random_commands_raise_the_events_and_invalidations_of_redis() {
-    let Some(pair) = Pair::start(&[]) else { return };
+    let pair = Pair::start(&[]);
     let seed = number("COMPAT_SEED").unwrap_or_else(|| RealRandom.u64());
     let steps = number("COMPAT_STEPS").unwrap_or(STEPS);
     println!(
-        "replay: COMPAT_SEED={seed} COMPAT_STEPS={steps} cargo test -p capstan-tests --test compat events::random"
+        "replay: COMPAT_SEED={seed} COMPAT_STEPS={steps} cargo test --test compat events::random -- --include-ignored"
     );
     let mut rng = SmallRng::seed_from_u64(seed);
     let [mut redis, mut capstan] = Side::both(&pair);
@@ -128,8 +129,9 @@ fn random_commands_raise_the_events_and_invalidations_of_redis() {
 }
 
 #[test]
+#[ignore = "needs Redis"]
 fn scripts_dumps_and_random_pops_raise_the_events_of_redis() {
-    let Some(pair) = Pair::start(&[]) else { return };
+    let pair = Pair::start(&[]);
     let [mut redis, mut capstan] = Side::both(&pair);
     for (actor, lines) in [
         (0, "EVAL return(redis.call('GET',KEYS[1])) 1 a;EVAL_RO return(redis.call('GET','b')) 1 b"),
@@ -176,8 +178,9 @@ fn scripts_dumps_and_random_pops_raise_the_events_of_redis() {
 }
 
 #[test]
+#[ignore = "needs Redis"]
 fn served_clients_raise_their_events_after_those_of_the_transaction() {
-    let Some(pair) = Pair::start(&[]) else { return };
+    let pair = Pair::start(&[]);
     let [mut redis, mut capstan] = Side::both(&pair);
     for (waits, pushes) in [
         ("BLPOP l 0", "MULTI;RPUSH l a b;SET other 1;EXEC"),
@@ -202,8 +205,9 @@ fn served_clients_raise_their_events_after_those_of_the_transaction() {
 }
 
 #[test]
+#[ignore = "needs Redis"]
 fn expiry_and_eviction_raise_events_and_invalidate() {
-    let Some(pair) = Pair::start(&[]) else { return };
+    let pair = Pair::start(&[]);
     for mut side in Side::both(&pair) {
         let mut all =
             side.step(1, &parse("CONFIG SET notify-keyspace-events Exe;MULTI;SET k v PX 30;GET k;EXEC"));

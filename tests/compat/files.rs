@@ -2,8 +2,8 @@
 
 use crate::pair::{Pair, Protocol};
 use capstan_tests::deadline::OutputInTime;
+use capstan_tests::needs;
 use capstan_tests::process::redis_server;
-use capstan_tests::skip;
 use std::process::Command;
 
 /// Data of every type, small and large, with and without expiry.
@@ -45,8 +45,9 @@ fn payload(reply: &[u8]) -> &[u8] {
 }
 
 #[test]
+#[ignore = "needs Redis"]
 fn each_server_restores_what_the_other_has_dumped() {
-    let Some(pair) = Pair::start(&["--enable-debug-command", "yes"]) else { return };
+    let pair = Pair::start(&["--enable-debug-command", "yes"]);
     let keys = fill(&pair);
     let (mut redis, mut capstan) = pair.apart();
     for key in &keys {
@@ -79,11 +80,10 @@ fn each_server_restores_what_the_other_has_dumped() {
 }
 
 #[test]
+#[ignore = "needs Redis"]
 fn redis_starts_with_the_file_that_redis_cli_has_fetched_from_us() {
-    let Some(pair) = Pair::start(&["--enable-debug-command", "yes"]) else { return };
-    let (Some(cli), Some(program)) = (skip::program("redis-cli"), skip::program("redis-server")) else {
-        return;
-    };
+    let pair = Pair::start(&["--enable-debug-command", "yes"]);
+    let (cli, program) = (needs::program("redis-cli"), needs::program("redis-server"));
     let keys = fill(&pair);
     let dir = tempfile::tempdir().expect("a directory");
     let file = dir.path().join("backup.rdb");

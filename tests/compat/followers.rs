@@ -3,7 +3,7 @@
 use capstan_tests::process::{Process, Server, capstan, capstan_node, pause, redis_server, signal};
 use capstan_tests::wait::until;
 use capstan_tests::wire::{Wire, info_field, tell};
-use capstan_tests::{admin, skip};
+use capstan_tests::{admin, needs};
 use rustix::process::Signal;
 use std::io::{BufRead, BufReader, Read};
 use std::net::TcpStream;
@@ -27,9 +27,9 @@ fn run(wire: &mut Wire, script: &str) {
 }
 
 /// Starts Debian's Redis as a replica of `primary`.
-fn replica_of(primary: &Server) -> Option<Server> {
+fn replica_of(primary: &Server) -> Server {
     let flags = ["--replicaof", "127.0.0.1", &primary.address().port().to_string()];
-    Some(redis_server(&skip::program("redis-server")?, &flags).expect("it starts"))
+    redis_server(&needs::program("redis-server"), &flags).expect("it starts")
 }
 
 #[track_caller]
@@ -115,8 +115,9 @@ fn connection_ends_after_the_file_if_the_client_wants_no_changes() {
 }
 
 #[test]
+#[ignore = "needs redis-cli"]
 fn redis_cli_prints_the_changes() {
-    let Some(program) = skip::program("redis-cli") else { return };
+    let program = needs::program("redis-cli");
     let node = node();
     let mut command = Command::new(program);
     command.args(["-p", &node.address().port().to_string(), "--replica"]);
@@ -128,6 +129,7 @@ fn redis_cli_prints_the_changes() {
 }
 
 #[test]
+#[ignore = "needs Redis"]
 fn flushes_and_swaps_do_not_restart_a_full_sync() {
     let node = node();
     let mut writer = node.connect().expect("it listens");
@@ -135,7 +137,7 @@ fn flushes_and_swaps_do_not_restart_a_full_sync() {
         let fill = format!("for i = 1, 5000 do redis.call('SET', 'key' .. i, string.rep({db}, 500)) end");
         run(&mut writer, &format!("SELECT {db}; EVAL \"{fill}\" 0"));
     }
-    let Some(follower) = replica_of(&node) else { return };
+    let follower = replica_of(&node);
     let mut round = 0;
     while round < 100 || replication_field(&follower, "master_link_status") != "up" {
         round += 1;
@@ -147,6 +149,7 @@ fn flushes_and_swaps_do_not_restart_a_full_sync() {
 }
 
 #[test]
+#[ignore = "needs Redis"]
 fn commands_for_many_elements_name_a_long_key_only_a_few_times() {
     let node = node();
     let (mut writer, key) = (node.connect().expect("it listens"), "k".repeat(20_000));
@@ -154,7 +157,7 @@ fn commands_for_many_elements_name_a_long_key_only_a_few_times() {
     let twice = numbers.split(' ').map(|number| format!("{number} {number} ")).collect::<String>();
     run(&mut writer, &format!("RPUSH list {}; SADD set {numbers}", "a b ".repeat(500)));
     run(&mut writer, &format!("HSET hash {twice}; ZADD zset {twice}; EXPIRE zset 9000"));
-    let Some(follower) = replica_of(&node) else { return };
+    let follower = replica_of(&node);
     until("the follower is online", || replication_field(&follower, "master_link_status") == "up");
     assert_equal_once_caught_up(&node, &follower);
     let sent = || {
@@ -180,9 +183,10 @@ fn follower_that_has_not_loaded_its_file_does_not_look_caught_up() {
 }
 
 #[test]
+#[ignore = "needs Redis"]
 fn stopping_node_waits_until_its_follower_has_every_write() {
     let mut primary = node();
-    let Some(follower) = replica_of(&primary) else { return };
+    let follower = replica_of(&primary);
     assert_equal_once_caught_up(&primary, &follower);
     let mut writer = primary.connect().expect("it listens");
     pause(follower.pid());

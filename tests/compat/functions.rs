@@ -1,8 +1,8 @@
 //! Tests that function libraries move between Redis and Capstan in payloads and files, and survive a restart.
 
 use crate::pair::{Pair, Protocol};
+use capstan_tests::needs;
 use capstan_tests::process::{Server, capstan_node_in, redis_server, signal};
-use capstan_tests::skip;
 use capstan_tests::wait::until;
 use capstan_tests::wire::Wire;
 use rustix::process::Signal;
@@ -40,8 +40,9 @@ fn crash(mut server: Server) {
 }
 
 #[test]
+#[ignore = "needs Redis"]
 fn payloads_of_either_server_are_restored_alike_under_every_policy() {
-    let Some(pair) = Pair::start(&[]) else { return };
+    let pair = Pair::start(&[]);
     let (mut both, (mut redis, mut capstan)) = (pair.connect(Protocol::Resp2), pair.apart());
     let long = source("b", "g", 2) + &"\n-- compressible".repeat(50);
     both.ask(&["FUNCTION", "LOAD", &source("a", "f", 1)]);
@@ -126,10 +127,9 @@ fn libraries_that_an_older_dump_replaces_are_kept_in_a_file() {
 }
 
 #[test]
+#[ignore = "needs Redis"]
 fn libraries_come_from_the_files_of_redis_and_go_back_in_a_dump() {
-    let Some(program) = skip::program("redis-server") else {
-        return;
-    };
+    let program = needs::program("redis-server");
     for appendonly in ["no", "yes"] {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().display().to_string();

@@ -120,12 +120,11 @@ fn fill(pattern: &str, rng: &mut SmallRng, words: &mut Vec<Vec<u8>>) {
     }
 }
 
-fn run(pair: Option<Pair>, patterns: &[&str]) {
-    let Some(pair) = pair else { return };
+fn run(pair: Pair, patterns: &[&str]) {
     let number = |name: &str| std::env::var(name).ok().and_then(|text| text.parse::<u64>().ok());
     let (seed, steps) = (number("COMPAT_SEED").unwrap_or(1), number("COMPAT_STEPS").unwrap_or(STEPS));
     println!(
-        "replay: COMPAT_SEED={seed} COMPAT_STEPS={steps} cargo test -p capstan-tests --test compat generated"
+        "replay: COMPAT_SEED={seed} COMPAT_STEPS={steps} cargo test --test compat generated -- --include-ignored"
     );
     let mut rng = SmallRng::seed_from_u64(seed);
     for protocol in [Protocol::Resp2, Protocol::Resp3] {
@@ -148,26 +147,30 @@ fn run(pair: Option<Pair>, patterns: &[&str]) {
     }
 }
 
-fn beside(newer: Newer) -> Option<Pair> {
-    newer.program("server").map(|program| Pair::beside(&program, &[]))
+fn beside(newer: Newer) -> Pair {
+    Pair::beside(&newer.program("server"), &[])
 }
 
 #[test]
+#[ignore = "needs Redis"]
 fn hyperloglogs_have_the_bytes_and_counts_of_redis() {
     run(Pair::start(&[]), HYPERLOGLOG);
 }
 
 #[test]
+#[ignore = "needs Redis"]
 fn geo_searches_have_the_digits_and_order_of_redis() {
     run(Pair::start(&[]), GEO);
 }
 
 #[test]
+#[ignore = "needs Valkey"]
 fn polygons_and_delifeq_answer_as_in_valkey() {
     run(beside(Newer::Valkey), POLYGONS);
 }
 
 #[test]
+#[ignore = "needs Redis"]
 fn conditional_string_commands_answer_as_in_redis_8() {
     run(beside(Newer::Redis), STRINGS);
 }

@@ -17,8 +17,9 @@ fn without_times(reply: &str) -> String {
 }
 
 #[test]
+#[ignore = "needs Redis"]
 fn hotkeys_answers_as_in_redis() {
-    let Some(program) = Newer::Redis.program("server") else { return };
+    let program = Newer::Redis.program("server");
     let servers = [redis_server(&program, &[]), capstan_node(&[])].map(|server| server.expect("it starts"));
     let malformed = ["", "COUNT 1", "METRICS 0 x", "METRICS 2 CPU", "METRICS 2 CPU CPU", "METRICS 1 x"];
     let options = ["COUNT 0", "COUNT 65", "COUNT", "DURATION 0", "SAMPLE 0", "SLOTS 1 1", "x 1"];

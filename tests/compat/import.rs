@@ -6,9 +6,9 @@ use crate::pair::Pair;
 use capstan_tests::admin::run;
 use capstan_tests::deadline::OutputInTime;
 use capstan_tests::dev::{DevCluster, Shape};
+use capstan_tests::needs;
 use capstan_tests::newer::Newer;
 use capstan_tests::process::{capstan, redis_server};
-use capstan_tests::skip;
 use capstan_tests::talk::Routed;
 use capstan_tests::wire::{Wire, number};
 use std::path::Path;
@@ -34,11 +34,10 @@ fn digests(wire: &mut Wire, keys: &[String]) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "needs Redis"]
 fn redis_cli_imports_a_redis_into_a_cluster_and_backs_the_cluster_up() {
-    let Some(pair) = Pair::start(&["--enable-debug-command", "yes"]) else { return };
-    let (Some(cli), Some(program)) = (skip::program("redis-cli"), skip::program("redis-server")) else {
-        return;
-    };
+    let pair = Pair::start(&["--enable-debug-command", "yes"]);
+    let (cli, program) = (needs::program("redis-cli"), needs::program("redis-server"));
     let keys = fill(&pair);
     let (mut source, _) = pair.apart();
     let wanted = digests(&mut source, &keys);
@@ -70,10 +69,9 @@ fn redis_cli_imports_a_redis_into_a_cluster_and_backs_the_cluster_up() {
 }
 
 #[test]
+#[ignore = "needs Redis"]
 fn redis_cli_imports_every_type_with_consumer_groups_and_pending_entries() {
-    let Some((program, cli)) = Newer::Redis.program("server").zip(Newer::Redis.program("cli")) else {
-        return;
-    };
+    let (program, cli) = (Newer::Redis.program("server"), Newer::Redis.program("cli"));
     let source = redis_server(&program, &[]).expect("Redis 8");
     capstan_tests::source::fill(&[source.address()], 100).expect("keys");
     let target = DevCluster::start(Shape { shards: 2, replicas: 0, meta: 1 }, &[]).expect("a cluster");

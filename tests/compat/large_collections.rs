@@ -89,10 +89,11 @@ fn compare(both: &mut Both, commands: &[Vec<Vec<u8>>]) {
 }
 
 #[test]
+#[ignore = "needs Redis"]
 fn large_collections_answer_as_in_redis_while_they_grow_and_shrink() {
-    let Some(program) = Newer::Redis.program("server") else { return };
+    let program = Newer::Redis.program("server");
     let seed = random::number("COMPAT_SEED").unwrap_or_else(|| RealRandom.u64());
-    println!("replay: COMPAT_SEED={seed} cargo test --workspace --test compat large_collections");
+    println!("replay: COMPAT_SEED={seed} cargo test --test compat large_collections -- --include-ignored");
     let rng = &mut SmallRng::seed_from_u64(seed);
     let pair = Pair::beside(&program, &[]);
     let mut both = pair.connect(Protocol::Resp2);

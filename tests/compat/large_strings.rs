@@ -3,8 +3,9 @@
 use crate::pair::{Pair, Protocol, show};
 
 #[test]
+#[ignore = "needs Redis"]
 fn reply_keeps_the_value_that_its_command_read() {
-    let Some(pair) = Pair::start(&[]) else { return };
+    let pair = Pair::start(&[]);
     let mut both = pair.connect(Protocol::Resp2);
     let lines = "GET k; SETRANGE k 9 changed; GET k; SETBIT k 3 1; MGET k missing k; BITFIELD k INCRBY u8 0 1; GET k; \
                  APPEND k more; GET k; EXPIRE k 100; GET k; PERSIST k; \

@@ -50,8 +50,9 @@ fn compare(both: &mut Both, command: &[String], differences: &mut Vec<String>) {
 }
 
 #[test]
+#[ignore = "needs Redis"]
 fn scripts_answer_as_in_redis() {
-    let Some(pair) = Pair::start(&[]) else { return };
+    let pair = Pair::start(&[]);
     for protocol in [Protocol::Resp2, Protocol::Resp3] {
         let (mut both, mut differences) = (pair.connect(protocol), Vec::new());
         for line in CASES.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
@@ -178,8 +179,9 @@ fn fill(rng: &mut SmallRng, pattern: &str) -> String {
 }
 
 #[test]
+#[ignore = "needs Redis"]
 fn random_scripts_answer_as_in_redis() {
-    let Some(pair) = Pair::start(&[]) else { return };
+    let pair = Pair::start(&[]);
     let setting = |name| std::env::var(name).ok().and_then(|text| text.parse::<u64>().ok());
     let seed = setting("COMPAT_SEED").unwrap_or_else(|| RealRandom.u64());
     println!("replay: COMPAT_SEED={seed}");

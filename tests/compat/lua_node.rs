@@ -118,6 +118,7 @@ fn script_that_wrote_cannot_be_killed_and_shutdown_drops_its_writes() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn stuck_script_makes_shutdown_busy_and_is_named_by_a_saving_stop() {
     for (command, can_be_killed) in [("GET", true), ("INCR", false)] {
         let dir = tempfile::tempdir().expect("a directory");

@@ -1,8 +1,8 @@
 //! Compares a Capstan node with Debian's redis-server, reply by reply and byte by byte.
 //!
 //! `scripts/*.txt` contain commands in redis-cli's notation (see `script.rs`), `random.rs` generates seeded
-//! sequences, and `exceptions.rs` lists every intentional difference with its reason. The tests are skipped
-//! if redis-server is not on the PATH.
+//! sequences, and `exceptions.rs` lists every intentional difference with its reason. The tests that need
+//! Redis are in the second tier.
 
 #![allow(clippy::print_stdout)] // a random run prints its seed
 
@@ -45,7 +45,7 @@ use pair::{Pair, Protocol};
 
 /// Runs one script over RESP2 and over RESP3.
 fn run_script(name: &str, text: &str) {
-    let Some(mut pair) = Pair::start(&[]) else { return };
+    let mut pair = Pair::start(&[]);
     for protocol in [Protocol::Resp2, Protocol::Resp3] {
         let differences = script::run(&mut pair, name, text, protocol);
         assert!(differences.is_empty(), "{} differences:\n{}", differences.len(), differences.join("\n"));
@@ -55,6 +55,7 @@ fn run_script(name: &str, text: &str) {
 macro_rules! scripts {
     ($($test:ident: $file:literal;)*) => {
         $(#[test]
+        #[ignore = "needs Redis"]
         fn $test() {
             run_script($file, include_str!(concat!("scripts/", $file)));
         })*

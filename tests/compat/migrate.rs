@@ -20,8 +20,9 @@ fn say(wire: &mut Wire, words: &[&str]) -> String {
 }
 
 #[test]
+#[ignore = "needs Redis"]
 fn values_of_every_type_go_from_redis_to_us_and_back() {
-    let Some(pair) = Pair::start(&["--enable-debug-command", "yes"]) else { return };
+    let pair = Pair::start(&["--enable-debug-command", "yes"]);
     let mut keys = fill(&pair);
     let (mut redis, mut capstan) = pair.apart();
     assert_eq!(say(&mut capstan, &["FLUSHALL"]), "+OK");
@@ -58,8 +59,9 @@ fn moved(from: &mut Wire, to: &mut Wire, line: &[String]) -> [String; 3] {
 }
 
 #[test]
+#[ignore = "needs Redis"]
 fn migrate_to_a_redis_with_a_password_replies_as_redis_does() {
-    let Some(pair) = Pair::start(&[]) else { return };
+    let pair = Pair::start(&[]);
     let target = redis_server(&on_path("redis-server").expect("the pair has one"), &[]).expect("it starts");
     let mut there = target.connect().expect("it accepts");
     say(&mut there, &["CONFIG", "SET", "requirepass", "secret"]);

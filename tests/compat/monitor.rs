@@ -63,8 +63,9 @@ fn monitored(mut monitor: Wire, mut client: Wire, hello: &str) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "needs Redis"]
 fn a_monitor_sees_what_it_would_see_in_redis() {
-    let Some(pair) = Pair::start(&[]) else { return };
+    let pair = Pair::start(&[]);
     for hello in ["2", "3"] {
         let (monitors, clients) = (pair.apart(), pair.apart());
         let (redis, capstan) =

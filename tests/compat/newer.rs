@@ -110,9 +110,10 @@ fn restore_without_checksum(server: &Server) {
 }
 
 #[test]
+#[ignore = "needs Redis and Valkey"]
 fn a_node_holds_what_a_newer_server_has_logged_or_saved() {
     for (newer, own) in [(Newer::Redis, REDIS), (Newer::Valkey, VALKEY)] {
-        let Some(program) = newer.program("server") else { continue };
+        let program = newer.program("server");
         let server = redis_server(&program, &LOGGING).expect("it starts");
         tell(&server, &format!("{BEFORE}; BGREWRITEAOF"));
         until_shown(server.address(), &["aof_rewrite_in_progress:0", "aof_rewrite_scheduled:0"]);
@@ -137,9 +138,10 @@ fn a_node_holds_what_a_newer_server_has_logged_or_saved() {
 }
 
 #[test]
+#[ignore = "needs Redis and Valkey"]
 fn the_files_of_both_sides_of_an_atomic_slot_migration_load() {
     for newer in [Newer::Redis, Newer::Valkey] {
-        let Some(program) = newer.program("server") else { continue };
+        let program = newer.program("server");
         let settings = [&LOGGING[..], &["--cluster-enabled", "yes"]].concat();
         let [source, target] = [(); 2].map(|()| redis_server(&program, &settings).expect("it starts"));
         tell(

@@ -1,7 +1,7 @@
 //! A Redis server and a Capstan node side by side, and connections that send every command to both.
 
+use capstan_tests::needs;
 use capstan_tests::process::{Server, capstan_node, redis_server};
-use capstan_tests::skip;
 use capstan_tests::wire::{Wire, encode};
 use std::net::SocketAddr;
 
@@ -34,10 +34,9 @@ pub(crate) struct Both {
 }
 
 impl Pair {
-    /// Starts both. Returns `None`, and reports the skip, if there is no redis-server to compare with.
-    pub(crate) fn start(redis_settings: &[&str]) -> Option<Self> {
-        let program = skip::program("redis-server")?;
-        Some(Self::beside(&program, redis_settings))
+    /// Starts a node beside the redis-server on the PATH.
+    pub(crate) fn start(redis_settings: &[&str]) -> Self {
+        Self::beside(&needs::program("redis-server"), redis_settings)
     }
 
     /// Starts a node beside this server program.

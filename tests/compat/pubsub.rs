@@ -30,8 +30,9 @@ fn step(both: &mut Both, lines: &str) {
 }
 
 #[test]
+#[ignore = "needs Redis"]
 fn subscribers_receive_what_they_do_from_redis() {
-    let Some(pair) = Pair::start(&[]) else { return };
+    let pair = Pair::start(&[]);
     for protocol in [Protocol::Resp2, Protocol::Resp3] {
         let (mut subscriber, mut publisher) = (pair.connect(protocol), pair.connect(protocol));
         for (subscribing, publishing) in [
@@ -62,11 +63,12 @@ fn subscribers_receive_what_they_do_from_redis() {
 }
 
 #[test]
+#[ignore = "needs Redis"]
 fn random_subscriptions_and_messages_match_redis() {
-    let Some(pair) = Pair::start(&[]) else { return };
+    let pair = Pair::start(&[]);
     let given = std::env::var("COMPAT_SEED").ok().and_then(|seed| seed.parse().ok());
     let seed = given.unwrap_or_else(|| RealRandom.u64());
-    println!("replay: COMPAT_SEED={seed} cargo test -p capstan-tests --test compat pubsub::random");
+    println!("replay: COMPAT_SEED={seed} cargo test --test compat pubsub::random -- --include-ignored");
     let mut rng = SmallRng::seed_from_u64(seed);
     let mut draw = |below: usize| rng.gen_range(0..below);
     let mut publisher = pair.connect(Protocol::Resp2);
@@ -247,6 +249,7 @@ fn subscriptions_beyond_the_query_buffer_limit_are_refused() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn counters_return_to_baseline_after_2000_clients_disconnect() {
     const FIELDS: [&str; 9] = [
         "connected_clients",

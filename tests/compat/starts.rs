@@ -5,9 +5,9 @@ use crate::import::cluster;
 use crate::pair::Pair;
 use capstan_tests::deadline::OutputInTime;
 use capstan_tests::dev::{DevCluster, Shape};
+use capstan_tests::needs;
 use capstan_tests::process::utility;
 use capstan_tests::process::{capstan_node_in, redis_server, wait_until};
-use capstan_tests::skip;
 use capstan_tests::wire::{Wire, encode};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -81,13 +81,12 @@ const LATER: &str = "SPOP largeset 5; INCRBYFLOAT number 0.5; EXPIRE hash 5000; 
     SORT ints STORE sorted; SETEX later 9000 x; EVAL redis.call('SADD','scripted',1,2) 0; COPY zset copied; MOVE copied 3; SELECT 3; SET far 1";
 
 #[test]
+#[ignore = "needs Redis"]
 fn node_loads_every_redis_file_format_and_redis_loads_its_dump() {
     for (preamble, base) in [("yes", "appendonly.aof.2.base.rdb"), ("no", "appendonly.aof.2.base.aof")] {
         let theirs = tempfile::tempdir().expect("a directory");
         let settings = [&appending(theirs.path())[..], &["--aof-use-rdb-preamble", preamble]].concat();
-        let (Some(pair), Some(program)) = (Pair::start(&settings), skip::program("redis-server")) else {
-            return;
-        };
+        let (pair, program) = (Pair::start(&settings), needs::program("redis-server"));
         let (redis, all) = (pair.redis_address(), |at| [content(at, 0), content(at, 3)]);
         fill(&pair);
         rewrite(redis);
@@ -225,10 +224,9 @@ fn a_pipe_in_the_place_of_a_file_is_refused() {
 
 /// Set `CAPSTAN_BROUGHT_KEYS=200` for the long version of this test.
 #[test]
+#[ignore = "needs Redis"]
 fn the_tutorials_migration_by_append_only_files_ends_with_fix_and_a_clean_check() {
-    let (Some(cli), Some(program)) = (skip::program("redis-cli"), skip::program("redis-server")) else {
-        return;
-    };
+    let (cli, program) = (needs::program("redis-cli"), needs::program("redis-server"));
     let keys = std::env::var("CAPSTAN_BROUGHT_KEYS").map_or(10, |text| text.parse().expect("a number"));
     let mut capstan = DevCluster::start(Shape { shards: 3, replicas: 1, meta: 1 }, &[]).expect("a cluster");
     let (primaries, replicas): (Vec<_>, Vec<_>) =
@@ -269,8 +267,9 @@ fn the_tutorials_migration_by_append_only_files_ends_with_fix_and_a_clean_check(
 }
 
 #[test]
+#[ignore = "needs Redis"]
 fn a_node_with_a_log_migrates_to_a_redis_that_never_syncs() {
-    let Some(program) = skip::program("redis-server") else { return };
+    let program = needs::program("redis-server");
     let dir = tempfile::tempdir().expect("a directory");
     let redis = redis_server(&program, &[LOGGED, ["--appendfsync", "no"]].concat()).expect("a Redis");
     let node = capstan_node_in(dir.path(), &LOGGED).expect("it starts");

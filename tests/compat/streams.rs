@@ -105,20 +105,22 @@ fn content(at: SocketAddr) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "needs Redis"]
 fn random_stream_commands_answer_as_in_redis() {
     for protocol in [Protocol::Resp2, Protocol::Resp3] {
-        let Some(pair) = Pair::start(&[]) else { return };
+        let pair = Pair::start(&[]);
         run(&pair, protocol, 4000);
     }
 }
 
 #[test]
+#[ignore = "needs Redis"]
 fn streams_with_groups_travel_in_payloads_and_files_in_both_directions() {
     for preamble in ["yes", "no"] {
         let theirs = tempfile::tempdir().expect("a directory");
         let more =
             ["--aof-use-rdb-preamble", preamble, "--enable-debug-command", "yes", "--appendfsync", "no"];
-        let Some(pair) = Pair::start(&[&appending(theirs.path())[..], &more].concat()) else { return };
+        let pair = Pair::start(&[&appending(theirs.path())[..], &more].concat());
         let redis = pair.redis_address();
         ask(redis, "XGROUP CREATE empty g 5-5 MKSTREAM");
         run(&pair, Protocol::Resp2, 1000);

@@ -28,8 +28,9 @@ fn counters(wire: &mut Wire) -> [u64; 4] {
 }
 
 #[test]
+#[ignore = "needs Redis"]
 fn options_and_messages_are_those_of_redis() {
-    let Some(pair) = Pair::start(&[]) else { return };
+    let pair = Pair::start(&[]);
     let ((redis, capstan), (redis_writer, capstan_writer)) = (pair.apart(), pair.apart());
     let mut sides = [(redis, redis_writer), (capstan, capstan_writer)];
     sides.iter_mut().for_each(|(wire, _)| _ = say(wire, "HELLO 3"));
@@ -70,8 +71,9 @@ fn options_and_messages_are_those_of_redis() {
 }
 
 #[test]
+#[ignore = "needs Redis"]
 fn redirection_works_and_breaks_as_in_redis() {
-    let Some(pair) = Pair::start(&[]) else { return };
+    let pair = Pair::start(&[]);
     for (tracker, target) in [("2", "HELLO 2"), ("2", "SUBSCRIBE __redis__:invalidate"), ("3", "HELLO 3")] {
         let [redis, capstan] = [pair.redis_address(), pair.capstan_address()].map(|address| {
             let [mut wire, mut receiver, mut writer] =

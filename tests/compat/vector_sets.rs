@@ -63,8 +63,9 @@ fn content(wire: &mut Wire) -> Vec<Value> {
 }
 
 #[test]
+#[ignore = "needs Redis"]
 fn vector_sets_move_in_both_directions() {
-    let Some(program) = Newer::Redis.program("server") else { return };
+    let program = Newer::Redis.program("server");
     let redis = redis_server(&program, &["--appendonly", "yes", "--appendfsync", "no"]).expect("it starts");
     let node = capstan_node(&[]).expect("it starts");
     let mut wires = [&redis, &node].map(|server| server.connect().expect("it accepts"));

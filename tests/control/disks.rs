@@ -52,6 +52,7 @@ pub(crate) async fn slowest_write(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn the_meta_leaders_disk_hangs_for_three_leases_and_no_client_notices() {
     let (metas, dir) = (Metas::start(3), dir());
     let node = primary_under(Rules::ALL, &metas, &dir).await;

@@ -133,6 +133,7 @@ async fn proof_of_death_promotes_the_synced_replica_at_once_and_is_recorded() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn failover_waits_for_the_lease_without_a_proof_of_death() {
     let mut pair = Pair::start().await;
     let lease_ends = pair.primary.core.engine.serving.until();
@@ -147,6 +148,7 @@ async fn failover_waits_for_the_lease_without_a_proof_of_death() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn planned_failover_completes_on_hand_over_and_reports_its_pause() {
     let pair = Pair::start().await;
     pair.metas.set("hold-limit", "60000").await;
@@ -165,6 +167,7 @@ async fn planned_failover_completes_on_hand_over_and_reports_its_pause() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_primary_that_does_not_hand_over_keeps_its_shard_when_the_attempt_is_ended() {
     let pair = Pair::start().await;
     pair.fails_over(0).await;
@@ -179,6 +182,7 @@ async fn a_primary_that_does_not_hand_over_keeps_its_shard_when_the_attempt_is_e
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_forced_failover_waits_for_the_lease_of_a_primary_that_does_not_answer() {
     let pair = Pair::start().await;
     let begun = pair.replica.now();
@@ -198,6 +202,7 @@ async fn a_forced_failover_waits_for_the_lease_of_a_primary_that_does_not_answer
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn drained_and_stopping_primaries_hand_over_their_shards() {
     let pair = Pair::start().await;
     let hands = hands_over(pair.primary.core.clone());
@@ -218,6 +223,7 @@ async fn drained_and_stopping_primaries_hand_over_their_shards() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn operator_recovers_when_only_the_primary_survives_a_power_loss() {
     let Pair { metas, primary, replica, _dir: dir } = Pair::start().await;
     let lost = replica.id().await.to_string();
@@ -246,6 +252,7 @@ async fn operator_recovers_when_only_the_primary_survives_a_power_loss() {
 /// Rule `isolation-withholds-replies` withholds replies to writes that a successor would lack. Here no
 /// replica can take over until it has synced from this primary.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn primary_with_only_dead_replicas_goes_on_writing_while_the_meta_group_elects() {
     let mut pair = Pair::start().await;
     let id = pair.replica.id().await;

@@ -52,6 +52,7 @@ fn confirmed(said: &v1::HeartbeatRequest) -> Version {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn lane_held_beyond_a_lease_delays_only_the_confirmation() {
     let (metas, dir) = (Metas::start(1), dir());
     let node = primary_under(Rules::ALL, &metas, &dir).await;
@@ -77,6 +78,7 @@ async fn lane_held_beyond_a_lease_delays_only_the_confirmation() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn hung_disk_is_reported_and_blocks_neither_lease_nor_new_versions() {
     let (metas, dir) = (Metas::start(1), dir());
     let disk = HangSwitch::default();

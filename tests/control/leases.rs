@@ -52,6 +52,7 @@ async fn a_node_gets_its_lease_when_it_has_joined() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn traffic_goes_on_while_the_meta_leader_is_replaced() {
     let (mut metas, dir) = (Metas::start(3), dir());
     let node = primary(&metas, &dir).await;

@@ -103,6 +103,7 @@ async fn level(metas: &Metas) -> u32 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn joining_old_meta_server_keeps_the_level_from_rising() {
     // On a very slow machine the level may rise first, or the invitation may time out. Then retry with a new
     // group.

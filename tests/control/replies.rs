@@ -96,6 +96,15 @@ async fn without_reply_under_lease_the_same_write_is_answered_after_the_lease() 
 }
 
 #[tokio::test]
+async fn defect_no_lease_check_acknowledges_a_write_without_a_lease() {
+    let rules = Rules::with_break("no-lease-check").expect("a known defect");
+    let (core, _clock, mut client) = node(rules).await;
+    core.engine.serving.set_until(BootInstant(0));
+    client.write_all(b"SET key 1\r\n").await.expect("connected");
+    assert_eq!(all_that_comes(&mut client, b"\r\n").await, b"+OK\r\n");
+}
+
+#[tokio::test]
 async fn after_the_lease_nothing_is_executed_and_clients_are_told_so() {
     let (core, _clock, mut client) = node(Rules::ALL).await;
     core.engine.serving.set_until(BootInstant(0));
@@ -172,6 +181,7 @@ async fn heard_of_a_transaction_that_outlasts_the_lease(rules: Rules) -> (String
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn transaction_outlasting_its_lease_executes_but_gets_no_reply() {
     let (heard, long, executed) = heard_of_a_transaction_that_outlasts_the_lease(Rules::ALL).await;
     assert_eq!(heard, format!("+OK\r\n{}", "+QUEUED\r\n".repeat(long + 1)), "only what came before EXEC");
@@ -179,6 +189,7 @@ async fn transaction_outlasting_its_lease_executes_but_gets_no_reply() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn without_reply_under_lease_a_transaction_that_outlasts_its_lease_is_answered() {
     let rules = Rules::ALL.without(Rule::CheckBeforeReply);
     let (heard, long, executed) = heard_of_a_transaction_that_outlasts_the_lease(rules).await;

@@ -24,6 +24,7 @@ async fn until_on_promises(node: &Node, duration: Duration) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_sole_node_serves_its_acl_users_beyond_the_failure_timeout_without_the_meta_group() {
     let (mut metas, dir) = (Metas::start(1), dir());
     let node = primary(&metas, &dir, 0).await;
@@ -36,6 +37,7 @@ async fn a_sole_node_serves_its_acl_users_beyond_the_failure_timeout_without_the
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn clients_wait_for_the_failure_timeout_when_the_borrowed_witness_stops_during_an_outage() {
     let (mut metas, dir) = (Metas::start(1), dir());
     let witness = Node::with_peer_port(&metas, dir.path().join("witness")).await;

@@ -76,6 +76,7 @@ fn pair(links: Links) -> (Wired, Shard) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_node_with_the_data_of_a_shard_waits_for_its_identity_and_loses_nothing() {
     let mut cluster = Wired::start(1, 0, Links::Direct);
     let shard = cluster.shard(1);
@@ -93,6 +94,7 @@ fn a_node_with_the_data_of_a_shard_waits_for_its_identity_and_loses_nothing() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_dump_that_is_newer_than_the_log_wins_over_it_and_over_a_stale_replica() {
     let (mut cluster, shard) = pair(Links::Direct);
     let (primary, replica) = (shard.primary, shard.replicas[0]);
@@ -118,6 +120,7 @@ fn is_ahead(dir: &Path) -> bool {
 }
 
 #[test]
+#[ignore = "slow"]
 fn standalone_node_loads_the_newer_of_dump_and_wal_and_keeps_others() {
     let dir = tempfile::tempdir().expect("a directory");
     let start = |logs| capstan_node_in(dir.path(), &["--appendonly", logs]).expect("it starts");
@@ -144,6 +147,7 @@ fn standalone_node_loads_the_newer_of_dump_and_wal_and_keeps_others() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn imported_keys_beat_an_empty_replica_and_are_otherwise_set_aside() {
     let (mut cluster, mut shard) = pair(Links::Direct);
     let (primary, replica) = (shard.primary, shard.replicas[0]);
@@ -162,6 +166,7 @@ fn imported_keys_beat_an_empty_replica_and_are_otherwise_set_aside() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn lost_tail_is_set_aside_quietly_and_clean_removal_leaves_nothing() {
     let (mut cluster, shard) = pair(Links::Relayed);
     let (old, new) = (shard.primary, shard.replicas[0]);
@@ -202,6 +207,7 @@ fn lost_tail_is_set_aside_quietly_and_clean_removal_leaves_nothing() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_orderly_restart_of_a_shard_that_keeps_only_dumps_sets_nothing_aside() {
     let (mut cluster, shard) = pair(Links::Direct);
     let ports = [shard.replicas[0], shard.primary];
@@ -223,6 +229,7 @@ fn an_orderly_restart_of_a_shard_that_keeps_only_dumps_sets_nothing_aside() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_forgotten_replica_sets_its_keys_aside_if_its_primary_does_not_answer() {
     let (mut cluster, shard) = pair(Links::Direct);
     let replica = cluster.node(shard.replicas[0]);

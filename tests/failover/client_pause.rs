@@ -6,6 +6,7 @@ use crate::planned::unhurried;
 use crate::talk::{Talk, ask};
 
 #[test]
+#[ignore = "slow"]
 fn a_paused_primary_replicates_fails_over_and_redirects_those_who_wait() {
     let cluster = unhurried();
     let before = cluster.shard(1);

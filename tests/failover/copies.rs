@@ -48,6 +48,7 @@ fn kill_with_its_data(cluster: &Cluster, port: u16) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn replica_killed_during_a_full_sync_ends_up_in_sync() {
     let cluster = Cluster::start(Shape { shards: 1, replicas: 1, meta: 3 });
     let shard = cluster.shard(1);
@@ -78,6 +79,7 @@ fn replica_killed_during_a_full_sync_ends_up_in_sync() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn primary_stopped_during_the_full_sync_of_its_only_replica_loses_nothing() {
     let cluster = Cluster::start(Shape { shards: 1, replicas: 1, meta: 3 });
     let shard = cluster.shard(1);
@@ -95,6 +97,7 @@ fn primary_stopped_during_the_full_sync_of_its_only_replica_loses_nothing() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn restarted_cluster_keeps_its_topology_and_reports_lost_data() {
     let mut cluster = Cluster::start(crate::cluster::DEFAULT);
     let before = cluster.shards();

@@ -47,6 +47,7 @@ fn is_replaced(test: &str, links: fn(u16) -> Vec<Link>) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_primary_cut_from_the_meta_group_is_replaced_when_its_lease_is_over() {
     is_replaced("cut-from-meta", |primary| vec![Link::Meta(primary)]);
 }
@@ -57,6 +58,7 @@ fn a_primary_cut_from_everything_is_replaced_when_its_lease_is_over() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_primary_cut_from_its_replicas_only_goes_on() {
     let cluster = Wired::start(1, 1, Links::Relayed);
     cluster.short_lease();
@@ -79,6 +81,7 @@ fn a_primary_cut_from_its_replicas_only_goes_on() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_primary_lost_with_its_supervisor_for_good_is_replaced_when_its_lease_is_over() {
     let mut cluster = Wired::formed(Disks::Real, &[1], Links::Direct, LEASE_TTL_FLOOR_MS);
     wait_for_witnesses(&cluster);

@@ -37,6 +37,7 @@ fn a_primary_killed_under_load_is_replaced_at_once_on_its_exit_report() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_worker_that_loses_its_supervisor_hands_over_without_loss_and_ends() {
     let cluster = Cluster::with_long_lease(DEFAULT);
     cluster.long_hold_limit();
@@ -57,6 +58,7 @@ fn a_worker_that_loses_its_supervisor_hands_over_without_loss_and_ends() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_primary_killed_with_its_supervisor_is_proved_dead_by_its_restart() {
     let cluster = Cluster::with_long_lease(DEFAULT);
     let load = Load::start(&cluster.0.nodes(), 20);
@@ -83,6 +85,7 @@ fn second(cluster: &Cluster, dir: &Path) -> Process {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_second_process_on_a_dir_is_refused_and_changes_nothing() {
     let cluster = Cluster::start(DEFAULT);
     let shard = cluster.shard(1);
@@ -99,6 +102,7 @@ fn a_second_process_on_a_dir_is_refused_and_changes_nothing() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn copied_dir_started_elsewhere_is_no_proof_of_death() {
     let cluster = Cluster::with_short_lease(DEFAULT);
     let load = Load::patient(&cluster.0.nodes(), 4);

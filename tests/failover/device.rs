@@ -5,7 +5,7 @@
 //! flushed survives.
 
 use capstan_tests::deadline::WaitInTime;
-use capstan_tests::skip::{require, skip};
+use capstan_tests::needs;
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -19,16 +19,19 @@ pub(crate) fn apart(test: impl FnOnce()) {
     if std::env::var_os(IN_NAMESPACE).is_some() {
         return test();
     }
-    if !require(&["sh", "unshare", "mount", "mkfs.ext4", "fsfreeze"]) {
-        return;
-    }
+    needs::programs(&["sh", "unshare", "mount", "mkfs.ext4", "fsfreeze"]);
     if File::options().write(true).open("/dev/loop-control").is_err() || !rustix::process::geteuid().is_root()
     {
-        return skip("needs root and loop devices to mount file systems");
+        needs::missing("root and loop devices to mount file systems");
     }
     let mut again = Command::new("unshare");
     again.arg("--mount").arg(std::env::current_exe().expect("this program")).env(IN_NAMESPACE, "1");
-    again.args(["--exact", "--nocapture", std::thread::current().name().expect("a test")]);
+    again.args([
+        "--exact",
+        "--include-ignored",
+        "--nocapture",
+        std::thread::current().name().expect("a test"),
+    ]);
     // Captured, so that the inner harness's result line is not counted as another test's.
     let (code, out, err) = capstan_tests::admin::run(&mut again);
     assert!(code == 0 && out.contains("1 passed"), "{out}{err}");

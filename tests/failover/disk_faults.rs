@@ -45,17 +45,16 @@ fn write_gets(port: u16, reply: &str) -> bool {
 
 fn under_load(disks: Disks, story: impl FnOnce(&Wired, &Load)) {
     let cluster = Wired::on(disks, 1, 1, Links::Direct);
-    if cluster.can_ail() {
-        let mut client = Talk::to(cluster.shard(1).primary);
-        assert_eq!([client.ask("SET read me"), client.ask("WAIT 1 0")], ["+OK", ":1"]);
-        let load = Load::paced(&cluster.clients(), 0..6, Duration::from_millis(1));
-        story(&cluster, &load);
-        cluster.wait("all is well again", || cluster.succeeds(&["status", "--check"]));
-        load.wait_for(500);
-        let outcome = load.finish();
-        assert_eq!((outcome.lost(), outcome.gone().len()), (0, 0), "{outcome:?}");
-        cluster.nobody_served_twice();
-    }
+    cluster.require_disk_faults();
+    let mut client = Talk::to(cluster.shard(1).primary);
+    assert_eq!([client.ask("SET read me"), client.ask("WAIT 1 0")], ["+OK", ":1"]);
+    let load = Load::paced(&cluster.clients(), 0..6, Duration::from_millis(1));
+    story(&cluster, &load);
+    cluster.wait("all is well again", || cluster.succeeds(&["status", "--check"]));
+    load.wait_for(500);
+    let outcome = load.finish();
+    assert_eq!((outcome.lost(), outcome.gone().len()), (0, 0), "{outcome:?}");
+    cluster.nobody_served_twice();
 }
 
 /// First the primary's disk, then that of its successor too.
@@ -93,26 +92,31 @@ fn both_disks_are(disks: Disks, how: &str) {
 }
 
 #[test]
+#[ignore = "slow, and needs fault injection"]
 fn full_disk_hands_over_and_the_last_one_refuses_writes_until_freed() {
     both_disks_are(INJECTED, "full");
 }
 
 #[test]
+#[ignore = "slow, and needs fault injection"]
 fn a_disk_that_is_read_only_hands_its_shard_over() {
     both_disks_are(INJECTED, "read-only");
 }
 
 #[test]
+#[ignore = "slow, and needs fault injection"]
 fn a_disk_that_fails_hands_its_shard_over() {
     both_disks_are(INJECTED, "failing");
 }
 
 #[test]
+#[ignore = "slow, and needs fault injection"]
 fn a_disk_that_hangs_hands_its_shard_over() {
     both_disks_are(INJECTED, "hung");
 }
 
 #[test]
+#[ignore = "slow, and needs fault injection"]
 fn a_slow_disk_is_no_reason_for_a_failover() {
     under_load(INJECTED, |cluster, load| {
         let before = cluster.shard(1);
@@ -128,11 +132,13 @@ fn a_slow_disk_is_no_reason_for_a_failover() {
 }
 
 #[test]
+#[ignore = "slow, and needs fault injection"]
 fn frozen_file_system_hands_its_shard_over_and_reads_continue() {
     both_disks_are(INJECTED, "frozen");
 }
 
 #[test]
+#[ignore = "needs root"]
 fn on_real_devices_a_freeze_is_survived_and_a_node_starts_without_room() {
     apart(|| {
         both_disks_are(REAL, "frozen");
@@ -141,12 +147,11 @@ fn on_real_devices_a_freeze_is_survived_and_a_node_starts_without_room() {
 }
 
 #[test]
+#[ignore = "slow, and needs fault injection"]
 fn brief_stall_of_all_disks_causes_no_failover_error_or_blocked_read() {
     // The stall is longer than this lease, but shorter than half the failure timeout.
     let cluster = Wired::formed(Disks::Faulty("always"), &[1], Links::Direct, LEASE_TTL_FLOOR_MS);
-    if !cluster.can_ail() {
-        return;
-    }
+    cluster.require_disk_faults();
     let before = cluster.shard(1);
     let (primary, replica) = (before.primary, before.replicas[0]);
     let (mut writer, mut reader) = (Talk::to(primary), Talk::to(primary));
@@ -170,41 +175,42 @@ fn brief_stall_of_all_disks_causes_no_failover_error_or_blocked_read() {
 }
 
 #[test]
+#[ignore = "slow, and needs fault injection"]
 fn slots_move_to_a_shard_whose_replica_has_a_failed_disk() {
     let cluster = Wired::on(INJECTED, 2, 1, Links::Direct);
-    if cluster.can_ail() {
-        let (from, to) = (cluster.shard(1), cluster.shard(2));
-        assert_eq!(ask(from.primary, &format!("SET {} moved", crate::talk::key_in(0))), "+OK");
-        ails(&cluster, to.replicas[0], "full");
-        cluster.wait("the move begins", || cluster.succeeds(&["move-slots", "1", "2", "0", "--no-wait"]));
-        cluster.wait("it ends", || cluster.shard(2).owns(0));
-        cluster.wait("the replica has the key", || ask(to.replicas[0], "DBSIZE") == ":1");
-    }
+    cluster.require_disk_faults();
+    let (from, to) = (cluster.shard(1), cluster.shard(2));
+    assert_eq!(ask(from.primary, &format!("SET {} moved", crate::talk::key_in(0))), "+OK");
+    ails(&cluster, to.replicas[0], "full");
+    cluster.wait("the move begins", || cluster.succeeds(&["move-slots", "1", "2", "0", "--no-wait"]));
+    cluster.wait("it ends", || cluster.shard(2).owns(0));
+    cluster.wait("the replica has the key", || ask(to.replicas[0], "DBSIZE") == ":1");
 }
 
 fn starts_without_room(disks: Disks) {
     let mut cluster = Wired::on(disks, 1, 0, Links::Direct);
-    if cluster.can_ail() {
-        let before = cluster.shard(1);
-        let port = before.primary;
-        assert_eq!(ask(port, "SET read me"), "+OK");
-        cluster.kill_at_once(&[port], &[]);
-        ails(&cluster, port, "full");
-        cluster.start_again(port);
-        cluster.wait_for_another_epoch(&before);
-        cluster.wait("reads are served", || ask(port, "GET read") == "me");
-        cluster.wait("writers are told", || write_gets(port, "-MISCONF"));
-        ails(&cluster, port, "");
-        cluster.wait("writes go on", || write_gets(port, ":"));
-    }
+    cluster.require_disk_faults();
+    let before = cluster.shard(1);
+    let port = before.primary;
+    assert_eq!(ask(port, "SET read me"), "+OK");
+    cluster.kill_at_once(&[port], &[]);
+    ails(&cluster, port, "full");
+    cluster.start_again(port);
+    cluster.wait_for_another_epoch(&before);
+    cluster.wait("reads are served", || ask(port, "GET read") == "me");
+    cluster.wait("writers are told", || write_gets(port, "-MISCONF"));
+    ails(&cluster, port, "");
+    cluster.wait("writes go on", || write_gets(port, ":"));
 }
 
 #[test]
+#[ignore = "slow, and needs fault injection"]
 fn a_node_starts_on_a_full_disk_and_serves_reads() {
     starts_without_room(INJECTED);
 }
 
 #[test]
+#[ignore = "slow"]
 fn dev_runs_on_when_a_node_has_damaged_data_and_status_reports_it() {
     let mut cluster = Cluster::start(Shape { shards: 1, replicas: 1, meta: 1 });
     let shard = cluster.shard(1);

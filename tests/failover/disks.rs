@@ -56,6 +56,7 @@ fn hangs(cluster: &Wired, load: &Load, server: &str, named: &str, setting: &str)
 }
 
 #[test]
+#[ignore = "slow, and needs fault injection"]
 fn no_client_waits_for_a_disk_that_hangs_and_status_names_whose_it_is() {
     let cluster = Wired::on(Disks::Hanging, 2, 1, Links::Direct);
     cluster.short_lease();
@@ -63,7 +64,7 @@ fn no_client_waits_for_a_disk_that_hangs_and_status_names_whose_it_is() {
     let (shards, leader) = (cluster.wait_for("both shards serve", serving), cluster.meta_leader());
     let primary = cluster.shard(1).primary;
     if !cluster.log(primary).contains("hangs while this file is there") {
-        return capstan_tests::skip::skip("needs a debug build, whose disk can be made to hang");
+        capstan_tests::needs::missing("a debug build, whose disk can be made to hang");
     }
     // What the machine does to everybody, it does to the same clients of a server that is alone.
     let alone = capstan_node(&[]).expect("a server");

@@ -32,6 +32,7 @@ fn keys(port: u16) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_replica_evicts_nothing_until_it_is_promoted() {
     let cluster = Cluster::start(Shape { shards: 1, replicas: 1, meta: 1 });
     let before = cluster.shard(1);
@@ -55,6 +56,7 @@ fn a_replica_evicts_nothing_until_it_is_promoted() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn full_cache_evicts_for_an_incoming_slot_but_not_from_it() {
     let cluster = Cluster::start(Shape { shards: 2, replicas: 0, meta: 1 });
     cluster.long_hold_limit();

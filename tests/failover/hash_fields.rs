@@ -55,6 +55,7 @@ fn expires_unread(cluster: &Cluster, primary: u16, copies: &[u16]) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn deadlines_survive_a_full_sync_a_failover_and_a_restart() {
     let mut cluster = started(Shape { shards: 1, replicas: 1, meta: 1 });
     let before = cluster.shard(1);
@@ -86,6 +87,7 @@ fn deadlines_survive_a_full_sync_a_failover_and_a_restart() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn deadlines_survive_a_slot_move_and_a_restore() {
     let cluster = started(Shape { shards: 2, replicas: 0, meta: 1 });
     let (source, target) = (cluster.shard(1).primary, cluster.shard(2).primary);

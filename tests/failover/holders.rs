@@ -67,6 +67,7 @@ fn put_back(copy: &Path, dir: &Path) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_restarted_replica_waits_for_its_primary_however_late_that_returns() {
     let (mut cluster, shard) = filled(Links::Direct);
     cluster.kill_at_once(&shard.replicas, &[]);
@@ -82,6 +83,7 @@ fn a_restarted_replica_waits_for_its_primary_however_late_that_returns() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn disconnected_replica_waits_for_its_primary_under_a_new_meta_leader() {
     let (mut cluster, shard) = filled(Links::Relayed);
     cluster.cuts.cut(capstan_tests::proxy::Link::Peers(shard.primary));
@@ -97,6 +99,7 @@ fn disconnected_replica_waits_for_its_primary_under_a_new_meta_leader() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_replica_beyond_the_validity_factor_is_promoted_only_once_the_factor_is_0() {
     let (mut cluster, shard) = filled(Links::Relayed);
     assert_eq!(ask(shard.primary, "CONFIG SET cluster-slave-validity-factor 1"), "+OK");
@@ -113,6 +116,7 @@ fn a_replica_beyond_the_validity_factor_is_promoted_only_once_the_factor_is_0() 
 }
 
 #[test]
+#[ignore = "slow"]
 fn writes_that_an_operator_gave_up_are_set_aside_for_good() {
     let (mut cluster, shard) = filled(Links::Direct);
     let primary = cluster.node(shard.primary).id;
@@ -133,6 +137,7 @@ fn writes_that_an_operator_gave_up_are_set_aside_for_good() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn repair_gives_up_no_copy_that_is_on_the_disk_of_a_stopped_node() {
     let (mut cluster, shard) = filled(Links::Direct);
     let (replica, primary) = (shard.replicas[0], cluster.node(shard.primary).id);
@@ -158,6 +163,7 @@ fn repair_gives_up_no_copy_that_is_on_the_disk_of_a_stopped_node() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_primary_without_a_log_waits_for_the_log_of_its_replica() {
     let (mut cluster, first) = filled(Links::Direct);
     cluster.kill_at_once(&[first.primary], &[]);
@@ -179,6 +185,7 @@ fn a_primary_without_a_log_waits_for_the_log_of_its_replica() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_older_copy_of_the_primarys_directory_waits_for_the_replica() {
     let (mut cluster, shard) = filled(Links::Direct);
     let (dir, worker) = (cluster.dir(shard.primary), cluster.worker(shard.primary));
@@ -199,6 +206,7 @@ fn an_older_copy_of_the_primarys_directory_waits_for_the_replica() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_cold_copy_of_the_only_node_can_be_put_back() {
     let mut cluster = Wired::on(Disks::Synced("always"), 1, 0, Links::Direct);
     let first = cluster.shard(1);

@@ -7,8 +7,8 @@
 use crate::cluster::{Cluster, ClusterAdmin, LIMIT, SHORT_LEASE_MS, pause, signal};
 use crate::talk::{ask, key_in};
 use capstan_tests::dev::Shape;
+use capstan_tests::needs;
 use capstan_tests::process::{redis_server, wait_until};
-use capstan_tests::skip;
 use rustix::process::Signal;
 use std::process::Command;
 
@@ -105,6 +105,7 @@ fn pause_host(cluster: &Cluster, port: u16) -> [u32; 2] {
 }
 
 #[test]
+#[ignore = "slow"]
 fn capstan_shows_a_dead_replica_primary_and_shard_as_redis_does() {
     let cluster = Cluster::with_short_lease(Shape { shards: 3, replicas: 1, meta: 1 });
     let pairs = [1, 2, 3].map(|number| pair_of(&cluster, number));
@@ -122,10 +123,9 @@ fn capstan_shows_a_dead_replica_primary_and_shard_as_redis_does() {
 }
 
 #[test]
+#[ignore = "needs Redis"]
 fn redis_shows_a_dead_replica_primary_and_shard_as_capstan_does() {
-    let (Some(program), Some(tool)) = (skip::program("redis-server"), skip::program("redis-cli")) else {
-        return;
-    };
+    let (program, tool) = (needs::program("redis-server"), needs::program("redis-cli"));
     let timeout = SHORT_LEASE_MS.to_string();
     let flags =
         ["--cluster-enabled", "yes", "--cluster-node-timeout", &timeout, "--repl-diskless-sync-delay", "0"];
@@ -153,6 +153,7 @@ fn redis_shows_a_dead_replica_primary_and_shard_as_capstan_does() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn offsets_follow_writes_and_a_recovered_replica_loses_its_fail_mark() {
     let cluster = Cluster::with_short_lease(Shape { shards: 2, replicas: 1, meta: 1 });
     let [observer, pair] = [1, 2].map(|number| pair_of(&cluster, number));

@@ -45,6 +45,7 @@ const TAKEN: &[u8] = &[2, 0xC9, 14, 0];
 const IMPORT_COMPLETE: &str = "imported all keys";
 
 #[test]
+#[ignore = "slow"]
 fn migration_is_atomic_for_any_crash_in_any_phase() {
     let asked = |name: &str| std::env::var(name).ok().and_then(|text| text.parse::<u64>().ok());
     let first = asked("CAPSTAN_MATRIX_FROM").unwrap_or(0);

@@ -28,6 +28,7 @@ fn a_primary_that_dies_with_the_meta_leader_is_replaced_by_the_next_leader() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_primary_that_dies_without_a_quorum_is_replaced_when_the_meta_servers_are_back() {
     let mut cluster = Wired::start(1, 1, Links::Direct);
     cluster.short_lease();

@@ -63,6 +63,7 @@ impl TwoShards {
 }
 
 #[test]
+#[ignore = "slow"]
 fn redis_valkey_and_capstan_begin_show_and_cancel_the_same_moves() {
     let two = TwoShards::start(0);
     let (cluster, from, to, key) = (&two.cluster, two.from, two.to, key_in(9));
@@ -126,6 +127,7 @@ fn push(talk: &mut Talk) -> String {
 }
 
 #[test]
+#[ignore = "slow"]
 fn client_following_notices_avoids_moved_and_learns_of_a_failover() {
     let two = TwoShards::start(1);
     let (cluster, from, to, key) = (&two.cluster, two.from, two.to, key_in(9));

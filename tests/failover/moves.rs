@@ -19,6 +19,7 @@ fn has(shard: &Shard) -> usize {
 }
 
 #[test]
+#[ignore = "slow"]
 fn slots_move_to_and_fro_under_load_with_only_a_short_pause() {
     let cluster = unhurried();
     let load = Load::patient(&cluster.0.nodes(), 20);
@@ -39,6 +40,7 @@ fn slots_move_to_and_fro_under_load_with_only_a_short_pause() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn migration_ends_if_either_primary_is_killed() {
     let cluster = Cluster::start(DEFAULT);
     let load = Load::start(&cluster.0.nodes(), 10);

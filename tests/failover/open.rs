@@ -6,6 +6,7 @@ use capstan_tests::dev::Shape;
 use rustix::process::Signal;
 
 #[test]
+#[ignore = "slow"]
 fn open_slot_survives_failovers_of_both_shards() {
     let cluster = Cluster::start(Shape { shards: 2, replicas: 1, meta: 1 });
     let shards = [1, 2].map(|number| cluster.shard(number));
@@ -40,6 +41,7 @@ fn open_slot_survives_failovers_of_both_shards() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn write_after_the_check_of_reset_or_flushslots_keeps_its_slot() {
     let cluster = Cluster::start(Shape { shards: 1, replicas: 0, meta: 1 });
     let port = cluster.shard(1).primary;

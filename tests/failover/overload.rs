@@ -23,6 +23,7 @@ fn write_megabytes(client: &mut Talk, count: usize) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn burst_of_scripts_is_answered_and_is_no_stall() {
     const SCRIPT: &str = "for i = 1, 1000000 do end return redis.call('INCR', KEYS[1])";
     let cluster = Cluster::start(ONE_SHARD);
@@ -38,6 +39,7 @@ fn burst_of_scripts_is_answered_and_is_no_stall() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn stopped_replica_needs_a_full_sync_only_beyond_its_output_buffer_limit_and_the_wal() {
     let cluster = Cluster::with_long_lease(ONE_SHARD);
     let shard = cluster.shard(1);
@@ -73,6 +75,7 @@ fn stopped_replica_needs_a_full_sync_only_beyond_its_output_buffer_limit_and_the
 }
 
 #[test]
+#[ignore = "slow"]
 fn suspended_node_does_not_take_its_clients_for_idle() {
     let cluster = Cluster::with_long_lease(ONE_SHARD);
     let port = cluster.shard(1).primary;

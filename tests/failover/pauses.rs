@@ -51,6 +51,7 @@ fn pauses(cluster: &Cluster, load: &Load, before: &Shard, key: &str) -> (Fault, 
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_primary_paused_beyond_its_lease_serves_nothing_afterwards() {
     let cluster = Cluster::start(DEFAULT);
     cluster.shortest_lease();
@@ -70,6 +71,7 @@ fn a_primary_paused_beyond_its_lease_serves_nothing_afterwards() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_pause_within_the_lease_changes_nothing() {
     let cluster = Cluster::start(DEFAULT);
     let load = Load::light(&cluster.0.nodes(), 4);

@@ -18,6 +18,7 @@ pub(crate) fn unhurried() -> Cluster {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_failover_by_command_under_load_loses_nothing_and_no_client_notices() {
     let cluster = unhurried();
     let load = Load::patient(&cluster.0.nodes(), 20);
@@ -41,6 +42,7 @@ fn a_failover_by_command_under_load_loses_nothing_and_no_client_notices() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_rolling_restart_by_sigterm_loses_nothing() {
     let cluster = unhurried();
     let load = Load::patient(&cluster.0.nodes(), CLIENTS);
@@ -68,6 +70,7 @@ fn a_rolling_restart_by_sigterm_loses_nothing() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_transaction_that_was_begun_before_a_failover_is_not_executed_after_it() {
     let cluster = unhurried();
     let before = cluster.shard(1);
@@ -89,6 +92,7 @@ fn a_transaction_that_was_begun_before_a_failover_is_not_executed_after_it() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn watch_is_dirty_after_a_failover_and_failback() {
     let cluster = unhurried();
     let before = cluster.shard(1);
@@ -110,6 +114,7 @@ fn watch_is_dirty_after_a_failover_and_failback() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_client_blocked_on_a_list_is_told_when_its_primary_hands_over() {
     let cluster = unhurried();
     let before = cluster.shard(1);

@@ -39,6 +39,7 @@ fn reaches(from: u16, to: u16, channel: &str) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn messages_reach_every_subscriber_in_each_publishers_order_and_no_other_node() {
     const EACH: usize = 1500;
     let (_cluster, ports) = start();
@@ -85,6 +86,7 @@ fn messages_reach_every_subscriber_in_each_publishers_order_and_no_other_node() 
 }
 
 #[test]
+#[ignore = "slow"]
 fn shard_channels_survive_a_failover_and_end_when_the_slot_moves() {
     let (cluster, [primary, replica, other, other_replica]) = start();
     let [first, last] = cluster.shard(1).slots[0];
@@ -135,6 +137,7 @@ fn shard_channels_survive_a_failover_and_end_when_the_slot_moves() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_node_that_hangs_or_restarts_delays_nobody_and_takes_part_again() {
     let (cluster, [primary, _, other, replica]) = start();
     let mut frozen = subscriber(replica, "SUBSCRIBE news");

@@ -4,10 +4,10 @@
 use crate::cluster::LIMIT;
 use crate::pauses::address;
 use crate::silence::{RATE, paced, say_lost};
+use capstan_tests::needs;
 use capstan_tests::ports::PEER_OFFSET;
 use capstan_tests::process::{Server, free_port, redis_server, wait_until};
 use capstan_tests::proxy::{Cuts, Front, Link, relay};
-use capstan_tests::skip;
 use capstan_tests::wait::eventually;
 use std::net::SocketAddr;
 use std::path::Path;
@@ -109,10 +109,9 @@ fn wanted() -> (u32, u64) {
 }
 
 #[test]
+#[ignore = "needs Redis"]
 fn isolated_redis_primary_loses_all_writes_until_its_node_timeout() {
-    let Some(program) = skip::program("redis-server") else {
-        return;
-    };
+    let program = needs::program("redis-server");
     let (count, timeout_ms) = wanted();
     let cluster = Redis::start(&program, timeout_ms);
     for (n, round) in (0..).zip(1..=count) {

@@ -20,6 +20,7 @@ fn newest_index(cluster: &Cluster) -> u64 {
 }
 
 #[test]
+#[ignore = "slow"]
 fn slot_moves_key_by_key_in_three_commits_with_or_without_keys() {
     let cluster = Cluster::start(Shape { shards: 3, replicas: 0, meta: 1 });
     let [from, to, third] = [1, 2, 3].map(|number| cluster.shard(number).primary);
@@ -53,6 +54,7 @@ fn slot_moves_key_by_key_in_three_commits_with_or_without_keys() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn setslot_node_for_an_open_slot_with_a_key_is_refused_and_the_source_serves_again() {
     let cluster = Cluster::start(Shape { shards: 2, replicas: 0, meta: 1 });
     let [from, to] = [1, 2].map(|number| cluster.shard(number).primary);

@@ -185,9 +185,7 @@ fn rounds(name: &str, disks: Disks, blow: impl Fn(&mut Run) -> (u64, u64)) -> (u
     let seed = asked("SEED").unwrap_or_else(|| RealRandom.u64());
     println!("{name}: SEED={seed}");
     let cluster = Wired::on(disks, 3, 1, Links::Direct);
-    if !cluster.can_ail() {
-        return (0, 0);
-    }
+    cluster.require_disk_faults();
     let shards = Vec::from_iter((1..=3).map(|number| cluster.shard(number)));
     shards.iter().for_each(|shard| fill(shard, "old", OLD_KEYS));
     let mut run = Run { cluster, shards, rng: SmallRng::seed_from_u64(seed), clients: 0..0 };
@@ -218,36 +216,43 @@ fn loses_the_last_second(name: &str, disks: Disks) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn with_always_a_kill_of_everything_loses_nothing() {
     loses_nothing("kill-always", Disks::Synced("always"), Crash::Kill);
 }
 
 #[test]
+#[ignore = "slow"]
 fn with_everysec_a_kill_of_everything_loses_nothing() {
     loses_nothing("kill-everysec", Disks::Synced("everysec"), Crash::Kill);
 }
 
 #[test]
+#[ignore = "slow, and needs fault injection"]
 fn with_always_a_power_cut_of_everything_loses_nothing() {
     loses_nothing("power-cut-always", Disks::Faulty("always"), Crash::PowerCut);
 }
 
 #[test]
+#[ignore = "slow, and needs fault injection"]
 fn with_everysec_a_power_cut_of_everything_loses_the_last_second() {
     loses_the_last_second("power-cut-everysec", Disks::Faulty("everysec"));
 }
 
 #[test]
+#[ignore = "slow, and needs fault injection"]
 fn with_always_a_power_cut_of_the_primaries_loses_only_what_their_replicas_lack() {
     rounds("primaries-always", Disks::Faulty("always"), Run::of_primaries);
 }
 
 #[test]
+#[ignore = "slow, and needs fault injection"]
 fn with_everysec_a_power_cut_of_the_primaries_loses_only_what_their_replicas_lack() {
     rounds("primaries-everysec", Disks::Faulty("everysec"), Run::of_primaries);
 }
 
 #[test]
+#[ignore = "needs root"]
 fn power_cut_on_real_devices_stays_within_the_loss_limits() {
     apart(|| {
         loses_nothing("device-always", Disks::Devices("always"), Crash::PowerCut);

@@ -51,6 +51,7 @@ fn returns(cluster: &mut Wired, port: u16, keys: usize) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn replica_fetches_only_missed_writes_and_drops_all_once_forgotten() {
     let (mut cluster, shard) = filled();
     let replica = shard.replicas[0];
@@ -67,6 +68,7 @@ fn replica_fetches_only_missed_writes_and_drops_all_once_forgotten() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_primary_whose_replica_lags_is_waited_for_and_one_that_stays_away_is_rewound() {
     assert!(
         (0..5).any(|_| lagging_replica_without_election()),
@@ -118,6 +120,7 @@ fn lagging_replica_without_election() -> bool {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_restarted_replica_leads_once_its_primary_is_declared_lost() {
     let (mut cluster, shard) = filled();
     let (primary, replica) = (cluster.node(shard.primary).id, shard.replicas[0]);

@@ -43,6 +43,7 @@ fn on_each(client: &mut Talk, header: &str, command: &str, declared: &[&str], un
 }
 
 #[test]
+#[ignore = "slow"]
 fn undeclared_keys_follow_the_slot_the_role_and_a_migration() {
     let cluster = Cluster::with_long_lease(Shape { shards: 2, replicas: 1, meta: 1 });
     let [here, there] = [1, 2].map(|number| cluster.shard(number));
@@ -94,6 +95,7 @@ fn undeclared_keys_follow_the_slot_the_role_and_a_migration() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn opposing_scripts_without_flags_complete_from_their_first_run() {
     const ROUNDS: usize = 20;
     let cluster = Cluster::with_long_lease(Shape { shards: 1, replicas: 1, meta: 1 });
@@ -168,21 +170,25 @@ fn assert_opposing_scripts_run_whole(key_count: &str, padding_bytes: usize, in_t
 }
 
 #[test]
+#[ignore = "slow"]
 fn opposing_scripts_in_transactions_run_whole() {
     assert_opposing_scripts_run_whole("1", 0, true);
 }
 
 #[test]
+#[ignore = "slow"]
 fn opposing_scripts_without_declared_keys_run_whole() {
     assert_opposing_scripts_run_whole("0", 0, false);
 }
 
 #[test]
+#[ignore = "slow"]
 fn opposing_scripts_with_a_long_source_run_whole() {
     assert_opposing_scripts_run_whole("1", 70_000, false);
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_connection_that_asked_for_the_debugger_is_refused_instead_of_redirected() {
     let cluster = Cluster::with_long_lease(Shape { shards: 1, replicas: 1, meta: 1 });
     let mut client = Talk::to(cluster.shard(1).replicas[0]);
@@ -198,6 +204,7 @@ fn a_connection_that_asked_for_the_debugger_is_refused_instead_of_redirected() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn keyless_script_is_atomic_across_a_planned_failover() {
     let cluster = Cluster::with_long_lease(Shape { shards: 1, replicas: 1, meta: 1 });
     cluster.long_hold_limit();
@@ -230,6 +237,7 @@ fn keyless_script_is_atomic_across_a_planned_failover() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn while_a_script_runs_for_longer_than_a_lease_other_lanes_are_served() {
     let cluster = Cluster::start(Shape { shards: 1, replicas: 1, meta: 1 });
     let before = cluster.shard(1);
@@ -254,6 +262,7 @@ fn while_a_script_runs_for_longer_than_a_lease_other_lanes_are_served() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn cross_slot_script_completes_across_a_change_and_a_planned_failover() {
     let cluster = Cluster::with_long_lease(Shape { shards: 2, replicas: 1, meta: 1 });
     cluster.long_hold_limit();
@@ -285,6 +294,7 @@ fn cross_slot_script_completes_across_a_change_and_a_planned_failover() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_endless_script_on_a_replica_blocks_neither_replication_nor_a_promotion() {
     let cluster = Cluster::with_long_lease(Shape { shards: 1, replicas: 1, meta: 1 });
     let before = cluster.shard(1);

@@ -38,6 +38,7 @@ pub(crate) fn say_lost(whose: &str, round: u32, outcome: &Outcome) -> u64 {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_primary_cut_from_everybody_loses_half_a_second_of_writes_at_most() {
     let cluster = Wired::start(1, 1, Links::Relayed);
     cluster.short_lease();
@@ -59,6 +60,7 @@ fn a_primary_cut_from_everybody_loses_half_a_second_of_writes_at_most() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn primary_cut_from_only_one_side_loses_and_delays_no_write() {
     let cluster = Wired::start(1, 1, Links::Relayed);
     cluster.short_lease();

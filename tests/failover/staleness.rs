@@ -18,6 +18,7 @@ fn wait_out_the_bound(cluster: &Wired) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn replica_serves_reads_only_within_replica_max_lag() {
     let cluster = Wired::start(1, 1, Links::Relayed);
     cluster.long_lease();
@@ -66,6 +67,7 @@ fn loss(cluster: &Wired) -> Value {
 }
 
 #[test]
+#[ignore = "slow"]
 fn reported_loss_range_covers_the_lost_write_but_no_earlier_one() {
     let mut cluster = Wired::start(1, 1, Links::Relayed);
     let first = cluster.shard(1);

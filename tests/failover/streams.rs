@@ -123,6 +123,7 @@ fn a_stream_and_its_groups_survive_a_slot_move_and_a_restore() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_blocked_consumer_claims_nothing_while_writes_are_refused() {
     let cluster = started(Shape { shards: 1, replicas: 0, meta: 1 });
     let node = cluster.shard(1).primary;

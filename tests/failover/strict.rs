@@ -64,6 +64,7 @@ fn cut_off(cluster: &Wired, shard: &Shard) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn no_reply_or_event_reveals_a_write_that_a_failover_loses() {
     let cluster = strict(Wired::start(1, 1, Links::Relayed), &[("stalled-member-timeout", NEVER_STALLED)]);
     cluster.long_lease();
@@ -102,6 +103,7 @@ fn no_reply_or_event_reveals_a_write_that_a_failover_loses() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn partitioned_or_killed_primary_loses_nothing_and_capstan_why_reports_it() {
     let cluster = strict(Wired::start(1, 2, Links::Relayed), &[]);
     cluster.short_lease();
@@ -120,6 +122,7 @@ fn partitioned_or_killed_primary_loses_nothing_and_capstan_why_reports_it() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn below_min_in_sync_writes_are_refused_and_reads_go_on() {
     let cluster = strict(Wired::start(1, 1, Links::Relayed), &[("stalled-member-timeout", "200")]);
     cluster.long_lease();
@@ -144,6 +147,7 @@ fn below_min_in_sync_writes_are_refused_and_reads_go_on() {
 
 /// Tests rule `promote-in-sync-only`.
 #[test]
+#[ignore = "slow"]
 fn a_replica_outside_the_set_is_not_promoted_and_the_shard_waits_for_its_primary() {
     let settings = [("min-in-sync", "0"), ("stalled-member-timeout", "200"), ("restart-wait", "100")];
     let mut cluster = strict(Wired::on(Disks::Synced("always"), 1, 1, Links::Relayed), &settings);
@@ -164,6 +168,7 @@ fn a_replica_outside_the_set_is_not_promoted_and_the_shard_waits_for_its_primary
 
 /// Tests rule `mode-change-empties-set`.
 #[test]
+#[ignore = "slow"]
 fn switching_both_ways_planned_failovers_and_slot_moves_go_unnoticed_under_load() {
     let cluster = Wired::start(2, 1, Links::Direct);
     cluster.long_lease();
@@ -189,6 +194,7 @@ fn switching_both_ways_planned_failovers_and_slot_moves_go_unnoticed_under_load(
 }
 
 #[test]
+#[ignore = "slow"]
 fn plans_keep_a_shards_own_mode_and_a_restore_that_would_stall_does_not_begin() {
     let cluster = Wired::start(2, 1, Links::Direct);
     cluster.long_lease();

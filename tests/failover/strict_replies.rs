@@ -24,6 +24,7 @@ fn with_a_waiting_write(prepare: impl Fn(&Wired)) -> (Wired, u16, Talk) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn lost_lease_reveals_no_waiting_write_to_keyless_commands_or_migrate() {
     let (cluster, port, mut writer) = with_a_waiting_write(Wired::short_lease);
     let mut mover = Talk::to(port);
@@ -41,6 +42,7 @@ fn lost_lease_reveals_no_waiting_write_to_keyless_commands_or_migrate() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_strict_hand_over_that_lasts_too_long_says_tryagain() {
     let (cluster, port, _writer) = with_a_waiting_write(Wired::long_lease);
     assert_eq!(ask(cluster.shard(1).replicas[0], "CLUSTER FAILOVER"), "+OK");

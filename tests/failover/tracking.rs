@@ -25,6 +25,7 @@ fn invalidation(key: &str) -> String {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_replica_invalidates_and_raises_events_and_a_failover_empties_the_caches() {
     let cluster = Cluster::with_long_lease(Shape { shards: 1, replicas: 1, meta: 1 });
     cluster.long_hold_limit();
@@ -59,6 +60,7 @@ fn a_replica_invalidates_and_raises_events_and_a_failover_empties_the_caches() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_keys_of_a_slot_that_moves_are_invalidated_on_its_primary_and_replica() {
     let cluster = Cluster::with_long_lease(Shape { shards: 2, replicas: 1, meta: 1 });
     cluster.long_hold_limit();
@@ -78,6 +80,7 @@ fn the_keys_of_a_slot_that_moves_are_invalidated_on_its_primary_and_replica() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_primary_whose_lease_ends_empties_the_caches_without_hearing_of_a_successor() {
     let cluster = Cluster::with_short_lease(Shape { shards: 1, replicas: 0, meta: 1 });
     cluster.grants_only();

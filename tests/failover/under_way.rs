@@ -53,6 +53,7 @@ fn scan_to_the_end(node: &mut Talk, cursor: &str) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn expiry_moves_with_its_key_and_clients_learn_that_the_slot_left() {
     let (cluster, mut source, mut target) = throttled();
     for line in ["SET {afps}late v PXAT 9000000000000", "SET {afps}soon v", "SET b stays"] {
@@ -85,6 +86,7 @@ fn expiry_moves_with_its_key_and_clients_learn_that_the_slot_left() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn migrations_wait_for_memory_and_their_turn_and_stay_cancelled() {
     let (cluster, _, mut target) = throttled();
     cluster.done(&["settings", "set", "migrations-per-node", "1"]);

@@ -61,6 +61,7 @@ fn has_complete_graphs(port: u16) -> bool {
 }
 
 #[test]
+#[ignore = "slow"]
 fn graphs_keep_their_recall_through_updates_a_failover_and_a_migration() {
     let cluster = Cluster::with_long_lease(Shape { shards: 2, replicas: 1, meta: 1 });
     let [first, second] = [1, 2].map(|number| cluster.shard(number).primary);
@@ -81,6 +82,7 @@ fn graphs_keep_their_recall_through_updates_a_failover_and_a_migration() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn restart_uses_the_stored_graph_and_rebuilds_a_damaged_one() {
     let dir = tempfile::tempdir().expect("a directory");
     let start = || capstan_node_in(dir.path(), &["--appendonly", "yes"]).expect("the node starts");

@@ -32,6 +32,7 @@ fn info_number(client: &mut Talk, name: &str) -> u64 {
 }
 
 #[test]
+#[ignore = "slow"]
 fn waitaof_makes_primary_and_replica_fsync_under_a_policy_that_never_does() {
     let cluster = Cluster::start(Shape { shards: 1, replicas: 1, meta: 1 });
     let shard = cluster.shard(1);
@@ -46,6 +47,7 @@ fn waitaof_makes_primary_and_replica_fsync_under_a_policy_that_never_does() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_replica_counts_its_primary_as_a_client() {
     let cluster = Cluster::start(Shape { shards: 1, replicas: 1, meta: 1 });
     let shard = cluster.shard(1);
@@ -58,6 +60,7 @@ fn a_replica_counts_its_primary_as_a_client() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn blocked_clients_are_redirected_when_their_slot_migrates_key_by_key() {
     let (cluster, ports @ [from, to]) = two_shards();
     let [moved, left, list] = ["moved", "left", "list"].map(|name| key_in(7) + name);
@@ -96,6 +99,7 @@ fn blocked_clients_are_redirected_when_their_slot_migrates_key_by_key() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn sort_patterns_stay_in_the_slot_and_do_not_miss_migrated_keys() {
     let (cluster, ports @ [from, _]) = two_shards();
     let tag = key_in(7);

@@ -382,14 +382,13 @@ impl Wired {
         self.fleet.path(&node_name(port))
     }
 
-    /// Returns whether the disk faults that the test needs can be injected. If not, reports the skip.
-    pub(crate) fn can_ail(&self) -> bool {
+    /// Fails the test unless the disk faults that it needs can be injected.
+    pub(crate) fn require_disk_faults(&self) {
         let can = !matches!(self.disks, Disks::Faulty(_))
             || self.ports().all(|port| self.log(port).contains("ails as this file says"));
         if !can {
-            capstan_tests::skip::skip("needs a debug build, whose disk can be made to fail or lose power");
+            capstan_tests::needs::missing("a debug build, whose disk can be made to fail or lose power");
         }
-        can
     }
 
     /// Asserts I4 by what the nodes wrote down.

@@ -53,6 +53,7 @@ async fn assail(victim: &mut Victim, ports: &[Port]) {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_node_alone_survives_garbage_on_its_client_port() {
     let node = capstan_node(&[]).expect("a node");
     let port = Port { at: node.address(), protocol: PortProtocol::Client, secret: Secret::NONE };
@@ -61,6 +62,7 @@ async fn a_node_alone_survives_garbage_on_its_client_port() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_cluster_survives_garbage_on_every_port() {
     let shape = Shape { shards: 1, replicas: 0, meta: 1 };
     let cluster = DevCluster::start(shape, &[]).expect("a cluster");

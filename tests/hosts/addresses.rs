@@ -33,6 +33,7 @@ fn await_members(numbers: [u8; 3]) {
 }
 
 #[test]
+#[ignore = "needs user namespaces and redis-cli"]
 fn machines_listed_by_address_move_all_at_once_or_one_alone() {
     on_the_bed("addresses::machines_listed_by_address_move_all_at_once_or_one_alone", |site| {
         let start = |site: &mut Site, numbers| {
@@ -61,6 +62,7 @@ fn machines_listed_by_address_move_all_at_once_or_one_alone() {
 }
 
 #[test]
+#[ignore = "needs user namespaces and redis-cli"]
 fn nodes_are_met_and_named_by_host_names() {
     on_the_bed("addresses::nodes_are_met_and_named_by_host_names", |site| {
         site.boot([11, 12, 13]);
@@ -93,6 +95,7 @@ fn nodes_are_met_and_named_by_host_names() {
 }
 
 #[test]
+#[ignore = "needs user namespaces and redis-cli"]
 fn a_machine_with_another_host_name_waits_for_its_name_to_resolve() {
     on_the_bed("addresses::a_machine_with_another_host_name_waits_for_its_name_to_resolve", |site| {
         site.bed.boot("one", address(11)).expect("it boots");

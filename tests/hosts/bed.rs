@@ -8,6 +8,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 #[test]
+#[ignore = "needs user namespaces and redis-cli"]
 fn a_host_dies_silently_and_comes_back_as_the_same_machine_in_a_new_boot() {
     on_the_bed("bed::a_host_dies_silently_and_comes_back_as_the_same_machine_in_a_new_boot", |site| {
         site.boot([11, 12, 13]);
@@ -32,9 +33,10 @@ fn a_host_dies_silently_and_comes_back_as_the_same_machine_in_a_new_boot() {
 }
 
 #[test]
+#[ignore = "needs user namespaces"]
 fn killing_the_program_of_a_bed_ends_all_its_processes() {
     if let Some(why) = hosts::unavailable() {
-        return capstan_tests::skip::skip(&why);
+        panic!("{why}");
     }
     let mut command = hosts::isolated("sh");
     command

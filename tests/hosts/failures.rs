@@ -49,6 +49,7 @@ fn survives_a_dead_host_and_new_addresses(site: &mut Site, start: impl Fn(&mut S
 }
 
 #[test]
+#[ignore = "needs user namespaces and redis-cli"]
 fn cluster_of_capstan_machine_survives_host_failures() {
     on_the_bed("failures::cluster_of_capstan_machine_survives_host_failures", |site| {
         let start = |site: &mut Site, host: &str| site.start(host, "machine", "machine one,two,three");
@@ -69,6 +70,7 @@ fn cluster_of_capstan_machine_survives_host_failures() {
 }
 
 #[test]
+#[ignore = "needs user namespaces and redis-cli"]
 fn cluster_created_by_redis_cli_survives_host_failures() {
     on_the_bed("failures::cluster_created_by_redis_cli_survives_host_failures", |site| {
         let start = |site: &mut Site, host: &str| {

@@ -2,8 +2,8 @@
 
 use capstan_jepsen::hosts::{self, TestBed};
 use capstan_tests::deadline::OutputInTime;
+use capstan_tests::needs;
 use capstan_tests::process::{capstan_binary, wait_until};
-use capstan_tests::skip;
 use std::ops::Range;
 use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
@@ -25,13 +25,13 @@ pub(crate) fn on_the_bed(test: &str, body: impl FnOnce(&mut Site)) {
         return body(&mut Site { bed: TestBed::new().expect("a bed") });
     }
     if let Some(why) = hosts::unavailable() {
-        return skip::skip(&why);
+        panic!("{why}");
     }
-    if !skip::require(&["redis-cli"]) {
-        return;
-    }
+    needs::programs(&["redis-cli"]);
     let mut itself = hosts::isolated(std::env::current_exe().expect("this program"));
-    itself.args(["--exact", test, "--nocapture"]).envs(capstan_tests::process::IGNORE_DISK_STALLS);
+    itself
+        .args(["--exact", test, "--include-ignored", "--nocapture"])
+        .envs(capstan_tests::process::IGNORE_DISK_STALLS);
     itself.env("CAPSTAN_BIN", capstan_binary().and_then(std::fs::canonicalize).expect("a binary"));
     itself.env("CAPSTAN_SECRET_FILE", SECRET_FILE);
     itself.env("CAPSTAN_REQUIREPASS", PASSWORD).env("REDISCLI_AUTH", PASSWORD);

@@ -97,6 +97,7 @@ fn restart_in_turn(site: &mut Site, stale_for: Duration) {
 }
 
 #[test]
+#[ignore = "needs user namespaces and redis-cli"]
 fn meta_servers_restart_at_new_addresses_unnoticed() {
     on_the_bed("stale_names::meta_servers_restart_at_new_addresses_unnoticed", |site| {
         let seconds = std::env::var("CAPSTAN_STALE_SECONDS").map(|it| it.parse().expect("a number"));

@@ -35,13 +35,15 @@ const STUCK_MS: u64 = 20_000;
 /// How long the operator may need to get its last request through after a fault.
 const RETRY_MS: u64 = 3_000;
 
-/// Runs the seed that is set in the environment, if any.
+/// Runs the seed that is set in the environment.
 #[test]
+#[ignore = "the entry point of a child process"]
 fn one_seed() {
     seeds::run_wanted(run);
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_seed_keeps_one_server_and_ends_the_pause_of_an_announced_slot() {
     let count = seeds::number("CAPSTAN_SIM_KEY_MOVES").unwrap_or(FAULTS);
     let outcomes = KEY_MOVES.many(0..count, None, |_| false);

@@ -100,13 +100,15 @@ pub(crate) fn plan_of(story: Story, layout: Layout, rng: &mut SmallRng) -> Plan 
     Plan { setup, heal_ms: begin_ms + end_ms + 100, faults, drifts_ppm: plan::drifts_ppm(rng) }
 }
 
-/// Runs the seed that is set in the environment, if any.
+/// Runs the seed that is set in the environment.
 #[test]
+#[ignore = "the entry point of a child process"]
 fn one_seed() {
     seeds::run_wanted(|seed, rules, aloud| run::run(seed, &plan(seed), rules, aloud));
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_seed_loses_no_more_than_is_guaranteed_while_replicas_lag() {
     let count = seeds::number("CAPSTAN_SIM_LAGS").unwrap_or(SEEDS);
     let outcomes = LAGS.many(1..=count, seeds::rule_off(), |_| false);
@@ -119,6 +121,7 @@ fn every_seed_loses_no_more_than_is_guaranteed_while_replicas_lag() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn without_record_lag_first_a_failover_loses_writes_that_were_in_no_socket() {
     let could_show_it = |seed: &u64| {
         matches!(
@@ -130,6 +133,7 @@ fn without_record_lag_first_a_failover_loses_writes_that_were_in_no_socket() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn without_dropped_replica_is_outdated_a_serving_primary_is_replaced_and_its_writes_are_lost() {
     let could_show_it = |seed: &u64| matches!(plan(*seed).faults[0], (_, Fault::Idle { for_ms: 1.., .. }));
     LAGS.finds(Rule::DroppedReplicaIsOutdated, (1..).filter(could_show_it).take(BUDGET), &[LOST_TOO_MUCH]);

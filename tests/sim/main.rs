@@ -5,7 +5,7 @@
 //!
 //! A seed determines the whole run. Each seed runs in its own process (this test binary, executed again),
 //! because state left by one run would affect the next. A failure prints its seed and how to replay it:
-//! `CAPSTAN_SIM_SEED=N cargo test --workspace --test sim -- --exact one_seed --nocapture`.
+//! `CAPSTAN_SIM_SEED=N cargo test --profile optimised --test sim -- --ignored --exact one_seed --nocapture`.
 //!
 //! In the failover scenario a step is 1 ms. Faults come for 40 s (`plan.rs`), and then everything heals. Each
 //! seed draws a lease of 1, 3 or 5 s and a layout, and a fifth of the seeds have no witnesses. The nodes have
@@ -111,13 +111,15 @@ fn rules(without: Option<Rule>) -> Rules {
     without.map_or(Rules::ALL, |rule| Rules::ALL.without(rule))
 }
 
-/// Runs the seed that is set in the environment, if any.
+/// Runs the seed that is set in the environment.
 #[test]
+#[ignore = "the entry point of a child process"]
 fn one_seed() {
     seeds::run_wanted(|seed, rules, aloud| run::run(seed, &plan::plan(seed), rules, aloud));
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_seed_keeps_one_server_loses_nothing_that_is_held_and_heals() {
     let count = seeds::number("CAPSTAN_SIM_SEEDS").unwrap_or(SEEDS);
     let outcomes = FAILOVERS.many(1..=count, None, |_| false);
@@ -136,6 +138,7 @@ fn every_seed_keeps_one_server_loses_nothing_that_is_held_and_heals() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_seed_replays_to_the_same_trace() {
     for (seed, without) in [(3, None), (41, None), (20, Some(Rule::MarkerBeginsCopy))] {
         let (first, second) = (FAILOVERS.one(seed, without), FAILOVERS.one(seed, without));
@@ -150,6 +153,7 @@ fn is_found_and_replays(rule: Rule, likely: u64, signs: &[&str]) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_new_meta_leader_that_does_not_wait_is_found_and_replays_from_its_seed() {
     // A fence takes longer than a grant lasts, so the bug shows only without witnesses. A copy of a primary
     // must ask a new leader to register while the original still has a long grant.
@@ -166,17 +170,20 @@ fn a_new_meta_leader_that_does_not_wait_is_found_and_replays_from_its_seed() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_death_that_nobody_has_proved_is_found_and_replays_from_its_seed() {
     // Either two nodes serve at once, or a running node is recorded as dead forever.
     is_found_and_replays(Rule::DeathNeedsProof, 3, &["I4", "liveness"]);
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_reply_that_leaves_after_its_lease_is_found_and_replays_from_its_seed() {
     is_found_and_replays(Rule::CheckBeforeReply, 1, &["reply-under-lease"]);
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_copy_whose_marker_comes_too_late_is_found_and_replays_from_its_seed() {
     is_found_and_replays(Rule::MarkerBeginsCopy, 26, &["lost", "I6"]);
 }

@@ -67,13 +67,15 @@ fn plan(seed: u64) -> Plan {
     Plan { setup, heal_ms, faults, drifts_ppm: plan::drifts_ppm(rng) }
 }
 
-/// Runs the seed that is set in the environment, if any.
+/// Runs the seed that is set in the environment.
 #[test]
+#[ignore = "the entry point of a child process"]
 fn one_seed() {
     seeds::run_wanted(|seed, rules, aloud| run::run(seed, &plan(seed), rules, aloud));
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_seed_serves_undisturbed_shards_through_an_outage_and_keeps_one_server() {
     let count = seeds::number("CAPSTAN_SIM_OUTAGES").unwrap_or(SEEDS);
     let outcomes = OUTAGES.many(1..=count, seeds::rule_off(), |_| false);
@@ -88,6 +90,7 @@ fn every_seed_serves_undisturbed_shards_through_an_outage_and_keeps_one_server()
 }
 
 #[test]
+#[ignore = "slow"]
 fn without_promises_from_all_a_partition_between_witnesses_makes_two_primaries() {
     let could_show_it = |seed: &u64| {
         let Plan { setup, faults, .. } = plan(*seed);

@@ -16,9 +16,9 @@ const CHILD: &str = "CAPSTAN_SIM_CHILD";
 /// The prefix of the outcome line.
 const MARK: &str = "OUTCOME ";
 
-/// Runs the seed that the environment names, if it names one, and gives the outcome to whoever asked.
+/// Runs the seed that the environment names, and gives the outcome to whoever asked.
 pub(crate) fn run_wanted(run: fn(u64, Rules, bool) -> Outcome) {
-    let Some(seed) = number(SEED) else { return };
+    let seed = number(SEED).unwrap_or_else(|| panic!("this is not a test: set {SEED} to replay a seed"));
     // A person asked: tell the story.
     let aloud = std::env::var_os(CHILD).is_none();
     if aloud && std::env::var_os(LOG).is_some() {
@@ -56,7 +56,7 @@ impl Scenario {
     /// Runs one seed.
     pub(crate) fn one(self, seed: u64, without: Option<Rule>) -> Outcome {
         let mut command = Command::new(std::env::current_exe().expect("this binary"));
-        command.args(["--exact", self.0, "--nocapture", "--test-threads", "1"]);
+        command.args(["--exact", self.0, "--ignored", "--nocapture", "--test-threads", "1"]);
         command.env(SEED, seed.to_string()).env(CHILD, "1").env_remove(WITHOUT);
         if let Some(rule) = without {
             command.env(WITHOUT, rule.name());
@@ -103,8 +103,9 @@ impl Scenario {
     pub(crate) fn assert_sound(self, outcomes: &[Outcome]) {
         let complaint = |outcome: &Outcome| {
             let (seed, first, test) = (outcome.seed, outcome.broken.first()?, self.0);
-            let replay =
-                format!("{SEED}={seed} cargo test --workspace --test sim -- --exact {test} --nocapture");
+            let replay = format!(
+                "{SEED}={seed} cargo test --profile optimised --test sim -- --ignored --exact {test} --nocapture"
+            );
             Some(format!("seed {seed}: {first}\n    replay: {replay}"))
         };
         let broken: Vec<String> = outcomes.iter().filter_map(complaint).collect();

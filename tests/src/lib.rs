@@ -3,7 +3,7 @@
 #![forbid(unsafe_code)]
 
 pub use capstan_testkit::{
-    admin, deadline, dev, fleet, newer, ports, process, proxy, skip, source, talk, timing, wait, wire,
+    admin, deadline, dev, fleet, needs, newer, ports, process, proxy, source, talk, timing, wait, wire,
 };
 
 pub mod matrix;

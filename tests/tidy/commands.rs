@@ -9,11 +9,11 @@ const COMMANDS: &str = "node/src/commands/";
 fn sources_below(directory: &str) -> Vec<Source> {
     let prefix = format!("{COMMANDS}{directory}/");
     let found: Vec<Source> = sources()
-        .into_iter()
+        .iter()
         .filter(|source| source.path.starts_with(&prefix) && !source.path.ends_with("tests.rs"))
         .map(|source| {
             let product = source.text.split("mod tests {").next().unwrap_or_default();
-            Source::new(source.path, product.to_owned())
+            Source::new(source.path.clone(), product.to_owned())
         })
         .collect();
     assert!(!found.is_empty(), "no sources below {prefix}");

@@ -63,7 +63,7 @@ fn cycles(mut imports: Imports) -> Vec<String> {
 
 #[test]
 fn no_module_of_the_node_imports_a_higher_layer() {
-    let imports = imports(&sources(), &["node/src/", "node/engine/src/"]);
+    let imports = imports(sources(), &["node/src/", "node/engine/src/"]);
     let modules: BTreeSet<&str> = imports.keys().map(String::as_str).collect();
     assert_eq!(modules, LAYERS.split(' ').collect(), "give each module its place in LAYERS");
     let layer = |module: &str| LAYERS.split(' ').position(|name| name == module);
@@ -74,7 +74,7 @@ fn no_module_of_the_node_imports_a_higher_layer() {
 
 #[test]
 fn the_modules_of_the_command_line_form_no_import_cycle() {
-    none("import cycle", cycles(imports(&sources(), &["cli/src/"])));
+    none("import cycle", cycles(imports(sources(), &["cli/src/"])));
 }
 
 #[test]

@@ -6,6 +6,7 @@
 
 mod commands;
 mod docs;
+mod features;
 mod layers;
 mod lex;
 mod messages;
@@ -13,6 +14,7 @@ mod messages;
 use lex::Source;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
+use std::sync::LazyLock;
 
 /// A file has fewer lines than this.
 const FILE_LINES: usize = 500;
@@ -69,10 +71,12 @@ fn files(extension: &str) -> Vec<(String, String)> {
         .collect()
 }
 
-fn sources() -> Vec<Source> {
-    let sources: Vec<Source> = files("rs").into_iter().map(|(path, text)| Source::new(path, text)).collect();
-    assert!(sources.len() > 20, "only {} sources found: the walk is broken", sources.len());
-    sources
+/// Returns the Rust files of the checkout, which are read once for all tests.
+fn sources() -> &'static [Source] {
+    static SOURCES: LazyLock<Vec<Source>> =
+        LazyLock::new(|| files("rs").into_iter().map(|(path, text)| Source::new(path, text)).collect());
+    assert!(SOURCES.len() > 20, "only {} sources found: the walk is broken", SOURCES.len());
+    &SOURCES
 }
 
 /// Fails with one line per breach.
@@ -92,8 +96,8 @@ fn lines_with(source: &Source, words: &[&str]) -> Vec<String> {
 
 #[test]
 fn every_source_file_starts_with_a_module_comment() {
-    let silent = sources().into_iter().filter(|s| !s.text.starts_with("//! "));
-    none("the first line must be a `//!` sentence", silent.map(|s| s.path));
+    let silent = sources().iter().filter(|s| !s.text.starts_with("//! "));
+    none("the first line must be a `//!` sentence", silent.map(|s| s.path.clone()));
 }
 
 /// Reads `tests/tidy-exceptions` into a map from `file PATH` or `fn PATH NAME` to its number of lines.
@@ -139,19 +143,21 @@ fn files_and_functions_are_short_except_for_a_list_that_only_shrinks() {
 #[test]
 fn no_module_has_a_generic_name() {
     let generic = ["util", "utils", "common", "helper", "helpers", "manager", "misc"];
-    let named = sources().into_iter().filter(|source| {
+    let named = sources().iter().filter(|source| {
         let path = Path::new(&source.path).with_extension("");
         path.components().any(|part| generic.contains(&&*part.as_os_str().to_string_lossy()))
-            || generic.iter().any(|name| lex::has_words(&source.code, &["mod", name]))
+            || generic
+                .iter()
+                .any(|name| source.code.contains(name) && lex::has_words(&source.code, &["mod", name]))
     });
-    none("name a module after its idea", named.map(|s| s.path));
+    none("name a module after its idea", named.map(|s| s.path.clone()));
 }
 
 #[test]
-fn code_has_no_notes_for_later_or_ignored_tests() {
-    let later = ["todo!", "unimplemented!", "#[ignore", "dbg!("];
-    let breaches = sources().into_iter().flat_map(|source| {
-        let mut hits = lines_with(&source, &later);
+fn code_has_no_notes_for_later() {
+    let later = ["todo!", "unimplemented!", "dbg!("];
+    let breaches = sources().iter().flat_map(|source| {
+        let mut hits = lines_with(source, &later);
         let notes = source.text.lines().enumerate();
         let marks = [concat!("FIX", "ME"), concat!("XX", "X "), concat!("TO", "DO")];
         let noted = notes.filter(|(_, line)| marks.iter().any(|mark| line.contains(mark)));
@@ -162,27 +168,32 @@ fn code_has_no_notes_for_later_or_ignored_tests() {
 }
 
 #[test]
-fn tests_skip_only_through_the_testkit() {
-    let is_exempt = |path: &str| path == "testkit/src/skip.rs" || path.starts_with("bench/");
+fn every_ignored_test_gives_its_reason() {
+    let unexplained = sources().iter().flat_map(|source| lines_with(source, &["#[ignore]"]));
+    none("say that the test is slow, or what it needs", unexplained);
+}
+
+#[test]
+fn no_test_skips_itself_at_run_time() {
     let marker = concat!("\"skip", "ped:");
     let printing = sources()
-        .into_iter()
-        .filter(|source| !is_exempt(&source.path) && source.text.to_lowercase().contains(marker));
-    none("the harness hides what a passing test prints: call `skip::skip`", printing.map(|s| s.path));
+        .iter()
+        .filter(|source| !source.path.starts_with("bench/") && source.text.to_lowercase().contains(marker));
+    none("it would count as passed: mark it as ignored, and use `needs`", printing.map(|s| s.path.clone()));
 }
 
 #[test]
 fn only_the_env_reads_clocks_and_draws_random_numbers() {
     let reads =
         ["Instant::now", "SystemTime::now", "thread_rng(", "rand::random", "thread::sleep", "::from_entropy"];
-    let outside = sources().into_iter().filter(|source| !source.path.starts_with(ENV));
+    let outside = sources().iter().filter(|source| !source.path.starts_with(ENV));
     let breaches = outside.flat_map(|source| {
-        let mut hits = lines_with(&source, &reads);
+        let mut hits = lines_with(source, &reads);
         // openraft's trait method for random numbers is also called `thread_rng`.
         hits.retain(|hit| !(source.path == "meta/src/raft/runtime.rs" && hit.ends_with("thread_rng(")));
         // Only the module that includes the generated code may allow this lint.
         if source.path != "proto/src/rpc/mod.rs" {
-            hits.extend(lines_with(&source, &["clippy::disallowed_methods"]));
+            hits.extend(lines_with(source, &["clippy::disallowed_methods"]));
         }
         hits
     });
@@ -215,10 +226,8 @@ fn unsafe_code_is_confined_to_one_module_and_every_other_crate_forbids_it() {
 #[test]
 fn server_code_does_not_unwrap() {
     let servers = ["proto/", "meta/src/", "node/", "cli/src/"];
-    let breaches = sources()
-        .into_iter()
-        .filter(|s| servers.iter().any(|dir| s.path.starts_with(dir)))
-        .flat_map(|source| {
+    let breaches =
+        sources().iter().filter(|s| servers.iter().any(|dir| s.path.starts_with(dir))).flat_map(|source| {
             let allowed = source.code.matches("allow(clippy::unwrap_used").count();
             (allowed > 0 && source.path != "proto/src/rpc/mod.rs")
                 .then(|| format!("{}: allow(unwrap_used)", source.path))
@@ -256,8 +265,8 @@ fn links_and_paths_in_the_documents_exist() {
     let top = top();
     none("documents", files("md").iter().flat_map(|(path, text)| docs::dead_links(&top, path, text)));
     // The tests of these checks name a missing page on purpose.
-    let sources = sources().into_iter().filter(|source| !source.path.starts_with("tests/tidy/"));
-    none("sources", sources.flat_map(|source| docs::missing_pages(&top, &source)));
+    let sources = sources().iter().filter(|source| !source.path.starts_with("tests/tidy/"));
+    none("sources", sources.flat_map(|source| docs::missing_pages(&top, source)));
 }
 
 #[test]
@@ -269,14 +278,14 @@ fn each_invariant_and_rule_names_tests_that_exist() {
     let untested =
         entries.into_iter().filter(|&(name, text)| name != RULE_WITHOUT_TEST && !text.contains("\n* `"));
     none("each entry lists a test", untested.map(|(name, _)| name.to_owned()));
-    none("tests named in the manual", docs::missing_tests(&page, &sources()));
+    none("tests named in the manual", docs::missing_tests(&page, sources()));
 }
 
 #[test]
 fn tests_named_in_the_comment_of_the_failover_suite_exist() {
     let root = std::fs::read_to_string(top().join("tests/failover/main.rs")).expect("the failover suite");
     let comment: String = root.lines().filter(|line| line.starts_with("//!")).collect();
-    none("tests named in tests/failover/main.rs", docs::missing_tests(&comment, &sources()));
+    none("tests named in tests/failover/main.rs", docs::missing_tests(&comment, sources()));
 }
 
 #[test]

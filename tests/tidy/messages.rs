@@ -47,8 +47,8 @@ fn is_product(source: &Source) -> bool {
 
 #[test]
 fn no_log_line_or_message_has_debug_output() {
-    let sources = crate::sources().into_iter().filter(is_product);
-    crate::none("show the value with Display, or in words", sources.flat_map(|source| debug_forms(&source)));
+    let sources = crate::sources().iter().filter(|source| is_product(source));
+    crate::none("show the value with Display, or in words", sources.flat_map(debug_forms));
 }
 
 #[test]

@@ -97,7 +97,8 @@ pub(crate) fn run(
 fn output_of(binary: &Path, executable: &str, test: &str) -> io::Result<String> {
     let mut cargo = Command::new("cargo");
     cargo.current_dir(env!("CARGO_MANIFEST_DIR"));
-    cargo.args(["test", "-q", "--workspace", "--locked", "--test", executable, "--", "--nocapture", test]);
+    cargo.args(["test", "-q", "--workspace", "--locked", "--profile", "optimised", "--test", executable]);
+    cargo.args(["--", "--include-ignored", "--nocapture", test]);
     match test {
         NEEDS_DEBUG_BUILD => cargo.env_remove("CAPSTAN_BIN"),
         _ => cargo.env("CAPSTAN_BIN", binary),

@@ -4,9 +4,9 @@
 mod process_files;
 mod renames;
 
+use capstan_testkit::needs;
 use capstan_testkit::ports::{free_port, free_ports, local};
 use capstan_testkit::process::{Process, capstan, redis_server};
-use capstan_testkit::skip;
 use capstan_testkit::talk::{Routed, Talk, ask};
 use capstan_testkit::wait::until;
 use rustix::process::Signal;
@@ -54,7 +54,7 @@ impl Dir {
 
 /// Starts three nodes from their files, each in its own directory, and forms a cluster with redis-cli.
 fn three_nodes_form_a_cluster(name: &str, file: impl Fn(u16) -> String, node_timeout: &str) {
-    let Some(redis_cli) = skip::program("redis-cli") else { return };
+    let redis_cli = needs::program("redis-cli");
     let (meta_port, ports) = (port(), [port(), port(), port()]);
     let meta_dir = Dir::with("meta.toml", &format!("port = {meta_port}\ndir = 'state'"));
     let _meta = meta_dir.run("meta --config meta.toml", &[]);
@@ -100,11 +100,13 @@ fn ferrite(port: u16) -> String {
 }
 
 #[test]
+#[ignore = "needs redis-cli"]
 fn redis_cli_creates_a_cluster_of_nodes_with_the_tutorials_redis_conf() {
     three_nodes_form_a_cluster("redis.conf", tutorial, " 5000");
 }
 
 #[test]
+#[ignore = "needs redis-cli"]
 fn redis_cli_creates_a_cluster_of_nodes_with_ferrites_toml() {
     three_nodes_form_a_cluster("ferrite.toml", ferrite, " 15000");
 }
@@ -251,9 +253,10 @@ fn a_rewrite_leaves_unchanged_users_alone_and_does_not_pin_the_password() {
 }
 
 #[test]
+#[ignore = "needs Redis"]
 fn debians_file_starts_a_node() {
     let Ok(text) = std::fs::read_to_string(Path::new("/etc/redis/redis.conf")) else {
-        return skip::skip("needs /etc/redis/redis.conf, which only root and the group redis may read");
+        needs::missing("/etc/redis/redis.conf, which only root and the group redis may read");
     };
     let (dir, port) = (Dir::with("redis.conf", &text), port());
     // The file's own paths belong to this machine.
@@ -262,8 +265,9 @@ fn debians_file_starts_a_node() {
 }
 
 #[test]
+#[ignore = "needs Redis"]
 fn a_node_without_cluster_support_answers_as_redis_does_and_knows_its_settings() {
-    let Some(program) = skip::program("redis-server") else { return };
+    let program = needs::program("redis-server");
     let redis = redis_server(&program, &[]).expect("Redis starts");
     let (dir, port) = (Dir::with("empty", ""), port());
     let _node = dir.ready(&format!("node --port {port} --cluster-enabled no"));

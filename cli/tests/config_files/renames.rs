@@ -1,8 +1,8 @@
 //! Tests of `rename-command`, with Redis as the reference.
 
 use super::{Dir, port};
+use capstan_testkit::needs;
 use capstan_testkit::process::redis_server;
-use capstan_testkit::skip;
 use capstan_testkit::talk::{Talk, ask};
 use capstan_testkit::wait::until;
 
@@ -16,8 +16,9 @@ fn redis_conf(port: u16) -> String {
 }
 
 #[test]
+#[ignore = "needs Redis"]
 fn renamed_and_removed_commands_answer_as_on_redis() {
-    let Some(program) = skip::program("redis-server") else { return };
+    let program = needs::program("redis-server");
     let flags = RENAMES.map(|(command, name)| ["--rename-command", command, name]).concat();
     let redis = redis_server(&program, &flags).expect("Redis starts");
     let port = port();

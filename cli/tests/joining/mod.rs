@@ -57,6 +57,7 @@ fn count(servers: &Servers, address: &str) -> usize {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_standalone_server_becomes_a_cluster_with_every_key_though_create_is_killed() {
     let mut servers = Servers::start(1, &[]);
     let nodes = [0, 1, 2, 3].map(|number| servers.address(number));
@@ -93,6 +94,7 @@ fn a_standalone_server_becomes_a_cluster_with_every_key_though_create_is_killed(
 }
 
 #[test]
+#[ignore = "slow"]
 fn dump_becomes_a_cluster_once_other_databases_are_empty() {
     let mut servers = Servers::start(1, &[]);
     let nodes = [0, 1].map(|number| servers.address(number));
@@ -120,6 +122,7 @@ fn dump_becomes_a_cluster_once_other_databases_are_empty() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn node_with_keys_cannot_join_without_the_flag() {
     let mut servers = Servers::start(1, &[]);
     let [primary, full, other] = [0, 1, 2].map(|number| servers.address(number));

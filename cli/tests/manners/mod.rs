@@ -5,6 +5,7 @@ use crate::servers::Servers;
 use crate::{addresses, list};
 
 #[test]
+#[ignore = "needs the program script"]
 fn dry_run_ctrl_c_and_stale_plan_change_nothing() {
     let mut servers = formed(1, 4);
     servers.json(&["settings", "set", "cluster-node-timeout", "60000"]);
@@ -32,20 +33,22 @@ fn dry_run_ctrl_c_and_stale_plan_change_nothing() {
     assert_eq!(shape(), before);
     let since_ever = servers.json(&["diff", "1"]);
     assert!(list(&since_ever["changes"]).iter().any(|change| change["name"] == free), "{since_ever}");
-    if at_a_terminal(&servers).is_none() {
-        capstan_testkit::skip::skip("the prompts need `script` on the PATH (Debian package bsdutils)");
-    }
+    at_a_terminal(&servers);
     assert_eq!(shape().0, before.0);
 }
 
-fn at_a_terminal(servers: &Servers) -> Option<()> {
-    let asked = || servers.on_a_terminal("rebalance --weight 1=2").inspect(|it| drop(it.line_with("STEP")));
-    let (interrupted, late) = (asked()?, asked()?);
+fn at_a_terminal(servers: &Servers) {
+    let asked = || {
+        let prompt = servers.on_a_terminal("rebalance --weight 1=2");
+        prompt.line_with("STEP");
+        prompt
+    };
+    let (interrupted, late) = (asked(), asked());
     interrupted.press("\x03");
     interrupted.line_with("capstan: interrupted: nothing was done");
     assert_eq!(interrupted.end(), Some(130));
 
-    let agreed = servers.on_a_terminal("apply -f -")?;
+    let agreed = servers.on_a_terminal("apply -f -");
     agreed.press("[settings]\ncluster-node-timeout = 70000\n\x04");
     agreed.line_with("60000 -> 70000");
     agreed.press("y\n");
@@ -55,5 +58,4 @@ fn at_a_terminal(servers: &Servers) -> Option<()> {
     let refusal = late.line_with("the cluster has changed");
     assert!(refusal.len() <= 100, "{refusal}");
     assert_eq!(late.end(), Some(1));
-    Some(())
 }

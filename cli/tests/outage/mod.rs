@@ -35,6 +35,7 @@ fn serves_on_promises(report: &Value, primary: &str) -> bool {
 }
 
 #[test]
+#[ignore = "slow"]
 fn status_and_check_show_that_a_shard_serves_without_the_meta_group() {
     let (mut servers, primary, replica) = witnessed_shard(3);
     let last = format!("--meta 127.0.0.1:{}", servers.meta_port(3));
@@ -60,6 +61,7 @@ fn status_and_check_show_that_a_shard_serves_without_the_meta_group() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn primary_that_vanishes_with_its_witness_is_lost_only_if_it_is_powered_off() {
     let (mut servers, primary, replica) = witnessed_shard(1);
     let (code, _, err) = servers.verb(&["lost", &primary, "--powered-off"]);
@@ -79,6 +81,7 @@ fn primary_that_vanishes_with_its_witness_is_lost_only_if_it_is_powered_off() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn adoption_leaves_out_a_primary_and_its_witness_only_if_they_are_powered_off() {
     let (mut servers, primary, replica) = witnessed_shard(1);
     let spare = servers.node("127.0.0.1");

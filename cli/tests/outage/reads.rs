@@ -19,6 +19,7 @@ fn outages(history: &Value) -> Vec<&Value> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn reads_show_the_last_state_and_changes_are_refused_without_a_quorum() {
     let (mut servers, primary, replica) = witnessed_shard(3);
     servers.json(&["access", "grant-cert", "ops", "--role", "viewer"]);
@@ -69,6 +70,7 @@ fn reads_show_the_last_state_and_changes_are_refused_without_a_quorum() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn history_records_an_outage_but_no_first_start_or_hand_over() {
     let (mut servers, ..) = witnessed_shard(3);
     servers.wait("the level is raised", |all| all.json(&["topology"])["level"].as_u64() >= Some(8));
@@ -95,6 +97,7 @@ fn history_records_an_outage_but_no_first_start_or_hand_over() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn dev_and_the_history_report_frozen_meta_servers() {
     let dev = DevCluster::start(Shape { shards: 1, replicas: 1, meta: 3 }, &[]).expect("a cluster");
     let pids = Vec::from_iter(dev.meta().iter().filter_map(|address| dev.pid_at(address.port())));

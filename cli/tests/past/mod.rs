@@ -22,6 +22,7 @@ fn members<'a>(topology: &'a Value, shard: u64, role: &str) -> Vec<&'a str> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_orphaned_primary_gets_a_replica_and_the_cluster_shows_how_it_was_before() {
     let mut servers = formed(3, 5);
     servers.json(&["settings", "set", "cluster-node-timeout", "3000"]);
@@ -72,6 +73,7 @@ fn an_orphaned_primary_gets_a_replica_and_the_cluster_shows_how_it_was_before() 
 }
 
 #[test]
+#[ignore = "slow"]
 fn rolling_restart_waits_for_another_and_keeps_its_plan_after_a_crash() {
     let servers = formed(1, 2);
     assert_eq!(servers.set("hello", "world"), "+OK");

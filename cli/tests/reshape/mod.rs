@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 const KEYS: usize = 120;
 
 #[test]
+#[ignore = "slow"]
 fn a_cluster_changes_its_shape_as_each_dry_run_said_and_keeps_its_keys() {
     let mut servers = Servers::start(1, &["127.0.0.1"; 5]);
     servers.wait("all have registered", |all| addresses(all).len() == 5);

@@ -158,12 +158,13 @@ impl Servers {
 
     /// Starts a subcommand in the background.
     pub(crate) fn spawn_subcommand(&self, args: &[&str]) -> RunningSubcommand {
-        RunningSubcommand::start(&mut self.command(args)).expect("the binary runs")
+        RunningSubcommand::start(&mut self.command(args))
     }
 
-    /// Starts a shell command line on a terminal. Returns `None` if `script` is not installed.
-    pub(crate) fn on_a_terminal(&self, line: &str) -> Option<RunningSubcommand> {
-        let (Admin { binary, meta, .. }, mut script) = (self.fleet.meta_admin(), Command::new("script"));
+    /// Starts a shell command line on a terminal.
+    pub(crate) fn on_a_terminal(&self, line: &str) -> RunningSubcommand {
+        let (Admin { binary, meta, .. }, mut script) =
+            (self.fleet.meta_admin(), Command::new(capstan_testkit::needs::program("script")));
         script.args(["-qefc", &format!("exec '{}' {line}", binary.display()), "/dev/null"]);
         RunningSubcommand::start(
             script.env("SHELL", "/bin/sh").env("CAPSTAN_META", meta).stdin(Stdio::piped()),
@@ -199,12 +200,12 @@ pub(crate) struct RunningSubcommand {
 }
 
 impl RunningSubcommand {
-    fn start(command: &mut Command) -> Option<Self> {
-        let mut process = Process::spawn(command.stdout(Stdio::piped())).ok()?;
+    fn start(command: &mut Command) -> Self {
+        let mut process = Process::spawn(command.stdout(Stdio::piped())).expect("the program runs");
         let said = BufReader::new(process.child.stdout.take().expect("a pipe"));
         let (send, lines) = channel();
         std::thread::spawn(move || said.lines().map_while(Result::ok).try_for_each(|line| send.send(line)));
-        Some(Self { process, lines })
+        Self { process, lines }
     }
 
     /// Types `keys` at the subcommand's terminal.

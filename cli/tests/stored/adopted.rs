@@ -21,6 +21,7 @@ fn until_succeeds(servers: &Servers, line: &str) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn adoption_under_load_loses_no_acknowledged_write() {
     let mut servers = Servers::start(3, &["127.0.0.1"; 6]);
     servers.wait("all have registered", |all| addresses(all).len() == 6);
@@ -67,6 +68,7 @@ fn adoption_under_load_loses_no_acknowledged_write() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn adopted_node_ignores_the_old_group_and_an_absent_one_follows_later() {
     let (mut old, fresh, temp_dir) = (started(2), started(0), tempfile::tempdir().expect("a directory"));
     let (nodes, dir) = (addresses(&old), temp_dir.path().display());

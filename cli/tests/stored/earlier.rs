@@ -143,6 +143,7 @@ fn backup_is_restored_whole(release: &Release) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_cluster_state_of_release_028a142_opens_whole_on_other_ports() {
     let (servers, _) = opened("tests/stored/release-028a142.tar.gz");
     let shards = run(&servers, "shards");
@@ -153,16 +154,19 @@ fn the_cluster_state_of_release_028a142_opens_whole_on_other_ports() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_directories_of_a_cluster_of_release_54bd699_open_whole_on_other_ports() {
     directories_open_whole(&RELEASE_54BD699);
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_directories_of_a_cluster_of_release_0_2_0_open_whole_on_other_ports() {
     directories_open_whole(&RELEASE_0_2_0);
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_directories_of_a_cluster_of_release_0_3_0_open_whole_on_other_ports() {
     directories_open_whole(&RELEASE_0_3_0);
 }
@@ -182,6 +186,7 @@ fn plain_group_has_everything(servers: &Servers) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_directories_of_a_plain_group_of_release_0_4_0_open_whole_on_other_ports() {
     let (servers, _) = opened(PLAIN_GROUP_OF_0_4_0.archive);
     plain_group_has_everything(&servers);
@@ -194,11 +199,13 @@ fn a_backup_of_release_54bd699_is_restored_whole() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_backup_of_release_0_2_0_is_restored_whole() {
     backup_is_restored_whole(&RELEASE_0_2_0);
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_backup_of_release_0_3_0_is_restored_whole() {
     backup_is_restored_whole(&RELEASE_0_3_0);
 }
@@ -209,6 +216,7 @@ fn a_backup_of_release_0_4_0_is_restored_whole() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_backup_of_a_plain_group_of_release_0_4_0_is_restored_whole() {
     let (unpacked, mut servers) = (Servers::unpacked(PLAIN_GROUP_OF_0_4_0.archive), Servers::start(1, &[]));
     let address = servers.address(0);

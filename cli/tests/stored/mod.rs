@@ -96,6 +96,7 @@ fn backed_up(servers: &Servers, load: &Load, dir: &str) -> [Counts; 2] {
 }
 
 #[test]
+#[ignore = "slow"]
 fn backup_under_load_restores_consistently_into_three_or_five_shards() {
     let temp_dir = tempfile::tempdir().expect("a directory");
     let (dir, old) = (temp_dir.path().display(), formed(6, 1));
@@ -140,6 +141,7 @@ fn backup_under_load_restores_consistently_into_three_or_five_shards() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_backup_of_the_first_version_is_restored_and_no_damaged_one_changes_a_key() {
     let (temp_dir, servers) = (tempfile::tempdir().expect("a directory"), started(1));
     run(&servers, "backup restore tests/stored/version-1 --yes");
@@ -169,6 +171,7 @@ fn a_backup_of_the_first_version_is_restored_and_no_damaged_one_changes_a_key() 
 }
 
 #[test]
+#[ignore = "slow"]
 fn restore_waits_for_replica_disks_and_verify_finds_a_difference() {
     let (dir, servers) = (tempfile::tempdir().expect("a directory"), started(2));
     run(&servers, "backup restore tests/stored/version-1 --yes");

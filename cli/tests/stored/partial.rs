@@ -28,6 +28,7 @@ fn leave_a_mixture(servers: &Servers, backup: &str, keys: &[String]) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_killed_restore_is_reported_until_one_completes_or_the_mixture_is_accepted() {
     let (temp_dir, servers) = (tempfile::tempdir().expect("a directory"), formed(1, 0));
     let (dir, mut client) = (temp_dir.path().display(), client(&servers));

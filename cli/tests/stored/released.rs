@@ -125,6 +125,7 @@ fn keys() -> Vec<String> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn copy_cancelled_while_the_target_was_down_stays_deleted() {
     let mut shards = Shards::of(&[0, 1]);
     shards.each("INCR KEY");
@@ -150,6 +151,7 @@ fn copy_cancelled_while_the_target_was_down_stays_deleted() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn promoted_replica_keeps_a_returned_slot_from_its_full_sync() {
     let mut shards = Shards::of(&[0, 1]);
     shards.each("INCR KEY");
@@ -165,6 +167,7 @@ fn promoted_replica_keeps_a_returned_slot_from_its_full_sync() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn old_dump_revives_no_moved_key_and_new_dump_keeps_a_returned_slot() {
     let mut shards = Shards::of(&[1, 0]);
     let dir = shards.dir(1);
@@ -190,6 +193,7 @@ fn old_dump_revives_no_moved_key_and_new_dump_keeps_a_returned_slot() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn slots_that_were_moved_off_a_full_disk_are_not_back_after_a_restart() {
     let shards = Shards::of(&[0, 1]);
     shards.each("INCR KEY");
@@ -211,6 +215,7 @@ fn slots_that_were_moved_off_a_full_disk_are_not_back_after_a_restart() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn imported_keys_outlast_moves_and_closed_slots_and_repair_brings_them_home() {
     let mut shards = Shards::of(&[0, 1, 2]);
     // The third shard has released these same slots before.
@@ -242,6 +247,7 @@ fn imported_keys_outlast_moves_and_closed_slots_and_repair_brings_them_home() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_backup_warns_of_unexplained_keys_and_a_restore_leaves_none_behind() {
     let (mut shards, temp_dir) = (Shards::of(&[0, 1]), tempfile::tempdir().expect("a directory"));
     let (dir, backup) = (shards.dir(2), temp_dir.path().display().to_string());
@@ -271,6 +277,7 @@ fn adopt(shards: &mut Shards) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn adopt_does_not_revive_deleted_keys_from_an_unfinished_copy() {
     let mut shards = Shards::of(&[0, 1]);
     run(&shards.servers, "settings set cluster-node-timeout 2000");
@@ -286,6 +293,7 @@ fn adopt_does_not_revive_deleted_keys_from_an_unfinished_copy() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn adopt_follows_a_move_that_only_the_logs_know() {
     let mut shards = Shards::of(&[0, 1]);
     run(&shards.servers, "settings set cluster-node-timeout 2000");

@@ -9,6 +9,7 @@ fn is_overdue(servers: &Servers) -> bool {
 }
 
 #[test]
+#[ignore = "slow"]
 fn schedule_keeps_its_newest_backups_and_check_reports_when_it_stops() {
     let (temp_dir, mut servers) = (tempfile::tempdir().expect("a directory"), formed(1, 0));
     let dir = temp_dir.path().display().to_string();

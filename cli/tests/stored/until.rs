@@ -67,6 +67,7 @@ fn checkpoints(servers: &Servers, nodes: &[String]) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn point_in_time_restore_spans_failovers_restarts_and_slot_moves() {
     let (temp_dir, mut servers) = (tempfile::tempdir().expect("a directory"), formed(4, 1));
     let (dir, nodes) = (&temp_dir.path().display().to_string(), addresses(&servers));

@@ -36,6 +36,7 @@ fn status(head: &str) -> &str {
 }
 
 #[test]
+#[ignore = "slow"]
 fn console_refuses_foreign_large_and_too_many_requests_and_logs_no_token() {
     let dev = start();
     let (console, token) = dev.console().expect("a URL");
@@ -100,6 +101,7 @@ fn unprotected_console_binds_only_loopback_and_needs_no_login_without_a_secret()
 }
 
 #[test]
+#[ignore = "slow"]
 fn overview_charts_errors_hits_evictions_and_cpu_but_no_redirects() {
     let dev = start();
     let (console, token) = dev.console().expect("a URL");
@@ -139,6 +141,7 @@ fn overview_charts_errors_hits_evictions_and_cpu_but_no_redirects() {
 /// Disk hangs can be injected only in a debug build.
 #[cfg(debug_assertions)]
 #[test]
+#[ignore = "slow"]
 fn revoked_token_is_refused_by_a_meta_server_that_has_not_applied_the_revocation() {
     let dir = tempfile::tempdir().expect("a directory");
     let secret = dir.path().join("secret");
@@ -178,6 +181,7 @@ fn revoked_token_is_refused_by_a_meta_server_that_has_not_applied_the_revocation
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn call_with_the_secret_on_behalf_of_a_token_has_only_its_role() {
     let dev = start();
     token(&dev, "vic", &["--role", "viewer"]);
@@ -199,6 +203,7 @@ async fn call_with_the_secret_on_behalf_of_a_token_has_only_its_role() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn token_is_refused_once_it_has_expired_and_its_name_is_free_again() {
     let dev = start();
     let status_with = |token: &str| run(dev.admin.command(&["status"]).env("CAPSTAN_TOKEN", token));

@@ -38,12 +38,14 @@ fn on_sled() -> Made {
 }
 
 #[test]
+#[ignore = "slow"]
 fn openrafts_storage_suite_passes_in_memory() {
     let in_memory = || (None, Arc::new(MemStore::new()) as Arc<dyn Store>);
     MetaRuntime::run(Suite::test_all(Builder(in_memory))).expect("the suite");
 }
 
 #[test]
+#[ignore = "slow"]
 fn openrafts_storage_suite_passes_on_sled() {
     MetaRuntime::run(Suite::test_all(Builder(on_sled))).expect("the suite");
 }

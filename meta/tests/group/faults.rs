@@ -18,6 +18,7 @@ fn by_id(servers: &mut [Server], id: u64) -> &mut Server {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn killing_leaders_loses_and_duplicates_no_acknowledged_command() {
     let mut servers = group(3);
     let mut asker = TestClient::of(&servers);
@@ -103,6 +104,7 @@ async fn a_stale_server_does_not_answer_a_linearizable_history_read() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn all_servers_lose_power_at_once_and_everything_acknowledged_is_there() {
     let mut servers = group(3);
     let mut asker = TestClient::of(&servers);
@@ -146,6 +148,7 @@ impl Disk for FaultyDisk {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn disk_failure_stops_the_server_and_loses_nothing_acknowledged() {
     for fault in [Fault::Write(40), Fault::Flush(40)] {
         let mut servers = group(3);

@@ -19,6 +19,7 @@ async fn change_at(client: &mut TestClient, server: &Server, change: Change) -> 
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn among_five_busy_servers_the_chosen_one_leads_after_one_election() {
     let servers = group(5);
     let mut client = TestClient::of(&servers);
@@ -76,6 +77,7 @@ async fn a_leader_that_is_to_be_removed_hands_over_before_the_membership_changes
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_leader_that_restarts_at_any_write_of_its_own_removal_leaves_a_group_with_a_leader() {
     for calls in 0..8 {
         let mut servers = unstarted_group(2);

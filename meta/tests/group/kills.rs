@@ -155,7 +155,7 @@ fn number_from_environment(name: &str) -> Option<u64> {
 
 async fn kill_at_random(size: u64) {
     let seed = number_from_environment("CAPSTAN_SEED").unwrap_or_else(|| Env::real().random.u64());
-    println!("replay: CAPSTAN_SEED={seed} cargo test --workspace --test group kills::");
+    println!("replay: CAPSTAN_SEED={seed} cargo test --test group kills:: -- --include-ignored");
     let rounds = number_from_environment("CAPSTAN_KILL_ROUNDS").unwrap_or(ROUNDS_IN_CI);
     let (mut run, minority) = (Run::start(size, rounds, seed), size as usize / 2);
     run.check_members().await;
@@ -175,11 +175,13 @@ async fn kill_at_random(size: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn three_servers_survive_kills_during_snapshots_membership_changes_and_hand_overs() {
     kill_at_random(3).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn five_servers_survive_kills_during_snapshots_membership_changes_and_hand_overs() {
     kill_at_random(5).await;
 }

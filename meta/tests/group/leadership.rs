@@ -114,6 +114,7 @@ async fn three_of_five_elect_a_leader_while_their_connections_to_the_others_hang
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_member_whose_name_is_stale_is_reached_at_the_address_of_its_connections() {
     let (mut servers, net) = named_group(3);
     let mut asker = TestClient::of(&servers);
@@ -137,6 +138,7 @@ async fn a_member_whose_name_is_stale_is_reached_at_the_address_of_its_connectio
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn two_members_whose_names_are_stale_reach_each_other_and_are_shown_as_reachable() {
     let (mut servers, net) = named_group(3);
     let mut asker = TestClient::of(&servers);
@@ -228,6 +230,7 @@ fn call_as_node(server: &Server) -> impl Future<Output = ()> + use<> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_leader_hands_over_to_the_server_that_more_data_nodes_reach_and_that_one_stays() {
     let servers = group(3);
     let mut asker = TestClient::of(&servers);

@@ -70,6 +70,7 @@ async fn the_same_request_is_done_once_and_answered_again() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_whole_group_on_sled_restarts_complete_after_a_stop() {
     let peers = founders(3);
     let dirs: Vec<_> = peers.iter().map(|_| tempfile::tempdir().expect("a directory")).collect();

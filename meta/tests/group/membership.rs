@@ -39,6 +39,7 @@ pub(crate) async fn voters(asker: &mut TestClient) -> Vec<u64> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_group_grows_from_one_to_three_and_survives_its_founder() {
     let mut servers = group(1);
     let mut asker = TestClient::of(&servers);

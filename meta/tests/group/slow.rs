@@ -139,6 +139,7 @@ async fn replace_follower_by_third(servers: &mut [Server]) -> TestClient {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn log_entries_cross_a_slow_link_even_if_one_takes_longer_than_an_election_timeout() {
     let mut servers = group_with_slow_link_to_third();
     let mut asker = start_and_kill_third(&mut servers).await;
@@ -151,6 +152,7 @@ async fn log_entries_cross_a_slow_link_even_if_one_takes_longer_than_an_election
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_snapshot_crosses_a_slow_link() {
     let mut servers = group_with_slow_link_to_third();
     let mut asker = start_and_kill_third(&mut servers).await;
@@ -163,6 +165,7 @@ async fn a_snapshot_crosses_a_slow_link() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_follower_catches_up_although_a_flush_takes_longer_than_a_heartbeat() {
     let mut servers = unstarted_group(3);
     servers[2].env.disk = Arc::new(MemDisk::new(Duration::from_millis(150)));
@@ -174,6 +177,7 @@ async fn a_follower_catches_up_although_a_flush_takes_longer_than_a_heartbeat() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_group_elects_a_leader_although_two_flushes_take_longer_than_an_election_timeout() {
     let mut servers = unstarted_group(3);
     for server in &mut servers {

@@ -306,6 +306,7 @@ fn node_wide(name: &str) -> Option<NodeWide> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_effects_of_every_write_rebuild_its_data_and_no_read_records_any() {
     for row in built_in_rows() {
         let (name, flags) = (row.spec.full_name(), row.spec.flags);
@@ -415,6 +416,7 @@ fn an_expired_key_is_deleted_by_an_effect_before_a_write_and_on_a_read() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn commands_on_a_value_of_another_type_are_refused_and_change_nothing() {
     for row in built_in_rows() {
         let (name, flags) = (row.spec.full_name(), row.spec.flags);

@@ -15,10 +15,9 @@ fn manager(node: &Node, verb: &str, more: &[&str]) -> (bool, String) {
 }
 
 #[test]
+#[ignore = "needs redis-cli"]
 fn redis_clis_cluster_manager_finds_a_healthy_cluster() {
-    if !capstan_testkit::skip::require(&["redis-cli"]) {
-        return;
-    }
+    capstan_testkit::needs::programs(&["redis-cli"]);
     let node = Node::start(&[]);
     let mut client = node.client();
     for n in 0..100 {

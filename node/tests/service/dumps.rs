@@ -82,6 +82,7 @@ fn begin_sync(node: &Node) -> (Client, Vec<u8>) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn old_values_for_a_stalled_sync_go_to_disk_until_it_reads_on_or_leaves() {
     let dir = tempfile::tempdir().expect("a directory");
     // This is more than the sockets take.
@@ -97,6 +98,7 @@ fn old_values_for_a_stalled_sync_go_to_disk_until_it_reads_on_or_leaves() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn stalled_sync_completes_if_no_temporary_file_can_be_written() {
     let parent = tempfile::tempdir().expect("a directory");
     let dir = parent.path().join("node");
@@ -111,6 +113,7 @@ fn stalled_sync_completes_if_no_temporary_file_can_be_written() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn overlapping_saves_all_succeed() {
     let dir = tempfile::tempdir().expect("a directory");
     let (node, mut client, _) = filled(dir.path(), 300);

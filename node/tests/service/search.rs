@@ -197,6 +197,7 @@ fn dd_spares_the_keys_of_an_index_that_is_created_again() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn dd_spares_a_database_that_is_swapped_in_while_it_waits() {
     let (node, mut client) = start(&[]);
     run(&mut client, &format!("{CREATE}; HSET doc:1 size 1; SELECT 1; HSET doc:2 size 2; SELECT 0"));
@@ -241,6 +242,7 @@ fn searches_follow_an_alias_to_its_next_index() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn paths_of_one_definition_or_hit_share_their_limit_of_work() {
     let (_node, mut client) = start(&[]);
     let path = format!("${}.name", format!("[{}]", ["0"; 100].join(",")).repeat(3));
@@ -261,6 +263,7 @@ fn paths_of_one_definition_or_hit_share_their_limit_of_work() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn names_of_loaded_fields_count_towards_the_memory_of_cursors() {
     let (_node, mut client) = start(&[]);
     run(&mut client, &format!("{CREATE}; HSET doc:1 size 1; HSET doc:2 size 2"));

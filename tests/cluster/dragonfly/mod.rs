@@ -22,6 +22,7 @@ fn refuses(reply: &str, why: &str) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn config_forms_two_shards_and_a_second_one_moves_a_range() {
     let cluster = Cluster::start(4);
     let nodes = &cluster.nodes;
@@ -72,6 +73,7 @@ fn config_forms_two_shards_and_a_second_one_moves_a_range() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn stale_config_changes_nothing_and_role_changes_lose_nothing() {
     let mut cluster = Cluster::start(2);
     let [first, swapped] = [[0, 1], [1, 0]].map(|nodes| cluster.config(&[(&nodes, ALL)]));
@@ -107,6 +109,7 @@ fn stale_config_changes_nothing_and_role_changes_lose_nothing() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn shards_are_split_merged_and_replaced_without_losing_a_key() {
     let cluster = Cluster::start(3);
     cluster.push(&cluster.config(&[(&[0, 1], ALL)]));
@@ -125,6 +128,7 @@ fn shards_are_split_merged_and_replaced_without_losing_a_key() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_declared_migration_outlives_the_meta_leader_and_apply_reads_the_same_json() {
     let mut cluster = Cluster::start(2);
     let first = cluster.config(&[(&[0], ALL), (&[1], &[])]);
@@ -157,6 +161,7 @@ fn a_declared_migration_outlives_the_meta_leader_and_apply_reads_the_same_json()
 }
 
 #[test]
+#[ignore = "slow"]
 fn move_to_a_full_target_reports_an_error_and_reset_cluster_reforms() {
     let cluster = Cluster::start(2);
     cluster.push(&cluster.config(&[(&[0], ALL), (&[1], &[])]));
@@ -180,6 +185,7 @@ fn move_to_a_full_target_reports_an_error_and_reset_cluster_reforms() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn node_with_keys_cannot_be_a_replica_but_can_start_a_cluster() {
     let mut cluster = Cluster::start(2);
     cluster.stop(1);
@@ -206,6 +212,7 @@ fn node_with_keys_cannot_be_a_replica_but_can_start_a_cluster() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_admin_port_needs_the_password_and_stays_on_loopback_without_one() {
     let admin = free_port().expect("a free port");
     let node = capstan_node(&["--admin-port", &admin.to_string()]).expect("a node");

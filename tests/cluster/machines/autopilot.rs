@@ -33,6 +33,7 @@ fn shard_count(machines: &Machines) -> usize {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_wiped_machine_that_starts_with_its_old_command_is_rebuilt() {
     let mut machines = Machines::new(3);
     machines.start(&ALL, &[]);
@@ -71,6 +72,7 @@ fn a_wiped_machine_that_starts_with_its_old_command_is_rebuilt() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn plain_group_of_three_machines_rebuilds_a_wiped_one() {
     let mut machines = Machines::new(3);
     machines.start(&ALL, &["--plain"]);
@@ -92,6 +94,7 @@ fn plain_group_of_three_machines_rebuilds_a_wiped_one() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn four_machines_shrink_and_grow_under_writes_and_replace_a_lost_one_by_their_spares() {
     let mut machines = Machines::new(4);
     machines.start(&[1, 2, 3, 4], &[]);
@@ -143,6 +146,7 @@ fn four_machines_shrink_and_grow_under_writes_and_replace_a_lost_one_by_their_sp
 }
 
 #[test]
+#[ignore = "slow"]
 fn zones_are_visible_and_copies_in_one_zone_are_exchanged_with_consent() {
     let mut machines = Machines::new(3);
     machines.start(&ALL, &[]);

@@ -15,6 +15,7 @@ use std::process::Command;
 const ALL: [u8; 3] = [1, 2, 3];
 
 #[test]
+#[ignore = "slow"]
 fn cluster_of_three_machines_survives_the_loss_of_any_one() {
     let mut machines = Machines::new(3);
     machines.start(&ALL, &["--maxclients", "77"]);
@@ -46,6 +47,7 @@ fn cluster_of_three_machines_survives_the_loss_of_any_one() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn rolling_restart_upgrades_a_machine_and_its_keeper_still_supervises() {
     let mut machines = Machines::new(3);
     machines.start(&ALL, &[]);
@@ -96,6 +98,7 @@ fn rolling_restart_upgrades_a_machine_and_its_keeper_still_supervises() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn beyond_loopback_a_machine_needs_a_secret_and_a_password() {
     let machines = Machines::new(3);
     for (flags, missing) in [(&[][..], "--secret-file"), (&["--secret-file=secret"], "requirepass")] {
@@ -108,6 +111,7 @@ fn beyond_loopback_a_machine_needs_a_secret_and_a_password() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_dir_of_a_machine_is_not_started_at_another_address() {
     let machines = Machines::new(3);
     let dir = machines.path("capstan-machine");

@@ -58,6 +58,7 @@ impl MonitoredCluster {
 }
 
 #[test]
+#[ignore = "needs redis_exporter"]
 fn cluster_exports_the_metrics_of_the_reference_and_explains_unreadiness() {
     let cluster = MonitoredCluster::start();
     cluster.set(0);
@@ -83,7 +84,7 @@ fn cluster_exports_the_metrics_of_the_reference_and_explains_unreadiness() {
     let key = key_in(0);
     let flags = ["-is-cluster", &format!("-check-single-keys=db0={key}")];
     for node in [0, 2] {
-        let Some(page) = exporter::scrape(cluster.port(node), &flags) else { break };
+        let page = exporter::scrape(cluster.port(node), &flags);
         page.expect(&[
             ("redis_cluster_known_nodes", 4),
             (&format!("redis_key_size{{db=\"db0\",key=\"{key}\"}}"), 1),
@@ -114,6 +115,7 @@ fn cluster_exports_the_metrics_of_the_reference_and_explains_unreadiness() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn lag_migrations_and_failovers_show_in_the_metrics() {
     let cluster = MonitoredCluster::start();
     let (primary, replica) = cluster.pair();
@@ -146,6 +148,7 @@ fn lag_migrations_and_failovers_show_in_the_metrics() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn each_server_of_a_machine_has_a_port_and_says_what_it_waits_for() {
     let [port, first] = [(); 2].map(|()| free_ports(&[0, 1, 50]).unwrap());
     let mut fleet = Fleet::with_secret();

@@ -7,8 +7,8 @@ use capstan_tests::talk::Talk;
 use std::process::Command;
 
 /// What an exporter with these flags reports of the node on a port. It must have met no error.
-pub(super) fn scrape(node: u16, flags: &[&str]) -> Option<Scrape> {
-    let mut command = Command::new(program("prometheus-redis-exporter")?);
+pub(super) fn scrape(node: u16, flags: &[&str]) -> Scrape {
+    let mut command = Command::new(program("prometheus-redis-exporter"));
     let (dir, port) = (tempfile::tempdir().expect("a directory"), free_port().expect("a free port"));
     command
         .arg(format!("-redis.addr=redis://{}", local(node)))
@@ -20,10 +20,11 @@ pub(super) fn scrape(node: u16, flags: &[&str]) -> Option<Scrape> {
     page.expect(&[("redis_up", 1), ("redis_exporter_last_scrape_error{err=\"\"}", 0)]);
     let log = exporter.output();
     assert!(!log.contains("level=error") && !log.contains("level=warn"), "{log}");
-    Some(page)
+    page
 }
 
 #[test]
+#[ignore = "needs redis_exporter"]
 fn redis_exporter_reads_a_standalone_node_without_an_error() {
     let node = capstan_node(&["--latency-tracking", "yes", "--latency-monitor-threshold", "1"]).unwrap();
     let port = node.address().port();
@@ -40,10 +41,7 @@ fn redis_exporter_reads_a_standalone_node_without_an_error() {
         "-check-single-keys=db0=a",
         "-check-streams=db0=s*",
     ];
-    let Some(page) = scrape(port, &[&flags[..], &["-count-keys=db0=*", "-check-key-groups=^(.)"]].concat())
-    else {
-        return;
-    };
+    let page = scrape(port, &[&flags[..], &["-count-keys=db0=*", "-check-key-groups=^(.)"]].concat());
     page.expect(&[
         ("redis_db_keys{db=\"db0\"}", 3),
         ("redis_commands_total{cmd=\"set\"}", 1),

@@ -8,4 +8,4 @@ mod shipped;
 
 pub(crate) use capstan_testkit::metrics::get;
 use capstan_testkit::metrics::{Scrape, await_readiness, exchange};
-use capstan_tests::skip::program;
+use capstan_tests::needs::program;

@@ -16,6 +16,7 @@ fn start() -> (Server, u16) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn node_counts_and_times_commands_and_escapes_labels_from_users() {
     let (node, port) = start();
     await_readiness(port, "ok");
@@ -50,6 +51,7 @@ fn node_counts_and_times_commands_and_escapes_labels_from_users() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_port_is_off_by_default_and_a_taken_one_stops_the_start() {
     let node = capstan_node(&[]).unwrap();
     assert!(!node.output().contains("metrics"), "{}", node.output());
@@ -60,6 +62,7 @@ fn the_port_is_off_by_default_and_a_taken_one_stops_the_start() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn bad_requests_and_idle_connections_do_not_keep_a_probe_out() {
     let (node, port) = start();
     let status = |request: &str| exchange(port, request.as_bytes()).ok().map(|(status, _)| status);

@@ -10,7 +10,7 @@ use std::process::{Command, Stdio};
 
 const REFERENCE_HEAD: &str = "# Metrics
 
-<!-- Generated from scrapes of a cluster: run `CAPSTAN_UPDATE_DOCS=1 cargo test --workspace --test cluster reference`. -->
+<!-- Generated from scrapes of a cluster: run `CAPSTAN_UPDATE_DOCS=1 tests/second-tier suites reference`. -->
 
 These are all metrics on `/metrics`. [Monitoring](../operate/monitor.md) shows how to turn them on. A metric that does not apply to a server,
 such as a lease on a replica, is absent.
@@ -26,7 +26,7 @@ fn read(path: &str) -> String {
 
 /// Runs promtool, which must succeed.
 fn promtool(args: &[&str], input: Stdio) {
-    let Some(promtool) = program("promtool") else { return };
+    let promtool = program("promtool");
     let output = Command::new(promtool)
         .args(args)
         .current_dir(file("."))
@@ -95,6 +95,7 @@ pub(super) fn check_names<'a>(pages: impl Iterator<Item = &'a Scrape>) {
 }
 
 #[test]
+#[ignore = "needs promtool"]
 fn promtool_accepts_the_alert_rules_and_they_fire_when_they_should() {
     promtool(&["check", "rules", "packaging/monitoring/alerts.yml"], Stdio::null());
     promtool(&["check", "config", "packaging/monitoring/prometheus.yml"], Stdio::null());
@@ -102,6 +103,7 @@ fn promtool_accepts_the_alert_rules_and_they_fire_when_they_should() {
 }
 
 #[test]
+#[ignore = "needs promtool"]
 fn every_query_of_the_dashboard_is_valid() {
     let dashboard: Value = serde_json::from_str(&read("packaging/monitoring/dashboard.json")).unwrap();
     let panels = dashboard["panels"].as_array().unwrap().iter().filter(|panel| panel["type"] != "row");
@@ -112,7 +114,7 @@ fn every_query_of_the_dashboard_is_valid() {
     };
     let rules: Vec<Value> = queries.enumerate().map(rule).collect();
     assert!(rules.len() > 20, "{rules:?}");
-    let Some(promtool) = program("promtool") else { return };
+    let promtool = program("promtool");
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&file, json!({"groups": [{"name": "dashboard", "rules": rules}]}).to_string()).unwrap();
     let (code, out, err) = run(Command::new(promtool).args(["check", "rules"]).arg(file.path()));

@@ -31,6 +31,7 @@ fn restorable_time(group: &PlainGroup, backup: &str) -> String {
 }
 
 #[test]
+#[ignore = "slow"]
 fn backup_under_flushdb_swapdb_and_move_restores_to_a_point_in_time() {
     let (group, mut model) = (PlainGroup::start(2, &["--log-retention=3600"]), Model::new());
     let (mut primary, backup) = (Talk::to(group.primary()), group.fleet.path("backup").display().to_string());
@@ -62,6 +63,7 @@ fn backup_under_flushdb_swapdb_and_move_restores_to_a_point_in_time() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn dump_of_a_replica_has_a_renamed_key_exactly_once() {
     let group = PlainGroup::start(2, &[]);
     let (mut primary, mut replica) = (Talk::to(group.primary()), Talk::to(group.replicas()[0]));

@@ -18,6 +18,7 @@ fn expect(node: &mut Talk, exchanges: &[(&str, &str)]) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn primary_knows_no_slots_and_replica_serves_reads_unasked() {
     let group = PlainGroup::start(2, &[]);
     let (mut primary, mut replica) = (Talk::to(group.primary()), Talk::to(group.replicas()[0]));

@@ -186,13 +186,13 @@ fn audit_set_aside(group: &mut PlainGroup, stage: &Stage) {
 }
 
 #[test]
+#[ignore = "needs Redis"]
 fn every_copy_has_the_constant_sum_through_failovers_and_full_syncs() {
     let seed = std::env::var("CAPSTAN_SEED").ok().and_then(|seed| seed.parse().ok());
     let seed: u64 = seed.unwrap_or_else(|| std::process::id().into());
     println!("CAPSTAN_SEED={seed}");
     let (mut group, spare, stage) = (PlainGroup::start(2, &[]), PlainGroup::start(1, &[]), &Stage::default());
-    let follower =
-        Newer::Redis.program("server").map(|program| redis_server(&program, &[]).expect("it starts"));
+    let follower = redis_server(&Newer::Redis.program("server"), &[]).expect("it starts");
     bank::open(group.primary());
     group.await_health();
     stage.nodes.lock().clone_from(&group.nodes);
@@ -202,7 +202,7 @@ fn every_copy_has_the_constant_sum_through_failovers_and_full_syncs() {
         scope.spawn(|| stage.run_auditor());
         let audit_others = |group: &PlainGroup| {
             stage.audit_backup(group, &spare).expect("a healthy group gives a backup");
-            follower.iter().for_each(|follower| stage.audit_follower(follower, group.primary()));
+            stage.audit_follower(&follower, group.primary());
         };
         stage.through(&mut group, |group| {
             let added = group.add_node();

@@ -12,6 +12,7 @@ use rustix::process::Signal;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
 #[test]
+#[ignore = "slow"]
 fn all_databases_survive_a_full_sync_a_handover_a_crash_and_a_restart() {
     let (mut group, mut model) = (PlainGroup::start(2, &["--write-safety=strict"]), Model::new());
     let mut primary = Talk::to(group.primary());
@@ -47,6 +48,7 @@ fn all_databases_survive_a_full_sync_a_handover_a_crash_and_a_restart() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn spare_node_closes_its_connections_when_it_becomes_a_replica() {
     let mut group = PlainGroup::start(1, &[]);
     let added = group.add_node();
@@ -63,6 +65,7 @@ fn spare_node_closes_its_connections_when_it_becomes_a_replica() {
 const COUNT_ALL: &str = "for i = 1, 40 do redis.call('INCR', 'counter-' .. i) end return 1";
 
 #[test]
+#[ignore = "slow"]
 fn handovers_split_no_script_and_lose_no_acknowledged_write() {
     let group = PlainGroup::start(2, &[]);
     let (is_done, acknowledged, unknown) = (AtomicBool::new(false), AtomicU64::new(0), AtomicU64::new(0));
@@ -105,6 +108,7 @@ fn handovers_split_no_script_and_lose_no_acknowledged_write() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn handover_splits_no_transaction_whose_later_script_declares_no_key() {
     let group = PlainGroup::start(2, &[]);
     let demoted = group.primary();
@@ -133,6 +137,7 @@ fn waiting_clients(port: u16) -> [Talk; 3] {
 }
 
 #[test]
+#[ignore = "slow"]
 fn primary_closes_its_connections_when_it_is_demoted_or_loses_its_lease() {
     let mut group = PlainGroup::start(2, &[]);
     let demoted = group.primary();

@@ -2,14 +2,15 @@
 
 use super::fixture::PlainGroup;
 use super::model::{Model, read_lists};
+use capstan_tests::needs;
 use capstan_tests::process::redis_server;
-use capstan_tests::skip;
 use capstan_tests::talk::{Talk, ask};
 use capstan_tests::wait::until;
 
 #[test]
+#[ignore = "needs Redis"]
 fn redis_follows_a_node_through_its_changes_of_role() {
-    let Some(program) = skip::program("redis-server") else { return };
+    let program = needs::program("redis-server");
     let (group, mut model) = (PlainGroup::start(2, &[]), Model::new());
     model.write(&mut Talk::to(group.primary()), 200);
     let followed = group.replicas()[0].to_string();

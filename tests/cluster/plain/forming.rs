@@ -10,6 +10,7 @@ use capstan_tests::wire::tell;
 use rustix::process::Signal;
 
 #[test]
+#[ignore = "slow"]
 fn standalone_server_becomes_a_plain_group_that_stays_one() {
     let (mut group, mut model) = (PlainGroup::without_nodes(&[]), Model::new());
     let server = PlainGroup::free_client_port();
@@ -43,6 +44,7 @@ fn standalone_server_becomes_a_plain_group_that_stays_one() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn dev_prints_sentinels_that_name_its_primary() {
     let mut dev = DevCluster::start_plain(Shape { shards: 1, replicas: 2, meta: 1 }).expect("it starts");
     let output = dev.output();

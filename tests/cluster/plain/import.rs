@@ -2,19 +2,18 @@
 
 use super::fixture::PlainGroup;
 use super::model::{Model, read_lists};
+use capstan_tests::needs;
 use capstan_tests::ports::local;
-use capstan_tests::process::{Process, capstan, on_path, redis_server};
+use capstan_tests::process::{Process, capstan, redis_server};
 use capstan_tests::talk::Talk;
 use capstan_tests::wait::until;
 use capstan_tests::wire::tell;
 use rustix::process::Signal;
 
 #[test]
+#[ignore = "needs Redis"]
 fn import_keeps_the_databases_and_follows_a_failover_of_the_target() {
-    if !capstan_tests::skip::require(&["redis-server"]) {
-        return;
-    }
-    let source = redis_server(&on_path("redis-server").expect("it is installed"), &[]).expect("it starts");
+    let source = redis_server(&needs::program("redis-server"), &[]).expect("it starts");
     let (group, mut model) = (PlainGroup::start(2, &[]), Model::new());
     let mut writer = Talk::to(source.address().port());
     model.write(&mut writer, 200);
@@ -39,11 +38,9 @@ fn import_keeps_the_databases_and_follows_a_failover_of_the_target() {
 }
 
 #[test]
+#[ignore = "needs Redis"]
 fn import_copies_back_to_redis_through_a_failover_and_cuts_over() {
-    if !capstan_tests::skip::require(&["redis-server"]) {
-        return;
-    }
-    let target = redis_server(&on_path("redis-server").expect("it is installed"), &[]).expect("it starts");
+    let target = redis_server(&needs::program("redis-server"), &[]).expect("it starts");
     let (group, mut model) = (PlainGroup::start(2, &[]), Model::new());
     model.write(&mut Talk::to(group.primary()), 200);
     let (from, to) = (local(group.primary()).to_string(), target.address().to_string());

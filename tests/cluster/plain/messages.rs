@@ -46,6 +46,7 @@ fn assert_messages_follow_writes(
 }
 
 #[test]
+#[ignore = "slow"]
 fn messages_follow_writes_in_a_plain_group_also_after_a_failover() {
     let group = PlainGroup::start(2, &[]);
     let check = |commands| {
@@ -61,6 +62,7 @@ fn messages_follow_writes_in_a_plain_group_also_after_a_failover() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn shard_messages_follow_writes_in_a_cluster() {
     let dev = DevCluster::start(Shape { shards: 1, replicas: 1, meta: 1 }, &[]).expect("it starts");
     let mut ports = Vec::from_iter(dev.nodes().iter().map(|node| node.port()));

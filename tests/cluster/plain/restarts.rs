@@ -24,6 +24,7 @@ fn explanation(group: &PlainGroup) -> String {
 }
 
 #[test]
+#[ignore = "slow"]
 fn orderly_restart_from_dumps_reports_no_loss() {
     for count in [1, 2] {
         let mut group = group_with_a_key(count);
@@ -38,6 +39,7 @@ fn orderly_restart_from_dumps_reports_no_loss() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn restart_after_shutdown_reports_no_loss() {
     let mut group = group_with_a_key(1);
     let port = group.primary();
@@ -50,6 +52,7 @@ fn restart_after_shutdown_reports_no_loss() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn crash_after_a_dump_reports_a_possible_loss() {
     let group = group_with_a_key(1);
     let port = group.primary();

@@ -22,6 +22,7 @@ fn is_healthy(replicas: &str) -> bool {
 }
 
 #[test]
+#[ignore = "slow"]
 fn sentinel_port_describes_the_group_and_publishes_a_failover() {
     let group = PlainGroup::start(3, &[]);
     let (primary, replicas) = (group.primary(), group.replicas());
@@ -85,6 +86,7 @@ fn sentinel_port_describes_the_group_and_publishes_a_failover() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn status_lists_the_sentinel_ports_and_the_import_refuses_one() {
     let group = PlainGroup::start(1, &[]);
     let primary = group.primary();
@@ -102,6 +104,7 @@ fn status_lists_the_sentinel_ports_and_the_import_refuses_one() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn look_ups_can_be_anonymous_but_a_failover_needs_a_permitted_user() {
     let group = PlainGroup::start(2, &[]);
     let (primary, port) = (group.primary(), sentinel(group.primary()));
@@ -129,6 +132,7 @@ fn look_ups_can_be_anonymous_but_a_failover_needs_a_permitted_user() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn without_the_meta_group_only_the_primary_and_its_witness_answer() {
     let mut group = PlainGroup::start(2, &[]);
     let (primary, witness) = (group.primary(), group.replicas()[0]);
@@ -158,6 +162,7 @@ fn without_the_meta_group_only_the_primary_and_its_witness_answer() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn replicas_that_refuse_reads_for_unconfirmed_users_are_flagged_as_down() {
     let mut group = PlainGroup::start(2, &[]);
     let (primary, replica) = (group.primary(), group.replicas()[0]);
@@ -181,6 +186,7 @@ fn replicas_that_refuse_reads_for_unconfirmed_users_are_flagged_as_down() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn primary_that_returns_soon_after_its_replacement_can_take_over_again() {
     let group = PlainGroup::start(2, &["--cluster-node-timeout=1000"]);
     let (old_primary, successor) = (group.primary(), group.replicas()[0]);
@@ -196,6 +202,7 @@ fn primary_that_returns_soon_after_its_replacement_can_take_over_again() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn primary_that_was_replaced_while_frozen_never_names_itself() {
     let group = PlainGroup::start(2, &[]);
     let (old_primary, successor) = (group.primary(), group.replicas()[0]);

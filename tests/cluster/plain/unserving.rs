@@ -42,6 +42,7 @@ fn assert_scripts_are_refused(port: u16) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn node_outside_the_shard_calls_itself_a_replica_and_refuses_scripts() {
     let mut group = PlainGroup::without_nodes(&[]);
     let primary = group.add_node();
@@ -61,6 +62,7 @@ fn node_outside_the_shard_calls_itself_a_replica_and_refuses_scripts() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn primary_without_a_lease_delays_scripts_and_then_calls_itself_a_replica() {
     let mut group = PlainGroup::start(2, &[]);
     let (primary, witness) = (group.primary(), group.processes(group.replicas()[0]));
@@ -84,6 +86,7 @@ fn primary_without_a_lease_delays_scripts_and_then_calls_itself_a_replica() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn blocked_clients_of_a_demoted_primary_see_only_the_close() {
     let group = PlainGroup::start(2, &[]);
     let demoted = group.primary();

@@ -77,6 +77,7 @@ fn last_words(at: SocketAddr, words: &[&str]) {
 }
 
 #[test]
+#[ignore = "needs redis-cli"]
 fn fix_closes_open_slots_and_no_client_notices() {
     on(6, |cluster| {
         let [owner, other, third] = cluster.three();
@@ -115,6 +116,7 @@ fn fix_closes_open_slots_and_no_client_notices() {
 }
 
 #[test]
+#[ignore = "needs redis-cli"]
 fn fix_assigns_an_unowned_slot_to_the_node_with_most_of_its_keys() {
     on(7, |cluster| {
         let [owner, other, _] = cluster.three();
@@ -144,6 +146,7 @@ fn fix_assigns_an_unowned_slot_to_the_node_with_most_of_its_keys() {
 }
 
 #[test]
+#[ignore = "needs redis-cli"]
 fn fix_merges_keys_held_outside_the_owner_of_their_slot() {
     on(6, |cluster| {
         let [owner, other, _] = cluster.three();
@@ -160,6 +163,7 @@ fn fix_merges_keys_held_outside_the_owner_of_their_slot() {
 }
 
 #[test]
+#[ignore = "needs redis-cli"]
 fn command_waits_a_limited_time_for_a_key_that_fix_may_bring() {
     on(6, |cluster| {
         let [owner, other, _] = cluster.three();
@@ -182,6 +186,7 @@ fn command_waits_a_limited_time_for_a_key_that_fix_may_bring() {
 }
 
 #[test]
+#[ignore = "needs redis-cli"]
 fn fix_ends_a_move_whose_source_has_crashed() {
     on(8, |cluster| {
         let [owner, other, _] = cluster.three();
@@ -196,6 +201,7 @@ fn fix_ends_a_move_whose_source_has_crashed() {
 }
 
 #[test]
+#[ignore = "needs redis-cli"]
 fn fix_takes_the_slots_of_a_primary_that_is_gone_only_when_it_is_told_to() {
     on(6, |cluster| {
         let owner = cluster.owners[0];

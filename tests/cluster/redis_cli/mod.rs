@@ -32,9 +32,7 @@ struct Cluster {
 /// Runs `test` on a cluster of `nodes` nodes. Afterwards the cluster must be healthy, and the checker must
 /// have found only the anomalies that the test allowed.
 fn on(nodes: usize, test: impl FnOnce(&mut Cluster)) {
-    if let Some(cli) = RedisCli::found() {
-        with(cli, nodes, test);
-    }
+    with(RedisCli::found(), nodes, test);
 }
 
 /// The same with a certain tool.

@@ -9,17 +9,19 @@ use capstan_tests::process::{redis_server, wait_until};
 use std::path::Path;
 
 #[test]
+#[ignore = "needs Redis and Valkey"]
 fn redis_cli_8_does_every_subcommand() {
     every_subcommand(Newer::Redis);
 }
 
 #[test]
+#[ignore = "needs Valkey"]
 fn valkey_cli_9_does_every_subcommand() {
     every_subcommand(Newer::Valkey);
 }
 
 fn every_subcommand(tool: Newer) {
-    let Some((cli, server)) = tool.program("cli").zip(tool.program("server")) else { return };
+    let (cli, server) = (tool.program("cli"), tool.program("server"));
     with(RedisCli::at(cli), 6, |cluster| {
         cluster.does("check", "--cluster-search-multiple-owners", COVERED);
         cluster.does("info", "", &format!("[OK] {} keys in 3 ", cluster.counting.keys.len()));

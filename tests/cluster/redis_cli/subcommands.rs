@@ -4,12 +4,13 @@
 use super::{COVERED, Cluster, id, on, own_line, slots, tell, value, well, words};
 use crate::nodes::ask;
 use crate::operator::LIMIT;
+use capstan_tests::needs;
 use capstan_tests::process::{redis_server, wait_until};
-use capstan_tests::skip;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
 #[test]
+#[ignore = "needs redis-cli"]
 fn create_gives_each_primary_its_share_and_a_replica_and_takes_no_node_twice() {
     on(7, |cluster| {
         let followed: Vec<String> = cluster.nodes.iter().map(|at| own_line(*at).remove(3)).collect();
@@ -24,6 +25,7 @@ fn create_gives_each_primary_its_share_and_a_replica_and_takes_no_node_twice() {
 
 /// These subcommands only read, so they share a cluster.
 #[test]
+#[ignore = "needs redis-cli"]
 fn check_info_and_call_report_on_the_whole_cluster() {
     on(7, |cluster| {
         check_sees_the_same_cluster_from_every_node(cluster);
@@ -55,6 +57,7 @@ fn call_reaches_all_nodes_or_those_of_a_role(cluster: &Cluster) {
 }
 
 #[test]
+#[ignore = "needs redis-cli"]
 fn set_timeout_holds_on_every_node() {
     on(8, |cluster| {
         cluster.does("set-timeout", "7000", &format!("{} OK, 0 ERR.", cluster.nodes.len()));
@@ -63,6 +66,7 @@ fn set_timeout_holds_on_every_node() {
 }
 
 #[test]
+#[ignore = "needs redis-cli"]
 fn reshard_moves_slots_with_their_keys_from_one_primary_or_from_all() {
     on(6, |cluster| {
         let [first, second, third] = [0, 1, 2].map(|n| cluster.owners[n]);
@@ -76,6 +80,7 @@ fn reshard_moves_slots_with_their_keys_from_one_primary_or_from_all() {
 }
 
 #[test]
+#[ignore = "needs redis-cli"]
 fn rebalance_simulates_goes_by_weights_and_fills_and_empties_a_primary() {
     on(7, |cluster| {
         let empty = cluster.grow("");
@@ -95,6 +100,7 @@ fn rebalance_simulates_goes_by_weights_and_fills_and_empties_a_primary() {
 }
 
 #[test]
+#[ignore = "needs redis-cli"]
 fn add_node_adds_a_primary_or_a_replica_of_a_chosen_or_named_one() {
     on(6, |cluster| {
         let primary = cluster.grow("");
@@ -109,6 +115,7 @@ fn add_node_adds_a_primary_or_a_replica_of_a_chosen_or_named_one() {
 }
 
 #[test]
+#[ignore = "needs redis-cli"]
 fn del_node_removes_a_node_without_slots_and_it_can_rejoin() {
     on(8, |cluster| {
         let remove = |at: SocketAddr| {
@@ -134,13 +141,14 @@ fn del_node_removes_a_node_without_slots_and_it_can_rejoin() {
     });
 }
 
-fn redis() -> Option<PathBuf> {
-    skip::program("redis-server")
+fn redis() -> PathBuf {
+    needs::program("redis-server")
 }
 
 #[test]
+#[ignore = "needs Redis"]
 fn import_brings_the_keys_of_a_real_redis() {
-    let Some(program) = redis() else { return };
+    let program = redis();
     on(7, |cluster| {
         let redis = redis_server(&program, &[]).expect("it starts");
         (0..50).for_each(|n| tell(redis.address(), &format!("SET imported:{n} {n}")));
@@ -154,8 +162,9 @@ fn import_brings_the_keys_of_a_real_redis() {
 }
 
 #[test]
+#[ignore = "needs Redis"]
 fn backup_writes_files_from_which_redis_loads_every_counter() {
-    let Some(program) = redis() else { return };
+    let program = redis();
     on(8, |cluster| {
         let dir = tempfile::tempdir().expect("a directory");
         let (path, keys) = (dir.path().display().to_string(), &cluster.counting.keys);

@@ -109,11 +109,13 @@ fn readers_see_whole_writes(kind: Kind, reads: &[Read]) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn plain_replica_shows_no_half_of_a_command_transaction_or_script() {
     readers_see_whole_writes(Kind::Plain, &[&ACROSS_SLOTS[..], &EVERYWHERE].concat());
 }
 
 #[test]
+#[ignore = "slow"]
 fn cluster_replica_shows_no_half_of_a_script_over_several_slots() {
     readers_see_whole_writes(Kind::Cluster, &EVERYWHERE);
 }

@@ -15,6 +15,7 @@ fn expect(talk: &mut Talk, line: &str, start: &str) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn redirections_come_before_the_refusals_of_a_troubled_primary() {
     let (_fleet, nodes) = two_nodes(&[], &["--replicas", "0"]);
     let [here, there] = nodes.map(|node| node.port());
@@ -56,6 +57,7 @@ fn redirections_come_before_the_refusals_of_a_troubled_primary() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn replicated_write_aborts_a_transaction_that_watches_its_key() {
     for kind in [Kind::Plain, Kind::Cluster] {
         let (_fleet, [primary, replica]) = shard(kind);
@@ -73,6 +75,7 @@ fn replicated_write_aborts_a_transaction_that_watches_its_key() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn replica_refuses_stale_reads_only_while_its_link_is_down() {
     let (fleet, [primary, replica]) = shard(Kind::Plain);
     let (mut talk, mut queued) = (Talk::to(replica.port()), Talk::to(replica.port()));

@@ -13,6 +13,7 @@ const SLOW_READ: &str =
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 #[test]
+#[ignore = "slow"]
 fn replica_applies_a_batch_and_saves_while_slow_scripts_overlap() {
     let (_fleet, [primary, replica]) = shard(Kind::Cluster);
     let (is_done, scripts_run) = (AtomicBool::new(false), AtomicUsize::new(0));

@@ -277,7 +277,7 @@ fn differences(state: &str, lines: &[Line], [redis, capstan]: &mut [Client; 2]) 
 }
 
 fn walk(kind: Kind) {
-    let Some(program) = Newer::Redis.program("server") else { return };
+    let program = Newer::Redis.program("server");
     let [redis_primary, redis_replica] = redis_shard(kind, &program);
     let (mut fleet, nodes) = shard(kind);
     let mut clients =
@@ -305,11 +305,13 @@ fn walk(kind: Kind) {
 }
 
 #[test]
+#[ignore = "needs Redis"]
 fn plain_replica_answers_every_command_as_a_redis_replica_does() {
     walk(Kind::Plain);
 }
 
 #[test]
+#[ignore = "needs Redis"]
 fn cluster_replica_answers_every_command_as_a_redis_replica_does() {
     walk(Kind::Cluster);
 }

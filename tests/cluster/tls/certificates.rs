@@ -14,10 +14,9 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 #[test]
+#[ignore = "needs redis-cli"]
 fn certs_keeps_keys_private_overwrites_nothing_and_renews_under_the_same_ca() {
-    if !require_redis_cli() {
-        return;
-    }
+    require_redis_cli();
     let mut fleet = Fleet::default();
     let certs = Certs::make(fleet.path("tls"), &[]);
     for key in ["ca.key", "server.key", "client.key"] {
@@ -35,6 +34,7 @@ fn certs_keeps_keys_private_overwrites_nothing_and_renews_under_the_same_ca() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_node_with_unusable_files_does_not_start_and_says_why() {
     let fleet = Fleet::default();
     let certs = Certs::make(fleet.path("tls"), &[]);
@@ -52,10 +52,9 @@ fn a_node_with_unusable_files_does_not_start_and_says_why() {
 }
 
 #[test]
+#[ignore = "needs redis-cli"]
 fn only_valid_certificates_are_reloaded_by_config_set_or_from_disk() {
-    if !require_redis_cli() {
-        return;
-    }
+    require_redis_cli();
     let mut fleet = Fleet::default();
     let [first, second, third] = ["a", "b", "c"].map(|name| Certs::make(fleet.path(name), &[]));
     let port = standalone(&mut fleet, &first, &[]);
@@ -77,6 +76,7 @@ fn only_valid_certificates_are_reloaded_by_config_set_or_from_disk() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_reload_beside_another_config_set_does_not_undo_it() {
     let mut fleet = Fleet::default();
     let certs = Certs::make(fleet.path("tls"), &[]);
@@ -116,6 +116,7 @@ fn with_expired(dir: PathBuf, expired: &str) -> Certs {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_expired_certificate_is_refused_on_either_side() {
     let mut fleet = Fleet::default();
     for (side, said, logged) in [
@@ -146,10 +147,10 @@ fn openssl(dir: &Path, line: &str) {
 }
 
 #[test]
+#[ignore = "needs redis-cli and openssl"]
 fn trusted_self_signed_and_extensionless_certificates_work() {
-    if !require_redis_cli() || !capstan_testkit::skip::require(&["openssl"]) {
-        return;
-    }
+    require_redis_cli();
+    capstan_testkit::needs::programs(&["openssl"]);
     let mut fleet = Fleet::default();
     // The two CAs have the same name, so only the signature tells them apart.
     let (certs, other) = (by_openssl(fleet.path("tls")), by_openssl(fleet.path("other")));

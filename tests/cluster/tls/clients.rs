@@ -22,10 +22,9 @@ fn pattern(len: usize) -> Vec<u8> {
 }
 
 #[test]
+#[ignore = "needs redis-cli"]
 fn values_of_every_size_and_a_long_pipeline_arrive_whole_and_in_order() {
-    if !require_redis_cli() {
-        return;
-    }
+    require_redis_cli();
     let (_fleet, certs, port) = node(&[]);
     let mut client = Secure::connect(port, &certs.options()).expect("a connection");
     for len in [0, 1, 16_383, 16_384, 16_385, 65_536, 65_537, 1 << 20] {
@@ -49,10 +48,9 @@ fn values_of_every_size_and_a_long_pipeline_arrive_whole_and_in_order() {
 }
 
 #[test]
+#[ignore = "needs redis-cli"]
 fn pushes_and_late_replies_reach_a_tls_client_and_client_kill_ends_it() {
-    if !require_redis_cli() {
-        return;
-    }
+    require_redis_cli();
     let (_fleet, certs, port) = node(&[]);
     let [mut reader, mut writer] =
         [(); 2].map(|()| Secure::connect(port, &certs.options()).expect("connected"));
@@ -77,10 +75,9 @@ fn pushes_and_late_replies_reach_a_tls_client_and_client_kill_ends_it() {
 }
 
 #[test]
+#[ignore = "needs redis-cli"]
 fn each_mistake_of_a_client_gets_a_clear_error() {
-    if !require_redis_cli() {
-        return;
-    }
+    require_redis_cli();
     let (fleet, certs, port) = node(&[]);
     assert_says(&tell(local(port), "PING").expect("a reply"), "-ERR this port requires TLS");
     until("it is logged", || fleet.log("node").contains("plain text on the TLS port"));
@@ -104,6 +101,7 @@ fn each_mistake_of_a_client_gets_a_clear_error() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn unfinished_handshakes_delay_nobody_take_no_place_and_are_cut_off() {
     let (_fleet, certs, port) = node(&["--maxclients=1"]);
     let mut stalled: Vec<_> = (0..20).map(|_| TcpStream::connect(local(port)).expect("connected")).collect();
@@ -119,6 +117,7 @@ fn unfinished_handshakes_delay_nobody_take_no_place_and_are_cut_off() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_metrics_port_speaks_tls_and_may_require_a_certificate() {
     for (mode, admits_anybody) in [("yes", true), ("mutual", false)] {
         let port = capstan_tests::ports::free_port().expect("a port");
@@ -146,6 +145,7 @@ fn the_metrics_port_speaks_tls_and_may_require_a_certificate() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_certificate_logs_its_holder_in_as_the_enabled_user_that_it_names() {
     let (fleet, certs, port) = node(&[]);
     let name = "app";

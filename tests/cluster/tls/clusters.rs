@@ -72,10 +72,9 @@ impl Servers {
 }
 
 #[test]
+#[ignore = "needs redis-cli"]
 fn redis_cli_reshards_over_tls_and_clients_get_matching_ports() {
-    if !require_redis_cli() {
-        return;
-    }
+    require_redis_cli();
     let mut servers = Servers::new(&["--days=5"]);
     let plain = [0, 1, 2].map(|at| servers.base + at);
     let secure = plain.map(|port| port + TLS_OFFSET);
@@ -124,6 +123,7 @@ fn redis_cli_reshards_over_tls_and_clients_get_matching_ports() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_running_cluster_switches_to_tls_by_two_rounds_of_restarts() {
     let mut servers = Servers::new(&[]);
     let ports = [servers.base, servers.base + 1];
@@ -158,10 +158,9 @@ fn a_running_cluster_switches_to_tls_by_two_rounds_of_restarts() {
 }
 
 #[test]
+#[ignore = "needs redis-cli"]
 fn dev_with_tls_keeps_large_values_through_a_slot_move_and_a_crash() {
-    if !require_redis_cli() {
-        return;
-    }
+    require_redis_cli();
     let cluster =
         DevCluster::start(Shape { shards: 2, replicas: 1, meta: 1 }, &["--tls"]).expect("it starts");
     let certs = Certs(cluster.dir().join("tls"));
@@ -193,10 +192,9 @@ fn dev_with_tls_keeps_large_values_through_a_slot_move_and_a_crash() {
 }
 
 #[test]
+#[ignore = "needs redis-cli"]
 fn machines_pass_tls_on_to_their_servers() {
-    if !require_redis_cli() {
-        return;
-    }
+    require_redis_cli();
     let mut fleet = Fleet::with_secret();
     let (certs, port) = (Certs::make(fleet.path("tls"), &[]), free_ports(&[0, 1, 50]).expect("free ports"));
     for machine in ["1", "2", "3"] {

@@ -10,7 +10,7 @@ mod roles;
 use capstan_io::tls::{ClientOptions, Connector};
 use capstan_jepsen::resp::Decoder;
 use capstan_proto::env::Stream;
-use capstan_testkit::skip;
+use capstan_testkit::needs;
 use capstan_tests::admin::run;
 use capstan_tests::fleet::Fleet;
 use capstan_tests::ports::{free_ports, local};
@@ -24,18 +24,12 @@ use std::process::Command;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::runtime::Runtime;
 
-/// Returns whether a `redis-cli` with TLS is on the PATH. If not, reports the test as skipped.
-#[must_use]
-fn require_redis_cli() -> bool {
-    if !skip::require(&["redis-cli"]) {
-        return false;
+/// Fails the test unless a `redis-cli` with TLS is on the PATH.
+fn require_redis_cli() {
+    let (_, out, err) = run(Command::new(needs::program("redis-cli")).arg("--help"));
+    if !(out + &err).contains("--tls") {
+        needs::missing("a redis-cli that is built with TLS");
     }
-    let (_, out, err) = run(Command::new("redis-cli").arg("--help"));
-    let has_tls = (out + &err).contains("--tls");
-    if !has_tls {
-        skip::skip("needs a redis-cli that is built with TLS (see .ci/setup)");
-    }
-    has_tls
 }
 
 /// A directory with the files of `capstan certs`.

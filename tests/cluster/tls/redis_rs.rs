@@ -11,10 +11,9 @@ use redis::{ClientTlsConfig, Commands, TlsCertificates};
 const KEYS: u32 = 200;
 
 #[test]
+#[ignore = "needs redis-cli"]
 fn redis_rs_works_as_a_restricted_user_through_a_failover_and_slot_moves() {
-    if !require_redis_cli() {
-        return;
-    }
+    require_redis_cli();
     let cluster =
         DevCluster::start(Shape { shards: 2, replicas: 1, meta: 1 }, &["--tls"]).expect("a cluster");
     let (certs, nodes) = (Certs(cluster.dir().join("tls")), cluster.nodes());

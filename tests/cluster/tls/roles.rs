@@ -247,6 +247,7 @@ fn in_time(step: impl Future<Output = ()>) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn roles_are_enforced_and_recorded_in_the_history() {
     let site = Site::start(2, 1);
     in_time(walk_all_routes(&site));
@@ -313,9 +314,10 @@ fn grpcurl() -> Option<PathBuf> {
 }
 
 #[test]
+#[ignore = "needs grpcurl"]
 fn grpcurl_calls_the_admin_service_with_a_token_and_with_a_certificate() {
     let Some(program) = grpcurl() else {
-        return capstan_testkit::skip::skip("grpcurl is missing: run .ci/setup, or put it on the PATH");
+        capstan_testkit::needs::missing("grpcurl, from .ci/setup or on the PATH")
     };
     let site = Site::start(1, 0);
     let servers = Vec::from_iter(site.cluster.meta().iter().map(ToString::to_string));

@@ -52,7 +52,7 @@ fn write(
 }
 
 fn follow(newer: Newer, groups: &[Group], is_known: fn(&Command) -> bool) {
-    let Some(program) = newer.program("server") else { return };
+    let program = newer.program("server");
     let seed = random::number("COMPAT_SEED").unwrap_or(1);
     println!("COMPAT_SEED={seed}");
     let mut generator = Generator { rng: SmallRng::seed_from_u64(seed), clock: 1 };
@@ -102,11 +102,13 @@ fn follow(newer: Newer, groups: &[Group], is_known: fn(&Command) -> bool) {
 }
 
 #[test]
+#[ignore = "needs Redis"]
 fn redis_8_follows_a_primary() {
     follow(Newer::Redis, &[patterns::REDIS, &[ARRAYS]].concat(), |_| true);
 }
 
 #[test]
+#[ignore = "needs Valkey"]
 fn valkey_follows_a_primary() {
     follow(Newer::Valkey, patterns::REDIS, |command| {
         // Valkey has no arrays, released entries or idempotent XADD.
@@ -117,8 +119,9 @@ fn valkey_follows_a_primary() {
 }
 
 #[test]
+#[ignore = "needs Valkey"]
 fn value_that_valkey_lacks_harms_no_other_key() {
-    let Some(program) = Newer::Valkey.program("server") else { return };
+    let program = Newer::Valkey.program("server");
     let primary = capstan_node(&[]).expect("it starts");
     let follower = redis_server(&program, &[]).expect("it starts");
     let (host, port) = (primary.address().ip(), primary.address().port());
@@ -138,8 +141,9 @@ fn value_that_valkey_lacks_harms_no_other_key() {
 }
 
 #[test]
+#[ignore = "needs Redis"]
 fn older_redis_loads_a_stream_with_tokens_and_is_a_client_of_type_replica() {
-    let Some(program) = capstan_tests::skip::program("redis-server") else { return };
+    let program = capstan_tests::needs::program("redis-server");
     let primary = capstan_node(&["--client-output-buffer-limit", "normal 1kb 0 0"]).expect("it starts");
     let mut writer = primary.connect().expect("it listens");
     writer.tell("XADD stream IDMP p t * f v").expect("a reply");

@@ -164,13 +164,13 @@ impl Findings {
 }
 
 fn run(newer: Newer, groups: &[Group], seconds: u64) {
-    let Some(program) = newer.program("server") else { return };
+    let program = newer.program("server");
     let pair = Pair::with_debug(&program);
     let seed = random::number("COMPAT_SEED").unwrap_or(1);
     let (seconds, pipelines) =
         random::number("COMPAT_SECONDS").map_or((seconds, PIPELINES_MAX), |set| (set, u64::MAX));
     println!(
-        "replay: COMPAT_SEED={seed} COMPAT_SECONDS={seconds} cargo test -p capstan-tests --test compat every_type"
+        "replay: COMPAT_SEED={seed} COMPAT_SECONDS={seconds} cargo test --test compat every_type -- --include-ignored"
     );
     let mut generator = Generator { rng: SmallRng::seed_from_u64(seed), clock: 1 };
     let mut connections = [pair.connect(Protocol::Resp2), pair.connect(Protocol::Resp3)];
@@ -190,11 +190,13 @@ fn run(newer: Newer, groups: &[Group], seconds: u64) {
 }
 
 #[test]
+#[ignore = "needs Redis"]
 fn commands_on_every_type_agree_with_redis_8() {
     run(Newer::Redis, patterns::REDIS, 55);
 }
 
 #[test]
+#[ignore = "needs Valkey"]
 fn commands_of_valkey_agree_with_valkey_on_every_type() {
     run(Newer::Valkey, patterns::VALKEY, 5);
 }

@@ -26,8 +26,9 @@ fn await_writes(writers: &Writers) {
 }
 
 #[test]
+#[ignore = "needs Redis"]
 fn a_live_import_survives_a_failover_of_the_source_and_a_kill_of_the_importer() {
-    let Some(program) = Newer::Redis.program("server") else { return };
+    let program = Newer::Redis.program("server");
     let (keys, rate) = (setting("CAPSTAN_IMPORT_KEYS", 5000), setting("CAPSTAN_IMPORT_RATE", 500));
     let seed = setting("CAPSTAN_SEED", RealRandom.u64());
     println!("CAPSTAN_SEED={seed}");
@@ -84,8 +85,9 @@ fn move_slot(slot: u16, [from, to]: [SocketAddr; 2], writers: &Writers) {
 }
 
 #[test]
+#[ignore = "needs Redis"]
 fn a_live_import_survives_resharding_on_both_sides() {
-    let Some(program) = Newer::Redis.program("server") else { return };
+    let program = Newer::Redis.program("server");
     let source = RedisCluster::start(&program, 2, false, &[]).expect("a Redis Cluster");
     let [first, second] = source.addresses()[..] else { panic!("two primaries") };
     fill(&[first, second], 300).expect("keys");

@@ -12,6 +12,7 @@ fn kinds(report: &Value) -> BTreeMap<&str, &str> {
 }
 
 #[test]
+#[ignore = "needs Redis"]
 fn compare_names_each_difference_and_nothing_else() {
     let large = [
         "--hash-max-listpack-entries",
@@ -21,7 +22,7 @@ fn compare_names_each_difference_and_nothing_else() {
         "--set-max-intset-entries",
         "0",
     ];
-    let Some(source) = redis(&[&large[..], &["--hll-sparse-max-bytes", "0"]].concat()) else { return };
+    let source = redis(&[&large[..], &["--hll-sparse-max-bytes", "0"]].concat());
     let target = capstan_node(&[]).expect("a node");
     for server in [&source, &target] {
         run(
@@ -70,8 +71,9 @@ fn compare_names_each_difference_and_nothing_else() {
 }
 
 #[test]
+#[ignore = "needs Valkey"]
 fn compare_checks_the_expiry_times_of_fields() {
-    let Some(program) = Newer::Valkey.program("server") else { return };
+    let program = Newer::Valkey.program("server");
     let (source, target) = (redis_server(&program, &[]).expect("Valkey"), capstan_node(&[]).expect("a node"));
     for server in [&source, &target] {
         run(
@@ -85,9 +87,10 @@ fn compare_checks_the_expiry_times_of_fields() {
 }
 
 #[test]
+#[ignore = "needs Redis"]
 fn compare_accepts_a_key_that_arrives_while_it_rechecks() {
-    let Some(source) = redis(&[]) else { return };
-    let Some(target) = redis(&[]) else { return };
+    let source = redis(&[]);
+    let target = redis(&[]);
     run(&source, "SET late a");
     let job = Job::new(source.address(), target.address());
     let mut running = job.spawn(&mut job.command("compare", &["--recheck", "8000"]));

@@ -24,9 +24,10 @@ fn count(server: &Server, db: u8, value: &str) -> usize {
 }
 
 #[test]
+#[ignore = "needs Redis"]
 fn similar_names_in_other_databases_are_other_keys() {
     for method in ["scan", "psync"] {
-        let Some(source) = redis(&[]) else { return };
+        let source = redis(&[]);
         let target = capstan_node(&[]).expect("a node");
         set_all(&source, 0, "imported");
         set_all(&source, 2, "imported");
@@ -70,8 +71,9 @@ fn interrupted_import(release: &str, source: &Server, target: &Server) -> Job {
 const RESUME: [&str; 4] = ["--once", "--state", "state", ALLOW];
 
 #[test]
+#[ignore = "needs Redis"]
 fn an_import_of_release_0_4_0_is_resumed_and_knows_its_own_keys() {
-    let Some(source) = redis(&[]) else { return };
+    let source = redis(&[]);
     let target = capstan_node(&[]).expect("a node");
     let job = interrupted_import("0.4.0", &source, &target);
     run(&source, &format!("SET 100 changed; DEL 101 102; {}", LIBRARY.replace('7', "8")));
@@ -86,8 +88,9 @@ fn an_import_of_release_0_4_0_is_resumed_and_knows_its_own_keys() {
 }
 
 #[test]
+#[ignore = "needs Redis"]
 fn a_hash_of_release_0_2_0_alone_deletes_and_overwrites_nothing() {
-    let Some(source) = redis(&[]) else { return };
+    let source = redis(&[]);
     let target = capstan_node(&[]).expect("a node");
     let job = interrupted_import("0.2.0", &source, &target);
     run(
@@ -128,8 +131,9 @@ fn a_hash_of_release_0_2_0_alone_deletes_and_overwrites_nothing() {
 }
 
 #[test]
+#[ignore = "needs Redis"]
 fn swapdb_at_the_source_claims_no_foreign_keys_for_an_import_of_0_2_0() {
-    let Some(source) = redis(&[]) else { return };
+    let source = redis(&[]);
     let target = capstan_node(&[]).expect("a node");
     let job = interrupted_import("0.2.0", &source, &target);
     run(&source, "SWAPDB 0 1");
@@ -138,8 +142,9 @@ fn swapdb_at_the_source_claims_no_foreign_keys_for_an_import_of_0_2_0() {
 }
 
 #[test]
+#[ignore = "needs Redis"]
 fn a_source_that_has_restarted_empty_is_refused_before_the_conversion() {
-    let Some(source) = redis(&[]) else { return };
+    let source = redis(&[]);
     let target = capstan_node(&[]).expect("a node");
     let job = interrupted_import("0.2.0", &source, &target);
     run(&source, "FLUSHALL; SET 100 blank");
@@ -154,8 +159,9 @@ fn a_source_that_has_restarted_empty_is_refused_before_the_conversion() {
 }
 
 #[test]
+#[ignore = "needs Redis"]
 fn foreign_key_with_the_hash_of_an_expired_import_is_not_overwritten() {
-    let Some(source) = redis(&[]) else { return };
+    let source = redis(&[]);
     let target = capstan_node(&[]).expect("a node");
     let job = interrupted_import("0.2.0", &source, &target);
     for server in [&source, &target] {
@@ -175,8 +181,9 @@ fn foreign_key_with_the_hash_of_an_expired_import_is_not_overwritten() {
 }
 
 #[test]
+#[ignore = "needs Redis"]
 fn a_cutover_is_refused_until_the_keys_that_the_source_has_deleted_are_settled() {
-    let Some(source) = redis(&[]) else { return };
+    let source = redis(&[]);
     let target = capstan_node(&[]).expect("a node");
     let job = interrupted_import("0.2.0", &source, &target);
     run(&source, "DEL 101 102");

@@ -9,8 +9,9 @@ use capstan_tests::wait::until;
 use rustix::process::Signal;
 
 #[test]
+#[ignore = "needs Redis"]
 fn a_target_that_is_flushed_after_a_rehearsal_is_filled_again() {
-    let Some(source) = redis(&[]) else { return };
+    let source = redis(&[]);
     let target = capstan_node(&[]).expect("a node");
     run(&source, "MSET a 1 b 2");
     let job = Job::new(source.address(), target.address());
@@ -21,8 +22,9 @@ fn a_target_that_is_flushed_after_a_rehearsal_is_filled_again() {
 }
 
 #[test]
+#[ignore = "needs Redis"]
 fn a_failover_of_the_target_is_noticed_although_no_process_restarts() {
-    let Some(source) = redis(&[]) else { return };
+    let source = redis(&[]);
     let target = DevCluster::start(Shape { shards: 1, replicas: 1, meta: 1 }, &[]).expect("a cluster");
     run(&source, "MSET a 1 b 2");
     let job = Job::new(source.address(), target.nodes()[0]);
@@ -50,9 +52,10 @@ fn a_failover_of_the_target_is_noticed_although_no_process_restarts() {
 }
 
 #[test]
+#[ignore = "needs Redis"]
 fn an_import_that_outlives_the_switch_undoes_no_write_of_the_clients() {
     for (method, at_source) in [("psync", "PING"), ("psync", "FLUSHALL"), ("scan", "PING")] {
-        let Some(source) = redis(&[]) else { return };
+        let source = redis(&[]);
         let target = capstan_node(&[]).expect("a node");
         run(&source, "MSET changed old deleted old same old");
         let (job, args) = (Job::new(source.address(), target.address()), ["--method", method]);
@@ -72,10 +75,11 @@ fn an_import_that_outlives_the_switch_undoes_no_write_of_the_clients() {
 }
 
 #[test]
+#[ignore = "needs Redis"]
 fn an_import_stops_when_clients_switch_in_the_middle_of_a_second_copy() {
     const KEYS: usize = 5000;
     const BATCH_MAX: usize = 1024;
-    let Some(source) = redis(&[]) else { return };
+    let source = redis(&[]);
     let target = capstan_node(&[]).expect("a node");
     let set_all = |value| format!("EVAL \"for i=1,{KEYS} do redis.call('SET',i,'{value}') end\" 0");
     run(&source, &set_all("old"));
@@ -104,8 +108,9 @@ fn an_import_stops_when_clients_switch_in_the_middle_of_a_second_copy() {
 }
 
 #[test]
+#[ignore = "needs Redis"]
 fn a_target_that_no_client_has_written_to_is_filled_again_after_a_restart() {
-    let Some(source) = redis(&[]) else { return };
+    let source = redis(&[]);
     let mut target = DevCluster::start(Shape { shards: 1, replicas: 0, meta: 1 }, &[]).expect("a cluster");
     run(&source, "MSET a 1 b 2");
     let job = Job::new(source.address(), target.nodes()[0]);
@@ -119,8 +124,9 @@ fn a_target_that_no_client_has_written_to_is_filled_again_after_a_restart() {
 }
 
 #[test]
+#[ignore = "needs Redis"]
 fn the_target_keeps_the_keys_that_a_new_source_lacks() {
-    let (Some(first), Some(second)) = (redis(&[]), redis(&[])) else { return };
+    let (first, second) = (redis(&[]), redis(&[]));
     let target = capstan_node(&[]).expect("a node");
     run(&first, "MSET a 1 b 1 c 1");
     run(&second, "SET a 2");
@@ -142,10 +148,11 @@ fn the_target_keeps_the_keys_that_a_new_source_lacks() {
 }
 
 #[test]
+#[ignore = "needs Redis"]
 fn a_source_that_becomes_a_replica_is_not_cut_over() {
     // The import waits for its snapshot while the source is demoted.
-    let Some(source) = redis(&["--repl-diskless-sync-delay", "1000"]) else { return };
-    let Some(successor) = redis(&[]) else { return };
+    let source = redis(&["--repl-diskless-sync-delay", "1000"]);
+    let successor = redis(&[]);
     let target = capstan_node(&[]).expect("a node");
     let mut sentinel = source.connect().expect("it accepts");
     sentinel.tell("SUBSCRIBE __sentinel__:hello").expect("it answers");
@@ -157,8 +164,9 @@ fn a_source_that_becomes_a_replica_is_not_cut_over() {
 }
 
 #[test]
+#[ignore = "needs Redis"]
 fn compare_says_when_both_sides_are_one_server() {
-    let Some(server) = redis(&[]) else { return };
+    let server = redis(&[]);
     let job = Job::new(server.address(), server.address());
     assert_eq!(job.compare(&[], 0)["same_server"], true);
     assert_eq!(job.compare(&["--db", "0", "--target-db", "1"], 0)["same_server"], false);

@@ -12,8 +12,9 @@ fn field(info: &str, name: &str) -> u64 {
 }
 
 #[test]
+#[ignore = "needs Redis"]
 fn reading_values_of_very_different_sizes_neither_evicts_nor_touches_keys() {
-    let Some(program) = Newer::Redis.program("server") else { return };
+    let program = Newer::Redis.program("server");
     let source = redis_server(&program, &["--rdbcompression", "no"]).expect("it starts");
     let target = capstan_node(&[]).expect("a node");
     run(&source, "EVAL \"for i=1,1500 do redis.call('SET',i,i) end\" 0");
@@ -31,8 +32,9 @@ fn reading_values_of_very_different_sizes_neither_evicts_nor_touches_keys() {
 }
 
 #[test]
+#[ignore = "needs Valkey"]
 fn a_valkey_source_can_open_a_slot_and_does_not_count_the_import_for_wait() {
-    let Some(program) = Newer::Valkey.program("server") else { return };
+    let program = Newer::Valkey.program("server");
     let source = RedisCluster::start(&program, 1, true, &[]).expect("a cluster");
     let (primary, target) = (&source.primaries[0], capstan_node(&[]).expect("a node"));
     // Only the newer format of snapshots can hold an expiring field.
@@ -51,8 +53,9 @@ fn a_valkey_source_can_open_a_slot_and_does_not_count_the_import_for_wait() {
 }
 
 #[test]
+#[ignore = "needs Redis"]
 fn an_import_waits_for_a_source_at_maxclients_at_its_start_and_later() {
-    let Some(source) = redis(&[]) else { return };
+    let source = redis(&[]);
     let target = capstan_node(&[]).expect("a node");
     let mut admin = source.connect().expect("it accepts");
     let mut tell = |line: &str| admin.tell(line).expect("it answers");
@@ -72,8 +75,9 @@ fn an_import_waits_for_a_source_at_maxclients_at_its_start_and_later() {
 }
 
 #[test]
+#[ignore = "needs Redis"]
 fn an_import_waits_for_a_source_that_is_busy_with_a_script() {
-    let Some(source) = redis(&["--busy-reply-threshold", "1"]) else { return };
+    let source = redis(&["--busy-reply-threshold", "1"]);
     let target = capstan_node(&[]).expect("a node");
     run(&source, "SET a 1");
     let mut script = source.connect().expect("it accepts");
@@ -90,8 +94,9 @@ fn an_import_waits_for_a_source_that_is_busy_with_a_script() {
 }
 
 #[test]
+#[ignore = "needs Redis"]
 fn a_cluster_is_reached_by_its_host_names_or_else_by_its_addresses() {
-    let Some(program) = Newer::Redis.program("server") else { return };
+    let program = Newer::Redis.program("server");
     let names = ["--bind", "127.0.0.1", "--cluster-announce-hostname", "localhost"];
     let source = RedisCluster::start(&program, 2, false, &names).expect("a cluster");
     run(&source.primaries[0], "SET b 1");
@@ -108,8 +113,9 @@ fn a_cluster_is_reached_by_its_host_names_or_else_by_its_addresses() {
 }
 
 #[test]
+#[ignore = "needs Redis"]
 fn a_cutover_copies_delivery_counts_that_the_source_does_not_replicate() {
-    let Some(source) = redis(&[]) else { return };
+    let source = redis(&[]);
     let target = capstan_node(&[]).expect("a node");
     run(&source, "EVAL \"for i=1,4000 do redis.call('XADD','large','*','f',string.rep(i,100)) end\" 0");
     run(&source, "XADD small * f v; XGROUP CREATE small g 0; XGROUP CREATE large g 0");
@@ -123,11 +129,12 @@ fn a_cutover_copies_delivery_counts_that_the_source_does_not_replicate() {
 }
 
 #[test]
+#[ignore = "needs Redis"]
 fn a_cutover_warns_if_the_target_refuses_to_have_pending_streams_copied_again() {
     for (restriction, reason) in
         [("ACL SETUSER default -scan", "NOPERM"), ("CONFIG SET maxmemory 900000", "OOM")]
     {
-        let Some(source) = redis(&[]) else { return };
+        let source = redis(&[]);
         let target = capstan_node(&[]).expect("a node");
         run(
             &source,

@@ -9,8 +9,8 @@ mod renames;
 mod single;
 mod users;
 
+use capstan_tests::needs;
 use capstan_tests::process::{Process, Server, capstan, redis_server};
-use capstan_tests::skip;
 use capstan_tests::wait::{LIMIT, wait_for};
 use capstan_tests::wire::tell;
 use serde_json::Value;
@@ -24,12 +24,9 @@ const CUTOVER: [&str; 3] = ["--cutover", "--max-pause", "30000"];
 const ALLOW: &str = "--allow-target-writes";
 
 /// Debian's Redis, which sends its snapshot without delay.
-fn redis(settings: &[&str]) -> Option<Server> {
-    let program = skip::program("redis-server")?;
-    Some(
-        redis_server(&program, &[&["--repl-diskless-sync-delay", "0"], settings].concat())
-            .expect("it starts"),
-    )
+fn redis(settings: &[&str]) -> Server {
+    let program = needs::program("redis-server");
+    redis_server(&program, &[&["--repl-diskless-sync-delay", "0"], settings].concat()).expect("it starts")
 }
 
 /// Runs inline commands, separated by `; `, on one connection. Returns the last reply.

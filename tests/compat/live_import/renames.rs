@@ -12,9 +12,10 @@ fn flags<'a>(flag: &'a str, renames: &[[&'a str; 2]]) -> Vec<&'a str> {
 }
 
 #[test]
+#[ignore = "needs Redis"]
 fn unknown_command_without_keys_stops_the_import_until_a_flag_renames_or_skips_it() {
     let renames = [["FLUSHDB", "wipe"], ["SWAPDB", "swap"], ["PUBLISH", "say"]];
-    let Some(source) = redis(&flags("--rename-command", &renames)) else { return };
+    let source = redis(&flags("--rename-command", &renames));
     let target = capstan_node(&["--cluster-enabled", "no"]).expect("a node");
     run(&source, "SET revoked 1");
     let job = Job::new(source.address(), target.address());
@@ -33,9 +34,10 @@ fn unknown_command_without_keys_stops_the_import_until_a_flag_renames_or_skips_i
 }
 
 #[test]
+#[ignore = "needs Redis"]
 fn renamed_commands_with_keys_are_followed_if_the_source_describes_them() {
     let renames = [["MOVE", "shift"], ["COPY", "clone"], ["DEL", "remove"], ["XGROUP", "group"]];
-    let Some(source) = redis(&flags("--rename-command", &renames)) else { return };
+    let source = redis(&flags("--rename-command", &renames));
     let target = capstan_node(&["--cluster-enabled", "no"]).expect("a node");
     run(&source, "MSET a 1 b 2 c 3; ACL SETUSER blind on nopass ~* +@all -command");
     let job = Job::new(source.address(), target.address());
@@ -52,9 +54,10 @@ fn renamed_commands_with_keys_are_followed_if_the_source_describes_them() {
 }
 
 #[test]
+#[ignore = "needs Redis"]
 fn import_and_compare_use_the_names_in_the_configuration_file_of_the_source() {
     let renames = [["REPLCONF", "a"], ["DUMP", "b"], ["SCAN", "c"], ["CLIENT", "d"], ["FLUSHALL", "e"]];
-    let Some(source) = redis(&flags("--rename-command", &renames)) else { return };
+    let source = redis(&flags("--rename-command", &renames));
     let target = capstan_node(&[]).expect("a node");
     let job = Job::new(source.address(), target.address());
     let lines = renames.map(|[old_name, new_name]| format!("rename-command {old_name} \"{new_name}\"\n"));
@@ -68,9 +71,10 @@ fn import_and_compare_use_the_names_in_the_configuration_file_of_the_source() {
 }
 
 #[test]
+#[ignore = "needs Redis"]
 fn import_scans_a_source_that_has_renamed_psync_and_refuses_a_cutover() {
     let renames = [["PSYNC", "follow"]];
-    let Some(source) = redis(&flags("--rename-command", &renames)) else { return };
+    let source = redis(&flags("--rename-command", &renames));
     let target = capstan_node(&[]).expect("a node");
     run(&source, "SET kept 1");
     let (job, told) =
@@ -81,9 +85,10 @@ fn import_scans_a_source_that_has_renamed_psync_and_refuses_a_cutover() {
 }
 
 #[test]
+#[ignore = "needs Redis and Valkey"]
 fn import_knows_every_write_command_of_redis_and_valkey() {
     let known = include_str!("../../../cli/import/src/import/changes.rs");
-    for program in [Newer::Redis, Newer::Valkey].into_iter().filter_map(|newer| newer.program("server")) {
+    for program in [Newer::Redis, Newer::Valkey].map(|newer| newer.program("server")) {
         let server = redis_server(&program, &[]).expect("it starts");
         let listed = ask(server.address(), "ACL CAT write").to_uppercase();
         let words = listed.split(|letter: char| !letter.is_ascii_alphabetic() && !"|-".contains(letter));

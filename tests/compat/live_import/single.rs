@@ -3,9 +3,9 @@
 use super::{ALLOW, CUTOVER, Job, ask, redis, run};
 use capstan_tests::admin;
 use capstan_tests::dev::{DevCluster, Shape};
+use capstan_tests::needs;
 use capstan_tests::newer::Newer;
 use capstan_tests::process::{Server, capstan, capstan_node, free_port, redis_server};
-use capstan_tests::skip;
 use capstan_tests::source::{Writers, await_reply, fill};
 use capstan_tests::wait::until;
 use rustix::process::Signal;
@@ -20,10 +20,11 @@ fn arrives(target: &Server, script: &str, wanted: &str) {
 }
 
 #[test]
+#[ignore = "needs Redis and Valkey"]
 fn every_type_arrives_from_each_server_by_either_kind_of_transfer() {
     let servers =
-        [skip::program("redis-server"), Newer::Redis.program("server"), Newer::Valkey.program("server")];
-    for program in servers.into_iter().flatten() {
+        [needs::program("redis-server"), Newer::Redis.program("server"), Newer::Valkey.program("server")];
+    for program in servers {
         let source = redis_server(&program, &["--repl-diskless-sync-delay", "0"]).expect("it starts");
         fill(&[source.address()], 200).expect("keys");
         // Keys as integers and compressed, and a value that is larger than the window on the snapshot.
@@ -41,8 +42,9 @@ fn every_type_arrives_from_each_server_by_either_kind_of_transfer() {
 }
 
 #[test]
+#[ignore = "needs Redis"]
 fn flushes_and_swaps_reach_only_the_keys_that_the_import_wrote() {
-    let Some(source) = redis(&[]) else { return };
+    let source = redis(&[]);
     let target = node();
     run(&source, "SET a 1; SET both source; SELECT 1; SET b 2");
     run(&target, "SET own 1; SET both target");
@@ -93,8 +95,9 @@ impl Job {
 }
 
 #[test]
+#[ignore = "needs Redis"]
 fn a_second_snapshot_deletes_what_the_source_lost_meanwhile() {
-    let Some(source) = redis(&["--repl-backlog-size", "16384"]) else { return };
+    let source = redis(&["--repl-backlog-size", "16384"]);
     let target = node();
     run(&source, "MSET gone 1 stays 1; SELECT 4; SET x 1");
     let job = Job::new(source.address(), target.address());
@@ -116,9 +119,10 @@ fn a_second_snapshot_deletes_what_the_source_lost_meanwhile() {
 }
 
 #[test]
+#[ignore = "needs Redis"]
 fn the_stream_continues_on_a_promoted_replica() {
-    let Some(old) = redis(&[]) else { return };
-    let Some(new) = redis(&["--replicaof", "127.0.0.1", &old.address().port().to_string()]) else { return };
+    let old = redis(&[]);
+    let new = redis(&["--replicaof", "127.0.0.1", &old.address().port().to_string()]);
     let target = node();
     await_reply(new.address(), "INFO replication", "master_link_status:up").expect("a replica");
     run(&old, "MSET a 1 b 1");
@@ -134,8 +138,9 @@ fn the_stream_continues_on_a_promoted_replica() {
 }
 
 #[test]
+#[ignore = "needs Redis"]
 fn writes_count_once_although_connections_break_and_the_cutover_stops_them() {
-    let Some(source) = redis(&[]) else { return };
+    let source = redis(&[]);
     let target = node();
     fill(&[source.address()], 100).expect("keys");
     let writers = Writers::start(&[source.address()], 100, 1000, 1);
@@ -177,8 +182,9 @@ fn writes_count_once_although_connections_break_and_the_cutover_stops_them() {
 }
 
 #[test]
+#[ignore = "needs Redis"]
 fn a_target_that_restarts_empty_is_filled_again() {
-    let Some(source) = redis(&[]) else { return };
+    let source = redis(&[]);
     let mut target = DevCluster::start(Shape { shards: 2, replicas: 0, meta: 1 }, &[]).expect("a cluster");
     run(&source, "MSET a 1 b 2 c 3; SELECT 1; MSET x 1 y 2");
     let job = Job::new(source.address(), target.nodes()[0]);
@@ -194,8 +200,9 @@ fn a_target_that_restarts_empty_is_filled_again() {
 }
 
 #[test]
+#[ignore = "needs Redis"]
 fn a_user_without_psync_gets_one_pass_of_scan_and_no_password_is_printed() {
-    let Some(source) = redis(&[]) else { return };
+    let source = redis(&[]);
     let target = node();
     run(&source, "MSET user:1 a user:2 b other c; ACL SETUSER reader on >hunter2 ~* +@all -psync -sync");
     let job = Job::new(source.address(), target.address());
@@ -225,6 +232,7 @@ fn a_user_without_psync_gets_one_pass_of_scan_and_no_password_is_printed() {
 }
 
 #[test]
+#[ignore = "needs Redis"]
 fn a_source_with_tls_is_verified() {
     let (dir, port) = (tempfile::tempdir().expect("a directory"), free_port().expect("a port").to_string());
     let file = |name: &str| dir.path().join("certs").join(name).display().to_string();
@@ -233,7 +241,7 @@ fn a_source_with_tls_is_verified() {
     let [ca, cert, key] = ["ca.crt", "server.crt", "server.key"].map(file);
     let tls =
         ["--tls-port", &port, "--tls-ca-cert-file", &ca, "--tls-cert-file", &cert, "--tls-key-file", &key];
-    let Some(source) = redis(&tls) else { return };
+    let source = redis(&tls);
     let target = node();
     fill(&[source.address()], 20).expect("keys");
     let mut job = Job::new(source.address(), target.address());
@@ -246,11 +254,12 @@ fn a_source_with_tls_is_verified() {
 }
 
 #[test]
+#[ignore = "needs Redis"]
 fn a_value_that_the_target_cannot_store_is_named() {
-    let Some(program) = Newer::Redis.program("server") else { return };
+    let program = Newer::Redis.program("server");
     let source = redis_server(&program, &["--repl-diskless-sync-delay", "0"]).expect("it starts");
     // Redis 7.0 does not read the payloads of Redis 8.
-    let Some(target) = redis(&[]) else { return };
+    let target = redis(&[]);
     run(&source, "SET newer a");
     let job = Job::new(source.address(), target.address());
     job.refused(&["--once"], r#"refuses the key "newer""#);
@@ -258,8 +267,9 @@ fn a_value_that_the_target_cannot_store_is_named() {
 }
 
 #[test]
+#[ignore = "needs Redis"]
 fn vector_set_follows_its_source() {
-    let Some(program) = Newer::Redis.program("server") else { return };
+    let program = Newer::Redis.program("server");
     let (source, target) =
         (redis_server(&program, &["--repl-diskless-sync-delay", "0"]).expect("it starts"), node());
     run(&source, "VADD items VALUES 2 1 0 a BIN; VADD items VALUES 2 0.3 1 b BIN");

@@ -2,9 +2,9 @@
 
 use super::{Job, ask, redis, run};
 use capstan_tests::dev::{DevCluster, Shape};
+use capstan_tests::needs;
 use capstan_tests::newer::Newer;
 use capstan_tests::process::{capstan_node, redis_server};
-use capstan_tests::skip;
 use capstan_tests::talk::Talk;
 use capstan_tests::wait::until;
 
@@ -19,10 +19,11 @@ fn has_hash(output: &str) -> bool {
 }
 
 #[test]
+#[ignore = "needs Redis and Valkey"]
 fn imported_users_keep_their_passwords_and_permissions() {
     let servers =
-        [skip::program("redis-server"), Newer::Redis.program("server"), Newer::Valkey.program("server")];
-    for program in servers.into_iter().flatten() {
+        [needs::program("redis-server"), Newer::Redis.program("server"), Newer::Valkey.program("server")];
+    for program in servers {
         let source = redis_server(&program, &["--repl-diskless-sync-delay", "0"]).expect("it starts");
         let target = capstan_node(&[]).expect("a node");
         let port = target.address().port();
@@ -65,9 +66,10 @@ fn imported_users_keep_their_passwords_and_permissions() {
 }
 
 #[test]
+#[ignore = "needs Redis"]
 fn a_cluster_gets_on_every_node_the_users_on_which_the_source_agrees() {
     let clustered = ["--cluster-enabled", "yes"];
-    let (Some(first), Some(second)) = (redis(&clustered), redis(&clustered)) else { return };
+    let (first, second) = (redis(&clustered), redis(&clustered));
     run(&first, "CLUSTER SET-CONFIG-EPOCH 1; CLUSTER ADDSLOTSRANGE 0 8000");
     run(&second, "CLUSTER SET-CONFIG-EPOCH 2; CLUSTER ADDSLOTSRANGE 8001 16383");
     run(&first, &format!("CLUSTER MEET 127.0.0.1 {}", second.address().port()));

@@ -60,6 +60,7 @@ fn assert_allows(node: &Server, rules: &str, mut expected: impl FnMut(&Example) 
 }
 
 #[test]
+#[ignore = "slow"]
 fn categories_bind_every_command() {
     let node = capstan_node(&[]).expect("the node starts");
     assert_allows(&node, "~* +@read", |example| !example.is_write);
@@ -74,6 +75,7 @@ fn categories_bind_every_command() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn key_patterns_bind_every_key_of_every_command() {
     let node = capstan_node(&[]).expect("the node starts");
     assert_allows(&node, &format!("+@all ~{KEY}*"), |_| true);
@@ -91,6 +93,7 @@ fn key_patterns_bind_every_key_of_every_command() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn read_and_write_permissions_on_keys_bind_every_command() {
     let node = capstan_node(&[]).expect("the node starts");
     assert_allows(&node, "+@all %R~*", |example| !example.is_write);

@@ -76,6 +76,7 @@ fn replay(feed: &mut Wire, follower: &mut Wire, last_key: &str) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn another_node_imports_every_type_from_a_saved_file() {
     let node = capstan_node(&[]).expect("the node starts");
     let port = node.address().port();
@@ -86,6 +87,7 @@ fn another_node_imports_every_type_from_a_saved_file() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn follower_with_the_modules_gets_equal_values_from_the_file_and_the_commands() {
     let node = capstan_node(&["--follower-modules", "yes"]).expect("the node starts");
     let port = node.address().port();
@@ -109,6 +111,7 @@ fn follower_with_the_modules_gets_equal_values_from_the_file_and_the_commands() 
 }
 
 #[test]
+#[ignore = "slow"]
 fn feed_for_a_follower_without_the_modules_ends_with_the_reason() {
     let node = capstan_node(&[]).expect("the node starts");
     let mut writer = node.connect().expect("the node listens");
@@ -136,6 +139,7 @@ fn feed_for_a_follower_without_the_modules_ends_with_the_reason() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn follower_that_cannot_load_its_file_is_told_why_when_it_reconnects() {
     let node = capstan_node(&[]).expect("the node starts");
     let mut writer = node.connect().expect("the node listens");

@@ -26,6 +26,7 @@ struct Scenario {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_type_survives_each_way_of_storing_and_copying_data() {
     let cluster = Wired::start(2, 1, Links::Relayed);
     cluster.long_hold_limit();

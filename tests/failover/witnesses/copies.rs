@@ -40,6 +40,7 @@ fn wait_until_fenced(cluster: &Wired) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn cluster_that_was_stopped_in_order_starts_from_copies_without_an_operator() {
     let (mut cluster, shards) = start(&[0, 0], Links::Direct);
     let clients = connect(&shards);
@@ -59,6 +60,7 @@ fn cluster_that_was_stopped_in_order_starts_from_copies_without_an_operator() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn copies_of_a_crashed_shard_serve_after_the_advised_statement_and_lose_nothing() {
     let (mut cluster, shards) = start(&[1], Links::Direct);
     let (clients, primary) = (connect(&shards), shards[0].primary);
@@ -81,6 +83,7 @@ fn copies_of_a_crashed_shard_serve_after_the_advised_statement_and_lose_nothing(
 }
 
 #[test]
+#[ignore = "slow"]
 fn statement_about_a_shard_says_nothing_about_the_shard_of_its_borrowed_witness() {
     let (mut cluster, shards) = start(&[0, 0], Links::Direct);
     let clients = connect(&shards);
@@ -100,6 +103,7 @@ fn statement_about_a_shard_says_nothing_about_the_shard_of_its_borrowed_witness(
 }
 
 #[test]
+#[ignore = "slow"]
 fn statement_is_refused_while_a_listed_process_answers() {
     let (cluster, shards) = start(&[1], Links::Relayed);
     let clients = connect(&shards);

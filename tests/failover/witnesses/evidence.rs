@@ -10,6 +10,7 @@ use crate::wired::Links;
 use capstan_tests::proxy::Link;
 
 #[test]
+#[ignore = "slow"]
 fn a_witness_that_is_declared_lost_or_replaced_by_a_copy_confirms_no_fence() {
     let (mut cluster, shards) = start(&[1, 1, 1, 1], Links::Relayed);
     let clients = connect(&shards);
@@ -38,6 +39,7 @@ fn a_witness_that_is_declared_lost_or_replaced_by_a_copy_confirms_no_fence() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_shard_whose_hosts_are_all_gone_is_given_up_only_with_powered_off() {
     let (mut cluster, shards) = start(&[1, 1], Links::Direct);
     drop(connect(&shards));

@@ -15,6 +15,7 @@ fn logged_in(port: u16) -> Talk {
 }
 
 #[test]
+#[ignore = "slow"]
 fn gap_with_acl_users_only_delays_commands_and_messages() {
     let (mut cluster, shards) = start(&[1, 1], Links::Direct);
     let (shard, other) = (&shards[0], &shards[1]);
@@ -55,6 +56,7 @@ fn gap_with_acl_users_only_delays_commands_and_messages() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn commands_of_clients_that_connect_and_leave_during_a_stall_never_run() {
     let (cluster, shards) = start(&[0, 0], Links::Direct);
     let (port, key) = (shards[0].primary, key_of(&shards[0], "counter"));
@@ -71,6 +73,7 @@ fn commands_of_clients_that_connect_and_leave_during_a_stall_never_run() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn commands_wait_for_the_lease_after_all_servers_were_suspended() {
     let (cluster, shards) = start(&[0], Links::Direct);
     let (port, primary) = (shards[0].primary, cluster.worker(shards[0].primary));

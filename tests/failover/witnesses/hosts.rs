@@ -40,6 +40,7 @@ fn lose_the_primaries(cluster: &Wired, shards: &[Shard], meta: Option<u32>, figu
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_lost_host_is_replaced_on_the_word_of_a_witness_also_with_the_meta_leader_on_it() {
     let (cluster, shards) = start(&[1, 1], Links::Relayed);
     lose_the_primaries(&cluster, &shards, None, "lost-host");
@@ -74,6 +75,7 @@ fn stall_goes_unnoticed(cluster: &Wired, choose: impl Fn(&Shard) -> u32) -> bool
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_stall_of_half_a_second_of_a_primary_a_witness_or_the_meta_leader_changes_nothing() {
     let (cluster, _) = start(&[1, 1], Links::Direct);
     type ChooseProcess<'a> = &'a dyn Fn(&Shard) -> u32;
@@ -91,6 +93,7 @@ fn a_stall_of_half_a_second_of_a_primary_a_witness_or_the_meta_leader_changes_no
 }
 
 #[test]
+#[ignore = "slow"]
 fn clients_wait_without_an_error_when_the_witness_and_the_meta_leader_are_lost_together() {
     let (cluster, shards) = start(&[1, 1], Links::Relayed);
     // The strict primary must drop its lost replica.

@@ -27,6 +27,7 @@ fn cut_off_as_a_whole(cluster: &Wired, shard: &Shard) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn changes_and_their_repetitions_fail_while_a_primary_serves_without_them() {
     let (cluster, shards) = start(&[1, 1], Links::Relayed);
     let (cut, other) = (&shards[0], shards[1].primary);
@@ -64,6 +65,7 @@ fn changes_and_their_repetitions_fail_while_a_primary_serves_without_them() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_setting_succeeds_without_a_silent_primary_which_then_serves_only_with_that_setting() {
     let (mut cluster, shards) = start(&[0], Links::Relayed);
     let (primary, witness) = (shards[0].primary, cluster.start_registered());
@@ -85,6 +87,7 @@ fn a_setting_succeeds_without_a_silent_primary_which_then_serves_only_with_that_
 }
 
 #[test]
+#[ignore = "slow"]
 fn no_primary_has_witnesses_once_serving_without_the_meta_group_is_switched_off() {
     let (cluster, _) = start(&[1, 0], Links::Relayed);
     cluster.done(&["settings", "set", "cluster-serve-without-meta", "no"]);
@@ -93,6 +96,7 @@ fn no_primary_has_witnesses_once_serving_without_the_meta_group_is_switched_off(
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_removal_of_a_replica_and_its_repetitions_fail_while_its_primary_does_not_know() {
     let (cluster, shards) = start(&[1, 1], Links::Relayed);
     let (replica, other) = (shards[0].replicas[0], shards[1].primary);
@@ -121,6 +125,7 @@ fn the_removal_of_a_replica_and_its_repetitions_fail_while_its_primary_does_not_
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_deleted_user_is_refused_by_forgotten_primaries_that_promise_each_other() {
     let (mut cluster, shards) = start(&[0], Links::Relayed);
     let (member, empty) = (shards[0].primary, [(); 2].map(|()| cluster.start_registered()));

@@ -39,6 +39,7 @@ fn stall_with_unsent_writes(cluster: &Wired, shard: &Shard) -> u32 {
 }
 
 #[test]
+#[ignore = "slow"]
 fn stalled_primary_keeps_its_shard_and_its_writes_while_its_replica_lags() {
     let (cluster, shards) = start(&[1], Links::Direct);
     let primary = stall_with_unsent_writes(&cluster, &shards[0]);
@@ -53,6 +54,7 @@ fn stalled_primary_keeps_its_shard_and_its_writes_while_its_replica_lags() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn primary_that_stays_silent_is_replaced_by_its_lagging_replica_with_a_warning() {
     let (cluster, shards) = start(&[1], Links::Direct);
     let primary = stall_with_unsent_writes(&cluster, &shards[0]);
@@ -63,6 +65,7 @@ fn primary_that_stays_silent_is_replaced_by_its_lagging_replica_with_a_warning()
 }
 
 #[test]
+#[ignore = "slow"]
 fn unsent_write_is_not_acknowledged_until_the_meta_group_records_the_lag() {
     let (mut cluster, shards) = start(&[1], Links::Relayed);
     let shard = &shards[0];
@@ -83,6 +86,7 @@ fn unsent_write_is_not_acknowledged_until_the_meta_group_records_the_lag() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn primary_with_a_borrowed_witness_is_not_replaced_by_the_replica_that_it_dropped() {
     let (mut cluster, shards) = start(&[1], Links::Relayed);
     let (shard, spare) = (&shards[0], cluster.start_registered());
@@ -118,6 +122,7 @@ fn slow_down(cluster: &Wired, shard: &Shard) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn write_in_a_socket_is_not_acknowledged_while_a_lag_cannot_be_recorded() {
     let (mut cluster, shards) = start(&[1], Links::Relayed);
     let (shard, mut reader) = (&shards[0], Talk::to(shards[0].replicas[0]));
@@ -134,6 +139,7 @@ fn write_in_a_socket_is_not_acknowledged_while_a_lag_cannot_be_recorded() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn primary_that_is_told_to_stop_waits_for_its_lagging_replica() {
     let (mut cluster, shards) = start(&[1], Links::Relayed);
     let shard = &shards[0];

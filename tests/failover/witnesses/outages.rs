@@ -42,6 +42,7 @@ fn survive_an_outage(cluster: &mut Wired, shards: &[Shard]) -> Vec<Client> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn no_client_notices_an_outage_of_the_meta_group_and_a_failover_works_afterwards() {
     let (mut cluster, shards) = start(&[0, 0, 1, 1, 2, 2], Links::Relayed);
     let clients = survive_an_outage(&mut cluster, &shards);
@@ -69,6 +70,7 @@ fn no_client_notices_an_outage_of_the_meta_group_and_a_failover_works_afterwards
 }
 
 #[test]
+#[ignore = "slow"]
 fn no_client_of_the_only_node_notices_an_outage_of_the_meta_group() {
     let (mut cluster, shards) = start(&[0], Links::Direct);
     let clients = survive_an_outage(&mut cluster, &shards);
@@ -87,6 +89,7 @@ fn restart_worker(cluster: &Wired, port: u16) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn during_an_outage_a_paused_witness_holds_clients_and_a_restarted_one_stops_the_shard() {
     let (mut cluster, shards) = start(&[1, 1], Links::Direct);
     let clients = connect(&shards);
@@ -118,6 +121,7 @@ fn during_an_outage_a_paused_witness_holds_clients_and_a_restarted_one_stops_the
 }
 
 #[test]
+#[ignore = "slow"]
 fn during_an_outage_a_restarted_primary_stops_only_its_shard_and_loses_nothing() {
     let (mut cluster, shards) = start(&[1, 1, 1], Links::Direct);
     let clients = connect(&shards);
@@ -165,6 +169,7 @@ fn assert_refused(port: u16, key: &str) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn promises_do_not_release_the_clients_of_a_handover_when_the_meta_group_dies() {
     let (mut cluster, shards) = start(&[1, 1], Links::Relayed);
     cluster.done(&["settings", "set", "hold-limit", &HOLD_LIMIT_MS.to_string()]);
@@ -203,6 +208,7 @@ fn promises_do_not_release_the_clients_of_a_handover_when_the_meta_group_dies() 
 }
 
 #[test]
+#[ignore = "slow"]
 fn promises_do_not_release_the_clients_of_a_paused_slot_when_the_meta_group_dies() {
     let (mut cluster, shards) = start(&[0, 0, 0, 0], Links::Relayed);
     cluster.done(&["settings", "set", "hold-limit", &HOLD_LIMIT_MS.to_string()]);
@@ -237,6 +243,7 @@ fn promises_do_not_release_the_clients_of_a_paused_slot_when_the_meta_group_dies
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_migration_that_catches_up_during_an_outage_pauses_no_slot() {
     let (mut cluster, shards) = start(&[1, 1], Links::Relayed);
     let (source, target) = (&shards[0], &shards[1]);

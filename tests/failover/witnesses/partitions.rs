@@ -13,6 +13,7 @@ use capstan_tests::proxy::Link;
 
 /// Tests rule `promises-from-all`.
 #[test]
+#[ignore = "slow"]
 fn a_primary_that_reaches_one_of_two_witnesses_stops_before_the_other_is_promoted() {
     let (cluster, shards) = start(&[2, 2], Links::Relayed);
     let clients = connect(&shards);
@@ -34,6 +35,7 @@ fn a_primary_that_reaches_one_of_two_witnesses_stops_before_the_other_is_promote
 
 /// Tests rule `fence-ends-promises`.
 #[test]
+#[ignore = "slow"]
 fn a_shard_that_is_cut_off_as_a_whole_serves_on_until_one_witness_reaches_the_meta_group() {
     let (mut cluster, shards) = start(&[1, 1], Links::Relayed);
     let spare = cluster.start_registered();
@@ -112,6 +114,7 @@ impl LonePrimary {
 }
 
 #[test]
+#[ignore = "slow"]
 fn lost_stops_a_primary_without_replicas_through_its_borrowed_witness() {
     let lone = LonePrimary::start();
     let client = lone.cut_from_the_meta_group(None);
@@ -120,6 +123,7 @@ fn lost_stops_a_primary_without_replicas_through_its_borrowed_witness() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_copied_directory_stops_a_primary_without_replicas_through_its_borrowed_witness() {
     let mut lone = LonePrimary::start();
     let client = lone.cut_from_the_meta_group(None);
@@ -132,6 +136,7 @@ fn a_copied_directory_stops_a_primary_without_replicas_through_its_borrowed_witn
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_primary_without_replicas_serves_on_alone_until_its_borrowed_witness_has_newer_users() {
     let lone = LonePrimary::start();
     create_user(&lone.cluster, lone.witness);

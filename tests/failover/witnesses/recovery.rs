@@ -28,16 +28,19 @@ fn recovers_from_a_reboot(replicas: &[usize]) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn shards_with_replicas_need_no_operator_after_all_hosts_have_rebooted() {
     recovers_from_a_reboot(&[1, 1]);
 }
 
 #[test]
+#[ignore = "needs root"]
 fn primaries_that_witness_each_other_need_no_operator_after_all_hosts_have_rebooted() {
     recovers_from_a_reboot(&[0, 0]);
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_only_node_needs_no_operator_after_its_host_has_rebooted() {
     recovers_from_a_reboot(&[0]);
 }
@@ -67,11 +70,13 @@ fn adopt_serving_shards(without: Option<usize>) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn adopt_takes_over_shards_that_serve_on_promises() {
     adopt_serving_shards(None);
 }
 
 #[test]
+#[ignore = "slow"]
 fn adopt_without_a_living_primary_stops_it_through_its_witness() {
     adopt_serving_shards(Some(0));
 }

@@ -10,6 +10,7 @@ fn bounds() -> Bounds {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_highest_position_is_that_of_the_latest_history_through_several_primaries() {
     explore::holds("epochs", &bounds(), Epochs(bounds()));
 }

@@ -274,6 +274,7 @@ impl Model for Restarts {
 const BOUNDS: Bounds = Bounds { kills: 2, writes: 1, minutes: 1, hides_loading: false };
 
 #[test]
+#[ignore = "slow"]
 fn members_that_are_killed_at_once_lose_nothing_in_whichever_order_they_come_back() {
     explore::holds("restarts", &BOUNDS, Restarts::new(BOUNDS));
 }

@@ -43,22 +43,26 @@ fn without(rule: Rule, bounds: Bounds) -> Bounds {
 }
 
 #[test]
+#[ignore = "slow"]
 fn one_server_at_a_time_and_no_unreported_loss_while_processes_restart() {
     // One heartbeat fewer: two would take over ten million transitions, and `elections` covers two.
     holds("deaths", Bounds { beats: 1, ..deaths() });
 }
 
 #[test]
+#[ignore = "slow"]
 fn one_server_at_a_time_while_leaders_change_in_the_middle_of_a_failover() {
     holds("elections", elections());
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_planned_failover_loses_nothing_whenever_it_is_ended() {
     holds("attempts", attempts());
 }
 
 #[test]
+#[ignore = "slow"]
 fn without_validate_promotion_an_empty_restart_is_promoted_on_an_old_report() {
     breaks(
         "validate-promotion off",
@@ -86,6 +90,7 @@ fn without_stop_granting_first_a_grant_follows_the_failover_decision() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn without_death_needs_proof_a_copied_directory_deposes_a_serving_primary() {
     breaks(
         "death-needs-proof off",
@@ -95,6 +100,7 @@ fn without_death_needs_proof_a_copied_directory_deposes_a_serving_primary() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn without_commit_ends_attempt_a_timed_out_pause_gives_two_primaries() {
     let node = Rules::ALL.without(Rule::AttemptEndsByCommit);
     breaks("commit-ends-attempt off at the node", "I4", Bounds { node, time: 1, writes: 0, ..attempts() });

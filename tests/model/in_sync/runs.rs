@@ -88,11 +88,13 @@ const THREE: Bounds = Bounds {
 };
 
 #[test]
+#[ignore = "slow"]
 fn strict_pair_keeps_acknowledged_writes_through_any_two_faults() {
     explore::holds("in-sync pair", &PAIR, InSync::new(PAIR));
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_strict_pair_keeps_two_writes_whose_acknowledgements_come_late() {
     let faults: &[Fault] = &[Fault::Stall, Fault::Death, Fault::Delay, Fault::HandOver, Fault::Leave];
     let bounds = Bounds { writes: 2, faults: (1, faults), late_acks: true, ..PAIR };
@@ -100,6 +102,7 @@ fn a_strict_pair_keeps_two_writes_whose_acknowledgements_come_late() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn three_strict_nodes_keep_acknowledged_writes_through_any_failover() {
     explore::holds("in-sync three", &THREE, InSync::new(THREE));
 }

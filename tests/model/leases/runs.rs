@@ -61,21 +61,25 @@ fn breaks(name: &str, bounds: Bounds) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn one_server_at_a_time_while_a_shard_is_promoted_away_and_back() {
     holds("promote", promote());
 }
 
 #[test]
+#[ignore = "slow"]
 fn one_server_at_a_time_while_the_next_incarnation_of_the_primary_registers() {
     holds("next incarnation", next_incarnation());
 }
 
 #[test]
+#[ignore = "slow"]
 fn one_server_at_a_time_while_a_slot_is_taken_from_a_living_primary() {
     holds("take", take());
 }
 
 #[test]
+#[ignore = "slow"]
 fn without_leader_counts_longer_on_the_node_its_lease_outlasts_the_leaders() {
     breaks(
         "leader-counts-longer off at the node",
@@ -84,6 +88,7 @@ fn without_leader_counts_longer_on_the_node_its_lease_outlasts_the_leaders() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn without_leader_counts_longer_at_the_leader_a_slower_clock_makes_two_primaries() {
     breaks(
         "leader-counts-longer off at the leader",
@@ -100,6 +105,13 @@ fn without_new_leader_waits_a_promotion_overlaps_an_old_lease() {
 }
 
 #[test]
+fn defect_no_grace_period_makes_two_primaries() {
+    let meta = Rules::with_break("no-grace-period").expect("a known defect");
+    breaks("no-grace-period", Bounds { meta, ..at_once(promote()) });
+}
+
+#[test]
+#[ignore = "slow"]
 fn without_stop_granting_first_a_grant_follows_the_expiry_check() {
     breaks(
         "stop-granting-first off",
@@ -108,6 +120,7 @@ fn without_stop_granting_first_a_grant_follows_the_expiry_check() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn without_grant_waits_for_version_a_stale_primary_serves_a_lost_slot() {
     breaks(
         "grant-waits-for-version off",
@@ -116,11 +129,13 @@ fn without_grant_waits_for_version_a_stale_primary_serves_a_lost_slot() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_stale_lane_that_is_not_noticed_serves_a_slot_that_was_taken_from_its_node() {
     breaks("the flag of a lane is ignored", Bounds { flag_honoured: false, ..take() });
 }
 
 #[test]
+#[ignore = "slow"]
 fn lane_not_rechecked_after_the_lease_serves_a_lost_slot() {
     breaks("the flag of a lane is looked at once", Bounds { rechecks_flag: false, ..take() });
 }

@@ -298,6 +298,7 @@ fn bounds() -> Bounds {
 }
 
 #[test]
+#[ignore = "slow"]
 fn announced_slot_has_one_server_and_leaves_no_key_despite_deaths_and_delays() {
     explore::holds("announced migrations", &bounds(), Announced::new(bounds()));
 }

@@ -14,23 +14,27 @@ fn breaks(name: &str, property: &'static str, bounds: Bounds) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn migrating_slot_has_one_server_and_all_writes_despite_deaths_and_delays() {
     explore::holds("migrations", &bounds(), Migrations::new(bounds()));
 }
 
 #[test]
+#[ignore = "slow"]
 fn without_owner_stops_first_a_slot_moves_on_an_earlier_owners_report() {
     let meta = Rules::ALL.without(Rule::OwnerLetsGoFirst);
     breaks("owner-stops-first off", "I9", Bounds { meta, ..bounds() });
 }
 
 #[test]
+#[ignore = "slow"]
 fn without_commit_ends_attempt_a_timed_out_source_serves_beside_the_target() {
     let nodes = Rules::ALL.without(Rule::AttemptEndsByCommit);
     breaks("commit-ends-attempt off at the node", "I9", Bounds { nodes, ..bounds() });
 }
 
 #[test]
+#[ignore = "slow"]
 fn without_target_has_all_data_a_slot_moves_to_an_empty_primary() {
     let meta = Rules::ALL.without(Rule::TargetIsWhole);
     breaks("target-has-all-data off", "nothing is lost", Bounds { meta, ..bounds() });

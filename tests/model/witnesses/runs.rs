@@ -61,21 +61,25 @@ fn without(rule: Rule) -> Rules {
 }
 
 #[test]
+#[ignore = "slow"]
 fn one_server_at_a_time_while_the_primary_gets_its_first_witnesses() {
     holds("first witnesses", Bounds { listed: None, ..changes() });
 }
 
 #[test]
+#[ignore = "slow"]
 fn one_server_at_a_time_while_the_primary_changes_its_witnesses() {
     holds("changes of witnesses", changes());
 }
 
 #[test]
+#[ignore = "slow"]
 fn one_server_at_a_time_while_fences_are_lifted_and_the_leader_changes() {
     holds("lifts", Bounds { budget: Budget { grants: 1, ..lifts().budget }, ..lifts() });
 }
 
 #[test]
+#[ignore = "slow"]
 fn one_server_at_a_time_while_a_witness_exits_or_is_copied() {
     holds("failures of a witness", failures());
 }
@@ -86,6 +90,7 @@ fn without_promises_from_all_one_witness_keeps_a_replaced_primary_serving() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn without_ask_before_proposing_a_new_witness_stops_nothing() {
     let node = without(Rule::AskBeforeProposing);
     breaks("ask-before-proposing off", Bounds { lists: &[Some(&[B])], node, ..changes() });
@@ -104,6 +109,7 @@ fn without_report_after_promise_a_witness_reports_while_its_promise_lasts() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn without_report_after_promise_a_promise_outlasts_its_witness() {
     let planner = without(Rule::ReportAfterPromise);
     breaks("report-after-promise off at the leader", Bounds { planner, ..failures() });
@@ -124,6 +130,7 @@ fn without_evidence_from_witness_an_old_report_confirms_a_new_fence() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn without_evidence_from_witness_a_late_confirmation_confirms_a_new_fence() {
     let apply = without(Rule::EvidenceFromWitness);
     breaks("evidence-from-witness off in apply", Bounds { apply, ..lifts() });
@@ -141,6 +148,7 @@ fn without_fence_ends_promises_an_expired_grant_replaces_a_serving_primary() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn without_fence_ends_promises_a_promotion_commits_after_a_lift() {
     breaks("fence-ends-promises off in apply", Bounds { apply: without(Rule::FenceEndsPromises), ..lifts() });
 }

@@ -43,19 +43,22 @@ const COVERED: [&str; 9] = [
     "step: remove meta server",
 ];
 
-/// Runs the seed that is set in the environment, if any.
+/// Runs the seed that is set in the environment.
 #[test]
+#[ignore = "the entry point of a child process"]
 fn one_seed() {
     seeds::run_wanted(run::run);
 }
 
 /// In this seed a primary is cut off and replaced, and returns after its shard has been drained.
 #[test]
+#[ignore = "slow"]
 fn primary_whose_shard_was_removed_in_its_absence_becomes_a_spare() {
     AUTOPILOT.assert_sound(&AUTOPILOT.many([1313].into_iter(), None, |_| false));
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_seed_keeps_every_acknowledged_write_and_reaches_the_wanted_shape() {
     let count = seeds::number("CAPSTAN_SIM_AUTOPILOT").unwrap_or(SEEDS);
     let outcomes = AUTOPILOT.many(1..=count, None, |_| false);

@@ -14,13 +14,15 @@ const CATCH_UP: Scenario = Scenario("disks::catch_up::one_seed");
 /// Default number of seeds, which has each kind of absence three times. `CAPSTAN_SIM_CATCH_UP` overrides it.
 const SEEDS: u64 = 24;
 
-/// Runs the seed that is set in the environment, if any.
+/// Runs the seed that is set in the environment.
 #[test]
+#[ignore = "the entry point of a child process"]
 fn one_seed() {
     seeds::run_wanted(|seed, rules, aloud| run::run(seed, Plan::with_absence(seed), rules, aloud));
 }
 
 #[test]
+#[ignore = "slow"]
 fn returning_member_ends_up_equal_and_needs_a_full_sync_only_without_the_wal() {
     let count = seeds::number("CAPSTAN_SIM_CATCH_UP").unwrap_or(SEEDS);
     let outcomes = CATCH_UP.many(1..=count, seeds::rule_off(), |_| false);

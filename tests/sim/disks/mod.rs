@@ -53,13 +53,20 @@ const COVERED: [&str; 10] = [
     "excused: no copy was left",
 ];
 
-/// Runs the seed that is set in the environment, if any.
+/// Runs the seed that is set in the environment.
 #[test]
+#[ignore = "the entry point of a child process"]
 fn one_seed() {
     seeds::run_wanted(|seed, rules, aloud| run::run(seed, plan::Plan::new(seed), rules, aloud));
 }
 
 #[test]
+fn a_few_seeds_keep_acknowledged_writes_through_restarts() {
+    DISKS.assert_sound(&DISKS.many(1..=4, None, |_| false));
+}
+
+#[test]
+#[ignore = "slow"]
 fn every_seed_keeps_acknowledged_writes_through_restarts_in_any_order() {
     let count = seeds::number("CAPSTAN_SIM_DISKS").unwrap_or(SEEDS);
     let outcomes = DISKS.many(1..=count, seeds::rule_off(), |_| false);
@@ -73,6 +80,7 @@ fn every_seed_keeps_acknowledged_writes_through_restarts_in_any_order() {
 
 /// In these seeds a replica is forgotten and added again between two of its heartbeats.
 #[test]
+#[ignore = "slow"]
 fn re_added_replica_is_not_in_sync_by_its_old_report() {
     DISKS.assert_sound(&DISKS.many([473, 1025].into_iter(), None, |_| false));
 }

@@ -32,14 +32,16 @@ const COVERED: [&str; 7] = [
     "operator: confirm-stopped: done",
 ];
 
-/// Runs the seed that is set in the environment, if any.
+/// Runs the seed that is set in the environment.
 #[test]
+#[ignore = "the entry point of a child process"]
 fn one_seed() {
     seeds::run_wanted(|seed, rules, aloud| run::run(seed, Plan::with_returns(seed), rules, aloud));
 }
 
 /// Like [`one_seed`], but no node records its orderly stop.
 #[test]
+#[ignore = "the entry point of a child process"]
 fn one_seed_without_records() {
     seeds::run_wanted(|seed, rules, aloud| {
         let mut plan = Plan::with_returns(seed);
@@ -50,6 +52,7 @@ fn one_seed_without_records() {
 
 /// Like [`one_seed`], but the operator makes no statement.
 #[test]
+#[ignore = "the entry point of a child process"]
 fn one_seed_without_statements() {
     seeds::run_wanted(|seed, rules, aloud| {
         let mut plan = Plan::with_returns(seed);
@@ -59,6 +62,7 @@ fn one_seed_without_statements() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_seed_is_served_again_from_copies_and_other_machines_without_giving_up_a_disk() {
     let count = seeds::number("CAPSTAN_SIM_RETURNS").unwrap_or(SEEDS);
     let outcomes = RETURNS.many(1..=count, seeds::rule_off(), |_| false);
@@ -79,11 +83,13 @@ fn stays_down(planted: Scenario, stop: Stop) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn without_the_record_of_an_orderly_stop_a_shard_does_not_start_from_copies() {
     stays_down(Scenario("disks::returns::one_seed_without_records"), Stop::Unreported);
 }
 
 #[test]
+#[ignore = "slow"]
 fn without_a_statement_a_crashed_shard_does_not_start_from_copies() {
     stays_down(Scenario("disks::returns::one_seed_without_statements"), Stop::PowerCut);
 }

@@ -17,13 +17,15 @@ use capstan_tests::matrix::{CELLS, Cell, Hit, MigrationFault, Phase, Side, table
 const SEEDS: u64 = 8;
 const MOVES: Scenario = Scenario("matrix::one_seed");
 
-/// Runs the seed that is set in the environment, if any.
+/// Runs the seed that is set in the environment.
 #[test]
+#[ignore = "the entry point of a child process"]
 fn one_seed() {
     seeds::run_wanted(run::run);
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_seed_completes_or_undoes_the_migration_for_any_fault_and_phase() {
     let count = seeds::number("CAPSTAN_SIM_MOVES").unwrap_or(SEEDS);
     let outcomes = MOVES.many(0..count, None, |_| false);
@@ -34,6 +36,7 @@ fn every_seed_completes_or_undoes_the_migration_for_any_fault_and_phase() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn target_not_waiting_for_its_replica_is_found_and_replays() {
     let tells = |seed: &u64| {
         let Cell { blow, phase } = Cell::of(*seed);
@@ -46,6 +49,7 @@ fn target_not_waiting_for_its_replica_is_found_and_replays() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn slots_whose_markers_come_too_late_are_found_and_replay_from_their_seed() {
     MOVES.finds(Rule::MarkerBeginsCopy, 0..CELLS, &["I9"]);
 }

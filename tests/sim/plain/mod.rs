@@ -75,13 +75,15 @@ fn plan(seed: u64) -> Plan {
     Plan { setup, heal_ms: HEAL_MS, faults, drifts_ppm: plan::drifts_ppm(rng) }
 }
 
-/// Runs the seed that is set in the environment, if any.
+/// Runs the seed that is set in the environment.
 #[test]
+#[ignore = "the entry point of a child process"]
 fn one_seed() {
     seeds::run_wanted(|seed, rules, aloud| run::run(seed, &plan(seed), rules, aloud));
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_seed_keeps_one_primary_splits_no_transaction_and_ends_with_equal_copies() {
     let count = seeds::number("CAPSTAN_SIM_PLAIN").unwrap_or(SEEDS);
     let outcomes = PLAIN.many(1..=count, seeds::rule_off(), |_| false);
@@ -110,16 +112,19 @@ fn strict_seeds_with_a_lost_tail() -> impl Iterator<Item = u64> + Send {
 }
 
 #[test]
+#[ignore = "slow"]
 fn without_reply_waits_for_in_sync_a_plain_group_loses_an_acknowledged_write() {
     PLAIN.finds(Rule::RepliesWaitForInSync, strict_seeds_with_a_lost_tail(), &["I7"]);
 }
 
 #[test]
+#[ignore = "slow"]
 fn without_primary_expires_keys_a_plain_group_loses_a_value_that_was_read() {
     PLAIN.finds(Rule::ReadsWaitForInSync, strict_seeds_with_a_lost_tail(), &["I8"]);
 }
 
 #[test]
+#[ignore = "slow"]
 fn without_reply_under_lease_a_replaced_primary_of_a_plain_group_answers() {
     let seeds = (1..).filter(|seed| !plan(*seed).setup.layout.is_strict()).take(BUDGET);
     PLAIN.finds(Rule::CheckBeforeReply, std::iter::once(4).chain(seeds), &["reply-under-lease"]);

@@ -93,8 +93,9 @@ fn assert_mebibytes(servers: &Servers, count: u64) {
 
 /// One server and one cluster do for all of these, because the server is slow to start.
 #[test]
+#[ignore = "needs SeaweedFS"]
 fn backups_in_s3_restore_survive_faults_and_follow_a_schedule() {
-    let Some(server) = S3Server::start() else { return };
+    let server = S3Server::start();
     let (servers, faults) = (formed(1, 0), Arc::new(Faults::default()));
     let cli = Cli { servers: &servers, port: proxy(server.port, &faults) };
     run(&servers, "settings set log-retention 3600");
@@ -215,8 +216,9 @@ fn schedule_removes_only_its_own_backups(cli: &Cli<'_>, server: &S3Server) {
 
 /// `.ci/soak` runs this with 1 GiB.
 #[test]
+#[ignore = "needs SeaweedFS"]
 fn large_backup_in_s3_restores_whole_in_bounded_memory() {
-    let Some(server) = S3Server::start() else { return };
+    let server = S3Server::start();
     let count = std::env::var("CAPSTAN_S3_MIB").map_or(30, |it| it.parse().expect("a number"));
     let old = formed(3, 0);
     write_mebibytes(&old, count);

@@ -64,11 +64,9 @@ fn http(port: u16, method: &str, path: &str, body: &[u8]) -> io::Result<Vec<u8>>
 }
 
 impl S3Server {
-    /// Returns `None`, and reports the test as skipped, if SeaweedFS is not installed.
-    pub(super) fn start() -> Option<Self> {
+    pub(super) fn start() -> Self {
         let Some(program) = weed() else {
-            capstan_testkit::skip::skip("SeaweedFS is missing: run .ci/setup, or put weed on the PATH");
-            return None;
+            capstan_testkit::needs::missing("SeaweedFS, from .ci/setup or as weed on the PATH")
         };
         let dir = tempfile::tempdir().expect("a directory");
         let credentials = serde_json::json!([{ "accessKey": KEY_ID, "secretKey": SECRET_KEY }]);
@@ -104,7 +102,7 @@ impl S3Server {
             http(filer, "PUT", READY, &[0; 4096])
         });
         ready.and_then(|_| http(filer, "POST", "/buckets/backups/", &[])).expect("SeaweedFS starts");
-        Some(Self { _process: process, _dir: dir, port, filer, sockets })
+        Self { _process: process, _dir: dir, port, filer, sockets }
     }
 
     pub(super) fn get(&self, key: &str) -> Option<Vec<u8>> {

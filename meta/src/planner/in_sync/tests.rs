@@ -9,6 +9,7 @@ use capstan_proto::holding::DiskLog;
 use capstan_proto::ids::NodeId;
 use capstan_proto::in_sync::{Member, WriteSafety};
 use capstan_proto::level::Level;
+use capstan_proto::rules::Rules;
 
 const DAY_MS: u64 = 86_400_000;
 
@@ -48,8 +49,9 @@ fn set_condition(scene: &mut Scene, node: NodeId, fate: NodeCondition) {
 
 /// Returns the node that is promoted within a day. The array describes the primary, [`REPLICA`] (in the
 /// in-sync set) and [`OTHER`] (outside it).
-fn successor(fates: [NodeCondition; 3]) -> Option<NodeId> {
+fn successor(rules: Rules, fates: [NodeCondition; 3]) -> Option<NodeId> {
     let mut scene = Scene::new(&[REPLICA, OTHER]);
+    scene.rules = rules;
     scene.topology.level = Level::SIXTH;
     let safety = &mut scene.shard().safety;
     safety.own = Some(WriteSafety::Strict);
@@ -93,6 +95,14 @@ fn strict_shard_promotes_a_complete_member_or_waits_for_every_disk() {
         ([Lost, Lost, Running(9)], Some(OTHER)),
     ];
     for (fates, promoted) in table {
-        assert_eq!(successor(fates), promoted, "{fates:?}");
+        assert_eq!(successor(Rules::ALL, fates), promoted, "{fates:?}");
     }
+}
+
+#[test]
+fn defect_stale_replica_promoted_chooses_a_replica_outside_the_in_sync_set() {
+    let fates = [Down, Down, Running(5)];
+    assert_eq!(successor(Rules::ALL, fates), None);
+    let broken = Rules::with_break("stale-replica-promoted").expect("a known defect");
+    assert_eq!(successor(broken, fates), Some(OTHER));
 }

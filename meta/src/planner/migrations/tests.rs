@@ -3,6 +3,7 @@
 use super::super::scene::{OTHER, PRIMARY, SHARD, Scene, at, nth_incarnation};
 use super::*;
 use capstan_proto::ids::{AttemptId, ShardId};
+use capstan_proto::rules::Rules;
 use capstan_proto::slot::{Slot, SlotRange};
 use capstan_proto::topology::{NodeRow, Row, SlotRun};
 
@@ -103,6 +104,16 @@ fn copied_slots_move_once_the_target_has_all_data_of_this_epoch() {
     assert!(
         matches!(end(&scene), Some(MigrationOutcome::Completed { floor: Some(floor), .. }) if floor == at(3, 9))
     );
+}
+
+#[test]
+fn defect_migration_committed_early_moves_slots_before_their_keys() {
+    let (mut scene, id) = scene(MigrationKind::Copied);
+    hear(&mut scene, PRIMARY);
+    hear(&mut scene, OTHER).imports = vec![ImportReport { id, source: ShardEpoch(4), complete_at: None }];
+    assert_eq!(end(&scene), None);
+    scene.rules = Rules::with_break("migration-committed-early").expect("a known defect");
+    assert!(matches!(end(&scene), Some(MigrationOutcome::Completed { floor: None, .. })));
 }
 
 #[test]

@@ -91,6 +91,7 @@ fn commands_with_addresses_match_the_golden_files() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_damaged_snapshot_is_refused_and_never_a_panic() {
     for (_, level) in SNAPSHOTS {
         let state = at(level);

@@ -296,12 +296,20 @@ fn seeds() -> Vec<u64> {
 }
 
 #[test]
+fn a_few_interleavings_keep_the_invariants() {
+    for seed in 1..=2 {
+        assert_eq!(Run::new(seed, Switches::default()).go().err(), None, "seed {seed}");
+    }
+}
+
+#[test]
+#[ignore = "slow"]
 fn random_interleavings_keep_the_invariants_and_replay_identically() {
     let mut tally = Tally::default();
     let seeds = seeds();
     for seed in &seeds {
         let run = Run::new(*seed, Switches::default()).go().unwrap_or_else(|why| {
-            panic!("seed {seed}: {why}\n  replay: CAPSTAN_SEED={seed} cargo test -p capstan-meta --lib interleaving")
+            panic!("seed {seed}: {why}\n  replay: CAPSTAN_SEED={seed} tests/second-tier units random_interleavings")
         });
         tally.accepted += run.accepted;
         tally.judged += run.judged;
@@ -333,6 +341,7 @@ mod nets {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn each_planted_bug_is_found_within_the_budget_of_the_interleavings() {
         let bugs = [
             (Bug::StaleEpochAccepted, "I3"),

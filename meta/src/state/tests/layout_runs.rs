@@ -143,15 +143,23 @@ fn run(earlier: &[(Layout, usize)], last: &Layout, failover_at: usize) {
     }
 }
 
-proptest! {
-    #![proptest_config(ProptestConfig::with_cases(24))]
-
-    #[test]
-    fn every_layout_is_reached_by_steps_that_the_state_accepts(
+fn check_random_layouts(cases: u32) {
+    proptest!(ProptestConfig::with_cases(cases), |(
         earlier in prop::collection::vec((layout(), 0..8usize), 1..3),
         last in layout(),
-        failover_at in 0..12usize,
-    ) {
+        failover_at in 0..12usize
+    )| {
         run(&earlier, &last, failover_at);
-    }
+    });
+}
+
+#[test]
+fn a_few_layouts_are_reached_by_steps_that_the_state_accepts() {
+    check_random_layouts(4);
+}
+
+#[test]
+#[ignore = "slow"]
+fn every_layout_is_reached_by_steps_that_the_state_accepts() {
+    check_random_layouts(24);
 }

@@ -61,18 +61,15 @@ fn union(pages: Vec<Vec<String>>) -> BTreeSet<String> {
     pages.into_iter().flatten().collect()
 }
 
-proptest! {
-    #![proptest_config(ProptestConfig::with_cases(24))]
-
-    #[test]
-    fn every_lasting_element_is_returned_while_the_table_grows_and_shrinks(
+fn check_scans_of_resizing_tables(cases: u32) {
+    proptest!(ProptestConfig::with_cases(cases), |(
         family in prop::sample::select(&FAMILIES[..]),
         prefix in prop::sample::select(&["", "{t}", "{queue}"][..]),
         db in 0..16u8,
         lasting in 100..700usize,
         count in 1..40,
-        sizes in prop::collection::vec(prop_oneof![Just(0), 0..6000usize], 0..6),
-    ) {
+        sizes in prop::collection::vec(prop_oneof![Just(0), 0..6000usize], 0..6)
+    )| {
         let (mut node, [add, remove, scan]) = (TestNode::new(), family);
         run(&mut node, "SELECT #", &db.to_string());
         let names = fill(&mut node, family, prefix, lasting);
@@ -84,7 +81,18 @@ proptest! {
             size = wanted;
         });
         prop_assert!(union(found).is_superset(&names));
-    }
+    });
+}
+
+#[test]
+fn a_few_scans_of_resizing_tables_return_every_lasting_element() {
+    check_scans_of_resizing_tables(3);
+}
+
+#[test]
+#[ignore = "slow"]
+fn every_lasting_element_is_returned_while_the_table_grows_and_shrinks() {
+    check_scans_of_resizing_tables(24);
 }
 
 #[test]
@@ -111,6 +119,7 @@ fn a_script_that_keeps_the_cursor_as_a_number_deletes_by_pattern_and_ends() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn huge_table_is_returned_once_in_small_pages() {
     for family in [KEYS, FAMILIES[2]] {
         let mut node = TestNode::new();

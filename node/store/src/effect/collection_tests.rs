@@ -95,12 +95,10 @@ fn content(lanes: &Lanes) -> BTreeMap<Vec<u8>, (Kind, Vec<String>)> {
     all
 }
 
-proptest! {
-    #![proptest_config(ProptestConfig { cases: if cfg!(miri) { 2 } else { 96 }, ..Default::default() })]
-    #[test]
-    fn collection_effects_keep_the_counters_right_and_replay_from_their_encoding(
+fn check_random_effects(cases: u32) {
+    proptest!(ProptestConfig::with_cases(cases), |(
         steps in proptest::collection::vec(step(), 0..600)
-    ) {
+    )| {
         let (direct, through_bytes) = (Lanes::new(2, 1, 1), Lanes::new(4, 1, 2));
         for (i, step) in steps.iter().enumerate() {
             apply(step, &direct, &through_bytes);
@@ -109,5 +107,16 @@ proptest! {
             }
         }
         prop_assert_eq!(content(&direct), content(&through_bytes));
-    }
+    });
+}
+
+#[test]
+fn a_few_sequences_of_collection_effects_replay_from_their_encoding() {
+    check_random_effects(if cfg!(miri) { 2 } else { 12 });
+}
+
+#[test]
+#[ignore = "slow"]
+fn collection_effects_keep_the_counters_right_and_replay_from_their_encoding() {
+    check_random_effects(96);
 }

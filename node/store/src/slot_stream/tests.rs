@@ -172,16 +172,25 @@ fn writes() -> impl Strategy<Value = Vec<(u16, u8, usize)>> {
     proptest::collection::vec((0u16..400, any::<u8>(), 0usize..900), 1..200)
 }
 
-proptest! {
-    #![proptest_config(ProptestConfig { cases: 64, ..Default::default() })]
-    #[test]
-    fn a_copy_and_the_log_after_its_markers_equal_the_data_whatever_is_written_meanwhile(writes in writes()) {
+fn check_copies_under_writes(cases: u32) {
+    proptest!(ProptestConfig::with_cases(cases), |(writes in writes())| {
         let (source, target) = (filled(150), Lanes::new(8, 1, 9));
         source.open_batch().raise_level(Level(3 + writes.len() as u32 % 3));
         apply(&target, b"of old", Change::set(b"gone afterwards", None));
         copy(&source, &target, one_by_one(writes.into_iter().cycle()), Marking::UnderTheLock);
         prop_assert_eq!(contents(&source), contents(&target));
-    }
+    });
+}
+
+#[test]
+fn a_few_copies_under_writes_equal_the_data() {
+    check_copies_under_writes(6);
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_copy_and_the_log_after_its_markers_equal_the_data_whatever_is_written_meanwhile() {
+    check_copies_under_writes(64);
 }
 
 #[test]
@@ -340,9 +349,8 @@ fn with_large(kind: Kind, level: Level, elements: u64) -> Lanes {
     lanes
 }
 
-#[test]
-fn large_values_are_copied_while_changed_replaced_and_renamed() {
-    for (kind, seed) in Kind::ALL.into_iter().flat_map(|kind| (0..24u64).map(move |seed| (kind, seed))) {
+fn check_copies_of_large_values(seeds: u64) {
+    for (kind, seed) in Kind::ALL.into_iter().flat_map(|kind| (0..seeds).map(move |seed| (kind, seed))) {
         let (source, target) = (with_large(kind, Level(3 + seed as u32 % 2), 220), Lanes::new(1, 1, 9));
         let mut draws =
             (0..400u64).map(|n| (n + 1000 * seed).pow(2).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 24);
@@ -372,6 +380,17 @@ fn large_values_are_copied_while_changed_replaced_and_renamed() {
         copy(&source, &target, between, Marking::UnderTheLock);
         assert!(contents(&source) == contents(&target), "{kind:?} differs with seed {seed}");
     }
+}
+
+#[test]
+fn a_few_large_values_are_copied_while_they_change() {
+    check_copies_of_large_values(4);
+}
+
+#[test]
+#[ignore = "slow"]
+fn large_values_are_copied_while_changed_replaced_and_renamed() {
+    check_copies_of_large_values(24);
 }
 
 #[test]

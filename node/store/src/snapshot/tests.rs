@@ -115,9 +115,8 @@ fn change_many(lanes: &Lanes, random: &mut SplitMix64) {
     }
 }
 
-#[test]
-fn overlapping_snapshots_have_the_data_of_their_instants_under_random_changes() {
-    for seed in 0..20 {
+fn check_overlapping_snapshots(seeds: u64) {
+    for seed in 0..seeds {
         let (lanes, mut random) = (served_lanes(), SplitMix64(seed));
         let mut running: Vec<(Snapshot, Content, Content)> = Vec::new();
         for now in 0..12_000 {
@@ -143,6 +142,17 @@ fn overlapping_snapshots_have_the_data_of_their_instants_under_random_changes() 
             assert!(found == wanted, "seed {seed}");
         }
     }
+}
+
+#[test]
+fn a_few_overlapping_snapshots_have_the_data_of_their_instants() {
+    check_overlapping_snapshots(2);
+}
+
+#[test]
+#[ignore = "slow"]
+fn overlapping_snapshots_have_the_data_of_their_instants_under_random_changes() {
+    check_overlapping_snapshots(20);
 }
 
 #[test]

@@ -41,24 +41,28 @@ const COVERED: [&str; 9] = [
     "remedy: more memory",
 ];
 
-/// Runs the seed that is set in the environment, if any.
+/// Runs the seed that is set in the environment.
 #[test]
+#[ignore = "the entry point of a child process"]
 fn one_seed() {
     seeds::run_wanted(|seed, rules, aloud| run::run(seed, rules, aloud, Patience::UntilSignal));
 }
 
 /// Like [`one_seed`], with an operator who does not wait for `ready`.
 #[test]
+#[ignore = "the entry point of a child process"]
 fn one_seed_without_signals() {
     seeds::run_wanted(|seed, rules, aloud| run::run(seed, rules, aloud, Patience::UntilRegistered));
 }
 
 #[test]
+#[ignore = "slow"]
 fn operator_who_ignores_ready_loses_the_quorum_or_a_shard() {
     WITHOUT_SIGNALS.search(None, 5..=24, &["quorum:", "shard:", "lost:"]);
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_seed_survives_an_impatient_operator_and_ends_without_a_weak_spot() {
     let count = seeds::number("CAPSTAN_SIM_MACHINES").unwrap_or(SEEDS);
     let outcomes = MACHINES.many(1..=count, None, |_| false);

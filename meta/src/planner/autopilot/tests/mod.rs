@@ -373,14 +373,11 @@ fn retiring_primary_whose_replica_is_drained_is_an_obstacle() {
     assert!(cluster.obstacle().contains("`capstan drain NODE --end`"));
 }
 
-proptest! {
-    #![proptest_config(ProptestConfig { cases: 24, ..ProptestConfig::default() })]
-
-    #[test]
-    fn any_sequence_of_shapes_is_reached_and_then_left_alone(
+fn check_sequences_of_shapes(cases: u32) {
+    proptest!(ProptestConfig::with_cases(cases), |(
         hosts in vec(0..6u8, 12),
-        shapes in vec((1..=4u32, 0..=2u32, 0..12usize), 1..4),
-    ) {
+        shapes in vec((1..=4u32, 0..=2u32, 0..12usize), 1..4)
+    )| {
         let nodes = Vec::from_iter(hosts.iter().zip(1..).map(|(host, port)| format!("z{}/h{host}:{port}", host % 3)));
         let mut cluster = Cluster::formed(&nodes.join(" "), 2, 1);
         for (shards, replicas, first_retiring) in shapes {
@@ -393,5 +390,16 @@ proptest! {
             assert!(counts.len() == shards as usize && counts[counts.len() - 1] - counts[0] <= 1, "{counts:?}");
             assert_eq!(BTreeSet::from_iter(cluster.plan().unused), cluster.aim().retiring);
         }
-    }
+    });
+}
+
+#[test]
+fn a_few_sequences_of_shapes_are_reached_and_then_left_alone() {
+    check_sequences_of_shapes(3);
+}
+
+#[test]
+#[ignore = "slow"]
+fn any_sequence_of_shapes_is_reached_and_then_left_alone() {
+    check_sequences_of_shapes(24);
 }

@@ -213,9 +213,8 @@ fn any_placement_becomes_the_best_one_with_consent() {
     });
 }
 
-#[test]
-fn growing_shrinking_and_retiring_keep_the_best_placement_without_consent() {
-    Run::for_each(60, |run| {
+fn check_placement_after_reshaping(seeds: u64) {
+    Run::for_each(seeds, |run| {
         run.cluster.set(AUTOPILOT_EXCHANGE, "yes");
         run.settle();
         run.cluster.set(AUTOPILOT_EXCHANGE, "no");
@@ -226,6 +225,17 @@ fn growing_shrinking_and_retiring_keep_the_best_placement_without_consent() {
         run.settle();
         run.assert_best_placement();
     });
+}
+
+#[test]
+fn a_few_changes_of_shape_keep_the_best_placement() {
+    check_placement_after_reshaping(8);
+}
+
+#[test]
+#[ignore = "slow"]
+fn growing_shrinking_and_retiring_keep_the_best_placement_without_consent() {
+    check_placement_after_reshaping(60);
 }
 
 #[test]

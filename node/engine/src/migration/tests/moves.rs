@@ -84,16 +84,19 @@ async fn a_primary_dies(shard: ShardId) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn source_crash_in_any_phase_loses_no_data() {
     a_primary_dies(FROM).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn target_crash_in_any_phase_loses_no_data() {
     a_primary_dies(TO).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn broken_connection_in_any_phase_loses_no_data() {
     for phase in [Phase::Copying, Phase::SourceStopped, Phase::TargetComplete] {
         let (mut shards, mut rng) = (Shards::start(true).await, Dice::cast());
@@ -118,6 +121,7 @@ async fn broken_connection_in_any_phase_loses_no_data() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_large_collection_and_a_large_string_arrive_whole_while_they_are_written_to() {
     let (mut shards, mut rng) = (Shards::start(true).await, Dice::cast());
     // On a busy machine, each abort would begin the long copy again.
@@ -189,6 +193,7 @@ async fn migrating_keys_are_counted_and_dumped_only_by_their_owner() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn unresponsive_target_replica_releases_permits_and_is_reported() {
     let (mut shards, mut rng) = (Shards::start(true).await, Dice::cast());
     let silent = shards.nodes.get_mut(&4).and_then(|node| node.receiver.take());

@@ -350,6 +350,13 @@ fn number(variable: &str) -> Option<u64> {
 }
 
 #[test]
+fn recovery_after_a_few_crashes_keeps_all_promised_writes() {
+    let mut seeds = 0..30_u64.div_ceil(INCARNATIONS);
+    assert_eq!(seeds.try_for_each(|seed| run(seed, &mut SyncCounts::new())), Ok(()));
+}
+
+#[test]
+#[ignore = "slow"]
 fn recovery_after_any_crash_yields_a_log_prefix_with_all_promised_writes() {
     let (first, crashes) = (number("SEED").unwrap_or(0), number("CAPSTAN_CRASHES").unwrap_or(500));
     let mut ways = SyncCounts::new();
@@ -362,6 +369,7 @@ fn recovery_after_any_crash_yields_a_log_prefix_with_all_promised_writes() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn each_planted_bug_is_found() {
     for care in [Safeguard::SyncNames, Safeguard::AwaitLog, Safeguard::SyncInherited] {
         LEFT_OUT.set(Some(care));

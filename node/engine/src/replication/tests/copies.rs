@@ -41,6 +41,7 @@ fn fill(core: &crate::services::Services, keys: u32) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn full_sync_of_200_000_keys_under_load_matches_the_primary() {
     let mut shard = Shard::start(1, BACKLOG, Rules::ALL).await;
     let receiver = shard.nodes[1].receiver.take().expect("it follows");

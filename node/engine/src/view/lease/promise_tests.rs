@@ -79,6 +79,18 @@ fn one_promise_is_enough_only_without_the_rule() {
     assert_eq!(lease.until(), Some(ms(1000)));
 }
 
+#[cfg(debug_assertions)]
+#[test]
+fn defect_one_promise_gives_a_lease_that_one_witness_does_not_know_of() {
+    let has_lease = |rules| {
+        let mut lease = primary_under(rules, &set(1, &[2, 3]));
+        round(&mut lease, 0, &[2]);
+        lease.until().is_some()
+    };
+    assert!(!has_lease(Rules::ALL));
+    assert!(has_lease(Rules::with_break("one-promise").expect("a known defect")));
+}
+
 #[test]
 fn a_promise_counts_only_from_the_listed_incarnation_and_for_the_current_epoch() {
     let mut lease = primary(&[2]);

@@ -59,16 +59,14 @@ fn compare(hash: View<'_>, model: &Model, now: UnixMs) {
     assert_eq!(hash.expired(now).collect::<BTreeSet<_>>(), expired);
 }
 
-proptest! {
-    #![proptest_config(ProptestConfig { cases: if cfg!(miri) { 2 } else { 96 }, ..Default::default() })]
-    #[test]
-    fn hash_with_deadlines_behaves_like_a_map(
+fn compare_with_a_map(cases: u32) {
+    proptest!(ProptestConfig::with_cases(cases), |(
         plain in prop_oneof![3 => 0u16..6, 1 => 504u16..514], more in 1u16..20, longest in prop_oneof![3 => Just(65usize), 1 => Just(67)],
         now in 0u64..12,
         steps in proptest::collection::vec((0u8..6, any::<u16>(), any::<usize>(), proptest::option::weighted(0.8,
             prop_oneof![4 => 0u64..12, 1 => (0..64).prop_map(|bits| u64::MAX >> bits), 1 => any::<u64>()]
         )), 0..200)
-    ) {
+    )| {
         let (mut hash, mut model) = (Entry::packed(0, b"key", Kind::Hash, b"", Some(UnixMs(9))), Model::new());
         let first = (0..plain).map(|number| (5, number, 3, None));
         for (step, (what, number, len, at)) in first.chain(steps).enumerate() {
@@ -93,7 +91,18 @@ proptest! {
         }
         compare(view(&hash), &model, UnixMs(now));
         prop_assert_eq!((hash.key(), hash.expires()), (&b"key"[..], Some(UnixMs(9))));
-    }
+    });
+}
+
+#[test]
+fn a_few_hashes_with_deadlines_behave_like_a_map() {
+    compare_with_a_map(if cfg!(miri) { 2 } else { 6 });
+}
+
+#[test]
+#[ignore = "slow"]
+fn hash_with_deadlines_behaves_like_a_map() {
+    compare_with_a_map(96);
 }
 
 #[test]

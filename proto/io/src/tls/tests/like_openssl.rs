@@ -62,8 +62,9 @@ impl Pki {
 }
 
 #[test]
+#[ignore = "needs openssl"]
 fn leaf_extensions_are_judged_whether_it_is_signed_or_pinned() {
-    let Some(pki) = Pki::new() else { return };
+    let pki = Pki::new();
     let long_id = "2.25.329800735698586629295641978511506172918=ASN1:NULL";
     for (extensions, purpose, expected) in [
         ("nsCertType=server", Client, Err("nsCertType without `client`")),
@@ -96,8 +97,9 @@ fn leaf_extensions_are_judged_whether_it_is_signed_or_pinned() {
 }
 
 #[test]
+#[ignore = "needs openssl"]
 fn root_limits_apply_whatever_the_signature_on_its_listed_intermediate() {
-    let Some(pki) = Pki::new() else { return };
+    let pki = Pki::new();
     pki.issue_with("rsa", "rsa", CA, "rsa:2048", "");
     pki.concatenate("root.key", &["rsa.key"]);
     for (extensions, flags, expected) in [
@@ -122,8 +124,9 @@ fn root_limits_apply_whatever_the_signature_on_its_listed_intermediate() {
 }
 
 #[test]
+#[ignore = "needs openssl"]
 fn issuer_is_identified_by_more_than_its_name() {
-    let Some(pki) = Pki::new() else { return };
+    let pki = Pki::new();
     let with_ids = format!("{CA}\nsubjectKeyIdentifier=hash\nauthorityKeyIdentifier=keyid:always");
     for (flags, expected) in [("", Ok(())), ("-days -1", Err("has expired"))] {
         pki.issue_with("root", "root", &with_ids, P256, flags);
@@ -140,8 +143,9 @@ fn issuer_is_identified_by_more_than_its_name() {
 }
 
 #[test]
+#[ignore = "needs openssl"]
 fn listed_certificate_of_an_intermediate_goes_before_the_sent_one() {
-    let Some(pki) = Pki::new() else { return };
+    let pki = Pki::new();
     pki.issue("middle", "ca", "basicConstraints=CA:TRUE,pathlen:300");
     pki.issue("leaf", "middle", LEAF);
     pki.assert_verdict(&["leaf", "middle"], &["ca"], Client, Ok(()));
@@ -154,8 +158,9 @@ fn listed_certificate_of_an_intermediate_goes_before_the_sent_one() {
 }
 
 #[test]
+#[ignore = "needs openssl"]
 fn first_trust_settings_count_and_override_usages() {
-    let Some(pki) = Pki::new() else { return };
+    let pki = Pki::new();
     pki.openssl("x509 -in ca.crt -addreject clientAuth -trustout -out rejected.crt");
     pki.assert_verdict(&["client"], &["rejected", "ca"], Client, Err("not meant for this side"));
     pki.assert_verdict(&["client"], &["ca", "rejected"], Client, Ok(()));
@@ -165,8 +170,9 @@ fn first_trust_settings_count_and_override_usages() {
 }
 
 #[test]
+#[ignore = "needs openssl"]
 fn name_constraints_apply_to_every_form_of_name() {
-    let Some(pki) = Pki::new() else { return };
+    let pki = Pki::new();
     let directory = "permitted;dirName:base\n[base]\nO=Acme";
     for (constraint, subject, alternative, expected) in [
         (directory, "/O=ACME/CN=app", "DNS:app", Ok(())),
@@ -204,16 +210,18 @@ fn name_constraints_apply_to_every_form_of_name() {
 }
 
 #[test]
+#[ignore = "needs openssl"]
 fn wildcard_does_not_escape_an_excluded_host() {
-    let Some(pki) = Pki::new() else { return };
+    let pki = Pki::new();
     pki.issue("root", "root", &format!("{CA}\nnameConstraints=excluded;DNS:db.acme.test"));
     pki.issue("leaf", "root", "subjectAltName=DNS:*.acme.test");
     assert_refused(pki.admit("leaf", "root.crt"), "name constraints");
 }
 
 #[test]
+#[ignore = "needs openssl"]
 fn user_name_is_the_undecoded_first_common_name() {
-    let Some(pki) = Pki::new() else { return };
+    let pki = Pki::new();
     for (subject, string_types, expected) in [
         ("/CN=ada/CN=Users", "utf8only", b"ada".as_slice()),
         ("/CN=ada", "MASK:0x4", b"ada".as_slice()),
@@ -230,16 +238,18 @@ fn user_name_is_the_undecoded_first_common_name() {
 }
 
 #[test]
+#[ignore = "needs openssl"]
 fn pem_blocks_without_a_line_break_between_them_are_refused() {
-    let Some(pki) = Pki::new() else { return };
+    let pki = Pki::new();
     let pem = std::fs::read_to_string(pki.path("ca.crt")).expect("a file");
     std::fs::write(pki.path("joined.crt"), [pem.trim_end(), &pem].concat()).expect("a file");
     assert_refused(pki.admit("client", "joined.crt"), "joined.crt: two PEM blocks share a line");
 }
 
 #[test]
+#[ignore = "needs openssl"]
 fn damaged_certificate_is_refused_without_a_panic() {
-    let Some(pki) = Pki::new() else { return };
+    let pki = Pki::new();
     let limits = "nameConstraints=permitted;DNS:acme.test\nkeyUsage=digitalSignature\nnsCertType=client";
     pki.issue("leaf", "ca", &format!("{LEAF}\n{limits}\nauthorityKeyIdentifier=keyid,issuer:always"));
     let authorities = Authorities::new(files::authorities(&pki.path("ca.crt")).expect("CAs"));

@@ -17,15 +17,13 @@ const P256: &str = "ec -pkeyopt ec_paramgen_curve:P-256";
 struct Pki(TempDir);
 
 impl Pki {
-    fn new() -> Option<Self> {
-        if !capstan_testkit::skip::require(&["openssl"]) {
-            return None;
-        }
+    fn new() -> Self {
+        capstan_testkit::needs::programs(&["openssl"]);
         let pki = Self(TempDir::new().expect("a directory"));
         pki.issue("ca", "ca", CA);
         pki.issue("server", "ca", LEAF);
         pki.issue("client", "ca", LEAF);
-        Some(pki)
+        pki
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -107,8 +105,9 @@ fn assert_refused(result: Result<(), String>, reason: &str) {
 }
 
 #[test]
+#[ignore = "needs openssl"]
 fn only_a_valid_ca_vouches_for_others() {
-    let Some(pki) = Pki::new() else { return };
+    let pki = Pki::new();
     assert_eq!(pki.admit_signed_by("ca", "ca.crt"), Ok(()));
     assert_refused(pki.admit_signed_by("client", "client.crt"), "client.crt that is not a CA");
     for (extensions, flags, reason) in [
@@ -132,8 +131,9 @@ fn only_a_valid_ca_vouches_for_others() {
 }
 
 #[test]
+#[ignore = "needs openssl"]
 fn the_limits_of_a_root_apply_to_its_listed_intermediate() {
-    let Some(pki) = Pki::new() else { return };
+    let pki = Pki::new();
     for (extensions, flags, reason) in [
         (CA, "-days -1", "has expired"),
         ("basicConstraints=CA:TRUE,pathlen:0", "", "pathlen"),
@@ -148,8 +148,9 @@ fn the_limits_of_a_root_apply_to_its_listed_intermediate() {
 }
 
 #[test]
+#[ignore = "needs openssl"]
 fn a_common_name_does_not_escape_name_constraints() {
-    let Some(pki) = Pki::new() else { return };
+    let pki = Pki::new();
     pki.issue("dev", "dev", "basicConstraints=CA:TRUE\nnameConstraints=permitted;DNS:dev.example");
     pki.issue("admin.prod.example", "dev", "basicConstraints=CA:FALSE");
     assert_refused(pki.admit("admin.prod.example", "dev.crt"), "name constraints");
@@ -160,8 +161,9 @@ fn a_common_name_does_not_escape_name_constraints() {
 }
 
 #[test]
+#[ignore = "needs openssl"]
 fn a_client_certificate_must_be_meant_for_clients() {
-    let Some(pki) = Pki::new() else { return };
+    let pki = Pki::new();
     for usage in ["keyUsage=keyEncipherment", "basicConstraints=CA:TRUE\nkeyUsage=keyCertSign"] {
         pki.issue("guest", "ca", usage);
         assert_refused(pki.admit("guest", "ca.crt"), "without digitalSignature");
@@ -176,8 +178,9 @@ fn a_client_certificate_must_be_meant_for_clients() {
 }
 
 #[test]
+#[ignore = "needs openssl"]
 fn a_directory_does_not_trust_retired_files() {
-    let Some(pki) = Pki::new() else { return };
+    let pki = Pki::new();
     pki.issue("old", "old", CA);
     std::fs::create_dir(pki.path("dir")).expect("a directory");
     pki.concatenate("dir/ca.crt", &["ca.crt"]);
@@ -191,9 +194,10 @@ fn a_directory_does_not_trust_retired_files() {
 }
 
 #[test]
+#[ignore = "needs openssl"]
 fn unusual_certificates_work_only_with_the_signature_of_the_ca() {
-    let Some(pki) = Pki::new() else { return };
-    let Some(other) = Pki::new() else { return };
+    let pki = Pki::new();
+    let other = Pki::new();
     pki.concatenate("namesake.crt", &[&other.path("ca.crt").display().to_string()]);
     for extensions in ["", CA, "certificatePolicies=critical,1.2.3.4"] {
         pki.issue("unusual", "ca", extensions);
@@ -208,8 +212,9 @@ fn unusual_certificates_work_only_with_the_signature_of_the_ca() {
 }
 
 #[test]
+#[ignore = "needs openssl"]
 fn every_nist_curve_signs_with_every_digest() {
-    let Some(pki) = Pki::new() else { return };
+    let pki = Pki::new();
     for curve in ["P-256", "P-384", "P-521"] {
         let key = format!("ec -pkeyopt ec_paramgen_curve:{curve}");
         for digest in ["-sha256", "-sha384", "-sha512"] {
@@ -223,8 +228,9 @@ fn every_nist_curve_signs_with_every_digest() {
 }
 
 #[test]
+#[ignore = "needs openssl"]
 fn an_unsupported_signature_is_reported_with_the_file_and_the_remedy() {
-    let Some(pki) = Pki::new() else { return };
+    let pki = Pki::new();
     pki.issue_with("root", "root", CA, "rsa:2048", "");
     let pss = |salt: &str| format!("-sigopt rsa_padding_mode:pss -sigopt rsa_pss_saltlen:{salt}");
     pki.issue_with("guest", "root", LEAF, P256, &pss("max"));
@@ -238,8 +244,9 @@ fn an_unsupported_signature_is_reported_with_the_file_and_the_remedy() {
 }
 
 #[test]
+#[ignore = "needs openssl"]
 fn files_work_in_the_forms_that_openssl_reads() {
-    let Some(pki) = Pki::new() else { return };
+    let pki = Pki::new();
     for curve in ["P-256", "P-384"] {
         pki.issue_with("client", "ca", LEAF, &format!("ec -pkeyopt ec_paramgen_curve:{curve}"), "");
         pki.openssl("ec -in client.key -no_public -out bare.key");
@@ -263,8 +270,9 @@ fn files_work_in_the_forms_that_openssl_reads() {
 }
 
 #[test]
+#[ignore = "needs openssl"]
 fn both_sides_complete_their_chain_from_the_ca_file() {
-    let Some(pki) = Pki::new() else { return };
+    let pki = Pki::new();
     pki.issue("middle", "ca", CA);
     pki.issue("leaf", "middle", LEAF);
     pki.concatenate("both.crt", &["ca.crt", "middle.crt"]);
@@ -275,8 +283,9 @@ fn both_sides_complete_their_chain_from_the_ca_file() {
 }
 
 #[test]
+#[ignore = "needs openssl"]
 fn the_common_name_counts_only_without_alternative_names() {
-    let Some(pki) = Pki::new() else { return };
+    let pki = Pki::new();
     let connect = |server: &str, name: Option<&str>| {
         let options = ClientOptions { server_name: name.map(Into::into), ..pki.options("client", "ca.crt") };
         handshake(pki.settings(server, "ca.crt"), &options)

@@ -24,8 +24,9 @@ async fn sockets() -> (TcpStream, TcpStream) {
 }
 
 #[tokio::test]
+#[ignore = "needs openssl"]
 async fn handshake_that_is_queued_for_longer_than_its_limit_succeeds() {
-    let Some(pki) = Pki::new() else { return };
+    let pki = Pki::new();
     let (server, client) = server_and_client(&pki);
     let mut busy = Vec::new();
     for _ in 0..std::thread::available_parallelism().map_or(1, |cores| cores.get().div_ceil(2)) {
@@ -53,8 +54,9 @@ async fn handshake_that_is_queued_for_longer_than_its_limit_succeeds() {
 }
 
 #[tokio::test]
+#[ignore = "needs openssl"]
 async fn nothing_is_signed_for_a_client_that_has_given_up() {
-    let Some(pki) = Pki::new() else { return };
+    let pki = Pki::new();
     let (server, client) = server_and_client(&pki);
     let (near, mut far) = tokio::io::duplex(1 << 16);
     let mut connecting = Box::pin(client.secure("127.0.0.1:6379", near));

@@ -77,6 +77,29 @@ fn replies_wait_for_the_slowest_member_and_only_in_a_strict_shard() {
 }
 
 #[test]
+fn defect_reply_before_in_sync_releases_a_write_that_a_member_lacks() {
+    let releases_batch_10 = |rules| {
+        let mut primary = Primary::new(rules, &[A, B]);
+        primary.receive_ack(A, 10);
+        primary.receive_ack(B, 7);
+        primary.tracker.gate() >= 10
+    };
+    assert!(!releases_batch_10(Rules::ALL));
+    assert!(releases_batch_10(Rules::with_break("reply-before-in-sync").expect("a known defect")));
+}
+
+#[test]
+fn defect_old_epoch_acknowledgement_releases_a_write_of_the_new_epoch() {
+    let releases_batch_10 = |rules| {
+        let mut primary = Primary::new(rules, &[A]);
+        primary.tracker.acked(ShardEpoch(3), A, 10);
+        primary.tracker.gate() >= 10
+    };
+    assert!(!releases_batch_10(Rules::ALL));
+    assert!(releases_batch_10(Rules::with_break("old-epoch-acknowledgement").expect("a known defect")));
+}
+
+#[test]
 fn ack_counts_only_from_the_current_epoch_and_incarnation() {
     let mut primary = Primary::new(Rules::ALL, &[A]);
     primary.tracker.acked(ShardEpoch(3), A, 10);

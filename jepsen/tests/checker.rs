@@ -1,0 +1,54 @@
+//! A short run of the checker against a real cluster. `.ci/checker` has the long runs, with every fault.
+
+use capstan_testkit::dev::{DevCluster, Shape};
+use capstan_testkit::process::{Process, signal};
+use capstan_testkit::talk::ask;
+use capstan_testkit::wait::until;
+use rustix::process::Signal;
+use std::process::Command;
+
+/// The number of writes that each primary must execute during the run.
+const WRITES: u64 = 10;
+
+fn info_field(port: u16, section: &str, name: &str) -> Option<String> {
+    let info = ask(port, &format!("INFO {section}"));
+    info.split(' ').find_map(|line| Some(line.strip_prefix(name)?.strip_prefix(':')?.to_owned()))
+}
+
+fn is_primary(port: u16) -> bool {
+    info_field(port, "replication", "role").is_some_and(|role| role == "master")
+}
+
+fn await_writes(port: u16) {
+    let changes = || -> u64 {
+        let field = info_field(port, "persistence", "rdb_changes_since_last_save");
+        field.and_then(|count| count.parse().ok()).expect("INFO counts the changes")
+    };
+    let before = changes();
+    until("the checker's clients write", || changes() >= before + WRITES);
+}
+
+#[test]
+fn strict_cluster_is_linearizable_through_a_killed_primary() {
+    let cluster = DevCluster::start(Shape { shards: 1, replicas: 2, meta: 1 }, &[]).expect("a cluster");
+    // With this lease, a stall of the test machine causes no other failover.
+    cluster.admin.json(&["settings", "set", "cluster-node-timeout", "600000"]);
+    cluster.admin.json(&["settings", "set", "write-safety", "strict"]);
+    until("the cluster is healthy", || cluster.admin.run(&["status", "--check"]).0 == 0);
+    let (primaries, replicas): (Vec<u16>, Vec<u16>) =
+        cluster.nodes().iter().map(|node| node.port()).partition(|&port| is_primary(port));
+
+    let dir = tempfile::tempdir().expect("a directory");
+    let mut command = Command::new(env!("CARGO_BIN_EXE_capstan-jepsen"));
+    command.args(["run", "--nodes", &cluster.nodes()[0].to_string(), "--promise", "linearizable"]);
+    command.args(["--seconds", "12", "--rate", "200", "--out"]).arg(dir.path().join("run"));
+    let mut checker = Process::logged(&mut command, dir.path().join("log")).expect("the checker starts");
+
+    await_writes(primaries[0]);
+    signal(cluster.pid_at(primaries[0]).expect("the primary runs"), Signal::KILL);
+    until("a replica takes over", || replicas.iter().any(|&port| is_primary(port)));
+    await_writes(replicas[0]);
+
+    let status = checker.wait();
+    assert!(status.success() && checker.output().contains("no anomaly was found"), "{}", checker.output());
+}
