@@ -88,6 +88,14 @@ fn paths_have_limited_work_matches_and_nesting() {
 }
 
 #[test]
+fn deeply_nested_pattern_fits_the_stack() {
+    for pattern in [format!("a{}", "+".repeat(249)), format!("{}a{}", "(".repeat(249), ")".repeat(249))] {
+        let reply = run(&mut sandbox_with("[\"a\"]"), &format!("GET k $[?(@=~'{pattern}')]"));
+        assert_eq!(reply, "$5 [\"a\"]");
+    }
+}
+
+#[test]
 fn replies_have_a_limited_size() {
     assert_exceeds(&nested(100), &format!("GET k INDENT {}", "_".repeat(200)), Exceeded::ReplySize);
     let (document, repeated) = (format!("[{}]", string(100_000)), format!("${}", zeros(20)));
