@@ -86,6 +86,10 @@ step() {
   rm -f "$state/$name.pid"
   read -r p f s < <(count "$log")
   [[ " ${may_ignore[*]} " == *" $name "* ]] && s=0
+  if ((code == 0 && p == 0)) && grep -q '^test result: ' "$log"; then
+    f=1
+    echo "FAIL: step $name has run no test; check its filter" >>"$log"
+  fi
   case $code in
     0) ((p + f + s == 0)) && p=1 ;;
     77) ((s == 0)) && s=1 ;;

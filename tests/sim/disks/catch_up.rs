@@ -23,7 +23,7 @@ fn one_seed() {
 
 #[test]
 #[ignore = "slow"]
-fn returning_member_ends_up_equal_and_needs_a_full_sync_only_without_the_wal() {
+fn every_seed_makes_the_returning_member_equal_and_needs_a_full_sync_only_without_the_wal() {
     let count = seeds::number("CAPSTAN_SIM_CATCH_UP").unwrap_or(SEEDS);
     let outcomes = CATCH_UP.many(1..=count, seeds::rule_off(), |_| false);
     println!("{}", histogram::of(&outcomes));
