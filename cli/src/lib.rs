@@ -38,7 +38,7 @@ use supervisor::Announce;
 
 /// What `capstan dev` prints and every server logs at its start, in a build with debug assertions.
 const DEBUG_BUILD_NOTICE: &str =
-    "this is a slow debug build for trying out; get the fast one with `cargo install --locked --path cli`";
+    "this is a debug build, only for trying out; get the fast one with `cargo install --locked --path cli`";
 
 /// Runs the command line of this process.
 pub fn main() -> ExitCode {

@@ -33,7 +33,9 @@ fn dev_reports_a_failover_and_why_and_history_explain_it() {
     assert!(dev.output().contains("1 shard with 1 replica each"), "{}", dev.output());
     let port = dev.nodes()[0].port();
     signal(dev.pid_at(port).expect("the primary"), Signal::KILL);
-    until("the failover is reported", || dev.output().contains("details: capstan why 1"));
+    assert_eq!(dev.output().matches("this is a debug build").count(), usize::from(cfg!(debug_assertions)));
+    let hint = format!("details: {} why 1", dev.binary().display());
+    until("the failover is reported", || dev.output().contains(&hint));
     assert_eq!(dev.output().matches("failover: promoted node 127.0.0.1:").count(), 1, "{}", dev.output());
 
     // The killed node restarts, and `why` reports that too while the node loads its data.

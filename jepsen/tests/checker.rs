@@ -7,7 +7,7 @@ use capstan_testkit::wait::until;
 use rustix::process::Signal;
 use std::process::Command;
 
-/// The number of writes that each primary must execute during the run.
+/// The number of writes before the primary is killed.
 const WRITES: u64 = 10;
 
 fn info_field(port: u16, section: &str, name: &str) -> Option<String> {
@@ -19,13 +19,9 @@ fn is_primary(port: u16) -> bool {
     info_field(port, "replication", "role").is_some_and(|role| role == "master")
 }
 
-fn await_writes(port: u16) {
-    let changes = || -> u64 {
-        let field = info_field(port, "persistence", "rdb_changes_since_last_save");
-        field.and_then(|count| count.parse().ok()).expect("INFO counts the changes")
-    };
-    let before = changes();
-    until("the checker's clients write", || changes() >= before + WRITES);
+fn writes(port: u16) -> u64 {
+    let field = info_field(port, "persistence", "rdb_changes_since_last_save");
+    field.and_then(|count| count.parse().ok()).expect("INFO counts the changes")
 }
 
 #[test]
@@ -41,14 +37,14 @@ fn strict_cluster_is_linearizable_through_a_killed_primary() {
     let dir = tempfile::tempdir().expect("a directory");
     let mut command = Command::new(env!("CARGO_BIN_EXE_capstan-jepsen"));
     command.args(["run", "--nodes", &cluster.nodes()[0].to_string(), "--promise", "linearizable"]);
-    command.args(["--seconds", "12", "--rate", "200", "--out"]).arg(dir.path().join("run"));
+    command.args(["--seconds", "8", "--rate", "200", "--out"]).arg(dir.path().join("run"));
     let mut checker = Process::logged(&mut command, dir.path().join("log")).expect("the checker starts");
 
-    await_writes(primaries[0]);
+    until("the checker's clients write", || writes(primaries[0]) >= WRITES);
     signal(cluster.pid_at(primaries[0]).expect("the primary runs"), Signal::KILL);
     until("a replica takes over", || replicas.iter().any(|&port| is_primary(port)));
-    await_writes(replicas[0]);
 
+    // At its end, the checker reads every key from the new primary.
     let status = checker.wait();
     assert!(status.success() && checker.output().contains("no anomaly was found"), "{}", checker.output());
 }

@@ -106,9 +106,7 @@ fn random_commands_raise_the_events_and_invalidations_of_redis() {
     let pair = Pair::start(&[]);
     let seed = number("COMPAT_SEED").unwrap_or_else(|| RealRandom.u64());
     let steps = number("COMPAT_STEPS").unwrap_or(STEPS);
-    println!(
-        "replay: COMPAT_SEED={seed} COMPAT_STEPS={steps} cargo test --test compat events::random -- --include-ignored"
-    );
+    println!("replay: COMPAT_SEED={seed} COMPAT_STEPS={steps} tests/second-tier suites events::random");
     let mut rng = SmallRng::seed_from_u64(seed);
     let [mut redis, mut capstan] = Side::both(&pair);
     let (mut events, mut invalidations) = (0, 0);

@@ -123,9 +123,7 @@ fn fill(pattern: &str, rng: &mut SmallRng, words: &mut Vec<Vec<u8>>) {
 fn run(pair: Pair, patterns: &[&str]) {
     let number = |name: &str| std::env::var(name).ok().and_then(|text| text.parse::<u64>().ok());
     let (seed, steps) = (number("COMPAT_SEED").unwrap_or(1), number("COMPAT_STEPS").unwrap_or(STEPS));
-    println!(
-        "replay: COMPAT_SEED={seed} COMPAT_STEPS={steps} cargo test --test compat generated -- --include-ignored"
-    );
+    println!("replay: COMPAT_SEED={seed} COMPAT_STEPS={steps} tests/second-tier suites generated");
     let mut rng = SmallRng::seed_from_u64(seed);
     for protocol in [Protocol::Resp2, Protocol::Resp3] {
         let mut both = pair.connect(protocol);

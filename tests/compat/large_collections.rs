@@ -93,7 +93,7 @@ fn compare(both: &mut Both, commands: &[Vec<Vec<u8>>]) {
 fn large_collections_answer_as_in_redis_while_they_grow_and_shrink() {
     let program = Newer::Redis.program("server");
     let seed = random::number("COMPAT_SEED").unwrap_or_else(|| RealRandom.u64());
-    println!("replay: COMPAT_SEED={seed} cargo test --test compat large_collections -- --include-ignored");
+    println!("replay: COMPAT_SEED={seed} tests/second-tier suites large_collections");
     let rng = &mut SmallRng::seed_from_u64(seed);
     let pair = Pair::beside(&program, &[]);
     let mut both = pair.connect(Protocol::Resp2);

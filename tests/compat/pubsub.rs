@@ -68,7 +68,7 @@ fn random_subscriptions_and_messages_match_redis() {
     let pair = Pair::start(&[]);
     let given = std::env::var("COMPAT_SEED").ok().and_then(|seed| seed.parse().ok());
     let seed = given.unwrap_or_else(|| RealRandom.u64());
-    println!("replay: COMPAT_SEED={seed} cargo test --test compat pubsub::random -- --include-ignored");
+    println!("replay: COMPAT_SEED={seed} tests/second-tier suites pubsub::random");
     let mut rng = SmallRng::seed_from_u64(seed);
     let mut draw = |below: usize| rng.gen_range(0..below);
     let mut publisher = pair.connect(Protocol::Resp2);

@@ -1,8 +1,8 @@
 //! Sends the same random command sequences to both servers. Every reply must match, and so must all data at
 //! the end.
 //!
-//! A failing run prints its seed and how to replay it: `COMPAT_SEED=n COMPAT_STEPS=n cargo test
-//! --test compat random -- --include-ignored`. Expiry times are either far in the future or in the past, so that no
+//! A failing run prints its seed and how to replay it: `COMPAT_SEED=n COMPAT_STEPS=n
+//! tests/second-tier suites random`. Expiry times are either far in the future or in the past, so that no
 //! reply depends on timing.
 
 use crate::compare::{Check, same, sorted};
@@ -261,7 +261,7 @@ fn run(protocol: Protocol) {
     let seed = number("COMPAT_SEED").unwrap_or_else(|| RealRandom.u64());
     let steps = number("COMPAT_STEPS").map_or(STEPS, |n| n as usize);
     let replay = format!(
-        "replay: COMPAT_SEED={seed} COMPAT_STEPS={steps} cargo test --test compat random -- --include-ignored ({protocol:?})"
+        "replay: COMPAT_SEED={seed} COMPAT_STEPS={steps} tests/second-tier suites random # {protocol:?}"
     );
     println!("{replay}");
     let mut rng = SmallRng::seed_from_u64(seed);

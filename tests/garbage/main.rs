@@ -5,7 +5,7 @@
 //! random assault prints its seed when it fails, and `CAPSTAN_SEED` replays it.
 
 #![forbid(unsafe_code)]
-#![allow(clippy::print_stdout)] // prints measurements and skipped cases
+#![allow(clippy::print_stdout)] // prints measurements
 
 mod assaults;
 mod port;

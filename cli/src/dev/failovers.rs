@@ -41,6 +41,6 @@ fn print(view: &View, event: &v1::HistoryEvent) {
     output::line(format!("{when}  failover: {sentence}"));
     output::line(format!("  {loss}"));
     if let Some(shard) = Subject::of(event).shard.and_then(|id| view.topology.shards.get(&id)) {
-        output::line(format!("  details: capstan why {} --evidence", shard.number));
+        output::verbatim(format!("  details: {} why {} --evidence", super::invoked_as(), shard.number));
     }
 }

@@ -262,11 +262,15 @@ impl Cluster {
             Some(port) => format!("  try:   redis-cli{tls} -p {port} sentinel masters"),
             None => format!("  try:   redis-cli{tls} -c -p {} set hello world", self.layout.port),
         });
-        // Under `cargo run`, the program is not on the PATH.
-        let program = std::env::args_os().next().unwrap_or_else(|| "capstan".into());
-        output::verbatim(format!("  look:  {} status{flags}", program.display()));
+        output::verbatim(format!("  look:  {} status{flags}", invoked_as()));
         output::line("  stop:  Ctrl-C");
     }
+}
+
+/// Returns the name or path by which this program was started, for the commands that it suggests. Under
+/// `cargo run`, `capstan` is not on the PATH.
+fn invoked_as() -> String {
+    std::env::args_os().next().map_or_else(|| "capstan".to_owned(), |name| name.display().to_string())
 }
 
 /// Prints the shards that restarted empty since `since_ms` because no copy survived. It reads the history,

@@ -253,7 +253,7 @@ fn a_rewrite_leaves_unchanged_users_alone_and_does_not_pin_the_password() {
 }
 
 #[test]
-#[ignore = "needs Redis"]
+#[ignore = "needs root and Debian's Redis"]
 fn debians_file_starts_a_node() {
     let Ok(text) = std::fs::read_to_string(Path::new("/etc/redis/redis.conf")) else {
         needs::missing("/etc/redis/redis.conf, which only root and the group redis may read");

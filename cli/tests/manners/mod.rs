@@ -5,7 +5,7 @@ use crate::servers::Servers;
 use crate::{addresses, list};
 
 #[test]
-#[ignore = "needs the program script"]
+#[ignore = "needs script(1)"]
 fn dry_run_ctrl_c_and_stale_plan_change_nothing() {
     let mut servers = formed(1, 4);
     servers.json(&["settings", "set", "cluster-node-timeout", "60000"]);

@@ -63,7 +63,7 @@ fn has_colours(screen: &vt100::Screen) -> bool {
 }
 
 #[test]
-#[ignore = "needs the program script"]
+#[ignore = "needs script(1)"]
 fn top_follows_a_failover_sorts_and_restores_the_terminal() {
     let dev = start();
     let (first, last) = (dev.nodes()[0], dev.nodes()[3]);
@@ -113,7 +113,7 @@ fn top_prints_one_frame_into_a_pipe_with_the_keys_and_the_hot_slot() {
 }
 
 #[test]
-#[ignore = "needs the program script"]
+#[ignore = "needs script(1)"]
 fn top_exits_when_its_token_is_revoked() {
     let dev = start();
     let mut terminal =

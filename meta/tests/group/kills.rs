@@ -155,7 +155,7 @@ fn number_from_environment(name: &str) -> Option<u64> {
 
 async fn kill_at_random(size: u64) {
     let seed = number_from_environment("CAPSTAN_SEED").unwrap_or_else(|| Env::real().random.u64());
-    println!("replay: CAPSTAN_SEED={seed} cargo test --test group kills:: -- --include-ignored");
+    println!("replay: CAPSTAN_SEED={seed} tests/second-tier suites kills::");
     let rounds = number_from_environment("CAPSTAN_KILL_ROUNDS").unwrap_or(ROUNDS_IN_CI);
     let (mut run, minority) = (Run::start(size, rounds, seed), size as usize / 2);
     run.check_members().await;

@@ -58,7 +58,7 @@ impl MonitoredCluster {
 }
 
 #[test]
-#[ignore = "needs redis_exporter"]
+#[ignore = "needs redis_exporter and promtool"]
 fn cluster_exports_the_metrics_of_the_reference_and_explains_unreadiness() {
     let cluster = MonitoredCluster::start();
     cluster.set(0);

@@ -169,9 +169,7 @@ fn run(newer: Newer, groups: &[Group], seconds: u64) {
     let seed = random::number("COMPAT_SEED").unwrap_or(1);
     let (seconds, pipelines) =
         random::number("COMPAT_SECONDS").map_or((seconds, PIPELINES_MAX), |set| (set, u64::MAX));
-    println!(
-        "replay: COMPAT_SEED={seed} COMPAT_SECONDS={seconds} cargo test --test compat every_type -- --include-ignored"
-    );
+    println!("replay: COMPAT_SEED={seed} COMPAT_SECONDS={seconds} tests/second-tier suites every_type");
     let mut generator = Generator { rng: SmallRng::seed_from_u64(seed), clock: 1 };
     let mut connections = [pair.connect(Protocol::Resp2), pair.connect(Protocol::Resp3)];
     let (questions, mut findings) = (questions(), Findings::default());

@@ -43,7 +43,7 @@ def now_us() -> int:
 def capstan_binary() -> str:
     if "CAPSTAN_BIN" in os.environ:
         return os.environ["CAPSTAN_BIN"]
-    for profile in ("release", "debug"):
+    for profile in ("release", "optimised", "debug"):
         if (path := TARGET / profile / "capstan").exists():
             return str(path)
     raise Trouble("no capstan binary: cargo build, or name it in CAPSTAN_BIN")
