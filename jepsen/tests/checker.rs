@@ -7,21 +7,15 @@ use capstan_testkit::wait::until;
 use rustix::process::Signal;
 use std::process::Command;
 
-/// The number of writes before the primary is killed.
-const WRITES: u64 = 10;
-
-fn info_field(port: u16, section: &str, name: &str) -> Option<String> {
-    let info = ask(port, &format!("INFO {section}"));
-    info.split(' ').find_map(|line| Some(line.strip_prefix(name)?.strip_prefix(':')?.to_owned()))
-}
+/// The number of keys that the checker's clients create before the primary is killed.
+const KEYS_BEFORE_KILL: u64 = 10;
 
 fn is_primary(port: u16) -> bool {
-    info_field(port, "replication", "role").is_some_and(|role| role == "master")
+    ask(port, "INFO replication").contains("role:master")
 }
 
-fn writes(port: u16) -> u64 {
-    let field = info_field(port, "persistence", "rdb_changes_since_last_save");
-    field.and_then(|count| count.parse().ok()).expect("INFO counts the changes")
+fn key_count(port: u16) -> u64 {
+    ask(port, "DBSIZE").trim_start_matches(':').parse().expect("DBSIZE returns a number")
 }
 
 #[test]
@@ -40,7 +34,7 @@ fn strict_cluster_is_linearizable_through_a_killed_primary() {
     command.args(["--seconds", "8", "--rate", "200", "--out"]).arg(dir.path().join("run"));
     let mut checker = Process::logged(&mut command, dir.path().join("log")).expect("the checker starts");
 
-    until("the checker's clients write", || writes(primaries[0]) >= WRITES);
+    until("the checker's clients write", || key_count(primaries[0]) >= KEYS_BEFORE_KILL);
     signal(cluster.pid_at(primaries[0]).expect("the primary runs"), Signal::KILL);
     until("a replica takes over", || replicas.iter().any(|&port| is_primary(port)));
 
