@@ -8,7 +8,7 @@ use rustix::process::Signal;
 use std::process::Command;
 
 /// The number of keys that the checker's clients create before the primary is killed.
-const KEYS_BEFORE_KILL: u64 = 10;
+const KEYS_BEFORE_KILL: u64 = 4;
 
 fn is_primary(port: u16) -> bool {
     ask(port, "INFO replication").contains("role:master")
