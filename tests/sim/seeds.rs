@@ -16,7 +16,7 @@ const CHILD: &str = "CAPSTAN_SIM_CHILD";
 /// The prefix of the outcome line.
 const MARK: &str = "OUTCOME ";
 
-/// Runs the seed that the environment names, and gives the outcome to whoever asked.
+/// Runs the seed in `CAPSTAN_SIM_SEED`, and prints its outcome.
 pub(crate) fn run_wanted(run: fn(u64, Rules, bool) -> Outcome) {
     let seed = number(SEED).unwrap_or_else(|| panic!("this is not a test: set {SEED} to replay a seed"));
     // A person asked: tell the story.
