@@ -128,6 +128,9 @@ pub fn check(before: &State, after: &State) -> Result<(), InvariantViolation> {
             return Err(InvariantViolation::IncarnationNotGrown(*id));
         }
     }
+    if old.runs() == new.runs() {
+        return Ok(());
+    }
     let left = |slot: &Slot| old.owner(*slot).is_some() && old.owner(*slot) != new.owner(*slot);
     let moved = |slot: Slot| {
         old.migration_of(slot).is_some_and(|migration| {
@@ -195,10 +198,10 @@ fn check_shard(was: &ShardRow, now: &ShardRow) -> Result<(), InvariantViolation>
 /// Checks that `state` is one that `apply` could have produced.
 pub fn well_formed(state: &State) -> Result<(), InvariantViolation> {
     let topology = &state.topology;
-    for slot in Slot::all() {
-        match topology.owner(slot) {
+    for run in topology.runs() {
+        match run.owner {
             Some(owner) if !topology.shards.contains_key(&owner) => {
-                return Err(InvariantViolation::OwnerUnknown(slot, owner));
+                return Err(InvariantViolation::OwnerUnknown(run.first, owner));
             }
             Some(_) | None => {}
         }
