@@ -152,14 +152,12 @@ impl Topology {
         self.write_safety(shard) == WriteSafety::Strict
     }
 
-    /// Returns whether the cluster state keeps `replica` from being promoted automatically, in a shard that has
-    /// slots.
+    /// Returns whether the primary counts on `replica`, as a witness and in strict mode also as a member of the in-sync
+    /// set. No other replica is promoted automatically.
     #[must_use]
-    pub fn holds_back_promotion(&self, shard: &ShardRow, replica: &NodeRow) -> bool {
+    pub fn counts_on(&self, shard: &ShardRow, replica: &NodeRow) -> bool {
         let is_in_set = shard.safety.in_sync.incarnation_of(replica.id) == Some(replica.incarnation);
-        let is_current = replica.whole && !replica.holding.missed_writes && !shard.has_dropped(replica);
-        let is_promotable = is_current && (is_in_set || !self.is_strict(shard));
-        !is_promotable && !self.runs_of(shard.id).is_empty()
+        !shard.has_dropped(replica) && (is_in_set || !self.is_strict(shard))
     }
 
     /// Returns how many replicas a shard needs in its in-sync set to accept writes.

@@ -12,6 +12,7 @@ pub mod access;
 pub mod autopilot;
 pub mod backups;
 pub mod codec;
+pub mod copy_state;
 pub mod event;
 pub mod holding;
 pub mod in_sync;

@@ -51,6 +51,7 @@ mod aside;
 mod client_pause;
 mod cluster;
 mod copies;
+mod copy_states;
 mod cuts;
 mod data_types;
 mod deaths;

@@ -2,10 +2,11 @@
 //! no I/O.
 //!
 //! A complete copy is not enough for a replica. The script's next step may stop the primary, so the replica
-//! must also be one that the meta group would promote, and have its copy on disk if it keeps a WAL.
+//! must also be one that the meta group would promote, with its indexes, and its copy on disk if it keeps a WAL.
 
 use super::view::View;
 use capstan_meta::planner::memory::Memory;
+use capstan_proto::copy_state::{CopyReport, CopyState};
 use capstan_proto::ids::NodeId;
 use capstan_proto::topology::{NodeRow, ShardRow};
 use std::fmt;
@@ -16,9 +17,7 @@ pub(crate) enum Unready {
     NotRunning,
     Unreachable,
     NoLease,
-    Syncing,
-    NoCheckpoint,
-    NotPromotable,
+    Copy(CopyState),
 }
 
 impl fmt::Display for Unready {
@@ -27,14 +26,32 @@ impl fmt::Display for Unready {
             Self::NotRunning => "not running",
             Self::Unreachable => "unreachable",
             Self::NoLease => "waiting for its lease",
-            Self::Syncing => "syncing",
-            Self::NoCheckpoint => "writing its first checkpoint",
-            Self::NotPromotable => "not promotable",
+            Self::Copy(state) => return state.fmt(f),
         })
     }
 }
 
 impl View {
+    /// Returns the state of the node's copy, by its last heartbeat. Without one, the cluster state alone decides.
+    pub(crate) fn copy_state(&self, node: &NodeRow) -> CopyState {
+        let last = self.reports.get(&node.id);
+        let report = last.map(|last| CopyReport::new(last.synced_with, &last.health, last.disk.as_ref()));
+        CopyState::of(&self.topology, node, report)
+    }
+
+    pub(crate) fn is_synced(&self, node: &NodeRow) -> bool {
+        self.copy_state(node).is_in_sync()
+    }
+
+    /// Returns whether a planned failover could choose `replica` now.
+    pub(crate) fn is_eligible(&self, shard: &ShardRow, replica: &NodeRow) -> bool {
+        matches!(self.copy_state(replica), CopyState::NotPromotable | CopyState::Ready)
+            && !replica.dead
+            && self.unreachable_for(replica.id).is_none()
+            && !self.topology.drained.contains(&replica.id)
+            && !self.would_evict(shard, replica.id)
+    }
+
     /// Returns why `row` does not serve as a primary, or could not take over as a replica. Returns `None` if
     /// it is ready, or is in no shard.
     pub(crate) fn unready(&self, row: &NodeRow) -> Option<Unready> {
@@ -46,12 +63,10 @@ impl View {
         } else if shard.primary == row.id {
             let serves = row.incarnation == shard.incarnation && self.holds_lease(row.id);
             (!serves && !self.topology.runs_of(shard.id).is_empty()).then_some(Unready::NoLease)
-        } else if report.is_none() || !self.is_synced(row) {
-            Some(Unready::Syncing)
-        } else if report.and_then(|report| report.disk.as_ref()).is_some_and(|disk| disk.basing) {
-            Some(Unready::NoCheckpoint)
+        } else if report.is_none() {
+            Some(Unready::Copy(CopyState::Syncing))
         } else {
-            self.topology.holds_back_promotion(shard, row).then_some(Unready::NotPromotable)
+            Some(self.copy_state(row)).filter(|state| *state != CopyState::Ready).map(Unready::Copy)
         }
     }
 
@@ -88,18 +103,18 @@ mod tests {
     fn replica_is_ready_only_if_it_would_be_promoted_and_has_its_copy_on_disk() {
         let after = |change: fn(&mut View)| unready_after(REPLICA, change);
         assert_eq!(after(|_| ()), None);
-        assert_eq!(after(|view| node(view, REPLICA).whole = false), Some(Unready::Syncing));
+        assert_eq!(after(|view| node(view, REPLICA).whole = false), Some(Unready::Copy(CopyState::Syncing)));
         assert_eq!(after(|view| node(view, REPLICA).dead = true), Some(Unready::NotRunning));
         let without_checkpoint = after(|view| {
             let disk = v1::DiskLog { basing: true, ..v1::DiskLog::default() };
             view.reports.entry(REPLICA).or_default().disk = Some(disk);
         });
-        assert_eq!(without_checkpoint, Some(Unready::NoCheckpoint));
+        assert_eq!(without_checkpoint, Some(Unready::Copy(CopyState::WritingCheckpoint)));
         let no_witness = after(|view| witness_set(view).witnesses = Some(Vec::new()));
         let outside_the_in_sync_set = after(|view| {
             view.topology.shards.get_mut(&SHARD).expect("there").safety.own = Some(WriteSafety::Strict);
         });
-        assert_eq!([no_witness, outside_the_in_sync_set], [Some(Unready::NotPromotable); 2]);
+        assert_eq!([no_witness, outside_the_in_sync_set], [Some(Unready::Copy(CopyState::NotPromotable)); 2]);
     }
 
     #[test]

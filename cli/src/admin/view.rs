@@ -214,15 +214,9 @@ impl View {
         promises::report_about(shard, &report.witnessed)
     }
 
-    /// Returns whether the node is in sync: the cluster state records a complete copy, and a replica has also
-    /// caught up with the current primary. For a replica without a heartbeat, the record alone decides.
-    pub(crate) fn is_synced(&self, node: &NodeRow) -> bool {
-        let shard = node.shard.and_then(|id| self.topology.shards.get(&id));
-        let follows = |shard: &ShardRow| {
-            let report = self.reports.get(&node.id);
-            report.is_none_or(|report| report.synced_with == Some((shard.id, shard.epoch)))
-        };
-        node.whole && shard.is_none_or(|shard| shard.primary == node.id || follows(shard))
+    /// Returns whether this is a new cluster that has not reached the newest feature level yet.
+    pub(crate) fn awaits_newest_level(&self) -> bool {
+        self.topology.level < Level::NEWEST && !self.levels.is_upgrading(self.topology.level)
     }
 
     /// Returns a phrase for how long the node has been unreachable, such as "for 5.0 s", or `None` if it is

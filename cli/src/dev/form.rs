@@ -106,20 +106,13 @@ fn replica(view: &View, port: u16, shard: ShardId, request: RequestId) -> Option
     Some(Step::Propose { request, verb: Verb::Join(join), summary: said })
 }
 
-/// Returns `Step::AwaitSync` for the first replica that has no complete copy, is dead, would not be promoted,
-/// or has sent no heartbeat. Without a heartbeat, the cluster state's record of the replica may predate a
-/// restart.
+/// Returns `Step::AwaitSync` for the first replica that is not ready.
 fn incomplete(view: &View) -> Option<Step> {
     let replicas = view.shards().into_iter().flat_map(|shard| shard.replicas.iter());
     // Do not wait for a replica that cannot read its data.
     let mut rows =
         replicas.filter(|id| view.unreadable(**id).is_none()).filter_map(|id| view.topology.nodes.get(id));
-    let is_held_back = |row: &NodeRow| {
-        let shard = row.shard.and_then(|id| view.topology.shards.get(&id));
-        shard.is_some_and(|shard| view.topology.holds_back_promotion(shard, row))
-    };
-    rows.find(|row| !row.whole || row.dead || is_held_back(row) || !view.reports.contains_key(&row.id))
-        .map(|row| Step::AwaitSync(row.addresses.port))
+    rows.find(|row| view.unready(row).is_some()).map(|row| Step::AwaitSync(row.addresses.port))
 }
 
 fn port_of(view: &View, node: NodeId) -> u16 {
@@ -223,6 +216,8 @@ mod tests {
         }
         assert!(matches!(next(&layout, &view), Ok(Step::AwaitSync(7003..=7005))));
         for row in view.topology.nodes.clone().values().cloned() {
+            let synced_with = row.shard.map(|id| (id, view.topology.shards[&id].epoch));
+            view.reports.entry(row.id).or_default().synced_with = synced_with;
             view.topology.set(Row::Node(NodeRow { whole: true, ..row }));
         }
         assert_eq!(next(&layout, &view), Ok(Step::Formed));

@@ -200,6 +200,9 @@ impl Cluster {
             let waits_for = match View::fetch(client).await {
                 Err(why) => why.to_string(),
                 Ok(view) => match form::next(&self.layout, &view)? {
+                    Step::Formed if view.awaits_newest_level() => {
+                        "the newest feature level is not reached yet".to_owned()
+                    }
                     Step::Formed => return Ok(view),
                     Step::AwaitNode(port) => format!("data node {port} has not registered"),
                     Step::AwaitReport(why) => why,

@@ -14,6 +14,7 @@ use capstan_proto::ids::{
 use capstan_proto::migration::MigrationId;
 use capstan_proto::rpc::convert::BadMessage;
 use capstan_proto::rpc::v1;
+use capstan_proto::search_index::NAME_BYTES_MAX;
 use capstan_proto::topology::Addresses;
 use std::time::Duration;
 
@@ -42,6 +43,10 @@ pub(super) fn parse_heartbeat(
         || health.settings.iter().any(|it| it.name.len() + it.value.len() > TEXT_MAX)
     {
         return Err(BadMessage::Field { field: "settings", why: "they are too long".to_owned() });
+    }
+    let mut index_names = health.index_build.iter().map(|build| &build.name).chain(&health.paused_index);
+    if index_names.any(|name| name.len() > NAME_BYTES_MAX) {
+        return Err(BadMessage::Field { field: "index name", why: "it is too long".to_owned() });
     }
     last.health = Some(health);
     if last.disk.as_ref().is_some_and(|disk| {
@@ -109,6 +114,9 @@ fn planner_input(
         handed_over: last.handed_over.as_ref().map(handed_over).transpose()?,
         synced_with,
         wants_handover: last.wants_handover,
+        handover_can_wait: last.handover_can_wait,
+        is_far_behind: last.health.as_ref().is_some_and(|health| health.far_behind),
+        is_building_indexes: last.health.as_ref().is_some_and(|health| health.index_build.is_some()),
         busy: Duration::from_millis(last.health.as_ref().map_or(0, |health| health.busy_ms)),
         link_down: Duration::from_millis(last.health.as_ref().map_or(0, |health| health.link_down_ms)),
         first_served: last.first_served.map(served),

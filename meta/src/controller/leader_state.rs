@@ -109,6 +109,8 @@ pub(super) struct LeaderState {
     /// lift.
     pub(super) lifts: BTreeMap<ShardId, (ShardEpoch, u64)>,
     pub(super) drains: Drains,
+    /// The primaries that are about to stop, and are told to wait for a replica.
+    pub(super) awaiting_successor: Vec<NodeId>,
     pub(super) marks: super::loss::PositionHistory,
     pub(super) restarts: Restarts,
     pub(super) backoffs: Backoffs,
@@ -143,6 +145,7 @@ impl LeaderState {
             fences: Fences::default(),
             lifts: BTreeMap::new(),
             drains: Drains::default(),
+            awaiting_successor: Vec::new(),
             marks: Default::default(),
             restarts: Restarts::default(),
             backoffs: Backoffs::default(),

@@ -5,6 +5,7 @@
 //! the leader, which sees that the primary is unreachable, makes the same check before it proposes.
 
 use super::Controller;
+use crate::planner::candidates::Urgency;
 use crate::planner::{View, candidates, failover};
 use crate::state::{ClusterRequest, Operation, Rejection, holders};
 use capstan_proto::ids::{NodeId, ShardId};
@@ -53,7 +54,7 @@ fn judge(view: &View<'_>, operation: &Operation) -> Result<(), Rejection> {
         failover::is_primary_away(view, shard) || !is_in_sync && !failover::is_primary_reachable(view, shard);
     match is_unserved && shard.primary != row.id && view.rules.on(Rule::HoldersAreAwaited) {
         true => holders::may_leave_unserved(view.topology, shard, row, |other| {
-            candidates::why_ineligible(view, shard, other).is_none()
+            candidates::why_ineligible_at(view, shard, other, Urgency::KeysFirst).is_none()
         }),
         false => Ok(()),
     }

@@ -12,9 +12,8 @@ use capstan_proto::ids::{NodeId, ShardId};
 use capstan_proto::topology::ShardRow;
 use std::time::Duration;
 
-/// How long a failover request waits for the replica to write its first checkpoint, without which it cannot
-/// be chosen.
-const FIRST_CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a failover request waits for a replica that is getting ready.
+const CANDIDATE_TIMEOUT: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A request for a manual failover.
@@ -46,7 +45,7 @@ pub(crate) struct FailoverCommands {
 }
 
 impl Controller {
-    /// Waits briefly if the replica to promote is shown as in sync but has not yet written its copy to disk.
+    /// Waits briefly if the replica to promote is not ready, but may be so soon.
     /// Waiting before the failover begins delays only the request, and pauses no clients.
     pub(crate) async fn wait_for_candidate(&self, request: &ManualFailover) {
         let is_early = |leader: &mut LeaderState, now| {
@@ -54,7 +53,7 @@ impl Controller {
             let moment = leader.snapshot(&state, self.ttl_max(&state), now);
             let view = leader.view(&moment);
             let shard = view.topology.shards.get(&request.shard);
-            shard.is_some_and(|shard| candidates::is_nearly_eligible(&view, shard, request.candidate))
+            shard.is_some_and(|shard| candidates::is_preparing(&view, shard, request.candidate))
                 && begin(&view, request).is_err()
         };
         let ripens = async {
@@ -63,7 +62,7 @@ impl Controller {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
         };
-        let _ = tokio::time::timeout(FIRST_CHECKPOINT_TIMEOUT, ripens).await;
+        let _ = tokio::time::timeout(CANDIDATE_TIMEOUT, ripens).await;
     }
 
     pub(super) fn plan_manual_failover(

@@ -118,6 +118,7 @@ impl Controller {
         decisions.extend(detector.plan(&view));
         decisions.extend(fences.plan(&view));
         let deadline = planner::next_deadline(&view);
+        leader.awaiting_successor = planner::planned::awaiting_successor(&view);
         (leader.detector, leader.fences) = (detector, fences);
         leader.keep_needed_fences(&state, &mut decisions, now);
         let mut due = PassActions {

@@ -39,6 +39,7 @@ impl Controller {
     }
 
     fn finish_round(&self, mine: LeaderId, round: RoundId, confirmed: bool) {
+        let mut awaiting_successor = Vec::new();
         let answered = self.with_leader(mine, |leader, now| {
             // Read the cluster state after the quorum's confirmation and under the lock, so that it includes
             // the outcome of every proposal for which granting was stopped and has resumed (rule
@@ -64,6 +65,7 @@ impl Controller {
                     report.refused = refused_why(&answer.verdict);
                 }
             }
+            awaiting_successor.clone_from(&leader.awaiting_successor);
             (answers, topology.lease_ttl_ms(), state.version(), offsets::of(&leader.heartbeats))
         });
         let Some((answers, ttl_ms, version, all_offsets)) = answered else { return };
@@ -83,6 +85,7 @@ impl Controller {
                         meta_servers: if names_members { members.clone() } else { Vec::new() },
                         version: Some((&version).into()),
                         offsets,
+                        successor_is_preparing: awaiting_successor.contains(&answer.node),
                         ..reply(&answer, ttl_ms)
                     };
                     streams.reply(answer.stream, reply);

@@ -7,8 +7,9 @@ use super::promises;
 use super::service::{Lease, NodeEvidence, Service};
 use crate::state::State;
 use capstan_io::metrics::Page;
+use capstan_proto::copy_state::{CopyReport, CopyState};
 use capstan_proto::event::Kind;
-use capstan_proto::ids::NodeId;
+use capstan_proto::ids::{NodeId, ShardEpoch};
 use capstan_proto::refusal::{Refusal, Refusals};
 use capstan_proto::rpc::v1;
 use capstan_proto::timing::UNREACHABLE_AFTER_MS;
@@ -117,16 +118,22 @@ impl Cluster<'_> {
     }
 
     fn replicas_in_sync(&self, shard: &ShardRow) -> usize {
-        let follows = |beat: &v1::HeartbeatRequest| {
-            beat.whole_of == shard.id.0[..] && beat.whole_epoch == shard.epoch.0
+        let is_in_sync = |node: &NodeRow, last: &v1::HeartbeatRequest| {
+            let synced_with =
+                (last.whole_of == shard.id.0[..]).then_some((shard.id, ShardEpoch(last.whole_epoch)));
+            let report =
+                CopyReport::new(synced_with, &last.health.clone().unwrap_or_default(), last.disk.as_ref());
+            CopyState::of(self.topology, node, Some(report)).is_in_sync()
         };
         let replicas = shard.replicas.iter().filter_map(|id| self.topology.nodes.get(id));
-        let complete = replicas.filter(|node| node.whole && !node.holding.missed_writes);
         let is_member = |node: &&NodeRow| {
             !self.topology.is_strict(shard)
                 || shard.safety.in_sync.incarnation_of(node.id) == Some(node.incarnation)
         };
-        complete.filter(is_member).filter(|node| self.heartbeat(node).is_some_and(follows)).count()
+        replicas
+            .filter(is_member)
+            .filter(|node| self.heartbeat(node).is_some_and(|last| is_in_sync(node, last)))
+            .count()
     }
 
     fn shards(&self, page: &mut Page) {

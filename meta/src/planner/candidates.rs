@@ -10,7 +10,8 @@
 //! a last resort. A drained node is chosen only if no other available node has as much data, because losing
 //! data is worse than ignoring the drain for a while.
 
-use super::{LastHeartbeat, View, disks, memory};
+use super::{LastHeartbeat, View, disks, failover, memory};
+use capstan_proto::copy_state::CopyState;
 use capstan_proto::ids::{NodeId, Position};
 use capstan_proto::timing::HEARTBEAT_STALE_AFTER_MS;
 use capstan_proto::topology::{NodeRow, ShardRow};
@@ -21,9 +22,16 @@ pub(super) const HEARTBEAT_STALE_AFTER: Duration = Duration::from_millis(HEARTBE
 
 const EXITED: &str = "its process has exited";
 const UNREACHABLE: &str = "it is unreachable";
-const WRITING_CHECKPOINT: &str = "it is still writing its copy to disk";
 const TOO_SMALL: &str = "the shard's keys exceed its maxmemory, which must be raised first";
 const BEHIND: &str = "it has not caught up with its primary yet";
+
+/// Whether a planned failover has the time to wait for a replica that is ready.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Urgency {
+    CanWait,
+    /// The primary cannot go on serving, so any replica will do that can get all its keys.
+    KeysFirst,
+}
 
 /// The log position that a candidate has reported.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -53,7 +61,12 @@ pub fn follows(view: &View<'_>, shard: &ShardRow, node: NodeId) -> bool {
 /// Returns the best replica for a planned failover: the eligible one with the highest position.
 #[must_use]
 pub fn best(view: &View<'_>, shard: &ShardRow) -> Option<NodeId> {
-    let free = replicas(view, shard).filter(|row| why_ineligible(view, shard, row).is_none());
+    best_at(view, shard, Urgency::CanWait)
+}
+
+/// Returns the replica with the highest position among those that are eligible at this `urgency`.
+pub(super) fn best_at(view: &View<'_>, shard: &ShardRow, urgency: Urgency) -> Option<NodeId> {
+    let free = replicas(view, shard).filter(|row| why_ineligible_at(view, shard, row, urgency).is_none());
     highest(free.filter_map(|row| reported_position(view, row.id))).map(|candidate| candidate.node)
 }
 
@@ -71,45 +84,69 @@ pub(super) fn best_with_faster_disk(view: &View<'_>, shard: &ShardRow) -> Option
         .iter()
         .filter(|id| shard.replicas.contains(id))
         .filter_map(|id| view.topology.nodes.get(id));
-    let free = ahead.filter(|row| is_steady(row) && why_ineligible(view, shard, row).is_none());
+    let free = ahead
+        .filter(|row| is_steady(row) && why_ineligible_at(view, shard, row, Urgency::KeysFirst).is_none());
     highest(free.filter_map(|row| reported_position(view, row.id))).map(|candidate| candidate.node)
 }
 
-/// Returns whether the `named` replica (any replica, if `None`) would be eligible once it has written its
-/// first checkpoint.
-pub(crate) fn is_nearly_eligible(view: &View<'_>, shard: &ShardRow, named: Option<NodeId>) -> bool {
-    replicas(view, shard).any(|row| {
-        named.is_none_or(|id| id == row.id) && why_ineligible(view, shard, row) == Some(WRITING_CHECKPOINT)
+/// Returns whether the `named` replica (any replica, if `None`) is not eligible yet, but is working towards that.
+pub(crate) fn is_preparing(view: &View<'_>, shard: &ShardRow, named: Option<NodeId>) -> bool {
+    let is_preparing = |row: &NodeRow| match view.copy_state(row) {
+        CopyState::CatchingUp | CopyState::WritingCheckpoint | CopyState::BuildingIndexes => true,
+        // The cluster state records a little later that a replica has caught up.
+        CopyState::Syncing | CopyState::Disconnected => {
+            view.current_heartbeat(row.id).is_some_and(|last| last.link_down.is_zero())
+        }
+        CopyState::Loading | CopyState::LinkDown | CopyState::NotPromotable | CopyState::Ready => false,
+    };
+    replicas(view, shard)
+        .filter(|row| named.is_none_or(|id| id == row.id) && why_unsuitable(view, shard, row).is_none())
+        .any(is_preparing)
+}
+
+/// Returns why a replica cannot be chosen for a planned failover that can wait, or `None` if it can.
+#[must_use]
+pub fn why_ineligible(view: &View<'_>, shard: &ShardRow, row: &NodeRow) -> Option<&'static str> {
+    why_ineligible_at(view, shard, row, Urgency::CanWait)
+}
+
+/// Like [`why_ineligible`], at any `urgency`. The shard's floor need not be checked, because the replica catches up
+/// during the failover.
+pub(crate) fn why_ineligible_at(
+    view: &View<'_>,
+    shard: &ShardRow,
+    row: &NodeRow,
+    urgency: Urgency,
+) -> Option<&'static str> {
+    // No replica gets ready without its primary.
+    let can_wait = urgency == Urgency::CanWait && !failover::is_primary_away(view, shard);
+    why_unsuitable(view, shard, row).or_else(|| match view.copy_state(row) {
+        CopyState::Syncing if row.whole => Some(BEHIND),
+        CopyState::Loading | CopyState::Syncing => Some("it has not completed a full sync yet"),
+        CopyState::WritingCheckpoint => Some("it is still writing its copy to disk"),
+        CopyState::Disconnected => {
+            can_wait.then_some("it is disconnected from its primary, and has missed writes")
+        }
+        CopyState::CatchingUp => can_wait.then_some(BEHIND),
+        CopyState::LinkDown => can_wait.then_some("it has no link to its primary"),
+        CopyState::BuildingIndexes => can_wait.then_some("it is still building its search indexes"),
+        CopyState::NotPromotable | CopyState::Ready => None,
     })
 }
 
-/// Returns why a replica cannot be chosen for a planned failover, or `None` if it can.
-#[must_use]
-pub fn why_ineligible(view: &View<'_>, shard: &ShardRow, row: &NodeRow) -> Option<&'static str> {
+/// Returns why a replica should not be the primary, whatever the state of its copy.
+fn why_unsuitable(view: &View<'_>, shard: &ShardRow, row: &NodeRow) -> Option<&'static str> {
     if row.dead {
-        return Some(EXITED);
+        Some(EXITED)
+    } else if view.topology.drained.contains(&row.id) {
+        Some("it is drained")
+    } else if is_unreachable(view, row.id) {
+        Some(UNREACHABLE)
+    } else if view.current_heartbeat(row.id).is_some_and(LastHeartbeat::has_failed_disk) {
+        Some("its disk has failed")
+    } else {
+        memory::would_evict(view, shard, row.id).then_some(TOO_SMALL)
     }
-    if view.topology.drained.contains(&row.id) {
-        return Some("it is drained");
-    }
-    if !row.whole {
-        return Some("it has not completed a full sync yet");
-    }
-    if is_unreachable(view, row.id) {
-        return Some(UNREACHABLE);
-    }
-    if !follows(view, shard, row.id) {
-        return Some(BEHIND);
-    }
-    if view.current_heartbeat(row.id).is_some_and(LastHeartbeat::has_failed_disk) {
-        return Some("its disk has failed");
-    }
-    if memory::would_evict(view, shard, row.id) {
-        return Some(TOO_SMALL);
-    }
-    // The shard's floor need not be checked: a replica that is synced with the primary catches up during the
-    // planned failover.
-    view.current_heartbeat(row.id)?.disk?.needs_checkpoint.then_some(WRITING_CHECKPOINT)
 }
 
 /// Returns why a member cannot be chosen even for a forced failover, or `None` if it can. Promoting an
@@ -137,8 +174,9 @@ pub fn best_by_force(view: &View<'_>, shard: &ShardRow) -> Option<NodeId> {
     let most = restarted.into_iter().chain(replica).max_by_key(|candidate| candidate.position);
     // Unlike a planned failover, a forced one does not let the replica catch up, so check the floor. Also
     // accept a replica that is still writing its first checkpoint, rather than choose one with less data.
-    let fit = replicas(view, shard)
-        .filter(|row| matches!(why_ineligible(view, shard, row), None | Some(WRITING_CHECKPOINT)));
+    let fit = replicas(view, shard).filter(|row| {
+        why_unsuitable(view, shard, row).is_none() && view.copy_state(row) > CopyState::Syncing
+    });
     let best = highest(fit.filter_map(|row| reported_position(view, row.id)))
         .filter(|best| Some(best.position) >= shard.floor);
     best.or(most).map(|candidate| candidate.node)
@@ -164,7 +202,7 @@ pub fn highest(candidates: impl Iterator<Item = CandidatePosition>) -> Option<Ca
 }
 
 /// Returns the candidate with the highest position. Ties go, in this order, to a node that would evict no
-/// key, is not drained, has a working disk, is recorded as in sync, or is the old primary.
+/// key, is not drained, has a working disk, is recorded as in sync, has its indexes, or is the old primary.
 #[must_use]
 pub fn highest_preferred(
     view: &View<'_>,
@@ -176,7 +214,9 @@ pub fn highest_preferred(
         let writes = !view.current_heartbeat(node).is_some_and(LastHeartbeat::has_failed_disk);
         let lived_on = view.topology.nodes.get(&node).is_some_and(|row| row.whole);
         let keeps_keys = !memory::would_evict(view, shard, node);
-        (position, keeps_keys, free, writes, lived_on, node == shard.primary, std::cmp::Reverse(node))
+        let has_indexes = !view.current_heartbeat(node).is_some_and(|last| last.is_building_indexes);
+        let is_old_primary = node == shard.primary;
+        (position, keeps_keys, free, writes, lived_on, has_indexes, is_old_primary, std::cmp::Reverse(node))
     })
 }
 

@@ -3,6 +3,8 @@
 //! Missing heartbeats count only while this leader was able to receive them. A new leader, or one that was
 //! stalled or late, gives every node the full failure timeout, and keeps existing marks until those nodes send a
 //! heartbeat. A primary that serves on promises is not unreachable for its clients, so it gets no mark.
+//!
+//! A leader that is often late would never mark a dead node that way, so the stretches of a node's silence also add up.
 
 use super::{Decision, View, witnesses};
 use crate::state::witnesses::served_by;
@@ -13,11 +15,25 @@ use capstan_proto::level::Level;
 use capstan_proto::topology::NodeRow;
 use capstan_proto::witness::FenceStage;
 use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// A node is marked despite the leader's lateness once it has been overdue for this many failure timeouts.
+const OVERDUE_TIMEOUTS_MAX: u32 = 5;
+
+/// How long this leader has been listening for one incarnation.
+#[derive(Debug)]
+struct Listening {
+    incarnation: Incarnation,
+    /// Since when it has been listening without a break.
+    since: Option<BootInstant>,
+    /// For how long it has been listening in vain, across breaks.
+    overdue_for: Duration,
+}
 
 /// Tracks since when this leader has been listening for each node's heartbeats.
 #[derive(Debug, Default)]
 pub(crate) struct Detector {
-    since: BTreeMap<NodeId, (Incarnation, BootInstant)>,
+    nodes: BTreeMap<NodeId, Listening>,
     last_poll: BootInstant,
     /// When the leader last answered heartbeats late.
     pub(crate) leader_late_at: BootInstant,
@@ -29,20 +45,23 @@ impl Detector {
     pub(crate) fn plan(&mut self, view: &View<'_>) -> Vec<Decision> {
         let (topology, now) = (view.topology, view.now);
         let timeout = view.failure_timeout();
-        let was_stalled = now.since(std::mem::replace(&mut self.last_poll, now)) > timeout / 2;
+        let gap = now.since(std::mem::replace(&mut self.last_poll, now));
+        let was_stalled = gap > timeout / 2;
         // A leader that hears no node at all is probably cut off itself, while the shards serve on promises.
         // Its marks would take the cluster down when the first node saw them.
         let is_cut_off = topology.uses_witnesses()
             && view.heartbeats.values().all(|heartbeat| now.since(heartbeat.received) > timeout / 2);
         if was_stalled || is_cut_off || topology.level < Level::SIXTH {
-            self.since.clear();
+            self.nodes.values_mut().for_each(|listening| listening.since = None);
             return Vec::new();
         }
-        self.since.retain(|id, (incarnation, _)| {
-            topology.nodes.get(id).is_some_and(|row| row.incarnation == *incarnation)
+        self.nodes.retain(|id, listening| {
+            topology.nodes.get(id).is_some_and(|row| row.incarnation == listening.incarnation)
         });
         let change = |row: &NodeRow| {
-            let (_, listening) = *self.since.entry(row.id).or_insert((row.incarnation, now));
+            let fresh = Listening { incarnation: row.incarnation, since: None, overdue_for: Duration::ZERO };
+            let listening = self.nodes.entry(row.id).or_insert(fresh);
+            let since = *listening.since.get_or_insert(now);
             let is_heard = view
                 .current_heartbeat(row.id)
                 .is_some_and(|heartbeat| now.since(heartbeat.received) < timeout)
@@ -50,12 +69,14 @@ impl Detector {
                     shard.witness_set.stage == FenceStage::Open
                         && witnesses::witnesses_hear_primary(view, shard)
                 });
+            listening.overdue_for = if is_heard { Duration::ZERO } else { listening.overdue_for + gap };
             let is_due = match row.reach.unreachable {
                 true => is_heard,
                 false => {
                     !is_heard
                         && row.shard.is_some()
-                        && now.since(listening.max(self.leader_late_at)) >= timeout
+                        && (now.since(since.max(self.leader_late_at)) >= timeout
+                            || listening.overdue_for >= OVERDUE_TIMEOUTS_MAX * timeout)
                 }
             };
             let what = NodeUpdate::Reachable(is_heard);
@@ -144,6 +165,19 @@ mod tests {
         (scene.node(REPLICA).reach.unreachable, detector.leader_late_at) = (true, scene.now);
         scene.heartbeat(REPLICA);
         assert_eq!(listen(&mut scene, &mut detector, 0), replica_is(true));
+    }
+
+    #[test]
+    fn leader_that_is_often_late_or_stalled_marks_a_dead_node_in_the_end() {
+        for stall_ms in [520, TIMEOUT] {
+            let (mut scene, mut detector) = scene();
+            let is_marked = (0..8).any(|_| {
+                scene.advance(stall_ms);
+                detector.leader_late_at = scene.now;
+                listen(&mut scene, &mut detector, TIMEOUT * 4 / 5) == replica_is(false)
+            });
+            assert!(is_marked, "with stalls of {stall_ms} ms");
+        }
     }
 
     #[test]

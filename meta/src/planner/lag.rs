@@ -18,10 +18,7 @@ fn is_dropped(view: &View<'_>, shard: &ShardRow, replica: &NodeRow) -> bool {
 
 /// Returns whether nothing suggests that `replica` lacks more than the writes in flight.
 pub(super) fn keeps_up(view: &View<'_>, shard: &ShardRow, replica: &NodeRow) -> bool {
-    replica.whole
-        && !replica.holding.missed_writes
-        && !is_dropped(view, shard, replica)
-        && !is_recorded(view, shard)
+    replica.is_recorded_in_sync() && !is_dropped(view, shard, replica) && !is_recorded(view, shard)
 }
 
 /// Returns whether nothing limits the writes that `best`, the candidate with the highest position, lacks.
@@ -32,9 +29,7 @@ pub(super) fn has_unbounded_loss(view: &View<'_>, shard: &ShardRow, best: &NodeR
         let query = view.asked.get(&shard.id);
         view.current_heartbeat(row.id).zip(query).is_some_and(|(last, query)| last.number > query.after)
     };
-    let vouches = |row: &NodeRow| {
-        row.whole && !row.holding.missed_writes && !shard.has_dropped(row) && has_answered(row)
-    };
+    let vouches = |row: &NodeRow| row.is_recorded_in_sync() && !shard.has_dropped(row) && has_answered(row);
     is_dropped(view, shard, best) && !disks::members(view, shard).into_iter().any(vouches)
 }
 

@@ -44,12 +44,13 @@ pub mod witnesses;
 
 use crate::lease::LeaseHolder;
 use crate::state::{Consent, Fence, MigrationOutcome, Operation, Rejection, WitnessChange};
+use capstan_proto::copy_state::{CopyReport, CopyState};
 use capstan_proto::env::BootInstant;
 use capstan_proto::holding::LagCounter;
 use capstan_proto::ids::{AttemptId, Incarnation, NodeId, Position, ShardEpoch, ShardId};
 use capstan_proto::migration::MigrationId;
 use capstan_proto::rules::Rules;
-use capstan_proto::topology::{Addresses, ShardRow, Topology};
+use capstan_proto::topology::{Addresses, NodeRow, ShardRow, Topology};
 use capstan_proto::witness::{WitnessProposal, WitnessReport};
 use migrations::ImportReport;
 use std::collections::{BTreeMap, BTreeSet};
@@ -90,6 +91,11 @@ pub struct LastHeartbeat {
     pub synced_with: Option<(ShardId, ShardEpoch)>,
     /// The node is about to stop and requests a planned failover.
     pub wants_handover: bool,
+    /// With `wants_handover`: the node keeps serving while a replica gets ready.
+    pub handover_can_wait: bool,
+    /// The node is a replica that is catching up, or lags by more than `hold-limit`.
+    pub is_far_behind: bool,
+    pub is_building_indexes: bool,
     /// How long the node's longest-running current command has been running.
     pub busy: Duration,
     /// How long the node's link to its primary has been down.
@@ -129,6 +135,17 @@ pub struct LastHeartbeat {
 }
 
 impl LastHeartbeat {
+    pub(crate) fn copy_report(&self) -> CopyReport {
+        CopyReport {
+            is_loading: self.disk.is_some_and(|disk| disk.loading),
+            synced_with: self.synced_with,
+            is_link_down: !self.link_down.is_zero(),
+            is_far_behind: self.is_far_behind,
+            needs_checkpoint: self.disk.is_some_and(|disk| disk.needs_checkpoint),
+            is_building_indexes: self.is_building_indexes,
+        }
+    }
+
     /// Returns whether the node reports that its disk has failed.
     fn has_failed_disk(&self) -> bool {
         self.disk.is_some_and(|disk| disk.failed)
@@ -179,6 +196,16 @@ impl View<'_> {
     pub fn current_heartbeat(&self, node: NodeId) -> Option<&LastHeartbeat> {
         let row = self.topology.nodes.get(&node)?;
         self.heartbeats.get(&node).filter(|heartbeat| heartbeat.incarnation == row.incarnation)
+    }
+
+    /// Returns the state of the copy of `member`, by its last heartbeat.
+    #[must_use]
+    pub fn copy_state(&self, member: &NodeRow) -> CopyState {
+        CopyState::of(
+            self.topology,
+            member,
+            self.current_heartbeat(member.id).map(LastHeartbeat::copy_report),
+        )
     }
 
     /// Returns the time after which a silent node counts as failed.

@@ -1,7 +1,8 @@
 //! The background work: indexing existing keys, removing those of cleared slots, and freeing retired indexes.
 //!
 //! One thread does it, and ends when nothing is left. A pass over a lane serves all incomplete indexes, so a
-//! start with thousands of them reads each key once.
+//! start with thousands of them reads each key once. If they do not fit together, the largest is freed and built
+//! last, so that it cannot keep the others from finishing.
 
 use crate::live::LiveIndex;
 use crate::registry::Registry;
@@ -15,6 +16,8 @@ use std::time::Duration;
 
 /// How often a scan that lacks memory checks again.
 const MEMORY_POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// A transaction or script holds all lanes, so it scans for only this many steps.
+const STEPS_HOLDING_LANES_MAX: usize = 16;
 
 #[derive(Default)]
 pub(crate) struct Builder {
@@ -22,6 +25,8 @@ pub(crate) struct Builder {
     /// Whether work may have arrived since the thread last looked.
     has_work: bool,
     pub(crate) retired: Vec<Arc<LiveIndex>>,
+    /// While the scan waits for memory, the name of the largest incomplete index.
+    pub(crate) paused: Option<String>,
 }
 
 /// The slots for which an index may be wrong. A slot passes through the sets in their order.
@@ -32,14 +37,28 @@ pub(crate) struct Progress {
     removing: SlotSet,
     /// The index may lack keys of these slots.
     unscanned: SlotSet,
+    /// Whether the first scan had ended before a slot was cleared. Searches of the other slots then work.
+    was_scanned: bool,
+    /// Whether the scan waits until all other indexes are complete.
+    pub(crate) is_deferred: bool,
 }
 
 impl Progress {
     pub(crate) fn new(unscanned: SlotSet) -> Self {
-        Self { cleared: SlotSet::default(), removing: SlotSet::default(), unscanned }
+        let (cleared, removing) = Default::default();
+        Self { cleared, removing, unscanned, was_scanned: false, is_deferred: false }
+    }
+
+    pub(crate) fn is_complete(&self) -> bool {
+        !self.has_removals() && self.unscanned.is_empty()
+    }
+
+    fn wants_scan_of(&self, slot: Slot) -> bool {
+        !self.is_deferred && self.unscanned.has(slot)
     }
 
     pub(crate) fn add_cleared(&mut self, slot: Slot) {
+        self.was_scanned |= self.unscanned.is_empty();
         self.cleared.add(slot);
     }
 
@@ -56,7 +75,7 @@ impl LiveIndex {
     /// Returns the fraction of `slots` for which the index, with its queue, is right.
     pub(crate) fn indexed_fraction(&self, slots: &SlotSet) -> f64 {
         let progress = self.progress.lock();
-        if !progress.has_removals() && progress.unscanned.is_empty() {
+        if progress.is_complete() {
             return 1.0;
         }
         let mut complete = slots.clone();
@@ -80,7 +99,8 @@ impl LiveIndex {
         progress.removing.remove_all(&slots);
     }
 
-    /// Completes the index for a transaction or script, whose `lanes` the background thread cannot get.
+    /// Completes the index for a transaction or script, whose `lanes` the background thread cannot get, if that is
+    /// little work.
     pub(crate) fn complete_with(
         &self,
         lanes: &Locked<'_>,
@@ -93,6 +113,7 @@ impl LiveIndex {
         }
         let (unscanned, mut scan) = (progress.unscanned.clone(), SlotScan::default());
         drop(progress);
+        let mut steps = 0;
         for (slot, table) in
             lanes.all().flat_map(|lane| lane.slots()).filter(|(slot, _)| unscanned.has(*slot))
         {
@@ -105,7 +126,8 @@ impl LiveIndex {
             };
             while !scan.step(table, &mut add) {
                 pace.require_thread()?;
-                if lacks_memory() {
+                steps += 1;
+                if steps >= STEPS_HOLDING_LANES_MAX || lacks_memory() {
                     return Ok(());
                 }
             }
@@ -130,8 +152,40 @@ impl Indexes {
     /// Returns whether scans must pause. They may exceed `maxmemory` by a quarter, so that a full node can build
     /// the indexes that it had before a restart.
     pub(crate) fn lacks_memory(&self) -> bool {
-        let limit = (self.memory_limit)();
-        limit > 0 && self.lanes.memory_in(Account::Counted) as u64 > limit.saturating_add(limit / 4)
+        self.excess_bytes() > 0
+    }
+
+    fn excess_bytes(&self) -> u64 {
+        match (self.memory_limit)() {
+            0 => 0,
+            limit => (self.lanes.memory_in(Account::Counted) as u64)
+                .saturating_sub(limit.saturating_add(limit / 4)),
+        }
+    }
+
+    /// Defers the largest of the `incomplete` indexes if that makes room for the others. Otherwise waits briefly.
+    fn make_room_or_wait(&self, registry: &Registry, incomplete: &[usize]) {
+        let indexes = incomplete.iter().map(|position| &registry.all[*position]);
+        let unfinished = Vec::from_iter(indexes.filter(|index| !index.progress.lock().unscanned.is_empty()));
+        let is_unused = |index: &LiveIndex| !index.progress.lock().was_scanned;
+        let Some(largest) = unfinished.iter().max_by_key(|index| (is_unused(index), index.usage().bytes))
+        else {
+            return;
+        };
+        let name = &largest.schema.name;
+        if unfinished.len() > 1 && is_unused(largest) && largest.usage().bytes > self.excess_bytes() {
+            tracing::info!(
+                index = name,
+                "the search indexes do not fit within maxmemory: building this one last"
+            );
+            self.builder.lock().paused = None;
+            return self.defer(largest);
+        }
+        let paused_before = self.builder.lock().paused.replace(name.clone());
+        if paused_before.is_none() {
+            tracing::warn!(index = name, "a search index does not fit: raise maxmemory, or drop the index");
+        }
+        std::thread::park_timeout(MEMORY_POLL_INTERVAL);
     }
 
     pub(crate) fn wake_builder(&self) {
@@ -159,7 +213,13 @@ impl Indexes {
             index.apply_leftovers();
         }
         let is_incomplete = |position: &usize| !registry.all[*position].progress.lock().unscanned.is_empty();
-        let incomplete = (0..registry.all.len()).filter(is_incomplete).collect();
+        let (deferred, mut incomplete): (Vec<_>, Vec<_>) = (0..registry.all.len())
+            .filter(is_incomplete)
+            .partition(|position| registry.all[*position].progress.lock().is_deferred);
+        if incomplete.is_empty() {
+            registry.all.iter().for_each(|index| index.progress.lock().is_deferred = false);
+            incomplete = deferred;
+        }
         (registry, incomplete)
     }
 
@@ -180,7 +240,7 @@ impl Indexes {
             let mut add = |entry: &Entry| {
                 let covering = registry.covering(entry.key()).map(|position| &registry.all[position]);
                 let lacking =
-                    covering.filter(|index| !index.is_retired() && index.progress.lock().unscanned.has(slot));
+                    covering.filter(|index| !index.is_retired() && index.progress.lock().wants_scan_of(slot));
                 lacking.inspect(|index| index.update(slot, entry.key(), Some(entry))).count() > 0
             };
             while !scan.step(lane.get_or_insert_with(|| self.lanes.lock_long(number)).slot(slot), &mut add) {
@@ -213,9 +273,14 @@ fn run(indexes: &Weak<Indexes>) {
             ((registry, incomplete), lanes_left) = (indexes.maintain(), indexes.lanes.count());
         }
         if !indexes.scan_lane(lane, &registry, &incomplete) {
-            std::thread::park_timeout(MEMORY_POLL_INTERVAL);
+            indexes.make_room_or_wait(&registry, &incomplete);
             continue;
         }
+        let is_turn_of_deferred =
+            lanes_left == 1 && registry.all.iter().any(|index| index.progress.lock().is_deferred);
+        let mut builder = indexes.builder.lock();
+        builder.paused = None;
+        builder.has_work |= is_turn_of_deferred;
         (lane, lanes_left) = ((lane + 1) % indexes.lanes.count(), lanes_left - 1);
     }
 }

@@ -17,6 +17,7 @@ mod live;
 mod load;
 mod pace;
 mod query;
+mod readiness;
 mod registry;
 mod scan;
 mod schema;

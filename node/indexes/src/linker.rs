@@ -9,8 +9,8 @@ use crate::live::LiveIndex;
 use capstan_proto::env::{BootInstant, Clock};
 use parking_lot::Mutex;
 use std::cell::Cell;
-use std::sync::Weak;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed};
+use std::sync::{OnceLock, Weak};
 use std::time::Duration;
 
 /// With this number of pending vectors in an index, a write starts the thread. Fewer wait for the next tick.
@@ -65,6 +65,10 @@ pub(crate) struct LinkQueue {
     vectors: AtomicUsize,
     has_work: AtomicBool,
     nanos_per_vector: AtomicU64,
+    /// The number of vectors that were pending when linking began.
+    first_vectors: OnceLock<usize>,
+    /// The number of vectors linked since.
+    linked: AtomicUsize,
 }
 
 impl LinkQueue {
@@ -84,6 +88,14 @@ impl LinkQueue {
         self.vectors() >= FULL_QUEUE_LEN
     }
 
+    /// Returns the linked fraction of the vectors that the build has found, or `None` once no more are left than
+    /// clients may queue. Later writes do not count, so that the build ends under any load.
+    pub(crate) fn first_linking_fraction(&self) -> Option<f64> {
+        let (pending, linked) = (self.vectors(), self.linked.load(Relaxed));
+        let total = self.first_vectors.get().copied().unwrap_or(pending);
+        (total.saturating_sub(linked).min(pending) >= FULL_QUEUE_LEN).then(|| linked as f64 / total as f64)
+    }
+
     pub(crate) fn refresh(&self, index: &capstan_search::Index) {
         self.vectors.store(index.pending_vectors(), Relaxed);
         self.has_work.store(index.has_graph_work(), Relaxed);
@@ -98,6 +110,8 @@ impl LinkQueue {
     }
 
     fn record_step(&self, linked: usize, took: Duration) {
+        self.first_vectors.get_or_init(|| self.vectors() + linked);
+        self.linked.fetch_add(linked, Relaxed);
         if let Some(nanos) = (took.min(DELAY_MAX).as_nanos() as u64).checked_div(linked as u64) {
             let mean = self.nanos_per_vector.load(Relaxed);
             self.nanos_per_vector.store((mean * (AVERAGED_STEPS - 1) + nanos) / AVERAGED_STEPS, Relaxed);

@@ -7,6 +7,7 @@ use crate::answer::ServedSlots;
 use crate::build::{Builder, Progress};
 use crate::linker::Linker;
 use crate::live::LiveIndex;
+use crate::readiness::Rebuilds;
 use crate::stored_graphs::GraphDir;
 use crate::{Failure, Schema};
 use arc_swap::ArcSwap;
@@ -33,6 +34,7 @@ pub struct Indexes {
     /// Held while `registry` is replaced. Its holder waits for no lane.
     replacing: Mutex<()>,
     pub(crate) builder: Mutex<Builder>,
+    pub(crate) rebuilds: Rebuilds,
     pub(crate) linker: Linker,
     pub(crate) graph_dir: OnceLock<GraphDir>,
     pub(crate) served: ArcSwap<ServedSlots>,
@@ -65,6 +67,14 @@ impl Registry {
     fn unchanged(&self, row: &Arc<IndexRow>) -> Option<&Arc<LiveIndex>> {
         self.catalog.get(&row.name).filter(|known| Arc::ptr_eq(known, row) || known.parts == row.parts)?;
         self.get(&row.name)
+    }
+
+    /// Returns the name of an index that a newer `catalog` adds or changes.
+    pub(crate) fn first_missing<'a>(&self, catalog: &'a Catalog) -> Option<&'a str> {
+        if self.catalog.is_same(catalog) {
+            return None;
+        }
+        catalog.iter().find(|row| self.unchanged(row).is_none()).map(|row| row.name.as_str())
     }
 
     fn add(&mut self, row: &IndexRow, index: Arc<LiveIndex>) {
@@ -102,6 +112,7 @@ impl Indexes {
                 registry,
                 replacing,
                 builder,
+                rebuilds: Rebuilds::new(),
                 linker: Linker::default(),
                 graph_dir: OnceLock::new(),
                 served,
@@ -155,12 +166,17 @@ impl Indexes {
     /// Creates and retires indexes until they match the catalog.
     pub(crate) fn follow_catalog(&self) {
         if !self.registry.load().catalog.is_same(&self.catalog.load()) {
-            self.replace_registry(None);
+            self.replace_registry(None, None);
         }
     }
 
+    /// Frees an unfinished `index`, and builds it again after the others.
+    pub(crate) fn defer(&self, index: &Arc<LiveIndex>) {
+        self.replace_registry(None, Some(index));
+    }
+
     /// If the database was `replaced`, no index is kept.
-    fn replace_registry(&self, replaced: Option<Contents>) {
+    fn replace_registry(&self, replaced: Option<Contents>, deferred: Option<&Arc<LiveIndex>>) {
         let _replacing = self.replacing.lock();
         let (old, catalog) = (self.registry.load_full(), self.catalog());
         let mut new = Registry { catalog: catalog.clone(), ..Registry::default() };
@@ -171,6 +187,11 @@ impl Indexes {
         };
         for row in catalog.iter() {
             let index = match old.unchanged(row) {
+                Some(index) if deferred.is_some_and(|deferred| Arc::ptr_eq(deferred, index)) => {
+                    let empty = create(Arc::clone(&index.schema));
+                    empty.progress.lock().is_deferred = true;
+                    Ok(empty)
+                }
                 Some(index) if replaced.is_none() => Ok(Arc::clone(index)),
                 Some(index) => Ok(create(Arc::clone(&index.schema))),
                 None => Schema::parse(&row.name, &row.parts).map(create),
@@ -222,7 +243,10 @@ impl Indexer for Indexes {
         *self.last_replacement.lock() = Some(self.clock.boot());
         // An index that is being created right now has scanned nothing, because the caller holds all lanes.
         if !self.registry.load().all.is_empty() {
-            self.replace_registry(Some(contents));
+            self.replace_registry(Some(contents), None);
+        }
+        if contents != Contents::Empty {
+            self.rebuilds.begin();
         }
     }
 }

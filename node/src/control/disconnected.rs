@@ -9,6 +9,9 @@ use capstan_proto::ids::{NodeId, Position};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+/// A replica has caught up once it reaches a batch within this time after the primary.
+const CAUGHT_UP_LAG_MAX: Duration = Duration::from_secs(2);
+
 /// The last acknowledgement of a connected replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct LastAck {
@@ -24,7 +27,15 @@ struct Replica {
     last_ack_at: BootInstant,
     /// The newest batch that the replica has acknowledged.
     acked_batch: u64,
-    missed_writes: bool,
+    /// Set while the replica has missed writes.
+    goal: Option<Goal>,
+}
+
+/// The batch that a replica must reach next, and when it was the end of the log.
+#[derive(Debug, Clone, Copy)]
+struct Goal {
+    batch: u64,
+    set_at: BootInstant,
 }
 
 /// A primary's record of which of its replicas have missed writes in the current epoch. Updated once per
@@ -50,23 +61,27 @@ impl Disconnected {
             before.clear();
         }
         for (node, ack) in replicas {
-            let mut replica = before.remove(&node).unwrap_or(Replica {
-                last_ack_at: now,
-                acked_batch: 0,
-                missed_writes: false,
-            });
+            let mut replica =
+                before.remove(&node).unwrap_or(Replica { last_ack_at: now, acked_batch: 0, goal: None });
             if let Some(ack) = ack {
                 (replica.last_ack_at, replica.acked_batch) = (replica.last_ack_at.max(ack.at), ack.batch);
-                replica.missed_writes |= ack.is_beyond_backlog;
             }
-            replica.missed_writes = match now.since(replica.last_ack_at) > limit {
-                true => replica.acked_batch < last.batch.0,
-                false => replica.missed_writes && replica.acked_batch < self.last.batch.0,
+            let next_goal = Goal { batch: last.batch.0, set_at: now };
+            replica.goal = match replica.goal {
+                _ if now.since(replica.last_ack_at) > limit => {
+                    (replica.acked_batch < last.batch.0).then_some(next_goal)
+                }
+                _ if replica.acked_batch >= self.last.batch.0 => None,
+                _ if ack.is_some_and(|ack| ack.is_beyond_backlog) => Some(next_goal),
+                Some(goal) if replica.acked_batch >= goal.batch => {
+                    (now.since(goal.set_at) > CAUGHT_UP_LAG_MAX).then_some(next_goal)
+                }
+                goal => goal,
             };
             self.replicas.insert(node, replica);
         }
         self.last = last;
-        self.replicas.iter().filter(|(_, replica)| replica.missed_writes).map(|(node, _)| *node).collect()
+        self.replicas.iter().filter(|(_, replica)| replica.goal.is_some()).map(|(node, _)| *node).collect()
     }
 }
 
@@ -99,5 +114,22 @@ mod tests {
         assert!(misses(72, (2, 5000), Some(901)), "it is connected, but catches up from the WAL");
         assert!(misses(73, (2, 5100), Some(4900)));
         assert!(!misses(74, (2, 5200), Some(5100)));
+    }
+
+    #[test]
+    fn replica_with_a_short_steady_lag_has_caught_up_after_a_break() {
+        // The primary writes one batch per millisecond, and the link is down for the first 7 s.
+        let is_still_reported = |lag_ms: u64| {
+            let (mut records, mut reported) = (Disconnected::default(), Vec::new());
+            for ms in (0..30_000).step_by(200) {
+                let at = BootInstant(0).after(Duration::from_millis(ms));
+                let ack = (ms > 7000).then(|| LastAck { at, batch: ms - lag_ms, is_beyond_backlog: false });
+                let last = Position { epoch: ShardEpoch(1), batch: BatchNumber(ms) };
+                reported =
+                    records.update([(NodeId([1; 20]), ack)].into_iter(), last, (at, Duration::from_secs(5)));
+            }
+            !reported.is_empty()
+        };
+        assert_eq!([250, 1500, 3000].map(is_still_reported), [false, false, true]);
     }
 }

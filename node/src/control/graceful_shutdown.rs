@@ -3,8 +3,8 @@
 //!
 //! This module decides how long to wait. It does not wait if no replica is running or the meta group is
 //! unreachable, and normally waits at most `hold-limit` plus a margin. It waits up to a minute if stopping
-//! would destroy something: the data, while the only replica is in a full sync or the replicas lag, or a long
-//! command, which cannot be handed over. Clients are served meanwhile.
+//! would destroy something: the data or the searches, while no replica is ready, or a long command, which cannot be
+//! handed over. Clients are served meanwhile.
 //!
 //! The meta group plans the failover, and the lease and the log control the pause and the replies. If the
 //! hand-over does not finish in time, the node stops as if it had been killed, and loses nothing that was
@@ -40,6 +40,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The longest wait for the handover at shutdown, even if `hold-limit` is higher or a full sync, a lag or a
 /// long command delays it.
 const WAIT_MAX: Duration = Duration::from_secs(60);
+/// After this long, the shard is handed to any replica that can get all the keys, even if that pauses clients in vain or
+/// leaves searches without an index. The rest of `WAIT_MAX` is for those attempts.
+const READY_REPLICA_WAIT_MAX: Duration = Duration::from_secs(45);
 /// The server stops after this long even if `hand_over_on_shutdown` has not returned.
 pub(crate) const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(65);
 
@@ -81,6 +84,8 @@ pub(crate) async fn hand_over_on_shutdown(incarnation: &IncarnationContext) {
         {
             break "the meta group is unreachable";
         }
+        let can_wait = now.since(begun) < READY_REPLICA_WAIT_MAX;
+        incarnation.report.handover_can_wait.store(can_wait, Ordering::SeqCst);
         if !asked {
             asked = true;
             tracing::info!("asking the meta group for a failover before stopping");
@@ -142,10 +147,13 @@ fn obstacle(
     now: BootInstant,
 ) -> Option<&'static str> {
     let busy = incarnation.core.busy.longest(now).is_some_and(|(_, lasting)| lasting > busy_max(hold_limit));
+    let is_preparing = incarnation.report.is_successor_preparing.load(Ordering::SeqCst)
+        && now.since(incarnation.last_leader_reply()) <= META_UNREACHABLE_AFTER;
     match successor {
         Successor::InFullSync => Some("the only replica is in a full sync"),
         Successor::Missing | Successor::Available if busy => Some("a long command is running"),
         Successor::Available if is_replica_catching_up(incarnation, now) => Some("the replicas lag"),
+        Successor::Available if is_preparing => Some("no replica is ready yet"),
         Successor::Missing | Successor::Available => None,
     }
 }

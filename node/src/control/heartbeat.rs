@@ -219,6 +219,8 @@ impl<'a> Stream<'a> {
             self.full_syncs = (copies, sequence);
         }
         let core = &incarnation.core;
+        // Read before the health, so that a heartbeat which reports a new copy also reports its unbuilt indexes.
+        let synced_with = incarnation.report.snapshot().synced_with;
         let health = self.health(claim);
         place.send(v1::HeartbeatRequest {
             sequence,
@@ -232,6 +234,8 @@ impl<'a> Stream<'a> {
                 .unwrap_or_default(),
             epoch: claim.map(|primary_role| primary_role.epoch.0).unwrap_or_default(),
             health: Some(health),
+            whole_of: synced_with.map(|with| Bytes::copy_from_slice(&with.shard.0)).unwrap_or_default(),
+            whole_epoch: synced_with.map(|with| with.epoch.0).unwrap_or_default(),
             addresses: Some((&**incarnation.addresses.load()).into()),
             level: Level::NEWEST.0,
             obeys: Some(core.engine.group_binding.expected_group(self.group)),
@@ -260,6 +264,9 @@ impl<'a> Stream<'a> {
             admin_port: core.engine.config.admin_port().map_or(0, u32::from),
             lives_ms: core.engine.now().since(incarnation.program_started).as_millis().max(1) as u64,
             link_down_ms: link_down(incarnation, claim).as_millis() as u64,
+            far_behind: claim.is_none() && core.services.replication.is_far_behind(),
+            index_build: core.services.replication.unfinished_index(),
+            paused_index: core.engine.indexes.paused_build(),
             disk_ms: incarnation.cache_write.elapsed(&*core.engine.env.clock).as_millis() as u64,
             settings: super::settings::differing(&core.engine.config, &self.seen.borrow()),
             on_promises_ms: core.engine.serving.on_promises_for(core.engine.now()).as_millis() as u64,
@@ -280,6 +287,7 @@ impl<'a> Stream<'a> {
     fn handle_reply(&mut self, reply: v1::HeartbeatReply) {
         self.unanswered = Duration::ZERO;
         self.incarnation.record_leader_reply();
+        self.incarnation.report.is_successor_preparing.store(reply.successor_is_preparing, Ordering::SeqCst);
         self.incarnation.core.engine.view().note_offsets(&reply.offsets);
         self.incarnation.group.set_leader(&self.address);
         self.incarnation.group.learn_members(reply.meta_servers);
@@ -372,9 +380,8 @@ fn status_fields(incarnation: &IncarnationContext, claim: Option<PrimaryRole>) -
         handed_over: told
             .handed_over
             .map(|over| v1::HandedOver { attempt: over.attempt.0, position: Some((&over.position).into()) }),
-        whole_of: told.synced_with.map(|whole| Bytes::copy_from_slice(&whole.shard.0)).unwrap_or_default(),
-        whole_epoch: told.synced_with.map(|whole| whole.epoch.0).unwrap_or_default(),
         wants_handover: report.wants_handover(),
+        handover_can_wait: report.handover_can_wait.load(Ordering::SeqCst),
         first_served: first
             .map(|(epoch, at)| v1::FirstServed { epoch: epoch.0, ago_us: micros(now.since(at)) }),
         held: told.last_pause.map(|held| v1::Held {

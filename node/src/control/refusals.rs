@@ -25,7 +25,7 @@ impl Control {
             }
             Refusal::Loading => {
                 // A replica in a cluster with slots redirects its readers instead.
-                let lacks_copy = is_replica && engine.is_in_plain_group() && !view.is_synced_replica();
+                let lacks_copy = is_replica && engine.is_in_plain_group() && !view.has_complete_copy();
                 disk.is_loading() || trust == Trust::Unknown || lacks_copy
             }
             Refusal::OutOfMemory => takes_writes && engine.memory.refuses_writes(),

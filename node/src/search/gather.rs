@@ -16,6 +16,7 @@ use capstan_proto::topology::Topology;
 use capstan_search::{Request, Statistics, limits};
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 use tokio::task::JoinSet;
 
@@ -95,7 +96,8 @@ impl Search {
         }
         let view = self.engine.view();
         if caller.reads_replica
-            && view.is_synced_replica()
+            && view.has_complete_copy()
+            && !self.engine.is_rewinding.load(SeqCst)
             && view.shard().is_some_and(|shard| shard.primary != view.me())
         {
             return Ok(vec![(None, slots.clone(), Role::Replica)]);

@@ -221,8 +221,27 @@ fn index_that_far_exceeds_maxmemory_waits_for_room() {
         (0..40).map(|number| format!(" text AS copy{number} TAG SORTABLE UNF NOINDEX")).collect();
     run(&mut client, &format!("CONFIG SET maxmemory {limit}; FT.CREATE index SCHEMA{fields}"));
     wait_until("building has paused", || client.error("FT.SEARCH index * TIMEOUT 50").contains("maxmemory"));
+    // A smaller index gets built meanwhile, and again when both start from nothing.
+    for commands in ["FT.CREATE small SCHEMA size NUMERIC", "SWAPDB 0 1; SWAPDB 0 1"] {
+        let reply = run(&mut client, &format!("{commands}; FT.SEARCH small * LIMIT 0 0 TIMEOUT 30000"));
+        assert_eq!(reply.list(), [Value::Integer(200)]);
+        wait_until("it has paused again", || {
+            client.error("FT.SEARCH index * TIMEOUT 50").contains("maxmemory")
+        });
+    }
     client.ok("CONFIG SET maxmemory 0");
     assert_eq!(found(&mut client, "*").len(), 200);
+}
+
+#[test]
+fn transaction_builds_only_a_small_index_itself() {
+    let (_node, mut client) = start(&[]);
+    let transaction = format!("MULTI; {CREATE}; FT.SEARCH index * LIMIT 0 0; FT.DROPINDEX index; EXEC");
+    fill(&mut client, 100);
+    assert_eq!(run(&mut client, &transaction).list()[1].list(), [Value::Integer(100)]);
+    fill(&mut client, 10_000);
+    let replies = run(&mut client, &transaction);
+    assert!(replies.list()[1].error().is_some_and(|error| error.contains("being built")), "{replies:?}");
 }
 
 #[test]

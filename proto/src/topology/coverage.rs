@@ -24,7 +24,7 @@ impl Topology {
     pub fn has_failed(&self, shard: ShardId) -> bool {
         let Some(shard) = self.shards.get(&shard) else { return false };
         let replicas = || shard.replicas.iter().filter_map(|id| self.nodes.get(id));
-        let can_take_over = |node: &NodeRow| node.whole && !node.is_failed() && !node.holding.missed_writes;
+        let can_take_over = |node: &NodeRow| node.is_recorded_in_sync() && !node.is_failed();
         // A restarted primary is not promoted while a failed replica may have more on its disk (rule
         // `wait-for-holders`).
         let waits = |primary: &NodeRow| {

@@ -55,7 +55,7 @@ impl Wanted {
             Self::Registered => {
                 view.node(view.me()).is_some_and(|row| Some(row.incarnation) == view.incarnation())
             }
-            Self::Whole => view.is_synced_replica(),
+            Self::Whole => view.has_complete_copy(),
             Self::Serving => {
                 core.engine.serving.covers(core.engine.env.clock.boot())
                     && view.shard().is_some_and(|own| view.leads(own))

@@ -120,6 +120,12 @@ kinds! {
         Loading = "loading", Error, "A node answers LOADING, because it does not have its data yet.";
         Unreadable = "unreadable", Error, "A node cannot start, because it cannot load its files.";
     }
+    "index-not-built" {
+        IndexRebuilding = "index-rebuilding", Error,
+            "A primary is building its search indexes again, so searches that worked may time out.";
+        IndexPaused = "index-paused", Error, "A search index does not fit within a node's `maxmemory`.";
+        IndexBuilding = "index-building", Warning, "A replica is building a search index, or a primary a new one.";
+    }
     "disk-trouble" {
         DiskSick = "disk-sick", Error, "A node's disk refuses writes.";
         DiskHangs = "disk-hangs", Error, "The disk of a node or of a meta server has stalled.";

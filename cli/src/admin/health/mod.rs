@@ -3,6 +3,7 @@
 //! [`service`] tells what clients get from each shard, [`verdict()`] sums that up in one line, and [`assess`]
 //! lists the errors, each with its remedy.
 
+pub(super) mod indexes;
 mod refusals;
 #[cfg(test)]
 mod tests;
@@ -11,12 +12,13 @@ mod verdict;
 pub(super) use verdict::{Health, all_served, verdict};
 
 use super::client::QUORUM_REMEDY;
-use super::finding::{Finding, Kind, Subject};
+use super::finding::{Finding, Kind, Severity, Subject};
 use super::view::{DISK_STALL_MS, Report, View};
 use super::{in_sync, witnesses};
 use crate::output;
 use capstan_meta::monitor::service::{Lease, NodeEvidence, Service, ShardService};
 use capstan_meta::planner::{disks, replica_validity};
+use capstan_proto::copy_state::CopyState;
 use capstan_proto::refusal::Refusals;
 use capstan_proto::rpc::v1;
 use capstan_proto::rules::Rules;
@@ -81,6 +83,7 @@ pub(super) fn assess(view: &View, members: &v1::MembersReply) -> (Service, Vec<F
         }
         findings.extend(view.topology.nodes.get(node).and_then(|row| disk_finding(view, row)));
     }
+    findings.extend(indexes::findings(view, Severity::Error));
     findings.extend(unfinished_restore(view));
     (service, findings)
 }
@@ -269,35 +272,44 @@ fn failover_findings(view: &View, members: &v1::MembersReply, shard: &ShardRow) 
 }
 
 fn replica_finding(view: &View, shard: &ShardRow, row: &NodeRow) -> Option<Finding> {
-    let (replica, number, port) = (view.address(row.id), shard.number, row.addresses.peer_port);
+    let replica = view.address(row.id);
     let lost = format!("if its host is gone for good, run `capstan lost {replica}`");
-    let reconnect = "restore its link to the primary's peer port".to_owned();
-    let is_missing = |why: &str| format!("shard {number} has one copy fewer: {why}");
-    let is_passed_over =
-        |why: &str| format!("shard {number} will not fail over to {replica} by itself: {why}");
-    let would_lose =
-        |why: &str| format!("a failover of shard {number} could lose writes: replica {replica} {why}");
-    let (kind, what, advice) = match view.unreachable_for(row.id) {
+    let (kind, why, advice) = match view.unreachable_for(row.id) {
         _ if view.unreadable(row.id).is_some() => return None,
-        _ if row.dead => (
-            Kind::Dead,
-            is_missing(&format!("node {replica} is not running")),
-            format!("start it again; {lost}"),
-        ),
-        Some(silent) => {
-            (Kind::Silent, is_missing(&format!("replica {replica} has been unreachable {silent}")), lost)
+        _ if row.dead => {
+            (Kind::Dead, format!("node {replica} is not running"), format!("start it again; {lost}"))
         }
+        Some(silent) => (Kind::Silent, format!("replica {replica} has been unreachable {silent}"), lost),
         None if view.is_silent_and_behind(row) => {
-            (Kind::Silent, is_missing(&format!("replica {replica} is unreachable")), lost)
+            (Kind::Silent, format!("replica {replica} is unreachable"), lost)
         }
         None if !row.whole => {
             let why = match has_shard_wal(view, row) {
                 true => "has loaded its data from disk, but has not caught up with a primary since",
                 false => "has not finished its full sync",
             };
-            (Kind::NoCopy, is_missing(&format!("replica {replica} {why}")), SYNC_ADVICE.to_owned())
+            (Kind::NoCopy, format!("replica {replica} {why}"), SYNC_ADVICE.to_owned())
         }
-        None if is_stale(view, row) => (
+        None => return copy_finding(view, shard, row),
+    };
+    let what = format!("shard {} has one copy fewer: {why}", shard.number);
+    Some(Finding::new(kind, Subject::node(view, row.id), what).advise(advice))
+}
+
+/// Returns the finding on a running replica that has had a complete copy.
+fn copy_finding(view: &View, shard: &ShardRow, row: &NodeRow) -> Option<Finding> {
+    let (replica, number, port) = (view.address(row.id), shard.number, row.addresses.peer_port);
+    let reconnect = "restore its link to the primary's peer port".to_owned();
+    let is_passed_over =
+        |why: &str| format!("shard {number} will not fail over to {replica} by itself: {why}");
+    let would_lose =
+        |why: &str| format!("a failover of shard {number} could lose writes: replica {replica} {why}");
+    let lacks_writes = |why: &str| match replica_validity::limit(&view.topology) {
+        Some(_) if !row.is_recorded_in_sync() => is_passed_over(&format!("it {why} and misses writes")),
+        Some(_) | None => would_lose(why),
+    };
+    let (kind, what, advice) = match view.copy_state(row) {
+        _ if is_stale(view, row) => (
             Kind::Disconnected,
             is_passed_over(&format!(
                 "it has been disconnected from its primary for longer than {VALIDITY_FACTOR} allows"
@@ -306,23 +318,26 @@ fn replica_finding(view: &View, shard: &ShardRow, row: &NodeRow) -> Option<Findi
                 "restore its link, or start the primary; `capstan failover {number} --force` gives up the writes that it lacks"
             ),
         ),
-        None if row.holding.missed_writes && replica_validity::limit(&view.topology).is_none() => {
-            (Kind::Disconnected, would_lose("is disconnected from its primary"), reconnect)
+        CopyState::Disconnected => {
+            (Kind::Disconnected, lacks_writes("is disconnected from its primary"), reconnect)
         }
-        None if row.holding.missed_writes => (
-            Kind::Disconnected,
-            is_passed_over("it is disconnected from its primary and misses writes"),
-            reconnect,
-        ),
-        None if !view.is_synced(row) => {
-            (Kind::Behind, would_lose("has not caught up with its primary yet"), SYNC_ADVICE.to_owned())
+        CopyState::Loading | CopyState::Syncing | CopyState::CatchingUp => {
+            (Kind::Behind, lacks_writes("has not caught up with its primary yet"), SYNC_ADVICE.to_owned())
         }
-        None if shard.has_dropped(row) => (
+        _ if shard.has_dropped(row) => (
             Kind::NotAWitness,
             is_passed_over("it is not a witness of its primary"),
             format!("make sure that the primary reaches the meta group, and this replica's peer port {port}"),
         ),
-        None => return None,
+        CopyState::LinkDown if view.holds_lease(shard.primary) => {
+            (Kind::Disconnected, would_lose("is disconnected from its primary"), reconnect)
+        }
+        // An unserved shard, the indexes and the in-sync set have findings of their own.
+        CopyState::LinkDown
+        | CopyState::BuildingIndexes
+        | CopyState::NotPromotable
+        | CopyState::WritingCheckpoint
+        | CopyState::Ready => return None,
     };
     Some(Finding::new(kind, Subject::node(view, row.id), what).advise(advice))
 }

@@ -1,7 +1,7 @@
 //! Tests of how each refusal is judged, from reports and from the cluster state alone.
 
 use super::*;
-use crate::admin::fixtures::{PRIMARY, REPLICA, SHARD, free, node, refuse, well, witnessed};
+use crate::admin::fixtures::{PRIMARY, REPLICA, SHARD, free, node, refuse, well, witness_set, witnessed};
 use capstan_proto::ids::{NodeId, ShardId};
 use capstan_proto::refusal::Refusal;
 use capstan_proto::slot::Slot;
@@ -156,4 +156,66 @@ fn lost_shard_is_explained_in_few_words_that_start_with_the_effect() {
     let members = v1::MembersReply { quorum: true, ..Default::default() };
     let found = assess(&with_vanished_shard(), &members).1.pop().expect("a finding");
     assert!(found.what.starts_with("shard 2 may be down") && found.what.split(' ').count() < 35, "{found:?}");
+}
+
+fn index_build(rebuild: bool) -> Option<v1::IndexBuild> {
+    Some(v1::IndexBuild { name: "texts".into(), done_millionths: 90_000, rebuild })
+}
+
+fn with_replica_in(state: CopyState) -> View {
+    let mut view = witnessed();
+    node(&mut view, REPLICA).whole = state != CopyState::Loading;
+    let report = view.reports.entry(REPLICA).or_default();
+    match state {
+        CopyState::Loading => report.disk.get_or_insert_default().loading = true,
+        CopyState::Syncing => report.synced_with = None,
+        CopyState::Disconnected => node(&mut view, REPLICA).holding.missed_writes = true,
+        CopyState::CatchingUp => report.health.far_behind = true,
+        CopyState::WritingCheckpoint => report.disk.get_or_insert_default().basing = true,
+        CopyState::LinkDown => report.health.link_down_ms = 100,
+        CopyState::BuildingIndexes => report.health.index_build = index_build(true),
+        CopyState::NotPromotable => witness_set(&mut view).witnesses = Some(Vec::new()),
+        CopyState::Ready => {}
+    }
+    view
+}
+
+#[test]
+fn subcommands_agree_on_each_state_of_a_replica() {
+    for (state, label, errors) in [
+        (CopyState::Loading, "loading", &["no-copy", "loading"][..]),
+        (CopyState::Syncing, "syncing", &["behind"]),
+        (CopyState::Disconnected, "disconnected", &["disconnected"]),
+        (CopyState::CatchingUp, "catching up", &["behind"]),
+        (CopyState::WritingCheckpoint, "writing its first checkpoint", &[]),
+        (CopyState::LinkDown, "reconnecting", &["disconnected"]),
+        (CopyState::BuildingIndexes, "building indexes", &[]),
+        (CopyState::NotPromotable, "not promotable", &["not-a-witness"]),
+        (CopyState::Ready, "in sync", &[]),
+    ] {
+        let view = with_replica_in(state);
+        let (shard, replica) = (&view.topology.shards[&SHARD], &view.topology.nodes[&REPLICA]);
+        assert_eq!(crate::admin::monitoring::nodes::state_of(&view, replica).1, label);
+        assert_eq!(judged(&view).1, errors, "{state}");
+        assert_eq!(view.unready(replica).is_none(), state == CopyState::Ready, "{state}");
+        assert_eq!(view.is_eligible(shard, replica), state >= CopyState::NotPromotable, "{state}");
+    }
+}
+
+#[test]
+fn new_index_is_a_warning_and_a_rebuild_on_a_primary_is_an_error() {
+    let mut view = well();
+    view.reports.entry(PRIMARY).or_default().health.index_build = index_build(false);
+    assert!(judged(&view).1.is_empty());
+    assert!(indexes::findings(&view, Severity::Warning)[0].what.contains("index 'texts' (9% done)"));
+    view.reports.entry(PRIMARY).or_default().health.index_build = index_build(true);
+    assert_eq!(judged(&view).1, ["index-rebuilding"]);
+}
+
+#[test]
+fn index_without_room_is_named_and_delays_nothing() {
+    let mut view = well();
+    view.reports.entry(REPLICA).or_default().health.paused_index = Some("huge".into());
+    assert!(indexes::findings(&view, Severity::Error)[0].what.contains("index 'huge'"));
+    assert_eq!(view.unready(&view.topology.nodes[&REPLICA]), None);
 }

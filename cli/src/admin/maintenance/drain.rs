@@ -192,13 +192,8 @@ fn print_result(view: &View, nodes: &[NodeId], (done, drained): (bool, bool), js
 
 /// Returns the replicas of `shard` that could take over from a drained primary.
 fn successors<'v>(view: &'v View, shard: &'v ShardRow) -> impl Iterator<Item = NodeId> {
-    let is_able = |node: &NodeId| {
-        let row = view.topology.nodes.get(node);
-        row.is_some_and(|row| view.is_synced(row) && !row.dead)
-            && view.unreachable_for(*node).is_none()
-            && !view.topology.drained.contains(node)
-            && !view.would_evict(shard, *node)
-    };
+    let is_able =
+        |node: &NodeId| view.topology.nodes.get(node).is_some_and(|row| view.is_eligible(shard, row));
     shard.replicas.iter().copied().filter(is_able)
 }
 
@@ -208,7 +203,7 @@ fn preview(view: &View, shard: &ShardRow, nodes: &[NodeId]) -> String {
     match Vec::from_iter(others.map(|node| view.address(node))).join(" or ") {
         none if none.is_empty() => {
             format!(
-                "shard {} would keep its primary: each replica is drained, down, too small or not in sync",
+                "shard {} would keep its primary: each replica is drained, down, too small or not ready",
                 shard.number
             )
         }
@@ -240,9 +235,11 @@ fn waits_for(view: &View, shard: &ShardRow) -> String {
             )
         }
         None if shard.replicas.iter().any(|node| view.topology.drained.contains(node)) => {
-            format!("shard {}: each replica is drained, down or not in sync", shard.number)
+            format!("shard {}: each replica is drained, down or not ready", shard.number)
         }
-        None => format!("shard {}: no replica is in sync", shard.number),
+        None => view
+            .unready_member(shard)
+            .unwrap_or_else(|| format!("shard {}: no replica is in sync", shard.number)),
     }
 }
 

@@ -17,7 +17,7 @@ use capstan_proto::event::{Facts, Kind};
 use capstan_proto::ids::{AttemptId, NodeId, ShardEpoch, ShardId};
 use capstan_proto::rpc::v1;
 use capstan_proto::rpc::v1::verb::Verb;
-use capstan_proto::topology::{NodeRow, ShardRow};
+use capstan_proto::topology::ShardRow;
 use serde::Serialize;
 use std::time::Duration;
 
@@ -131,12 +131,9 @@ pub(in crate::admin) async fn run(mut client: Client, args: FailoverArgs) -> Res
 /// failover itself finds out which has the most data.
 fn preview(view: &View, shard: &ShardRow, to: Option<NodeId>, args: &FailoverArgs) -> Result<String, String> {
     let members = shard.replicas.iter().chain([&shard.primary]).filter_map(|id| view.topology.nodes.get(id));
-    let is_eligible = |row: &NodeRow| {
-        view.is_synced(row) && !view.topology.drained.contains(&row.id) && !view.would_evict(shard, row.id)
-    };
     let meant = members.filter(|row| match row.id == shard.primary {
         true => args.force && to == Some(row.id) && row.incarnation != shard.incarnation,
-        false => to.is_none_or(|to| to == row.id) && (args.force || is_eligible(row)),
+        false => to.is_none_or(|to| to == row.id) && (args.force || view.is_eligible(shard, row)),
     });
     let reachable = meant.filter(|row| !row.dead && view.unreachable_for(row.id).is_none());
     let candidates = reachable.map(|row| view.address(row.id)).collect::<Vec<_>>().join(" or ");

@@ -6,6 +6,7 @@ use crate::admin::view::{self, DISK_STALL_MS, UNREACHABLE_AFTER_MS, View};
 use crate::admin::{labels, names};
 use crate::args::options::AdminOptions;
 use crate::output::{self, Ended};
+use capstan_proto::copy_state::CopyState;
 use capstan_proto::refusal::{Refusal, Refusals};
 use capstan_proto::topology::NodeRow;
 use serde::Serialize;
@@ -26,6 +27,11 @@ struct NodeEntry {
     dead: bool,
     /// Whether the node is in sync.
     whole: bool,
+    /// The name of `copy`.
+    copy_state: Option<&'static str>,
+    /// The state of its copy, if it is a running member of a shard.
+    #[serde(skip)]
+    copy: Option<CopyState>,
     /// Whether an operator has drained the node, which keeps it from being promoted.
     drained: bool,
     /// Whether an operator has declared the node lost.
@@ -102,6 +108,7 @@ pub(in crate::admin) fn state_of(view: &View, node: &NodeRow) -> (Health, String
 fn entry(view: &View, node: &NodeRow) -> NodeEntry {
     let last_report = view.reports.get(&node.id);
     let report = last_report.cloned().unwrap_or_default();
+    let copy = (node.shard.is_some() && !node.dead).then(|| view.copy_state(node));
     NodeEntry {
         id: node.id.to_string(),
         address: view::address(&node.addresses),
@@ -114,6 +121,8 @@ fn entry(view: &View, node: &NodeRow) -> NodeEntry {
         incarnation: node.incarnation.counter,
         dead: node.dead,
         whole: view.is_synced(node),
+        copy_state: copy.map(CopyState::name),
+        copy,
         drained: view.topology.drained.contains(&node.id),
         lost: view.is_lost(node),
         heartbeat_age_ms: last_report.map(|report| report.heartbeat_age_ms),
@@ -155,7 +164,9 @@ fn state(row: &NodeEntry) -> (Health, String) {
             return (Health::Warning, text);
         }
         NodeEntry { refused_why, .. } if !refused_why.is_empty() => (Health::Warning, refused_why.as_str()),
-        NodeEntry { shard: Some(_), whole: false, .. } => (Health::Warning, "syncing"),
+        NodeEntry { copy: Some(copy), .. } if *copy != CopyState::Ready => {
+            return (Health::Warning, copy.to_string());
+        }
         NodeEntry { drained: true, .. } => (Health::Warning, "drained"),
         // Match the role too: the meta leader may still count the lease of a former primary.
         NodeEntry { role: "primary", lease_left_ms: 1.., .. } => (Health::Good, "serving"),

@@ -10,7 +10,8 @@ use crate::args::scaling::CreateArgs;
 use crate::output::{self, Code, Ended};
 use crate::progress::StatusLines;
 use capstan_proto::env::Env;
-use capstan_proto::ids::NodeId;
+use capstan_proto::ids::{NodeId, Version};
+use capstan_proto::level::Level;
 use capstan_proto::migration::MigrationId;
 use capstan_proto::rpc::v1::finished_request::Outcome;
 use capstan_proto::rpc::v1::verb::Verb;
@@ -95,9 +96,12 @@ async fn form(client: &mut Client, plan: &Formation, args: &CreateArgs) -> Resul
     let clock = Env::real().clock;
     let (mut sent, mut sent_at, mut progress) = (0, clock.boot(), StatusLines::new(args.options.json));
     let (mut begun, mut retries): (Option<(Verb, MigrationId, u64)>, u64) = (None, 0);
+    let mut level_seen_at = None;
     loop {
         let view = View::fetch(client).await?;
-        match plan.next(&view, change::new_shard_id).map_err(Ended::refused)? {
+        let step = plan.next(&view, change::new_shard_id).map_err(Ended::refused)?;
+        let level_wait = level_wait_reason(&view, plan, &mut level_seen_at).filter(|_| step == Step::Formed);
+        match level_wait.map_or(step, Step::Await) {
             Step::Propose { verb, summary: said } => {
                 if let Some((_, id, index)) = begun.take().filter(|(last, ..)| *last == verb) {
                     retries += 1;
@@ -131,6 +135,21 @@ async fn form(client: &mut Client, plan: &Formation, args: &CreateArgs) -> Resul
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
+}
+
+/// Returns why a command could still be refused for the feature level. `seen_at` keeps the first version of the cluster
+/// state that was seen to have the level.
+fn level_wait_reason(view: &View, plan: &Formation, seen_at: &mut Option<Version>) -> Option<String> {
+    if view.awaits_newest_level() {
+        return Some(format!("feature level {} is not reached yet: see `capstan status`", Level::NEWEST));
+    }
+    let version = *seen_at.get_or_insert(view.topology.version);
+    let mut nodes = plan.parts.iter().flat_map(|part| &part.nodes);
+    let late = nodes.find(|node| {
+        view.unreachable_for(**node).is_none()
+            && view.reports.get(node).is_some_and(|report| report.version < version)
+    })?;
+    Some(format!("{} has not seen the feature level yet", view.address(*late)))
 }
 
 /// Reports why migration `id`, which started after cluster state index `index`, was rolled back, and sleeps

@@ -12,12 +12,13 @@ use crate::planner::LastHeartbeat;
 use crate::planner::autopilot::{Facts, NodeFacts};
 use crate::raft::MetaRaft;
 use crate::state::State;
+use capstan_proto::copy_state::CopyState;
 use capstan_proto::env::BootInstant;
 use capstan_proto::ids::{Incarnation, NodeId};
 use capstan_proto::migration::MigrationId;
 use capstan_proto::rpc::v1;
 use capstan_proto::timing::{PRESUMED_RUNNING_MS, UNREACHABLE_AFTER_MS};
-use capstan_proto::topology::{NodeRow, ShardRow, Topology};
+use capstan_proto::topology::{NodeRow, Topology};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -136,8 +137,10 @@ fn node_facts(state: &State, leader: &LeaderState, row: &NodeRow, now: BootInsta
     }
     let shard = row.shard.and_then(|id| topology.shards.get(&id));
     let is_replica = shard.is_some_and(|shard| shard.primary != row.id);
+    let copy = CopyState::of(topology, row, Some(heartbeat.copy_report()));
     let is_ready = shard.is_some_and(|shard| match is_replica {
-        true => is_in_sync(topology, shard, row, heartbeat),
+        // A shard without slots is about to get some, so its primary must count on the replica already.
+        true => copy == CopyState::Ready && topology.counts_on(shard, row),
         false => {
             row.incarnation == shard.incarnation
                 && !leader.table.granted_left(row.id, shard.epoch, now).is_zero()
@@ -146,8 +149,22 @@ fn node_facts(state: &State, leader: &LeaderState, row: &NodeRow, now: BootInsta
     let health = leader.reports.get(&row.id).and_then(|report| report.last.health.as_ref());
     // A node is placed by the zone in its row, so wait until that is the one which it announces.
     let has_key_count = !is_replica && !disk.loading && heartbeat.addresses == row.addresses;
+    let progress = match copy {
+        CopyState::Syncing | CopyState::CatchingUp | CopyState::Disconnected => {
+            heartbeat.position.map(|position| position.batch.0)
+        }
+        CopyState::BuildingIndexes => {
+            health.and_then(|health| health.index_build.as_ref()).map(|build| build.done_millionths.into())
+        }
+        CopyState::Loading
+        | CopyState::WritingCheckpoint
+        | CopyState::LinkDown
+        | CopyState::NotPromotable
+        | CopyState::Ready => None,
+    };
     NodeFacts {
         is_ready,
+        progress,
         is_unreliable: heartbeat.wants_handover || disk.was_outrun,
         keys: has_key_count.then(|| own_keys(state, leader, row).ok()).flatten(),
         memory_bytes: health.map_or(0, |health| health.memory_bytes),
@@ -155,17 +172,4 @@ fn node_facts(state: &State, leader: &LeaderState, row: &NodeRow, now: BootInsta
         is_durable: heartbeat.disk.is_some(),
         ..NodeFacts::default()
     }
-}
-
-/// Returns whether the replica `row` has a current copy, also on its disk, and would be promoted
-/// automatically.
-fn is_in_sync(topology: &Topology, shard: &ShardRow, row: &NodeRow, heartbeat: &LastHeartbeat) -> bool {
-    let is_in_set = shard.safety.in_sync.incarnation_of(row.id) == Some(row.incarnation);
-    row.whole
-        && heartbeat.synced_with == Some((shard.id, shard.epoch))
-        && heartbeat.link_down.is_zero()
-        && heartbeat.disk.is_none_or(|disk| !disk.needs_checkpoint)
-        && !row.holding.missed_writes
-        && !shard.has_dropped(row)
-        && (is_in_set || !topology.is_strict(shard))
 }

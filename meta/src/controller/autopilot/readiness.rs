@@ -1,8 +1,8 @@
 //! Measures how long each member of a shard has been unready. It does no I/O.
 //!
 //! The timer continues across restarts; otherwise a replica that crashes during every load would never be
-//! stuck. It does not run for a replica whose primary is not ready, and is reset whenever a sync makes
-//! progress.
+//! stuck. It does not run for a replica whose primary is not ready, and is reset whenever the replica
+//! grows, advances in the log, or builds more of its indexes.
 
 use crate::planner::autopilot::{Facts, NodeFacts};
 use capstan_proto::env::BootInstant;
@@ -22,9 +22,10 @@ struct Effort {
     shard: ShardId,
     /// The incarnation that began the effort.
     incarnation: Incarnation,
-    /// When the effort began or last made progress, and the node's memory use at that time.
+    /// When the effort began or last made progress, and the node's figures at that time.
     since: BootInstant,
     memory_bytes: u64,
+    progress: Option<u64>,
 }
 
 #[derive(Debug, Default)]
@@ -50,7 +51,13 @@ impl Readiness {
                 && primary.is_none_or(|primary| primary.is_ready);
             let effort = shard.filter(|_| is_trying).and_then(|shard| {
                 let (incarnation, memory_bytes) = (row.incarnation, node.memory_bytes);
-                let fresh = Effort { shard: shard.id, incarnation, since: now, memory_bytes };
+                let fresh = Effort {
+                    shard: shard.id,
+                    incarnation,
+                    since: now,
+                    memory_bytes,
+                    progress: node.progress,
+                };
                 match earlier.get(&row.id).filter(|effort| effort.shard == shard.id) {
                     Some(effort) if !has_progressed(effort, &fresh, primary.as_ref()) => Some(*effort),
                     Some(_) => Some(fresh),
@@ -76,8 +83,10 @@ impl Readiness {
 
 fn has_progressed(before: &Effort, now: &Effort, primary: Option<&NodeFacts>) -> bool {
     let grown_bytes = now.memory_bytes.saturating_sub(before.memory_bytes);
+    let has_advanced = now.progress.is_some() && now.progress != before.progress;
     now.incarnation == before.incarnation
-        && primary.is_some_and(|primary| grown_bytes > primary.memory_bytes / PROGRESS_DIVISOR)
+        && primary
+            .is_some_and(|primary| has_advanced || grown_bytes > primary.memory_bytes / PROGRESS_DIVISOR)
 }
 
 #[cfg(test)]
@@ -123,6 +132,17 @@ mod tests {
             })
         };
         assert_eq!([syncing(3600), syncing(0)], [None, Some(600)]);
+    }
+
+    #[test]
+    fn replica_that_advances_without_growing_is_not_stuck() {
+        let advancing_until = |last_second: u64| {
+            stuck_after(|second, _, replica| {
+                replica.progress = Some(second.min(last_second));
+                1
+            })
+        };
+        assert_eq!([advancing_until(3600), advancing_until(1000)], [None, Some(1600)]);
     }
 
     #[test]

@@ -50,6 +50,8 @@ pub struct NodeFacts {
     pub down_for: Option<Duration>,
     /// For a primary, whether it holds a grant. For a replica, whether it is in sync and could take over.
     pub is_ready: bool,
+    /// A number that changes while a replica gets closer to being ready: its position, or how far its indexes are.
+    pub progress: Option<u64>,
     /// How long a member of a shard has been trying in vain to get ready, across its restarts.
     pub unready_for: Duration,
     /// Whether the node has restarted within `unready_for`.

@@ -22,6 +22,7 @@ const DOWN_PERCENT_MAX: usize = 40;
 static JUST_DOWN: NodeFacts = NodeFacts {
     down_for: Some(Duration::ZERO),
     is_ready: false,
+    progress: None,
     unready_for: Duration::ZERO,
     is_restarting: false,
     has_failed_sync: false,

@@ -160,8 +160,7 @@ pub(super) fn wait<'a>(
     best: CandidatePosition,
 ) -> Option<Wait<'a>> {
     let row = view.topology.nodes.get(&best.node)?;
-    let was_connected = row.whole
-        && !row.holding.missed_writes
+    let was_connected = row.is_recorded_in_sync()
         && !lag::has_unbounded_loss(view, shard, row)
         && candidates::follows(view, shard, row.id);
     // The replica's own report of a long disconnection is used only if this leader has had no progress report
@@ -199,8 +198,7 @@ pub(super) fn wait<'a>(
 /// the primary is then unreachable only if the operator did not adopt it.
 fn was_connected_before_adoption(view: &View<'_>, shard: &ShardRow, row: &NodeRow) -> bool {
     let followed = view.current_heartbeat(row.id).and_then(|heartbeat| heartbeat.synced_with);
-    row.whole
-        && !row.holding.missed_writes
+    row.is_recorded_in_sync()
         && followed
             .is_some_and(|(id, epoch)| id == shard.id && epoch.0.saturating_add(EPOCH_JUMP) == shard.epoch.0)
 }

@@ -313,5 +313,5 @@ fn replica_writing_its_first_checkpoint_is_skipped_with_a_reason() {
     assert_eq!(candidates::best(&view, shard), Some(OTHER));
     assert_eq!(candidates::best_by_force(&view, shard), Some(REPLICA), "it has more");
     assert!(candidates::describe_ineligible(&view, shard).contains("still writing its copy"));
-    assert!(candidates::is_nearly_eligible(&view, shard, Some(REPLICA)));
+    assert!(candidates::is_preparing(&view, shard, Some(REPLICA)));
 }

@@ -2,17 +2,18 @@
 //! (rule `commit-ends-attempt`).
 //!
 //! An attempt pauses every client of the shard, so it begins only if it can succeed. The candidate must
-//! follow the primary, and the primary must not be running a long command, whose lane could not be sealed.
+//! be near the primary, and the primary must not be running a long command, whose lane could not be sealed.
 //!
 //! The primary pauses its clients and reports when the candidate has all its writes. That report is the
 //! fence. An attempt that fails is ended by a commit, never just dropped. A forced failover discards the
 //! writes that the candidate lacks, but it too waits for the primary's report, the expiry of its lease or
 //! proof of its death (I4). The history records how long it waited.
 
-use super::candidates;
+use super::candidates::{self, Urgency};
 use super::failover::{self, primary_exited};
 use super::{Decision, LastHeartbeat, Promotion, View, holder, last_heartbeat, witnesses};
 use crate::state::{Consent, Fence, Operation};
+use capstan_proto::copy_state::CopyState;
 use capstan_proto::env::BootInstant;
 use capstan_proto::ids::{AttemptId, NodeId, Position};
 use capstan_proto::settings::HOLD_LIMIT;
@@ -76,7 +77,11 @@ fn begin(view: &View<'_>, shard: &ShardRow) -> Option<Decision> {
     if long_command(view, shard).is_some() {
         return None;
     }
-    let candidate = quicker.or_else(|| candidates::best(view, shard))?;
+    let is_urgent = view
+        .current_heartbeat(shard.primary)
+        .is_some_and(|last| last.has_failed_disk() || last.wants_handover && !last.handover_can_wait);
+    let last_resort = || candidates::best_at(view, shard, Urgency::KeysFirst).filter(|_| is_urgent);
+    let candidate = quicker.or_else(|| candidates::best(view, shard)).or_else(last_resort)?;
     let operation = Operation::BeginPlanned {
         shard: shard.id,
         candidate,
@@ -85,6 +90,16 @@ fn begin(view: &View<'_>, shard: &ShardRow) -> Option<Decision> {
         why: why.to_owned(),
     };
     Some(Decision::PlannedFailover { shard: shard.id, operation })
+}
+
+/// Returns the primaries that are about to stop, and should keep serving because a replica is getting ready.
+pub(crate) fn awaiting_successor(view: &View<'_>) -> Vec<NodeId> {
+    let waits = |shard: &&ShardRow| {
+        view.current_heartbeat(shard.primary).is_some_and(|last| last.handover_can_wait)
+            && candidates::best(view, shard).is_none()
+            && candidates::is_preparing(view, shard, None)
+    };
+    view.topology.shards.values().filter(waits).map(|shard| shard.primary).collect()
 }
 
 /// Returns how long the primary's current command has been running, if that is too long to begin a handover.
@@ -160,7 +175,8 @@ fn end(view: &View<'_>, shard: &ShardRow, (attempt, candidate): (AttemptId, Node
     let why = match running_replica(view, shard, candidate) {
         None => "the candidate has exited".to_owned(),
         Some(row)
-            if is_out_of_sync(view, shard, row) && matches!(shard.phase, ShardPhase::Planned { .. }) =>
+            if view.copy_state(row) <= CopyState::Syncing
+                && matches!(shard.phase, ShardPhase::Planned { .. }) =>
         {
             "the candidate is no longer in sync".to_owned()
         }
@@ -181,12 +197,6 @@ fn end(view: &View<'_>, shard: &ShardRow, (attempt, candidate): (AttemptId, Node
         shard: shard.id,
         operation: Operation::EndAttempt { shard: shard.id, attempt, why },
     })
-}
-
-/// Returns whether the candidate has restarted or is repeating a full sync. A candidate that has not yet sent
-/// this leader a heartbeat may still be in sync.
-fn is_out_of_sync(view: &View<'_>, shard: &ShardRow, row: &NodeRow) -> bool {
-    !row.whole || (view.current_heartbeat(row.id).is_some() && !candidates::follows(view, shard, row.id))
 }
 
 fn running_replica<'a>(view: &View<'a>, shard: &ShardRow, candidate: NodeId) -> Option<&'a NodeRow> {

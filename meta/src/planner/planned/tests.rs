@@ -154,3 +154,36 @@ fn every_wait_of_the_planner_sets_a_deadline() {
     assert_eq!(due, scene.now.after(Duration::from_millis(2500)));
     assert_eq!(super::super::next_deadline(&Scene::new(&[REPLICA]).view()), None);
 }
+
+#[test]
+fn stopping_primary_waits_for_a_replica_to_get_ready_until_its_time_is_up() {
+    let hindrances: [fn(&mut LastHeartbeat); 2] =
+        [|last| last.is_far_behind = true, |last| last.is_building_indexes = true];
+    for hinder in hindrances {
+        let mut scene = Scene::new(&[REPLICA]);
+        hinder(scene.heartbeat(REPLICA));
+        scene.topology.drained.insert(PRIMARY);
+        let primary = scene.heartbeat(PRIMARY);
+        (primary.wants_handover, primary.handover_can_wait) = (true, true);
+        assert_eq!((scene.plan(), awaiting_successor(&scene.view())), (vec![], vec![PRIMARY]));
+        scene.topology.drained.insert(REPLICA);
+        assert_eq!(awaiting_successor(&scene.view()), [], "that replica will not be chosen");
+        scene.topology.drained.clear();
+        scene.heartbeat(PRIMARY).wants_handover = true;
+        assert!(matches!(scene.attempt(), Operation::BeginPlanned { candidate: REPLICA, .. }));
+    }
+}
+
+#[test]
+fn indexes_decide_only_between_equal_copies_after_a_crash() {
+    let mut scene = Scene::new(&[REPLICA, OTHER]);
+    scene.heartbeat(OTHER);
+    scene.heartbeat(REPLICA).is_building_indexes = true;
+    let chosen = |batch| {
+        let positions = [(REPLICA, at(4, batch)), (OTHER, at(4, 7))]
+            .map(|(node, position)| candidates::CandidatePosition { node, position });
+        candidates::highest_preferred(&scene.view(), &scene.topology.shards[&SHARD], &positions)
+            .map(|best| best.node)
+    };
+    assert_eq!([chosen(7), chosen(8)], [Some(OTHER), Some(REPLICA)]);
+}

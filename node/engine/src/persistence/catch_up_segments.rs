@@ -59,7 +59,7 @@ fn observe_members(disk: &Persistence) -> bool {
     for row in members.filter(|id| **id != view.me()).filter_map(|id| view.node(*id)) {
         let follower = followers.iter().find(|follower| follower.node == row.id);
         let is_behind = match is_primary {
-            false => row.is_failed() || !row.whole || row.holding.missed_writes,
+            false => row.is_failed() || !row.is_recorded_in_sync(),
             true => {
                 follower.is_none_or(|follower| !follower.is_streaming || lacks_checkpointed_batch(follower))
             }

@@ -99,7 +99,7 @@ pub(super) fn snapshot(
         table.access() == Access::Replica && table.version.number() < current.of(slot).acquired
     };
     if purpose == Purpose::Copy
-        && !view.is_synced_replica()
+        && !view.has_complete_copy()
         && all.iter().any(|lane| lane.slots().any(is_partial))
     {
         return Err(CopyError::NoData);

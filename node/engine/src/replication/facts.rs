@@ -91,7 +91,7 @@ impl ReplicationFacts {
             backlog: (first, bytes as u64),
             backlog_size: core.engine.config.size(Key::ReplBacklogSize),
             followers: followers(core),
-            link_up: is_replica && link.up && link.copying.is_none() && view.is_synced_replica(),
+            link_up: is_replica && core.is_link_up(),
             copying: link.copying,
             since_last_io: link.last_io.map(|at| now.since(at)),
             down: link.down_since.filter(|_| is_replica && !link.up).map(|at| now.since(at)),

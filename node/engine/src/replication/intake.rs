@@ -18,12 +18,17 @@ use crate::store::frame::{Frame, Kind};
 use crate::view::report::SyncedWith;
 use capstan_proto::env::BootInstant;
 use capstan_proto::ids::Position;
+use capstan_proto::settings::HOLD_LIMIT;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 /// A replica reports that it is in sync only when it lags by no more than this. After catching up for a long time,
 /// it may still lack much that was written meanwhile, and a rolling restart must not stop its primary yet.
 const IN_SYNC_LAG_MAX: Duration = Duration::from_secs(2);
+/// A replica that was in sync is far behind once batches have been arriving too late for this long. One late batch proves
+/// nothing, because the measured lag also grows while the primary has no lease.
+const LAGGING_FOR_MIN: Duration = Duration::from_secs(2);
 
 /// The phase of the link.
 enum State {
@@ -50,6 +55,8 @@ pub(super) struct Intake<'a> {
     reply: Option<Message>,
     /// When the primary's log ended at `synced_at`, approximately.
     synced_at_time: BootInstant,
+    /// Since when batches have been arriving too late.
+    lagging_since: Option<BootInstant>,
     /// Set during a full sync or a rewind.
     checkpoint_pause: Option<CheckpointPause<'a>>,
     /// For a starting node, the position of the copy that it has not loaded. It accepts only a full sync that
@@ -67,6 +74,7 @@ impl<'a> Intake<'a> {
             ack_requested: false,
             reply: None,
             synced_at_time: core.engine.now(),
+            lagging_since: None,
             checkpoint_pause: None,
             unloaded: None,
         }
@@ -123,6 +131,10 @@ impl<'a> Intake<'a> {
                 if matches!(self.state, State::Following { .. }) {
                     self.core.echoed(clock_ms);
                     self.report_applied();
+                    if self.lagging_since.is_some() && !self.is_lagging() {
+                        self.lagging_since = None;
+                        self.core.is_far_behind.store(false, Relaxed);
+                    }
                 }
                 Ok(())
             }
@@ -179,6 +191,7 @@ impl<'a> Intake<'a> {
         if matches!(self.state, State::Copying(_) | State::Rewinding(_)) {
             self.checkpoint_pause = Some(CheckpointPause::begin(&self.core.disk));
         }
+        self.core.is_far_behind.store(!self.has_caught_up(), Relaxed);
         self.core.with_link(|link| link.up = true);
         Ok(())
     }
@@ -209,9 +222,8 @@ impl<'a> Intake<'a> {
             return Ok(());
         }
         let core = Arc::clone(self.core);
-        let swapped = Offload::of(&self.core.engine.env)
-            .run(move || rewinding.swap(&core.engine.lanes, &core.engine.log))
-            .await;
+        let _applying = self.core.disk.between_batches().await;
+        let swapped = Offload::of(&self.core.engine.env).run(move || rewinding.apply(&core.engine)).await;
         let level = swapped.ok_or(LinkError::Stopping)?.map_err(|error| self.invalidate_position(error))?;
         (self.state, self.checkpoint_pause) = (State::Following { synced_at: Some(level) }, None);
         self.report_applied();
@@ -238,6 +250,11 @@ impl<'a> Intake<'a> {
                 self.core.engine.log.append_received(&frame).map_err(LinkError::NotNext)?;
                 self.apply(&frame).await?;
                 self.report_applied();
+                if self.has_caught_up() && self.is_lagging() {
+                    let now = self.core.engine.now();
+                    let lagging_for = now.since(*self.lagging_since.get_or_insert(now));
+                    self.core.is_far_behind.store(lagging_for >= LAGGING_FOR_MIN, Relaxed);
+                }
                 Ok(())
             }
             State::Rewinding(_) => self.rewind(Received::Frame(frame)).await,
@@ -319,8 +336,21 @@ impl<'a> Intake<'a> {
             *level = None;
             let Target { shard, epoch, .. } = self.target;
             tracing::info!(position = %self.core.engine.log.last(), %epoch, "this replica is in sync");
+            self.core.is_far_behind.store(false, Relaxed);
+            self.core.with_link(|link| link.has_caught_up = true);
             self.core.engine.report.set_synced_with(Some(SyncedWith { shard, epoch }));
         }
+    }
+
+    const fn has_caught_up(&self) -> bool {
+        matches!(self.state, State::Following { synced_at: None })
+    }
+
+    /// Returns whether the lag is longer than a planned failover may pause clients.
+    fn is_lagging(&self) -> bool {
+        let exceeds = |limit| !self.core.lags_at_most(limit, self.synced_at_time);
+        exceeds(IN_SYNC_LAG_MAX)
+            && exceeds(Duration::from_millis(self.core.engine.topology().setting_number(HOLD_LIMIT)))
     }
 
     pub(super) fn has_complete_copy(&self) -> bool {

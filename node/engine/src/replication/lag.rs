@@ -126,12 +126,13 @@ impl Replication {
         now.since(reached) <= limit || !self.trusts_echoes() || self.lag(now).is_some_and(|lag| lag <= limit)
     }
 
-    /// Returns whether `replica-max-lag` forbids reads. Costs one atomic load while the setting is off.
+    /// Returns whether `replica-max-lag` or a rewind forbids reads. Costs two atomic loads while the setting is off.
     #[inline]
     #[must_use]
     pub fn is_too_stale(&self, now: BootInstant) -> bool {
         let bound = self.engine.config.size(Key::ReplicaMaxLag);
-        bound != 0 && self.lag(now).is_none_or(|lag| lag > Duration::from_millis(bound))
+        self.engine.is_rewinding.load(SeqCst)
+            || bound != 0 && self.lag(now).is_none_or(|lag| lag > Duration::from_millis(bound))
     }
 
     /// Returns the lag to report in a heartbeat: this node's log has every write that was acknowledged at

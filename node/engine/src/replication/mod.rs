@@ -25,6 +25,7 @@ mod full_sync_primary;
 mod full_sync_replica;
 mod intake;
 mod lag;
+mod own_copy;
 mod read_coalescing;
 pub(crate) mod receiver;
 pub mod replaced;

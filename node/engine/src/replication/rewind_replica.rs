@@ -3,25 +3,30 @@
 //!
 //! Keys that the tail did not touch are as they were at the fork, so the primary's log applies to them. A
 //! touched key is *wrong* until the marker of its piece arrives, because the piece has its complete value.
-//! Renaming a wrong key meanwhile makes the destination wrong. Nothing is applied until no wrong key is left,
-//! and then everything is applied with all lanes locked.
+//! Renaming a wrong key meanwhile makes the destination wrong. Nothing is applied until no wrong key is left.
+//! A small rewind is then applied with all lanes locked. A larger one would block every command for too long, so it locks
+//! one lane at a time, and the replica refuses reads meanwhile.
 //!
 //! A rewind is attempted once. If it fails, the old data stays and the next link asks for a full sync.
 
 use super::receiver::LinkError;
 use super::wire::{Fork, Message, Received, TOUCHED_KEYS_BYTES_MAX};
+use crate::engine::Engine;
 use crate::log::{Frame, Kind, Log, OutOfSequence};
 use crate::replication::Replication;
 use crate::store::effect::KeyChange;
-use crate::store::{Change, Effect, Lanes, codec};
+use crate::store::{Change, Effect, codec};
 use bytes::Bytes;
 use capstan_proto::ids::Position;
 use capstan_proto::rules::Rule;
 use std::collections::BTreeSet;
+use std::sync::atomic::Ordering::SeqCst;
 
 /// A rewind may buffer this many bytes of pieces and frames, or as many as the node's data takes. The shadow of a
 /// full sync would need that memory too.
 const SHORT_REWIND_BYTES: usize = 128 << 20;
+/// The largest rewind that is applied with all lanes locked, which takes some milliseconds.
+const ATOMIC_REWIND_BYTES_MAX: usize = 256 << 10;
 
 /// A rewind in progress.
 pub(crate) struct Rewinding {
@@ -149,11 +154,23 @@ impl Rewinding {
         }
     }
 
-    /// Applies the rewind to the data and the log, with all lanes locked. Returns the position that the
-    /// replica must reach to be in sync in the primary's epoch. Blocking.
-    pub(super) fn swap(self, lanes: &Lanes, log: &Log) -> Result<Position, LinkError> {
+    /// Applies the rewind to the data and the log. Returns the position that the replica must reach to be in sync in
+    /// the primary's epoch. The caller holds `between_batches`, so that no copy includes a part of it. Blocking.
+    pub(super) fn apply(self, engine: &Engine) -> Result<Position, LinkError> {
+        let (lanes, log) = (&engine.lanes, &engine.log);
         let mut all = lanes.lock_all();
-        let mut apply = |effect: Effect<'_>| all[lanes.of(effect.slot)].apply(&effect);
+        if self.bytes <= ATOMIC_REWIND_BYTES_MAX {
+            return self.apply_with(log, |effect| all[lanes.of(effect.slot)].apply(&effect));
+        }
+        // Readers check the flag under their lane's lock.
+        engine.is_rewinding.store(true, SeqCst);
+        drop(all);
+        let level = self.apply_with(log, |effect| lanes.lock(lanes.of(effect.slot)).apply(&effect));
+        engine.is_rewinding.store(false, SeqCst);
+        level
+    }
+
+    fn apply_with(self, log: &Log, mut apply: impl FnMut(Effect<'_>)) -> Result<Position, LinkError> {
         for frame in &self.frames {
             for effect in effects_of(frame)? {
                 let effect = effect?;

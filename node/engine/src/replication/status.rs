@@ -16,6 +16,8 @@ use std::sync::{Arc, OnceLock};
 pub struct LinkStatus {
     /// The primary has accepted the link.
     pub up: bool,
+    /// The replica has been in sync since this link came up.
+    pub has_caught_up: bool,
     /// The progress of a running full sync.
     pub copying: Option<CopyProgress>,
     /// When data last arrived.
@@ -52,8 +54,10 @@ pub struct Replication {
     pub(super) disk: Arc<Persistence>,
     secret: OnceLock<Secret>,
     link: Mutex<LinkStatus>,
-    /// Whether `link` is up and has no full sync running. Commands read this instead of taking the lock.
+    /// Whether `link` is up and has caught up. Commands read this instead of taking the lock.
     is_following: AtomicBool,
+    /// Whether the replica was far behind when it last heard from its primary. It outlasts the link.
+    pub(super) is_far_behind: AtomicBool,
     served: Mutex<BTreeMap<NodeId, SessionPhase>>,
     /// When each connected replica last reported that it is still applying a huge frame.
     pub(super) applying_replicas: Mutex<BTreeMap<NodeId, BootInstant>>,
@@ -91,6 +95,7 @@ impl Replication {
             secret: Default::default(),
             link: Default::default(),
             is_following: Default::default(),
+            is_far_behind: Default::default(),
             served: Default::default(),
             applying_replicas: Default::default(),
             tried_rewind: Default::default(),
@@ -146,15 +151,25 @@ impl Replication {
     pub fn with_link<T>(&self, change: impl FnOnce(&mut LinkStatus) -> T) -> T {
         let mut link = self.link.lock();
         let result = change(&mut link);
-        self.is_following.store(link.up && link.copying.is_none(), Relaxed);
+        self.is_following.store(link.up && link.has_caught_up, Relaxed);
         result
     }
 
-    /// Returns whether this replica follows its primary's log and has a complete copy, which INFO reports as
-    /// `master_link_status:up`.
+    /// Returns whether this replica follows its primary's log and has caught up, which INFO reports as
+    /// `master_link_status:up`. A lag alone does not end that, unless the replica has fallen behind the backlog.
     #[must_use]
     pub fn is_link_up(&self) -> bool {
-        self.is_following.load(Relaxed) && self.engine.view().is_synced_replica()
+        let view = self.engine.view();
+        self.is_following.load(Relaxed)
+            && view.has_complete_copy()
+            && (!self.is_far_behind() || view.node(view.me()).is_some_and(|row| row.is_recorded_in_sync()))
+    }
+
+    /// Returns whether this replica has not caught up since it last connected, or has lagged for a while by more than
+    /// a planned failover could wait for.
+    #[must_use]
+    pub fn is_far_behind(&self) -> bool {
+        self.is_far_behind.load(Relaxed)
     }
 
     pub(super) fn set_link_down(&self, now: BootInstant) {

@@ -22,6 +22,8 @@ use tokio::sync::watch;
 const WAIT_MAX: Duration = Duration::from_secs(1);
 /// The primary refuses this incarnation until it has seen the registration, so it is asked several times.
 const ATTEMPTS_MAX: usize = 10;
+/// How often a sync whose link has broken begins again. If the primary cannot be reached, the node loads its files at once.
+const BROKEN_SYNCS_MAX: usize = 2;
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// Returns a copy from the primary, or `None` if the node should load its files. `registered` yields this
@@ -47,7 +49,7 @@ pub async fn fetch(
 
 async fn copy_from_primary(
     core: &Arc<Replication>,
-    StoredCopy { shard, position, .. }: StoredCopy,
+    StoredCopy { shard, position, bytes }: StoredCopy,
     incarnation: Incarnation,
     topology: &Topology,
     mut stop: watch::Receiver<bool>,
@@ -58,6 +60,7 @@ async fn copy_from_primary(
     let (address, starts) =
         (receiver::address_in(topology, primary)?, vec![(position.epoch.0, position.batch.0)]);
     let hello = Hello { group, shard, node, incarnation, epoch, position: Some(position), starts };
+    let mut broken_syncs = 0;
     for _ in 0..ATTEMPTS_MAX {
         let stream =
             tokio::time::timeout(WAIT_MAX, receiver::connect(core, &address, hello.clone())).await.ok()?;
@@ -79,6 +82,12 @@ async fn copy_from_primary(
             Err(LinkError::NeedsStoredCopy(reason)) => {
                 tracing::info!(reason, "loading the stored copy");
                 break;
+            }
+            Err(error) if broken_syncs < BROKEN_SYNCS_MAX && !matches!(error, LinkError::Stopping) => {
+                tracing::warn!(%error, "the sync with the primary has failed: trying again");
+                broken_syncs += 1;
+                core.disk.begin_loading(bytes);
+                tokio::time::sleep(RETRY_DELAY).await;
             }
             Err(error) => {
                 tracing::warn!(%error, "the sync with the primary has failed: loading the stored copy");

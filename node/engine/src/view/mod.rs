@@ -364,9 +364,9 @@ impl View {
         }
     }
 
-    /// Returns whether this incarnation is recorded as a replica that is in sync.
+    /// Returns whether the cluster state records a complete copy for this incarnation. The copy may be outdated.
     #[must_use]
-    pub fn is_synced_replica(&self) -> bool {
+    pub fn has_complete_copy(&self) -> bool {
         let row = self.topology.nodes.get(&self.me);
         row.is_some_and(|row| row.whole && !row.dead && Some(row.incarnation) == self.incarnation)
     }

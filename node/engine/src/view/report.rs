@@ -94,6 +94,10 @@ pub struct Report {
     imports: Mutex<BTreeMap<MigrationId, (PrimaryRole, ImportProgress)>>,
     unexplained: Mutex<Option<(PrimaryRole, v1::Unexplained)>>,
     wants_handover: AtomicBool,
+    /// Whether this primary, which wants to hand over, has the time to wait for a replica that is ready.
+    pub handover_can_wait: AtomicBool,
+    /// Whether the meta leader's last reply said that such a replica is on its way.
+    pub is_successor_preparing: AtomicBool,
     /// The epoch in which this node has become the primary, until its first command has run. 0 otherwise.
     unserved: AtomicU64,
     /// The number of full syncs that this node has completed.

@@ -56,7 +56,7 @@ fn run(ctx: &mut Ctx<'_>, args: Args<'_>, command: Command) -> Outcome {
     acl_check::permit_prefixes(ctx, args, &schema.definition.prefixes, Access::READ)?;
     let reads_replica = core.engine.is_in_plain_group()
         && replica::is_replica(core)
-        && core.engine.view().is_synced_replica()
+        && core.engine.view().has_complete_copy()
         && !core.replication.is_too_stale(core.now());
     if !ctx.within.may_wait() {
         if core.engine.is_sharded {

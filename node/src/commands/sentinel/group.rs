@@ -60,7 +60,11 @@ impl Group {
         let shard = topology.shards.values().next()?;
         let primary = topology.nodes.get(&shard.primary)?;
         let replica = |row: &NodeRow| {
-            Instance::new(row, row.addresses.port, row.is_failed() || row.reach.deposed || !row.whole)
+            Instance::new(
+                row,
+                row.addresses.port,
+                row.is_failed() || row.reach.deposed || !row.is_recorded_in_sync(),
+            )
         };
         let is_other_sentinel = |row: &&NodeRow| {
             row.id != me && row.addresses.sentinel_port != 0 && (row.shard.is_some() || !row.is_failed())

@@ -4,9 +4,9 @@
 use crate::acl::Trust;
 use crate::config::Mode;
 use crate::core::NodeCore;
-use crate::replication::facts::ReplicationFacts;
 use crate::view::role::Role;
 use capstan_io::metrics::Reason;
+use capstan_proto::copy_state::CopyState;
 
 pub(super) fn reasons(core: &NodeCore) -> Vec<Reason> {
     let stopping =
@@ -72,14 +72,23 @@ fn in_cluster(core: &NodeCore) -> Option<Reason> {
         return (!serves)
             .then(|| Reason::new("no-lease", "this primary holds no lease: see `capstan check`"));
     }
-    let row = view.topology().nodes.get(&view.me());
-    let link = ReplicationFacts::collect(&core.replication);
-    match (link.link_up, link.copying.is_some() || !view.is_synced_replica()) {
-        (true, _) if row.is_some_and(|row| view.topology().holds_back_promotion(shard, row)) => {
+    match core.replication.probed_state() {
+        CopyState::Loading | CopyState::Syncing => {
+            because("syncing", "this replica has no complete copy of its shard yet")
+        }
+        CopyState::Disconnected | CopyState::LinkDown => {
+            because("link-down", "this replica has no link to its primary")
+        }
+        CopyState::CatchingUp => because("not-promotable", "this replica is catching up with its primary"),
+        CopyState::WritingCheckpoint => {
+            because("not-promotable", "this replica is writing its first checkpoint")
+        }
+        CopyState::BuildingIndexes => {
+            because("building-indexes", "this replica is building its search indexes: see `capstan check`")
+        }
+        CopyState::NotPromotable => {
             because("not-promotable", "this replica could not take over yet: see `capstan check`")
         }
-        (true, _) => None,
-        (false, true) => because("syncing", "this replica has no complete copy of its shard yet"),
-        (false, false) => because("link-down", "this replica has no link to its primary"),
+        CopyState::Ready => None,
     }
 }

@@ -10,13 +10,15 @@ use crate::admin::{in_sync, prompt};
 use crate::args::maintenance::RestartArgs;
 use crate::output::{self, Ended};
 use crate::progress::StatusLines;
+use capstan_proto::copy_state::CopyState;
 use capstan_proto::env::{BootInstant, Clock, Env};
-use capstan_proto::ids::{Incarnation, ShardId};
+use capstan_proto::ids::{Incarnation, NodeId, ShardId};
 use capstan_proto::rpc::v1;
 use capstan_proto::rpc::v1::renew_request::Process;
 use capstan_proto::rpc::v1::verb::Verb;
 use order::RestartStep;
 use serde::Serialize;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -123,9 +125,29 @@ struct Restart {
     done: Vec<Restarted>,
 }
 
+/// How far each replica's index was at the last poll. A build may take longer than `--wait`, as long as it advances.
+#[derive(Default)]
+struct IndexBuilds(BTreeMap<NodeId, (Incarnation, u32)>);
+
+impl IndexBuilds {
+    /// Only the first incarnation that is seen building counts, because a node may crash in every build.
+    fn have_advanced(&mut self, view: &View) -> bool {
+        let mut have_advanced = false;
+        for row in
+            view.topology.nodes.values().filter(|row| view.copy_state(row) == CopyState::BuildingIndexes)
+        {
+            let build = view.reports.get(&row.id).and_then(|report| report.health.index_build.as_ref());
+            let done = build.map_or(0, |build| build.done_millionths);
+            let (incarnation, done_before) = self.0.entry(row.id).or_insert((row.incarnation, 0));
+            have_advanced |= *incarnation == row.incarnation && std::mem::replace(done_before, done) < done;
+        }
+        have_advanced
+    }
+}
+
 impl Restart {
     async fn finish(mut self) -> Result<Vec<Restarted>, String> {
-        let mut last_progress = self.clock.boot();
+        let (mut last_progress, mut builds) = (self.clock.boot(), IndexBuilds::default());
         loop {
             let now = self.clock.boot();
             if now.since(last_progress) > self.wait {
@@ -152,7 +174,11 @@ impl Restart {
                 self.current.take_if(|current| current.has_crashed(&view, elapsed));
                 if self.current.as_ref().is_some_and(|current| current.is_over(&turn, &view)) {
                     last_progress = now;
+                    builds = IndexBuilds::default();
                     self.end_of_turn(&view, &members, now);
+                }
+                if builds.have_advanced(&view) {
+                    last_progress = now;
                 }
                 match turn {
                     RestartStep::Done if self.current.is_none() => return Ok(self.done),

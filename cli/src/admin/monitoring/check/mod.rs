@@ -122,6 +122,7 @@ fn warnings(view: &View, members: &v1::MembersReply) -> Vec<Finding> {
     let mut findings = meta_warnings(view, members);
     findings.extend(placement::warnings(view, members));
     findings.extend(view.shards().into_iter().filter_map(|shard| shard_warning(view, shard)));
+    findings.extend(health::indexes::findings(view, Severity::Warning));
     findings.extend(autopilot::report::warnings(view));
     findings.extend(view.topology.nodes.values().filter_map(|node| node_warning(view, node)));
     if members.quorum {

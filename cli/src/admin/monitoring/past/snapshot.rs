@@ -159,7 +159,7 @@ impl Node {
             shard: view.shard_number(row),
             role: view.role(row).name(),
             incarnation: row.incarnation.counter,
-            whole: row.whole,
+            whole: row.is_recorded_in_sync(),
             dead: row.dead,
             drained: view.topology.drained.contains(&row.id),
             software: row.software.clone(),

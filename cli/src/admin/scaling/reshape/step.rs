@@ -227,7 +227,7 @@ fn until_ready(view: &View, node: &NodeRow) -> Option<Next> {
 
 fn until_in_sync(view: &View, node: &NodeRow) -> Option<Next> {
     let is_synced = view.is_synced(node) && view.reports.contains_key(&node.id);
-    (!is_synced).then(|| Next::Await(format!("{} is syncing", view.address(node.id))))
+    if is_synced { None } else { until_ready(view, node) }
 }
 
 fn follow(view: &View, node: &NodeRow, shard: ShardId) -> Next {

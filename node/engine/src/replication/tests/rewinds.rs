@@ -34,7 +34,11 @@ fn write(core: &Services, rng: &mut Dice, count: u32) {
 
 /// Node 1 writes a tail. Node 2 then takes over, runs `then` and continues to write. Returns the number of
 /// full syncs that node 2 made, and the first difference in the data.
-async fn diverge_and_resync(rules: Rules, tail: fn(&Services), then: fn(&Services)) -> (u64, Option<String>) {
+async fn diverge_and_resync(
+    rules: Rules,
+    tail: impl FnOnce(&Services),
+    then: fn(&Services),
+) -> (u64, Option<String>) {
     let (mut shard, mut rng) = (Shard::start(1, 64 << 20, rules).await, Dice::cast());
     shard.topology.level = Level::FIFTH;
     let (old, new) = (Arc::clone(shard.core(1)), Arc::clone(shard.core(2)));
@@ -70,6 +74,27 @@ fn flush(core: &Services) {
 async fn a_tail_is_rewound_by_its_keys_while_they_are_written_to() {
     assert_eq!(diverge_and_resync(Rules::ALL, rename, |_| ()).await, (0, None));
     assert_eq!(diverge_and_resync(Rules::ALL, |_| (), rename).await, (0, None));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn large_rewind_leaves_the_lanes_free_and_refuses_reads() {
+    let (reader_sender, reader) = std::sync::mpsc::channel();
+    let start_reader = |core: &Services| {
+        let core = Arc::clone(&core.replication);
+        let read_until_refused = move || {
+            while core.engine.report.snapshot().synced_with.is_none() {
+                let _lane = core.engine.lanes.lock(0);
+                if core.is_too_stale(core.engine.now()) {
+                    return true;
+                }
+            }
+            false
+        };
+        reader_sender.send(std::thread::spawn(read_until_refused)).expect("it is received");
+    };
+    let many_writes = |core: &Services| write(core, &mut Dice::cast(), 40_000);
+    assert_eq!(diverge_and_resync(Rules::ALL, start_reader, many_writes).await, (0, None));
+    assert!(reader.recv().expect("it has started").join().expect("no panic"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -15,7 +15,8 @@ pub(crate) fn slots(view: &View, reached: &LocalEndpoint<'_>, out: &mut Reply) {
     out.array(entries.len());
     for (run, primary, shard) in entries {
         let replicas = shard.replicas.iter().filter_map(|id| view.node(*id));
-        let replicas: Vec<_> = replicas.filter(|node| node.whole && !view.shows_failed(node)).collect();
+        let replicas: Vec<_> =
+            replicas.filter(|node| node.is_recorded_in_sync() && !view.shows_failed(node)).collect();
         out.array(3 + replicas.len());
         out.int(run.first.number().into());
         out.int(run.last.number().into());
@@ -94,7 +95,7 @@ fn singleton(view: &View, own: (&str, u64), out: &mut Reply) {
 fn shards_node(view: &View, node: &NodeRow, (own_ip, own_offset): (&str, u64), out: &mut Reply) {
     let hostname = &node.addresses.hostname;
     let is_replica = view.shown_primary_of(node).is_some();
-    let health = match (view.shows_failed(node), is_replica && !node.whole) {
+    let health = match (view.shows_failed(node), is_replica && !node.is_recorded_in_sync()) {
         (true, _) => "fail",
         (false, true) => "loading",
         (false, false) => "online",

@@ -108,7 +108,7 @@ fn elsewhere(
 ) -> Result<(), Refusal> {
     // A replica without a complete copy would report existing keys as missing.
     let reads_here =
-        intent == Intent::Read && preference == ReadPreference::ReadReplicas && view.is_synced_replica();
+        intent == Intent::Read && preference == ReadPreference::ReadReplicas && view.has_complete_copy();
     match access {
         Access::Replica if reads_here && shard.replicas.contains(&view.me()) => Ok(()),
         // The cluster state names an earlier incarnation of this node as the primary. There is no other node

@@ -17,7 +17,7 @@ pub(super) fn route(view: &View, access: Access, intent: Intent, is_too_stale: b
         _ if !is_replica => Err(Error::ClusterDown),
         Intent::Write => Err(Error::ReadOnly),
         // A replica without a complete copy would report existing keys as missing.
-        Intent::Read if access != Access::Replica || !view.is_synced_replica() => {
+        Intent::Read if access != Access::Replica || !view.has_complete_copy() => {
             Err(Error::Custom("LOADING This replica has no complete copy of the data yet".into()))
         }
         Intent::Read if is_too_stale => Err(super::replica::master_down()),

@@ -1,0 +1,71 @@
+//! Reports the indexes that cannot answer yet, so that the control plane and the probes can wait for them.
+
+use crate::Indexes;
+use crate::live::LiveIndex;
+use capstan_node_store::slot_set::SlotSet;
+use capstan_proto::rpc::v1;
+use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
+
+/// Tells a rebuild of all indexes from the build of a new one.
+pub(crate) struct Rebuilds {
+    /// How often all indexes had to be built: at the start, and for each database that replaced the indexed one.
+    begun: AtomicU64,
+    /// The value of `begun` when no index was last found unfinished.
+    finished: AtomicU64,
+}
+
+impl Rebuilds {
+    pub(crate) fn new() -> Self {
+        Self { begun: AtomicU64::new(1), finished: AtomicU64::new(0) }
+    }
+
+    pub(crate) fn begin(&self) {
+        self.begun.fetch_add(1, SeqCst);
+    }
+}
+
+impl Indexes {
+    /// Returns the least advanced of the indexes that are being built for `slots`. Those that wait for memory do not
+    /// count, because that wait may never end. Waits for no lane and no search.
+    ///
+    /// Call this only once the node has its keys and the definitions: finding nothing ends a rebuild.
+    pub fn unfinished_build(&self, slots: &SlotSet) -> Option<v1::IndexBuild> {
+        let rebuild = self.rebuilds.begun.load(SeqCst);
+        let (catalog, registry, is_paused) =
+            (self.catalog(), self.registry.load(), self.paused_build().is_some());
+        let uncreated = registry.first_missing(&catalog).map(|name| (name, 0.0));
+        let unfinished = registry
+            .all
+            .iter()
+            .filter_map(|index| Some((index.schema.name.as_str(), index.build_fraction(slots, is_paused)?)));
+        let Some((name, fraction)) = unfinished.chain(uncreated).min_by(|a, b| a.1.total_cmp(&b.1)) else {
+            self.rebuilds.finished.fetch_max(rebuild, SeqCst);
+            return None;
+        };
+        Some(v1::IndexBuild {
+            name: name.to_owned(),
+            done_millionths: (fraction * 1e6) as u32,
+            rebuild: self.rebuilds.finished.load(SeqCst) < rebuild,
+        })
+    }
+
+    /// Returns the name of the largest index whose build waits for room within `maxmemory`.
+    pub fn paused_build(&self) -> Option<String> {
+        self.builder.lock().paused.clone()
+    }
+}
+
+impl LiveIndex {
+    /// Returns how far the build is, or `None` if there is nothing to wait for. With a graph, reading the keys counts
+    /// as the first half, and linking their vectors as the second.
+    fn build_fraction(&self, slots: &SlotSet, is_paused: bool) -> Option<f64> {
+        let linked = self.link_queue.first_linking_fraction();
+        if self.progress.lock().is_complete() {
+            return linked.map(|linked| f64::midpoint(1.0, linked));
+        }
+        let slots = slots.intersection(&self.schema.slots);
+        let scanned = if slots.is_empty() { 1.0 } else { self.indexed_fraction(&slots) };
+        (!is_paused && (scanned < 1.0 || linked.is_some()))
+            .then(|| scanned * f64::midpoint(1.0, linked.unwrap_or(1.0)))
+    }
+}
