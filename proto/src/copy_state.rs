@@ -68,15 +68,17 @@ impl CopyState {
     pub fn of(topology: &Topology, member: &NodeRow, report: Option<CopyReport>) -> Self {
         let shard = member.shard.and_then(|id| topology.shards.get(&id));
         let current = shard.map(|shard| (shard.id, shard.epoch));
+        let is_connected = report.is_some_and(|report| !report.is_link_down);
         let report = report.unwrap_or(CopyReport { synced_with: current, ..CopyReport::default() });
         if !member.whole {
             return if report.is_loading { Self::Loading } else { Self::Syncing };
         }
         let Some(shard) = shard.filter(|shard| shard.primary != member.id) else { return Self::Ready };
+        let lacks_writes = report.is_far_behind || member.holding.missed_writes;
         match report {
             _ if report.synced_with != current => Self::Syncing,
-            CopyReport { is_far_behind: true, is_link_down: false, .. } => Self::CatchingUp,
-            _ if report.is_far_behind || member.holding.missed_writes => Self::Disconnected,
+            _ if lacks_writes && is_connected => Self::CatchingUp,
+            _ if lacks_writes => Self::Disconnected,
             CopyReport { needs_checkpoint: true, .. } => Self::WritingCheckpoint,
             CopyReport { is_link_down: true, .. } => Self::LinkDown,
             CopyReport { is_building_indexes: true, .. } => Self::BuildingIndexes,

@@ -20,7 +20,7 @@ pub fn wait_for<T>(limit: Duration, mut poll: impl FnMut() -> Option<T>) -> Opti
         // The pause grows to 5 ms. It is longer after a costly poll, because a poll that starts a process
         // would otherwise take a core from the servers. A long wait polls less often still.
         let shortest = waited.min(Duration::from_millis(5));
-        let relaxed = (waited / 8).min(10 * cost).min(Duration::from_millis(400));
+        let relaxed = (waited / 8).min(10 * cost).min(Duration::from_millis(400)).min(limit - waited);
         std::thread::park_timeout((2 * cost).clamp(shortest, Duration::from_millis(100)).max(relaxed));
     }
 }

@@ -3,7 +3,7 @@
 use crate::cluster::{ClusterAdmin, Shard, signal};
 use crate::talk::{Talk, ask};
 use crate::wired::{Links, Wired};
-use capstan_tests::metrics::{await_readiness, get};
+use capstan_testkit::metrics::{await_readiness, get};
 use capstan_tests::ports::free_port;
 use capstan_tests::proxy::Link;
 use rustix::process::Signal;

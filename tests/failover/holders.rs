@@ -89,7 +89,7 @@ fn disconnected_replica_waits_for_its_primary_under_a_new_meta_leader() {
     cluster.cuts.cut(capstan_tests::proxy::Link::Peers(shard.primary));
     replace_keys(&shard);
     let check = |cluster: &Wired| cluster.printed(&["check", "--json"]);
-    cluster.wait("it is on record", || check(&cluster).contains("\"disconnected\""));
+    cluster.wait("it is on record", || check(&cluster).contains("from its primary and misses writes"));
     cluster.kill_at_once(&[shard.primary], &[]);
     restart_metas(&mut cluster);
     cluster.cuts.mend();

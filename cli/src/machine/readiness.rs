@@ -215,7 +215,7 @@ mod tests {
         assert_eq!(layout.members(&view, since), Ok(vec![7002]));
 
         node(&mut view, REPLICA).holding.missed_writes = true;
-        assert!(layout.members(&view, since).expect_err("it waits").contains("not promotable"));
+        assert!(layout.members(&view, since).expect_err("it waits").contains("catching up"));
         node(&mut view, REPLICA).holding.missed_writes = false;
 
         let shard = node(&mut view, REPLICA).shard;

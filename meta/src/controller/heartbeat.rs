@@ -117,6 +117,7 @@ fn planner_input(
         handover_can_wait: last.handover_can_wait,
         is_far_behind: last.health.as_ref().is_some_and(|health| health.far_behind),
         is_building_indexes: last.health.as_ref().is_some_and(|health| health.index_build.is_some()),
+        has_paused_index: last.health.as_ref().is_some_and(|health| health.paused_index.is_some()),
         busy: Duration::from_millis(last.health.as_ref().map_or(0, |health| health.busy_ms)),
         link_down: Duration::from_millis(last.health.as_ref().map_or(0, |health| health.link_down_ms)),
         first_served: last.first_served.map(served),

@@ -22,6 +22,7 @@ pub(super) const HEARTBEAT_STALE_AFTER: Duration = Duration::from_millis(HEARTBE
 
 const EXITED: &str = "its process has exited";
 const UNREACHABLE: &str = "it is unreachable";
+const WRITING_CHECKPOINT: &str = "it is still writing its copy to disk";
 const TOO_SMALL: &str = "the shard's keys exceed its maxmemory, which must be raised first";
 const BEHIND: &str = "it has not caught up with its primary yet";
 
@@ -58,16 +59,16 @@ pub fn follows(view: &View<'_>, shard: &ShardRow, node: NodeId) -> bool {
         .is_some_and(|heartbeat| heartbeat.synced_with == Some((shard.id, shard.epoch)))
 }
 
-/// Returns the best replica for a planned failover: the eligible one with the highest position.
+/// Returns the best replica for a planned failover that can wait.
 #[must_use]
 pub fn best(view: &View<'_>, shard: &ShardRow) -> Option<NodeId> {
     best_at(view, shard, Urgency::CanWait)
 }
 
-/// Returns the replica with the highest position among those that are eligible at this `urgency`.
+/// Returns the best of the replicas that are eligible at this `urgency`.
 pub(super) fn best_at(view: &View<'_>, shard: &ShardRow, urgency: Urgency) -> Option<NodeId> {
     let free = replicas(view, shard).filter(|row| why_ineligible_at(view, shard, row, urgency).is_none());
-    highest(free.filter_map(|row| reported_position(view, row.id))).map(|candidate| candidate.node)
+    best_of(view, free)
 }
 
 /// Returns the best eligible replica whose disk is ahead of the primary's stalled disk, and has not recently
@@ -86,18 +87,33 @@ pub(super) fn best_with_faster_disk(view: &View<'_>, shard: &ShardRow) -> Option
         .filter_map(|id| view.topology.nodes.get(id));
     let free = ahead
         .filter(|row| is_steady(row) && why_ineligible_at(view, shard, row, Urgency::KeysFirst).is_none());
-    highest(free.filter_map(|row| reported_position(view, row.id))).map(|candidate| candidate.node)
+    best_of(view, free)
+}
+
+/// Chooses among `eligible` replicas. Each gets all writes during a planned failover, so its position counts last.
+fn best_of<'a>(view: &View<'_>, eligible: impl Iterator<Item = &'a NodeRow>) -> Option<NodeId> {
+    let rank = |row: &&NodeRow| {
+        let position = reported_position(view, row.id).map(|candidate| candidate.position);
+        let is_near = view.copy_state(row) > CopyState::LinkDown;
+        (is_near, has_indexes(view, row.id), position, std::cmp::Reverse(row.id))
+    };
+    eligible.max_by_key(rank).map(|row| row.id)
+}
+
+fn has_indexes(view: &View<'_>, node: NodeId) -> bool {
+    !view.current_heartbeat(node).is_some_and(|last| last.is_building_indexes || last.has_paused_index)
 }
 
 /// Returns whether the `named` replica (any replica, if `None`) is not eligible yet, but is working towards that.
 pub(crate) fn is_preparing(view: &View<'_>, shard: &ShardRow, named: Option<NodeId>) -> bool {
     let is_preparing = |row: &NodeRow| match view.copy_state(row) {
         CopyState::CatchingUp | CopyState::WritingCheckpoint | CopyState::BuildingIndexes => true,
-        // The cluster state records a little later that a replica has caught up.
-        CopyState::Syncing | CopyState::Disconnected => {
-            view.current_heartbeat(row.id).is_some_and(|last| last.link_down.is_zero())
-        }
-        CopyState::Loading | CopyState::LinkDown | CopyState::NotPromotable | CopyState::Ready => false,
+        CopyState::Syncing => view.current_heartbeat(row.id).is_some_and(|last| last.link_down.is_zero()),
+        CopyState::Loading
+        | CopyState::Disconnected
+        | CopyState::LinkDown
+        | CopyState::NotPromotable
+        | CopyState::Ready => false,
     };
     replicas(view, shard)
         .filter(|row| named.is_none_or(|id| id == row.id) && why_unsuitable(view, shard, row).is_none())
@@ -123,7 +139,12 @@ pub(crate) fn why_ineligible_at(
     why_unsuitable(view, shard, row).or_else(|| match view.copy_state(row) {
         CopyState::Syncing if row.whole => Some(BEHIND),
         CopyState::Loading | CopyState::Syncing => Some("it has not completed a full sync yet"),
-        CopyState::WritingCheckpoint => Some("it is still writing its copy to disk"),
+        CopyState::WritingCheckpoint => Some(WRITING_CHECKPOINT),
+        CopyState::Disconnected | CopyState::CatchingUp
+            if view.current_heartbeat(row.id)?.copy_report().needs_checkpoint =>
+        {
+            Some(WRITING_CHECKPOINT)
+        }
         CopyState::Disconnected => {
             can_wait.then_some("it is disconnected from its primary, and has missed writes")
         }
@@ -214,7 +235,7 @@ pub fn highest_preferred(
         let writes = !view.current_heartbeat(node).is_some_and(LastHeartbeat::has_failed_disk);
         let lived_on = view.topology.nodes.get(&node).is_some_and(|row| row.whole);
         let keeps_keys = !memory::would_evict(view, shard, node);
-        let has_indexes = !view.current_heartbeat(node).is_some_and(|last| last.is_building_indexes);
+        let has_indexes = has_indexes(view, node);
         let is_old_primary = node == shard.primary;
         (position, keeps_keys, free, writes, lived_on, has_indexes, is_old_primary, std::cmp::Reverse(node))
     })

@@ -18,6 +18,7 @@
 
 use super::{View, candidates, failover};
 use crate::state::{ClusterRequest, JoinRole, MigrationRequest, Operation, replicas};
+use capstan_proto::copy_state::CopyState;
 use capstan_proto::ids::{NodeId, ShardId};
 use capstan_proto::layout::{LayoutPlan, LayoutShard, PlannedShard};
 use capstan_proto::migration::MigrationKind;
@@ -148,11 +149,17 @@ impl LayoutPass<'_> {
             return Err(Wait::Turn);
         }
         self.require_idle(shard)?;
-        // The only in-sync replica stays until another one has finished syncing.
+        // The best replica stays until another one is as ready.
         let others =
             replicas::replicas_of(topology, shard).filter(|row| row.id != node.id && !row.is_failed());
-        match others.map(|row| row.whole).max() {
-            Some(false) if node.whole && !node.is_failed() => Err(Wait::Turn),
+        match others.map(|row| self.view.copy_state(row)).max() {
+            Some(best)
+                if best < self.view.copy_state(node).max(CopyState::Disconnected)
+                    && node.whole
+                    && !node.is_failed() =>
+            {
+                Err(Wait::Turn)
+            }
             Some(_) | None => Ok(()),
         }
     }

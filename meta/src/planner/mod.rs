@@ -96,6 +96,8 @@ pub struct LastHeartbeat {
     /// The node is a replica that is catching up, or lags by more than `hold-limit`.
     pub is_far_behind: bool,
     pub is_building_indexes: bool,
+    /// The node has an index whose build waits for memory.
+    pub has_paused_index: bool,
     /// How long the node's longest-running current command has been running.
     pub busy: Duration,
     /// How long the node's link to its primary has been down.

@@ -122,6 +122,7 @@ impl Scene {
             handover_can_wait: false,
             is_far_behind: false,
             is_building_indexes: false,
+            has_paused_index: false,
             first_served: None,
             client_pause: None,
             stopped_serving: Vec::new(),

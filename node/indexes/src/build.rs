@@ -10,6 +10,7 @@ use crate::{Failure, Indexes, Pace, SlotScan};
 use capstan_node_store::accounts::Account;
 use capstan_node_store::slot_set::SlotSet;
 use capstan_node_store::{Entry, Locked};
+use capstan_proto::env::BootInstant;
 use capstan_proto::slot::{SLOTS, Slot};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -25,8 +26,8 @@ pub(crate) struct Builder {
     /// Whether work may have arrived since the thread last looked.
     has_work: bool,
     pub(crate) retired: Vec<Arc<LiveIndex>>,
-    /// While the scan waits for memory, the name of the largest incomplete index.
-    pub(crate) paused: Option<String>,
+    /// While the scan waits for memory, the name of the largest incomplete index, and when the wait began.
+    pub(crate) paused: Option<(String, BootInstant)>,
 }
 
 /// The slots for which an index may be wrong. A slot passes through the sets in their order.
@@ -38,27 +39,21 @@ pub(crate) struct Progress {
     /// The index may lack keys of these slots.
     unscanned: SlotSet,
     /// Whether the first scan had ended before a slot was cleared. Searches of the other slots then work.
-    was_scanned: bool,
-    /// Whether the scan waits until all other indexes are complete.
-    pub(crate) is_deferred: bool,
+    was_complete: bool,
 }
 
 impl Progress {
     pub(crate) fn new(unscanned: SlotSet) -> Self {
         let (cleared, removing) = Default::default();
-        Self { cleared, removing, unscanned, was_scanned: false, is_deferred: false }
+        Self { cleared, removing, unscanned, was_complete: false }
     }
 
     pub(crate) fn is_complete(&self) -> bool {
         !self.has_removals() && self.unscanned.is_empty()
     }
 
-    fn wants_scan_of(&self, slot: Slot) -> bool {
-        !self.is_deferred && self.unscanned.has(slot)
-    }
-
     pub(crate) fn add_cleared(&mut self, slot: Slot) {
-        self.was_scanned |= self.unscanned.is_empty();
+        self.was_complete |= self.unscanned.is_empty();
         self.cleared.add(slot);
     }
 
@@ -108,7 +103,7 @@ impl LiveIndex {
         pace: &Pace<'_>,
     ) -> Result<(), Failure> {
         let progress = self.progress.lock();
-        if progress.has_removals() || progress.unscanned.is_empty() {
+        if self.is_deferred() || progress.has_removals() || progress.unscanned.is_empty() {
             return Ok(());
         }
         let (unscanned, mut scan) = (progress.unscanned.clone(), SlotScan::default());
@@ -167,13 +162,14 @@ impl Indexes {
     fn make_room_or_wait(&self, registry: &Registry, incomplete: &[usize]) {
         let indexes = incomplete.iter().map(|position| &registry.all[*position]);
         let unfinished = Vec::from_iter(indexes.filter(|index| !index.progress.lock().unscanned.is_empty()));
-        let is_unused = |index: &LiveIndex| !index.progress.lock().was_scanned;
-        let Some(largest) = unfinished.iter().max_by_key(|index| (is_unused(index), index.usage().bytes))
+        let is_first_build = |index: &LiveIndex| !index.progress.lock().was_complete;
+        let Some(largest) =
+            unfinished.iter().max_by_key(|index| (is_first_build(index), index.usage().bytes))
         else {
             return;
         };
         let name = &largest.schema.name;
-        if unfinished.len() > 1 && is_unused(largest) && largest.usage().bytes > self.excess_bytes() {
+        if unfinished.len() > 1 && is_first_build(largest) && largest.usage().bytes > self.excess_bytes() {
             tracing::info!(
                 index = name,
                 "the search indexes do not fit within maxmemory: building this one last"
@@ -181,9 +177,15 @@ impl Indexes {
             self.builder.lock().paused = None;
             return self.defer(largest);
         }
-        let paused_before = self.builder.lock().paused.replace(name.clone());
-        if paused_before.is_none() {
-            tracing::warn!(index = name, "a search index does not fit: raise maxmemory, or drop the index");
+        let mut builder = self.builder.lock();
+        let since = builder.paused.take().map(|(_, since)| since);
+        builder.paused = Some((name.clone(), since.unwrap_or_else(|| self.clock.boot())));
+        drop(builder);
+        if since.is_none() {
+            tracing::warn!(
+                index = name,
+                "a search index waits for memory: if this lasts, raise maxmemory, or drop the index"
+            );
         }
         std::thread::park_timeout(MEMORY_POLL_INTERVAL);
     }
@@ -215,9 +217,9 @@ impl Indexes {
         let is_incomplete = |position: &usize| !registry.all[*position].progress.lock().unscanned.is_empty();
         let (deferred, mut incomplete): (Vec<_>, Vec<_>) = (0..registry.all.len())
             .filter(is_incomplete)
-            .partition(|position| registry.all[*position].progress.lock().is_deferred);
+            .partition(|position| registry.all[*position].is_deferred());
         if incomplete.is_empty() {
-            registry.all.iter().for_each(|index| index.progress.lock().is_deferred = false);
+            registry.all.iter().for_each(|index| index.set_deferred(false));
             incomplete = deferred;
         }
         (registry, incomplete)
@@ -240,7 +242,7 @@ impl Indexes {
             let mut add = |entry: &Entry| {
                 let covering = registry.covering(entry.key()).map(|position| &registry.all[position]);
                 let lacking =
-                    covering.filter(|index| !index.is_retired() && index.progress.lock().wants_scan_of(slot));
+                    covering.filter(|index| !index.is_retired() && index.progress.lock().unscanned.has(slot));
                 lacking.inspect(|index| index.update(slot, entry.key(), Some(entry))).count() > 0
             };
             while !scan.step(lane.get_or_insert_with(|| self.lanes.lock_long(number)).slot(slot), &mut add) {
@@ -276,11 +278,10 @@ fn run(indexes: &Weak<Indexes>) {
             indexes.make_room_or_wait(&registry, &incomplete);
             continue;
         }
-        let is_turn_of_deferred =
-            lanes_left == 1 && registry.all.iter().any(|index| index.progress.lock().is_deferred);
+        let must_resume_deferred = lanes_left == 1 && registry.all.iter().any(|index| index.is_deferred());
         let mut builder = indexes.builder.lock();
         builder.paused = None;
-        builder.has_work |= is_turn_of_deferred;
+        builder.has_work |= must_resume_deferred;
         (lane, lanes_left) = ((lane + 1) % indexes.lanes.count(), lanes_left - 1);
     }
 }

@@ -9,8 +9,8 @@ use crate::live::LiveIndex;
 use capstan_proto::env::{BootInstant, Clock};
 use parking_lot::Mutex;
 use std::cell::Cell;
+use std::sync::Weak;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed};
-use std::sync::{OnceLock, Weak};
 use std::time::Duration;
 
 /// With this number of pending vectors in an index, a write starts the thread. Fewer wait for the next tick.
@@ -65,9 +65,9 @@ pub(crate) struct LinkQueue {
     vectors: AtomicUsize,
     has_work: AtomicBool,
     nanos_per_vector: AtomicU64,
-    /// The number of vectors that were pending when linking began.
-    first_vectors: OnceLock<usize>,
-    /// The number of vectors linked since.
+    /// The value of `linked` at which the build is complete. If it is 0, the next step sets it to cover all pending vectors.
+    build_goal: AtomicUsize,
+    /// The number of vectors linked so far.
     linked: AtomicUsize,
 }
 
@@ -90,9 +90,9 @@ impl LinkQueue {
 
     /// Returns the linked fraction of the vectors that the build has found, or `None` once no more are left than
     /// clients may queue. Later writes do not count, so that the build ends under any load.
-    pub(crate) fn first_linking_fraction(&self) -> Option<f64> {
+    pub(crate) fn build_fraction(&self) -> Option<f64> {
         let (pending, linked) = (self.vectors(), self.linked.load(Relaxed));
-        let total = self.first_vectors.get().copied().unwrap_or(pending);
+        let total = Some(self.build_goal.load(Relaxed)).filter(|goal| *goal > 0).unwrap_or(linked + pending);
         (total.saturating_sub(linked).min(pending) >= FULL_QUEUE_LEN).then(|| linked as f64 / total as f64)
     }
 
@@ -110,8 +110,8 @@ impl LinkQueue {
     }
 
     fn record_step(&self, linked: usize, took: Duration) {
-        self.first_vectors.get_or_init(|| self.vectors() + linked);
-        self.linked.fetch_add(linked, Relaxed);
+        let goal = self.linked.fetch_add(linked, Relaxed) + linked + self.vectors();
+        let _ = self.build_goal.compare_exchange(0, goal, Relaxed, Relaxed);
         if let Some(nanos) = (took.min(DELAY_MAX).as_nanos() as u64).checked_div(linked as u64) {
             let mean = self.nanos_per_vector.load(Relaxed);
             self.nanos_per_vector.store((mean * (AVERAGED_STEPS - 1) + nanos) / AVERAGED_STEPS, Relaxed);
@@ -128,6 +128,12 @@ impl Linker {
 }
 
 impl Indexes {
+    /// Makes the vectors that are pending now a part of their indexes' builds. A replica that has caught up may have
+    /// received far more than it could link.
+    pub fn await_pending_vectors(&self) {
+        self.registry.load().all.iter().for_each(|index| index.link_queue.build_goal.store(0, Relaxed));
+    }
+
     /// Returns when a client with this `debt` may run its next command.
     #[cold]
     pub fn throttle(&self, debt: LinkingDebt) -> BootInstant {
@@ -183,6 +189,16 @@ fn take_turn(index: &LiveIndex, clock: &dyn Clock) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn build_ends_although_writes_keep_the_queue_full() {
+        let queue = LinkQueue { vectors: AtomicUsize::new(20_000), ..LinkQueue::default() };
+        let fractions = [0, 10_000, 10_000].map(|linked| {
+            queue.record_step(linked, TURN);
+            queue.build_fraction()
+        });
+        assert_eq!(fractions, [Some(0.0), Some(0.5), None]);
+    }
 
     #[test]
     fn delays_of_all_writers_add_up_to_a_limit_and_run_out() {

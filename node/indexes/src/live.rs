@@ -53,6 +53,8 @@ pub(crate) struct LiveIndex {
     stalled_writers: AtomicUsize,
     /// Set once the index was dropped or replaced. It then misses writes.
     is_retired: AtomicBool,
+    /// Set while the index stays empty until all others are complete. Its scan will find the writes that it misses.
+    is_deferred: AtomicBool,
 }
 
 struct Update {
@@ -89,11 +91,15 @@ impl LiveIndex {
             searches: AtomicUsize::new(0),
             stalled_writers: AtomicUsize::new(0),
             is_retired: AtomicBool::new(false),
+            is_deferred: AtomicBool::new(false),
         })
     }
 
     /// Records the current `entry` of `key`. The caller holds its lane, which orders the updates of one key.
     pub(crate) fn update(&self, slot: Slot, key: &[u8], entry: Option<&Entry>) {
+        if self.is_deferred() {
+            return;
+        }
         let definition = &self.schema.definition;
         let contents = entry.and_then(|entry| Contents::of(entry, definition));
         let document = contents.and_then(|contents| {
@@ -279,6 +285,14 @@ impl LiveIndex {
 
     pub(crate) fn usage(&self) -> Usage {
         Usage { pending_vectors: self.link_queue.vectors() as u64, ..self.state.lock().usage.clone() }
+    }
+
+    pub(crate) fn is_deferred(&self) -> bool {
+        self.is_deferred.load(SeqCst)
+    }
+
+    pub(crate) fn set_deferred(&self, is_deferred: bool) {
+        self.is_deferred.store(is_deferred, SeqCst);
     }
 
     pub(crate) fn is_retired(&self) -> bool {

@@ -5,12 +5,16 @@ use crate::live::LiveIndex;
 use capstan_node_store::slot_set::SlotSet;
 use capstan_proto::rpc::v1;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
+use std::time::Duration;
+
+/// A build counts as paused once it has waited for memory for this long. Eviction ends shorter waits.
+const PAUSED_AFTER: Duration = Duration::from_secs(3);
 
 /// Tells a rebuild of all indexes from the build of a new one.
 pub(crate) struct Rebuilds {
     /// How often all indexes had to be built: at the start, and for each database that replaced the indexed one.
     begun: AtomicU64,
-    /// The value of `begun` when no index was last found unfinished.
+    /// The value of `begun` when all indexes were last seen complete.
     finished: AtomicU64,
 }
 
@@ -33,12 +37,14 @@ impl Indexes {
         let rebuild = self.rebuilds.begun.load(SeqCst);
         let (catalog, registry, is_paused) =
             (self.catalog(), self.registry.load(), self.paused_build().is_some());
-        let uncreated = registry.first_missing(&catalog).map(|name| (name, 0.0));
-        let unfinished = registry
-            .all
-            .iter()
-            .filter_map(|index| Some((index.schema.name.as_str(), index.build_fraction(slots, is_paused)?)));
-        let Some((name, fraction)) = unfinished.chain(uncreated).min_by(|a, b| a.1.total_cmp(&b.1)) else {
+        let uncreated = registry.first_missing(&catalog).map(|name| (false, 0.0, name));
+        let unfinished = registry.all.iter().filter_map(|index| {
+            Some((index.is_deferred(), index.build_fraction(slots, is_paused)?, index.schema.name.as_str()))
+        });
+        // A deferred index would show no progress while the others are built.
+        let least_advanced =
+            unfinished.chain(uncreated).min_by(|a, b| a.0.cmp(&b.0).then(a.1.total_cmp(&b.1)));
+        let Some((_, fraction, name)) = least_advanced else {
             self.rebuilds.finished.fetch_max(rebuild, SeqCst);
             return None;
         };
@@ -51,7 +57,8 @@ impl Indexes {
 
     /// Returns the name of the largest index whose build waits for room within `maxmemory`.
     pub fn paused_build(&self) -> Option<String> {
-        self.builder.lock().paused.clone()
+        let (name, since) = self.builder.lock().paused.clone()?;
+        (self.clock.boot().since(since) >= PAUSED_AFTER).then_some(name)
     }
 }
 
@@ -59,7 +66,7 @@ impl LiveIndex {
     /// Returns how far the build is, or `None` if there is nothing to wait for. With a graph, reading the keys counts
     /// as the first half, and linking their vectors as the second.
     fn build_fraction(&self, slots: &SlotSet, is_paused: bool) -> Option<f64> {
-        let linked = self.link_queue.first_linking_fraction();
+        let linked = self.link_queue.build_fraction();
         if self.progress.lock().is_complete() {
             return linked.map(|linked| f64::midpoint(1.0, linked));
         }

@@ -175,7 +175,7 @@ impl Indexes {
         self.replace_registry(None, Some(index));
     }
 
-    /// If the database was `replaced`, no index is kept.
+    /// If the database was `replaced`, no index is kept. Nor is the one that is `deferred`.
     fn replace_registry(&self, replaced: Option<Contents>, deferred: Option<&Arc<LiveIndex>>) {
         let _replacing = self.replacing.lock();
         let (old, catalog) = (self.registry.load_full(), self.catalog());
@@ -189,7 +189,7 @@ impl Indexes {
             let index = match old.unchanged(row) {
                 Some(index) if deferred.is_some_and(|deferred| Arc::ptr_eq(deferred, index)) => {
                     let empty = create(Arc::clone(&index.schema));
-                    empty.progress.lock().is_deferred = true;
+                    empty.set_deferred(true);
                     Ok(empty)
                 }
                 Some(index) if replaced.is_none() => Ok(Arc::clone(index)),

@@ -28,6 +28,8 @@ pub(crate) const MARGIN: Duration = Duration::from_secs(3);
 /// The meta group counts as unreachable, and unable to plan a failover, after this long without a heartbeat
 /// response.
 const META_UNREACHABLE_AFTER: Duration = Duration::from_millis(MAINTENANCE_UNREACHABLE_AFTER_MS);
+/// A node that was told to wait for a replica outlasts this much silence of the meta group. Its leader may be stopping too.
+const ELECTION_WAIT_MAX: Duration = Duration::from_secs(10);
 /// After a handover, clients are assumed to have found the new primary once this node has received no command
 /// for this long.
 const QUIET_PERIOD: Duration = Duration::from_millis(200);
@@ -40,8 +42,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The longest wait for the handover at shutdown, even if `hold-limit` is higher or a full sync, a lag or a
 /// long command delays it.
 const WAIT_MAX: Duration = Duration::from_secs(60);
-/// After this long, the shard is handed to any replica that can get all the keys, even if that pauses clients in vain or
-/// leaves searches without an index. The rest of `WAIT_MAX` is for those attempts.
+/// After this long, the shard is handed to any replica that can get all the keys, even if the attempt may time out or
+/// leave searches without an index. The rest of `WAIT_MAX` is for those attempts.
 const READY_REPLICA_WAIT_MAX: Duration = Duration::from_secs(45);
 /// The server stops after this long even if `hand_over_on_shutdown` has not returned.
 pub(crate) const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(65);
@@ -148,7 +150,7 @@ fn obstacle(
 ) -> Option<&'static str> {
     let busy = incarnation.core.busy.longest(now).is_some_and(|(_, lasting)| lasting > busy_max(hold_limit));
     let is_preparing = incarnation.report.is_successor_preparing.load(Ordering::SeqCst)
-        && now.since(incarnation.last_leader_reply()) <= META_UNREACHABLE_AFTER;
+        && now.since(incarnation.last_leader_reply()) <= ELECTION_WAIT_MAX;
     match successor {
         Successor::InFullSync => Some("the only replica is in a full sync"),
         Successor::Missing | Successor::Available if busy => Some("a long command is running"),

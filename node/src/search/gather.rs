@@ -16,7 +16,6 @@ use capstan_proto::topology::Topology;
 use capstan_search::{Request, Statistics, limits};
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 use tokio::task::JoinSet;
 
@@ -97,7 +96,7 @@ impl Search {
         let view = self.engine.view();
         if caller.reads_replica
             && view.has_complete_copy()
-            && !self.engine.is_rewinding.load(SeqCst)
+            && self.engine.readers.completed_rewinds().is_some()
             && view.shard().is_some_and(|shard| shard.primary != view.me())
         {
             return Ok(vec![(None, slots.clone(), Role::Replica)]);

@@ -63,6 +63,7 @@ impl Search {
         if under_lease && !engine.serving.covers(now) {
             return Err(no_lease());
         }
+        let rewinds = engine.readers.completed_rewinds();
         let answer = if matches!(query.plan, Plan::Delete) {
             let answer = self.delete(&query.schema, part, deadline, pace)?;
             // The keys may have been deleted by an earlier question whose answer was lost.
@@ -71,6 +72,9 @@ impl Search {
         } else {
             engine.indexes.answer(query, part, engine.wall_time(), pace)?
         };
+        if rewinds.is_none() || rewinds != engine.readers.completed_rewinds() {
+            return Err(Failure::Unavailable("a replica was being rewound".into()));
+        }
         if let Role::Source { target } = part.role {
             // The asking node must look for the other keys on the right shard.
             let view = engine.view();

@@ -383,6 +383,7 @@ pub(crate) fn nothing_new(incarnation: Incarnation, received: BootInstant) -> La
         handover_can_wait: false,
         is_far_behind: false,
         is_building_indexes: false,
+        has_paused_index: false,
         first_served: None,
         client_pause: None,
         stopped_serving: Vec::new(),

@@ -126,6 +126,7 @@ impl Process {
             handover_can_wait: false,
             is_far_behind: false,
             is_building_indexes: false,
+            has_paused_index: false,
             first_served: None,
             client_pause: None,
             stopped_serving: self.stopped_for.map(|id| (id, 0)).into_iter().collect(),

@@ -94,7 +94,7 @@ kinds! {
         NoCopy = "no-copy", Error, "A replica has not finished its sync, and cannot be promoted yet.";
         Behind = "behind", Error, "A replica has not caught up with its primary yet.";
         Disconnected = "disconnected", Error,
-            "A replica has lost the link to its primary, and misses writes.";
+            "A replica has lost the link to its primary.";
         NotInSync = "not-in-sync", Error, "A replica of a strict shard is outside the in-sync set.";
         LaggingReplica = "lagging-replica", LiveWarning, "A replica lags seconds behind its primary.";
     }

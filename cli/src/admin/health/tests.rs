@@ -169,7 +169,10 @@ fn with_replica_in(state: CopyState) -> View {
     match state {
         CopyState::Loading => report.disk.get_or_insert_default().loading = true,
         CopyState::Syncing => report.synced_with = None,
-        CopyState::Disconnected => node(&mut view, REPLICA).holding.missed_writes = true,
+        CopyState::Disconnected => {
+            report.health.link_down_ms = 100;
+            node(&mut view, REPLICA).holding.missed_writes = true;
+        }
         CopyState::CatchingUp => report.health.far_behind = true,
         CopyState::WritingCheckpoint => report.disk.get_or_insert_default().basing = true,
         CopyState::LinkDown => report.health.link_down_ms = 100,

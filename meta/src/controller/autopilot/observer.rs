@@ -149,22 +149,13 @@ fn node_facts(state: &State, leader: &LeaderState, row: &NodeRow, now: BootInsta
     let health = leader.reports.get(&row.id).and_then(|report| report.last.health.as_ref());
     // A node is placed by the zone in its row, so wait until that is the one which it announces.
     let has_key_count = !is_replica && !disk.loading && heartbeat.addresses == row.addresses;
-    let progress = match copy {
-        CopyState::Syncing | CopyState::CatchingUp | CopyState::Disconnected => {
-            heartbeat.position.map(|position| position.batch.0)
-        }
-        CopyState::BuildingIndexes => {
-            health.and_then(|health| health.index_build.as_ref()).map(|build| build.done_millionths.into())
-        }
-        CopyState::Loading
-        | CopyState::WritingCheckpoint
-        | CopyState::LinkDown
-        | CopyState::NotPromotable
-        | CopyState::Ready => None,
-    };
     NodeFacts {
         is_ready,
-        progress,
+        copy: Some(copy),
+        batch: heartbeat.position.unwrap_or_default().batch.0,
+        index_millionths: health
+            .and_then(|health| health.index_build.as_ref())
+            .map_or(0, |build| build.done_millionths),
         is_unreliable: heartbeat.wants_handover || disk.was_outrun,
         keys: has_key_count.then(|| own_keys(state, leader, row).ok()).flatten(),
         memory_bytes: health.map_or(0, |health| health.memory_bytes),

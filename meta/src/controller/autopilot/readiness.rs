@@ -5,6 +5,7 @@
 //! grows, advances in the log, or builds more of its indexes.
 
 use crate::planner::autopilot::{Facts, NodeFacts};
+use capstan_proto::copy_state::CopyState;
 use capstan_proto::env::BootInstant;
 use capstan_proto::ids::{Incarnation, NodeId, ShardId};
 use capstan_proto::topology::Topology;
@@ -22,10 +23,39 @@ struct Effort {
     shard: ShardId,
     /// The incarnation that began the effort.
     incarnation: Incarnation,
-    /// When the effort began or last made progress, and the node's figures at that time.
+    /// When the effort began or last made progress, and the node's memory use at that time.
     since: BootInstant,
     memory_bytes: u64,
-    progress: Option<u64>,
+    advance: Advance,
+}
+
+/// How far a replica has got in the log and with its indexes.
+#[derive(Debug, Clone, Copy, Default)]
+struct Advance {
+    best_batch: u64,
+    /// The end of the primary's log when the replica set out for it, and the distance then. Batches beyond it count only
+    /// once the distance has shrunk, or a replica that is too slow for its primary would advance for ever.
+    goal: Option<(u64, u64)>,
+    /// The first incarnation that built indexes, and its last figure. A node may crash in every build.
+    build: Option<(Incarnation, u32)>,
+}
+
+impl Advance {
+    /// Records an observation, and returns whether it shows progress.
+    fn record(&mut self, incarnation: Incarnation, replica: &NodeFacts, primary: &NodeFacts) -> bool {
+        if replica.copy == Some(CopyState::BuildingIndexes) {
+            let (builder, done) = self.build.get_or_insert((incarnation, 0));
+            return *builder == incarnation && std::mem::replace(done, replica.index_millionths) < *done;
+        }
+        if replica.copy.is_none_or(CopyState::is_in_sync) || replica.batch <= self.best_batch {
+            return false;
+        }
+        self.best_batch = replica.batch;
+        let distance = primary.batch.saturating_sub(replica.batch);
+        self.goal.take_if(|(_, earlier)| distance < *earlier - *earlier / PROGRESS_DIVISOR);
+        let (goal_batch, _) = *self.goal.get_or_insert((primary.batch, distance));
+        replica.batch <= goal_batch
+    }
 }
 
 #[derive(Debug, Default)]
@@ -51,15 +81,14 @@ impl Readiness {
                 && primary.is_none_or(|primary| primary.is_ready);
             let effort = shard.filter(|_| is_trying).and_then(|shard| {
                 let (incarnation, memory_bytes) = (row.incarnation, node.memory_bytes);
-                let fresh = Effort {
-                    shard: shard.id,
-                    incarnation,
-                    since: now,
-                    memory_bytes,
-                    progress: node.progress,
-                };
-                match earlier.get(&row.id).filter(|effort| effort.shard == shard.id) {
-                    Some(effort) if !has_progressed(effort, &fresh, primary.as_ref()) => Some(*effort),
+                let effort = earlier.get(&row.id).filter(|effort| effort.shard == shard.id);
+                let mut advance = effort.map(|effort| effort.advance).unwrap_or_default();
+                let has_advanced = primary.is_some_and(|primary| advance.record(incarnation, node, &primary));
+                let fresh = Effort { shard: shard.id, incarnation, since: now, memory_bytes, advance };
+                match effort {
+                    Some(effort) if !has_advanced && !has_grown(effort, &fresh, primary.as_ref()) => {
+                        Some(Effort { advance, ..*effort })
+                    }
                     Some(_) => Some(fresh),
                     None => node.down_for.is_none().then_some(fresh),
                 }
@@ -81,12 +110,10 @@ impl Readiness {
     }
 }
 
-fn has_progressed(before: &Effort, now: &Effort, primary: Option<&NodeFacts>) -> bool {
+fn has_grown(before: &Effort, now: &Effort, primary: Option<&NodeFacts>) -> bool {
     let grown_bytes = now.memory_bytes.saturating_sub(before.memory_bytes);
-    let has_advanced = now.progress.is_some() && now.progress != before.progress;
     now.incarnation == before.incarnation
-        && primary
-            .is_some_and(|primary| has_advanced || grown_bytes > primary.memory_bytes / PROGRESS_DIVISOR)
+        && primary.is_some_and(|primary| grown_bytes > primary.memory_bytes / PROGRESS_DIVISOR)
 }
 
 #[cfg(test)]
@@ -135,14 +162,28 @@ mod tests {
     }
 
     #[test]
-    fn replica_that_advances_without_growing_is_not_stuck() {
-        let advancing_until = |last_second: u64| {
-            stuck_after(|second, _, replica| {
-                replica.progress = Some(second.min(last_second));
+    fn replica_that_advances_in_the_log_is_stuck_only_if_it_gets_no_closer() {
+        let at_speed = |batches_per_second: u64| {
+            stuck_after(|second, primary, replica| {
+                primary.batch = 10_000 + 10 * second;
+                (replica.copy, replica.batch) =
+                    (Some(CopyState::CatchingUp), 1 + batches_per_second * second);
                 1
             })
         };
-        assert_eq!([advancing_until(3600), advancing_until(1000)], [None, Some(1600)]);
+        assert_eq!([12, 10, 0].map(at_speed), [None, Some(1590), Some(600)]);
+    }
+
+    #[test]
+    fn index_build_is_progress_unless_the_replica_keeps_crashing() {
+        let with_lifetime = |seconds: u64| {
+            stuck_after(|second, _, replica| {
+                (replica.copy, replica.index_millionths) =
+                    (Some(CopyState::BuildingIndexes), (second % seconds) as u32);
+                second / seconds
+            })
+        };
+        assert_eq!([3600, 100].map(with_lifetime), [None, Some(690)]);
     }
 
     #[test]

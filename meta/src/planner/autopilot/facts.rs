@@ -1,6 +1,7 @@
 //! What the meta leader knows beyond the cluster state, as the input of autopilot's planner.
 
 use crate::planner::memory::fits;
+use capstan_proto::copy_state::CopyState;
 use capstan_proto::ids::{NodeId, ShardId};
 use capstan_proto::topology::Location;
 use std::collections::{BTreeMap, BTreeSet};
@@ -50,8 +51,12 @@ pub struct NodeFacts {
     pub down_for: Option<Duration>,
     /// For a primary, whether it holds a grant. For a replica, whether it is in sync and could take over.
     pub is_ready: bool,
-    /// A number that changes while a replica gets closer to being ready: its position, or how far its indexes are.
-    pub progress: Option<u64>,
+    /// The state of its copy, while it runs.
+    pub copy: Option<CopyState>,
+    /// The newest batch of its log.
+    pub batch: u64,
+    /// How far the index is that it is building.
+    pub index_millionths: u32,
     /// How long a member of a shard has been trying in vain to get ready, across its restarts.
     pub unready_for: Duration,
     /// Whether the node has restarted within `unready_for`.

@@ -6,6 +6,7 @@ use super::{Facts, NodeFacts, Obstacle, Plan, Step, Task};
 use crate::planner::memory::fits;
 use crate::state::{Action, holders, replicas};
 use capstan_proto::autopilot::Autopilot;
+use capstan_proto::copy_state::CopyState;
 use capstan_proto::ids::{NodeId, ShardId};
 use capstan_proto::level::Level;
 use capstan_proto::settings::{UNFINISHED_CREATE, UNFINISHED_RESTORE};
@@ -22,7 +23,9 @@ const DOWN_PERCENT_MAX: usize = 40;
 static JUST_DOWN: NodeFacts = NodeFacts {
     down_for: Some(Duration::ZERO),
     is_ready: false,
-    progress: None,
+    copy: None,
+    batch: 0,
+    index_millionths: 0,
     unready_for: Duration::ZERO,
     is_restarting: false,
     has_failed_sync: false,
@@ -167,8 +170,11 @@ impl<'a> Round<'a> {
         round.choose_ending_shards();
         round.placements = round.staying.iter().map(|shard| Placement::of(&round, shard)).collect();
         let served = topology.shards.values().filter(|shard| round.is_served(shard));
-        round.syncs =
-            served.flat_map(|shard| round.replicas(shard)).filter(|row| round.is_syncing(row)).count();
+        // After FT.CREATE all replicas build at once, which must not hold up the syncs of other shards.
+        let is_copying = |row: &&NodeRow| {
+            round.is_syncing(row) && round.facts.node(row.id).copy != Some(CopyState::BuildingIndexes)
+        };
+        round.syncs = served.flat_map(|shard| round.replicas(shard)).filter(is_copying).count();
         round
     }
 

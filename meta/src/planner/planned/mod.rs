@@ -80,8 +80,8 @@ fn begin(view: &View<'_>, shard: &ShardRow) -> Option<Decision> {
     let is_urgent = view
         .current_heartbeat(shard.primary)
         .is_some_and(|last| last.has_failed_disk() || last.wants_handover && !last.handover_can_wait);
-    let last_resort = || candidates::best_at(view, shard, Urgency::KeysFirst).filter(|_| is_urgent);
-    let candidate = quicker.or_else(|| candidates::best(view, shard)).or_else(last_resort)?;
+    let urgency = if is_urgent { Urgency::KeysFirst } else { Urgency::CanWait };
+    let candidate = quicker.or_else(|| candidates::best_at(view, shard, urgency))?;
     let operation = Operation::BeginPlanned {
         shard: shard.id,
         candidate,

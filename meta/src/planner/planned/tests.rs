@@ -187,3 +187,13 @@ fn indexes_decide_only_between_equal_copies_after_a_crash() {
     };
     assert_eq!([chosen(7), chosen(8)], [Some(OTHER), Some(REPLICA)]);
 }
+
+#[test]
+fn replica_whose_index_has_no_room_is_the_last_choice() {
+    let mut scene = Scene::new(&[REPLICA, OTHER]);
+    let best = |scene: &Scene| candidates::best(&scene.view(), &scene.topology.shards[&SHARD]);
+    scene.heartbeat(REPLICA).has_paused_index = true;
+    assert_eq!(best(&scene), Some(REPLICA));
+    scene.heartbeat(OTHER);
+    assert_eq!(best(&scene), Some(OTHER));
+}

@@ -47,7 +47,6 @@ use parking_lot::Mutex;
 use release::ReleaseQueue;
 use slot_handoff::SlotHandoff;
 use stats::Stats;
-use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 use stopping::Stopping;
 
@@ -69,8 +68,6 @@ pub struct Engine {
     /// The loaded function libraries.
     pub libraries: LibraryStore,
     pub indexes: Arc<Indexes>,
-    /// Set while this replica applies a large rewind. Its keys may then have values that no primary ever had.
-    pub is_rewinding: AtomicBool,
     /// The script cache for EVALSHA.
     pub scripts: ScriptCache,
     /// The replication log: changes to the data, as numbered batches.
@@ -193,7 +190,6 @@ impl Engine {
             peer_port: OnceLock::new(),
             local: Default::default(),
             runtime: OnceLock::new(),
-            is_rewinding: AtomicBool::new(false),
             log_shard: Mutex::default(),
             env,
         })

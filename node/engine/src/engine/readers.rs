@@ -38,6 +38,8 @@ pub struct Readers {
     /// When the current period ends, on the boot clock.
     period_end: AtomicU64,
     batch_ended: Notify,
+    /// Incremented when a large rewind begins, and when it ends.
+    rewind_steps: AtomicU64,
 }
 
 /// Permits applying one batch lane by lane. Readers wait until it is dropped.
@@ -88,6 +90,27 @@ impl Readers {
         let has_no_readers = self.state.load(SeqCst) == 0;
         (has_no_readers && self.state.compare_exchange(0, LANE_BY_LANE, SeqCst, SeqCst).is_ok())
             .then(|| LaneByLane(self))
+    }
+
+    /// Runs a large `rewind`, during which keys may have values that no primary ever had. [`Self::admit`] treats it as
+    /// one batch that is applied lane by lane. Blocking, and only for the task that applies batches.
+    pub(crate) fn exclude_during<T>(&self, lanes: &Lanes, rewind: impl FnOnce() -> T) -> T {
+        let all = lanes.lock_all();
+        self.rewind_steps.fetch_add(1, SeqCst);
+        self.state.store(LANE_BY_LANE, SeqCst);
+        let _permit = LaneByLane(self);
+        drop(all);
+        let result = rewind();
+        self.rewind_steps.fetch_add(1, SeqCst);
+        result
+    }
+
+    /// Returns the number of large rewinds so far, or `None` during one. A reader that holds no lane compares it before
+    /// and after its work.
+    #[inline]
+    pub fn completed_rewinds(&self) -> Option<u64> {
+        let steps = self.rewind_steps.load(SeqCst);
+        steps.is_multiple_of(2).then_some(steps / 2)
     }
 
     fn begin_period(&self, lanes: &Lanes) {

@@ -28,7 +28,7 @@ use std::time::Duration;
 const IN_SYNC_LAG_MAX: Duration = Duration::from_secs(2);
 /// A replica that was in sync is far behind once batches have been arriving too late for this long. One late batch proves
 /// nothing, because the measured lag also grows while the primary has no lease.
-const LAGGING_FOR_MIN: Duration = Duration::from_secs(2);
+const FAR_BEHIND_AFTER: Duration = Duration::from_secs(2);
 
 /// The phase of the link.
 enum State {
@@ -223,8 +223,8 @@ impl<'a> Intake<'a> {
         }
         let core = Arc::clone(self.core);
         let _applying = self.core.disk.between_batches().await;
-        let swapped = Offload::of(&self.core.engine.env).run(move || rewinding.apply(&core.engine)).await;
-        let level = swapped.ok_or(LinkError::Stopping)?.map_err(|error| self.invalidate_position(error))?;
+        let applied = Offload::of(&self.core.engine.env).run(move || rewinding.apply(&core.engine)).await;
+        let level = applied.ok_or(LinkError::Stopping)?.map_err(|error| self.invalidate_position(error))?;
         (self.state, self.checkpoint_pause) = (State::Following { synced_at: Some(level) }, None);
         self.report_applied();
         Ok(())
@@ -253,7 +253,7 @@ impl<'a> Intake<'a> {
                 if self.has_caught_up() && self.is_lagging() {
                     let now = self.core.engine.now();
                     let lagging_for = now.since(*self.lagging_since.get_or_insert(now));
-                    self.core.is_far_behind.store(lagging_for >= LAGGING_FOR_MIN, Relaxed);
+                    self.core.is_far_behind.store(lagging_for >= FAR_BEHIND_AFTER, Relaxed);
                 }
                 Ok(())
             }
@@ -337,6 +337,7 @@ impl<'a> Intake<'a> {
             let Target { shard, epoch, .. } = self.target;
             tracing::info!(position = %self.core.engine.log.last(), %epoch, "this replica is in sync");
             self.core.is_far_behind.store(false, Relaxed);
+            self.core.engine.indexes.await_pending_vectors();
             self.core.with_link(|link| link.has_caught_up = true);
             self.core.engine.report.set_synced_with(Some(SyncedWith { shard, epoch }));
         }

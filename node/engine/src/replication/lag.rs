@@ -131,7 +131,7 @@ impl Replication {
     #[must_use]
     pub fn is_too_stale(&self, now: BootInstant) -> bool {
         let bound = self.engine.config.size(Key::ReplicaMaxLag);
-        self.engine.is_rewinding.load(SeqCst)
+        self.engine.readers.completed_rewinds().is_none()
             || bound != 0 && self.lag(now).is_none_or(|lag| lag > Duration::from_millis(bound))
     }
 

@@ -7,7 +7,7 @@ use capstan_proto::rpc::v1;
 use capstan_proto::slot::SlotRange;
 
 impl Replication {
-    /// Returns the least advanced index that this member is building for its shard's slots.
+    /// Returns the least advanced index that this member is building for its shard's slots. Finding none ends a rebuild.
     #[must_use]
     pub fn unfinished_index(&self) -> Option<v1::IndexBuild> {
         let view = self.engine.view();

@@ -5,7 +5,7 @@
 //! touched key is *wrong* until the marker of its piece arrives, because the piece has its complete value.
 //! Renaming a wrong key meanwhile makes the destination wrong. Nothing is applied until no wrong key is left.
 //! A small rewind is then applied with all lanes locked. A larger one would block every command for too long, so it locks
-//! one lane at a time, and the replica refuses reads meanwhile.
+//! one lane at a time, while reads of keys are refused, and other reads wait.
 //!
 //! A rewind is attempted once. If it fails, the old data stays and the next link asks for a full sync.
 
@@ -20,13 +20,14 @@ use bytes::Bytes;
 use capstan_proto::ids::Position;
 use capstan_proto::rules::Rule;
 use std::collections::BTreeSet;
-use std::sync::atomic::Ordering::SeqCst;
 
 /// A rewind may buffer this many bytes of pieces and frames, or as many as the node's data takes. The shadow of a
 /// full sync would need that memory too.
 const SHORT_REWIND_BYTES: usize = 128 << 20;
 /// The largest rewind that is applied with all lanes locked, which takes some milliseconds.
 const ATOMIC_REWIND_BYTES_MAX: usize = 256 << 10;
+/// A larger rewind releases its lane after this many effects.
+const EFFECTS_PER_LOCK_MAX: usize = 1024;
 
 /// A rewind in progress.
 pub(crate) struct Rewinding {
@@ -158,16 +159,20 @@ impl Rewinding {
     /// the primary's epoch. The caller holds `between_batches`, so that no copy includes a part of it. Blocking.
     pub(super) fn apply(self, engine: &Engine) -> Result<Position, LinkError> {
         let (lanes, log) = (&engine.lanes, &engine.log);
-        let mut all = lanes.lock_all();
         if self.bytes <= ATOMIC_REWIND_BYTES_MAX {
+            let mut all = lanes.lock_all();
             return self.apply_with(log, |effect| all[lanes.of(effect.slot)].apply(&effect));
         }
-        // Readers check the flag under their lane's lock.
-        engine.is_rewinding.store(true, SeqCst);
-        drop(all);
-        let level = self.apply_with(log, |effect| lanes.lock(lanes.of(effect.slot)).apply(&effect));
-        engine.is_rewinding.store(false, SeqCst);
-        level
+        let (mut held, mut held_number, mut applied) = (None, 0, 0);
+        let apply = move |effect: Effect<'_>| {
+            let number = lanes.of(effect.slot);
+            if number != held_number || applied == EFFECTS_PER_LOCK_MAX {
+                (held, held_number, applied) = (None, number, 0);
+            }
+            held.get_or_insert_with(|| lanes.lock_long(number)).apply(&effect);
+            applied += 1;
+        };
+        engine.readers.exclude_during(lanes, || self.apply_with(log, apply))
     }
 
     fn apply_with(self, log: &Log, mut apply: impl FnMut(Effect<'_>)) -> Result<Position, LinkError> {
@@ -180,6 +185,8 @@ impl Rewinding {
                 }
             }
         }
+        // This releases the last lane of a large rewind.
+        drop(apply);
         log.start_over(self.fork.at, log.epochs());
         self.frames.iter().try_for_each(|frame| log.append_received(frame)).map_err(LinkError::NotNext)?;
         if self.bytes > SHORT_REWIND_BYTES {

@@ -23,7 +23,7 @@ const WAIT_MAX: Duration = Duration::from_secs(1);
 /// The primary refuses this incarnation until it has seen the registration, so it is asked several times.
 const ATTEMPTS_MAX: usize = 10;
 /// How often a sync whose link has broken begins again. If the primary cannot be reached, the node loads its files at once.
-const BROKEN_SYNCS_MAX: usize = 2;
+const SYNC_RETRIES_MAX: usize = 2;
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// Returns a copy from the primary, or `None` if the node should load its files. `registered` yields this
@@ -60,7 +60,7 @@ async fn copy_from_primary(
     let (address, starts) =
         (receiver::address_in(topology, primary)?, vec![(position.epoch.0, position.batch.0)]);
     let hello = Hello { group, shard, node, incarnation, epoch, position: Some(position), starts };
-    let mut broken_syncs = 0;
+    let mut retries = 0;
     for _ in 0..ATTEMPTS_MAX {
         let stream =
             tokio::time::timeout(WAIT_MAX, receiver::connect(core, &address, hello.clone())).await.ok()?;
@@ -83,9 +83,9 @@ async fn copy_from_primary(
                 tracing::info!(reason, "loading the stored copy");
                 break;
             }
-            Err(error) if broken_syncs < BROKEN_SYNCS_MAX && !matches!(error, LinkError::Stopping) => {
+            Err(error) if retries < SYNC_RETRIES_MAX && !matches!(error, LinkError::Stopping) => {
                 tracing::warn!(%error, "the sync with the primary has failed: trying again");
-                broken_syncs += 1;
+                retries += 1;
                 core.disk.begin_loading(bytes);
                 tokio::time::sleep(RETRY_DELAY).await;
             }

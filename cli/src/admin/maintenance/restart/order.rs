@@ -225,7 +225,7 @@ mod tests {
         assert!(matches!(next(&view, &fresh, ELAPSED), Ok(RestartStep::Wait(_))));
         node(&mut view, REPLICA).whole = true;
         node(&mut view, REPLICA).holding.missed_writes = true;
-        let waits = RestartStep::Wait("shard 1: 127.0.0.1:7002 is not promotable".to_owned());
+        let waits = RestartStep::Wait("shard 1: 127.0.0.1:7002 is catching up".to_owned());
         assert_eq!(next(&view, &fresh, ELAPSED), Ok(waits));
         node(&mut view, REPLICA).holding.missed_writes = false;
         assert_eq!(next(&view, &fresh, ELAPSED), Ok(RestartStep::HandOver(SHARD)));

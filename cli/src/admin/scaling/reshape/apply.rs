@@ -15,6 +15,7 @@ use crate::admin::view::View;
 use crate::admin::{admission, change, stale};
 use crate::args::scaling::{ApplyArgs, Format};
 use crate::output::{self, Ended};
+use capstan_proto::copy_state::CopyState;
 use capstan_proto::ids::{NodeId, ShardId};
 use capstan_proto::layout::json;
 use capstan_proto::slot::Slot;
@@ -165,7 +166,10 @@ impl LayoutPlanner<'_, '_> {
                 // removed.
                 let begun = from == Some(shard)
                     && is_running(view, node)
-                    && view.topology.nodes.get(&node).is_some_and(|row| row.shard == from && !row.whole);
+                    && view.topology.nodes.get(&node).is_some_and(|row| {
+                        row.shard == from
+                            && (!row.whole || view.copy_state(row) == CopyState::BuildingIndexes)
+                    });
                 if from != Some(shard) && can_move(from, shard) || begun && !self.plan.steps.contains(&step) {
                     admission::must_have_copy(view, shard)?;
                     self.place(node, shard)?;

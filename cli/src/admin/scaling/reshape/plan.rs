@@ -135,8 +135,11 @@ impl<'v> Plan<'v> {
             .iter()
             .filter(|node| is_running(view, **node) && !view.topology.drained.contains(node));
         let rows = able.filter_map(|node| view.topology.nodes.get(node));
-        let Some(successor) = rows.min_by_key(|row| row.shard != Some(shard.id) || !view.is_synced(row))
-        else {
+        let Some(successor) = rows.min_by_key(|row| {
+            std::cmp::Reverse(
+                Some(view.copy_state(row)).filter(|state| row.shard == Some(shard.id) && state.is_in_sync()),
+            )
+        }) else {
             let successors: Vec<String> = candidates.iter().map(|node| view.address(*node)).collect();
             let (number, successors) = (shard.number, successors.join(" "));
             return Err(format!(

@@ -58,7 +58,7 @@ pub(super) fn plan<'v>(view: &'v View, nodes: &BTreeSet<NodeId>) -> Result<Plan<
         }
         // Remove replicas without a complete copy first. Otherwise the removal of a complete replica would
         // wait for them to sync.
-        go.sort_by_key(|node| view.topology.nodes.get(node).is_some_and(|row| row.whole));
+        go.sort_by_key(|node| view.topology.nodes.get(node).map(|row| view.copy_state(row)));
         go.into_iter().for_each(|node| plan.push(Step::Leave { node }));
         if stay.into_iter().filter(|node| is_running(view, *node)).count() < 2 {
             let note = "has no replica afterwards: its data is lost if its node fails";

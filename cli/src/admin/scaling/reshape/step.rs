@@ -8,6 +8,7 @@ use crate::admin::migration::MigrationProgress;
 use crate::admin::view::View;
 use crate::admin::{health, in_sync};
 use capstan_meta::planner::disks;
+use capstan_proto::copy_state::CopyState;
 use capstan_proto::ids::{AttemptId, NodeId, ShardId};
 use capstan_proto::in_sync::WriteSafety;
 use capstan_proto::migration::{Mark, Migration, MigrationId, MigrationKind};
@@ -222,7 +223,13 @@ fn until_removable(view: &View, node: &NodeRow) -> Option<Next> {
 }
 
 fn until_ready(view: &View, node: &NodeRow) -> Option<Next> {
-    Some(Next::Await(format!("{} is {}", view.address(node.id), view.unready(node)?)))
+    let state = view.unready(node)?;
+    // A change of this text counts as progress.
+    let build = view.reports.get(&node.id).and_then(|report| report.health.index_build.as_ref());
+    let done = build
+        .filter(|_| view.copy_state(node) == CopyState::BuildingIndexes)
+        .map(|build| format!(" ({}% done)", build.done_millionths / 10_000));
+    Some(Next::Await(format!("{} is {state}{}", view.address(node.id), done.unwrap_or_default())))
 }
 
 fn until_in_sync(view: &View, node: &NodeRow) -> Option<Next> {
@@ -249,7 +256,9 @@ fn promote(view: &View, node: &NodeRow, shard: &ShardRow) -> Next {
         return Next::Await(format!("shard {} is failing over", shard.number));
     }
     let failover = v1::FailoverVerb { shard: wire(shard.id.0), candidate: Some(wire(node.id.0)), kind: 0 };
-    until_served(view, shard).or(until_in_sync(view, node)).unwrap_or(Next::Propose(Verb::Failover(failover)))
+    let until_eligible =
+        until_ready(view, node).filter(|_| view.copy_state(node) != CopyState::NotPromotable);
+    until_served(view, shard).or(until_eligible).unwrap_or(Next::Propose(Verb::Failover(failover)))
 }
 
 fn promote_empty(view: &View, node: &NodeRow, shard: &ShardRow) -> Result<Next, String> {

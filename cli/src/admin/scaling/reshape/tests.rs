@@ -221,7 +221,7 @@ fn only_synced_replica_stays_while_another_is_syncing() {
     view.reports.entry(id(5)).or_default().synced_with = Some((shard(1), ShardEpoch(1)));
     assert!(matches!(leave.next(&view), Ok(Next::Propose(_))));
     node(&mut view, id(5)).holding.missed_writes = true;
-    assert_eq!(leave.next(&view), Ok(Next::Await("h:5 is not promotable".to_owned())));
+    assert_eq!(leave.next(&view), Ok(Next::Await("h:5 is catching up".to_owned())));
     node(&mut view, id(2)).holding.missed_writes = true;
     assert!(matches!(leave.next(&view), Ok(Next::Propose(_))), "it could not take over either");
 }

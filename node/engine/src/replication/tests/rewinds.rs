@@ -84,7 +84,7 @@ async fn large_rewind_leaves_the_lanes_free_and_refuses_reads() {
         let read_until_refused = move || {
             while core.engine.report.snapshot().synced_with.is_none() {
                 let _lane = core.engine.lanes.lock(0);
-                if core.is_too_stale(core.engine.now()) {
+                if core.is_too_stale(core.engine.now()) && core.engine.readers.admit().is_err() {
                     return true;
                 }
             }
