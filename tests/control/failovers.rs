@@ -8,6 +8,7 @@ use super::leases::long_lease;
 use capstan_node::core::NodeCore;
 use capstan_node::engine::run_batcher;
 use capstan_node::view::report::{HandedOver, SyncedWith};
+use capstan_proto::env::BootInstant;
 use capstan_proto::ids::{BatchNumber, NodeId, Position, ShardEpoch, ShardId};
 use capstan_proto::rpc::v1;
 use capstan_proto::rpc::v1::verb::Verb;
@@ -42,6 +43,8 @@ impl Pair {
         let join = v1::JoinVerb { node: node.0.to_vec().into(), shard, new_shard: Vec::new().into() };
         metas.propose(Verb::Join(join)).await;
         until("the primary serves", || serves(&primary)).await;
+        // No real link ever comes up. With an outage that has not begun yet, heartbeats report a working one.
+        replica.core.replication.with_link(|link| link.down_since = Some(BootInstant(u64::MAX)));
         replica.core.engine.log.start_over(at(1, 41), Vec::new());
         replica.core.engine.report.set_synced_with(Some(SyncedWith { shard: SHARD, epoch: ShardEpoch(1) }));
         until("the copy is known to be whole", || {
