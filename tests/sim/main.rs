@@ -165,7 +165,7 @@ fn a_new_meta_leader_that_does_not_wait_is_found_and_replays_from_its_seed() {
         );
         begins_so && !setup.has_witnesses && setup.lease_ms >= Some(3_000)
     };
-    let seeds = std::iter::once(2951).chain((1..).filter(could_show_it).take(BUDGET as usize));
+    let seeds = std::iter::once(61).chain((1..).filter(could_show_it).take(BUDGET as usize));
     FAILOVERS.finds(Rule::NewLeaderWaits, seeds, &["I4"]);
 }
 
@@ -185,7 +185,7 @@ fn a_reply_that_leaves_after_its_lease_is_found_and_replays_from_its_seed() {
 #[test]
 #[ignore = "slow"]
 fn a_copy_whose_marker_comes_too_late_is_found_and_replays_from_its_seed() {
-    is_found_and_replays(Rule::MarkerBeginsCopy, 26, &["lost", "I6"]);
+    is_found_and_replays(Rule::MarkerBeginsCopy, 13, &["lost", "I6"]);
 }
 
 /// Unless it is `biased`, tokio's `select!` uses randomness that the seed does not control.
