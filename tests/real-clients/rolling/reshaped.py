@@ -17,14 +17,13 @@ import time
 import servers
 from by_hand import ByHand
 from capstan import Trouble
+from module_data import MODULES_LEVEL
 
 MACHINES = ["127.0.0.1", "127.0.0.2", "127.0.0.3"]
 # For one verb; a rolling restart takes longest.
 STEP_LIMIT_S = 120
 # Removed nodes run on for so long, as they do until their operator gets round to them.
 REMOVED_S = 3
-# The feature level of JSON and the filters.
-MODULES_LEVEL = 9
 
 
 class Reshaped(ByHand):
