@@ -40,6 +40,27 @@ pub(crate) fn select(space: Space) -> Function {
     if space.metric == Metric::Hamming { hamming } else { by_metric[space.metric as usize] }
 }
 
+/// Returns the function for [`crate::Kernel::chord`]. The sums of integers are exact, so they need none.
+pub(crate) fn select_chord(space: Space) -> Option<Function> {
+    match space.element_type {
+        _ if space.metric != Metric::Cosine => None,
+        ElementType::Float32 | ElementType::Float64 => Some(select(Space { metric: Metric::L2, ..space })),
+        ElementType::Float16 => Some(|_, left, right| normalised_chord(ElementType::Float16, left, right)),
+        ElementType::BFloat16 => Some(|_, left, right| normalised_chord(ElementType::BFloat16, left, right)),
+        ElementType::Int8 | ElementType::UInt8 => None,
+    }
+}
+
+#[cold]
+fn normalised_chord(element_type: ElementType, left: &[u8], right: &[u8]) -> f64 {
+    let [left, right] = [left, right].map(|vector| {
+        let components = element_type.decode(vector);
+        let scale = components.iter().map(|component| component * component).sum::<f64>().sqrt().recip();
+        components.into_iter().map(move |component| component * scale)
+    });
+    left.zip(right).map(|(left, right)| (left - right) * (left - right)).sum()
+}
+
 fn hamming(level: Level, left: &[u8], right: &[u8]) -> f64 {
     dispatch!(level, _simd => {
         let mut bits = 0;

@@ -20,6 +20,9 @@ use fearless_simd::Level;
 /// Up to this length, the sums for 8-bit components fit in 32 bits.
 pub const DIMENSIONS_MAX: usize = 32_768;
 const _: () = assert!(DIMENSIONS_MAX * 255 * 255 <= i32::MAX as usize);
+/// Below this, one minus a cosine is largely rounding noise. A graph could not tell near-duplicates apart by it, and
+/// would link them only to each other.
+const PRECISE_COSINE_MIN: f64 = 4e-6;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Metric {
@@ -116,11 +119,18 @@ pub struct Kernel {
     space: Space,
     level: Level,
     function: kernels::Function,
+    /// For the cosine of floats: the squared Euclidean distance of the vectors at length 1, which is twice their distance.
+    chord: Option<kernels::Function>,
 }
 
 impl Kernel {
     pub fn new(space: Space) -> Self {
-        Self { space, level: Level::new(), function: kernels::select(space) }
+        Self {
+            space,
+            level: Level::new(),
+            function: kernels::select(space),
+            chord: kernels::select_chord(space),
+        }
     }
 
     pub const fn space(&self) -> Space {
@@ -130,7 +140,10 @@ impl Kernel {
     /// Returns the distance of two prepared vectors, which is never NaN.
     #[inline]
     pub fn distance(&self, left: &[u8], right: &[u8]) -> f64 {
-        let distance = (self.function)(self.level, left, right);
+        let mut distance = (self.function)(self.level, left, right);
+        if let Some(chord) = self.chord.filter(|_| distance < PRECISE_COSINE_MIN) {
+            distance = chord(self.level, left, right) / 2.0;
+        }
         // Products can overflow in both directions.
         if distance.is_nan() { f64::INFINITY } else { self.space.round(distance) }
     }

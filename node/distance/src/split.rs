@@ -28,7 +28,8 @@ impl SplitKernel {
         let is_suited = space.element_type == ElementType::Float32
             && space.dimensions >= DIMENSIONS_MIN
             && space.dimensions.is_multiple_of(BLOCK_LEN);
-        is_suited.then(|| Self { exact: Kernel { function, ..Kernel::new(space) }, estimate })
+        let chord = (space.metric == Metric::Cosine).then_some(kernels::select_split(Metric::L2)?.0);
+        is_suited.then(|| Self { exact: Kernel { function, chord, ..Kernel::new(space) }, estimate })
     }
 
     pub fn split(&self, prepared: &[u8]) -> Vec<u8> {

@@ -131,3 +131,15 @@ fn wrong_lengths_and_values_are_refused() {
         assert_eq!(space(kind).prepare_components(&[1.0, bad]), Err(Expected::Representable));
     }
 }
+
+#[test]
+fn cosine_distance_of_near_duplicates_is_precise() {
+    let (mut left, mut right) = ([4.0; 128], [4.0; 128]);
+    (left[0], right[0]) = (0.0, 1.0 / 1024.0);
+    let expected = right[0] * right[0] / (127.0 * 16.0) / 2.0;
+    for element_type in [Float32, Float64, Float16, BFloat16] {
+        let found = distance(element_type, Cosine, &left, &right);
+        assert!((found / expected - 1.0).abs() < 1e-3, "{element_type:?}: {found}, not {expected}");
+        assert_eq!(distance(element_type, Cosine, &right, &right), 0.0);
+    }
+}

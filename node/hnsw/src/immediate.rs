@@ -1,11 +1,18 @@
 //! Links and removes a vector at once, for a caller that does no background work. It must not use [`Graph::remove`].
+//!
+//! Only vertices that have lost links in a copy stay pending. Linking them all at once could take minutes, so the
+//! caller spreads that over its next commands.
 
-use crate::vertices::digest;
+use crate::vertices::{NO_VERTEX, digest};
 use crate::{Graph, Query, StoredLinks, VertexId};
 use capstan_node_datatype::memory::Relocator;
 
 /// The number of a removed vertex's neighbours among which each of the others chooses a new link.
 const REPLACEMENT_CANDIDATES: usize = 8;
+/// A vertex is linked again if it loses one in this many of its links.
+const LINKS_PER_LOST: usize = 3;
+/// Linking a vertex takes about as long as measuring this number of pending ones.
+const PENDING_PER_RELINKED: usize = 1024;
 
 impl Graph {
     /// Draws the top layer of a new vertex from `seed`.
@@ -30,15 +37,18 @@ impl Graph {
             .for_each(|layer| self.link_back(id, layer, &Vec::from_iter(self.neighbours(id, layer))));
     }
 
-    /// Frees the linked vertex `id`, and links its neighbours to each other. The few other vertices that link to it keep
+    /// Frees the vertex `id`, and links its neighbours to each other. The few other vertices that link to it keep
     /// a dangling link.
     pub fn remove_now(&mut self, id: VertexId) {
         let layers =
             Vec::from_iter((0..=self.top_layer(id)).map(|layer| Vec::from_iter(self.neighbours(id, layer))));
+        self.take_from_pending(id);
         self.vertices.mark_removed(id, 0);
         self.vertices.free(id);
         if self.entry() == Some(id) {
-            self.choose_entry();
+            // A pending vertex still has its old links, so walks can start there.
+            let live = (0..self.vertices.end()).filter(|other| self.vertex_in(*other, 0).is_some());
+            *self.entry.get_mut() = live.max_by_key(|other| self.top_layer(*other)).unwrap_or(NO_VERTEX);
         }
         for (layer, neighbours) in layers.iter().enumerate() {
             for &neighbour in neighbours {
@@ -67,12 +77,44 @@ impl Graph {
         self.vertices.absent_count() > 0
     }
 
-    /// Stops waiting for such vectors.
-    pub fn forget_absent(&mut self) {
-        for id in self.vertices.absent() {
+    /// Stops waiting for such vectors. A vertex becomes pending if that takes many of its links, or if it has fewer
+    /// than linking gives, as after an earlier copy that lost them.
+    pub fn finish_copy(&mut self) {
+        let mut is_absent = vec![false; self.vertices.end() as usize];
+        let absent = self.vertices.absent();
+        absent.iter().for_each(|id| is_absent[*id as usize] = true);
+        let links_min = (self.m / 2).min(self.vector_count() / 2);
+        for id in 0..self.vertices.end() {
+            let links = self.links(id, 0).count();
+            let lost = self.links(id, 0).filter(|other| is_absent[*other as usize]).count();
+            let is_damaged = links - lost < links_min || lost * LINKS_PER_LOST > links;
+            if is_damaged && self.vertex_in(id, 0).is_some() && !self.is_pending(id) {
+                self.push_pending(id);
+            }
+        }
+        // The other vertices may then be cut off from each other.
+        if self.queue_len() * LINKS_PER_LOST > self.vector_count() {
+            self.make_all_pending();
+        }
+        for id in absent {
             self.vertices.mark_removed(id, 0);
             self.vertices.free(id);
         }
+    }
+
+    /// Links a pending vertex, if there is one.
+    pub fn relink_one(&self) {
+        let Some(&id) = self.pending().last() else { return };
+        let mut old = Vec::from_iter(self.neighbours(id, 0));
+        let _ = self.build_step(&mut |_| Ok(()));
+        // An old link may be the only one that leads to its vertex.
+        old.retain(|other| !self.has_link(id, *other, 0));
+        self.set_links(id, 0, &Vec::from_iter(self.links(id, 0).chain(old)));
+    }
+
+    /// Links pending vertices for about as long as a search takes to measure them.
+    pub fn relink_some(&self) {
+        (0..self.queue_len().div_ceil(PENDING_PER_RELINKED)).for_each(|_| self.relink_one());
     }
 
     /// Passes the allocations of `id` to `relocator`.

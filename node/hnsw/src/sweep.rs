@@ -94,6 +94,12 @@ impl Graph {
     /// Makes every vector pending. Its old links are not read again.
     pub(crate) fn unlink_all(&mut self) {
         *self.entry.get_mut() = NO_VERTEX;
+        self.make_all_pending();
+        let Sweep { waiting, leaving, unreachable, .. } = &mut self.sweep;
+        unreachable.extend([waiting, leaving].into_iter().flat_map(std::mem::take));
+    }
+
+    pub(crate) fn make_all_pending(&mut self) {
         for id in 0..self.vertices.end() {
             if self.linked_count() == 0 {
                 break;
@@ -102,8 +108,6 @@ impl Graph {
                 self.push_pending(id);
             }
         }
-        let Sweep { waiting, leaving, unreachable, .. } = &mut self.sweep;
-        unreachable.extend([waiting, leaving].into_iter().flat_map(std::mem::take));
     }
 
     /// Advances the sweep, and returns whether it had vertices left to visit.

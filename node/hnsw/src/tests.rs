@@ -199,3 +199,28 @@ fn graph_stays_valid_under_random_writes_and_stopped_steps() {
         assert_eq!((fixture.allocated_vertices(), fixture.graph.memory_bytes()), (0, 0));
     }
 }
+
+#[test]
+fn near_duplicates_hide_no_more_vectors_under_the_cosine_than_under_l2() {
+    println!("seed 6");
+    let (rng, unit) =
+        (&mut SmallRng::seed_from_u64(6), Space { dimensions: 32, metric: Metric::Cosine, ..SPACE });
+    let centres = [(); 3].map(|()| [(); 32].map(|()| rng.gen_range(-1.0..1.0)));
+    let vectors = Vec::from_iter((0..1200).map(|number| {
+        let (centre, spread) = if number % 2 == 0 { ([0.0; 32], 1.0) } else { (centres[number % 3], 1e-5) };
+        unit.prepare_components(&centre.map(|mean| mean + rng.gen_range(-spread..spread))).unwrap()
+    }));
+    let [cosine, l2] = [Metric::Cosine, Metric::L2].map(|metric| {
+        let mut graph = Graph::new(Space { metric, ..unit }, Some(Parameters { m: 8, ef_construction: 40 }));
+        for vector in &vectors {
+            graph.insert(vector);
+            graph.build_step(&mut |_| Ok(())).unwrap();
+        }
+        let is_hidden = |vector: &&Vec<u8>| {
+            let query = Query { vector, ef: 30, radius: None, filter: &|_| true };
+            graph.search(&query, &mut |_| Ok(())).unwrap()[0].distance() > 1e-3
+        };
+        vectors.iter().step_by(2).filter(is_hidden).count()
+    });
+    assert!(cosine <= l2 + 10, "{cosine} hidden under the cosine, and {l2} under L2");
+}

@@ -23,11 +23,14 @@ impl VectorSet {
         Some(match change {
             Change::Add { shape, links, input, name } if shape == self.shape => {
                 let (vector, scale) = shape.encode(&self.matrix, input)?;
-                let vertex = self.graph.insert(&vector);
-                if self.graph.is_pending(vertex) || links.top_layer() > self.graph.top_layer(vertex) {
+                let (vertices_before, vertex) = (self.graph.vector_count(), self.graph.insert(&vector));
+                if self.graph.vector_count() > vertices_before
+                    || links.top_layer() > self.graph.top_layer(vertex)
+                {
                     self.graph.adopt_stored_links(vertex, links);
                     self.graph.add_back_links(vertex);
                 }
+                self.graph.relink_one();
                 self.put(name, vertex, scale)
             }
             Change::CopyElement { scale, links, vector, name, attributes }
@@ -45,7 +48,7 @@ impl VectorSet {
             Change::Remove { name } => self.remove(name),
             Change::EndCopy { element_count } => {
                 if self.elements().len() == element_count as usize {
-                    self.graph.forget_absent();
+                    self.graph.finish_copy();
                 }
                 Done::Changed
             }

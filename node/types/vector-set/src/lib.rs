@@ -1,7 +1,7 @@
 //! The vector sets of Redis 8.8, as a registered data type.
 //!
 //! The data of a set are its elements. Its graph is an aid, which checksums leave out. Only the primary searches for a
-//! new vector's links: the log and every copy carry them, so no replica, restart or migration builds a graph.
+//! new vector's links: the log and every copy carry them, so another node links only those that a copy has damaged.
 //!
 //! This crate is internal to Capstan and has no stable API.
 #![forbid(unsafe_code)]

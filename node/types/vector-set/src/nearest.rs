@@ -4,6 +4,7 @@ use crate::filter::Filter;
 use crate::set::{Element, VectorSet};
 use capstan_hnsw::{Neighbour, Query, Stopped, VertexId};
 use std::cell::RefCell;
+use std::collections::BTreeSet;
 
 /// A walk measures about this number of distances for each vertex that it keeps or expands.
 pub(crate) const DISTANCES_PER_VERTEX: usize = 16;
@@ -23,6 +24,7 @@ pub(crate) struct Search<'a> {
 impl Search<'_> {
     /// Returns elements with their scores, the nearest first.
     pub(crate) fn run<'s>(&self, set: &'s VectorSet) -> Vec<(&'s Element, f64)> {
+        set.graph.relink_some();
         let nearest = self.walk(set).unwrap_or_else(|| self.scan(set));
         let elements = nearest.iter().flat_map(|vertex| {
             self.matches_at(set, vertex.id()).map(|element| (element, set.shape.score(vertex.distance())))
@@ -65,18 +67,20 @@ impl Search<'_> {
             .tested_max()
             .map(|tested| tested.max(ef * DISTANCES_PER_VERTEX))
             .filter(|budget| *budget < vertex_count);
-        let (found, mut budget) = (RefCell::new(Vec::new()), client_budget.unwrap_or(own_budget));
+        let (found, mut budget) = (RefCell::new(BTreeSet::new()), client_budget.unwrap_or(own_budget));
         let filter = &|vertex| {
             let is_wanted = self.wants(set, vertex);
             if is_wanted && client_budget.is_some() {
-                found.borrow_mut().push(vertex);
+                found.borrow_mut().insert(vertex);
             }
             is_wanted
         };
         let meter = &mut |distances| budget.checked_sub(distances).map(|rest| budget = rest).ok_or(Stopped);
         match set.graph.search(&Query { vector: self.vector, ef, radius: None, filter }, meter) {
             Ok(nearest) => (nearest.len() >= ef).then_some(nearest),
-            Err(Stopped) => client_budget.map(|_| self.nearest_of(set, &found.borrow(), self.count)),
+            Err(Stopped) => {
+                client_budget.map(|_| self.nearest_of(set, &Vec::from_iter(found.take()), self.count))
+            }
         }
     }
 

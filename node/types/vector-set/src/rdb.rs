@@ -172,6 +172,7 @@ pub(crate) fn read(input: &mut Input<'_>) -> Result<VectorSet, FormatError> {
         set.graph.adopt_links(vertex, &layers.ok_or(BAD_GRAPH)?);
     }
     set.graph.reclaim();
+    set.graph.finish_copy();
     Ok(set)
 }
 

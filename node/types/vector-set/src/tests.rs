@@ -117,7 +117,7 @@ fn filled(seed: u64) -> (Sandbox, SmallRng) {
 /// Returns the fraction of vertices that a walk finds by their own vector. VSIM would hide a broken graph behind a scan.
 fn reachable_fraction(value: &OwnedValue) -> f64 {
     let set = value.borrowed().view::<VectorSet>().flatten().unwrap();
-    assert!(!set.graph.has_absent() && !set.graph.has_work());
+    assert!(!set.graph.has_absent());
     let found = set.vertices().filter(|vertex| {
         let query = capstan_hnsw::Query {
             vector: &set.graph.vector(*vertex),
@@ -174,5 +174,34 @@ fn filtered_search_returns_count_elements_if_that_many_match() {
         let reply = sandbox.run_line(&line);
         assert!(reply.starts_with(&format!("*{}", matches.min(3))), "{line}: {reply}");
         assert_eq!(reply, sandbox.run_line(&format!("{line} TRUTH")));
+    }
+}
+
+#[test]
+fn copy_links_again_the_elements_whose_neighbours_were_removed_meanwhile() {
+    let (mut sandbox, _) = filled(4);
+    let (mut copy, mut next) = (None::<OwnedValue>, Some(0));
+    let mut copy_part = |from: &OwnedValue, bytes, to: &mut _| {
+        next = from.borrowed().describe(next.unwrap()..u64::MAX, bytes, &mut |change| {
+            _ = OwnedChange::checked(change).apply_to(to)
+        });
+    };
+    (0..ELEMENTS / 4).for_each(|_| copy_part(sandbox.value(b"k").unwrap(), 1, &mut copy));
+    for number in (5..ELEMENTS * 3 / 4).rev() {
+        sandbox.run_line(&format!("VREM k e{number}"));
+        sandbox.log().iter().for_each(|(_, change)| _ = change.as_ref().unwrap().apply_to(&mut copy));
+    }
+    copy_part(sandbox.value(b"k").unwrap(), usize::MAX, &mut copy);
+    // The stored form has the damage, and no record of it.
+    let stored = OwnedValue::from_rdb(&VECTOR_SET, &copy.as_ref().unwrap().to_rdb()).unwrap();
+    for (name, value) in [("copy", copy.unwrap()), ("stored", stored)] {
+        let graph = &value.borrowed().view::<VectorSet>().flatten().unwrap().graph;
+        let while_pending = reachable_fraction(&value);
+        assert!(graph.has_work());
+        while graph.has_work() {
+            graph.relink_some();
+        }
+        let linked = reachable_fraction(&value);
+        assert!(while_pending > 0.97 && linked > 0.97, "{name}: {while_pending}, and then {linked}");
     }
 }

@@ -83,9 +83,11 @@ impl VectorArgument {
     }
 }
 
-/// Estimates the work of a walk that keeps `ef` vertices.
+/// Estimates the work of a walk that keeps `ef` vertices, and that also measures each pending one. Linking
+/// some of those takes about twice as long again.
 pub(super) fn walk_work(set: &VectorSet, ef: usize) -> usize {
-    let distances = ef.saturating_mul(DISTANCES_PER_VERTEX.max(set.shape.m));
+    let distances =
+        ef.saturating_mul(DISTANCES_PER_VERTEX.max(set.shape.m)).saturating_add(3 * set.graph.queue_len());
     distances.min(set.elements().len() * DISTANCES_PER_VERTEX)
         * (1 + set.shape.space().vector_bytes() / VECTOR_BYTES_PER_ELEMENT)
 }
