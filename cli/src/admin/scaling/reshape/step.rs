@@ -217,6 +217,9 @@ fn until_removable(view: &View, node: &NodeRow) -> Option<Next> {
     let others = shard.replicas.iter().filter(|id| **id != node.id && is_running(view, **id));
     let others = others.filter_map(|id| view.topology.nodes.get(id));
     let best = others.max_by_key(|row| (view.is_synced(row), view.unready(row).is_none()));
+    // If both have missed writes, the other one is no worse a copy.
+    let missed_writes = matches!(view.copy_state(node), CopyState::Disconnected | CopyState::CatchingUp);
+    let best = best.filter(|row| !(missed_writes && view.copy_state(row) == CopyState::CatchingUp));
     let until_replaced = if view.unready(node).is_none() { until_ready } else { until_in_sync };
     until_served(view, shard)
         .or(best.filter(|_| node.whole && !node.dead).and_then(|row| until_replaced(view, row)))
