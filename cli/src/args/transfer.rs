@@ -96,6 +96,9 @@ pub(crate) struct ImportArgs {
     /// overwritten
     #[arg(long)]
     pub(crate) allow_target_writes: bool,
+    /// Continue even if the target evicts keys at its maxmemory, as a cache may
+    #[arg(long)]
+    pub(crate) allow_eviction: bool,
     /// How to read the source
     #[arg(long, value_enum, default_value = "auto")]
     pub(crate) method: Method,

@@ -46,6 +46,7 @@ fn options(args: &ImportArgs) -> Result<Options, Ended> {
             (false, false) => Until::Interrupted,
         },
         allows_target_writes: args.allow_target_writes,
+        allows_eviction: args.allow_eviction,
         skips_unsupported: args.skip_unsupported,
         skipped_commands: args.skip_command.clone(),
         copies_functions: !args.no_functions,

@@ -5,6 +5,7 @@ mod comparison;
 mod identity;
 mod losses;
 mod manners;
+mod memory;
 mod renames;
 mod single;
 mod users;

@@ -5,6 +5,7 @@
 
 use super::backlog::Work;
 use super::large::Anchor;
+use super::memory::{MemoryGuard, Sample};
 use super::state::Runs;
 use super::target::Target;
 use super::usage::Usage;
@@ -37,6 +38,8 @@ pub(super) struct Copier {
     pub(super) checked: (BootInstant, Runs),
     pub(super) fetcher: Fetcher,
     pub(super) target: Target,
+    /// `None` if the target may evict keys.
+    pub(super) memory: Option<MemoryGuard>,
     pub(super) anchors: HashMap<Key, Anchor>,
     pub(super) indexes: indexes::Seen,
     /// How long the source took to dump large keys in the last round.
@@ -56,6 +59,7 @@ impl Copier {
         if work.indexes && self.shared.options.copies_indexes && self.shared.options.selection.has_db(0) {
             self.indexes.aliases.extend(std::mem::take(&mut work.aliases));
             self.copy_indexes().await?;
+            self.await_indexes().await?;
         }
         for (primary, path) in &work.snapshots {
             self.load(primary, path).await?;
@@ -98,7 +102,24 @@ impl Copier {
         if self.usage.was_complete && now().since(self.checked.0) >= USAGE_CHECK_EVERY {
             self.check_usage(&Runs::new()).await?;
         }
-        self.target.write(items).await
+        let Some(memory) = &mut self.memory else { return self.target.write(items).await };
+        let sizes: Vec<u64> = items
+            .iter()
+            .map(|(key, dump)| dump.as_ref().map_or(0, |it| (key.name.len() + it.payload.len()) as u64))
+            .collect();
+        let (mut items, mut sizes) = (items.into_iter(), sizes.as_slice());
+        while !sizes.is_empty() {
+            let count = memory.admit(&mut self.target.client, sizes).await?;
+            self.target.write(items.by_ref().take(count).collect()).await?;
+            sizes = &sizes[count..];
+        }
+        Ok(())
+    }
+
+    /// Fails if the target has evicted keys, or will at its next write. Returns `None` if that is allowed.
+    pub(super) async fn check_memory(&mut self) -> Result<Option<Sample>> {
+        let Some(memory) = &mut self.memory else { return Ok(None) };
+        memory.check(&mut self.target.client).await.map(Some)
     }
 
     /// Fails if clients have started to write to the target. Otherwise returns whether a primary in `known`

@@ -177,7 +177,8 @@ impl Follower {
         }
     }
 
-    /// Returns whether the target still has what was written to it. If not, everything is copied again.
+    /// Returns whether the target still has what was written to it. If not, everything is copied again. Fails if
+    /// the target has evicted keys, because it would evict those of another copy too.
     async fn check_target(&mut self) -> Result<bool> {
         let has_lost = self.check_usage().await?;
         let runs = self.copier.checked.1.clone();
@@ -191,6 +192,7 @@ impl Follower {
             let copied = self.copier.apply(Work::full_copy()).await;
             self.end_if_in_use(copied).await?;
         }
+        self.copier.check_memory().await?;
         self.checkpoint.target_runs = runs;
         Ok(!has_lost)
     }
@@ -276,6 +278,17 @@ impl Follower {
         self.save().await
     }
 
+    /// Catches up with the source, and ends this run.
+    pub(super) async fn finish(&mut self) -> Result<()> {
+        self.complete().await?;
+        if self.copier.shared.has_resumed {
+            // An idle source may still be at the saved position, so that no link has asked for its indexes yet.
+            self.copier.shared.backlog.lock().work.indexes = true;
+            self.complete().await?;
+        }
+        self.end().await
+    }
+
     /// Prepares a cutover: copies changes until few enough remain that writers need only a short pause.
     pub(super) async fn approach(&mut self) -> Result<()> {
         self.complete().await?;
@@ -348,6 +361,7 @@ impl Follower {
         }
         let is_drained =
             is_complete && !self.copier.target.runs_with_retry(&self.checkpoint.target_runs).await?.1;
+        self.copier.check_memory().await?;
         let same_primaries = self.copier.source.layout.primaries == layout.primaries;
         if !(is_drained && same_primaries && is_in_time()) {
             return Ok(None);

@@ -27,6 +27,7 @@ mod functions;
 mod indexes;
 mod large;
 mod link;
+mod memory;
 mod pending;
 mod snapshot;
 mod state;
@@ -126,6 +127,8 @@ pub struct Options {
     pub until: Until,
     /// Whether the import continues even if clients write to the target.
     pub allows_target_writes: bool,
+    /// Whether the import continues even if the target evicts keys.
+    pub allows_eviction: bool,
     /// Whether a value that the target cannot store is left out instead of ending the import.
     pub skips_unsupported: bool,
     /// Unknown commands of the replication stream that the user says change no keys.
@@ -347,7 +350,7 @@ impl Import {
         if let Some(saved) = &saved {
             self.check(saved).await?;
         }
-        let Self { options, mut source, target, progress, survey } = self;
+        let Self { options, mut source, mut target, progress, survey } = self;
         let mut checkpoint = saved.unwrap_or_default();
         (checkpoint.source, checkpoint.target) =
             (options.source.address.clone(), options.target.address.clone());
@@ -359,6 +362,10 @@ impl Import {
             checkpoint.positions.clear();
         }
         checkpoint.leaves_out = leaves_out;
+        let memory = match options.allows_eviction {
+            true => None,
+            false => Some(memory::MemoryGuard::start(&mut target, &mut checkpoint).await?),
+        };
         let (positions, inherited) =
             (checkpoint.positions.clone(), checkpoint.positions.keys().cloned().collect());
         let backlog = Mutex::new(Backlog { positions, inherited, ..Backlog::default() });
@@ -381,6 +388,7 @@ impl Import {
             checked: (crate::now(), runs),
             fetcher,
             target,
+            memory,
             anchors,
             indexes: indexes::Seen::default(),
             large_dumps_took: Duration::ZERO,
@@ -451,10 +459,7 @@ async fn replicate(
                 Until::Interrupted => loop {
                     follower.catch_up().await?;
                 },
-                Until::CaughtUp => {
-                    follower.complete().await?;
-                    follower.end().await
-                }
+                Until::CaughtUp => follower.finish().await,
                 Until::Cutover(_) => {
                     tokio::time::sleep(if attempt == 0 { Duration::ZERO } else { CUTOVER_RETRY }).await;
                     follower.approach().await

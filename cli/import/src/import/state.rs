@@ -5,6 +5,7 @@
 //! marks a cutover. docs/reference/formats.md describes the files.
 
 use super::backlog::Positions;
+use super::memory::Evictions;
 use super::unconfirmed::{self, Unconfirmed};
 use super::usage::Usage;
 use crate::id::Id;
@@ -45,6 +46,9 @@ pub(super) struct Checkpoint {
     pub(super) target_runs: Runs,
     #[serde(default)]
     pub(super) usage: Usage,
+    /// The target's counts at the start of the last run that did not allow evictions.
+    #[serde(default)]
+    pub(super) evictions: Evictions,
 }
 
 /// A sample of one target primary. Comparing two samples shows whether it still has the writes that it

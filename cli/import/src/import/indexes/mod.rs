@@ -7,12 +7,15 @@
 mod definition;
 
 use super::copier::Copier;
+use super::memory::ADVICE;
 use crate::client::{Client, Retries, check_reply};
 use crate::resp::{self, Reply};
-use crate::{Error, Result};
+use crate::{Error, Result, now};
 use definition::{Definition, value_of};
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
+const BUILD_POLL_INTERVAL: Duration = Duration::from_millis(50);
 const UNREPORTED: &str = "copying search indexes. FT.INFO does not report existing aliases, synonyms, PHONETIC and \
                           TEMPORARY, so those are left out; add aliases at the target with FT.ALIASADD";
 
@@ -21,6 +24,8 @@ const UNREPORTED: &str = "copying search indexes. FT.INFO does not report existi
 pub(super) struct Seen {
     /// The aliases that the replication streams have named. No command lists the others.
     pub(super) aliases: BTreeSet<Vec<u8>>,
+    /// The indexes that the source had when they were last copied.
+    names: Vec<Vec<u8>>,
     has_indexes: bool,
     notices: BTreeSet<String>,
 }
@@ -85,7 +90,57 @@ async fn describe(client: &mut Client, node: &str, name: &[u8]) -> Result<Option
     info(client, node, name).await?.filter(|it| !is_alias(it)).as_ref().map(Definition::from_info).transpose()
 }
 
+/// An index that the target is still building.
+#[derive(PartialEq)]
+struct Build {
+    name: String,
+    /// The figures of FT.INFO that change while the build advances.
+    progress: [Option<Reply>; 2],
+}
+
+/// Returns the indexes among `names` that are still being built.
+async fn builds(client: &mut Client, names: &[Vec<u8>]) -> Result<Vec<Build>> {
+    let (node, mut builds) = (any_primary(client), Vec::new());
+    for name in names {
+        match info(client, &node, name).await {
+            Ok(Some(info)) if value_of(&info, "indexing") == Some(&Reply::Integer(1)) => {
+                let progress = ["percent_indexed", "num_docs"].map(|field| value_of(&info, field).cloned());
+                builds.push(Build { name: name.escape_ascii().to_string(), progress });
+            }
+            // The attempt to copy the index has already warned of a refusal.
+            Ok(_) | Err(Error::Refused(_)) => {}
+            Err(error @ Error::Unavailable(_)) => return Err(error),
+        }
+    }
+    Ok(builds)
+}
+
 impl Copier {
+    /// Waits until a target with a `maxmemory` has indexed its existing keys, because only then is the size of
+    /// the indexes known. Fails if they do not fit.
+    pub(super) async fn await_indexes(&mut self) -> Result<()> {
+        if self.indexes.names.is_empty() || !self.check_memory().await?.is_some_and(|it| it.has_limit()) {
+            return Ok(());
+        }
+        let (mut before, mut advanced_at) = (Vec::new(), now());
+        loop {
+            let names = &self.indexes.names;
+            let unfinished = self.target.client.retry(async |target| builds(target, names).await).await?;
+            if let Some(sample) = self.check_memory().await? {
+                sample.check_limits()?;
+            }
+            let Some(Build { name, .. }) = unfinished.first() else { return Ok(()) };
+            if unfinished != before {
+                (before, advanced_at) = (unfinished, now());
+            } else if now().since(advanced_at) > self.shared.options.target.timeout {
+                return Err(Error::Refused(format!(
+                    "the target has stopped building the search index {name}. {ADVICE}"
+                )));
+            }
+            tokio::time::sleep(BUILD_POLL_INTERVAL).await;
+        }
+    }
+
     /// Gives the target the indexes of the source. Fails only if the state directory cannot be written.
     pub(super) async fn copy_indexes(&mut self) -> Result<()> {
         let mut retries = Retries::default();
@@ -107,6 +162,7 @@ impl Copier {
     async fn try_copy_indexes(&mut self) -> Attempt {
         let wanted = list(&mut self.source).await?;
         self.indexes.has_indexes |= !wanted.is_empty();
+        self.indexes.names = wanted.keys().cloned().collect();
         if !self.indexes.has_indexes && !self.shared.has_resumed {
             return Ok(());
         }
