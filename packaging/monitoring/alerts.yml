@@ -245,3 +245,39 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has reached maxclients"
           description: "Look for leaked connections, or raise maxclients."
+  - name: capstan-search
+    rules:
+      - alert: CapstanSearchesRefused
+        expr: increase(capstan_search_refusals_total[5m]) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} refuses searches because it is overloaded"
+          description: "Find the long searches with SLOWLOG GET. Narrow them, or send fewer at once."
+      - alert: CapstanSearchesWaiting
+        expr: capstan_search_waiting > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "Searches keep waiting for their turn on {{ $labels.instance }}"
+          description: "Find the long searches with SLOWLOG GET. Narrow them, or add shards."
+      - alert: CapstanSearchesSlow
+        expr: histogram_quantile(0.9, sum without (command) (rate(capstan_search_duration_seconds_bucket[5m]))) > 1
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "Over a tenth of the searches on {{ $labels.instance }} take more than a second"
+          description: "Run `capstan check`, and SLOWLOG GET on that node."
+      - alert: CapstanIndexBuildStalled
+        expr: capstan_search_index_built_ratio < 1 and changes(capstan_search_index_built_ratio[10m]) == 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "The build of index {{ $labels.index }} on {{ $labels.instance }} makes no progress"
+          description: "Run `capstan check`. If the node lacks memory, raise maxmemory or drop the index."
+      - alert: CapstanIndexSkipsKeys
+        expr: increase(capstan_search_index_failures_total[10m]) > 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "Index {{ $labels.index }} on {{ $labels.instance }} keeps leaving out keys"
+          description: "FT.INFO names the last key and the reason under Index Errors."

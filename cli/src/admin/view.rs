@@ -306,9 +306,12 @@ impl Levels {
     /// intermediate level, or some node does not support the newest. The first level alone proves nothing,
     /// because a new cluster starts there and goes straight to the newest.
     pub(crate) fn is_upgrading(&self, level: Level) -> bool {
+        level != Level::FIRST && level != Level::NEWEST || self.has_older_nodes()
+    }
+
+    pub(crate) fn has_older_nodes(&self) -> bool {
         let mut heartbeats = self.reports.iter().filter_map(|report| report.last.as_ref());
-        level != Level::FIRST && level != Level::NEWEST
-            || heartbeats.any(|last| Level::announced(last.level) < Level::NEWEST)
+        heartbeats.any(|last| Level::announced(last.level) < Level::NEWEST)
     }
 }
 

@@ -182,7 +182,7 @@ impl Cluster {
                 None => ready::cluster_ok(*at, client.connector().as_ref()).await,
             }
         }
-        if !view.levels.is_upgrading(view.topology.level) {
+        if !view.levels.has_older_nodes() {
             ready::newest_level(&serving, client.connector().as_ref()).await;
         }
         let clock = &self.keeper.env.clock;

@@ -31,8 +31,8 @@ pub(crate) async fn sentinel_ok(at: SocketAddr, tls: Option<&Connector>) {
     poll_until((at, tls), INFO_SENTINEL, b",status=ok,").await;
 }
 
-/// Waits until `nodes` are at the newest feature level, for at most [`LEVEL_TIMEOUT`]. Use it only for a new
-/// cluster: during an upgrade, the other processes may be upgraded much later.
+/// Waits until `nodes` are at the newest feature level, for at most [`LEVEL_TIMEOUT`]. Use it only if all
+/// processes run this release: the others may be upgraded much later.
 pub(crate) async fn newest_level(nodes: &[SocketAddr], tls: Option<&Connector>) {
     let wanted = format!("capstan_feature_level:{}\r\n", Level::NEWEST);
     let all = async {

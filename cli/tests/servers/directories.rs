@@ -42,7 +42,12 @@ impl Servers {
     /// Starts a server without `--meta`, and waits until it refuses to run with the message `why`.
     pub(crate) fn standalone_is_refused(&mut self, address: &str, why: &str) {
         self.start_node(address, &[]);
-        self.wait(why, |all| all.fleet.log(&node_name(port_of(address))).contains(why));
+        self.wait_for_log(address, why);
+    }
+
+    /// Waits until the log of the data node at `address` contains `text`.
+    pub(crate) fn wait_for_log(&self, address: &str, text: &str) {
+        self.wait(text, |all| all.fleet.log(&node_name(port_of(address))).contains(text));
     }
 
     /// Starts a data node of this meta group on its existing directory.

@@ -23,6 +23,8 @@ const RELEASE_0_4_0: Release =
     Release { archive: "tests/stored/release-61f26bab.tar.gz", level: 8, keys_per_prefix: 17 };
 const PLAIN_GROUP_OF_0_4_0: Release =
     Release { archive: "tests/stored/release-61f26bab-plain.tar.gz", ..RELEASE_0_4_0 };
+const RELEASE_0_5_0: Release =
+    Release { archive: "tests/stored/release-723c0551.tar.gz", level: 9, keys_per_prefix: 24 };
 
 /// Checks for the keys that `write-fixture` writes under each of its six prefixes: command, key, arguments,
 /// expected reply.
@@ -70,12 +72,39 @@ const STORED_AT_LEVEL_6: [(&str, &str, &str, &str); 8] = [
     ("HGET", "fields", " timed", "b"),
 ];
 
+/// Like `STORED`, for the data types of feature level 9.
+const STORED_AT_LEVEL_9: [(&str, &str, &str, &str); 10] = [
+    ("JSON.GET", "json", " $.price", "[42]"),
+    ("JSON.ARRLEN", "json", " .points", ":150"),
+    ("BF.MEXISTS", "bloom", " a d absent", "*3\r\n:1\r\n:1\r\n:0"),
+    ("CF.MEXISTS", "cuckoo", " a deleted", "*2\r\n:1\r\n:0"),
+    ("CMS.QUERY", "counts", " a", "*1\r\n:42"),
+    ("TOPK.QUERY", "top", " a b c", "*3\r\n:1\r\n:0\r\n:1"),
+    ("TDIGEST.BYRANK", "digest", " 0 3", "*2\r\n$1\r\n1\r\n$2\r\n42"),
+    ("VCARD", "vectors", "", ":9"),
+    ("VSIM", "vectors", " VALUES 2 1 0 COUNT 2", "*2\r\n$2\r\ne2\r\n$2\r\ne3"),
+    ("VSIM", "vectors", " VALUES 2 1 0 FILTER .number==7", "*1\r\n$2\r\ne7"),
+];
+
+/// Searches of the indexes of feature level 9, with their expected replies.
+const SEARCHES: [(&str, &str); 4] = [
+    ("FT.SEARCH documents shoe LIMIT 0 0", "*1\r\n:6"),
+    ("FT.SEARCH shop \"@colour:{red} @price:[42 42]\" LIMIT 0 0", "*1\r\n:6"),
+    ("FT.SEARCH hashes \"@kept:{a} @timed:{b}\" LIMIT 0 0", "*1\r\n:4"),
+    // The vector is about (12, 195), and the points of `{a}early:json` are at a height of 185.
+    (
+        "FT.SEARCH documents \"*=>[KNN 1 @point $point]\" PARAMS 2 point AAAACCCC NOCONTENT DIALECT 2",
+        "*2\r\n:1\r\n$13\r\n{a}early:json",
+    ),
+];
+
 /// Checks the keys that were written before the checkpoints and the slot move, and after them.
 fn has_everything(release: &Release, servers: &Servers, address: &str) {
     let mut client = Client::of(address);
     let newer = if release.level >= 6 { &STORED_AT_LEVEL_6[..] } else { &[] };
+    let modules = if release.level >= 9 { &STORED_AT_LEVEL_9[..] } else { &[] };
     for prefix in ["{a}early", "{b}early", "{c}early", "{a}late", "{b}late", "{c}late"] {
-        for (command, key, arguments, answer) in STORED.iter().chain(newer) {
+        for (command, key, arguments, answer) in STORED.iter().chain(newer).chain(modules) {
             let line = format!("{command} {prefix}:{key}{arguments}");
             assert_eq!(client.ask(&line), *answer, "{line}");
         }
@@ -83,6 +112,11 @@ fn has_everything(release: &Release, servers: &Servers, address: &str) {
     if release.level >= 6 {
         assert_eq!(servers.tell(address, "FCALL echo_key 1 {b}"), "{b}");
         assert_eq!(servers.tell(address, "AUTH reader \"a password\""), "+OK");
+    }
+    if release.level >= 9 {
+        for (search, answer) in SEARCHES {
+            assert_eq!(servers.tell(address, search), answer, "{search}");
+        }
     }
 }
 
@@ -126,6 +160,11 @@ fn directories_open_whole(release: &Release) {
     if release.level >= 8 {
         let (_, autopilot, _) = servers.verb(&["autopilot"]);
         assert!(autopilot.contains("paused") && autopilot.contains("20 mins 34 secs"), "{autopilot}");
+    }
+    if release.level >= 9 {
+        for address in &nodes {
+            servers.wait_for_log(address, "vector graph restored");
+        }
     }
     assert_eq!(servers.set("{c}new", "1"), "+OK");
     run(&servers, "move-slots 2 1 4000-8191");
@@ -172,8 +211,14 @@ fn the_directories_of_a_cluster_of_release_0_3_0_open_whole_on_other_ports() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_directories_of_a_cluster_of_release_0_4_0_open_whole_on_other_ports() {
     directories_open_whole(&RELEASE_0_4_0);
+}
+
+#[test]
+fn the_directories_of_a_cluster_of_release_0_5_0_open_whole_on_other_ports() {
+    directories_open_whole(&RELEASE_0_5_0);
 }
 
 /// Checks the keys of the stored plain group, of which one is in database 3.
@@ -211,8 +256,14 @@ fn a_backup_of_release_0_3_0_is_restored_whole() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_backup_of_release_0_4_0_is_restored_whole() {
     backup_is_restored_whole(&RELEASE_0_4_0);
+}
+
+#[test]
+fn a_backup_of_release_0_5_0_is_restored_whole() {
+    backup_is_restored_whole(&RELEASE_0_5_0);
 }
 
 #[test]

@@ -8,12 +8,15 @@ use capstan_node_store::{Access, Locked};
 use capstan_proto::env::UnixMs;
 use capstan_proto::ids::ShardId;
 use capstan_proto::slot::Slot;
-use capstan_search::{Hits, Index, Reduced, Scope, Statistics};
+use capstan_search::{FieldUse, Hits, Index, Reduced, Request, Scope, Statistics};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
+use std::time::Duration;
 
 /// A search whose hits have stopped matching runs at most this often, and then leaves gaps in its page.
 const RUNS_MAX: usize = 3;
+/// For this long after FT.ALTER, a search of all TEXT fields waits for a new one. That suffices for a small index.
+const NEW_TEXT_WAIT: Duration = Duration::from_millis(250);
 
 /// What one node is asked for.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -176,7 +179,7 @@ impl Indexes {
 
     fn live_index(&self, query: &Query, pace: &Pace<'_>) -> Result<Arc<LiveIndex>, Failure> {
         let is_wanted = |index: &&Arc<LiveIndex>| {
-            index.schema.fingerprint == query.schema.fingerprint && !index.is_retired()
+            index.schema().fingerprint == query.schema.fingerprint && !index.is_retired()
         };
         let find = || self.registry.load().get(&query.schema.name).filter(is_wanted).cloned();
         if let Some(index) = find() {
@@ -238,23 +241,25 @@ impl Task<'_> {
             self.search(index, slots, indexed_fraction)
         })?;
         Loader::new(self, last_update, accepts_gaps).load(&mut answer)?;
-        self.check_not_retired()?;
+        self.check_not_replaced()?;
         Ok(answer)
     }
 
-    fn check_not_retired(&self) -> Result<(), Failure> {
-        if self.index.is_retired() {
+    fn check_not_replaced(&self) -> Result<(), Failure> {
+        if self.index.is_retired() || self.index.schema().fingerprint != self.query.schema.fingerprint {
             Err(Failure::Unavailable("the index was being replaced".into()))
         } else {
             Ok(())
         }
     }
 
-    /// Returns the fraction of `slots` that is indexed. Only FT.INFO accepts less than all.
+    /// Returns the fraction of `slots` that is indexed. Fails if the query needs more.
     fn check_complete(&self, slots: &SlotSet) -> Result<f64, Failure> {
-        self.check_not_retired()?;
+        self.check_not_replaced()?;
         let fraction = self.index.indexed_fraction(slots);
-        if fraction < 1.0 && self.query.request().is_some() {
+        if fraction < 1.0
+            && self.query.request().is_some_and(|request| !self.old_fields_suffice(request, slots))
+        {
             let state =
                 if self.indexes.lacks_memory() { "waiting for room within maxmemory" } else { "being built" };
             return Err(Failure::Unavailable(format!(
@@ -265,14 +270,29 @@ impl Task<'_> {
         Ok(fraction)
     }
 
+    /// Returns whether `request` can do without the fields that FT.ALTER is still adding.
+    fn old_fields_suffice(&self, request: &Request, slots: &SlotSet) -> bool {
+        let progress = self.index.progress.lock();
+        let Some(old) = progress.old_fields_for(slots) else { return false };
+        match request.use_of_fields(&self.query.schema.definition, old.count) {
+            FieldUse::None => true,
+            FieldUse::Implied => {
+                let wait = NEW_TEXT_WAIT.min(self.query.timeout() / 4);
+                self.held.is_some() || self.indexes.clock.boot().since(old.altered_at) >= wait
+            }
+            FieldUse::Named => false,
+        }
+    }
+
     fn search(&self, index: &Index, slots: &SlotSet, indexed_fraction: f64) -> Result<Answer, Failure> {
         let Part { role, phase, .. } = self.part;
         let excluded_keys = if let Role::Target { counted_keys } = role { &counted_keys[..] } else { &[] };
         let should_stop =
             &|steps| self.pace.should_stop(steps) || self.index.stalls_writers() || self.index.is_retired();
+        let may_hold = &|bytes| self.pace.may_hold(bytes);
         let statistics = if let Phase::Results(statistics) = phase { Some(statistics) } else { None };
         let search = || {
-            let view = index.view(Scope { slots, excluded_keys, now: self.now, should_stop })?;
+            let view = index.view(Scope { slots, excluded_keys, now: self.now, should_stop, may_hold })?;
             let outcome = match (&self.query.plan, self.query.request()) {
                 (_, None) => Outcome::Info(Info::new(
                     self.indexes,
@@ -294,6 +314,6 @@ impl Task<'_> {
             let counted_keys = if matches!(role, Role::Source { .. }) { view.keys()? } else { Vec::new() };
             Ok(Answer { slots: slots.clone(), outcome, counted_keys })
         };
-        search().or_else(|failure| self.check_not_retired().and(Err(failure)))
+        search().or_else(|failure| self.check_not_replaced().and(Err(failure)))
     }
 }

@@ -19,6 +19,8 @@ use std::time::Duration;
 const MEMORY_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// A transaction or script holds all lanes, so it scans for only this many steps.
 const STEPS_HOLDING_LANES_MAX: usize = 16;
+/// Behind a longer queue a scan waits for the searches, which would otherwise have to give way to it.
+const SCANNED_QUEUE_BYTES_MAX: usize = 1 << 20;
 
 #[derive(Default)]
 pub(crate) struct Builder {
@@ -28,42 +30,6 @@ pub(crate) struct Builder {
     pub(crate) retired: Vec<Arc<LiveIndex>>,
     /// While the scan waits for memory, the name of the largest incomplete index, and when the wait began.
     pub(crate) paused: Option<(String, BootInstant)>,
-}
-
-/// The slots for which an index may be wrong. A slot passes through the sets in their order.
-pub(crate) struct Progress {
-    /// The index may have keys that these slots have lost.
-    cleared: SlotSet,
-    /// The index is removing all keys of these slots, even new ones.
-    removing: SlotSet,
-    /// The index may lack keys of these slots.
-    unscanned: SlotSet,
-    /// Whether the first scan had ended before a slot was cleared. Searches of the other slots then work.
-    was_complete: bool,
-}
-
-impl Progress {
-    pub(crate) fn new(unscanned: SlotSet) -> Self {
-        let (cleared, removing) = Default::default();
-        Self { cleared, removing, unscanned, was_complete: false }
-    }
-
-    pub(crate) fn is_complete(&self) -> bool {
-        !self.has_removals() && self.unscanned.is_empty()
-    }
-
-    pub(crate) fn add_cleared(&mut self, slot: Slot) {
-        self.was_complete |= self.unscanned.is_empty();
-        self.cleared.add(slot);
-    }
-
-    pub(crate) fn is_complete_for(&self, slot: Slot) -> bool {
-        !(self.cleared.has(slot) || self.removing.has(slot) || self.unscanned.has(slot))
-    }
-
-    fn has_removals(&self) -> bool {
-        !self.cleared.is_empty() || !self.removing.is_empty()
-    }
 }
 
 impl LiveIndex {
@@ -78,6 +44,14 @@ impl LiveIndex {
             .into_iter()
             .for_each(|set| complete.remove_all(set));
         f64::from(complete.count()) / f64::from(slots.count().max(1))
+    }
+
+    /// Records that `slots` were scanned, unless fields were added since the schema had this `fingerprint`.
+    fn finish_scan(&self, slots: &SlotSet, fingerprint: u64) {
+        let mut progress = self.progress.lock();
+        if self.schema().fingerprint == fingerprint && progress.add_scanned(slots) {
+            self.link_queue.extend_build();
+        }
     }
 
     fn remove_cleared_slots(&self) {
@@ -107,13 +81,13 @@ impl LiveIndex {
             return Ok(());
         }
         let (unscanned, mut scan) = (progress.unscanned.clone(), SlotScan::default());
+        let (fingerprint, mut steps) = (self.schema().fingerprint, 0);
         drop(progress);
-        let mut steps = 0;
         for (slot, table) in
             lanes.all().flat_map(|lane| lane.slots()).filter(|(slot, _)| unscanned.has(*slot))
         {
             let mut add = |entry: &Entry| {
-                self.schema
+                self.schema()
                     .definition
                     .covers(entry.key())
                     .then(|| self.update(slot, entry.key(), Some(entry)))
@@ -126,7 +100,7 @@ impl LiveIndex {
                     return Ok(());
                 }
             }
-            self.progress.lock().unscanned.remove(slot);
+            self.finish_scan(&SlotSet::from_iter([slot]), fingerprint);
         }
         Ok(())
     }
@@ -168,7 +142,7 @@ impl Indexes {
         else {
             return;
         };
-        let name = &largest.schema.name;
+        let name = largest.name();
         if unfinished.len() > 1 && is_first_build(largest) && largest.usage().bytes > self.excess_bytes() {
             tracing::info!(
                 index = name,
@@ -179,7 +153,7 @@ impl Indexes {
         }
         let mut builder = self.builder.lock();
         let since = builder.paused.take().map(|(_, since)| since);
-        builder.paused = Some((name.clone(), since.unwrap_or_else(|| self.clock.boot())));
+        builder.paused = Some((name.to_owned(), since.unwrap_or_else(|| self.clock.boot())));
         drop(builder);
         if since.is_none() {
             tracing::warn!(
@@ -228,34 +202,40 @@ impl Indexes {
     /// Scans the slots of lane `number` that one of the `incomplete` indexes lacks. Returns false if it
     /// has stopped for lack of memory.
     fn scan_lane(&self, number: usize, registry: &Registry, incomplete: &[usize]) -> bool {
+        let incomplete = incomplete.iter().map(|position| &registry.all[*position]);
+        let incomplete = Vec::from_iter(incomplete.map(|index| (index, index.schema().fingerprint)));
         let mut unscanned = SlotSet::default();
-        incomplete
-            .iter()
-            .for_each(|position| unscanned.add_all(&registry.all[*position].progress.lock().unscanned));
+        incomplete.iter().for_each(|(index, _)| unscanned.add_all(&index.progress.lock().unscanned));
         let in_lane = (number as u16..SLOTS).step_by(self.lanes.count()).filter_map(Slot::new);
         let slots: SlotSet = in_lane.filter(|slot| unscanned.has(*slot)).collect();
         if !slots.is_empty() && self.lacks_memory() {
             return false;
         }
+        let catch_up = || {
+            let behind =
+                incomplete.iter().filter(|(index, _)| index.queued_bytes() > SCANNED_QUEUE_BYTES_MAX);
+            behind.for_each(|(index, _)| _ = index.catch_up(&Pace::Until(&|| false)));
+        };
         let (mut scan, mut lane) = (SlotScan::default(), None);
         for slot in slots.slots() {
             let mut add = |entry: &Entry| {
-                let covering = registry.covering(entry.key()).map(|position| &registry.all[position]);
+                let covering =
+                    registry.prefixes.covering(entry.key()).map(|position| &registry.all[position]);
                 let lacking =
                     covering.filter(|index| !index.is_retired() && index.progress.lock().unscanned.has(slot));
                 lacking.inspect(|index| index.update(slot, entry.key(), Some(entry))).count() > 0
             };
             while !scan.step(lane.get_or_insert_with(|| self.lanes.lock_long(number)).slot(slot), &mut add) {
                 lane = None;
+                catch_up();
                 if self.lacks_memory() {
                     return false;
                 }
             }
         }
         drop(lane);
-        incomplete
-            .iter()
-            .for_each(|position| registry.all[*position].progress.lock().unscanned.remove_all(&slots));
+        catch_up();
+        incomplete.iter().for_each(|(index, fingerprint)| index.finish_scan(&slots, *fingerprint));
         true
     }
 }

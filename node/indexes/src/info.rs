@@ -41,11 +41,11 @@ impl Indexes {
         let mut report: Vec<v1::IndexUsage> = Vec::new();
         for index in &self.registry.load_full().all {
             let Usage { keys, bytes, failures, .. } = index.usage();
-            let indexed_percent = (index.indexed_fraction(&index.schema.slots) * 100.0) as u64;
+            let indexed_percent = (index.indexed_fraction(index.slots()) * 100.0) as u64;
             let usage = v1::IndexUsage { name: String::new(), keys, bytes, indexed_percent, failures };
             let position = report.partition_point(|other| order(other) <= order(&usage));
             if position < REPORTED_INDEXES_MAX {
-                report.insert(position, v1::IndexUsage { name: index.schema.name.clone(), ..usage });
+                report.insert(position, v1::IndexUsage { name: index.name().to_owned(), ..usage });
                 report.truncate(REPORTED_INDEXES_MAX);
             }
         }

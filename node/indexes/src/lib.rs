@@ -16,18 +16,25 @@ mod linker;
 mod live;
 mod load;
 mod pace;
+mod prefixes;
+mod progress;
 mod query;
+mod queue;
 mod readiness;
 mod registry;
 mod scan;
 mod schema;
+mod size;
 mod stored_graphs;
+#[cfg(test)]
+mod tests;
 
 pub use answer::{Answer, Outcome, Part, Phase, Role};
 pub use info::Info;
 pub use linker::LinkingDebt;
-pub use pace::{Failure, Pace};
+pub use pace::{Failure, Meter, Pace};
 pub use query::{Command, Plan, Query};
 pub use registry::Indexes;
 pub use scan::SlotScan;
 pub use schema::Schema;
+pub use size::TrialIndexes;

@@ -20,8 +20,8 @@ const FULL_QUEUE_LEN: usize = 4096;
 /// A client waits this much longer than linking takes, so that the queue shrinks. The factor grows with the queue.
 const DELAY_FACTOR_MIN: f64 = 1.25;
 const DELAY_FACTOR_MAX: f64 = 4.0;
-/// Stays below clients' timeouts. Many deep pipelines can therefore outrun the thread, which costs the time of
-/// searches, but no memory.
+/// Stays below clients' timeouts. Large transactions, or thousands of connections, can therefore outrun the thread,
+/// which costs the time of searches, but no memory.
 const DELAY_MAX: Duration = Duration::from_secs(1);
 /// The number of recent steps that dominate the mean time of linking.
 const AVERAGED_STEPS: u64 = 64;
@@ -43,6 +43,11 @@ impl LinkingDebt {
     #[inline]
     pub fn clear() {
         OWED_NANOS.set(0);
+    }
+
+    #[inline]
+    pub fn exists() -> bool {
+        OWED_NANOS.get() > 0
     }
 
     /// Returns this thread's debt since the last call.
@@ -96,6 +101,11 @@ impl LinkQueue {
         (total.saturating_sub(linked).min(pending) >= FULL_QUEUE_LEN).then(|| linked as f64 / total as f64)
     }
 
+    /// Makes the vectors that are pending now a part of the build.
+    pub(crate) fn extend_build(&self) {
+        self.build_goal.store(0, Relaxed);
+    }
+
     pub(crate) fn refresh(&self, index: &capstan_search::Index) {
         self.vectors.store(index.pending_vectors(), Relaxed);
         self.has_work.store(index.has_graph_work(), Relaxed);
@@ -131,7 +141,7 @@ impl Indexes {
     /// Makes the vectors that are pending now a part of their indexes' builds. A replica that has caught up may have
     /// received far more than it could link.
     pub fn await_pending_vectors(&self) {
-        self.registry.load().all.iter().for_each(|index| index.link_queue.build_goal.store(0, Relaxed));
+        self.registry.load().all.iter().for_each(|index| index.link_queue.extend_build());
     }
 
     /// Returns when a client with this `debt` may run its next command.

@@ -7,19 +7,20 @@
 //! Each lane could have an index of its own instead, but every query would then visit all of them, and each
 //! would repeat the dictionary.
 
-use crate::build::Progress;
 use crate::entry::Contents;
 use crate::info::Usage;
 use crate::linker::LinkQueue;
+use crate::progress::Progress;
+use crate::queue::{Queue, Update};
 use crate::stored_graphs::StoredChanges;
 use crate::{Failure, Pace, Schema};
+use arc_swap::{ArcSwap, Guard};
 use capstan_node_store::slot_set::SlotSet;
 use capstan_node_store::{Entry, Lanes};
-use capstan_proto::env::UnixMs;
+use capstan_proto::env::{BootInstant, UnixMs};
 use capstan_proto::slot::Slot;
 use capstan_search::{Document, Error, Index};
 use parking_lot::{Mutex, RwLock, RwLockWriteGuard};
-use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::SeqCst};
 use std::time::Duration;
@@ -38,7 +39,9 @@ const STRIPES: usize = 64;
 const FAILED_KEY_BYTES_MAX: usize = 256;
 
 pub(crate) struct LiveIndex {
-    pub(crate) schema: Arc<Schema>,
+    schema: ArcSwap<Schema>,
+    /// The schema at the creation. FT.ALTER changes neither its name nor its slots.
+    original: Arc<Schema>,
     pub(crate) progress: Mutex<Progress>,
     pub(crate) link_queue: LinkQueue,
     pub(crate) stored_changes: StoredChanges,
@@ -57,21 +60,9 @@ pub(crate) struct LiveIndex {
     is_deferred: AtomicBool,
 }
 
-struct Update {
-    key: Vec<u8>,
-    /// `None` removes the key.
-    document: Option<Document>,
-    expires: Option<UnixMs>,
-    bytes: usize,
-}
-
 #[derive(Default)]
 struct State {
-    queue: VecDeque<Update>,
-    /// The number of updates so far, including the queued ones.
-    update_count: u64,
-    queued_bytes: usize,
-    queued_removals: u64,
+    queue: Queue,
     /// The bytes that the node's total includes for this index.
     accounted_bytes: u64,
     usage: Usage,
@@ -81,7 +72,8 @@ impl LiveIndex {
     pub(crate) fn new(schema: Arc<Schema>, lanes: Arc<Lanes>, progress: Progress) -> Arc<Self> {
         Arc::new(Self {
             index: RwLock::new(Index::new(Arc::clone(&schema.definition))),
-            schema,
+            schema: ArcSwap::new(Arc::clone(&schema)),
+            original: schema,
             progress: Mutex::new(progress),
             link_queue: LinkQueue::default(),
             stored_changes: StoredChanges::default(),
@@ -95,30 +87,77 @@ impl LiveIndex {
         })
     }
 
+    pub(crate) fn schema(&self) -> Guard<Arc<Schema>> {
+        self.schema.load()
+    }
+
+    pub(crate) fn name(&self) -> &str {
+        &self.original.name
+    }
+
+    /// Returns the slots in which the index can have keys.
+    pub(crate) fn slots(&self) -> &SlotSet {
+        &self.original.slots
+    }
+
+    /// Changes to a `schema` with further fields. The index keeps its contents, and all keys are read again.
+    pub(crate) fn add_fields(&self, schema: Arc<Schema>, now: BootInstant) {
+        // Under these locks, a writer or search that sees the new schema also sees its update and its progress.
+        let (mut progress, mut state) = (self.progress.lock(), self.state.lock());
+        progress.restart_for_new_fields(&self.schema(), now);
+        state.queue.push(Update::AddFields(Arc::clone(&schema.definition)));
+        self.schema.store(schema);
+    }
+
+    /// Returns whether a long queue waits for a search, and `key` will have `document` without a further update.
+    fn needs_no_copy(&self, key: &[u8], document: &Document) -> bool {
+        if self.searches.load(SeqCst) == 0 || self.state.lock().queue.len() <= SHORT_QUEUE_LEN {
+            return false;
+        }
+        // While the index is held, no update is between the queue and the index.
+        self.index.try_read_recursive().is_some_and(|index| {
+            let in_queue = self.state.lock().queue.ends_with(key, document);
+            in_queue.unwrap_or_else(|| index.has_document(key, document))
+        })
+    }
+
+    /// Returns the share of the index's memory that falls to the keys in `slots`, if all keys need the same. Blocking,
+    /// but it waits for no search.
+    pub(crate) fn bytes_in(&self, slots: &SlotSet) -> u64 {
+        let index = self.index.read_recursive();
+        (index.memory_bytes() / index.key_count().max(1)) as u64 * index.key_count_in(slots)
+    }
+
     /// Records the current `entry` of `key`. The caller holds its lane, which orders the updates of one key.
     pub(crate) fn update(&self, slot: Slot, key: &[u8], entry: Option<&Entry>) {
         if self.is_deferred() {
             return;
         }
-        let definition = &self.schema.definition;
+        let definition = &self.schema().definition;
         let contents = entry.and_then(|entry| Contents::of(entry, definition));
         let document = contents.and_then(|contents| {
             contents.document(definition).inspect_err(|why| self.record_failure(key, why)).ok()
         });
+        self.set(slot, key, document, entry.and_then(Entry::expires));
+    }
+
+    /// Queues the `document` of `key`, or else its removal, and applies the queue if the index is free.
+    pub(crate) fn set(&self, slot: Slot, key: &[u8], document: Option<Document>, expires: Option<UnixMs>) {
         if let Some(document) = document.as_ref().filter(|_| self.link_queue.is_full()) {
             let index = self.index.try_read_recursive_for(WRITER_WAIT);
             self.link_queue.charge(index.map_or(0, |index| index.count_new_vectors(document)));
         }
-        let bytes = size_of::<Update>() + key.len() + document.as_ref().map_or(0, Document::memory_bytes);
-        let update = Update { key: key.to_vec(), document, expires: entry.and_then(Entry::expires), bytes };
+        let key = key.to_vec();
+        let update = match document {
+            Some(document) if self.needs_no_copy(&key, &document) => Update::SetExpiry { key, expires },
+            Some(document) => Update::Insert { key, document, expires },
+            None => Update::Remove { key },
+        };
 
         let mut state = self.state.lock();
-        state.update_count += 1;
-        state.queued_bytes += bytes;
-        state.queued_removals += u64::from(update.document.is_none());
-        state.queue.push_back(update);
-        self.last_changes[slot.index() % STRIPES].store(state.update_count, SeqCst);
-        let (is_long, is_full) = (state.queue.len() > SHORT_QUEUE_LEN, state.queued_bytes > QUEUE_BYTES_MAX);
+        state.queue.push(update);
+        self.last_changes[slot.index() % STRIPES].store(state.queue.pushed(), SeqCst);
+        let (is_long, is_full) = (state.queue.len() > SHORT_QUEUE_LEN, state.queue.bytes() > QUEUE_BYTES_MAX);
         drop(state);
 
         let index = if is_full {
@@ -144,23 +183,22 @@ impl LiveIndex {
 
     fn apply_some(&self, mut index: RwLockWriteGuard<'_, Index>) {
         let (mut state, mut applied) = (self.state.lock(), 0);
-        while (applied < UPDATES_PER_LOCK || state.queued_bytes > QUEUE_BYTES_MAX)
-            && let Some(update) = state.queue.pop_front()
+        while (applied < UPDATES_PER_LOCK || state.queue.bytes() > QUEUE_BYTES_MAX)
+            && let Some(update) = state.queue.pop()
         {
-            state.queued_bytes -= update.bytes;
-            state.queued_removals -= u64::from(update.document.is_none());
             drop(state);
-            let inserted =
-                update.document.map(|document| index.insert(&update.key, &document, update.expires));
-            if inserted
-                .is_none_or(|result| result.inspect_err(|why| self.record_failure(&update.key, why)).is_err())
-            {
-                index.remove(&update.key);
+            match update {
+                Update::Insert { key, document, expires } => {
+                    if let Err(why) = index.insert(&key, &document, expires) {
+                        self.record_failure(&key, &why);
+                        index.remove(&key);
+                    }
+                }
+                Update::SetExpiry { key, expires } => index.set_expiry(&key, expires),
+                Update::Remove { key } => _ = index.remove(&key),
+                Update::AddFields(definition) => index.add_fields(definition),
             }
             (state, applied) = (self.state.lock(), applied + 1);
-        }
-        if state.queue.is_empty() {
-            state.queue.shrink_to(2 * SHORT_QUEUE_LEN);
         }
         self.link_queue.refresh(&index);
         let usage = &mut state.usage;
@@ -169,11 +207,12 @@ impl LiveIndex {
         self.account(&mut state);
     }
 
-    /// Updates the node's memory total. A queued removal is credited at once, or eviction would go too far.
+    /// Updates the node's memory total. A queued removal is credited at once, or eviction would go too far. The queue
+    /// itself does not count: it is soon gone, and an evicted key does not return.
     fn account(&self, state: &mut State) {
         let Usage { keys, bytes, .. } = state.usage;
-        let credit = bytes / keys.max(1) * state.queued_removals.min(keys);
-        let used = if self.is_retired() { 0 } else { bytes - credit + state.queued_bytes as u64 };
+        let credit = bytes / keys.max(1) * state.queue.removals().min(keys);
+        let used = if self.is_retired() { 0 } else { bytes - credit };
         self.lanes.account_indexes(used as i64 - std::mem::replace(&mut state.accounted_bytes, used) as i64);
     }
 
@@ -186,9 +225,9 @@ impl LiveIndex {
     /// Applies the updates that are queued now, and returns the number of the last one.
     pub(crate) fn catch_up(&self, pace: &Pace<'_>) -> Result<u64, Failure> {
         let mut state = self.state.lock();
-        let last_update = state.update_count;
-        pace.count_bytes(state.queued_bytes * UPDATE_COST)?;
-        while state.update_count - (state.queue.len() as u64) < last_update {
+        let last_update = state.queue.pushed();
+        pace.count_on_worker(state.queue.bytes() * UPDATE_COST)?;
+        while state.queue.taken() < last_update {
             drop(state);
             pace.check_timeout()?;
             self.apply_some(pace.lock(|wait| self.index.try_write_for(wait))?);
@@ -203,8 +242,12 @@ impl LiveIndex {
         (0..locks).map_while(|_| self.index.try_write()).for_each(|index| self.apply_some(index));
     }
 
+    pub(crate) fn queued_bytes(&self) -> usize {
+        self.state.lock().queue.bytes()
+    }
+
     pub(crate) fn has_queued_updates(&self) -> bool {
-        !self.state.lock().queue.is_empty()
+        self.state.lock().queue.len() > 0
     }
 
     /// Runs `search` on the index. It must not wait for a lane, and must stop once [`Self::stalls_writers`].
@@ -307,7 +350,7 @@ impl LiveIndex {
     /// Frees a retired index, which would otherwise fall to its last user. Blocking.
     pub(crate) fn free(&self) {
         let old_index =
-            std::mem::replace(&mut *self.index.write(), Index::new(Arc::clone(&self.schema.definition)));
+            std::mem::replace(&mut *self.index.write(), Index::new(Arc::clone(&self.schema().definition)));
         drop(old_index);
     }
 }

@@ -59,7 +59,9 @@ impl<'a> Loader<'a> {
         match &query.plan {
             Plan::Aggregate(aggregation) if !aggregation.starts_with_page() => {
                 let should_stop = |steps| pace.should_stop(steps);
-                let mut collector = Collector::new(aggregation, &should_stop);
+                let hit_bytes: usize = hits.best.iter().map(|hit| hit.memory_bytes(request)).sum();
+                let may_hold = |bytes| pace.may_hold(hit_bytes + bytes);
+                let mut collector = Collector::new(aggregation, &should_stop, &may_hold);
                 for mut hit in std::mem::take(&mut hits.best) {
                     // The collector counts what it keeps.
                     self.loaded_bytes = 0;
@@ -114,7 +116,7 @@ impl<'a> Loader<'a> {
         sort_source: Option<&Source>,
     ) -> Result<(), NotLoaded> {
         let Task { indexes, index, part, held, now, pace, .. } = self.task;
-        let (slot, definition) = (Slot::of_key(&hit.key), &index.schema.definition);
+        let (slot, definition) = (Slot::of_key(&hit.key), &self.task.query.schema.definition);
         let (number, mut guard) = (indexes.lanes.of(slot), None);
         let lane = match held.and_then(|held| held.lane(number)) {
             Some(lane) => lane,
@@ -126,7 +128,7 @@ impl<'a> Loader<'a> {
         else {
             self.missing_keys.extend(entry.is_none().then(|| hit.key.clone()));
             hit.is_gone = true;
-            return if is_here && index.progress.lock().is_complete_for(slot) {
+            return if is_here && index.progress.lock().has_keys_of(slot) {
                 Ok(())
             } else {
                 Err(NotLoaded::SlotLeft(slot))
@@ -171,6 +173,7 @@ impl<'a> Loader<'a> {
         let bytes = Value::bytes_of(std::slice::from_ref(&value));
         self.loaded_bytes = limits::RESULT_BYTES.check(self.loaded_bytes + bytes)?;
         self.task.pace.count_bytes(bytes)?;
+        self.task.pace.hold(self.loaded_bytes)?;
         Ok(value)
     }
 }

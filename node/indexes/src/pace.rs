@@ -18,7 +18,7 @@ pub enum Failure {
     Refused(String),
     /// The reason for which there is no answer yet. The caller may ask again.
     Unavailable(String),
-    /// The work is too long for a worker thread, or has exceeded its timeout on another thread.
+    /// The work is too long for a worker thread, or on another thread has exceeded its timeout or must wait for its turn.
     Stopped,
 }
 
@@ -50,11 +50,22 @@ impl From<Failure> for capstan_node_resp::Error {
     }
 }
 
+/// Decides how much work and memory a search gets beside the others.
+pub trait Meter {
+    /// Counts `steps` of work. Once it has returned true, it always does.
+    fn should_stop(&self, steps: usize) -> bool;
+
+    /// Returns whether the present piece of work may hold `bytes` in all. If not, the search must stop.
+    fn may_hold(&self, bytes: usize) -> bool;
+}
+
 pub enum Pace<'a> {
     /// On a worker thread, with the steps of work so far.
     Worker(Cell<usize>),
     /// On a thread that may block, until the function returns true.
     Until(&'a dyn Fn() -> bool),
+    /// On a thread that may block, until the meter stops it.
+    Metered(&'a dyn Meter),
 }
 
 impl Pace<'_> {
@@ -74,7 +85,23 @@ impl Pace<'_> {
                 sum.get() > WORKER_STEPS_MAX
             }
             Self::Until(is_overdue) => is_overdue(),
+            Self::Metered(meter) => meter.should_stop(steps),
         }
+    }
+
+    /// See [`Meter::may_hold`].
+    pub fn may_hold(&self, bytes: usize) -> bool {
+        if let Self::Metered(meter) = self { meter.may_hold(bytes) } else { true }
+    }
+
+    /// Fails unless the present piece of work may hold `bytes`.
+    pub fn hold(&self, bytes: usize) -> Result<(), Failure> {
+        if self.may_hold(bytes) { Ok(()) } else { Err(Failure::Stopped) }
+    }
+
+    /// Like [`Self::count_bytes`], for work that does not make the search itself a long one.
+    pub(crate) fn count_on_worker(&self, bytes: usize) -> Result<(), Failure> {
+        self.count_bytes(if matches!(self, Self::Worker(_)) { bytes } else { 0 })
     }
 
     /// Counts the work of copying or encoding `bytes`, which is about to be done.
@@ -84,7 +111,7 @@ impl Pace<'_> {
 
     /// Fails on a worker thread, and after the timeout.
     pub fn require_thread(&self) -> Result<(), Failure> {
-        self.count_bytes(usize::MAX)
+        self.count_on_worker(usize::MAX)
     }
 
     pub(crate) fn check_timeout(&self) -> Result<(), Failure> {
@@ -93,12 +120,12 @@ impl Pace<'_> {
 
     /// Takes a lock with `try_lock_for`, which waits for at most the given time.
     pub fn lock<T>(&self, try_lock_for: impl Fn(Duration) -> Option<T>) -> Result<T, Failure> {
-        let Self::Until(is_overdue) = self else {
+        if matches!(self, Self::Worker(_)) {
             return try_lock_for(WORKER_LOCK_WAIT).ok_or(Failure::Stopped);
-        };
+        }
         loop {
             match try_lock_for(LOCK_POLL_INTERVAL) {
-                None if !is_overdue() => {}
+                None if !self.should_stop(0) => {}
                 guard => return guard.ok_or(Failure::Stopped),
             }
         }

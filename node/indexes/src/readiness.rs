@@ -39,7 +39,7 @@ impl Indexes {
             (self.catalog(), self.registry.load(), self.paused_build().is_some());
         let uncreated = registry.first_missing(&catalog).map(|name| (false, 0.0, name));
         let unfinished = registry.all.iter().filter_map(|index| {
-            Some((index.is_deferred(), index.build_fraction(slots, is_paused)?, index.schema.name.as_str()))
+            Some((index.is_deferred(), index.build_fraction(slots, is_paused)?, index.name()))
         });
         // A deferred index would show no progress while the others are built.
         let least_advanced =
@@ -70,7 +70,7 @@ impl LiveIndex {
         if self.progress.lock().is_complete() {
             return linked.map(|linked| f64::midpoint(1.0, linked));
         }
-        let slots = slots.intersection(&self.schema.slots);
+        let slots = slots.intersection(self.slots());
         let scanned = if slots.is_empty() { 1.0 } else { self.indexed_fraction(&slots) };
         (!is_paused && (scanned < 1.0 || linked.is_some()))
             .then(|| scanned * f64::midpoint(1.0, linked.unwrap_or(1.0)))

@@ -4,9 +4,11 @@
 //! thread or the next search creates the indexes. A new index starts incomplete, so the delay loses no write.
 
 use crate::answer::ServedSlots;
-use crate::build::{Builder, Progress};
+use crate::build::Builder;
 use crate::linker::Linker;
 use crate::live::LiveIndex;
+use crate::prefixes::Prefixes;
+use crate::progress::Progress;
 use crate::readiness::Rebuilds;
 use crate::stored_graphs::GraphDir;
 use crate::{Failure, Schema};
@@ -47,9 +49,7 @@ pub(crate) struct Registry {
     pub(crate) all: Vec<Arc<LiveIndex>>,
     /// Includes the aliases.
     by_name: HashMap<String, usize, RandomState>,
-    by_prefix: HashMap<Vec<u8>, Vec<usize>, RandomState>,
-    /// The lengths of the prefixes, in ascending order.
-    prefix_lengths: Vec<usize>,
+    pub(crate) prefixes: Prefixes,
 }
 
 impl Registry {
@@ -57,15 +57,15 @@ impl Registry {
         self.by_name.get(name).map(|position| &self.all[*position])
     }
 
-    /// Returns the positions of the indexes that cover `key`.
-    pub(crate) fn covering(&self, key: &[u8]) -> impl Iterator<Item = usize> {
-        let prefixes = self.prefix_lengths.iter().map_while(|len| key.get(..*len));
-        prefixes.filter_map(|prefix| self.by_prefix.get(prefix)).flatten().copied()
-    }
-
     /// Returns the index that has the name and the definition of `row`.
     fn unchanged(&self, row: &Arc<IndexRow>) -> Option<&Arc<LiveIndex>> {
         self.catalog.get(&row.name).filter(|known| Arc::ptr_eq(known, row) || known.parts == row.parts)?;
+        self.get(&row.name)
+    }
+
+    /// Returns the index to which `row` adds fields.
+    fn extended_by(&self, row: &IndexRow) -> Option<&Arc<LiveIndex>> {
+        self.catalog.get(&row.name).filter(|known| row.parts.starts_with(&known.parts))?;
         self.get(&row.name)
     }
 
@@ -78,15 +78,7 @@ impl Registry {
     }
 
     fn add(&mut self, row: &IndexRow, index: Arc<LiveIndex>) {
-        let mut prefixes = index.schema.definition.prefixes.clone();
-        prefixes.sort_unstable();
-        prefixes.dedup_by(|longer, shorter| longer.starts_with(shorter));
-        for prefix in prefixes {
-            if let Err(position) = self.prefix_lengths.binary_search(&prefix.len()) {
-                self.prefix_lengths.insert(position, prefix.len());
-            }
-            self.by_prefix.entry(prefix).or_default().push(self.all.len());
-        }
+        self.prefixes.add(&index.schema().definition, self.all.len());
         self.by_name.extend(row.names().map(|name| (name.to_owned(), self.all.len())));
         self.all.push(index);
     }
@@ -149,16 +141,24 @@ impl Indexes {
         })
     }
 
+    /// Fails unless the catalog still has this very `row`. An index that was dropped and created again has another.
+    pub fn check_unchanged(&self, row: &Arc<IndexRow>) -> Result<(), Failure> {
+        let is_same = Arc::ptr_eq(&self.row(row.name.as_bytes())?, row);
+        is_same
+            .then_some(())
+            .ok_or_else(|| Failure::Refused("ERR the index may have changed meanwhile".into()))
+    }
+
     /// Returns the parsed definition of the index with this name or alias.
     pub fn schema(&self, name: &[u8]) -> Result<Arc<Schema>, Failure> {
         let registry = self.registry.load();
         let known = str::from_utf8(name).ok().and_then(|name| registry.get(name));
         if let Some(index) = known.filter(|_| registry.catalog.is_same(&self.catalog.load())) {
-            return Ok(Arc::clone(&index.schema));
+            return Ok(Arc::clone(&index.schema()));
         }
         let row = self.row(name)?;
         match registry.unchanged(&row) {
-            Some(index) => Ok(Arc::clone(&index.schema)),
+            Some(index) => Ok(Arc::clone(&index.schema())),
             None => Ok(Schema::parse(&row.name, &row.parts)?),
         }
     }
@@ -188,13 +188,19 @@ impl Indexes {
         for row in catalog.iter() {
             let index = match old.unchanged(row) {
                 Some(index) if deferred.is_some_and(|deferred| Arc::ptr_eq(deferred, index)) => {
-                    let empty = create(Arc::clone(&index.schema));
+                    let empty = create(Arc::clone(&index.schema()));
                     empty.set_deferred(true);
                     Ok(empty)
                 }
                 Some(index) if replaced.is_none() => Ok(Arc::clone(index)),
-                Some(index) => Ok(create(Arc::clone(&index.schema))),
-                None => Schema::parse(&row.name, &row.parts).map(create),
+                Some(index) => Ok(create(Arc::clone(&index.schema()))),
+                None => Schema::parse(&row.name, &row.parts).map(|schema| {
+                    let Some(index) = old.extended_by(row).filter(|_| replaced.is_none()) else {
+                        return create(schema);
+                    };
+                    index.add_fields(schema, self.clock.boot());
+                    Arc::clone(index)
+                }),
             };
             match index {
                 Ok(index) => new.add(row, index),
@@ -202,11 +208,11 @@ impl Indexes {
             }
         }
         let is_kept =
-            |index: &Arc<LiveIndex>| new.get(&index.schema.name).is_some_and(|kept| Arc::ptr_eq(kept, index));
+            |index: &Arc<LiveIndex>| new.get(index.name()).is_some_and(|kept| Arc::ptr_eq(kept, index));
         let retired = Vec::from_iter(old.all.iter().filter(|index| !is_kept(index)).cloned());
         // An index is retired before it misses a write, and gets all writes before its scan can begin.
         retired.iter().for_each(|index| index.retire());
-        self.lanes.observers().index_prefixes(new.by_prefix.keys().map(Vec::as_slice));
+        self.lanes.observers().index_prefixes(new.prefixes.iter());
         self.registry.store(Arc::new(new));
         self.builder.lock().retired.extend(retired);
         self.wake_builder();
@@ -216,7 +222,7 @@ impl Indexes {
 impl Indexer for Indexes {
     fn key_changed(&self, lane: &Lane, key: &[u8]) {
         let registry = self.registry.load();
-        for position in registry.covering(key) {
+        for position in registry.prefixes.covering(key) {
             let (slot, index) = (Slot::of_key(key), &registry.all[position]);
             index.update(slot, key, lane.find_indexed(slot, key));
             if index.link_queue.should_wake_linker() {
@@ -231,7 +237,7 @@ impl Indexer for Indexes {
             let mut progress = index.progress.lock();
             slots
                 .iter()
-                .filter(|slot| index.schema.slots.has(**slot))
+                .filter(|slot| index.slots().has(**slot))
                 .for_each(|slot| progress.add_cleared(*slot));
         }
         if !registry.all.is_empty() {

@@ -1,7 +1,7 @@
 //! Keeps the links of HNSW fields in files, so that a start need not search them again.
 //!
 //! A file is a cache that names vectors by their digests. It belongs to no log position, so it also serves after a full
-//! sync or FT.ALTER. Once a new index has read all keys, its pending vectors take their links from the file. The linker
+//! sync. Once a new index has read all keys, its pending vectors take their links from the file. The linker
 //! then handles the vectors that are new or gone.
 
 use crate::graph_file::{FRAME_BYTES, GraphFile, damaged};
@@ -51,7 +51,7 @@ impl LiveIndex {
             position,
             file_name: format!(
                 "{:016x}-{position}{SUFFIX}",
-                xxh3_64_with_seed(self.schema.name.as_bytes(), graph.signature())
+                xxh3_64_with_seed(self.name().as_bytes(), graph.signature())
             ),
             vectors: graph.vector_count(),
             changes: graph.change_count(),
@@ -91,7 +91,7 @@ impl GraphDir {
         });
         let outcome =
             if linked > Some(0) { "restored" } else { "is outdated: building it again from the keys" };
-        tracing::info!(index = index.schema.name, vectors = graph.vectors, linked, "vector graph {outcome}");
+        tracing::info!(index = index.name(), vectors = graph.vectors, linked, "vector graph {outcome}");
         Ok(())
     }
 
@@ -134,7 +134,7 @@ impl Indexes {
         if index.stored_changes.lock().is_some() {
             return true;
         }
-        if index.indexed_fraction(&index.schema.slots) < 1.0 {
+        if index.indexed_fraction(index.slots()) < 1.0 {
             return false;
         }
         let _ = index.catch_up(&Pace::Until(&|| false));
@@ -146,7 +146,7 @@ impl Indexes {
             {
                 index.change_graph(graph.position, Graph::abandon_restoring);
                 let file = dir.path.join(&graph.file_name);
-                tracing::warn!(index = index.schema.name, file = %file.display(), %error, "cannot read a vector graph: building it again from the keys");
+                tracing::warn!(index = index.name(), file = %file.display(), %error, "cannot read a vector graph: building it again from the keys");
             }
         }
         *index.stored_changes.lock() = Some(vec![0; graphs.len()]);
@@ -159,7 +159,10 @@ impl Indexes {
         let _writing = dir.writing.lock();
         for index in &self.registry.load_full().all {
             let Some(mut stored_changes) = index.stored_changes.lock().clone() else { continue };
-            for (graph, stored) in index.graph_summaries().iter().zip(&mut stored_changes) {
+            let graphs = index.graph_summaries();
+            // FT.ALTER may have added a graph.
+            stored_changes.resize(graphs.len(), 0);
+            for (graph, stored) in graphs.iter().zip(&mut stored_changes) {
                 if graph.changes >= *stored + CHANGES_MIN.max(graph.vectors / VECTORS_PER_CHANGE)
                     && !should_stop()
                 {

@@ -10,6 +10,14 @@ const BYTES_PER_STEP: usize = 32;
 /// [`Error::Timeout`] once it returns true.
 pub type ShouldStop<'a> = &'a dyn Fn(usize) -> bool;
 
+/// Is called with the bytes that a result has reached. The search fails with [`Error::Timeout`] if it returns false.
+pub type MayHold<'a> = &'a dyn Fn(usize) -> bool;
+
+/// Returns `bytes` if a result may have that size.
+pub(crate) fn check_size(may_hold: MayHold<'_>, bytes: usize) -> Result<usize, Error> {
+    if may_hold(crate::limits::RESULT_BYTES.check(bytes)?) { Ok(bytes) } else { Err(Error::Timeout) }
+}
+
 pub(crate) const fn steps_to_read(bytes: usize) -> usize {
     1 + bytes / BYTES_PER_STEP
 }

@@ -10,7 +10,7 @@ use crate::{limits, packed};
 use capstan_distance::Expected;
 use capstan_node_resp::numbers::text::parse_float;
 
-/// The indexed values of one key. Valid only for an index with the same definition.
+/// The indexed values of one key. Valid only for an index with the same definition, or with further fields.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Document {
     pub(crate) fields: Vec<FieldValues>,

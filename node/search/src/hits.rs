@@ -83,7 +83,13 @@ impl Hit {
     ) -> Result<(), Error> {
         let mut index = Index::new(Arc::clone(definition));
         index.insert(&self.key, document, None)?;
-        let scope = Scope { slots: &SlotSet::all(), excluded_keys: &[], now: UnixMs(0), should_stop };
+        let scope = Scope {
+            slots: &SlotSet::all(),
+            excluded_keys: &[],
+            now: UnixMs(0),
+            should_stop,
+            may_hold: &|_| true,
+        };
         let current = index.view(scope)?.search(request, Some(&Statistics::default()))?.best.pop();
         self.is_gone |= current.is_none();
         let renewed = current.into_iter().flat_map(|hit| hit.values).zip(&request.columns);

@@ -9,10 +9,11 @@
 //! indexes with different keys equal the hits of one index with all keys, if all are scored with their merged
 //! [`Statistics`]. Only the graph of an HNSW field may miss matches.
 //!
-//! The crate knows no store, network or cluster, takes no lock, and reads no clock. It is internal to Capstan
+//! The crate knows no store, network or cluster, waits for no other search, and reads no clock. It is internal to Capstan
 //! and has no stable API. `docs/reference/search.md` has the language and its differences from Redis.
 #![forbid(unsafe_code)]
 
+mod added_fields;
 mod aggregate;
 mod arguments;
 mod deadline;
@@ -33,8 +34,9 @@ mod tests;
 mod text;
 mod value;
 
-pub use aggregate::{Aggregation, Collector, CursorOptions, Reduced, Table};
-pub use deadline::ShouldStop;
+pub use added_fields::FieldUse;
+pub use aggregate::{Aggregation, Batch, Collector, CursorOptions, Reduced, Table};
+pub use deadline::{MayHold, ShouldStop};
 pub use definition::Definition;
 pub use document::{Document, JsonValue};
 pub use error::{Error, quoted};

@@ -27,6 +27,8 @@ const UNSUPPORTED_OPTIONS: &[&str] = &[
 #[derive(Debug, Clone, PartialEq)]
 pub struct Request {
     pub(crate) query: Query,
+    /// The lowest key that can match.
+    pub(crate) first_key: Option<Vec<u8>>,
     pub(crate) order: Order,
     /// The positions of the requested hits among all matches.
     pub(crate) page: Range<usize>,
@@ -199,6 +201,7 @@ impl<'a> Options<'a> {
         let Self { page, scorer, has_scores, has_sort_keys, timeout_ms, is_descending, .. } = self;
         Ok(Request {
             query,
+            first_key: None,
             order: Order { by, is_descending },
             page,
             keeps_all_matches,

@@ -401,14 +401,23 @@ impl Connection {
         let mut answer = poll_fn(|context| outbox.poll_answer(answer.as_mut(), context));
         let answer = loop {
             if self.input.pending().len() as u64 > most {
-                return Err(self.exceeded_query_limit());
+                break Err(self.exceeded_query_limit());
             }
             tokio::select! {
                 biased;
-                answer = &mut answer => break answer,
-                read = self.read(), if if_left == OnDisconnect::Cancel => self.handle_read_ahead(read?).await?,
+                answer = &mut answer => break Ok(answer),
+                read = self.read(), if if_left == OnDisconnect::Cancel => {
+                    if let Err(end) = async { self.handle_read_ahead(read?).await }.await {
+                        break Err(end);
+                    }
+                }
             }
         };
+        // The slowest commands are those whose clients have given up.
+        if let Some(call) = self.session.timed_call.take() {
+            call.finish(&self.core, &self.session);
+        }
+        let answer = answer?;
         self.client_guard.client().note_blocked(false);
         if answer
             .reply

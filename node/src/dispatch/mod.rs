@@ -276,7 +276,8 @@ fn run_chunk(
         }
         done += 1;
         session.take_pushes(out);
-        step = pending_step(session, out).or((runner.work > CHUNK_WORK_MAX).then_some(NextStep::Yield));
+        let must_yield = runner.work > CHUNK_WORK_MAX || LinkingDebt::exists();
+        step = pending_step(session, out).or(must_yield.then_some(NextStep::Yield));
         if step.is_some() {
             break;
         }

@@ -1,8 +1,9 @@
-//! Deletes the keys of a dropped index in some slots, for FT.DROPINDEX with DD.
+//! Deletes the keys of an index in some slots, for FT.DROPINDEX with DD.
 //!
-//! The index is gone by then, so this scans the slots, and deletes the keys that the definition would index.
+//! This scans the slots, and deletes the keys that the definition indexes. The index is dropped afterwards, so a key
+//! that is written once it is gone stays. Below feature level 10, the index is dropped first.
 
-use super::{Search, TIMEOUT_MAX};
+use super::Search;
 use crate::key::Key;
 use crate::persistence;
 use crate::resp::Error;
@@ -10,23 +11,40 @@ use crate::store::events::Class;
 use crate::store::indexing::INDEXED_DB;
 use crate::store::slot_set::SlotSet;
 use crate::store::{Change, Data, Locked};
-use capstan_node_indexes::{Answer, Failure, Outcome, Pace, Part, Role, Schema, SlotScan};
+use capstan_node_indexes::{Answer, Command, Failure, Outcome, Pace, Part, Query, Role, Schema, SlotScan};
 use capstan_proto::env::BootInstant;
+use capstan_proto::search_index::IndexRow;
 use capstan_proto::slot::Slot;
+use std::sync::Arc;
+
+struct Deletion<'a> {
+    schema: &'a Schema,
+    role: &'a Role,
+    /// `None` if the index was dropped first.
+    row: Option<Arc<IndexRow>>,
+}
 
 impl Search {
-    /// On every node and in every retry, `deadline` is [`TIMEOUT_MAX`] after the start of FT.DROPINDEX, plus the time
+    /// On every node and in every retry, `deadline` is [`Query::TIMEOUT_MAX`] after the start of FT.DROPINDEX, plus the time
     /// that the question took to arrive.
     pub(super) fn delete(
         &self,
-        schema: &Schema,
+        query: &Query,
         part: &Part,
         deadline: BootInstant,
         pace: &Pace<'_>,
     ) -> Result<Answer, Failure> {
+        let (indexes, schema) = (&self.engine.indexes, &query.schema);
+        let row = matches!(*query.command, Command::Delete)
+            .then(|| indexes.row(schema.name.as_bytes()))
+            .transpose()?;
+        if row.is_some() && indexes.schema(schema.name.as_bytes())?.fingerprint != schema.fingerprint {
+            return Err(Failure::other_definition());
+        }
+        let deletion = Deletion { schema, role: &part.role, row };
         let mut slots = SlotSet::default();
         for slot in part.slots.slots() {
-            if self.delete_in_slot(schema, slot, &part.role, deadline, pace)? {
+            if self.delete_in_slot(&deletion, slot, deadline, pace)? {
                 slots.add(slot);
             }
         }
@@ -39,12 +57,12 @@ impl Search {
     /// Returns whether the slot is done. Each step checks what a write does (rule `check-under-lane-lock`).
     fn delete_in_slot(
         &self,
-        schema: &Schema,
+        deletion: &Deletion<'_>,
         slot: Slot,
-        role: &Role,
         deadline: BootInstant,
         pace: &Pace<'_>,
     ) -> Result<bool, Failure> {
+        let Deletion { schema, role, row } = deletion;
         let (engine, mut scan) = (&self.engine, SlotScan::default());
         loop {
             pace.require_thread()?;
@@ -54,11 +72,14 @@ impl Search {
                 return Ok(false);
             }
             // The keys of a database that was replaced after the start of the command were never in the index.
-            if engine.indexes.last_replacement().is_some_and(|time| time.after(TIMEOUT_MAX) > deadline) {
+            if engine.indexes.last_replacement().is_some_and(|time| time.after(Query::TIMEOUT_MAX) > deadline)
+            {
                 return Err(Failure::Refused("ERR database 0 was flushed or swapped meanwhile".into()));
             }
-            // Either the drop has not arrived here yet, or the index was created again and its new keys must stay.
-            if engine.indexes.catalog().get(&schema.name).is_some() {
+            if let Some(row) = row {
+                engine.indexes.check_unchanged(row)?;
+            } else if engine.indexes.catalog().get(&schema.name).is_some() {
+                // Either the drop has not arrived here yet, or the index was created again and its new keys must stay.
                 return Err(Failure::other_definition());
             }
             let mut keys = Vec::new();

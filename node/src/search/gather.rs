@@ -3,11 +3,11 @@
 //! This node's cluster state only suggests whom to ask. Each answer names the slots that it covers, and the
 //! others are asked for again. A slot is in at most one question at a time.
 
+use super::scheduler::Job;
 use super::{Caller, Search};
 use crate::config::Mode;
 use crate::store::slot_set::SlotSet;
-use capstan_node_indexes::{Answer, Failure, Outcome, Part, Phase, Plan, Query, Role};
-use capstan_proto::env::BootInstant;
+use capstan_node_indexes::{Answer, Command, Failure, Outcome, Part, Phase, Plan, Query, Role};
 use capstan_proto::ids::ShardId;
 use capstan_proto::migration::Mark;
 use capstan_proto::rules::Break;
@@ -67,26 +67,26 @@ impl Search {
         self: &Arc<Self>,
         query: &Arc<Query>,
         caller: &Caller,
-        deadline: BootInstant,
+        job: &Arc<Job>,
     ) -> Result<Vec<Answer>, Failure> {
         if let Ok([(shard, slots, role @ (Role::Owner | Role::Replica))]) =
             <[Question; 1]>::try_from(self.questions(&query.schema.slots, caller)?)
             && !matches!(query.plan, Plan::Delete)
         {
-            match self.ask(shard, query, Part { slots, role, phase: Phase::Alone }, deadline).await {
-                Err(Failure::Unavailable(_)) if self.engine.now() < deadline => {}
+            match self.ask(shard, query, Part { slots, role, phase: Phase::Alone }, job).await {
+                Err(Failure::Unavailable(_)) if self.engine.now() < job.deadline => {}
                 answer => return answer.map(|answer| vec![answer]),
             }
         }
         let mut statistics = Statistics::default();
         if query.request().is_some_and(Request::needs_statistics) {
-            for answer in Box::pin(self.cover(query, caller, Phase::Statistics, deadline)).await? {
+            for answer in Box::pin(self.cover(query, caller, Phase::Statistics, job)).await? {
                 if let Outcome::Statistics(more) = &answer.outcome {
                     statistics.merge(more);
                 }
             }
         }
-        Box::pin(self.cover(query, caller, Phase::Results(statistics), deadline)).await
+        Box::pin(self.cover(query, caller, Phase::Results(statistics), job)).await
     }
 
     fn questions(&self, slots: &SlotSet, caller: &Caller) -> Result<Vec<Question>, Failure> {
@@ -110,7 +110,7 @@ impl Search {
         query: &Arc<Query>,
         caller: &Caller,
         phase: Phase,
-        deadline: BootInstant,
+        job: &Arc<Job>,
     ) -> Result<Vec<Answer>, Failure> {
         let (mut uncovered, mut answers) = (query.schema.slots.clone(), Vec::new());
         let (mut pause, mut bytes, mut obstacle) = (RETRY_PAUSE_MIN, 0, Failure::slots_moving());
@@ -118,7 +118,7 @@ impl Search {
             let mut round = JoinSet::new();
             for (shard, slots, role) in self.questions(&uncovered, caller)? {
                 let part = Part { slots, role, phase: phase.clone() };
-                round.spawn(Arc::clone(self).ask_holders(shard, Arc::clone(query), part, deadline));
+                round.spawn(Arc::clone(self).ask_holders(shard, Arc::clone(query), part, Arc::clone(job)));
             }
             while let Some(joined) = round.join_next().await {
                 match joined.unwrap_or(Err(Failure::Stopped)) {
@@ -137,7 +137,7 @@ impl Search {
                 return Ok(answers);
             }
             // Leave time for a last round, so that the error names the real obstacle.
-            if self.engine.now().after(2 * pause) >= deadline {
+            if self.engine.now().after(2 * pause) >= job.deadline {
                 return Err(obstacle);
             }
             tokio::time::sleep(pause).await;
@@ -149,7 +149,7 @@ impl Search {
     /// Fails if the index has changed so that no node will answer any more.
     fn check_definition(&self, query: &Query) -> Result<(), Failure> {
         let (indexes, schema) = (&self.engine.indexes, &query.schema);
-        let error = if matches!(query.plan, Plan::Delete) {
+        let error = if matches!(*query.command, Command::DeleteDropped(_)) {
             indexes.catalog().get(&schema.name).map(|_| "ERR an index of this name exists again")
         } else {
             let has_changed = indexes.schema(schema.name.as_bytes())?.fingerprint != schema.fingerprint;
@@ -167,9 +167,9 @@ impl Search {
         shard: Option<ShardId>,
         query: Arc<Query>,
         part: Part,
-        deadline: BootInstant,
+        job: Arc<Job>,
     ) -> Result<(SlotSet, Vec<Answer>), Failure> {
-        let mut first = self.ask(shard, &query, part.clone(), deadline).await?;
+        let mut first = self.ask(shard, &query, part.clone(), &job).await?;
         if !first.slots.is_subset(&part.slots) {
             return Err(Failure::Refused(
                 "ERR A node has answered for slots that it was not asked for".into(),
@@ -183,7 +183,7 @@ impl Search {
         let Role::Source { target } = part.role else { return Ok((covered, vec![first])) };
         let role = Role::Target { counted_keys: std::mem::take(&mut first.counted_keys) };
         match self
-            .ask(Some(target), &query, Part { slots: first.slots.clone(), role, phase: part.phase }, deadline)
+            .ask(Some(target), &query, Part { slots: first.slots.clone(), role, phase: part.phase }, &job)
             .await
         {
             Ok(second) if second.slots == first.slots => Ok((covered, vec![first, second])),
@@ -199,16 +199,16 @@ impl Search {
         shard: Option<ShardId>,
         query: &Arc<Query>,
         part: Part,
-        deadline: BootInstant,
+        job: &Arc<Job>,
     ) -> Result<Answer, Failure> {
-        let Some(shard) = shard else { return self.answer(query, part, deadline).await };
+        let Some(shard) = shard else { return self.answer(query, part, job).await };
         let primary =
             || self.engine.topology().shards.get(&shard).map(|row| (row.primary, row.number, row.epoch));
         let asked @ (node, number, _) = primary().ok_or_else(Failure::slots_moving)?;
         if self.engine.id() == Some(&node) {
-            return self.answer(query, part, deadline).await;
+            return self.answer(query, part, job).await;
         }
-        let mut answer = Box::pin(self.ask_peer(node, query, part, deadline));
+        let mut answer = Box::pin(self.ask_peer(node, query, part, job));
         let why = loop {
             match tokio::time::timeout(PRIMARY_CHECK_INTERVAL, &mut answer).await {
                 Ok(Ok(answer)) => return answer,
@@ -216,7 +216,7 @@ impl Search {
                 // A primary that has timed out itself gets a moment to say why.
                 Err(_)
                     if primary() == Some(asked)
-                        && self.engine.now().since(deadline) < PRIMARY_CHECK_INTERVAL => {}
+                        && self.engine.now().since(job.deadline) < PRIMARY_CHECK_INTERVAL => {}
                 Err(_) => break "did not answer".into(),
             }
         };

@@ -3,7 +3,8 @@
 //! A connection carries one question at a time, and is kept for the next. Closing it cancels the question. A message
 //! is its length as a little-endian `u32`, a format byte, and the bincode of a [`Question`] or of its result.
 
-use super::{Search, TIMEOUT_MAX};
+use super::Search;
+use super::scheduler::{Job, LONG_TURNS_MAX, Origin, WAITING_MAX};
 use crate::services::search_link::{self, Searcher};
 use bytes::BytesMut;
 use capstan_node_indexes::{Answer, Command, Failure, Pace, Part, Query, Role, Schema};
@@ -23,13 +24,17 @@ use tokio::time::timeout;
 
 /// The format of the messages. Another one needs a feature level.
 const FORMAT: u8 = 1;
-/// The maximum number of connections to one node. Further questions wait.
-const CONNECTIONS_MAX: usize = 16;
+/// The maximum number of connections to one node. Further questions wait. The long ones that run or wait there leave
+/// some connections for short ones.
+const CONNECTIONS_MAX: usize = WAITING_MAX + 2 * LONG_TURNS_MAX;
 /// The asking node closes a connection that was idle for this long.
 const IDLE_MAX: Duration = Duration::from_secs(30);
 /// How long the answering node waits for a question, or for its answer to be read.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
 const READ_BYTES: usize = 4096;
+const PREFIX_BYTES: usize = size_of::<u32>();
+/// A response and its decoded answer together take about this many times the size of the response.
+const DECODED_SIZE_FACTOR: usize = 3;
 
 const _: () = assert!(capstan_search::limits::RESULT_BYTES.max < codec::DECODE_LIMIT);
 
@@ -77,24 +82,31 @@ impl Link {
         self.stream.flush().await
     }
 
+    /// Returns the length of the next message. Cancel safe.
+    async fn next_len(&mut self) -> io::Result<usize> {
+        self.fill(PREFIX_BYTES).await?;
+        let len = self.received.first_chunk().map(|prefix| u32::from_le_bytes(*prefix) as usize);
+        len.filter(|len| *len <= codec::DECODE_LIMIT)
+            .ok_or_else(|| io::Error::other("a message of a search is too long"))
+    }
+
     /// Returns the next message without its length. Cancel safe.
     async fn receive(&mut self) -> io::Result<BytesMut> {
-        const PREFIX_BYTES: usize = size_of::<u32>();
-        loop {
-            let len =
-                self.received.first_chunk().map_or(READ_BYTES, |prefix| u32::from_le_bytes(*prefix) as usize);
-            if len > codec::DECODE_LIMIT {
-                return Err(io::Error::other("a message of a search is too long"));
-            }
-            match (PREFIX_BYTES + len).saturating_sub(self.received.len()) {
-                // The peer sends nothing more before it has a response.
-                0 => return Ok(std::mem::take(&mut self.received).split_off(PREFIX_BYTES)),
-                missing => self.received.reserve(missing),
-            }
+        let len = self.next_len().await?;
+        self.fill(PREFIX_BYTES + len).await?;
+        // The peer sends nothing more before it has a response.
+        Ok(std::mem::take(&mut self.received).split_off(PREFIX_BYTES))
+    }
+
+    /// Reads until at least `len` bytes are received.
+    async fn fill(&mut self, len: usize) -> io::Result<()> {
+        while self.received.len() < len {
+            self.received.reserve(len.max(READ_BYTES) - self.received.len());
             if self.stream.read_buf(&mut self.received).await? == 0 {
                 return Err(io::ErrorKind::UnexpectedEof.into());
             }
         }
+        Ok(())
     }
 }
 
@@ -114,9 +126,9 @@ impl Search {
         node: NodeId,
         query: &Query,
         part: Part,
-        deadline: BootInstant,
+        job: &Arc<Job>,
     ) -> io::Result<Result<Answer, Failure>> {
-        let peer = self.links.peer(node);
+        let (peer, deadline) = (self.links.peer(node), job.deadline);
         let _permit = peer.permits.acquire().await;
         let idle = peer.idle.lock().pop();
         let mut link = match idle {
@@ -142,11 +154,14 @@ impl Search {
         };
         let exchanged = async {
             link.send(&message).await?;
-            link.receive().await
+            let len = link.next_len().await?;
+            if job.reserve(len * DECODED_SIZE_FACTOR) { link.receive().await.map(Some) } else { Ok(None) }
         }
         .await;
         // If the node has restarted, its other connections are broken too.
-        let response = exchanged.inspect_err(|_| peer.idle.lock().clear())?;
+        let Some(response) = exchanged.inspect_err(|_| peer.idle.lock().clear())? else {
+            return Ok(Err(Failure::Stopped));
+        };
         peer.idle.lock().push((link, self.engine.now()));
         let decode = move |pace: &Pace<'_>| {
             pace.count_bytes(response.len())?;
@@ -176,22 +191,31 @@ impl Search {
         };
         let Question { index, fingerprint, command, part, timeout_us } =
             self.work(began.after(SILENCE_MAX), Box::new(decode)).await?;
-        let deadline = began.after(Duration::from_micros(timeout_us).min(TIMEOUT_MAX));
+        let deadline = began.after(Duration::from_micros(timeout_us).min(Query::TIMEOUT_MAX));
         let schema = match &command {
-            Command::Delete(parts) => Some(Schema::parse(&index, parts)?),
-            Command::Search(_) | Command::Aggregate(_) | Command::Info => {
-                self.engine.indexes.schema(index.as_bytes()).ok()
-            }
+            Command::DeleteDropped(parts) => Some(Schema::parse(&index, parts)?),
+            Command::Search(_)
+            | Command::Aggregate(_)
+            | Command::AggregateBatch(..)
+            | Command::Info
+            | Command::Delete => self.engine.indexes.schema(index.as_bytes()).ok(),
         };
         let schema = schema
             .filter(|schema| schema.fingerprint == fingerprint)
             .ok_or_else(Failure::other_definition)?;
-        let query = self.parse(schema, Arc::new(command), deadline).await?;
-        let answer = self.answer(&query, part, deadline).await?;
-        let bytes = capstan_search::limits::RESULT_BYTES.check(answer.memory_bytes(&query))?;
-        let result = Ok::<_, Failure>(answer);
-        self.work(deadline, Box::new(move |pace| pace.count_bytes(bytes).and_then(|()| encode(&result))))
-            .await
+        let (query, part) = (&self.parse(schema, Arc::new(command), deadline).await?, &part);
+        let attempt = |job| async move {
+            let answer = self.answer(query, part.clone(), &job).await?;
+            let bytes = capstan_search::limits::RESULT_BYTES.check(answer.memory_bytes(query))?;
+            let result = Ok::<_, Failure>(answer);
+            let encode = move |pace: &Pace<'_>| {
+                pace.count_bytes(bytes)?;
+                pace.hold(bytes)?;
+                encode(&result)
+            };
+            self.work_for(&job, Box::new(encode)).await
+        };
+        self.scheduler.run(Origin::Peer, deadline, attempt).await
     }
 }
 

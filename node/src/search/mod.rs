@@ -2,13 +2,17 @@
 //! design.
 //!
 //! [`gather`] accounts for the slots, [`link`] carries the questions to other nodes, and [`shard`] answers them
-//! under the lease. A search that is short and local completes in the first poll of its future.
+//! under the lease. [`scheduler`] decides which long searches run.
+//! A search that is short and local completes in the first poll of its future.
 
 pub(crate) mod cursors;
 mod delete;
+mod export;
 mod gather;
 mod link;
+pub(crate) mod scheduler;
 mod shard;
+mod threads;
 
 use crate::clients::pause::Pause;
 use crate::engine::Engine;
@@ -18,19 +22,14 @@ use crate::services::Services;
 use capstan_io::metrics::Buckets;
 use capstan_node_indexes::{Answer, Command, Failure, Info, Outcome, Pace, Plan, Query, Schema};
 use capstan_proto::env::BootInstant;
+use capstan_proto::level::Level;
 use capstan_search::{Collector, Hits};
 use cursors::Cursors;
-use parking_lot::Mutex;
+use scheduler::{Origin, Scheduler};
 use std::sync::{Arc, Weak};
-use std::time::Duration;
+use threads::THREADS_MAX;
 use tokio::sync::Semaphore;
 
-/// The timeout of a search without TIMEOUT. It outlasts a failover.
-const TIMEOUT_DEFAULT: Duration = Duration::from_secs(10);
-/// The longest timeout, which also applies to `TIMEOUT 0` and to the deletions of FT.DROPINDEX.
-const TIMEOUT_MAX: Duration = Duration::from_secs(600);
-/// The maximum number of searches that run outside the worker threads at once. Others wait.
-const THREADS_MAX: usize = 16;
 /// Merging and sorting rows takes about as long as copying them this number of times.
 const SORTING_COST: usize = 8;
 /// The commands whose durations are recorded.
@@ -44,6 +43,7 @@ pub(crate) struct Search {
     /// By position in [`TIMED_COMMANDS`].
     durations: SampledTimes,
     threads: Arc<Semaphore>,
+    pub(crate) scheduler: Arc<Scheduler>,
     pub(crate) cursors: Cursors,
 }
 
@@ -51,6 +51,8 @@ pub(crate) struct Search {
 #[derive(Debug, Clone)]
 pub(crate) struct Caller {
     pub(crate) resp: Resp,
+    /// The name of the ACL user, whose cursors are limited.
+    pub(crate) user: String,
     /// The name or alias by which the client has asked for the index.
     pub(crate) index_name: Vec<u8>,
     /// Whether the user may read every key, and so any index that gets this name during the search.
@@ -59,21 +61,21 @@ pub(crate) struct Caller {
     pub(crate) reads_replica: bool,
 }
 
-type Work<T> = Box<dyn FnMut(&Pace<'_>) -> Result<T, Failure> + Send>;
-
 impl Search {
     pub(crate) fn new(services: Arc<Services>, pause: Arc<Pause>) -> Arc<Self> {
         Arc::new_cyclic(|me: &Weak<Self>| {
             services.searcher.get_or_init(|| me.clone());
             let (engine, threads) = (services.engine.clone(), Arc::new(Semaphore::new(THREADS_MAX)));
+            let scheduler = Scheduler::new(Arc::clone(&engine));
             Self {
+                cursors: Cursors::new(Arc::clone(&engine), Arc::clone(&scheduler)),
+                scheduler,
                 engine,
                 services,
                 pause,
                 links: link::Pool::default(),
                 threads,
                 durations: SampledTimes::new(TIMED_COMMANDS.len()),
-                cursors: Cursors::default(),
             }
         })
     }
@@ -83,6 +85,11 @@ impl Search {
         self.engine.indexes.tick();
         self.links.sweep(now);
         self.cursors.sweep(now);
+    }
+
+    /// Returns whether all nodes know [`Command::Delete`] and [`Command::AggregateBatch`].
+    pub(crate) fn peers_know_all_commands(&self) -> bool {
+        self.engine.lanes.open_batch().level() >= Level::TENTH
     }
 
     /// Returns the histogram of each command that has run.
@@ -104,13 +111,13 @@ impl Search {
         let timed = match command {
             Command::Search(_) => Some(0),
             Command::Aggregate(_) => Some(1),
-            Command::Info | Command::Delete(_) => None,
+            Command::Info | Command::Delete | Command::DeleteDropped(_) | Command::AggregateBatch(..) => None,
         };
         let (mut schema, command) = (schema, Arc::new(command));
         let reply = loop {
             let reply = self.run_since(began, Arc::clone(&schema), Arc::clone(&command), &caller).await;
-            let may_restart =
-                matches!(reply, Err(Failure::Refused(_))) && !matches!(*command, Command::Delete(_));
+            let may_restart = matches!(reply, Err(Failure::Refused(_)))
+                && !matches!(*command, Command::Delete | Command::DeleteDropped(_));
             match may_restart.then(|| self.successor(&schema, &caller)).flatten() {
                 Some(successor) => schema = successor,
                 None => break reply,
@@ -137,11 +144,18 @@ impl Search {
         command: Arc<Command>,
         caller: &Caller,
     ) -> Result<Vec<u8>, Failure> {
-        let query = self.parse(schema, command, began.after(TIMEOUT_DEFAULT)).await?;
-        let (deadline, resp) = (began.after(timeout_of(&query)), caller.resp);
-        let (mut answers, search) = (self.gather(&query, caller, deadline).await?, Arc::clone(self));
-        let reply = move |pace: &Pace<'_>| search.reply(&query, &mut answers, resp, pace);
-        self.work(deadline, Box::new(reply)).await
+        let query = &self.parse(schema, command, began.after(Query::TIMEOUT_DEFAULT)).await?;
+        let attempt = |job| async move {
+            let mut answers = self.gather(query, caller, &job).await?;
+            let (search, query, caller) = (Arc::clone(self), Arc::clone(query), caller.clone());
+            self.work_for(&job, Box::new(move |pace| search.reply(&query, &mut answers, &caller, pace))).await
+        };
+        match self.scheduler.run(Origin::Client, began.after(query.timeout()), attempt).await {
+            Err(failure) if export::is_too_large(&failure) => {
+                Box::pin(self.export(query, caller)).await.unwrap_or(Err(failure))
+            }
+            reply => reply,
+        }
     }
 
     async fn parse(
@@ -158,7 +172,7 @@ impl Search {
         &self,
         query: &Query,
         answers: &mut Vec<Answer>,
-        resp: Resp,
+        caller: &Caller,
         pace: &Pace<'_>,
     ) -> Result<Vec<u8>, Failure> {
         let bytes = capstan_search::limits::RESULT_BYTES
@@ -168,6 +182,7 @@ impl Search {
             Plan::Aggregate(_) => pace.count_bytes(bytes * SORTING_COST)?,
             Plan::Search(_) | Plan::Info | Plan::Delete => pace.count_bytes(bytes)?,
         }
+        pace.hold(bytes)?;
         let (mut hits, mut reduced, mut info) = (Hits::default(), Vec::new(), Info::default());
         for answer in answers.drain(..) {
             match (answer.outcome, query.request()) {
@@ -177,21 +192,20 @@ impl Search {
                 (Outcome::Hits(_) | Outcome::Statistics(_) | Outcome::Deleted, _) => {}
             }
         }
-        let mut out = Reply::over(Vec::with_capacity(bytes), resp);
+        let mut out = Reply::over(Vec::with_capacity(bytes), caller.resp);
         match &query.plan {
             Plan::Search(request) => hits.into_page(request).write(request, &mut out),
             Plan::Aggregate(aggregation) => {
                 // A worker has counted its work beforehand, and must not stop now that the answers are used up.
-                let is_overdue = |_| pace.should_stop(0);
-                let mut collector = Collector::new(aggregation, &is_overdue);
+                let should_stop = |steps| !matches!(pace, Pace::Worker(_)) && pace.should_stop(steps);
+                let may_hold = |bytes| pace.may_hold(bytes);
+                let mut collector = Collector::new(aggregation, &should_stop, &may_hold);
                 let added = collector.add_page(hits.into_page(&aggregation.request));
                 let merged =
                     added.and_then(|()| reduced.into_iter().try_for_each(|more| collector.merge(more)));
                 let mut table = merged.and_then(|()| collector.into_table())?;
                 match aggregation.cursor {
-                    Some(options) => {
-                        self.cursors.open(&self.engine, &query.schema, table, options, &mut out)?
-                    }
+                    Some(options) => self.cursors.open(&query.schema, caller, table, options, &mut out)?,
                     None => table.write(usize::MAX, &mut out),
                 }
             }
@@ -199,50 +213,5 @@ impl Search {
             Plan::Delete => out.ok(),
         }
         Ok(out.into_bytes())
-    }
-
-    /// Tries `work` on this thread. If it is too long for a worker thread, runs it again on another one.
-    async fn work<T: Send + 'static>(&self, deadline: BootInstant, mut work: Work<T>) -> Result<T, Failure> {
-        match work(&Pace::on_worker()) {
-            Err(Failure::Stopped) => {}
-            result => return result,
-        }
-        let result = Arc::new(Mutex::new(Err(Failure::Stopped)));
-        let shared = Arc::clone(&result);
-        Box::pin(self.on_thread(
-            deadline,
-            Box::new(move |pace| {
-                *shared.lock() = work(pace);
-                Ok(())
-            }),
-        ))
-        .await?;
-        std::mem::replace(&mut *result.lock(), Err(Failure::Stopped))
-    }
-
-    /// Runs `work` on a thread that may block. Dropping the future stops it.
-    async fn on_thread(&self, deadline: BootInstant, mut work: Work<()>) -> Result<(), Failure> {
-        let permit = tokio::time::timeout(
-            deadline.since(self.engine.now()),
-            Arc::clone(&self.threads).acquire_owned(),
-        )
-        .await;
-        let permit =
-            permit.map_err(|_| Failure::Unavailable("other searches were using all threads".into()))?;
-        let (engine, caller) = (Arc::clone(&self.engine), Arc::new(()));
-        let waiting = Arc::downgrade(&caller);
-        let thread = tokio::task::spawn_blocking(move || {
-            let _permit = permit;
-            work(&Pace::Until(&|| engine.now() >= deadline || waiting.strong_count() == 0))
-        });
-        thread.await.unwrap_or_else(|_| Err(Failure::Unavailable("a node was stopping".into())))
-    }
-}
-
-pub(crate) fn timeout_of(query: &Query) -> Duration {
-    match (&query.plan, query.request().and_then(|request| request.timeout_ms)) {
-        (Plan::Delete, _) | (_, Some(0)) => TIMEOUT_MAX,
-        (_, Some(milliseconds)) => Duration::from_millis(milliseconds as u64).min(TIMEOUT_MAX),
-        (_, None) => TIMEOUT_DEFAULT,
     }
 }

@@ -4,6 +4,7 @@
 //! closed connection.
 
 use super::Search;
+use super::scheduler::Job;
 use crate::engine::outbox::ReplyConditions;
 use crate::view::serving::ReplyAction;
 use capstan_node_indexes::{Answer, Failure, Pace, Part, Plan, Query, Role};
@@ -23,11 +24,11 @@ impl Search {
         self: &Arc<Self>,
         query: &Arc<Query>,
         part: Part,
-        deadline: BootInstant,
+        job: &Arc<Job>,
     ) -> Result<Answer, Failure> {
-        let (search, query) = (Arc::clone(self), Arc::clone(query));
+        let (search, query, deadline) = (Arc::clone(self), Arc::clone(query), job.deadline);
         let (answer, conditions) = self
-            .work(deadline, Box::new(move |pace| search.run_under_lease(&query, &part, deadline, pace)))
+            .work_for(job, Box::new(move |pace| search.run_under_lease(&query, &part, deadline, pace)))
             .await?;
         let (written, conditions) = (conditions.batch, conditions.with_reads(&self.engine));
         loop {
@@ -65,7 +66,7 @@ impl Search {
         }
         let rewinds = engine.readers.completed_rewinds();
         let answer = if matches!(query.plan, Plan::Delete) {
-            let answer = self.delete(&query.schema, part, deadline, pace)?;
+            let answer = self.delete(query, part, deadline, pace)?;
             // The keys may have been deleted by an earlier question whose answer was lost.
             conditions.batch = engine.lanes.open_batch().newest();
             answer

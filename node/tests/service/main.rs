@@ -19,6 +19,7 @@ mod patterns;
 mod pause;
 mod redis_8;
 mod search;
+mod search_load;
 mod wire;
 
 use wire::{Client, Node, Parts, Value, settings, wait_until};

@@ -4,9 +4,9 @@ use crate::wire::{Client, Node, Parts, Value, wait_until};
 use capstan_node::store::usage::SplitMix64;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
-const CREATE: &str = "FT.CREATE index PREFIX 1 doc: SCHEMA colour TAG size NUMERIC";
+pub(crate) const CREATE: &str = "FT.CREATE index PREFIX 1 doc: SCHEMA colour TAG size NUMERIC";
 
-fn start(flags: &[(&str, &str)]) -> (Node, Client) {
+pub(crate) fn start(flags: &[(&str, &str)]) -> (Node, Client) {
     let node = Node::start(flags);
     let mut client = node.client();
     wait_until("it has loaded", || client.info_field("loading") == "0");
@@ -15,19 +15,19 @@ fn start(flags: &[(&str, &str)]) -> (Node, Client) {
 
 /// Runs the commands between the semicolons, and returns the last reply.
 #[track_caller]
-fn run(client: &mut Client, commands: &str) -> Value {
+pub(crate) fn run(client: &mut Client, commands: &str) -> Value {
     let replies = Vec::from_iter(commands.split("; ").map(|command| client.ask(command)));
     assert_eq!(replies.iter().find_map(Value::error), None, "{commands}");
     replies.into_iter().next_back().expect("a command")
 }
 
-fn found(client: &mut Client, query: &str) -> Vec<String> {
+pub(crate) fn found(client: &mut Client, query: &str) -> Vec<String> {
     let reply = run(client, &format!("FT.SEARCH index {query} NOCONTENT LIMIT 0 100000 TIMEOUT 0"));
     assert_eq!(reply.list()[0], Value::Integer(reply.list().len() as i64 - 1));
     reply.list()[1..].iter().map(Parts::string).collect()
 }
 
-fn fill(client: &mut Client, count: usize) {
+pub(crate) fn fill(client: &mut Client, count: usize) {
     for numbers in Vec::from_iter(0..count).chunks(100) {
         numbers.iter().for_each(|number| {
             client.send(&format!("HSET doc:{number} colour red,shade{number} size {number}"))
@@ -169,7 +169,16 @@ fn user_needs_every_key_of_the_index_and_dd_deletes_only_indexed_keys() {
     }
     client.ok("ACL SETUSER user %R~do*");
     assert_eq!(user.ask(&read_cursor).list()[1], Value::Integer(0));
-    assert!(user.error("FT.DROPINDEX index DD").starts_with("NOPERM"));
+    run(&mut client, "FT.ALIASADD alias index");
+    for command in [
+        "FT.DROPINDEX index DD",
+        "FT.DROPINDEX index",
+        "FT.ALTER index SCHEMA ADD new TAG",
+        "FT.ALIASDEL alias",
+        "FT.ALIASUPDATE alias index",
+    ] {
+        assert!(user.error(command).starts_with("NOPERM"), "{command}");
+    }
     assert_eq!(run(&mut client, "FT.DROPINDEX index DD; EXISTS doc:bad doc:text dog"), Value::Integer(3));
     assert_eq!(client.ask("DBSIZE"), Value::Integer(3));
 }
@@ -184,16 +193,37 @@ fn commands_that_block_while_they_hold_the_lanes_send_their_replies() {
 }
 
 #[test]
-fn dd_spares_the_keys_of_an_index_that_is_created_again() {
+fn dd_deletes_all_old_keys_and_none_that_is_written_once_the_index_is_gone() {
     let (node, mut client) = start(&[]);
     fill(&mut client, 5000);
     client.ok(CREATE);
     let mut dropper = node.client();
     dropper.send("FT.DROPINDEX index DD");
-    wait_until("the name is free", || client.ask(CREATE).error().is_none());
+    wait_until("the index is gone", || client.ask("FT._LIST").list().is_empty());
     fill(&mut client, 100);
-    dropper.read().expect("a reply");
-    assert_eq!(found(&mut client, "@size:[0,99]").len(), 100);
+    assert_eq!(dropper.read().expect("a reply").error(), None);
+    assert_eq!(client.ask("DBSIZE"), Value::Integer(100));
+}
+
+#[test]
+fn old_fields_are_searched_while_a_new_one_is_indexed() {
+    let (_node, mut client) = start(&[]);
+    client.ok("FT.CREATE index SCHEMA colour TEXT");
+    fill(&mut client, 15_000);
+    assert_eq!(found(&mut client, "red").len(), 15_000);
+    // The transaction keeps the background thread from the keys.
+    let searches = ["red", "@colour:red", "@size:[0,inf]"]
+        .map(|query| format!("FT.SEARCH index {query} LIMIT 0 0"))
+        .join("; ");
+    let replies = run(
+        &mut client,
+        &format!("MULTI; FT.ALTER index SCHEMA ADD size NUMERIC note TEXT; {searches}; EXEC"),
+    );
+    let [_, any_field, old_field, new_field] = replies.list() else { panic!("{replies:?}") };
+    assert!(any_field == old_field && old_field.list() == [Value::Integer(15_000)], "{replies:?}");
+    assert!(new_field.error().is_some_and(|error| error.contains("being built")), "{new_field:?}");
+    client.ok("FT.ALTER index SCHEMA ADD colour AS tags TAG");
+    assert_eq!(["@tags:{red}", "@size:[0,inf]"].map(|query| found(&mut client, query).len()), [15_000; 2]);
 }
 
 #[test]
@@ -204,7 +234,7 @@ fn dd_spares_a_database_that_is_swapped_in_while_it_waits() {
     let mut dropper = node.client();
     fill(&mut client, 20_000);
     dropper.send("FT.DROPINDEX index DD");
-    wait_until("the index is dropped", || client.ask("FT._LIST").list().is_empty());
+    wait_until("the deletions have begun", || client.ask("DBSIZE") != Value::Integer(20_000));
     // The deletions give way to the pause. SWAPDB runs as soon as it ends, before their next attempt.
     run(&mut client, "CLIENT PAUSE 300 WRITE; SWAPDB 0 1");
     let reply = dropper.read().expect("a reply");
@@ -217,12 +247,16 @@ fn index_that_far_exceeds_maxmemory_waits_for_room() {
     let (_node, mut client) = start(&[]);
     (0..200).for_each(|number| drop(client.ask(&format!("HSET {number} text {}", "x".repeat(10_000)))));
     let limit = client.info_field("used_memory").parse::<usize>().expect("bytes") + 1_000_000;
+    let small = "FT.CREATE small SCHEMA size NUMERIC";
     let fields: String =
         (0..40).map(|number| format!(" text AS copy{number} TAG SORTABLE UNF NOINDEX")).collect();
-    run(&mut client, &format!("CONFIG SET maxmemory {limit}; FT.CREATE index SCHEMA{fields}"));
+    run(
+        &mut client,
+        &format!("CONFIG SET maxmemory {limit}; MULTI; FT.CREATE index SCHEMA{fields}; {small}; EXEC"),
+    );
     wait_until("building has paused", || client.error("FT.SEARCH index * TIMEOUT 50").contains("maxmemory"));
     // A smaller index gets built meanwhile, and again when both start from nothing.
-    for commands in ["FT.CREATE small SCHEMA size NUMERIC", "SWAPDB 0 1; SWAPDB 0 1"] {
+    for commands in ["PING", "SWAPDB 0 1; SWAPDB 0 1"] {
         let reply = run(&mut client, &format!("{commands}; FT.SEARCH small * LIMIT 0 0 TIMEOUT 30000"));
         assert_eq!(reply.list(), [Value::Integer(200)]);
         wait_until("it has paused again", || {

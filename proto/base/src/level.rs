@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 /// A set of formats that a process can read. Each level includes all lower levels.
 ///
-/// From the third on, each level also changes how the state machine applies commands. The second paragraph of
+/// From the third on, a level may also change how the state machine applies commands. The second paragraph of
 /// a level's comment lists those changes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Level(pub u32);
@@ -77,8 +77,11 @@ impl Level {
     /// calls no primary empty that has keys without a log position. Autopilot may move a replica from one
     /// shard to another.
     pub const NINTH: Self = Self(9);
+    /// Adds two questions of searches on the peer port: one deletes the keys of an index that still exists, and one
+    /// reads a batch of a cursor's rows. The source of a migration announces the size of its search indexes.
+    pub const TENTH: Self = Self(10);
     /// The highest level that this build supports.
-    pub const NEWEST: Self = Self::NINTH;
+    pub const NEWEST: Self = Self::TENTH;
 
     /// Converts the level field of a message. The first release does not set the field, so 0 means the first
     /// level.

@@ -225,3 +225,63 @@ tests:
             exp_annotations:
               summary: A scheduled backup is overdue
               description: See the log of `capstan backup schedule`. If the schedule has ended, run `capstan backup unschedule`.
+
+  - name: an overload of searches alerts, but not an old refusal, a short queue or a few slow searches
+    interval: 1m
+    input_series:
+      - { series: 'capstan_search_refusals_total{instance="busy"}', values: 0+1x25 }
+      - { series: 'capstan_search_refusals_total{instance="calm"}', values: 0 3x24 }
+      - { series: 'capstan_search_waiting{instance="busy"}', values: 4x25 }
+      - { series: 'capstan_search_waiting{instance="calm"}', values: 0x22 4x2 }
+      - { series: 'capstan_search_duration_seconds_bucket{instance="busy", command="ft.search", le="1"}', values: 0+80x25 }
+      - { series: 'capstan_search_duration_seconds_bucket{instance="busy", command="ft.search", le="10"}', values: 0+100x25 }
+      - { series: 'capstan_search_duration_seconds_bucket{instance="busy", command="ft.search", le="+Inf"}', values: 0+100x25 }
+      - { series: 'capstan_search_duration_seconds_bucket{instance="calm", command="ft.search", le="1"}', values: 0+95x25 }
+      - { series: 'capstan_search_duration_seconds_bucket{instance="calm", command="ft.search", le="10"}', values: 0+100x25 }
+      - { series: 'capstan_search_duration_seconds_bucket{instance="calm", command="ft.search", le="+Inf"}', values: 0+100x25 }
+    alert_rule_test:
+      - alertname: CapstanSearchesRefused
+        eval_time: 25m
+        exp_alerts:
+          - exp_labels: { severity: warning, instance: busy }
+            exp_annotations:
+              summary: busy refuses searches because it is overloaded
+              description: Find the long searches with SLOWLOG GET. Narrow them, or send fewer at once.
+      - alertname: CapstanSearchesWaiting
+        eval_time: 25m
+        exp_alerts:
+          - exp_labels: { severity: warning, instance: busy }
+            exp_annotations:
+              summary: Searches keep waiting for their turn on busy
+              description: Find the long searches with SLOWLOG GET. Narrow them, or add shards.
+      - alertname: CapstanSearchesSlow
+        eval_time: 25m
+        exp_alerts:
+          - exp_labels: { severity: warning, instance: busy }
+            exp_annotations:
+              summary: Over a tenth of the searches on busy take more than a second
+              description: Run `capstan check`, and SLOWLOG GET on that node.
+
+  - name: an index alerts if its build stalls or it keeps leaving out keys, but not during a long build or for one bad key
+    interval: 1m
+    input_series:
+      - { series: 'capstan_search_index_built_ratio{instance="n1", index="paused"}', values: 0.4x25 }
+      - { series: 'capstan_search_index_built_ratio{instance="n1", index="large"}', values: 0+0.01x25 }
+      - { series: 'capstan_search_index_built_ratio{instance="n1", index="built"}', values: 1x25 }
+      - { series: 'capstan_search_index_failures_total{instance="n1", index="mistyped"}', values: 0+5x25 }
+      - { series: 'capstan_search_index_failures_total{instance="n1", index="built"}', values: 0x19 1x5 }
+    alert_rule_test:
+      - alertname: CapstanIndexBuildStalled
+        eval_time: 25m
+        exp_alerts:
+          - exp_labels: { severity: warning, instance: n1, index: paused }
+            exp_annotations:
+              summary: The build of index paused on n1 makes no progress
+              description: Run `capstan check`. If the node lacks memory, raise maxmemory or drop the index.
+      - alertname: CapstanIndexSkipsKeys
+        eval_time: 25m
+        exp_alerts:
+          - exp_labels: { severity: warning, instance: n1, index: mistyped }
+            exp_annotations:
+              summary: Index mistyped on n1 keeps leaving out keys
+              description: FT.INFO names the last key and the reason under Index Errors.

@@ -68,13 +68,13 @@ enum Refusal {
     Dir(#[from] std::io::Error),
     #[error("it cannot read what it is sent: {0}")]
     Effect(#[from] DecodeError),
-    #[error("the backup does not fit into maxmemory ({limit} bytes): raise maxmemory, or add shards")]
-    Memory { limit: usize },
+    #[error("{what} does not fit into maxmemory ({limit} bytes): raise maxmemory, or add shards")]
+    Memory { what: &'static str, limit: usize },
     #[error(
-        "the backup does not fit into maxmemory ({limit} bytes) beside {kept_bytes} bytes of existing keys: raise \
+        "{what} does not fit into maxmemory ({limit} bytes) beside {kept_bytes} bytes of existing keys: raise \
          maxmemory, add shards, or back up these keys and run FLUSHALL"
     )]
-    MemoryBesideKeys { limit: usize, kept_bytes: usize },
+    MemoryBesideKeys { what: &'static str, limit: usize, kept_bytes: usize },
     #[error("the backup has values that need feature level {0}: finish the upgrade of the cluster first")]
     Level(capstan_proto::level::Level),
     #[error("the backup uses database {0}, and a cluster has only database 0: restore it into a plain group")]

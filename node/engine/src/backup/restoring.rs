@@ -26,7 +26,9 @@ use crate::store::shadow::Shadow;
 use crate::store::slot_set::SlotSet;
 use crate::store::{Change, Effect, SlotTable, codec, rebuild};
 use crate::view::lease::PrimaryRole;
+use capstan_node_indexes::TrialIndexes;
 use capstan_proto::ids::Position;
+use capstan_proto::search_index;
 use capstan_proto::slot::Slot;
 use std::sync::Arc;
 use tokio::sync::OwnedMutexGuard;
@@ -38,6 +40,8 @@ pub(super) struct Restoring {
     primary_role: PrimaryRole,
     slots: SlotSet,
     shadow: Shadow,
+    /// Measure the search indexes of the shadow, until its keys are written. Empty without `maxmemory`.
+    indexes: TrialIndexes,
     /// The slots that remain to be written, with the next one last. The field `bucket` is the next hash table
     /// bucket to write of that slot.
     remaining: Vec<Slot>,
@@ -55,10 +59,16 @@ pub(super) struct Restoring {
 }
 
 impl Restoring {
-    pub(super) async fn begin(core: &Backups, slots: SlotSet) -> Result<Self, Refusal> {
+    /// `catalog` is the payload of [`super::wire::Request::Restore`].
+    pub(super) async fn begin(
+        core: &Arc<Backups>,
+        slots: SlotSet,
+        catalog: Vec<u8>,
+    ) -> Result<Self, Refusal> {
         // Wait briefly: the previous restore may have only just disconnected.
         let turn = tokio::time::timeout(PAUSE_MAX, Arc::clone(&core.restoring).lock_owned());
         let _alone = turn.await.map_err(|_| Refusal::Restoring)?;
+        let indexes = run_blocking(core, move |core| trial_indexes(core, &catalog)).await?;
         let view = core.engine.view();
         let shard = view.shard().filter(|shard| view.leads(shard)).ok_or(Refusal::NotPrimary)?;
         let (primary_role, left) =
@@ -68,6 +78,7 @@ impl Restoring {
             primary_role,
             slots,
             shadow: Shadow::of(&core.engine.lanes),
+            indexes,
             remaining: left,
             bucket: 0,
             keys_written: 0,
@@ -91,6 +102,7 @@ impl Restoring {
             let needed = effect.change.level();
             (needed <= core.engine.lanes.open_batch().level()).then_some(()).ok_or(Refusal::Level(needed))?;
             self.shadow.lane(effect.slot).apply(&effect);
+            self.indexes.note(&effect);
             let written = written_bytes(effect.change, load.len() - rest.len());
             self.largest_write_bytes = self.largest_write_bytes.max(written);
             load = rest;
@@ -99,25 +111,29 @@ impl Restoring {
         Ok(self)
     }
 
-    /// Fails if the shadow has outgrown the memory available for a backup.
+    /// Fails if the shadow with its indexes has outgrown the memory available for a backup.
     fn admit(&mut self, core: &Backups) -> Result<(), Refusal> {
         let incoming = Incoming::Backup { largest_write_bytes: self.largest_write_bytes };
         let Some((limit, room)) = core.engine.memory.limit().zip(core.engine.memory.room_for(incoming))
         else {
             return Ok(());
         };
+        self.indexes.measure(&mut self.shadow, room.free_bytes);
+        let what =
+            if self.indexes.bytes() == 0 { "the backup" } else { "the backup with its search indexes" };
         if self.bytes() <= room.free_bytes {
             Ok(())
         } else if room.kept_bytes > 0 && core.engine.has_keys() {
-            Err(Refusal::MemoryBesideKeys { limit, kept_bytes: room.kept_bytes })
+            Err(Refusal::MemoryBesideKeys { what, limit, kept_bytes: room.kept_bytes })
         } else {
-            Err(Refusal::Memory { limit })
+            Err(Refusal::Memory { what, limit })
         }
     }
 
-    /// Returns the bytes that the shadow's keys will occupy once they are written into the node's slots.
+    /// Returns the bytes that the shadow's keys and their indexes will occupy in the node's slots.
     fn bytes(&mut self) -> usize {
-        self.remaining.iter().map(|slot| bytes_of_keys(self.shadow.lane(*slot).slot(*slot))).sum()
+        let keys = self.remaining.iter().map(|slot| bytes_of_keys(self.shadow.lane(*slot).slot(*slot)));
+        keys.sum::<usize>() + self.indexes.bytes()
     }
 
     /// Returns the number of keys in the shadow.
@@ -148,6 +164,7 @@ impl Restoring {
             if self.placing.is_none() {
                 self.order_slots(core);
                 self.placing = Some(core.engine.memory.begin_placing(self.bytes()));
+                self.indexes = TrialIndexes::default();
             }
             let (mut bytes, until) = (0, core.engine.now().after(STEP_TIME));
             take_logged();
@@ -217,6 +234,16 @@ impl Restoring {
     }
 }
 
+fn trial_indexes(core: &Backups, catalog: &[u8]) -> Result<TrialIndexes, Refusal> {
+    Ok(match (core.engine.memory.limit(), catalog) {
+        (None, _) => TrialIndexes::default(),
+        (Some(_), []) => TrialIndexes::new(&core.engine.indexes.catalog()),
+        (Some(_), _) => {
+            TrialIndexes::new(&search_index::decode(catalog).or(Err(Refusal::UnexpectedRequest))?)
+        }
+    })
+}
+
 /// Returns the bytes of a slot's keys and their table. An empty slot counts as 0, even if its table is still
 /// allocated.
 fn bytes_of_keys(table: &SlotTable) -> usize {
@@ -241,13 +268,12 @@ fn written_bytes(change: Change<'_>, encoded_bytes: usize) -> usize {
 /// Returns a warning about the consequences if the restore has left the node above `maxmemory`.
 fn excess_warning(core: &Backups) -> Option<String> {
     let memory = &core.engine.memory;
-    let limit = memory.limit()?;
+    let (limit, bytes) = (memory.limit()?, memory.counted_after_restore());
     let consequence = match crate::config::memory::policy(&core.engine.config) {
-        Some(_) if memory.counted() > memory.usual_threshold(limit) => "the next write evicts keys",
-        None if memory.is_full() => "writes that need memory are refused",
+        Some(_) if bytes > memory.usual_threshold(limit) => "the next write evicts keys",
+        None if bytes > limit => "writes that need memory are refused",
         Some(_) | None => return None,
     };
-    let bytes = memory.counted();
     Some(format!(
         "its keys take {bytes} bytes and maxmemory is {limit}, so {consequence} unless you raise it"
     ))

@@ -113,7 +113,7 @@ impl Session<'_> {
             Request::Hold(limit) => reply = begun(self.export.as_mut())?.pause(limit).await?,
             Request::Go => reply.done = begun(self.export.as_mut())?.resume().await?,
             Request::Restore(slots) => {
-                self.restoring = Some(Restoring::begin(core, SlotSet::of(&slots)).await?)
+                self.restoring = Some(Restoring::begin(core, SlotSet::of(&slots), load).await?)
             }
             Request::Take => {
                 let restoring = begun(self.restoring.take())?;

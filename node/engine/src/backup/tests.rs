@@ -137,7 +137,7 @@ async fn checksum_depends_on_values_and_expiries_but_not_on_write_order() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_second_restore_is_refused_until_the_first_has_ended() {
     let shard = Shard::start(0, 1 << 20, Rules::ALL).await;
-    let begin = || restoring::Restoring::begin(&shard.core(1).backups, SlotSet::default());
+    let begin = || restoring::Restoring::begin(&shard.core(1).backups, SlotSet::default(), Vec::new());
     let first = begin().await.expect("it leads");
     assert!(matches!(begin().await, Err(Refusal::Restoring)));
     drop(first);

@@ -38,7 +38,8 @@ pub enum Request {
     Hold(Duration),
     /// Ends the pause that [`Self::Hold`] began.
     Go,
-    /// Starts a restore of these slots.
+    /// Starts a restore of these slots. The payload has the search indexes that the cluster will have at its
+    /// end. Without one, the present indexes count.
     Restore(Vec<SlotRange>),
     /// Delivers the next effects of the backup, in the payload.
     Take,

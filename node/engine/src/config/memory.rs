@@ -52,6 +52,19 @@ pub(super) fn bytes_or_percent(text: &str) -> Result<String, String> {
     }
 }
 
+/// Returns the budget in bytes for running searches and cursors.
+#[must_use]
+pub fn search_limit(config: &Config) -> usize {
+    const DEFAULT_MIN: u64 = 64 << 20;
+    const DEFAULT_MAX: u64 = 512 << 20;
+    let bytes = match (config.size(Key::MaxmemorySearch), config.size(Key::Maxmemory)) {
+        (0, 0) => DEFAULT_MAX,
+        (0, maxmemory) => (maxmemory / 2).clamp(DEFAULT_MIN, DEFAULT_MAX),
+        (bytes, _) => bytes,
+    };
+    bytes as usize
+}
+
 /// The bytes that the buffers of all clients may occupy together, if there is a limit.
 #[must_use]
 pub fn clients_limit(config: &Config) -> Option<usize> {

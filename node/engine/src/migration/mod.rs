@@ -22,6 +22,7 @@ pub(crate) mod pressure;
 pub(crate) mod relay;
 pub mod release;
 pub(crate) mod replica_acks;
+mod room;
 pub(crate) mod source;
 mod target;
 

@@ -248,7 +248,10 @@ impl Session<'_> {
             let held = held.await;
             (keys, bytes) = (keys + held.0 as u64, bytes + held.1 as u64);
         }
-        self.send_message(MigrationMessage::Begin { keys, bytes }).await?;
+        let has_level = self.core.engine.topology().level >= Level::TENTH;
+        let index_bytes =
+            if has_level { super::room::estimate_indexes(&self.core.engine, &self.slots).await } else { 0 };
+        self.send_message(MigrationMessage::Begin { keys, bytes, index_bytes }).await?;
         let copy = self.core.engine.env.random.u64();
         let mut course = SendProgress {
             relay: Relay::new(copy, Arc::clone(&self.slots), 1),

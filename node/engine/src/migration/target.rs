@@ -10,9 +10,9 @@
 //! being paused.
 
 use super::limits::Permit;
+use super::room::{NoRoom, Room};
 use super::{release, replica_acks, yield_to_clients};
 use crate::engine::awake;
-use crate::engine::memory::Incoming;
 use crate::migration::Migrations;
 use crate::replication::snapshot::with_lane;
 use crate::replication::wire::migration::{MigrationMessage, MigrationRequest, Refusal};
@@ -66,10 +66,10 @@ enum TargetError {
     Refused(Refusal),
     #[error("this node does not know how to reach the primary of the source")]
     Unknown,
-    #[error(
-        "maxmemory has room for {left} bytes more, the slots take {bytes}: raise it on the target, or cancel"
-    )]
-    Memory { bytes: u64, left: u64 },
+    #[error(transparent)]
+    Memory(#[from] NoRoom),
+    #[error("this node has reached maxmemory")]
+    Overflow,
     #[error("this node has lost its lease, or a command such as FLUSHALL ran during the import")]
     Interrupted,
     #[error("the source has another primary")]
@@ -78,13 +78,14 @@ enum TargetError {
 
 /// Runs the import, retrying after failures, until the task is aborted.
 pub(super) async fn run(core: Arc<Migrations>, migration: Migration, primary_role: PrimaryRole) {
-    let mut pause = BACK_OFF_FIRST;
+    let (mut pause, mut room) = (BACK_OFF_FIRST, Room::new(&core.engine, &migration));
     loop {
         let turn = acquire_permit(&core, &migration, primary_role).await;
         let began = core.engine.now();
         let source = core.engine.topology().shards.get(&migration.id.source).map(|shard| shard.epoch);
         let source = source.unwrap_or_default();
-        let Err(error) = import(&core, &migration, (primary_role, source), turn).await;
+        let Err(error) = import(&core, &migration, primary_role, source, turn, &mut room).await;
+        room.end_attempt();
         core.engine.pauses.end(PauseUntil::Migrated(migration.id));
         let mut status = ImportProgress { source, ..ImportProgress::default() };
         if matches!(error, TargetError::Refused(Refusal::Full)) {
@@ -154,8 +155,10 @@ type Endless = Result<Infallible, TargetError>;
 async fn import(
     core: &Arc<Migrations>,
     migration: &Migration,
-    (primary_role, source): (PrimaryRole, ShardEpoch),
+    primary_role: PrimaryRole,
+    source: ShardEpoch,
     turn: Permit<'_>,
+    room: &mut Room<'_>,
 ) -> Endless {
     let (stream, wanted) = dial(core, migration, primary_role, source).await?;
     let (read, write) = tokio::io::split(stream);
@@ -175,11 +178,16 @@ async fn import(
         progressed: Notify::new(),
     };
     let mut acknowledging = std::pin::pin!(import.acknowledge(write));
-    let position = tokio::select! {
+    let received = tokio::select! {
         biased;
-        whole_at = import.receive(read, turn) => whole_at?,
-        ended = &mut acknowledging => return ended,
+        received = import.receive(read, turn, room) => received,
+        ended = &mut acknowledging => ended.map(|never| match never {}),
     };
+    if matches!(received, Err(TargetError::Overflow)) || received.is_err() && room.is_overflowing().await {
+        return Err(room.give_up(import.free()).await.into());
+    }
+    let position = received?;
+    room.end_attempt();
     tracing::info!(migration = core.engine.topology().migration_name(migration.id), %position, "imported all keys: the slots can change their owner");
     // Keep the connection open, because the source would report its loss as a failed migration. If it breaks
     // anyway, ignore that: this node has all the data.
@@ -248,6 +256,7 @@ impl Import<'_> {
         &self,
         mut read: ReadHalf<Stream>,
         mut turn: Permit<'_>,
+        room: &mut Room<'_>,
     ) -> Result<Position, TargetError> {
         let mut inbox = Inbox::new(Side::Target);
         let mut status = ImportProgress { source: self.request.source_epoch, ..ImportProgress::default() };
@@ -264,8 +273,8 @@ impl Import<'_> {
                 };
                 match message {
                     MigrationMessage::Refused(refusal) => return Err(TargetError::Refused(refusal)),
-                    MigrationMessage::Begin { keys, bytes } => {
-                        self.admit(bytes, &mut turn).await?;
+                    MigrationMessage::Begin { keys, bytes, index_bytes } => {
+                        room.admit(bytes, index_bytes, &mut turn).await?;
                         tracing::info!(
                             migration = self.core.engine.topology().migration_name(self.migration.id),
                             keys,
@@ -276,7 +285,7 @@ impl Import<'_> {
                     }
                     MigrationMessage::Part { keys, effects } => {
                         self.apply(&effects, &mut begun).await?;
-                        turn.consume(effects.len() as u64);
+                        turn.consume(room.with_indexes(effects.len()));
                         (status.keys, status.bytes) = (keys, status.bytes + effects.len() as u64);
                     }
                     MigrationMessage::Keepalive => {}
@@ -284,6 +293,9 @@ impl Import<'_> {
                     MigrationMessage::Request(_) | MigrationMessage::Taken { .. } => {
                         return Err(TargetError::UnexpectedMessage);
                     }
+                }
+                if status.keys > 0 && room.is_overflowing().await {
+                    return Err(TargetError::Overflow);
                 }
                 (status.slots, status.took) = (begun.count(), clock.boot().since(began));
                 self.core.engine.report.set_import_progress(
@@ -302,23 +314,13 @@ impl Import<'_> {
         }
     }
 
-    /// Reserves `bytes` of memory for the incoming slots. Fails if they do not fit under `maxmemory` beside
-    /// the reservations of other migrations.
-    async fn admit(&self, bytes: u64, turn: &mut Permit<'_>) -> Result<(), TargetError> {
-        let (lanes, memory) = (&self.core.engine.lanes, &self.core.engine.memory);
-        if memory.limit().is_none() {
-            return Ok(());
-        }
-        let mut staged_bytes = 0;
+    /// Deletes the staged keys.
+    async fn free(&self) {
+        let lanes = &self.core.engine.lanes;
         for slot in self.slots.slots() {
-            staged_bytes += with_lane(lanes, lanes.of(slot), |lane| lane.slot(slot).occupied()).await;
+            with_lane(lanes, lanes.of(slot), |lane| self.may_change(lane, slot).then(|| lane.empty(slot)))
+                .await;
         }
-        let incoming = match self.core.engine.topology().autopilot.migration == Some(self.migration.id) {
-            true => Incoming::SlotsWithoutEviction { staged_bytes },
-            false => Incoming::Slots { staged_bytes },
-        };
-        let Some(room) = memory.room_for(incoming) else { return Ok(()) };
-        turn.reserve(bytes, room.free_bytes as u64).map_err(|left| TargetError::Memory { bytes, left })
     }
 
     async fn apply(&self, effects: &[u8], begun: &mut SlotSet) -> Result<(), TargetError> {

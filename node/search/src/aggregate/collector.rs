@@ -2,7 +2,7 @@
 
 use super::reducer::{Reducer, State};
 use super::{Aggregation, Row, Sort, Stage, StageEnd, Step, TIE_CELL, Table};
-use crate::deadline::{Deadline, ShouldStop};
+use crate::deadline::{Deadline, MayHold, ShouldStop, check_size};
 use crate::{Error, Page, Value, limits};
 use foldhash::fast::RandomState;
 use hashbrown::HashTable;
@@ -41,22 +41,18 @@ pub struct Collector<'a> {
     group_positions: HashTable<(u64, usize)>,
     hasher: RandomState,
     deadline: Deadline<'a>,
+    may_hold: MayHold<'a>,
 }
 
 impl Reduced {
     pub const fn memory_bytes(&self) -> usize {
         self.bytes
     }
-
-    fn count_bytes(&mut self, bytes: usize) -> Result<(), Error> {
-        self.bytes = limits::RESULT_BYTES.check(self.bytes + bytes)?;
-        Ok(())
-    }
 }
 
 impl<'a> Collector<'a> {
     /// Starts the first stage.
-    pub fn new(aggregation: &'a Aggregation, should_stop: ShouldStop<'a>) -> Self {
+    pub fn new(aggregation: &'a Aggregation, should_stop: ShouldStop<'a>, may_hold: MayHold<'a>) -> Self {
         let (reduced, group_positions, hasher) = Default::default();
         Self {
             aggregation,
@@ -65,6 +61,7 @@ impl<'a> Collector<'a> {
             group_positions,
             hasher,
             deadline: Deadline::new(should_stop),
+            may_hold,
         }
     }
 
@@ -78,7 +75,7 @@ impl<'a> Collector<'a> {
                     let value = expression.evaluate(row, &mut self.deadline)?.into_owned();
                     row.resize(row.len().max(cell + 1), Value::Missing);
                     row[*cell] = value;
-                    limits::RESULT_BYTES.check(Value::bytes_of(row))?;
+                    check_size(self.may_hold, Value::bytes_of(row))?;
                 }
             }
         }
@@ -127,7 +124,7 @@ impl<'a> Collector<'a> {
                     .zip(states)
                     .map(|(reducer, (ours, theirs))| reducer.merge(ours, theirs))
                     .sum();
-                self.reduced.count_bytes(bytes)
+                self.count_bytes(bytes)
             }),
         }
     }
@@ -181,9 +178,17 @@ impl<'a> Collector<'a> {
         }
     }
 
+    #[inline]
+    fn count_bytes(&mut self, bytes: usize) -> Result<(), Error> {
+        if bytes > 0 {
+            self.reduced.bytes = check_size(self.may_hold, self.reduced.bytes + bytes)?;
+        }
+        Ok(())
+    }
+
     fn keep(&mut self, row: Row, sort: &Sort) -> Result<(), Error> {
         self.deadline.count_steps(STEPS_PER_STORED_ROW)?;
-        self.reduced.count_bytes(size_of::<Row>() + Value::bytes_of(&row))?;
+        self.count_bytes(size_of::<Row>() + Value::bytes_of(&row))?;
         self.reduced.rows.push(row);
         if sort.page.as_ref().is_some_and(|page| self.reduced.rows.len() > 2 * page.end + 16) {
             self.sort(sort);
@@ -237,7 +242,7 @@ impl<'a> Collector<'a> {
     fn reduce_into(&mut self, position: usize, row: &Row, reducers: &[Reducer]) -> Result<(), Error> {
         for (number, reducer) in reducers.iter().enumerate() {
             let bytes = reducer.add(&mut self.reduced.groups[position].states[number], row);
-            self.reduced.count_bytes(bytes)?;
+            self.count_bytes(bytes)?;
             self.deadline.count_steps(1 + bytes / 4 + reducer.bytes_read(row) / BYTES_PER_STEP)?;
         }
         self.deadline.count_steps(1)
@@ -260,9 +265,9 @@ impl<'a> Collector<'a> {
         }
         let position = groups.len();
         let mut group = Group { values: Vec::new(), states: reducers.iter().map(Reducer::start).collect() };
-        self.reduced.count_bytes(size_of::<Group>() + size_of_val(&group.states[..]))?;
+        self.count_bytes(size_of::<Group>() + size_of_val(&group.states[..]))?;
         for value in values {
-            self.reduced.count_bytes(Value::bytes_of(std::slice::from_ref(value)))?;
+            self.count_bytes(Value::bytes_of(std::slice::from_ref(value)))?;
             group.values.reserve_exact(1);
             group.values.push(if value.exists() { value.clone() } else { Value::Null });
         }

@@ -6,12 +6,14 @@
 //! A row is a list of cells. Its first cell is hidden and unique: the key, or a position after the first stage.
 //! That cell breaks ties, so the result does not depend on how the keys are spread.
 
+mod batch;
 mod collector;
 mod expression;
 mod functions;
 mod parse;
 mod reducer;
 
+pub use batch::Batch;
 pub use collector::{Collector, Reduced};
 
 use crate::reply::{write_fields, write_results};
@@ -105,6 +107,16 @@ impl Aggregation {
 }
 
 impl Table {
+    pub fn len(&self) -> usize {
+        self.rows.len()
+    }
+
+    /// Adds the rows of the next [`Batch`].
+    pub fn append(&mut self, next: Self) {
+        self.rows.extend(next.rows);
+        self.rows.shrink_to_fit();
+    }
+
     pub fn is_empty(&self) -> bool {
         self.rows.is_empty()
     }

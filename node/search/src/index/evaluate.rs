@@ -5,6 +5,7 @@
 
 use super::id_set::{IdSet, Union};
 use super::record::Record;
+use super::table::Named;
 use super::terms::PhraseFinder;
 use super::{FieldIndex, Search};
 use crate::geo::Point;
@@ -34,6 +35,9 @@ impl<'a> Search<'a> {
         let vectors = query.knn.and_then(|knn| self.index.fields[query.vectors[knn.vector].field].vectors());
         if let Some(vectors) = vectors.filter(|vectors| !self.is_everything(&vectors.records)) {
             *matches.to_mut() &= &vectors.records;
+        }
+        if let Some(first) = &self.request.first_key {
+            matches = Cow::Owned(self.scan(&matches, |record| record.name() >= &first[..])?);
         }
         Ok(matches)
     }

@@ -77,6 +77,14 @@ impl IdSet {
         }
     }
 
+    pub(super) fn contains(&self, id: Id) -> bool {
+        match self {
+            Self::One(only) => *only == id,
+            Self::List(ids) => ids.binary_search(&id).is_ok(),
+            Self::Bitmap { ids, .. } => ids.contains(id),
+        }
+    }
+
     pub(super) fn to_vec(&self) -> Vec<Id> {
         match self {
             Self::One(id) => vec![*id],

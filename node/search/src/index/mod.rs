@@ -14,6 +14,7 @@ mod record;
 mod score;
 mod select;
 mod sorted;
+mod subsets;
 mod table;
 mod terms;
 mod vectors;
@@ -35,6 +36,7 @@ use key_code::Pivot;
 use numbers::NumberIndex;
 use record::{NEVER, Record};
 use std::sync::Arc;
+use subsets::Subsets;
 use table::Table;
 use terms::TermIndex;
 use vectors::VectorIndex;
@@ -61,6 +63,7 @@ pub struct Index {
     /// The slots that have a record, and their numbers of records.
     slots: SlotSet,
     keys_by_slot: HashMap<Slot, u32>,
+    subsets: Subsets,
 }
 
 #[derive(Debug)]
@@ -84,7 +87,29 @@ struct Search<'a> {
 
 impl Index {
     pub fn new(definition: Arc<Definition>) -> Self {
-        let fields = definition.fields.iter().map(|field| match field.kind {
+        let (records, fields, absent, expiries, slots, keys_by_slot) = Default::default();
+        let mut index = Self {
+            fields,
+            definition: Arc::clone(&definition),
+            records,
+            record_bytes: 0,
+            pivot: Pivot::default(),
+            absent,
+            expiries,
+            text_length: 0,
+            slots,
+            keys_by_slot,
+            subsets: Subsets::default(),
+        };
+        index.add_fields(definition);
+        index
+    }
+
+    /// Changes to a `definition` that has further fields after the present ones. A key has no value in those until it
+    /// is inserted again. Documents of the earlier definition stay valid.
+    pub fn add_fields(&mut self, definition: Arc<Definition>) {
+        let known = self.fields.len();
+        let fields = definition.fields.iter().skip(known).map(|field| match field.kind {
             _ if !field.is_searchable => FieldIndex::None,
             FieldKind::Tag { .. } => FieldIndex::Terms(TermIndex::new(None).into()),
             FieldKind::Text { is_stemmed, .. } => {
@@ -94,24 +119,12 @@ impl Index {
             FieldKind::Geo => FieldIndex::Latitudes(NumberIndex::default()),
             FieldKind::Vector(options) => FieldIndex::Vectors(VectorIndex::new(options).into()),
         });
-        let mut absent = Vec::new();
-        for (position, field) in definition.fields.iter().enumerate() {
-            absent.extend(field.indexes_missing.then(|| (position, Absence::Missing, IdSet::default())));
-            absent.extend(field.indexes_empty.then(|| (position, Absence::Empty, IdSet::default())));
+        self.fields.extend(fields);
+        for (position, field) in definition.fields.iter().enumerate().skip(known) {
+            self.absent.extend(field.indexes_missing.then(|| (position, Absence::Missing, IdSet::default())));
+            self.absent.extend(field.indexes_empty.then(|| (position, Absence::Empty, IdSet::default())));
         }
-        let (records, expiries, slots, keys_by_slot) = Default::default();
-        Self {
-            fields: fields.collect(),
-            definition,
-            records,
-            record_bytes: 0,
-            pivot: Pivot::default(),
-            absent,
-            expiries,
-            text_length: 0,
-            slots,
-            keys_by_slot,
-        }
+        self.definition = definition;
     }
 
     /// Returns the number of keys, including expired ones that have not been removed.
@@ -160,6 +173,38 @@ impl Index {
         };
         self.update_maps(id, &old, Some(document));
         Ok(())
+    }
+
+    /// Returns whether inserting `document` would change nothing but the expiry of `key`.
+    pub fn has_document(&self, key: &[u8], document: &Document) -> bool {
+        let Some(id) = self.records.find(key).filter(|_| document.fields.len() == self.fields.len()) else {
+            return false;
+        };
+        let record = &self.records[id];
+        let has_values =
+            self.fields.iter().zip(&document.fields).enumerate().all(|(position, (index, field))| {
+                let stored = record.values(position);
+                record.sort_text(position) == packed::strings(&field.sort_text).next()
+                    && match index {
+                        FieldIndex::Terms(terms) => terms.stands_for(stored, &field.values),
+                        FieldIndex::Vectors(vectors) => vectors.stands_for(stored, &field.values),
+                        FieldIndex::Numbers(_) | FieldIndex::Latitudes(_) | FieldIndex::None => {
+                            stored == field.values
+                        }
+                    }
+            });
+        has_values
+            && self.absent.iter().all(|(field, absence, ids)| {
+                ids.contains(id) == (document.fields[*field].absence == Some(*absence))
+            })
+    }
+
+    /// Changes the expiry of `key`, if the index has it.
+    pub fn set_expiry(&mut self, key: &[u8], expires: Option<UnixMs>) {
+        if let Some(id) = self.records.find(key) {
+            let new = expires.unwrap_or(NEVER);
+            move_expiry(&mut self.expiries, id, std::mem::replace(&mut self.records[id].expires, new), new);
+        }
     }
 
     /// Builds a record, and gives its new terms and vectors their ids.
@@ -239,12 +284,10 @@ impl Index {
         let new = if document.is_some() { &self.records[id] } else { &Record::default() };
         self.record_bytes = self.record_bytes + new.memory_bytes() - old.memory_bytes();
         self.text_length = self.text_length + u64::from(new.text_length) - u64::from(old.text_length);
-        if old.expires != new.expires {
-            let times = [old, new].map(|record| (record.expires != NEVER).then_some(record.expires.0 as f64));
-            self.expiries.update(id, times);
-        }
+        self.subsets.update(id, old, document.and(Some(new)));
+        move_expiry(&mut self.expiries, id, old.expires, new.expires);
         for (field, absence, ids) in &mut self.absent {
-            if document.is_some_and(|document| document.fields[*field].absence == Some(*absence)) {
+            if document.and_then(|document| document.fields.get(*field)?.absence) == Some(*absence) {
                 ids.insert(id);
             } else {
                 ids.remove(id);
@@ -262,6 +305,12 @@ impl Index {
                 FieldIndex::None => {}
             }
         }
+    }
+}
+
+fn move_expiry(expiries: &mut NumberIndex, id: Id, old: UnixMs, new: UnixMs) {
+    if old != new {
+        expiries.update(id, [old, new].map(|time| (time != NEVER).then_some(time.0 as f64)));
     }
 }
 

@@ -102,7 +102,7 @@ impl Record {
         bytes.into()
     }
 
-    /// Every string of the default record is empty.
+    /// Returns an empty string if the record ends before `position`: it is the default, or older than that field.
     #[inline]
     fn string(&self, position: usize) -> &[u8] {
         let bytes = &self.bytes[..];
@@ -111,6 +111,9 @@ impl Record {
             2 => u16::from_le_bytes(bytes.as_chunks().0[position]).into(),
             _ => u32::from_le_bytes(bytes.as_chunks().0[position]) as usize,
         };
+        if (position + 1) * offset_width(bytes.len()) >= offset(0) {
+            return &[];
+        }
         &bytes[offset(position)..offset(position + 1)]
     }
 

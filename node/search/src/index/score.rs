@@ -78,14 +78,13 @@ impl Scores<'_> {
 }
 
 impl Search<'_> {
-    pub(super) fn statistics(&mut self, visible: &RoaringBitmap) -> Result<Statistics, Error> {
-        let records = &self.index.records;
+    pub(super) fn statistics(
+        &mut self,
+        visible: &RoaringBitmap,
+        text_length: u64,
+    ) -> Result<Statistics, Error> {
         let mut statistics =
-            Statistics { keys: visible.len(), length: self.index.text_length, keys_by_term: Vec::new() };
-        if visible.len() < records.len() as u64 {
-            statistics.length -=
-                (records.ids() - visible).iter().map(|id| u64::from(records[id].text_length)).sum::<u64>();
-        }
+            Statistics { keys: visible.len(), length: text_length, keys_by_term: Vec::new() };
         self.count_keys(&self.request.query.filter, visible, &mut statistics.keys_by_term)?;
         Ok(statistics)
     }

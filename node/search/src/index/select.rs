@@ -4,6 +4,7 @@ use super::record::Record;
 use super::score::Scored;
 use super::table::Named;
 use super::{FieldIndex, Id, Search};
+use crate::deadline::MayHold;
 use crate::hits::{Hit, Hits, Rank, SortValue};
 use crate::request::{Order, SortBy};
 use crate::{Error, Source, Statistics, Value, limits, packed};
@@ -18,7 +19,12 @@ const STEPS_PER_HIT: usize = 128;
 const SPARE_BYTES_MAX: usize = 32;
 
 impl<'a> Search<'a> {
-    pub(super) fn select(&mut self, matches: &RoaringBitmap, statistics: &Statistics) -> Result<Hits, Error> {
+    pub(super) fn select(
+        &mut self,
+        matches: &RoaringBitmap,
+        statistics: &Statistics,
+        may_hold: MayHold<'_>,
+    ) -> Result<Hits, Error> {
         let (request, total) = (self.request, matches.len() as usize);
         let (count, order) = request.selection();
         if count == 0 {
@@ -41,6 +47,7 @@ impl<'a> Search<'a> {
         for (id, score) in chosen {
             let hit = self.hit(&self.index.records[id], score)?;
             bytes = limits::RESULT_BYTES.check(bytes + hit.key.len() + Value::bytes_of(&hit.values))?;
+            may_hold(bytes + size_of_val(&best[..])).then_some(()).ok_or(Error::Timeout)?;
             best.push(hit);
         }
         Ok(Hits { total, best })

@@ -61,6 +61,14 @@ impl TermIndex {
         }
     }
 
+    /// Returns whether a record's `values` are the ids of the packed `texts`.
+    pub(super) fn stands_for(&self, values: &[u8], texts: &[u8]) -> bool {
+        let terms = self.records_by_term.terms();
+        terms_in(values)
+            .map(|term| term.map_or(&[][..], |term| &terms[term].text[..]))
+            .eq(packed::strings(texts))
+    }
+
     /// Moves `record` from the terms in `old` to those in `new`, and drops the terms that no record has left.
     pub(super) fn update(&mut self, record: Id, old: &[u8], new: &[u8]) {
         let (old, new) = (distinct_terms(old), distinct_terms(new));

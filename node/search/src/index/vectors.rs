@@ -6,6 +6,7 @@ use crate::Document;
 use crate::definition::VectorOptions;
 use capstan_hnsw::{Graph, Parameters, Stopped, VertexId};
 use roaring::RoaringBitmap;
+use std::collections::BTreeSet;
 
 #[derive(Debug)]
 pub(super) struct VectorIndex {
@@ -54,6 +55,12 @@ impl VectorIndex {
         vertices.sort_unstable();
         vertices.dedup();
         vertices.into_flattened()
+    }
+
+    /// Returns whether a record's `values` are the ids of the prepared `vectors`.
+    pub(super) fn stands_for(&self, values: &[u8], vectors: &[u8]) -> bool {
+        let vertices = vectors.chunks_exact(self.vector_bytes).map(|vector| self.graph.find(vector));
+        vertices_in(values).map(Some).eq(BTreeSet::from_iter(vertices))
     }
 
     /// Moves `record` from the vectors in `old` to those in `new`, and drops the vectors that no record has left.

@@ -1,17 +1,18 @@
 //! The part of an index that one request may see, and the questions that it answers.
 
+use super::subsets::Subset;
 use super::table::Named;
 use super::{Index, Search};
 use crate::aggregate::{Aggregation, Collector, Reduced};
-use crate::deadline::{Deadline, ShouldStop};
+use crate::deadline::{Deadline, MayHold, ShouldStop};
 use crate::{Error, Hits, Request, Statistics, Value, limits};
 use capstan_base::slot_set::SlotSet;
 use capstan_base::time::UnixMs;
 use roaring::RoaringBitmap;
-use std::borrow::Cow;
 use std::ops::Bound::{Included, Unbounded};
+use std::sync::Arc;
 
-/// The keys that a search may see, and the time that it may take.
+/// The keys that a search may see, and the time and memory that it may take.
 #[derive(Clone, Copy)]
 pub struct Scope<'a> {
     pub slots: &'a SlotSet,
@@ -19,56 +20,66 @@ pub struct Scope<'a> {
     /// A key that expires at or before this time is not seen.
     pub now: UnixMs,
     pub should_stop: ShouldStop<'a>,
+    pub may_hold: MayHold<'a>,
 }
 
 /// The keys of an index within a [`Scope`]. A method that takes `statistics` uses those of these keys if it
 /// gets none.
 pub struct View<'a> {
     index: &'a Index,
-    visible: Cow<'a, RoaringBitmap>,
-    should_stop: ShouldStop<'a>,
+    /// The records in the slots of the scope, unless those are all.
+    subset: Option<Arc<Subset>>,
+    /// The same without the expired and excluded keys, if there are any.
+    remaining: Option<RoaringBitmap>,
+    /// The sum of the visible records' text lengths.
+    text_length: u64,
+    scope: Scope<'a>,
 }
 
 impl Index {
-    /// Reads no record, unless the index has keys in slots outside `scope`, as during a migration.
     pub fn view<'a>(&'a self, scope: Scope<'a>) -> Result<View<'a>, Error> {
-        let (mut visible, mut deadline) =
-            (Cow::Borrowed(self.records.ids()), Deadline::new(scope.should_stop));
-        if !self.slots.is_subset(scope.slots) {
-            deadline.count_steps(self.records.len())?;
-            visible =
-                Cow::Owned(visible.iter().filter(|id| scope.slots.has(self.records[*id].slot)).collect());
-        }
+        let mut deadline = Deadline::new(scope.should_stop);
+        let subset = self.subset(scope.slots, &mut deadline)?;
+        let in_slots = subset.as_ref().map_or(self.records.ids(), |subset| &subset.ids);
+        let mut text_length = subset.as_ref().map_or(self.text_length, |subset| subset.text_length);
+        let mut remaining = None;
         let expired = self.expiries.range((Unbounded, Included(scope.now.0 as f64)));
         let excluded = scope.excluded_keys.iter().filter_map(|key| self.records.find(key));
         for id in expired.into_iter().flatten().map(|entry| entry.record).chain(excluded) {
             deadline.count_steps(4)?;
-            visible.to_mut().remove(id);
+            if remaining.get_or_insert_with(|| in_slots.clone()).remove(id) {
+                text_length -= u64::from(self.records[id].text_length);
+            }
         }
-        Ok(View { index: self, visible, should_stop: scope.should_stop })
+        Ok(View { index: self, subset, remaining, text_length, scope })
     }
 }
 
 impl View<'_> {
+    fn visible(&self) -> &RoaringBitmap {
+        let in_slots = self.subset.as_ref().map_or(self.index.records.ids(), |subset| &subset.ids);
+        self.remaining.as_ref().unwrap_or(in_slots)
+    }
+
     pub fn key_count(&self) -> u64 {
-        self.visible.len()
+        self.visible().len()
     }
 
     pub fn keys(&self) -> Result<Vec<Vec<u8>>, Error> {
-        let ids = &self.visible;
-        Deadline::new(self.should_stop)
+        let ids = self.visible();
+        Deadline::new(self.scope.should_stop)
             .count_steps(8 * limits::KEYS_IN_OPEN_SLOT.check(ids.len() as usize)?)?;
         Ok(ids.iter().map(|id| self.index.records[id].name().to_vec()).collect())
     }
 
     pub fn statistics(&self, request: &Request) -> Result<Statistics, Error> {
-        self.begin(request).statistics(&self.visible)
+        self.begin(request).statistics(self.visible(), self.text_length)
     }
 
     pub fn search(&self, request: &Request, statistics: Option<&Statistics>) -> Result<Hits, Error> {
         let (mut search, statistics) = (self.begin(request), self.statistics_or_own(request, statistics)?);
-        let matches = search.matches(&self.visible)?;
-        search.select(&matches, &statistics)
+        let matches = search.matches(self.visible())?;
+        search.select(&matches, &statistics, self.scope.may_hold)
     }
 
     /// Reduces the matches of an aggregation that loads nothing from the keys.
@@ -79,11 +90,12 @@ impl View<'_> {
     ) -> Result<Reduced, Error> {
         let request = &aggregation.request;
         let (mut search, statistics) = (self.begin(request), self.statistics_or_own(request, statistics)?);
-        let matches = search.matches(&self.visible)?;
+        let matches = search.matches(self.visible())?;
         search.deadline.count_steps(matches.len() as usize * 4 * request.columns.len())?;
         let mut scores =
             if request.has_scores { search.scores(&matches, &statistics)? } else { Vec::new() }.into_iter();
-        let (mut collector, mut row) = (Collector::new(aggregation, self.should_stop), Vec::<Value>::new());
+        let (mut collector, mut row) =
+            (Collector::new(aggregation, self.scope.should_stop, self.scope.may_hold), Vec::<Value>::new());
         self.index.records.for_each(&matches, &mut |_, record| {
             search.fill(&mut row, record, scores.next().map_or(0.0, |scored| scored.score))?;
             collector.add(&mut row)
@@ -103,6 +115,11 @@ impl View<'_> {
     }
 
     fn begin<'a>(&'a self, request: &'a Request) -> Search<'a> {
-        Search { index: self.index, request, deadline: Deadline::new(self.should_stop), is_negated: false }
+        Search {
+            index: self.index,
+            request,
+            deadline: Deadline::new(self.scope.should_stop),
+            is_negated: false,
+        }
     }
 }

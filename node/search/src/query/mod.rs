@@ -81,6 +81,16 @@ impl Filter {
         }
     }
 
+    /// Returns whether `is_wanted` holds for this clause, or for one within it.
+    pub(crate) fn any(&self, is_wanted: &dyn Fn(&Self) -> bool) -> bool {
+        let clauses = if let Self::Not(clause) = self {
+            std::slice::from_ref(&**clause)
+        } else {
+            self.scored_clauses()
+        };
+        is_wanted(self) || clauses.iter().any(|clause| clause.any(is_wanted))
+    }
+
     pub(crate) fn is_scored(&self) -> bool {
         matches!(self, Self::Word { .. } | Self::Phrase { .. } | Self::Optional(_) | Self::Weighted(..))
             || self.scored_clauses().iter().any(Self::is_scored)

@@ -11,7 +11,7 @@ pub(super) fn run(shards: &[Fixture], query: &str, pipeline: &str) -> Result<Str
     let views = Vec::from_iter(shards.iter().map(|shard| shard.index.view(unrestricted()).unwrap()));
     let (request, mut statistics, mut hits) = (&aggregation.request, Statistics::default(), Hits::default());
     views.iter().for_each(|view| statistics.merge(&view.statistics(request).unwrap()));
-    let mut collector = Collector::new(&aggregation, &|_| false);
+    let mut collector = Collector::new(&aggregation, &|_| false, &|_| true);
     for view in views {
         if aggregation.starts_with_page() {
             hits.merge(view.search(request, Some(&statistics))?, request);

@@ -1,6 +1,7 @@
 //! Tests through the public interface, and their fixture.
 
 mod aggregations;
+mod changes;
 mod fuzz;
 mod model;
 mod queries;
@@ -19,7 +20,7 @@ const SCHEMA: &str = "SCHEMA title TEXT SORTABLE body TEXT tags TAG price NUMERI
 
 fn unrestricted() -> Scope<'static> {
     static SLOTS: LazyLock<SlotSet> = LazyLock::new(SlotSet::all);
-    Scope { slots: &SLOTS, excluded_keys: &[], now: UnixMs(0), should_stop: &|_| false }
+    Scope { slots: &SLOTS, excluded_keys: &[], now: UnixMs(0), should_stop: &|_| false, may_hold: &|_| true }
 }
 
 fn words(line: &str) -> Vec<&[u8]> {

@@ -9,19 +9,17 @@ use crate::commands::framework::{acl_check, level};
 use crate::commands::{Args, Ctx, Outcome};
 use crate::config::Mode;
 use crate::control::admin::{AdminError, MetaRequest};
+use crate::control::propose::Proposer;
+use crate::engine::offload::Offload;
 use crate::persistence::search_indexes;
-use crate::resp::{Error, Resp};
-use crate::search::{Caller, Search};
+use crate::resp::Error;
+use crate::search::Caller;
 use crate::store::indexing::INDEXED_DB;
 use capstan_node_indexes::{Command, Schema};
-use capstan_proto::env::BootInstant;
 use capstan_proto::rpc::v1::verb::Verb;
 use capstan_proto::search_index::{self, Catalog, Conflict, IndexChange, IndexRow, ROW_BYTES_MAX};
 use std::collections::BTreeSet;
 use std::sync::Arc;
-
-/// The index whose keys are to be deleted, and the command for that.
-type Deletion = (Arc<Schema>, Command);
 
 /// As in Redis, the error for an existing index has no code. Applications compare its whole text.
 fn refused(why: impl ToString) -> Error {
@@ -44,12 +42,12 @@ pub(super) fn create(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     if ctx.core.engine.indexes.catalog().get(&row.name).is_some() {
         return Err(refused(Conflict::IndexExists));
     }
-    commit(ctx, IndexChange::Create(row), None)
+    commit(ctx, IndexChange::Create(row))
 }
 
 /// `FT.ALTER index SCHEMA ADD field ...`
 pub(super) fn alter(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
-    let row = IndexRow::clone(&*ctx.core.engine.indexes.row(args.at(1))?);
+    let row = IndexRow::clone(&*permitted_row(ctx, args, args.at(1), Access::FULL)?);
     if args.is(2, "SKIPINITIALSCAN") {
         return Err(refused(capstan_search::Error::Unsupported("SKIPINITIALSCAN")));
     }
@@ -57,7 +55,7 @@ pub(super) fn alter(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
         return Err(Error::err("FT.ALTER expects SCHEMA ADD after the name of the index"));
     }
     let row = with_part(ctx, args, row, 4)?;
-    commit(ctx, IndexChange::Alter(row), None)
+    commit(ctx, IndexChange::Alter(row))
 }
 
 /// Appends the arguments from position `first` on to the definition in `row`, and checks the result.
@@ -79,41 +77,86 @@ pub(super) fn drop_index(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
         3 if args.is(2, "DD") || args.at(2).is_empty() => args.is(2, "DD"),
         _ => return Err(Error::Syntax),
     };
-    let row = permitted_row(ctx, args, args.at(1), if deletes_keys { Access::FULL } else { Access::READ })?;
+    let row = permitted_row(ctx, args, args.at(1), Access::FULL)?;
     if deletes_keys && ctx.session.db != INDEXED_DB {
         return Err(Error::err("DD deletes keys of database 0: select it first"));
     }
     if deletes_keys && !ctx.within.may_wait() {
         return Err(Error::err("FT.DROPINDEX with DD is not allowed inside a transaction"));
     }
-    let schema = deletes_keys.then(|| Schema::parse(&row.name, &row.parts)).transpose().map_err(refused)?;
-    let deletion = schema.map(|schema| (schema, Command::Delete(row.parts.clone())));
-    commit(ctx, IndexChange::Drop(row), deletion)
+    if deletes_keys { drop_with_keys(ctx, row) } else { commit(ctx, IndexChange::Drop(row)) }
+}
+
+fn drop_with_keys(ctx: &mut Ctx<'_>, row: Arc<IndexRow>) -> Outcome {
+    let (schema, proposer) = (Schema::parse(&row.name, &row.parts).map_err(refused)?, proposer(ctx)?);
+    let (search, disk, began) = (Arc::clone(&ctx.core.search), Arc::clone(&ctx.core.disk), ctx.core.now());
+    let caller = Caller {
+        resp: ctx.session.resp,
+        user: String::new(),
+        reads_replica: false,
+        index_name: Vec::new(),
+        reads_all_keys: false,
+    };
+    let (change, offload) = (IndexChange::Drop(Arc::clone(&row)), Offload::of(&ctx.core.engine.env));
+    let indexes = Arc::clone(&ctx.core.engine.indexes);
+    let failed = |state: &str, why: Error| Error::err(format!("{state} ({why})"));
+    reply_later(ctx, async move {
+        if let Some(proposer) = proposer.as_ref().filter(|_| !search.peers_know_all_commands()) {
+            match proposer.change(request_for(&change)).await {
+                // The drop is committed, so the client could not ask for the deletions again.
+                Ok(_) | Err(AdminError::NotInForce(_)) => {}
+                Err(error) => return Err(reply_to(error)),
+            }
+            let deleted = search.run(schema, Command::DeleteDropped(row.parts.clone()), caller, began).await;
+            return deleted
+                .map(drop)
+                .map_err(|why| failed("the index is dropped, but some of its keys may remain", why.into()));
+        }
+        // The deletions may wait for minutes, and must not go on with another index of this name.
+        let mut deleting = Box::pin(search.run(schema, Command::Delete, caller, began));
+        let deleted = std::future::poll_fn(move |context| {
+            indexes.check_unchanged(&row)?;
+            deleting.as_mut().poll(context)
+        })
+        .await;
+        deleted.map_err(|why| {
+            failed("the index was not dropped, but some of its keys may be deleted", why.into())
+        })?;
+        let dropped = if let Some(proposer) = proposer {
+            proposer.change(request_for(&change)).await.map(drop).map_err(reply_to)
+        } else {
+            let apply =
+                move || search_indexes::change(&disk, &|catalog| catalog.apply(&change)).map_err(refused);
+            offload.run(apply).await.unwrap_or_else(|| Err(Error::err("the node is stopping")))
+        };
+        dropped.map_err(|why| failed("the keys are deleted, but the index may remain", why))
+    });
+    Ok(())
 }
 
 /// `FT.ALIASADD alias index`
 pub(super) fn add_alias(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let index = permitted_row(ctx, args, args.at(2), Access::READ)?.name.clone();
-    commit(ctx, IndexChange::AddAlias { alias: parse_name(args.at(1))?, index }, None)
+    commit(ctx, IndexChange::AddAlias { alias: parse_name(args.at(1))?, index })
 }
 
 /// `FT.ALIASUPDATE alias index`
 pub(super) fn update_alias(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let index = permitted_row(ctx, args, args.at(2), Access::READ)?.name.clone();
     let alias = permitted_alias(ctx, args)?;
-    commit(ctx, IndexChange::UpdateAlias { alias, index }, None)
+    commit(ctx, IndexChange::UpdateAlias { alias, index })
 }
 
 /// `FT.ALIASDEL alias`
 pub(super) fn delete_alias(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let alias = permitted_alias(ctx, args)?;
-    commit(ctx, IndexChange::DeleteAlias { alias }, None)
+    commit(ctx, IndexChange::DeleteAlias { alias })
 }
 
-/// Returns the first argument, unless it names an index that the user may not read.
+/// Returns the first argument, unless it names an index whose keys the user may not write.
 fn permitted_alias(ctx: &Ctx<'_>, args: Args<'_>) -> Result<String, Error> {
     if ctx.core.engine.indexes.row(args.at(1)).is_ok() {
-        permitted_row(ctx, args, args.at(1), Access::READ)?;
+        permitted_row(ctx, args, args.at(1), Access::FULL)?;
     }
     parse_name(args.at(1))
 }
@@ -126,68 +169,51 @@ fn permitted_row(ctx: &Ctx<'_>, args: Args<'_>, name: &[u8], needs: Access) -> R
     acl_check::permit_prefixes(ctx, args, &prefixes, needs).map(|()| row)
 }
 
-fn commit(ctx: &mut Ctx<'_>, change: IndexChange, deletion: Option<Deletion>) -> Outcome {
-    let began = ctx.core.now();
-    let proposer = match ctx.core.engine.mode {
-        Mode::Emulated => {
-            search_indexes::change(&ctx.core.disk, &|catalog| catalog.apply(&change)).map_err(refused)?;
-            if deletion.is_none() {
-                ctx.out.ok();
-                return Ok(());
-            }
-            None
-        }
-        Mode::Cluster if !ctx.within.may_wait() => {
-            return Err(Error::err(
-                "the search indexes of a cluster or plain group cannot be changed inside a transaction",
-            ));
-        }
-        Mode::Cluster => {
-            let proposer = ctx.core.control.admin.get().filter(|_| ctx.core.engine.view().shard().is_some());
-            Some(proposer.cloned().ok_or_else(|| {
-                Error::err("this node has not joined a cluster yet: send the command to a member")
-            })?)
-        }
-    };
-    let (search, resp) = (Arc::clone(&ctx.core.search), ctx.session.resp);
-    let reply = async move {
-        if let Some(proposer) = proposer {
-            match proposer.change(MetaRequest::Direct(Verb::SearchIndex((&change).into()))).await {
-                // The drop is committed, so the client could not ask for the deletions again.
-                Err(AdminError::NotInForce(_)) if deletion.is_some() => {}
-                Err(AdminError::Rejected { redis: Some(why), .. }) => return Err(refused(why)),
-                result => _ = result.map_err(|error| error.reply("changing the index"))?,
-            }
-        }
-        match deletion {
-            Some(deletion) => delete_keys(search, deletion, resp, began).await,
-            None => Ok(b"+OK\r\n".to_vec()),
-        }
-    };
-    ctx.session.later = Some(DeferredReply::new(OnDisconnect::Continue, async {
-        Answer::without_data(reply.await.map(Some))
-    }));
+fn commit(ctx: &mut Ctx<'_>, change: IndexChange) -> Outcome {
+    if let Some(proposer) = proposer(ctx)? {
+        reply_later(
+            ctx,
+            async move { proposer.change(request_for(&change)).await.map(drop).map_err(reply_to) },
+        );
+    } else {
+        search_indexes::change(&ctx.core.disk, &|catalog| catalog.apply(&change)).map_err(refused)?;
+        ctx.out.ok();
+    }
     Ok(())
 }
 
-async fn delete_keys(
-    search: Arc<Search>,
-    (schema, command): Deletion,
-    resp: Resp,
-    began: BootInstant,
-) -> Result<Vec<u8>, Error> {
-    search
-        .run(
-            schema,
-            command,
-            Caller { resp, reads_replica: false, index_name: Vec::new(), reads_all_keys: false },
-            began,
-        )
-        .await
-        .map_err(|failure| {
-            let why = Error::from(failure);
-            Error::err(format!("the index is dropped, but some of its keys may remain ({why})"))
-        })
+/// Returns the way to the meta group, or `None` on a standalone node.
+fn proposer(ctx: &Ctx<'_>) -> Result<Option<Arc<Proposer>>, Error> {
+    match ctx.core.engine.mode {
+        Mode::Emulated => Ok(None),
+        Mode::Cluster if !ctx.within.may_wait() => Err(Error::err(
+            "the search indexes of a cluster or plain group cannot be changed inside a transaction",
+        )),
+        Mode::Cluster => {
+            let proposer = ctx.core.control.admin.get().filter(|_| ctx.core.engine.view().shard().is_some());
+            proposer.cloned().map(Some).ok_or_else(|| {
+                Error::err("this node has not joined a cluster yet: send the command to a member")
+            })
+        }
+    }
+}
+
+fn request_for(change: &IndexChange) -> MetaRequest {
+    MetaRequest::Direct(Verb::SearchIndex(change.into()))
+}
+
+fn reply_to(error: AdminError) -> Error {
+    if let AdminError::Rejected { redis: Some(why), .. } = error {
+        refused(why)
+    } else {
+        error.reply("changing the index")
+    }
+}
+
+/// Replies with OK or the error of `change`, which goes on if the client leaves.
+fn reply_later(ctx: &mut Ctx<'_>, change: impl Future<Output = Outcome> + Send + 'static) {
+    let answer = async { Answer::without_data(change.await.map(|()| Some(b"+OK\r\n".to_vec()))) };
+    ctx.session.later = Some(DeferredReply::new(OnDisconnect::Continue, answer));
 }
 
 /// Drops the indexes of a standalone node whose database 0 is about to be flushed, as Redis does. With a meta group

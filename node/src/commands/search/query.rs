@@ -3,12 +3,15 @@
 use crate::acl::selector::Access;
 use crate::clients::deferred_reply::{Answer, DeferredReply, OnDisconnect};
 use crate::commands::framework::acl_check;
+use crate::commands::framework::invoke::account::TimedCall;
 use crate::commands::framework::invoke::replica;
 use crate::commands::{Args, Ctx, Outcome};
 use crate::config::Mode;
 use crate::resp::Error;
-use crate::search::{Caller, timeout_of};
+use crate::search::Caller;
+use crate::search::cursors::Read;
 use capstan_node_indexes::{Command, Failure, Pace, Query, Schema};
+use capstan_proto::env::{BootInstant, BoxFuture};
 use capstan_proto::search_index::Arguments;
 use capstan_search::limits;
 use std::sync::Arc;
@@ -58,6 +61,14 @@ fn run(ctx: &mut Ctx<'_>, args: Args<'_>, command: Command) -> Outcome {
         && replica::is_replica(core)
         && core.engine.view().has_complete_copy()
         && !core.replication.is_too_stale(core.now());
+    let reads_all_keys = acl_check::may_access_prefixes(ctx, args, &[Vec::new()], Access::READ);
+    let caller = Caller {
+        resp: ctx.out.resp(),
+        user: ctx.session.login.user.as_ref().map_or("default", |user| &user.name).to_owned(),
+        index_name: args.at(1).to_vec(),
+        reads_all_keys,
+        reads_replica,
+    };
     if !ctx.within.may_wait() {
         if core.engine.is_sharded {
             return Err(Error::err(
@@ -69,11 +80,8 @@ fn run(ctx: &mut Ctx<'_>, args: Args<'_>, command: Command) -> Outcome {
                 "this node cannot search now: it is neither the primary nor a replica that is in sync",
             ));
         }
-        return run_holding_lanes(ctx, &schema, &Arc::new(command));
+        return run_holding_lanes(ctx, &schema, &Arc::new(command), &caller);
     }
-    let reads_all_keys = acl_check::may_access_prefixes(ctx, args, &[Vec::new()], Access::READ);
-    let caller =
-        Caller { resp: ctx.out.resp(), index_name: args.at(1).to_vec(), reads_all_keys, reads_replica };
     let began = core.now();
     let mut reply = Box::pin(Arc::clone(&core.search).run(schema, command, caller, began));
     match reply.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
@@ -81,27 +89,45 @@ fn run(ctx: &mut Ctx<'_>, args: Args<'_>, command: Command) -> Outcome {
             ctx.session.scripts.must_yield |= core.now().since(began) > YIELD_AFTER;
             ctx.out.raw(&reply?);
         }
-        Poll::Pending => {
-            let answer = async { Answer::without_data(reply.await.map(Some).map_err(Error::from)) };
-            ctx.session.later = Some(DeferredReply::new(OnDisconnect::Cancel, answer));
-        }
+        Poll::Pending => defer(ctx, args, began, reply),
     }
     Ok(())
 }
 
+/// Sends `reply` once it is ready. The time since `began` counts as that of the command.
+fn defer(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    began: BootInstant,
+    reply: BoxFuture<'static, Result<Vec<u8>, Failure>>,
+) {
+    let answer = async { Answer::without_data(reply.await.map(Some).map_err(Error::from)) };
+    let timed = ctx
+        .table
+        .command(args.at(0))
+        .map(|command| Box::new(TimedCall { command, args: args.to_owned(), began }));
+    ctx.session.later = Some(DeferredReply::new(OnDisconnect::Cancel, answer));
+    ctx.session.timed_call = timed;
+}
+
 /// Searches inside a transaction or script. It holds all lanes, and the search sees its earlier writes.
-fn run_holding_lanes(ctx: &mut Ctx<'_>, schema: &Arc<Schema>, command: &Arc<Command>) -> Outcome {
+fn run_holding_lanes(
+    ctx: &mut Ctx<'_>,
+    schema: &Arc<Schema>,
+    command: &Arc<Command>,
+    caller: &Caller,
+) -> Outcome {
     ctx.data.report_to_indexer();
     let (core, began) = (ctx.core, ctx.core.now());
     let reply_to = |query: &Query, ctx: &Ctx<'_>, pace: &Pace<'_>| {
         let answer = core.engine.indexes.answer_holding(query, ctx.data.locked(), ctx.now, pace)?;
-        core.search.reply(query, &mut vec![answer], ctx.out.resp(), pace)
+        core.search.reply(query, &mut vec![answer], caller, pace)
     };
     let pace = &Pace::on_worker();
     let reply = match Query::parse(schema, command, pace).and_then(|query| reply_to(&query, ctx, pace)) {
         Err(Failure::Stopped) => super::block_holding_lanes(ctx, |ctx| {
             let query = Query::parse(schema, command, &Pace::Until(&|| false))?;
-            reply_to(&query, ctx, &Pace::Until(&|| core.now().since(began) >= timeout_of(&query)))
+            reply_to(&query, ctx, &Pace::Until(&|| core.now().since(began) >= query.timeout()))
         }),
         reply => reply,
     };
@@ -122,7 +148,14 @@ pub(super) fn cursor(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let (cursors, id) = (&ctx.core.search.cursors, args.int(3)? as u64);
     acl_check::permit_prefixes(ctx, args, &cursors.schema(id)?.definition.prefixes, Access::READ)?;
     if args.is(1, "READ") {
-        return Ok(cursors.read(id, count, ctx.core.now(), ctx.out)?);
+        if let Read::Needs(remainder) = cursors.read(id, count, ctx.out)? {
+            if !ctx.within.may_wait() {
+                return Err(Error::err("this cursor is too large to be read in a transaction or script"));
+            }
+            let reply = Arc::clone(&ctx.core.search).fetch_and_read(id, remainder, ctx.out.resp());
+            defer(ctx, args, ctx.core.now(), Box::pin(reply));
+        }
+        return Ok(());
     }
     cursors.delete(id);
     ctx.out.ok();

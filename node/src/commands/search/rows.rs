@@ -72,7 +72,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "ft.alter",
         arity: -5,
-        summary: "Adds fields to a search index, and builds it again",
+        summary: "Adds fields to a search index",
         args: &[INDEX, SCHEMA, Arg::word("add", "ADD"), FIELDS],
         run: Handler::Node(define::alter),
         ..ADD

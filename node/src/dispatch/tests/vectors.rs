@@ -26,6 +26,10 @@ fn only_writers_of_vectors_wait_and_only_behind_a_full_queue() {
     for command in ["HSET other v 1", "HLEN doc:1", "DEL doc:1"] {
         assert!(!is_throttled(&mut bench, command), "{command}");
     }
+    let pipeline = (1_000_000..1_002_000).map(|number| format!("HSET doc:{number} v {number:064}\n"));
+    bench.arrive(String::from_iter(pipeline).as_bytes());
+    // The linker may shorten the queue a little between two commands.
+    assert!((0..20).any(|_| bench.run().0 == ":1\r\n" && bench.session.throttled_until.take().is_some()));
 }
 
 #[test]

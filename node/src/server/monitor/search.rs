@@ -12,6 +12,14 @@ pub(super) fn collect(page: &mut Page, core: &NodeCore) {
         "Number of search indexes",
         core.engine.indexes.catalog().iter().len() as u64,
     );
+    let load = core.search.scheduler.load();
+    page.gauge("capstan_search_memory_bytes", "Memory of running searches and of cursors", load.used_bytes);
+    page.gauge("capstan_search_waiting", "Long searches that wait for others to end", load.waiting);
+    page.counter(
+        "capstan_search_refusals_total",
+        "Long searches that were refused under overload",
+        load.refusals,
+    );
     let indexes = core.engine.indexes.usage_report();
     let by_index = |figure: fn(&IndexUsage) -> f64| {
         indexes.iter().map(move |index| ([index.name.clone()], figure(index)))

@@ -8,6 +8,7 @@ use super::folder::Folder;
 use super::in_use::InUse;
 use super::manifest::Manifest;
 use super::safety::Safety;
+use super::search_indexes::IndexChanges;
 use super::stored::{self, Reader};
 use super::summary::{check, print_summary};
 use super::{libraries, replicas, search_indexes, shape, unfinished, until, users};
@@ -25,6 +26,7 @@ use capstan_proto::ids::{Position, ShardId};
 use capstan_proto::library::Policy;
 use capstan_proto::rpc::v1;
 use capstan_proto::rpc::v1::verb::Verb;
+use capstan_proto::search_index::{self, Catalog};
 use capstan_proto::slot::{SLOTS, SlotRange};
 use serde_json::json;
 use std::time::Duration;
@@ -47,25 +49,13 @@ async fn restore(folder: &Folder, args: &RestoreArgs, options: &AdminOptions) ->
     let joining = shape::joining(&manifest, &view);
     let view = admission::wait_for_key_counts(&mut client, view, &joining, options).await?;
     let (requests, mut descriptions) = plan(&manifest, &view, args)?;
+    let mut indexes = search_indexes::changes(&manifest, &view, args)?;
+    descriptions.extend(indexes.requests.iter().map(|(_, description)| description.clone()));
     let keys = manifest.keys().filter(|_| !args.topology_only);
     if let Some(keys) = keys {
         let existing = check_replace_allowed(&peer::primaries(options, &view).await?, args)?;
         check_no_unexplained_keys(&mut client, &view).await?;
-        descriptions.extend(
-            args.replace
-                .then(|| format!("all existing keys will be deleted: {}", output::counted(existing, "key"))),
-        );
-        descriptions.push(format!(
-            "the cluster gets the {} of the backup of {}",
-            output::counted(keys, "key"),
-            manifest.taken
-        ));
-        descriptions.extend(
-            manifest
-                .until
-                .iter()
-                .map(|it| format!("including every write acknowledged before {}", it.complete)),
-        );
+        descriptions.extend(describe_keys(&manifest, keys, args.replace.then_some(existing)));
     }
     descriptions.iter().for_each(|line| StatusLines::new(options.json).print(line));
     if args.steps.dry_run {
@@ -93,8 +83,17 @@ async fn restore(folder: &Folder, args: &RestoreArgs, options: &AdminOptions) ->
         change::ask(&mut client, None, verb).await?;
     }
     let warnings = match keys {
-        Some(keys) => restore_keys(&mut client, (folder, &manifest, keys), args, options, changed).await?,
-        None => Vec::new(),
+        Some(keys) => {
+            restore_keys(
+                &mut client,
+                Source { folder, manifest: &manifest, keys, indexes },
+                args,
+                options,
+                changed,
+            )
+            .await?
+        }
+        None => indexes.commit(&mut client).await.map(|()| Vec::new())?,
     };
     let what = if keys.is_some() { "is restored" } else { "is restored, without keys" };
     print_summary(
@@ -104,6 +103,17 @@ async fn restore(folder: &Folder, args: &RestoreArgs, options: &AdminOptions) ->
         options.json,
     );
     Ok(())
+}
+
+/// Describes the restore of `keys`, in place of this number of `replaced` ones.
+fn describe_keys(manifest: &Manifest, keys: u64, replaced: Option<u64>) -> impl Iterator<Item = String> {
+    let deleted =
+        replaced.map(|count| format!("all existing keys will be deleted: {}", output::counted(count, "key")));
+    let restored =
+        format!("the cluster gets the {} of the backup of {}", output::counted(keys, "key"), manifest.taken);
+    let until =
+        manifest.until.iter().map(|it| format!("including every write acknowledged before {}", it.complete));
+    deleted.into_iter().chain([restored]).chain(until)
 }
 
 /// Verifies the backup, and fails if it uses a database that the cluster does not have.
@@ -122,29 +132,54 @@ async fn check_restorable(
     }
 }
 
+impl IndexChanges {
+    /// Sends the requests that have not been sent yet.
+    async fn commit(&mut self, client: &mut Client) -> Result<(), Ended> {
+        for (verb, _) in std::mem::take(&mut self.requests) {
+            change::ask(client, None, verb).await?;
+        }
+        Ok(())
+    }
+}
+
+/// A backup that has keys.
+struct Source<'a> {
+    folder: &'a Folder,
+    manifest: &'a Manifest,
+    keys: u64,
+    indexes: IndexChanges,
+}
+
 /// Restores the keys and returns the primaries' warnings. `changed` says what the restore has changed before
 /// this call, and prefixes any error that occurs before the first key is replaced.
 async fn restore_keys(
     client: &mut Client,
-    (folder, manifest, keys): (&Folder, &Manifest, u64),
+    source: Source<'_>,
     args: &RestoreArgs,
     options: &AdminOptions,
     changed: &str,
 ) -> Result<Vec<String>, Ended> {
     let began = RealClock.boot();
-    let sent = send(client, folder, manifest, args, options).await;
+    let Source { folder, manifest, keys, mut indexes } = source;
+    let sent = send(client, folder, manifest, &indexes.catalog, args, options).await;
     let unchanged = |ended: Ended| Ended::refused(format!("{changed}: {}", ended.why()));
     let mut peers = sent.map_err(unchanged)?;
     unfinished::begin(client, manifest).await.map_err(unchanged)?;
-    let (ends, warnings) = put(&mut peers, args, Meter::new("in place", keys, options.json)).await.map_err(
-        |ended| Ended::Failure {
-            code: Code::Unknown,
-            message: format!(
-                "{}. The backup may be partly restored; run the same command with --replace to complete it",
-                ended.why()
-            ),
-        },
-    )?;
+    let placed = async {
+        // There may be no room for a new index of the keys that are being replaced.
+        if peers.iter().all(|peer| peer.greeting.keys == 0) {
+            indexes.commit(client).await?;
+        }
+        let placed = put(&mut peers, args, Meter::new("in place", keys, options.json)).await?;
+        indexes.commit(client).await.map(|()| placed)
+    };
+    let (ends, warnings) = placed.await.map_err(|ended| Ended::Failure {
+        code: Code::Unknown,
+        message: format!(
+            "{}. The backup may be partly restored; run the same command with --replace to complete it",
+            ended.why()
+        ),
+    })?;
     warnings.iter().for_each(|warning| StatusLines::new(options.json).print(&format!("warning: {warning}")));
     // Clear the `unfinished-restore` marker before closing the connections to the primaries. While they are
     // open no other restore can start, so this cannot clear another restore's marker.
@@ -174,19 +209,12 @@ fn plan(manifest: &Manifest, view: &View, args: &RestoreArgs) -> Result<(Vec<Ver
     }
     let policy = if args.replace { Policy::Replace } else { Policy::Append };
     // Do not restore function libraries with `--until`. The backup that it builds has the libraries of the
-    // moment of building, perhaps an earlier dry run, and not those of the requested time. The same holds for
-    // search indexes.
+    // moment of building, perhaps an earlier dry run, and not those of the requested time.
     if args.until.is_none()
         && let Some((request, words)) = libraries::request(manifest, view, policy)?
     {
         requests.push(request);
         descriptions.push(words);
-    }
-    if args.until.is_none() {
-        for (request, description) in search_indexes::requests(manifest, view, args)? {
-            requests.push(request);
-            descriptions.push(description);
-        }
     }
     users::plan(manifest, view, args, (&mut requests, &mut descriptions));
     let safety = Safety::of(manifest, view, args);
@@ -239,6 +267,7 @@ async fn send(
     client: &mut Client,
     folder: &Folder,
     manifest: &Manifest,
+    catalog: &Catalog,
     args: &RestoreArgs,
     options: &AdminOptions,
 ) -> Result<Vec<Peer>, Ended> {
@@ -253,7 +282,8 @@ async fn send(
     for (place, (peer, shard)) in peers.iter_mut().zip(owners(&view)).enumerate() {
         let slots = slots_of(&view, shard.id);
         slots.iter().flat_map(SlotRange::slots).for_each(|slot| peer_of_slot[slot.index()] = place);
-        peer.call(&Request::Restore(slots)).await?;
+        peer.send(&Request::Restore(slots), &search_index::encode(catalog)).await?;
+        peer.reply().await?;
     }
     let mut readers = std::collections::VecDeque::from(Reader::all(folder, manifest).await?);
     let (mut meter, mut read, mut keys) = (Meter::new("sent", manifest.bytes(), options.json), 0, 0);

@@ -7,18 +7,22 @@ use crate::admin::view::View;
 use crate::args::recovery::RestoreArgs;
 use crate::output::Ended;
 use capstan_proto::rpc::v1::verb::Verb;
-use capstan_proto::search_index::{Conflict, IndexChange};
+use capstan_proto::search_index::{Catalog, Conflict, IndexChange};
 use std::sync::Arc;
 
-/// Returns a request for each index that the cluster lacks, with a description of it.
-pub(super) fn requests(
-    manifest: &Manifest,
-    view: &View,
-    args: &RestoreArgs,
-) -> Result<Vec<(Verb, String)>, Ended> {
+pub(super) struct IndexChanges {
+    /// A request for each index that the cluster lacks, with a description of it.
+    pub(super) requests: Vec<(Verb, String)>,
+    /// The indexes of the cluster after those requests.
+    pub(super) catalog: Catalog,
+}
+
+pub(super) fn changes(manifest: &Manifest, view: &View, args: &RestoreArgs) -> Result<IndexChanges, Ended> {
     let (stored, mut catalog) =
         (manifest.state().unwrap_or_default().search_indexes, view.topology.search_indexes.clone());
     let mut requests = Vec::new();
+    // A backup that `--until` builds has the indexes of the moment of building, and not those of the requested time.
+    let stored = if args.until.is_none() { stored } else { Catalog::default() };
     for row in stored.iter().filter(|row| view.topology.search_indexes.get(&row.name) != Some(row)) {
         for alias in row.aliases.iter().filter(|_| args.replace) {
             let change = IndexChange::DeleteAlias { alias: alias.clone() };
@@ -49,5 +53,5 @@ pub(super) fn requests(
             format!("the cluster gets the search index {}", row.name),
         ));
     }
-    Ok(requests)
+    Ok(IndexChanges { requests, catalog })
 }

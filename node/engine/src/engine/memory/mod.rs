@@ -4,7 +4,8 @@
 //! | Memory | Counts | Is bounded by |
 //! | --- | --- | --- |
 //! | Slots that the node serves or replicates | yes | eviction, or the OOM error |
-//! | The staged slots of a migration | yes | [`MemoryBudget::room_for`], then eviction |
+//! | The staged slots of a migration | yes | [`MemoryBudget::room_for`], then [`Staging`] or eviction |
+//! | The search indexes of those slots | yes | the same as their keys |
 //! | The shadow of a restore | no | [`MemoryBudget::room_for`] |
 //! | The shadow of a full sync | no | the primary's own limit |
 //! | Slots that wait for their release, and deleted values that wait to be freed | no | having counted before |
@@ -74,6 +75,8 @@ pub struct MemoryBudget {
     restored_bytes: AtomicUsize,
     /// `maxmemory` at the end of the last restore.
     restored_under: AtomicUsize,
+    /// The number of [`Staging`] guards.
+    stagings: AtomicUsize,
     /// Whether the latest eviction has failed to make room. Cleared when no eviction is due.
     is_eviction_stuck: AtomicBool,
 }
@@ -87,6 +90,7 @@ impl MemoryBudget {
             placing_bytes,
             restored_bytes,
             restored_under,
+            stagings: AtomicUsize::new(0),
             is_eviction_stuck: AtomicBool::new(false),
         }
     }
@@ -146,13 +150,13 @@ impl MemoryBudget {
     ///
     /// Normally this keeps `used_memory` within `maxmemory`. It is higher while a restore moves keys into
     /// their slots, so that restored keys are not evicted just because the backup is slightly over the limit,
-    /// or a few clients write.
+    /// or a few clients write. It is also higher during [`Staging`].
     #[inline]
     #[must_use]
     pub fn eviction_threshold(&self) -> usize {
         let Some(limit) = self.limit() else { return usize::MAX };
         match self.placing_bytes.load(Acquire) {
-            0 => self.usual_threshold(limit),
+            0 if self.stagings.load(Relaxed) == 0 => self.usual_threshold(limit),
             backup_bytes => limit.max(backup_bytes).saturating_add(self.excess_max()),
         }
     }
@@ -213,9 +217,8 @@ impl MemoryBudget {
     #[must_use]
     pub fn room_for(&self, incoming: Incoming) -> Option<Headroom> {
         let limit = self.limit()?;
-        let evicts_any_key = policy(&self.config).is_some_and(|policy| policy.scope == Scope::AllKeys);
         let (total, kept_bytes) = match incoming {
-            Incoming::Slots { .. } if evicts_any_key => (limit, 0),
+            Incoming::Slots { .. } if self.evicts_any_key() => (limit, 0),
             Incoming::Slots { staged_bytes } => (limit, self.lanes.memory().saturating_sub(staged_bytes)),
             Incoming::SlotsWithoutEviction { staged_bytes } => {
                 (self.usual_threshold(limit), self.lanes.memory().saturating_sub(staged_bytes))
@@ -230,10 +233,45 @@ impl MemoryBudget {
         Some(Headroom { free_bytes: total.saturating_sub(kept_bytes), kept_bytes })
     }
 
+    /// Returns what will count against `maxmemory` once the indexes have all keys of the restore that is ending.
+    pub(crate) fn counted_after_restore(&self) -> usize {
+        self.counted().max(self.placing_bytes.load(Relaxed))
+    }
+
+    pub(crate) fn evicts_any_key(&self) -> bool {
+        policy(&self.config).is_some_and(|policy| policy.scope == Scope::AllKeys)
+    }
+
+    pub(crate) fn begin_staging(&self) -> Staging<'_> {
+        self.stagings.fetch_add(1, Relaxed);
+        Staging(self)
+    }
+
     /// Raises the eviction threshold for an admitted backup of `backup_bytes`, until the result is dropped.
     pub(crate) fn begin_placing(self: &Arc<Self>, backup_bytes: usize) -> Placing {
         self.placing_bytes.store(backup_bytes.max(1), Release);
         Placing(Arc::clone(self))
+    }
+}
+
+/// A guard for a migration that must cause no eviction. It raises the eviction threshold, so that the migration can
+/// notice an excess and free its keys first.
+pub(crate) struct Staging<'a>(&'a MemoryBudget);
+
+impl Staging<'_> {
+    /// Returns whether the node would evict keys or refuse writes with `more_bytes` and without this guard.
+    pub(crate) fn is_exceeded(&self, more_bytes: usize) -> bool {
+        let budget = self.0;
+        budget.limit().is_some_and(|limit| {
+            let evicts = policy(&budget.config).is_some();
+            budget.counted() + more_bytes > if evicts { budget.usual_threshold(limit) } else { limit }
+        })
+    }
+}
+
+impl Drop for Staging<'_> {
+    fn drop(&mut self) {
+        self.0.stagings.fetch_sub(1, Relaxed);
     }
 }
 
@@ -244,7 +282,7 @@ pub(crate) struct Placing(Arc<MemoryBudget>);
 impl Drop for Placing {
     fn drop(&mut self) {
         let (budget, limit) = (&self.0, self.0.limit().unwrap_or(0));
-        budget.restored_bytes.store(budget.counted() + limit / SETTLING_DIVISOR, Relaxed);
+        budget.restored_bytes.store(budget.counted_after_restore() + limit / SETTLING_DIVISOR, Relaxed);
         budget.restored_under.store(limit, Relaxed);
         budget.placing_bytes.store(0, Release);
     }

@@ -89,6 +89,9 @@ pub(crate) enum MigrationMessage {
         keys: u64,
         /// The memory that the keys occupy.
         bytes: u64,
+        /// An estimate of the memory of their search indexes. It is left out if 0, which it must be below feature
+        /// level 10.
+        index_bytes: u64,
     },
     /// Effects to apply in order.
     Part {
@@ -139,9 +142,12 @@ impl MigrationMessage {
         match self {
             Self::Request(request) => out.extend_from_slice(&codec::encode(FORMAT, request)?),
             Self::Refused(refusal) => out.extend_from_slice(&codec::encode(FORMAT, refusal)?),
-            Self::Begin { keys, bytes } => {
+            Self::Begin { keys, bytes, index_bytes } => {
                 out.put_u64_le(*keys);
                 out.put_u64_le(*bytes);
+                if *index_bytes > 0 {
+                    out.put_u64_le(*index_bytes);
+                }
             }
             Self::Part { keys, effects } => {
                 out.reserve(12 + effects.len());
@@ -160,7 +166,11 @@ impl MigrationMessage {
         match kind {
             REQUEST => Ok(Self::Request(codec::decode(FORMAT, &body)?)),
             REFUSED => Ok(Self::Refused(codec::decode(FORMAT, &body)?)),
-            BEGIN => exactly(16).map(|()| Self::Begin { keys: body.get_u64_le(), bytes: body.get_u64_le() }),
+            BEGIN => exactly(16).or(exactly(24)).map(|()| Self::Begin {
+                keys: body.get_u64_le(),
+                bytes: body.get_u64_le(),
+                index_bytes: body.try_get_u64_le().unwrap_or(0),
+            }),
             PART if body.len() < 12 => Err(WireError::Length(kind)),
             PART => {
                 let (sum, keys) = (body.get_u32_le(), body.get_u64_le());

@@ -11,8 +11,26 @@ use crate::commands::framework::session::Session;
 use crate::commands::framework::{Args, Spec};
 use crate::core::NodeCore;
 use crate::engine::stats::SAMPLE_EVERY;
+use crate::resp::args::OwnedArgs;
 use capstan_proto::env::{BootInstant, UnixMs};
 use std::sync::atomic::Ordering;
+
+/// A command that goes on working after its handler has returned. A blocked command only waits, and is not timed.
+#[derive(Debug)]
+pub struct TimedCall {
+    pub(crate) command: Command,
+    pub(crate) args: OwnedArgs,
+    pub(crate) began: BootInstant,
+}
+
+impl TimedCall {
+    /// Records the time of the command, which has just ended.
+    pub(crate) fn finish(&self, core: &NodeCore, session: &Session) {
+        let mut account = Account::of_each(core, core.now());
+        account.restart_timer(self.began);
+        account.record_time(session, self.command, self.args.args());
+    }
+}
 
 /// Accumulates the statistics of commands that run consecutively.
 pub(crate) struct Account<'c> {
@@ -68,19 +86,24 @@ impl<'c> Account<'c> {
             self.id = command.id;
         }
         self.calls += 1;
-        if self.watch.times_each {
-            let spent = self.watch.lap(self.core, session, command.spec, args);
-            let nanos = spent.as_nanos() as u64;
-            self.core.engine.stats.command(command.id).nanos.fetch_add(nanos, Ordering::Relaxed);
-            if self.weight != 0 {
-                self.core.sampled_times.record(command.id, nanos, self.weight);
-                if let Some(key) = args.keys().next() {
-                    self.core.sampled_times.record_slot(key.slot, self.weight);
-                }
+        if self.watch.times_each && session.timed_call.is_none() {
+            self.record_time(session, command, args);
+        }
+    }
+
+    #[inline(always)]
+    fn record_time(&mut self, session: &Session, command: Command, args: Args<'_>) {
+        let spent = self.watch.lap(self.core, session, command.spec, args);
+        let nanos = spent.as_nanos() as u64;
+        self.core.engine.stats.command(command.id).nanos.fetch_add(nanos, Ordering::Relaxed);
+        if self.weight != 0 {
+            self.core.sampled_times.record(command.id, nanos, self.weight);
+            if let Some(key) = args.keys().next() {
+                self.core.sampled_times.record_slot(key.slot, self.weight);
             }
-            if self.watch.thresholds.want_histograms() {
-                self.core.latencies.record(command.id, nanos);
-            }
+        }
+        if self.watch.thresholds.want_histograms() {
+            self.core.latencies.record(command.id, nanos);
         }
     }
 

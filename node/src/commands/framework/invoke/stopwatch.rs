@@ -66,13 +66,16 @@ impl Stopwatch {
         session: &Session,
         commands: impl Iterator<Item = (&'static Spec, Args<'a>)>,
     ) {
-        let spent = core.now().since(self.since);
+        // The last command may be timed by itself, once it ends.
+        let spent =
+            session.timed_call.as_ref().map_or_else(|| core.now(), |call| call.began).since(self.since);
         if !self.thresholds.are_met(spent) {
             return;
         }
         // Commands that MULTI has queued have not run yet.
         let has_run = |spec: &Spec| session.multi.is_none() || spec.flags.contains(Flags::UNQUEUED);
-        let commands: Vec<_> = commands.filter(|(spec, _)| has_run(spec)).collect();
+        let mut commands: Vec<_> = commands.filter(|(spec, _)| has_run(spec)).collect();
+        commands.pop_if(|_| session.timed_call.is_some());
         let had_more_to_do = commands.iter().find(|(spec, _)| !spec.flags.contains(Flags::FAST));
         if let Some(command) = had_more_to_do.or(commands.first()) {
             self.note(core, session, spent, *command, commands.len() - 1);

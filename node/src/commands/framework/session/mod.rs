@@ -89,6 +89,8 @@ pub struct Session {
     /// When the next command may run, if the client has written vectors faster than they are linked. Its replies are not
     /// delayed instead, because a failover meanwhile would discard them.
     pub throttled_until: Option<BootInstant>,
+    /// The command of the deferred reply, if it is timed when that reply is ready.
+    pub timed_call: Option<Box<super::invoke::account::TimedCall>>,
     /// The position of the newest batch that contains a write of this connection. WAIT waits for this
     /// position.
     pub written: Position,

@@ -134,6 +134,7 @@ pub(crate) struct Facts {
     pub objects_pending: u64,
     /// The number of deleted values that have been freed in the background.
     pub objects_freed: u64,
+    pub search: crate::search::scheduler::Load,
     /// The share of a worker thread that the running compaction may use, or 0.
     pub compaction_percent: u64,
     pub compaction: Vec<(&'static str, u64)>,
@@ -192,6 +193,7 @@ impl Facts {
             lanes,
             objects_pending: core.lanes().objects_pending(),
             objects_freed: core.lanes().objects_freed(),
+            search: core.search.scheduler.load(),
             compaction_percent: core.gauges.compaction.cpu_percent.load(Relaxed),
             compaction: core.gauges.compaction.info_fields(),
             disk: crate::persistence::info_fields(&core.disk),

@@ -142,6 +142,8 @@ fn memory(text: &mut Text, facts: &Facts) {
     text.field("mem_total_replication_buffers", memory.backlog + memory.replica_buffers);
     text.field("mem_clients_normal", facts.clients.buffers);
     text.field("mem_clients_slaves", memory.replica_buffers);
+    text.field("mem_search", facts.search.used_bytes);
+    text.field("mem_search_limit", facts.search.limit_bytes);
     text.field("mem_allocator", "mimalloc");
     text.field("active_defrag_running", facts.compaction_percent);
     text.field("lazyfree_pending_bytes", memory.freeing);
@@ -182,6 +184,8 @@ fn stats(text: &mut Text, facts: &Facts) {
         ("pubsub_channels", facts.pubsub.channels),
         ("pubsub_patterns", facts.pubsub.patterns),
         ("pubsubshard_channels", facts.pubsub.shard_channels),
+        ("searches_waiting", facts.search.waiting),
+        ("searches_refused", facts.search.refusals),
         ("pubsub_peer_messages_sent", facts.pubsub.sent),
         ("pubsub_peer_messages_received", facts.pubsub.received),
         ("pubsub_peer_messages_dropped", facts.pubsub.dropped),

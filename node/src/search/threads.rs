@@ -1,0 +1,81 @@
+//! Runs each piece of a search on the worker thread if it is short, and otherwise on a thread that may block.
+
+use super::Search;
+use super::scheduler::{Job, LONG_TURNS_MAX};
+use capstan_node_indexes::{Failure, Pace};
+use capstan_proto::env::BootInstant;
+use parking_lot::Mutex;
+use std::sync::Arc;
+
+/// The most pieces that run outside the worker threads at once. Others wait. The long searches of clients and of other
+/// nodes leave a third of these for short ones.
+pub(super) const THREADS_MAX: usize = 3 * LONG_TURNS_MAX;
+
+type Work<T> = Box<dyn FnMut(&Pace<'_>) -> Result<T, Failure> + Send>;
+
+impl Search {
+    /// Like [`Self::work`], within the turns and the memory of `job`.
+    pub(super) async fn work_for<T: Send + 'static>(
+        &self,
+        job: &Arc<Job>,
+        mut work: Work<T>,
+    ) -> Result<T, Failure> {
+        match work(&Pace::on_worker()) {
+            Err(Failure::Stopped) => {}
+            result => return result,
+        }
+        let (deadline, job) = (job.deadline, Arc::clone(job));
+        let metered =
+            move |pace: &Pace<'_>| job.meter(&|| pace.should_stop(0), |meter| work(&Pace::Metered(meter)));
+        self.work_on_thread(deadline, Box::new(metered)).await
+    }
+
+    /// Tries `work` on this thread. If it is too long for a worker thread, runs it again on another one.
+    pub(super) async fn work<T: Send + 'static>(
+        &self,
+        deadline: BootInstant,
+        mut work: Work<T>,
+    ) -> Result<T, Failure> {
+        let on_worker = work(&Pace::on_worker());
+        match on_worker {
+            Err(Failure::Stopped) => self.work_on_thread(deadline, work).await,
+            result => result,
+        }
+    }
+
+    pub(super) async fn work_on_thread<T: Send + 'static>(
+        &self,
+        deadline: BootInstant,
+        mut work: Work<T>,
+    ) -> Result<T, Failure> {
+        let result = Arc::new(Mutex::new(Err(Failure::Stopped)));
+        let shared = Arc::clone(&result);
+        Box::pin(self.on_thread(
+            deadline,
+            Box::new(move |pace| {
+                *shared.lock() = work(pace);
+                Ok(())
+            }),
+        ))
+        .await?;
+        std::mem::replace(&mut *result.lock(), Err(Failure::Stopped))
+    }
+
+    /// Runs `work` on a thread that may block. Dropping the future stops it.
+    async fn on_thread(&self, deadline: BootInstant, mut work: Work<()>) -> Result<(), Failure> {
+        let permit = tokio::time::timeout(
+            deadline.since(self.engine.now()),
+            Arc::clone(&self.threads).acquire_owned(),
+        )
+        .await;
+        let permit =
+            permit.map_err(|_| Failure::Unavailable("other searches were using all threads".into()))?;
+        let (engine, caller) = (Arc::clone(&self.engine), Arc::new(()));
+        let waiting = Arc::downgrade(&caller);
+        let thread = tokio::task::spawn_blocking(move || {
+            let _permit = permit;
+            work(&Pace::Until(&|| engine.now() >= deadline || waiting.strong_count() == 0))
+        });
+        thread.await.unwrap_or_else(|_| Err(Failure::Unavailable("a node was stopping".into())))
+    }
+}
