@@ -3,11 +3,18 @@
 //! A seed determines the eviction policy, the write mode, the data and the order of the steps. The model's
 //! data always fits below `maxmemory`, so no step should evict a key or refuse a write: every key must match
 //! the model exactly. `CAPSTAN_SEED=N` replays one seed, and `CAPSTAN_COMBINED_SEEDS=N` runs the first N.
+//!
+//! The data has every registered type, and search indexes. Searches must match the model too, also during a
+//! failover, a migration or a rolling restart.
 
 #![allow(clippy::print_stdout)] // the seed and the steps are shown when a run fails
 
+mod documents;
 mod full_cache;
+mod index_memory;
 mod model;
+mod registered;
+mod searches;
 mod site;
 mod steps;
 
@@ -47,6 +54,8 @@ fn run_seeds(steps: &[Step], start: impl Fn(&str, u64) -> Site) {
         println!("seed {seed} ({policy}); replay with CAPSTAN_SEED={seed}");
         let mut random = SmallRng::seed_from_u64(seed);
         let mut steps = steps.to_vec();
+        // A rolling restart is the slowest step, so every third seed leaves it out.
+        steps.retain(|step| seed % 3 != 2 || !matches!(step, Step::RollingRestart));
         steps.shuffle(&mut random);
         let mut run = Run::filled(start(policy, seed), random, redis.clone());
         for step in steps {
@@ -67,6 +76,7 @@ fn nearly_full_cluster_keeps_every_key_through_all_steps() {
         Step::RestoreAfterFlush,
         Step::Import,
         Step::FullSyncAndFailover,
+        Step::RollingRestart,
         Step::MigrateSlots,
         Step::MigrateSlots,
     ];

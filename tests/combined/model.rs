@@ -1,5 +1,8 @@
 //! The model: which keys exist, and the commands that write and check each of them.
 
+use crate::documents::{self, Format, HASH_DIMENSIONS};
+use crate::registered::{RECIPES, Recipe};
+use capstan_node_datatype::Samples;
 use capstan_proto::slot::Slot;
 use capstan_tests::wire::Value;
 use rand::Rng;
@@ -31,6 +34,8 @@ enum Kind {
     String,
     Hash,
     List,
+    Document(Format),
+    Registered(&'static Recipe),
 }
 
 /// A value and its expiry time, both derived from `version`.
@@ -47,20 +52,51 @@ pub(crate) fn command(words: &[&str]) -> Command {
 }
 
 impl Entry {
-    /// Draws a value of about a kilobyte.
+    /// Draws a small value of any type.
     pub(crate) fn small(random: &mut SmallRng) -> Self {
+        let kind = match random.gen_range(0..20) {
+            0 => Kind::Registered(&RECIPES[random.gen_range(0..RECIPES.len())]),
+            1 | 2 => Kind::Document(Format::Json),
+            _ => return Self::built_in(random),
+        };
+        Self { kind, ..Self::plain(random) }
+    }
+
+    /// Draws a small value that a Redis without modules can store.
+    pub(crate) fn built_in(random: &mut SmallRng) -> Self {
+        let plain = Self::plain(random);
+        if random.gen_bool(0.3) { Self { kind: Kind::Document(Format::Hash), ..plain } } else { plain }
+    }
+
+    /// Draws a value of about a kilobyte that has no indexed field.
+    fn plain(random: &mut SmallRng) -> Self {
         let kind = [Kind::String, Kind::String, Kind::Hash, Kind::List][random.gen_range(0..4)];
         Self { kind, version: random.r#gen(), bytes: 2 * ELEMENT_BYTES, expires: random.gen_bool(0.6) }
     }
 
     /// Draws a value that is large enough to be copied in parts and freed in the background.
     pub(crate) fn large(random: &mut SmallRng) -> Self {
-        Self { bytes: random.gen_range(300..900) * ELEMENT_BYTES, ..Self::small(random) }
+        Self { bytes: random.gen_range(300..900) * ELEMENT_BYTES, ..Self::plain(random) }
     }
 
-    /// Returns an upper estimate of the memory that the key takes, in bytes.
+    /// Returns an upper estimate of the memory that the key and its index entries take, in bytes.
     pub(crate) fn memory_bytes(&self) -> usize {
-        self.bytes + self.bytes / 4 + 100
+        match self.kind {
+            Kind::String | Kind::Hash | Kind::List => self.bytes + self.bytes / 4 + 100,
+            Kind::Document(Format::Hash) => 2900,
+            Kind::Document(Format::Json) => 700,
+            Kind::Registered(_) => 1000,
+        }
+    }
+
+    /// Returns the version of the value if it is a document of this format.
+    pub(crate) fn document(&self, format: Format) -> Option<u32> {
+        (self.kind == Kind::Document(format)).then_some(self.version)
+    }
+
+    /// Returns the words of a line of a [`Recipe`]. The number is small enough for every type's counters.
+    fn fill_in(&self, line: &str, name: &str) -> Command {
+        Samples::words(line, name, u64::from(self.version % 1_000_000) + 1)
     }
 
     /// Returns the elements in the order in which they are written.
@@ -72,6 +108,13 @@ impl Entry {
         };
         match self.kind {
             Kind::String => vec![element(0, self.bytes)],
+            Kind::Document(Format::Hash) => vec![
+                documents::text(self.version),
+                documents::tag(self.version),
+                documents::vector(self.version, HASH_DIMENSIONS),
+            ],
+            Kind::Document(Format::Json) => vec![documents::json(self.version)],
+            Kind::Registered(recipe) => self.fill_in(recipe.reply, ""),
             Kind::Hash | Kind::List => {
                 (0..self.bytes / ELEMENT_BYTES).map(|index| element(index, ELEMENT_BYTES)).collect()
             }
@@ -84,14 +127,20 @@ impl Entry {
 
     /// Returns the commands that replace whatever `name` holds with this entry.
     pub(crate) fn writes(&self, name: &str) -> Vec<Command> {
-        let (verb, arguments) = match self.kind {
-            Kind::String => ("SET", self.elements()),
-            Kind::List => ("RPUSH", self.elements()),
+        let write = |verb: &str, arguments: Vec<String>| vec![[command(&[verb, name]), arguments].concat()];
+        let (mut commands, elements) = (vec![command(&["DEL", name])], self.elements());
+        commands.extend(match self.kind {
+            Kind::String => write("SET", elements),
+            Kind::List => write("RPUSH", elements),
             Kind::Hash => {
-                ("HSET", self.elements().into_iter().flat_map(|it| [it[..4].to_owned(), it]).collect())
+                write("HSET", elements.into_iter().flat_map(|it| [it[..4].to_owned(), it]).collect())
             }
-        };
-        let mut commands = vec![command(&["DEL", name]), [command(&[verb, name]), arguments].concat()];
+            Kind::Document(Format::Hash) => {
+                write("HSET", command(&["text", &elements[0], "tag", &elements[1], "vector", &elements[2]]))
+            }
+            Kind::Document(Format::Json) => write("JSON.SET", command(&["$", &elements[0]])),
+            Kind::Registered(recipe) => recipe.writes.iter().map(|line| self.fill_in(line, name)).collect(),
+        });
         commands.extend(self.expiry_ms().map(|at| command(&["PEXPIREAT", name, &at.to_string()])));
         commands
     }
@@ -102,13 +151,17 @@ impl Entry {
             Kind::String => command(&["MGET", name]),
             Kind::Hash => command(&["HVALS", name]),
             Kind::List => command(&["LRANGE", name, "0", "-1"]),
+            Kind::Document(Format::Hash) => command(&["HMGET", name, "text", "tag", "vector"]),
+            Kind::Document(Format::Json) => command(&["JSON.GET", name]),
+            Kind::Registered(recipe) => self.fill_in(recipe.read, name),
         };
         [value, command(&["PEXPIRETIME", name])]
     }
 
     pub(crate) fn matches(&self, value: &Value, expiry: &Value) -> bool {
+        let text = |item: &Value| item.integer().map(|it| it.to_string()).or_else(|| item.text());
         let mut elements: Vec<String> =
-            value.items().unwrap_or_default().iter().filter_map(Value::text).collect();
+            value.items().unwrap_or(std::slice::from_ref(value)).iter().filter_map(text).collect();
         if self.kind == Kind::Hash {
             elements.sort();
         }

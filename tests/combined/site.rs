@@ -98,6 +98,13 @@ impl Site {
         out
     }
 
+    #[track_caller]
+    pub(crate) fn assert_no_evictions(&self) {
+        for port in self.shards.iter().flatten() {
+            assert_eq!(info(*port, "evicted_keys"), 0, "evictions at {port}");
+        }
+    }
+
     /// Waits until every shard serves and has its replica, and reads the roles and slot owners.
     pub(crate) fn await_health(&mut self) {
         if !self.is_cluster() {

@@ -1,6 +1,8 @@
 //! The steps of a run. Each one changes the servers and the model in the same way.
 
+use crate::documents::Format;
 use crate::model::{Command, Entry, Key, Model, command};
+use crate::searches::{self, index_figure};
 use crate::site::{MAXMEMORY_BYTES, Site, info, send};
 use capstan_tests::admin;
 use capstan_tests::ports::local;
@@ -38,8 +40,18 @@ pub(crate) enum Step {
     /// Makes a replica copy its shard while it still has its old data, and promotes it.
     FullSyncAndFailover,
     MigrateSlots,
+    RollingRestart,
     Restart,
     SwapDatabases,
+}
+
+/// Stops the clients of a step, also when the step panics.
+struct StopOnDrop<'a>(&'a AtomicBool);
+
+impl Drop for StopOnDrop<'_> {
+    fn drop(&mut self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
 }
 
 pub(crate) struct Run {
@@ -55,6 +67,7 @@ impl Run {
     /// Fills the nodes, and asserts that they are nearly full.
     pub(crate) fn filled(site: Site, random: SmallRng, redis: PathBuf) -> Self {
         let mut run = Self { site, model: Model::new(), random, redis, directories: 0 };
+        send(run.site.primary(0), 0, &Format::ALL.map(Format::create_index));
         let mut hot = Model::new();
         for tag in &HOT_TAGS[..run.site.shards.len()] {
             let mut bytes = 0;
@@ -70,6 +83,9 @@ impl Run {
             let used = info(run.site.primary(shard), "used_memory");
             assert!(used > MAXMEMORY_BYTES / 3 * 2, "shard {shard} uses only {used} bytes");
         }
+        let index_bytes = run.sum_over_indexes("total_index_memory_sz_mb") * f64::from(1 << 20);
+        let share = index_bytes / (MAXMEMORY_BYTES * run.site.shards.len()) as f64;
+        assert!(share > 0.07, "the indexes take only {index_bytes} bytes");
         run
     }
 
@@ -80,6 +96,10 @@ impl Run {
             Step::Import => self.import(),
             Step::FullSyncAndFailover => self.full_sync_and_failover(),
             Step::MigrateSlots => self.migrate_slots(),
+            Step::RollingRestart => {
+                self.under_searches(|| self.site.run("rolling-restart --yes"));
+                self.assert_indexes_are_built();
+            }
             Step::Restart => {
                 self.site.stop_node(self.site.primary(0));
                 self.site.start_node(self.site.primary(0));
@@ -89,7 +109,8 @@ impl Run {
         self.site.await_health();
     }
 
-    /// Asserts that the primaries have the model's keys and no others, and that no node has evicted a key.
+    /// Asserts that the primaries have the model's keys and no others, that searches find them, and that no node
+    /// has evicted a key.
     pub(crate) fn assert_equals_model(&self) {
         let places = self.by_place(self.model.clone());
         for ((port, database), entries) in &places {
@@ -114,9 +135,17 @@ impl Run {
                 });
             }
         }
-        for port in self.site.shards.iter().flatten() {
-            assert_eq!(info(*port, "evicted_keys"), 0, "evictions at {port}");
-        }
+        searches::assert_results(self.site.primary(0), &searches::of_model(&self.model));
+        self.site.assert_no_evictions();
+    }
+
+    fn sum_over_indexes(&self, field: &str) -> f64 {
+        Format::ALL.iter().map(|format| index_figure(self.site.primary(0), format.index(), field)).sum()
+    }
+
+    /// Asserts that no primary is building an index. With so little data, a build would only delay searches.
+    fn assert_indexes_are_built(&self) {
+        assert!(self.sum_over_indexes("indexing") < 1.0, "a node was promoted before it had its indexes");
     }
 
     fn databases(&self) -> u8 {
@@ -212,13 +241,6 @@ impl Run {
     /// Runs `step` while a client of each primary overwrites one short-lived key, because eviction runs on
     /// behalf of writers.
     fn under_writes<T>(&self, step: impl FnOnce() -> T) -> T {
-        /// Stops the writers, also when the step panics.
-        struct StopOnDrop<'a>(&'a AtomicBool);
-        impl Drop for StopOnDrop<'_> {
-            fn drop(&mut self) {
-                self.0.store(true, Ordering::Relaxed);
-            }
-        }
         let stop = &AtomicBool::new(false);
         std::thread::scope(|scope| {
             for (nodes, tag) in self.site.shards.iter().zip(HOT_TAGS) {
@@ -228,6 +250,17 @@ impl Run {
             }
             let _stop = StopOnDrop(stop);
             step()
+        })
+    }
+
+    /// Runs a planned `operation` under writes, and under searches of which none may fail.
+    fn under_searches<T>(&self, operation: impl FnOnce() -> T) -> T {
+        let (ports, expected) = (self.site.shards.concat(), searches::of_model(&self.model));
+        let stop = AtomicBool::new(false);
+        std::thread::scope(|scope| {
+            scope.spawn(|| searches::repeat(&ports, &expected, &stop));
+            let _stop = StopOnDrop(&stop);
+            self.under_writes(operation)
         })
     }
 
@@ -257,7 +290,8 @@ impl Run {
         let database = self.random.gen_range(0..self.databases());
         let (mut bytes, mut imported) = (self.shard_bytes(), Model::new());
         for number in 100..1000 {
-            let (key, entry) = (Key { database, name: number.to_string() }, Entry::small(&mut self.random));
+            let (key, entry) =
+                (Key { database, name: number.to_string() }, Entry::built_in(&mut self.random));
             let shard = self.shard_of(&key);
             if !self.model.contains_key(&key) && bytes[shard] + entry.memory_bytes() <= FITS_BYTES {
                 bytes[shard] += entry.memory_bytes();
@@ -291,8 +325,9 @@ impl Run {
         self.under_writes(|| {
             until("the replica has begun a full sync", || info(primary, "sync_full") > full_syncs)
         });
-        self.site.await_health();
-        self.under_writes(|| self.site.run(&format!("failover {}", shard + 1)));
+        let failover = format!("failover {}", shard + 1);
+        self.under_searches(|| until("the failover is accepted", || self.site.try_run(&failover).0 == 0));
+        self.assert_indexes_are_built();
         self.site.await_health();
         assert_eq!(self.site.primary(shard), replica);
     }
@@ -313,7 +348,7 @@ impl Run {
                 Some(slot.to_string())
             })
             .collect();
-        self.under_writes(|| {
+        self.under_searches(|| {
             self.site.run(&format!("move-slots {} {} {}", from + 1, 2 - from, slots.join(",")))
         });
     }
