@@ -2,6 +2,7 @@
 //! of an index. Also measures what a second worker gains, and what an index costs the keys that it does not cover.
 
 mod corpus;
+mod migration;
 
 use super::CONNECTIONS;
 use super::applications::cpu_row;
@@ -50,6 +51,7 @@ impl Plan<'_> {
         drop(running);
         rows.extend(self.second_worker(&writes)?);
         rows.extend(self.uncovered()?);
+        rows.extend(self.during_migration()?);
         Ok((configurations, rows))
     }
 
