@@ -27,7 +27,6 @@ use capstan_search::{Collector, Hits};
 use cursors::Cursors;
 use scheduler::{Origin, Scheduler};
 use std::sync::{Arc, Weak};
-use threads::THREADS_MAX;
 use tokio::sync::Semaphore;
 
 /// Merging and sorting rows takes about as long as copying them this number of times.
@@ -65,7 +64,7 @@ impl Search {
     pub(crate) fn new(services: Arc<Services>, pause: Arc<Pause>) -> Arc<Self> {
         Arc::new_cyclic(|me: &Weak<Self>| {
             services.searcher.get_or_init(|| me.clone());
-            let (engine, threads) = (services.engine.clone(), Arc::new(Semaphore::new(THREADS_MAX)));
+            let (engine, threads) = (services.engine.clone(), Arc::new(Semaphore::new(threads::count_max())));
             let scheduler = Scheduler::new(Arc::clone(&engine));
             Self {
                 cursors: Cursors::new(Arc::clone(&engine), Arc::clone(&scheduler)),

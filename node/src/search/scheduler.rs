@@ -28,6 +28,10 @@ pub(super) const WAITING_MAX: usize = 256;
 const LONG_TURNS_MIN: usize = 2;
 pub(super) const LONG_TURNS_MAX: usize = 16;
 
+pub(super) fn long_turns() -> usize {
+    std::thread::available_parallelism().map_or(1, usize::from).clamp(LONG_TURNS_MIN, LONG_TURNS_MAX)
+}
+
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Origin {
     Client,
@@ -65,8 +69,7 @@ pub(crate) struct Load {
 
 impl Scheduler {
     pub(super) fn new(engine: Arc<Engine>) -> Arc<Self> {
-        let cores = std::thread::available_parallelism().map_or(1, usize::from);
-        let counts = [cores.clamp(LONG_TURNS_MIN, LONG_TURNS_MAX), 1];
+        let counts = [long_turns(), 1];
         Arc::new(Self {
             engine,
             turns: [counts; 2].map(|counts| counts.map(|count| Arc::new(Semaphore::new(count)))),

@@ -1,15 +1,20 @@
 //! Runs each piece of a search on the worker thread if it is short, and otherwise on a thread that may block.
 
 use super::Search;
-use super::scheduler::{Job, LONG_TURNS_MAX};
+use super::scheduler::{Job, long_turns};
 use capstan_node_indexes::{Failure, Pace};
 use capstan_proto::env::BootInstant;
 use parking_lot::Mutex;
 use std::sync::Arc;
 
-/// The most pieces that run outside the worker threads at once. Others wait. The long searches of clients and of other
-/// nodes leave a third of these for short ones.
-pub(super) const THREADS_MAX: usize = 3 * LONG_TURNS_MAX;
+/// The threads that the long searches of clients and of other nodes leave for short ones.
+const SHORT_THREADS: usize = 8;
+
+/// Returns the most pieces that run outside the worker threads at once. Others wait. Each thread takes megabytes from
+/// the allocator, which no budget counts.
+pub(super) fn count_max() -> usize {
+    2 * long_turns() + SHORT_THREADS
+}
 
 type Work<T> = Box<dyn FnMut(&Pace<'_>) -> Result<T, Failure> + Send>;
 
