@@ -69,11 +69,14 @@ impl Scenario {
     /// The primary dies with writes that its replica lacks, and must undo them when it returns.
     fn rewind(&mut self) {
         let (cluster, old_primary) = (&mut self.cluster, self.shard.primary);
+        // On a busy machine the writes outlast the failure timeout, and the shard would wait for its primary.
+        cluster.done(&["settings", "set", "cluster-replica-validity-factor", "0"]);
         cluster.cuts.cut(Link::Peers(old_primary));
         run(&mut self.workload.fork(REWOUND_BYTES_MAX).write_to_all(old_primary), "WAITAOF 1 0 0");
         cluster.kill_node(old_primary);
         let new_primary = cluster.wait_for_another_primary(&self.shard).primary;
         cluster.cuts.mend();
+        cluster.done(&["settings", "set", "cluster-replica-validity-factor", "10"]);
         snapshot::wait_until_equal("failover", &[new_primary], &self.workload.expected);
         self.workload.write_during(new_primary, || {
             cluster.restart(old_primary);
