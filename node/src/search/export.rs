@@ -3,6 +3,7 @@
 
 use super::cursors::{Cursors, Read};
 use super::scheduler::Origin;
+use super::threads::Thread;
 use super::{Caller, Search};
 use crate::resp::{Reply, Resp};
 use capstan_node_indexes::{Answer, Command, Failure, Outcome, Pace, Plan, Query, Schema};
@@ -98,7 +99,13 @@ impl Search {
                 let mut out = Reply::over(Vec::new(), resp);
                 Ok((search.cursors.read(id, None, &mut out)?, out.into_bytes()))
             };
-            match self.work_on_thread(self.engine.now().after(Query::TIMEOUT_DEFAULT), Box::new(read)).await?
+            match self
+                .work_on_thread(
+                    Thread::Pooled,
+                    self.engine.now().after(Query::TIMEOUT_DEFAULT),
+                    Box::new(read),
+                )
+                .await?
             {
                 (Read::Done, reply) => return Ok(reply),
                 (Read::Needs(next), _) => remainder = next,

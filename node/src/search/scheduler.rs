@@ -222,6 +222,10 @@ impl Job {
         is_allowed
     }
 
+    pub(super) fn is_long(&self) -> bool {
+        self.turns.lock()[Turn::Long as usize].is_some()
+    }
+
     fn take(&self, turn: Turn) -> bool {
         let held = &mut self.turns.lock()[turn as usize];
         if held.is_none() && self.lacking.get().is_none() {

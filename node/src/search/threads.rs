@@ -18,6 +18,14 @@ pub(super) fn count_max() -> usize {
 
 type Work<T> = Box<dyn FnMut(&Pace<'_>) -> Result<T, Failure> + Send>;
 
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Thread {
+    Pooled,
+    /// Ends with its piece. A large result is freed by another thread, and the allocator would keep its pages for a
+    /// pooled one until that works again.
+    Own,
+}
+
 impl Search {
     /// Like [`Self::work`], within the turns and the memory of `job`.
     pub(super) async fn work_for<T: Send + 'static>(
@@ -29,10 +37,11 @@ impl Search {
             Err(Failure::Stopped) => {}
             result => return result,
         }
+        let thread = if job.is_long() { Thread::Own } else { Thread::Pooled };
         let (deadline, job) = (job.deadline, Arc::clone(job));
         let metered =
             move |pace: &Pace<'_>| job.meter(&|| pace.should_stop(0), |meter| work(&Pace::Metered(meter)));
-        self.work_on_thread(deadline, Box::new(metered)).await
+        self.work_on_thread(thread, deadline, Box::new(metered)).await
     }
 
     /// Tries `work` on this thread. If it is too long for a worker thread, runs it again on another one.
@@ -43,19 +52,21 @@ impl Search {
     ) -> Result<T, Failure> {
         let on_worker = work(&Pace::on_worker());
         match on_worker {
-            Err(Failure::Stopped) => self.work_on_thread(deadline, work).await,
+            Err(Failure::Stopped) => self.work_on_thread(Thread::Pooled, deadline, work).await,
             result => result,
         }
     }
 
     pub(super) async fn work_on_thread<T: Send + 'static>(
         &self,
+        thread: Thread,
         deadline: BootInstant,
         mut work: Work<T>,
     ) -> Result<T, Failure> {
         let result = Arc::new(Mutex::new(Err(Failure::Stopped)));
         let shared = Arc::clone(&result);
         Box::pin(self.on_thread(
+            thread,
             deadline,
             Box::new(move |pace| {
                 *shared.lock() = work(pace);
@@ -67,7 +78,12 @@ impl Search {
     }
 
     /// Runs `work` on a thread that may block. Dropping the future stops it.
-    async fn on_thread(&self, deadline: BootInstant, mut work: Work<()>) -> Result<(), Failure> {
+    async fn on_thread(
+        &self,
+        thread: Thread,
+        deadline: BootInstant,
+        mut work: Work<()>,
+    ) -> Result<(), Failure> {
         let permit = tokio::time::timeout(
             deadline.since(self.engine.now()),
             Arc::clone(&self.threads).acquire_owned(),
@@ -77,10 +93,25 @@ impl Search {
             permit.map_err(|_| Failure::Unavailable("other searches were using all threads".into()))?;
         let (engine, caller) = (Arc::clone(&self.engine), Arc::new(()));
         let waiting = Arc::downgrade(&caller);
-        let thread = tokio::task::spawn_blocking(move || {
-            let _permit = permit;
-            work(&Pace::Until(&|| engine.now() >= deadline || waiting.strong_count() == 0))
-        });
-        thread.await.unwrap_or_else(|_| Err(Failure::Unavailable("a node was stopping".into())))
+        let (sender, result) = tokio::sync::oneshot::channel();
+        let run = move || {
+            let result = work(&Pace::Until(&|| engine.now() >= deadline || waiting.strong_count() == 0));
+            drop((work, permit));
+            let _ = sender.send(result);
+        };
+        match thread {
+            Thread::Pooled => drop(tokio::task::spawn_blocking(run)),
+            Thread::Own => {
+                let runtime = tokio::runtime::Handle::current();
+                let started = std::thread::Builder::new().name("search".into()).spawn(move || {
+                    let _entered = runtime.enter();
+                    run();
+                });
+                started.map_err(|error| {
+                    Failure::Unavailable(format!("a node could not start a thread ({error})"))
+                })?;
+            }
+        }
+        result.await.unwrap_or_else(|_| Err(Failure::Unavailable("a node was stopping".into())))
     }
 }
