@@ -77,23 +77,30 @@ impl Graph {
         self.vertices.absent_count() > 0
     }
 
-    /// Stops waiting for such vectors. A vertex becomes pending if that takes many of its links, or if it has fewer
+    /// Has the vector `id` linked again. It keeps its links until then.
+    pub fn make_pending(&mut self, id: VertexId) {
+        if !self.is_pending(id) {
+            self.push_pending(id);
+        }
+    }
+
+    /// Stops waiting for absent vectors. A vertex becomes pending if that takes many of its links, or if it has fewer
     /// than linking gives, as after an earlier copy that lost them.
     pub fn finish_copy(&mut self) {
         let mut is_absent = vec![false; self.vertices.end() as usize];
         let absent = self.vertices.absent();
         absent.iter().for_each(|id| is_absent[*id as usize] = true);
-        let links_min = (self.m / 2).min(self.vector_count() / 2);
+        let (links_min, pending_before) = ((self.m / 2).min(self.vector_count() / 2), self.queue_len());
         for id in 0..self.vertices.end() {
             let links = self.links(id, 0).count();
             let lost = self.links(id, 0).filter(|other| is_absent[*other as usize]).count();
             let is_damaged = links - lost < links_min || lost * LINKS_PER_LOST > links;
-            if is_damaged && self.vertex_in(id, 0).is_some() && !self.is_pending(id) {
-                self.push_pending(id);
+            if is_damaged && self.vertex_in(id, 0).is_some() {
+                self.make_pending(id);
             }
         }
         // The other vertices may then be cut off from each other.
-        if self.queue_len() * LINKS_PER_LOST > self.vector_count() {
+        if (self.queue_len() - pending_before) * LINKS_PER_LOST > self.vector_count() - pending_before {
             self.make_all_pending();
         }
         for id in absent {
@@ -102,9 +109,9 @@ impl Graph {
         }
     }
 
-    /// Links a pending vertex, if there is one.
+    /// Links a pending vertex, if there is one. During a copy it waits, because the neighbours may not have arrived.
     pub fn relink_one(&self) {
-        let Some(&id) = self.pending().last() else { return };
+        let Some(&id) = self.pending().last().filter(|_| !self.has_absent()) else { return };
         let mut old = Vec::from_iter(self.neighbours(id, 0));
         let _ = self.build_step(&mut |_| Ok(()));
         // An old link may be the only one that leads to its vertex.

@@ -13,7 +13,8 @@ use std::sync::atomic::Ordering::Relaxed;
 const LINKED_PER_ABSENT_MIN: usize = 3;
 
 /// The links of one vertex: the number of layers (u8), and for each from the bottom up a count (u16) and that many digests
-/// (u64). Numbers are little-endian.
+/// (u64). Numbers are little-endian. In a copy, a pending vertex ends its bottom layer with a link to itself, which every
+/// release drops.
 #[derive(Debug, Clone, Copy)]
 pub struct StoredLinks<'a>(&'a [u8]);
 
@@ -44,6 +45,24 @@ impl Graph {
     /// Appends the links of `id` to `out`, and returns them.
     pub fn write_links<'a>(&self, id: VertexId, out: &'a mut Vec<u8>) -> StoredLinks<'a> {
         self.write_layers((0..=self.top_layer(id)).map(|layer| self.links(id, layer)), out)
+    }
+
+    /// Like [`Self::write_links`], and also records whether `id` is pending, for [`Self::adopt_copied_links`].
+    pub fn write_copied_links<'a>(&self, id: VertexId, out: &'a mut Vec<u8>) -> StoredLinks<'a> {
+        let marker = |layer| (layer == 0 && self.is_pending(id)).then_some(id);
+        self.write_layers(
+            (0..=self.top_layer(id)).map(|layer| self.links(id, layer).chain(marker(layer))),
+            out,
+        )
+    }
+
+    /// Like [`Self::adopt_stored_links`], but `id` stays pending if it was so in the original.
+    pub fn adopt_copied_links(&mut self, id: VertexId, links: StoredLinks<'_>) {
+        self.adopt_stored_links(id, links);
+        let last_link = take_layer(&mut &links.0[1..]).and_then(<[_]>::last);
+        if last_link == Some(&self.vertices[id].digest.to_le_bytes()) {
+            self.make_pending(id);
+        }
     }
 
     pub(crate) fn write_layers<'a>(

@@ -19,7 +19,7 @@ const COPY_END: u64 = 1 << 32;
 const ELEMENT_WEIGHT: usize = 32;
 
 impl VectorSet {
-    fn apply_change(&mut self, change: Change<'_>) -> Option<Done> {
+    pub(crate) fn apply_change(&mut self, change: Change<'_>) -> Option<Done> {
         Some(match change {
             Change::Add { shape, links, input, name } if shape == self.shape => {
                 let (vector, scale) = shape.encode(&self.matrix, input)?;
@@ -39,7 +39,7 @@ impl VectorSet {
             {
                 let vertex = self.graph.insert(vector);
                 if self.graph.is_pending(vertex) {
-                    self.graph.adopt_stored_links(vertex, links);
+                    self.graph.adopt_copied_links(vertex, links);
                 }
                 self.put(name, vertex, scale);
                 self.set_attributes(name, attributes)
@@ -122,7 +122,8 @@ impl DataType for VectorSet {
             set.elements()[..remaining].iter().enumerate().rev()
         {
             buffer.clear();
-            let (vector, links) = (&*set.graph.vector(*vertex), set.graph.write_links(*vertex, &mut buffer));
+            let (vector, links) =
+                (&*set.graph.vector(*vertex), set.graph.write_copied_links(*vertex, &mut buffer));
             each(Change::CopyElement { scale: *scale, links, vector, name, attributes });
             described += links.bytes().len() + vector.len() + name.len() + attributes.len();
             if described >= bytes && position > 0 {

@@ -8,6 +8,8 @@
 //! Redis takes only a graph in which every link has a reverse one, and in which each element is a vertex. So the writer
 //! adds the missing reverse links. Elements that share a vertex are chained, and also get its links, so that Redis can
 //! remove any of them. The writer uses version 0, which needs no distances.
+//!
+//! An element that waits to be linked again has room for one link more than usual in its bottom layer.
 
 use crate::set::VectorSet;
 use crate::shape::{Quantization, Scale, Shape};
@@ -69,6 +71,11 @@ fn linked_ranks(rank: usize, len: usize, other_len: usize) -> impl Iterator<Item
     counterpart.into_iter().chain(other_ends.filter(move |other| rank + 1 == len && *other >= len))
 }
 
+/// Returns the capacity of a list with `count` links.
+fn link_capacity(shape: Shape, layer: usize, count: usize, is_pending: bool) -> usize {
+    if layer == 0 { count.max(2 * shape.m) + usize::from(is_pending) } else { count.max(shape.m) }
+}
+
 pub(crate) fn write(set: &VectorSet, out: &mut Vec<u8>) {
     let (shape, has_attributes) = (set.shape, set.attribute_count() > 0);
     let flags =
@@ -111,8 +118,8 @@ pub(crate) fn write(set: &VectorSet, out: &mut Vec<u8>) {
                         [rank.wrapping_sub(step), rank + step].into_iter().filter_map(|rank| chain.get(rank)),
                     );
                 }
-                numbers
-                    .extend([links.len(), links.len().max(if layer == 0 { 2 * shape.m } else { shape.m })]);
+                let capacity = link_capacity(shape, layer, links.len(), set.graph.is_pending(vertex));
+                numbers.extend([links.len(), capacity]);
                 numbers.extend(links.iter().map(|other| other + 1));
             }
             write_unsigned(out, numbers.len() as u64 + 1);
@@ -156,7 +163,8 @@ pub(crate) fn read(input: &mut Input<'_>) -> Result<VectorSet, FormatError> {
             return Err(FormatError::Corrupt("wrong vector size or duplicate element in a vector set"));
         }
         vertex_inputs.push(*input);
-        let ((id, scale), vertex) = (read_vertex(input, &mut Vec::new())?, set.graph.insert(&vector));
+        let ((id, scale), vertex) =
+            (read_vertex(input, shape, &mut VertexLinks::default())?, set.graph.insert(&vector));
         vertex_by_id.insert(id, vertex);
         // Redis writes arbitrary bits for a range that it does not use.
         let range = if shape.quantization == Quantization::Int8 { scale.range } else { 0.0 };
@@ -164,20 +172,40 @@ pub(crate) fn read(input: &mut Input<'_>) -> Result<VectorSet, FormatError> {
         set.set_attributes(&name, &attributes);
     }
     for vertex in Vec::from_iter(set.vertices()) {
-        let mut layers = Vec::new();
-        set.positions_at(vertex)
-            .try_for_each(|position| read_vertex(&mut vertex_inputs[position], &mut layers).map(drop))?;
-        let layers: Option<Vec<_>> =
-            layers.iter().map(|ids| ids.iter().map(|id| vertex_by_id.get(id).copied()).collect()).collect();
+        let mut links = VertexLinks::default();
+        set.positions_at(vertex).try_for_each(|position| {
+            read_vertex(&mut vertex_inputs[position], shape, &mut links).map(drop)
+        })?;
+        let layers: Option<Vec<_>> = links
+            .layers
+            .iter()
+            .map(|ids| ids.iter().map(|id| vertex_by_id.get(id).copied()).collect())
+            .collect();
         set.graph.adopt_links(vertex, &layers.ok_or(BAD_GRAPH)?);
+        if links.is_pending {
+            set.graph.make_pending(vertex);
+        }
     }
     set.graph.reclaim();
     set.graph.finish_copy();
     Ok(set)
 }
 
-/// Returns the id and the scale of an element, and adds its links to `layers`.
-fn read_vertex(input: &mut Input<'_>, layers: &mut Vec<Vec<u64>>) -> Result<(u64, Scale), FormatError> {
+/// The links of the elements that share a vertex.
+#[derive(Default)]
+struct VertexLinks {
+    /// The ids of the neighbours, by layer.
+    layers: Vec<Vec<u64>>,
+    is_pending: bool,
+}
+
+/// Returns the id and the scale of an element, and adds its links to `vertex`.
+fn read_vertex(
+    input: &mut Input<'_>,
+    shape: Shape,
+    vertex: &mut VertexLinks,
+) -> Result<(u64, Scale), FormatError> {
+    let VertexLinks { layers, is_pending } = vertex;
     let mut remaining = read_unsigned(input)?;
     let mut next = || {
         remaining = remaining.checked_sub(1).ok_or(BAD_GRAPH)?;
@@ -189,9 +217,10 @@ fn read_vertex(input: &mut Input<'_>, layers: &mut Vec<Vec<u64>>) -> Result<(u64
         return Err(BAD_GRAPH);
     }
     layers.resize(layers.len().max(layer_count), Vec::new());
-    for links in &mut layers[..layer_count] {
-        let (count, _capacity) = (next()?, next()?);
+    for (layer, links) in layers[..layer_count].iter_mut().enumerate() {
+        let (count, capacity) = (next()?, next()?);
         (0..count).try_for_each(|_| next().map(|id| links.push(id)))?;
+        *is_pending |= layer == 0 && capacity == link_capacity(shape, layer, count as usize, true) as u64;
         if version == 1 {
             next()?;
         }

@@ -3,6 +3,8 @@
 use crate::VECTOR_SET;
 use crate::filter::Filter;
 use crate::set::VectorSet;
+use capstan_node_datatype::DataType;
+use capstan_node_datatype::rdb::input::Input;
 use capstan_node_datatype::resp::Resp;
 use capstan_type_testkit::{OwnedChange, OwnedValue, Sandbox, conformance};
 use rand::rngs::SmallRng;
@@ -115,8 +117,7 @@ fn filled(seed: u64) -> (Sandbox, SmallRng) {
 }
 
 /// Returns the fraction of vertices that a walk finds by their own vector. VSIM would hide a broken graph behind a scan.
-fn reachable_fraction(value: &OwnedValue) -> f64 {
-    let set = value.borrowed().view::<VectorSet>().flatten().unwrap();
+fn reachable_fraction(set: &VectorSet) -> f64 {
     assert!(!set.graph.has_absent());
     let found = set.vertices().filter(|vertex| {
         let query = capstan_hnsw::Query {
@@ -136,8 +137,8 @@ fn graph_and_memory_stay_level_while_every_vector_is_replaced_five_times() {
     let fresh_bytes = sandbox.value(b"k").unwrap().borrowed().memory();
     (0..5 * ELEMENTS).for_each(|number| add(&mut sandbox, number % ELEMENTS, &mut rng));
     let value = sandbox.value(b"k").unwrap();
-    assert!(reachable_fraction(value) > 0.98 && value.borrowed().memory() < fresh_bytes * 11 / 10);
-    assert!(reachable_fraction(&OwnedValue::from_rdb(&VECTOR_SET, &value.to_rdb()).unwrap()) > 0.98);
+    assert!(reachable_fraction(set_in(value)) > 0.98 && value.borrowed().memory() < fresh_bytes * 11 / 10);
+    assert!(reachable_fraction(set_in(&OwnedValue::from_rdb(&VECTOR_SET, &value.to_rdb()).unwrap())) > 0.98);
 }
 
 #[test]
@@ -163,7 +164,7 @@ fn copy_of_a_changing_set_has_its_elements_and_a_working_graph() {
         }
     }
     assert_eq!(copy.as_ref().map(OwnedValue::checksum), sandbox.value(b"k").map(OwnedValue::checksum));
-    assert!(reachable_fraction(&copy.unwrap()) > 0.98);
+    assert!(reachable_fraction(set_in(&copy.unwrap())) > 0.98);
 }
 
 #[test]
@@ -174,6 +175,36 @@ fn filtered_search_returns_count_elements_if_that_many_match() {
         let reply = sandbox.run_line(&line);
         assert!(reply.starts_with(&format!("*{}", matches.min(3))), "{line}: {reply}");
         assert_eq!(reply, sandbox.run_line(&format!("{line} TRUTH")));
+    }
+}
+
+fn set_in(value: &OwnedValue) -> &VectorSet {
+    value.borrowed().view::<VectorSet>().flatten().unwrap()
+}
+
+fn dumped_and_loaded(set: &VectorSet) -> VectorSet {
+    let mut file = Vec::new();
+    crate::rdb::write(set, &mut file);
+    crate::rdb::read(&mut Input::new(&file)).unwrap()
+}
+
+#[test]
+fn copies_and_dumps_remember_which_elements_wait_to_be_linked_again() {
+    let (sandbox, _) = filled(5);
+    let pending_names = |set: &VectorSet| -> std::collections::BTreeSet<_> {
+        let pending = set.elements().iter().filter(|element| set.graph.is_pending(element.vertex));
+        pending.map(|element| element.name.clone()).collect()
+    };
+    let mut original = set_in(sandbox.value(b"k").unwrap()).clone();
+    Vec::from_iter(original.vertices().step_by(2))
+        .into_iter()
+        .for_each(|vertex| original.graph.make_pending(vertex));
+    let mut copy = VectorSet::new(original.shape, &original.matrix);
+    VectorSet::describe(Some(&original), 0..u64::MAX, usize::MAX, &mut |change| {
+        _ = copy.apply_change(change)
+    });
+    for set in [copy, dumped_and_loaded(&original)] {
+        assert_eq!(pending_names(&set), pending_names(&original));
     }
 }
 
@@ -192,16 +223,20 @@ fn copy_links_again_the_elements_whose_neighbours_were_removed_meanwhile() {
         sandbox.log().iter().for_each(|(_, change)| _ = change.as_ref().unwrap().apply_to(&mut copy));
     }
     copy_part(sandbox.value(b"k").unwrap(), usize::MAX, &mut copy);
-    // The stored form has the damage, and no record of it.
-    let stored = OwnedValue::from_rdb(&VECTOR_SET, &copy.as_ref().unwrap().to_rdb()).unwrap();
-    for (name, value) in [("copy", copy.unwrap()), ("stored", stored)] {
-        let graph = &value.borrowed().view::<VectorSet>().flatten().unwrap().graph;
-        let while_pending = reachable_fraction(&value);
+    // A file of 0.5.0 has the damage, and no record of it.
+    let mut unmarked = set_in(copy.as_ref().unwrap()).clone();
+    for vertex in Vec::from_iter(unmarked.vertices()) {
+        let mut buffer = Vec::new();
+        let links = unmarked.graph.write_links(vertex, &mut buffer);
+        unmarked.graph.adopt_stored_links(vertex, links);
+    }
+    for (name, set) in [("copy", set_in(&copy.unwrap())), ("stored", &dumped_and_loaded(&unmarked))] {
+        let (graph, while_pending) = (&set.graph, reachable_fraction(set));
         assert!(graph.has_work());
         while graph.has_work() {
             graph.relink_some();
         }
-        let linked = reachable_fraction(&value);
+        let linked = reachable_fraction(set);
         assert!(while_pending > 0.97 && linked > 0.97, "{name}: {while_pending}, and then {linked}");
     }
 }
