@@ -8,15 +8,12 @@ use capstan_node_store::{Access, Locked};
 use capstan_proto::env::UnixMs;
 use capstan_proto::ids::ShardId;
 use capstan_proto::slot::Slot;
-use capstan_search::{FieldUse, Hits, Index, Reduced, Request, Scope, Statistics};
+use capstan_search::{Hits, Index, Reduced, Request, Scope, Statistics};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
-use std::time::Duration;
 
 /// A search whose hits have stopped matching runs at most this often, and then leaves gaps in its page.
 const RUNS_MAX: usize = 3;
-/// For this long after FT.ALTER, a search of all TEXT fields waits for a new one. That suffices for a small index.
-const NEW_TEXT_WAIT: Duration = Duration::from_millis(250);
 
 /// What one node is asked for.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -273,15 +270,8 @@ impl Task<'_> {
     /// Returns whether `request` can do without the fields that FT.ALTER is still adding.
     fn old_fields_suffice(&self, request: &Request, slots: &SlotSet) -> bool {
         let progress = self.index.progress.lock();
-        let Some(old) = progress.old_fields_for(slots) else { return false };
-        match request.use_of_fields(&self.query.schema.definition, old.count) {
-            FieldUse::None => true,
-            FieldUse::Implied => {
-                let wait = NEW_TEXT_WAIT.min(self.query.timeout() / 4);
-                self.held.is_some() || self.indexes.clock.boot().since(old.altered_at) >= wait
-            }
-            FieldUse::Named => false,
-        }
+        let old = progress.old_fields_for(slots);
+        old.is_some_and(|old| !request.needs_fields_from(&self.query.schema.definition, old.count))
     }
 
     fn search(&self, index: &Index, slots: &SlotSet, indexed_fraction: f64) -> Result<Answer, Failure> {

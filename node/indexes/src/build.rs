@@ -4,6 +4,7 @@
 //! start with thousands of them reads each key once. If they do not fit together, the largest is freed and built
 //! last, so that it cannot keep the others from finishing.
 
+use crate::entry::Contents;
 use crate::live::LiveIndex;
 use crate::registry::Registry;
 use crate::{Failure, Indexes, Pace, SlotScan};
@@ -12,6 +13,7 @@ use capstan_node_store::slot_set::SlotSet;
 use capstan_node_store::{Entry, Locked};
 use capstan_proto::env::BootInstant;
 use capstan_proto::slot::{SLOTS, Slot};
+use capstan_search::limits::DOCUMENT_BYTES;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -44,6 +46,23 @@ impl LiveIndex {
             .into_iter()
             .for_each(|set| complete.remove_all(set));
         f64::from(complete.count()) / f64::from(slots.count().max(1))
+    }
+
+    /// Indexes an `entry` that a scan has found. After FT.ALTER it reads only the new fields, which most keys lack.
+    fn add_scanned_entry(&self, slot: Slot, entry: &Entry) {
+        let kept_fields = self.progress.lock().kept_fields(slot);
+        let (key, definition) = (entry.key(), &self.schema().definition);
+        // The limit of a document's size covers all its fields together.
+        let may_exceed_limit = entry.allocated() * definition.fields().len() > DOCUMENT_BYTES.max / 4;
+        if kept_fields == 0 || may_exceed_limit {
+            return self.update(slot, key, Some(entry));
+        }
+        let Some(contents) = Contents::of(entry, definition) else { return };
+        let added = contents.document_after(definition, kept_fields);
+        let added = added.inspect_err(|why| self.record_failure(key, why)).ok();
+        if !added.as_ref().is_some_and(|added| added.is_blank(definition)) {
+            self.set(slot, key, added, entry.expires());
+        }
     }
 
     /// Records that `slots` were scanned, unless fields were added since the schema had this `fingerprint`.
@@ -90,7 +109,7 @@ impl LiveIndex {
                 self.schema()
                     .definition
                     .covers(entry.key())
-                    .then(|| self.update(slot, entry.key(), Some(entry)))
+                    .then(|| self.add_scanned_entry(slot, entry))
                     .is_some()
             };
             while !scan.step(table, &mut add) {
@@ -223,7 +242,7 @@ impl Indexes {
                     registry.prefixes.covering(entry.key()).map(|position| &registry.all[position]);
                 let lacking =
                     covering.filter(|index| !index.is_retired() && index.progress.lock().unscanned.has(slot));
-                lacking.inspect(|index| index.update(slot, entry.key(), Some(entry))).count() > 0
+                lacking.inspect(|index| index.add_scanned_entry(slot, entry)).count() > 0
             };
             while !scan.step(lane.get_or_insert_with(|| self.lanes.lock_long(number)).slot(slot), &mut add) {
                 lane = None;

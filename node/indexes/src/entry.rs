@@ -31,11 +31,20 @@ impl<'a> Contents<'a> {
 
     /// Returns the values to index. An expired field counts until the primary removes it.
     pub(crate) fn document(self, definition: &Definition) -> Result<Document, Error> {
+        self.document_after(definition, 0)
+    }
+
+    /// Like [`Self::document`], without reading the first `kept_fields`.
+    pub(crate) fn document_after(
+        self,
+        definition: &Definition,
+        kept_fields: usize,
+    ) -> Result<Document, Error> {
         match self {
-            Self::Hash(hash) => Document::from_hash(definition, |field| hash.get(&field.path)),
+            Self::Hash(hash) => Document::from_hash(definition, kept_fields, |field| hash.get(&field.path)),
             Self::Json(root) => {
                 let mut evaluator = PathEvaluator::new(root);
-                Document::from_json(definition, |field| {
+                Document::from_json(definition, kept_fields, |field| {
                     let matches = select(&mut evaluator, &field.path)?;
                     limits::DOCUMENT_BYTES.check(matches.iter().map(|node| node.size()).sum())?;
                     let indexed = matches.into_iter().map(|node| match node.content() {

@@ -17,7 +17,7 @@ use crate::{Failure, Pace, Schema};
 use arc_swap::{ArcSwap, Guard};
 use capstan_node_store::slot_set::SlotSet;
 use capstan_node_store::{Entry, Lanes};
-use capstan_proto::env::{BootInstant, UnixMs};
+use capstan_proto::env::UnixMs;
 use capstan_proto::slot::Slot;
 use capstan_search::{Document, Error, Index};
 use parking_lot::{Mutex, RwLock, RwLockWriteGuard};
@@ -100,11 +100,11 @@ impl LiveIndex {
         &self.original.slots
     }
 
-    /// Changes to a `schema` with further fields. The index keeps its contents, and all keys are read again.
-    pub(crate) fn add_fields(&self, schema: Arc<Schema>, now: BootInstant) {
+    /// Changes to a `schema` with further fields. The index keeps its contents, and a scan reads the new fields.
+    pub(crate) fn add_fields(&self, schema: Arc<Schema>) {
         // Under these locks, a writer or search that sees the new schema also sees its update and its progress.
         let (mut progress, mut state) = (self.progress.lock(), self.state.lock());
-        progress.restart_for_new_fields(&self.schema(), now);
+        progress.restart_for_new_fields(&self.schema());
         state.queue.push(Update::AddFields(Arc::clone(&schema.definition)));
         self.schema.store(schema);
     }
@@ -216,7 +216,7 @@ impl LiveIndex {
         self.lanes.account_indexes(used as i64 - std::mem::replace(&mut state.accounted_bytes, used) as i64);
     }
 
-    fn record_failure(&self, key: &[u8], why: &Error) {
+    pub(crate) fn record_failure(&self, key: &[u8], why: &Error) {
         let usage = &mut self.state.lock().usage;
         usage.failures += 1;
         usage.last_failure = Some((key[..key.len().min(FAILED_KEY_BYTES_MAX)].to_vec(), why.to_string()));

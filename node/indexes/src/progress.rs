@@ -2,7 +2,6 @@
 
 use crate::Schema;
 use capstan_node_store::slot_set::SlotSet;
-use capstan_proto::env::BootInstant;
 use capstan_proto::slot::Slot;
 
 /// The slots for which an index may be wrong. A slot passes through the sets in their order.
@@ -21,7 +20,6 @@ pub(crate) struct Progress {
 /// What an index had before FT.ALTER.
 pub(crate) struct OldFields {
     pub(crate) count: usize,
-    pub(crate) altered_at: BootInstant,
     /// The slots for which those fields are right.
     slots: SlotSet,
 }
@@ -45,11 +43,11 @@ impl Progress {
     }
 
     /// Asks for another scan, because fields are added to `schema`.
-    pub(crate) fn restart_for_new_fields(&mut self, schema: &Schema, now: BootInstant) {
+    pub(crate) fn restart_for_new_fields(&mut self, schema: &Schema) {
         let slots = schema.slots.slots().filter(|slot| self.has_keys_of(*slot)).collect();
         let count = self.old_fields.as_ref().map_or(schema.definition.fields().len(), |old| old.count);
         self.was_complete |= self.unscanned.is_empty();
-        self.old_fields = Some(Box::new(OldFields { count, altered_at: now, slots }));
+        self.old_fields = Some(Box::new(OldFields { count, slots }));
         self.unscanned = schema.slots.clone();
     }
 
@@ -65,6 +63,11 @@ impl Progress {
             slots.is_subset(&old.slots) || slots.slots().all(|slot| self.has_keys_of(slot))
         };
         self.old_fields.as_deref().filter(has_all)
+    }
+
+    /// Returns the number of leading fields that a scan of `slot` need not read.
+    pub(crate) fn kept_fields(&self, slot: Slot) -> usize {
+        self.old_fields.as_ref().filter(|old| old.slots.has(slot)).map_or(0, |old| old.count)
     }
 
     /// Returns whether the index has the right keys of `slot`, perhaps without their new fields.

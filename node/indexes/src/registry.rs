@@ -198,7 +198,7 @@ impl Indexes {
                     let Some(index) = old.extended_by(row).filter(|_| replaced.is_none()) else {
                         return create(schema);
                     };
-                    index.add_fields(schema, self.clock.boot());
+                    index.add_fields(schema);
                     Arc::clone(index)
                 }),
             };

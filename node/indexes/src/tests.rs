@@ -6,7 +6,7 @@ use crate::{Pace, Schema};
 use capstan_node_store::Lanes;
 use capstan_node_store::accounts::Account;
 use capstan_node_store::slot_set::SlotSet;
-use capstan_proto::env::{BootInstant, UnixMs};
+use capstan_proto::env::UnixMs;
 use capstan_proto::slot::Slot;
 use capstan_search::{Document, Scope};
 use std::sync::Arc;
@@ -21,7 +21,7 @@ fn writes_during_a_search_queue_only_changed_documents_and_count_no_memory() {
     let (lanes, schema) = (Arc::new(Lanes::new(1, 1, 1)), schema(&["SCHEMA text TAG"]));
     let index = LiveIndex::new(Arc::clone(&schema), Arc::clone(&lanes), Progress::new(SlotSet::default()));
     let [old, new] = [[b'a'; 10_000], [b'b'; 10_000]]
-        .map(|text| Document::from_hash(&schema.definition, |_| Some(&text)).unwrap());
+        .map(|text| Document::from_hash(&schema.definition, 0, |_| Some(&text)).unwrap());
     let write = |document: &Document, expires| {
         index.set(Slot::of_key(b"key"), b"key", Some(document.clone()), Some(UnixMs(expires)))
     };
@@ -55,12 +55,13 @@ fn old_fields_serve_the_slots_that_were_complete_until_they_are_cleared() {
     let (all, slot) = (SlotSet::all(), Slot::of_key(b"key"));
     let (one, mut progress) = (SlotSet::from_iter([slot]), Progress::new(SlotSet::from_iter([slot])));
     let old_fields = |progress: &Progress| progress.old_fields_for(&all).map(|old| old.count);
-    progress.restart_for_new_fields(&schema(&["SCHEMA first TAG"]), BootInstant::default());
+    progress.restart_for_new_fields(&schema(&["SCHEMA first TAG"]));
     assert_eq!(old_fields(&progress), None);
     progress.add_scanned(&one);
     assert_eq!(old_fields(&progress), Some(1));
-    progress.restart_for_new_fields(&schema(&["SCHEMA first TAG", "second TAG"]), BootInstant::default());
+    progress.restart_for_new_fields(&schema(&["SCHEMA first TAG", "second TAG"]));
     assert_eq!(old_fields(&progress), Some(1), "the second field is still incomplete");
+    assert_eq!(progress.kept_fields(slot), 1);
     progress.add_cleared(slot);
-    assert_eq!(old_fields(&progress), None);
+    assert_eq!((old_fields(&progress), progress.kept_fields(slot)), (None, 0));
 }

@@ -13,6 +13,8 @@ use capstan_node_resp::numbers::text::parse_float;
 /// The indexed values of one key. Valid only for an index with the same definition, or with further fields.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Document {
+    /// The number of leading fields that were not read. They are empty here, and an index keeps its values for them.
+    pub(crate) kept_fields: usize,
     pub(crate) fields: Vec<FieldValues>,
 }
 
@@ -53,24 +55,38 @@ impl Document {
             .sum()
     }
 
-    /// Reads a hash. `value_of` returns the value at a field's path.
+    /// Returns whether the fields that were read have nothing to store.
+    pub fn is_blank(&self, definition: &Definition) -> bool {
+        self.fields.iter().zip(&definition.fields).all(|(read, field)| {
+            let is_absence_indexed = match read.absence {
+                None => false,
+                Some(Absence::Missing) => field.indexes_missing,
+                Some(Absence::Empty) => field.indexes_empty,
+            };
+            read.values.is_empty() && read.sort_text.is_empty() && !is_absence_indexed
+        })
+    }
+
+    /// Reads a hash, except for the first `kept_fields`. `value_of` returns the value at a field's path.
     pub fn from_hash<'a>(
         definition: &Definition,
+        kept_fields: usize,
         mut value_of: impl FnMut(&Field) -> Option<&'a [u8]>,
     ) -> Result<Self, Error> {
-        Self::build(definition, |builder| {
+        Self::build(definition, kept_fields, |builder| {
             let value = value_of(builder.field);
             builder.out.absence = value.is_none().then_some(Absence::Missing);
             value.map_or(Ok(()), |value| builder.add_hash_value(value))
         })
     }
 
-    /// Reads a JSON document. `matches_of` returns the matches of a field's path.
+    /// Reads a JSON document, except for the first `kept_fields`. `matches_of` returns the matches of a field's path.
     pub fn from_json<'a>(
         definition: &Definition,
+        kept_fields: usize,
         mut matches_of: impl FnMut(&Field) -> Result<Vec<JsonValue<'a>>, Error>,
     ) -> Result<Self, Error> {
-        Self::build(definition, |builder| {
+        Self::build(definition, kept_fields, |builder| {
             let (matches, is_vector) =
                 (matches_of(builder.field)?, matches!(builder.field.kind, FieldKind::Vector(_)));
             builder.out.absence = matches.is_empty().then_some(Absence::Missing);
@@ -84,10 +100,12 @@ impl Document {
 
     fn build(
         definition: &Definition,
+        kept_fields: usize,
         mut fill: impl FnMut(&mut FieldBuilder<'_>) -> Result<(), Error>,
     ) -> Result<Self, Error> {
         let (mut fields, mut document_bytes) = (Vec::with_capacity(definition.fields.len()), 0);
-        for field in &definition.fields {
+        fields.resize_with(kept_fields, FieldValues::default);
+        for field in definition.fields.iter().skip(kept_fields) {
             let mut builder = FieldBuilder { definition, field, document_bytes, out: FieldValues::default() };
             if field.is_searchable || field.sortable != Sortable::No || field.kind == FieldKind::Numeric {
                 fill(&mut builder)?;
@@ -95,7 +113,7 @@ impl Document {
             document_bytes = builder.document_bytes;
             fields.push(builder.out);
         }
-        Ok(Self { fields })
+        Ok(Self { kept_fields, fields })
     }
 }
 

@@ -34,7 +34,6 @@ mod tests;
 mod text;
 mod value;
 
-pub use added_fields::FieldUse;
 pub use aggregate::{Aggregation, Batch, Collector, CursorOptions, Reduced, Table};
 pub use deadline::{MayHold, ShouldStop};
 pub use definition::Definition;

@@ -220,10 +220,28 @@ fn old_fields_are_searched_while_a_new_one_is_indexed() {
         &format!("MULTI; FT.ALTER index SCHEMA ADD size NUMERIC note TEXT; {searches}; EXEC"),
     );
     let [_, any_field, old_field, new_field] = replies.list() else { panic!("{replies:?}") };
-    assert!(any_field == old_field && old_field.list() == [Value::Integer(15_000)], "{replies:?}");
-    assert!(new_field.error().is_some_and(|error| error.contains("being built")), "{new_field:?}");
+    assert_eq!(old_field.list(), [Value::Integer(15_000)]);
+    for reply in [any_field, new_field] {
+        assert!(reply.error().is_some_and(|error| error.contains("being built")), "{reply:?}");
+    }
     client.ok("FT.ALTER index SCHEMA ADD colour AS tags TAG");
     assert_eq!(["@tags:{red}", "@size:[0,inf]"].map(|query| found(&mut client, query).len()), [15_000; 2]);
+}
+
+#[test]
+fn word_without_a_field_is_found_in_an_added_field_of_every_key() {
+    let (_node, mut client) = start(&[]);
+    client.ok("FT.CREATE index SCHEMA title TEXT");
+    fill(&mut client, 15_000);
+    run(&mut client, "HSET other title red; HSET invalid title red size none");
+    assert_eq!(found(&mut client, "red"), ["invalid", "other"]);
+    client.ok("FT.ALTER index SCHEMA ADD colour TEXT size NUMERIC");
+    // A short timeout must end in an error, and never in a part of the matches.
+    wait_until("the new field is read", || {
+        let reply = client.ask("FT.SEARCH index red LIMIT 0 0 TIMEOUT 20");
+        assert!(reply.error().is_some() || reply.list() == [Value::Integer(15_001)], "{reply:?}");
+        reply.error().is_none()
+    });
 }
 
 #[test]

@@ -153,17 +153,22 @@ impl Index {
             + fields.chain(absent).sum::<usize>()
     }
 
-    /// Adds `key`, or replaces its values and its expiry. An error leaves the index unchanged.
+    /// Adds `key`, or replaces its values and its expiry. An error leaves the index unchanged, and so does a document
+    /// with kept fields whose key is not in the index.
     pub fn insert(&mut self, key: &[u8], document: &Document, expires: Option<UnixMs>) -> Result<(), Error> {
         let term_counts = self.fields.iter().filter_map(FieldIndex::terms).map(TermIndex::len);
         let vector_counts = self.graphs().map(capstan_hnsw::Graph::vector_count);
         limits::ENTRIES.check(term_counts.chain(vector_counts).fold(self.records.len() + 1, usize::max))?;
         limits::DOCUMENT_BYTES.check(key.len())?;
+        let existing = self.records.find(key);
+        if existing.is_none() && document.kept_fields > 0 {
+            return Ok(());
+        }
         if self.records.len() == 0 {
             self.pivot = Pivot::new(key);
         }
-        let record = self.record_of(key, document, expires);
-        let (id, old) = match self.records.find(key) {
+        let record = self.record_of(key, document, expires, existing);
+        let (id, old) = match existing {
             Some(id) => (id, std::mem::replace(&mut self.records[id], record)),
             None => {
                 self.slots.add(record.slot);
@@ -177,7 +182,8 @@ impl Index {
 
     /// Returns whether inserting `document` would change nothing but the expiry of `key`.
     pub fn has_document(&self, key: &[u8], document: &Document) -> bool {
-        let Some(id) = self.records.find(key).filter(|_| document.fields.len() == self.fields.len()) else {
+        let is_whole = document.kept_fields == 0 && document.fields.len() == self.fields.len();
+        let Some(id) = self.records.find(key).filter(|_| is_whole) else {
             return false;
         };
         let record = &self.records[id];
@@ -207,33 +213,45 @@ impl Index {
         }
     }
 
-    /// Builds a record, and gives its new terms and vectors their ids.
-    fn record_of(&mut self, key: &[u8], document: &Document, expires: Option<UnixMs>) -> Record {
+    /// Builds a record, and gives its new terms and vectors their ids. Kept fields come from the `existing` record.
+    fn record_of(
+        &mut self,
+        key: &[u8],
+        document: &Document,
+        expires: Option<UnixMs>,
+        existing: Option<Id>,
+    ) -> Record {
         let (mut bytes, mut term_ids) = (Vec::with_capacity(256), Vec::with_capacity(128));
         let (mut length, mut frequency_max, mut repeated_words) = (0.0, 0.0f64, 0);
         packed::push_string(&mut bytes, key);
-        for ((index, values), field) in
-            self.fields.iter_mut().zip(&document.fields).zip(&self.definition.fields)
-        {
-            if let FieldIndex::Terms(terms) = index {
-                terms.assign_ids(&values.values, &mut term_ids);
-                packed::push_string(&mut bytes, &term_ids);
-                if field.weight() > 0.0 {
-                    let words = terms::sorted_terms(&term_ids);
-                    let repeats = words.chunk_by(Id::eq).map(<[Id]>::len).max().unwrap_or(0);
-                    words
-                        .windows(2)
-                        .filter(|pair| pair[0] == pair[1])
-                        .for_each(|pair| repeated_words |= record::word_bit(pair[0]));
-                    length += field.weight() * words.len() as f64;
-                    frequency_max = frequency_max.max(field.weight() * repeats as f64);
+        let fields = self.fields.iter_mut().zip(&document.fields).zip(&self.definition.fields);
+        for (position, ((index, read), field)) in fields.enumerate() {
+            let kept = existing.filter(|_| position < document.kept_fields).map(|id| &self.records[id]);
+            let is_weighted_text = index.terms().is_some() && field.weight() > 0.0;
+            let values = match (kept, index) {
+                (Some(record), _) => record.values(position),
+                (None, FieldIndex::Terms(terms)) => {
+                    terms.assign_ids(&read.values, &mut term_ids);
+                    &term_ids
                 }
-            } else if let FieldIndex::Vectors(vectors) = index {
-                packed::push_string(&mut bytes, &vectors.assign_ids(&values.values));
-            } else {
-                packed::push_string(&mut bytes, &values.values);
+                (None, FieldIndex::Vectors(vectors)) => &vectors.assign_ids(&read.values),
+                (None, FieldIndex::Numbers(_) | FieldIndex::Latitudes(_) | FieldIndex::None) => &read.values,
+            };
+            if is_weighted_text {
+                let words = terms::sorted_terms(values);
+                let repeats = words.chunk_by(Id::eq).map(<[Id]>::len).max().unwrap_or(0);
+                words
+                    .windows(2)
+                    .filter(|pair| pair[0] == pair[1])
+                    .for_each(|pair| repeated_words |= record::word_bit(pair[0]));
+                length += field.weight() * words.len() as f64;
+                frequency_max = frequency_max.max(field.weight() * repeats as f64);
             }
-            packed::push_string(&mut bytes, &values.sort_text);
+            packed::push_string(&mut bytes, values);
+            packed::push_string(
+                &mut bytes,
+                kept.map_or(&read.sort_text, |record| record.packed_sort_text(position)),
+            );
         }
         Record {
             bytes: Record::lay_out(&bytes),
@@ -286,7 +304,8 @@ impl Index {
         self.text_length = self.text_length + u64::from(new.text_length) - u64::from(old.text_length);
         self.subsets.update(id, old, document.and(Some(new)));
         move_expiry(&mut self.expiries, id, old.expires, new.expires);
-        for (field, absence, ids) in &mut self.absent {
+        let kept_fields = document.map_or(0, |document| document.kept_fields);
+        for (field, absence, ids) in self.absent.iter_mut().filter(|(field, ..)| *field >= kept_fields) {
             if document.and_then(|document| document.fields.get(*field)?.absence) == Some(*absence) {
                 ids.insert(id);
             } else {

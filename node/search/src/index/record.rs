@@ -127,7 +127,12 @@ impl Record {
     }
 
     pub(super) fn sort_text(&self, field: usize) -> Option<&[u8]> {
-        packed::strings(self.string(2 + 2 * field)).next()
+        packed::strings(self.packed_sort_text(field)).next()
+    }
+
+    #[inline]
+    pub(super) fn packed_sort_text(&self, field: usize) -> &[u8] {
+        self.string(2 + 2 * field)
     }
 
     pub(super) fn memory_bytes(&self) -> usize {

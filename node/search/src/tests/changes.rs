@@ -1,7 +1,7 @@
 //! An index that gets new fields, is searched in some of its slots, or is read in batches.
 
 use super::{Fixture, SCHEMA, keys_of, unrestricted, vector, words};
-use crate::{Aggregation, Batch, Document, FieldUse, Scope};
+use crate::{Aggregation, Batch, Document, Scope};
 use capstan_base::slot::Slot;
 use capstan_base::slot_set::SlotSet;
 use std::cell::Cell;
@@ -32,25 +32,77 @@ fn added_fields_leave_the_others_intact() {
 }
 
 #[test]
+fn reading_only_the_added_fields_gives_the_same_index_as_reading_all() {
+    const ADDED: &str = "note TEXT WEIGHT 3 SORTABLE size NUMERIC INDEXMISSING";
+    let old_schema = format!("{SCHEMA} label TAG INDEXMISSING");
+    let (mut altered, mut created) =
+        (Fixture::new(&old_schema), Fixture::new(&format!("{old_schema} {ADDED}")));
+    let place = vector(&[1.0, 2.0]);
+    let hashes: [(&str, &[(&str, &[u8])]); 4] = [
+        (
+            "1",
+            &[
+                ("title", b"red red hat"),
+                ("price", b"1"),
+                ("place", &place),
+                ("note", b"red"),
+                ("size", b"7"),
+            ],
+        ),
+        ("2", &[("title", b"blue"), ("label", b"a"), ("note", b"red hat hat")]),
+        ("3", &[("body", b"red"), ("tags", b"sale")]),
+        ("invalid", &[("price", b"none"), ("note", b"red")]),
+    ];
+    for (key, hash) in hashes {
+        assert_eq!(altered.set(key, hash), created.set(key, hash));
+    }
+    let kept_fields = altered.definition.fields().len();
+    altered.definition = Arc::clone(&created.definition);
+    altered.index.add_fields(Arc::clone(&created.definition));
+    for (key, hash) in hashes {
+        let value_at =
+            |path: &[u8]| hash.iter().find(|(name, _)| name.as_bytes() == path).map(|(_, value)| *value);
+        let added =
+            Document::from_hash(&created.definition, kept_fields, |field| value_at(&field.path)).unwrap();
+        assert!(!added.is_blank(&created.definition), "a missing size is indexed too");
+        altered.index.insert(key.as_bytes(), &added, None).unwrap();
+    }
+    for (query, options) in [
+        ("red|hat", "SCORER BM25STD WITHSCORES"),
+        ("red|hat", "SCORER TFIDF WITHSCORES"),
+        ("*", "SORTBY title"),
+        ("*", "SORTBY note DESC"),
+        ("ismissing(@label)", ""),
+        ("ismissing(@size)", ""),
+        ("@tags:{sale} | @price:[1 1]", ""),
+        ("*=>[KNN 1 @place $origin]", ""),
+    ] {
+        let [found, expected] = [&altered, &created]
+            .map(|fixture| fixture.search(query, &format!("{options} DIALECT 2")).unwrap());
+        assert!(found == expected && found.total > 0, "{query} {options}: {found:?}, and not {expected:?}");
+    }
+}
+
+#[test]
 fn search_knows_whether_it_needs_added_fields() {
     let shop = altered_shop();
     for (query, options, expected) in [
-        ("@title:red @price:[1 2]", "RETURN 1 size", FieldUse::None),
-        ("red", "", FieldUse::Implied),
-        ("red", "INFIELDS 1 note", FieldUse::Named),
-        ("@tags:{a} -(@title|note:red)", "DIALECT 2", FieldUse::Named),
-        ("ismissing(@size)", "DIALECT 2", FieldUse::Named),
-        ("*", "FILTER size 1 2", FieldUse::Named),
-        ("*", "SORTBY note", FieldUse::Named),
+        ("@title:red @price:[1 2]", "RETURN 1 size", false),
+        ("red", "", true),
+        ("red", "INFIELDS 1 note", true),
+        ("@tags:{a} -(@title|note:red)", "DIALECT 2", true),
+        ("ismissing(@size)", "DIALECT 2", true),
+        ("*", "FILTER size 1 2", true),
+        ("*", "SORTBY note", true),
     ] {
         assert_eq!(
-            shop.request(query, options).unwrap().use_of_fields(&shop.definition, 5),
+            shop.request(query, options).unwrap().needs_fields_from(&shop.definition, 5),
             expected,
             "{query} {options}"
         );
     }
     let sum = Aggregation::parse(&shop.definition, &words("* GROUPBY 0 REDUCE SUM 1 @size")).unwrap();
-    assert_eq!(sum.request.use_of_fields(&shop.definition, 5), FieldUse::Named);
+    assert!(sum.request.needs_fields_from(&shop.definition, 5));
 }
 
 #[test]
@@ -71,7 +123,7 @@ fn document_counts_as_unchanged_only_if_every_field_is() {
         ("unindexed", b""),
     ];
     let documents = values.map(|(name, value)| {
-        Document::from_hash(&fixture.definition, |field| (field.path == name.as_bytes()).then_some(value))
+        Document::from_hash(&fixture.definition, 0, |field| (field.path == name.as_bytes()).then_some(value))
             .unwrap()
     });
     for stored in &documents {

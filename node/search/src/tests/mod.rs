@@ -72,7 +72,7 @@ impl Fixture {
             |path: &[u8]| hash.iter().find(|(name, _)| name.as_bytes() == path).map(|(_, value)| *value);
         self.index.insert(
             key.as_bytes(),
-            &Document::from_hash(&self.definition, |field| value_at(&field.path))?,
+            &Document::from_hash(&self.definition, 0, |field| value_at(&field.path))?,
             None,
         )
     }

@@ -135,7 +135,7 @@ impl Row {
         let numbers = |numbers: &[i32]| {
             Vec::from_iter(numbers.iter().map(|number| JsonValue::Number((*number).into())))
         };
-        let document = Document::from_json(&fixture.definition, |field| {
+        let document = Document::from_json(&fixture.definition, 0, |field| {
             Ok(match &field.name[..] {
                 b"tags" => self.tags.iter().map(|tag| JsonValue::String(tag.as_bytes())).collect(),
                 b"text" => vec![JsonValue::String(text.as_bytes())],

@@ -25,7 +25,7 @@ fn fixture(mut vectors_of: impl FnMut(usize, &mut SmallRng) -> Vec<Point>) -> Fi
 
 fn store(fixture: &mut Fixture, number: usize, points: &[Point]) {
     let to_json = |point: &Point| JsonValue::Array(point.map(|x| JsonValue::Number(x.into())).into());
-    let document = Document::from_json(&fixture.definition, |field| {
+    let document = Document::from_json(&fixture.definition, 0, |field| {
         Ok(if field.name == b"number" {
             vec![JsonValue::Number(number as f64)]
         } else {

@@ -48,7 +48,7 @@ fn json_values_are_indexed_only_in_a_field_of_their_type() {
         (VECTOR, vec![point(1e300)], None),
     ] {
         let mut fixture = Fixture::new(&format!("ON JSON SCHEMA $.path AS field {kind}"));
-        let document = Document::from_json(&fixture.definition, |_| Ok(matches.clone()));
+        let document = Document::from_json(&fixture.definition, 0, |_| Ok(matches.clone()));
         assert_eq!(document.is_ok(), query.is_some(), "{kind}: {matches:?}");
         if let Some((document, query)) = document.ok().zip(query) {
             fixture.index.insert(b"key", &document, None).unwrap();
