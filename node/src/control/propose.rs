@@ -105,9 +105,21 @@ impl Proposer {
         super::locating::find(&incarnation, &self.group, host, port).await
     }
 
+    /// Fails unless a meta leader confirms that it has a quorum. Call this before work that cannot be undone, and that
+    /// must end with a change.
+    pub(crate) async fn check_quorum(&self) -> Result<(), AdminError> {
+        let asked = v1::HistoryRequest { limit: 1, linearizable: true, ..Default::default() };
+        let answered = tokio::time::timeout(CHANGE_TIMEOUT, self.read_history(asked)).await;
+        answered.map(drop).map_err(|_| AdminError::Unreachable("no leader answered in time".to_owned()))
+    }
+
     /// Fetches the history of `shard`, retrying until a meta leader replies.
     pub(crate) async fn history(&self, shard: ShardId) -> Vec<v1::HistoryEvent> {
         let asked = v1::HistoryRequest { shard: shard.to_string(), linearizable: true, ..Default::default() };
+        self.read_history(asked).await
+    }
+
+    async fn read_history(&self, asked: v1::HistoryRequest) -> Vec<v1::HistoryEvent> {
         loop {
             if let Ok((address, channel)) = self.group.pick() {
                 match AdminClient::new(channel).history(asked.clone()).await {

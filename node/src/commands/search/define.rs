@@ -112,6 +112,9 @@ fn drop_with_keys(ctx: &mut Ctx<'_>, row: Arc<IndexRow>) -> Outcome {
                 .map(drop)
                 .map_err(|why| failed("the index is dropped, but some of its keys may remain", why.into()));
         }
+        if let Some(proposer) = &proposer {
+            proposer.check_quorum().await.map_err(reply_to)?;
+        }
         // The deletions may wait for minutes, and must not go on with another index of this name.
         let mut deleting = Box::pin(search.run(schema, Command::Delete, caller, began));
         let deleted = std::future::poll_fn(move |context| {
