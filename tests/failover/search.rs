@@ -2,6 +2,7 @@
 
 use crate::cluster::{Cluster, ClusterAdmin};
 use crate::talk::{Talk, ask, key_in};
+use crate::wired::{Links, Wired};
 use capstan_tests::dev::Shape;
 use capstan_tests::wire::Value;
 use std::time::Duration;
@@ -93,4 +94,36 @@ fn searches_count_every_key_once_while_slots_move_and_primaries_change() {
     assert_eq!([promoted, second.primary].map(|port| ask(port, "DBSIZE")), [":0"; 2]);
     cluster.done(&["backup", "restore", &backup, "--replace", "--yes"]);
     check();
+}
+
+#[test]
+#[ignore = "slow"]
+fn dd_deletes_no_key_while_the_meta_group_is_down() {
+    let mut cluster = Wired::start(1, 0, Links::Direct);
+    let primary = cluster.shard(1).primary;
+    assert_eq!(ask(primary, "FT.CREATE index SCHEMA text TEXT"), "+OK");
+    assert_eq!(ask(primary, "HSET key text word"), ":1");
+    cluster.kill_metas();
+    let reply = ask(primary, "FT.DROPINDEX index DD");
+    assert!(reply.contains("meta group"), "{reply}");
+    assert_eq!(ask(primary, "EXISTS key"), ":1");
+}
+
+#[test]
+#[ignore = "slow"]
+fn restore_over_existing_keys_ends_only_when_its_index_is_built() {
+    let cluster = Wired::start(1, 0, Links::Direct);
+    let (primary, dir) = (cluster.shard(1).primary, tempfile::tempdir().expect("a directory"));
+    let (mut client, backup) = (Talk::to(primary), dir.path().join("backup").display().to_string());
+    for key in 0..1000 {
+        let words = Vec::from_iter((0..200).map(|position| format!("w{}", key * 7 + position)));
+        assert_eq!(client.ask(&format!("HSET {key} text {}", words.join(","))), ":1");
+    }
+    // Indexing the field many times makes the build outlast the restore.
+    let fields: String = (0..12).map(|number| format!(" text AS copy{number} TEXT")).collect();
+    assert_eq!(client.ask(&format!("FT.CREATE texts SCHEMA{fields}")), "+OK");
+    cluster.done(&["backup", "create", &backup]);
+    assert_eq!(client.ask("FT.DROPINDEX texts"), "+OK");
+    cluster.done(&["backup", "restore", &backup, "--replace", "--yes"]);
+    assert!(client.ask("FT.INFO texts").contains("indexing :0"));
 }

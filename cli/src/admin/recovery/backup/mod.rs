@@ -12,6 +12,7 @@ mod draft;
 mod fixtures;
 pub(super) mod folder;
 mod in_use;
+mod index_builds;
 mod libraries;
 mod manifest;
 mod record;

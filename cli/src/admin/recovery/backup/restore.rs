@@ -11,7 +11,7 @@ use super::safety::Safety;
 use super::search_indexes::IndexChanges;
 use super::stored::{self, Reader};
 use super::summary::{check, print_summary};
-use super::{libraries, replicas, search_indexes, shape, unfinished, until, users};
+use super::{index_builds, libraries, replicas, search_indexes, shape, unfinished, until, users};
 use crate::admin::client::{Client, connect_with_secret};
 use crate::admin::peer::{self, ExistingKeys, Peer, Request, call_all, owners, slots_of};
 use crate::admin::unexplained::{self, Unexplained};
@@ -82,7 +82,7 @@ async fn restore(folder: &Folder, args: &RestoreArgs, options: &AdminOptions) ->
     for verb in requests {
         change::ask(&mut client, None, verb).await?;
     }
-    let warnings = match keys {
+    let mut warnings = match keys {
         Some(keys) => {
             restore_keys(
                 &mut client,
@@ -95,6 +95,12 @@ async fn restore(folder: &Folder, args: &RestoreArgs, options: &AdminOptions) ->
         }
         None => indexes.commit(&mut client).await.map(|()| Vec::new())?,
     };
+    if let Err(ended) = index_builds::wait(&mut client, options).await {
+        let warning =
+            format!("searches may fail until the indexes are built (`capstan check`): {}", ended.why());
+        StatusLines::new(options.json).print(&format!("warning: {warning}"));
+        warnings.push(warning);
+    }
     let what = if keys.is_some() { "is restored" } else { "is restored, without keys" };
     print_summary(
         &manifest,
