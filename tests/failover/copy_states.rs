@@ -86,6 +86,36 @@ fn replica_that_was_cut_off_is_not_used_until_it_has_caught_up() {
 
 #[test]
 #[ignore = "slow"]
+fn sentinel_neither_offers_nor_promotes_a_replica_that_has_missed_writes() {
+    let mut group = Wired::plain(Links::Relayed);
+    let (shard, sentinel) = (group.shard(1), free_port().expect("a free port"));
+    let probes = restart_with(&mut group, shard.replicas[0], &["--sentinel-port", &sentinel.to_string()]);
+    await_readiness(probes, "ok");
+    let replicas = || ask(sentinel, "SENTINEL REPLICAS mymaster");
+    group.wait("the replica is offered", || replicas().contains("master-link-status ok"));
+
+    group.cuts.cut(Link::Peers(shard.primary));
+    fill(shard.primary, 40);
+    wait_for_state(&group, "disconnected");
+    group.wait("the replica is flagged", || replicas().contains("s_down"));
+
+    slow_down(&group, shard.primary);
+    group.cuts.mend();
+    wait_for_state(&group, "catching-up");
+    assert!(replicas().contains("s_down"), "{}", replicas());
+    let reply = ask(sentinel, "SENTINEL FAILOVER mymaster");
+    assert!(reply.starts_with('-'), "{reply}");
+    assert_is_passed_over(&group, &shard);
+
+    group.cuts.set_delay(None);
+    wait_for_state(&group, "ready");
+    group.wait("the replica is offered again", || replicas().contains("master-link-status ok"));
+    assert_eq!(ask(sentinel, "SENTINEL FAILOVER mymaster"), "+OK");
+    assert_eq!(ask(group.wait_for_another_primary(&shard).primary, "DBSIZE"), ":800");
+}
+
+#[test]
+#[ignore = "slow"]
 fn no_client_is_paused_for_a_connected_replica_that_is_far_behind() {
     let cluster = Wired::start(1, 1, Links::Relayed);
     let shard = cluster.shard(1);

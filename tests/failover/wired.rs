@@ -56,6 +56,8 @@ pub(crate) struct Wired {
     fleet: Fleet,
     links: Links,
     disks: Disks,
+    /// The flags that every data node gets.
+    node_flags: &'static [&'static str],
     pub(crate) cuts: Arc<Cuts>,
     /// Each meta server's listening port and announced port.
     meta_ports: BTreeMap<u64, (u16, u16)>,
@@ -76,11 +78,29 @@ impl Wired {
     /// Starts a cluster at the newest feature level, with one shard for each number of replicas in
     /// `replicas`.
     pub(crate) fn formed(disks: Disks, replicas: &[usize], links: Links, lease_ms: u64) -> Self {
+        let mut cluster = Self::without_nodes(disks, links);
+        let ports = cluster.start_nodes(replicas.len() + replicas.iter().sum::<usize>(), lease_ms);
+        cluster.form(&ports, replicas);
+        cluster
+    }
+
+    /// Starts a plain group with one replica.
+    pub(crate) fn plain(links: Links) -> Self {
+        let mut group = Self::without_nodes(Disks::Real, links);
+        group.node_flags = &["--plain"];
+        let ports = group.start_nodes(2, STEADY_LEASE_MS);
+        let [primary, replica] = [0, 1].map(|position| local(ports[position]).to_string());
+        group.done(&["create", "--plain", "--yes", &primary, &replica]);
+        group
+    }
+
+    fn without_nodes(disks: Disks, links: Links) -> Self {
         let mut cluster = Self {
             fleet: Fleet::with_secret(),
             devices: BTreeMap::new(),
             links,
             disks,
+            node_flags: &[],
             cuts: Arc::default(),
             meta_ports: BTreeMap::new(),
             peer_ports: BTreeMap::new(),
@@ -91,14 +111,17 @@ impl Wired {
             cluster.relayed(Front::Meta, shown, real);
         }
         cluster.start_metas();
-        let ports =
-            Vec::from_iter(replicas.iter().flat_map(|count| 0..=*count).map(|_| cluster.start_node()));
-        ports.iter().for_each(|port| cluster.wait_for_registration(*port));
-        // Before there is a shard, so that no primary ever has a lease of another length.
-        cluster.wait_for_newest_level();
-        cluster.set_lease(lease_ms);
-        cluster.form(&ports, replicas);
         cluster
+    }
+
+    /// Starts the first data nodes, and returns their ports.
+    fn start_nodes(&mut self, count: usize, lease_ms: u64) -> Vec<u16> {
+        let ports = Vec::from_iter((0..count).map(|_| self.start_node()));
+        ports.iter().for_each(|port| self.wait_for_registration(*port));
+        // Before there is a shard, so that no primary ever has a lease of another length.
+        self.wait_for_newest_level();
+        self.set_lease(lease_ms);
+        ports
     }
 
     /// A free port, and the one in front of it: the same if links are direct.
@@ -144,7 +167,7 @@ impl Wired {
         command.args(["--meta", &self.admin().meta]);
         command.args(["--cluster-announce-bus-port", &self.peer_ports[&port].to_string()]);
         command.arg("--trace-serving").arg(self.fleet.path(&format!("{name}.serving")));
-        self.spawn(&name, command.args(flags));
+        self.spawn(&name, command.args(self.node_flags).args(flags));
     }
 
     fn spawn(&mut self, name: &str, command: &mut Command) {
