@@ -27,6 +27,11 @@ pub trait Node {
     /// Returns by how many bytes a value may grow within `maxmemory`, if it now uses `value_bytes`.
     fn room(&self, value_bytes: usize) -> usize;
 
+    /// Returns whether the command comes from an append-only file, and so has succeeded on the server that logged it.
+    fn is_replaying(&self) -> bool {
+        false
+    }
+
     /// Fails with OOM unless an allocation of `bytes` fits into `maxmemory`, for a value that now uses
     /// `value_bytes`. A command calls this before a change that allocates much more than its arguments' size.
     fn check_growth(&self, value_bytes: usize, bytes: usize) -> Outcome {

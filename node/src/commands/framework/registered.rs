@@ -134,6 +134,10 @@ impl Node for NodeServices<'_> {
         self.session.random_seed(self.core)
     }
 
+    fn is_replaying(&self) -> bool {
+        self.is_import
+    }
+
     fn room(&self, value_bytes: usize) -> usize {
         // An import loads all data, as it does from an RDB file.
         if self.is_import { usize::MAX } else { room(self.core, value_bytes) }

@@ -44,7 +44,7 @@ impl Importer<'_> {
         });
         if let Err(why) = changed {
             let line = about.split(|byte| *byte == b'\n').next().unwrap_or_default();
-            self.result.unknown.note(line, format_args!("a function library: {why}"));
+            self.result.unknown.keys.note(line, format_args!("a function library: {why}"));
         }
     }
 }

@@ -65,17 +65,23 @@ enum Remedy {
     Databases,
 }
 
+/// A bounded list of keys for a report, each with a remark.
+#[derive(Debug, Default)]
+struct KeyList {
+    named: BTreeSet<String>,
+    are_more: bool,
+}
+
 /// A report of the keys that this node cannot import.
 #[derive(Debug, Default)]
 pub(crate) struct UnsupportedKeys {
-    named: BTreeSet<String>,
-    are_more: bool,
+    keys: KeyList,
     remedies: BTreeSet<Remedy>,
 }
 
 impl UnsupportedKeys {
     pub(super) fn is_empty(&self) -> bool {
-        self.named.is_empty()
+        self.keys.named.is_empty()
     }
 
     /// Returns advice for the operator. The remedies that preserve the keys come first, and the option that
@@ -91,14 +97,22 @@ impl UnsupportedKeys {
         });
         remedies.chain(["With --leave-out-unknown yes the node starts without the named keys"]).collect()
     }
+}
 
+impl fmt::Display for UnsupportedKeys {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.keys.fmt(f)
+    }
+}
+
+impl KeyList {
     fn note(&mut self, key: &[u8], what: impl fmt::Display) {
         self.named.insert(format!("'{}' ({what})", key[..key.len().min(NAME_BYTES_MAX)].escape_ascii()));
         self.are_more |= self.named.len() > LISTED_KEYS_MAX && self.named.pop_last().is_some();
     }
 }
 
-impl fmt::Display for UnsupportedKeys {
+impl fmt::Display for KeyList {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let names = self.named.iter().map(String::as_str).chain(self.are_more.then_some("and more"));
         f.write_str(&names.collect::<Vec<_>>().join(", "))
@@ -111,6 +125,8 @@ pub(super) struct ImportResult {
     pub(super) keys: usize,
     pub(super) expired: usize,
     pub(super) unknown: UnsupportedKeys,
+    /// The JSON documents that older releases of Redis would have changed differently. They are imported.
+    doubtful_documents: KeyList,
     pub(super) libraries: capstan_proto::library::Libraries,
     /// The encoded definitions of search indexes in a dump of Capstan.
     search_indexes: Option<Vec<u8>>,
@@ -156,6 +172,7 @@ pub(super) fn fill<T, E>(
     core.engine.env.random.fill(&mut importer.placeholder_prefix);
     let read_result = read(&hasher, &mut |item| importer.take(item))?;
     let now = core.engine.wall_time();
+    importer.warn_of_doubtful_documents();
     importer.drop_unfinished_imports();
     for slot in Slot::all() {
         importer.expire_fields(slot, now);
@@ -360,7 +377,7 @@ impl Importer<'_> {
         let is_here = self.select(db);
         if !is_here {
             self.result.unknown.remedies.insert(Remedy::Databases);
-            self.result.unknown.note(key, format_args!("in database {db}"));
+            self.result.unknown.keys.note(key, format_args!("in database {db}"));
         }
         is_here
     }
@@ -389,7 +406,7 @@ impl Importer<'_> {
                 _ if Lane::has_expired(entry, now) => self.result.expired += 1,
                 Some(what) => {
                     let unknown = &mut self.result.unknown;
-                    unknown.note(
+                    unknown.keys.note(
                         entry.key(),
                         String::from_utf8_lossy(&what[..what.len().min(NAME_BYTES_MAX)])
                             .replace(char::is_control, " "),

@@ -133,6 +133,16 @@ fn search_index_is_skipped_and_not_taken_for_a_key() {
 }
 
 #[test]
+fn json_writes_of_an_older_redis_are_replayed_or_named() {
+    let lines = r#"JSON.SET date $ 2027-01-02; JSON.CLEAR date $.a $.b; JSON.SET one $ [[1],[2]]; JSON.DEL one $[?(@.*!=1)];
+        JSON.SET several $ [[1,2],[3]]; JSON.MSET one $[*] 1 several $[?(@.*!=1)] 0"#;
+    let (mut node, filled) = load(b"", lines).unwrap();
+    assert!(filled.unknown.is_empty(), "{}", filled.unknown);
+    assert_eq!(filled.doubtful_documents.to_string(), "'several' (JSON.MSET)");
+    assert!(node.run_line("JSON.GET date").contains("2027"));
+}
+
+#[test]
 fn later_commands_settle_whether_an_emptied_document_was_deleted() {
     for (later, keys) in [("SET a 1; RENAMENX a k; DEL k", 0), ("JSON.DEL k", 0), ("JSON.SET k $ 2", 1)] {
         let (_, filled) = load(b"", &format!("JSON.SET k $ [1]; JSON.DEL k $[0]; {later}")).unwrap();

@@ -70,6 +70,11 @@ impl Event {
     pub(crate) const fn name(self) -> &'static str {
         EVENTS[self as usize - 1].1
     }
+
+    /// Returns whether the command gives the elements of a matched array other indexes.
+    pub(crate) const fn shifts_elements(self) -> bool {
+        matches!(self, Self::ArrInsert | Self::ArrPop | Self::ArrTrim)
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

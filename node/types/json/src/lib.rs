@@ -25,6 +25,8 @@ mod text;
 mod tree;
 mod value;
 
+pub use commands::depends_on_corrections;
+
 use capstan_node_datatype::{Descriptor, Level, Module, Provider, Samples, erased};
 
 const SAMPLE: &str =

@@ -10,6 +10,8 @@ pub(crate) const DOCUMENT_BYTES_MAX: usize = if cfg!(test) { 128 << 10 } else { 
 pub(crate) const CHANGES_BYTES_MAX: usize = 2 * DOCUMENT_BYTES_MAX;
 /// The maximum size of a reply. Any document fits, because its text is at most six times its packed size.
 pub(crate) const REPLY_BYTES_MAX: usize = 8 * DOCUMENT_BYTES_MAX;
+/// Beyond this size, the rest of a reply is measured before it is built.
+pub(crate) const UNMEASURED_REPLY_BYTES_MAX: usize = REPLY_BYTES_MAX / 32;
 pub(crate) const PATH_BYTES_MAX: usize = 1 << 20;
 /// The maximum number of filters and parentheses that enclose one another.
 pub(crate) const FILTER_DEPTH_MAX: usize = 32;
@@ -18,11 +20,11 @@ pub(crate) const MATCHES_MAX: usize = if cfg!(test) { 1 << 12 } else { 1 << 22 }
 pub(crate) const STEPS_BASE: usize = if cfg!(test) { 1 << 17 } else { 1 << 22 };
 /// The further steps for each byte of the packed document.
 pub(crate) const STEPS_PER_BYTE: usize = 16;
-/// The maximum number of times that one command gives an array element a new index. Many insertions or
-/// deletions in one long array take quadratic time, and this many take a few seconds.
+/// The maximum number of times that one command gives an array element a new index. A path that matches one
+/// long array many times takes quadratic time, and this many take a few seconds.
 pub(crate) const SHIFTS_MAX: u64 = if cfg!(test) { 1 << 18 } else { 1 << 36 };
-/// The maximum size of a compiled regular expression.
-pub(crate) const REGEX_BYTES_MAX: usize = 2 << 20;
+/// The maximum size of a compiled regular expression, as in Redis.
+pub(crate) const REGEX_BYTES_MAX: usize = 10 << 20;
 
 /// A limit that a command would exceed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -18,6 +18,20 @@ impl From<u64> for Number {
 }
 
 impl Number {
+    /// Returns `None` if `integer` needs more than 64 bits.
+    pub(crate) fn from_i128(integer: i128) -> Option<Self> {
+        integer.try_into().map(Self::Integer).or_else(|_| integer.try_into().map(Self::Unsigned)).ok()
+    }
+
+    /// Returns `None` for a float.
+    pub(crate) fn to_i128(self) -> Option<i128> {
+        match self {
+            Self::Integer(number) => Some(number.into()),
+            Self::Unsigned(number) => Some(number.into()),
+            Self::Float(_) => None,
+        }
+    }
+
     pub(crate) const fn to_f64(self) -> f64 {
         match self {
             Self::Integer(number) => number as f64,

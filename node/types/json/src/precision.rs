@@ -1,6 +1,7 @@
 //! The float types of Redis' uniform number arrays, which `JSON.SET ... FPHA` selects.
 //!
-//! Capstan rounds the elements to the type, and then stores them like any other float.
+//! Capstan rounds the elements to the type, and then stores them like any other float: as the double with the fewest
+//! digits that identify the rounded value, which is how Redis prints the array.
 
 use crate::number::Number;
 use crate::packed::{self, Builder};
@@ -17,8 +18,26 @@ pub(crate) enum Precision {
 
 /// Returns the double that is written with the same digits as `float`, so that 1.1 does not come back as
 /// 1.100000023841858.
-pub(crate) fn widen(float: f32) -> f64 {
+fn widen(float: f32) -> f64 {
     zmij::Buffer::new().format(float).parse().unwrap_or(f64::NAN)
+}
+
+/// Rounds `number` to this many significant `digits`.
+fn with_digits(number: f64, digits: i32) -> f64 {
+    /// A double holds the powers of ten up to this one exactly.
+    const EXACT_EXPONENT_MAX: i32 = 22;
+    if number == 0.0 || !number.is_finite() {
+        return number;
+    }
+    let exponent = number.abs().log10().floor() as i32 + 1 - digits;
+    let scale = (0..exponent.abs()).fold(1.0, |scale, _| scale * 10.0);
+    match exponent {
+        _ if exponent.abs() > EXACT_EXPONENT_MAX => {
+            format!("{number:.*e}", digits as usize - 1).parse().unwrap_or(number)
+        }
+        0.. => (number / scale).round_ties_even() * scale,
+        _ => (number * scale).round_ties_even() / scale,
+    }
 }
 
 impl Precision {
@@ -37,14 +56,46 @@ impl Precision {
         }
     }
 
-    fn round(self, number: f64) -> Option<f64> {
-        let rounded = match self {
-            Self::Fp16 => widen(f16::from_f64(number).to_f32()),
-            Self::Bf16 => widen(bf16::from_f64(number).to_f32()),
-            Self::Fp32 => widen(number as f32),
+    /// Returns the value of this type that is nearest to `number`.
+    fn nearest(self, number: f64) -> f64 {
+        match self {
+            Self::Fp16 => f16::from_f64(number).to_f64(),
+            Self::Bf16 => bf16::from_f64(number).to_f64(),
+            Self::Fp32 => (number as f32).into(),
             Self::Fp64 => number,
-        };
-        rounded.is_finite().then_some(rounded)
+        }
+    }
+
+    /// Returns the number of significant digits that identify every value of this type.
+    const fn digits(self) -> i32 {
+        match self {
+            Self::Fp16 => 5,
+            Self::Bf16 => 4,
+            Self::Fp32 => 9,
+            Self::Fp64 => 17,
+        }
+    }
+
+    /// Returns the number with the fewest digits that rounds to `value`, which is of this type.
+    pub(crate) fn shortest(self, value: f64) -> f64 {
+        match self {
+            Self::Fp16 | Self::Bf16 => {
+                let mut candidates = (1..=self.digits()).map(|digits| with_digits(value, digits));
+                candidates.find(|candidate| self.nearest(*candidate) == value).unwrap_or(value)
+            }
+            Self::Fp32 => widen(value as f32),
+            Self::Fp64 => value,
+        }
+    }
+
+    /// Returns whether `value`, which is of this type, looks like a number that a client has sent as it is. Redis also
+    /// uses a narrow type without FPHA, if that loses nothing. A result of rounding has many more digits.
+    pub(crate) fn looks_unrounded(self, value: f64) -> bool {
+        self == Self::Fp64 || with_digits(value, self.digits() + 2) == value
+    }
+
+    fn round(self, number: f64) -> Option<f64> {
+        Some(self.nearest(number)).filter(|rounded| rounded.is_finite()).map(|rounded| self.shortest(rounded))
     }
 
     /// Returns the packed `value` with every array of numbers rounded, or `None` if a number is out of range.

@@ -40,3 +40,11 @@ fn large_documents_are_compact_and_log_small_changes() {
         assert_eq!(reply, format!("${}\r\n{expected}\r\n", expected.len()).as_bytes());
     }
 }
+
+#[test]
+fn pattern_with_many_unicode_classes_is_compiled() {
+    let mut sandbox = Sandbox::new(&JSON, 1);
+    sandbox.run(&[b"JSON.SET", b"k", b"$", br#"["ada@example.org","a@b"]"#]);
+    let reply = sandbox.run(&[b"JSON.GET", b"k", br#"$[?(@=~"^\\w{3,100}@")]"#]);
+    assert_eq!(String::from_utf8_lossy(&reply), "$19\r\n[\"ada@example.org\"]\r\n");
+}

@@ -8,7 +8,7 @@ use crate::location::{Location, Step};
 use crate::packed::EMPTY_ARRAY;
 use crate::path::clamp_index;
 use crate::text::write::to_text;
-use capstan_node_datatype::command::{Args, Context, Outcome};
+use capstan_node_datatype::command::{Args, Context, Node, Outcome};
 use capstan_node_datatype::numbers::text::parse_int;
 use capstan_node_datatype::resp::Error;
 
@@ -24,15 +24,15 @@ fn array_update(args: Args<'_>, event: Event) -> Result<Update<'_>, Error> {
 }
 
 /// Returns the arguments from `first` on as packed values.
-fn parse_elements(args: Args<'_>, first: usize) -> Result<Vec<u8>, Error> {
-    args.from(first + 1).try_fold(parse_value(args.at(first))?, |mut elements, text| {
-        elements.extend_from_slice(&parse_value(text)?);
+fn parse_elements(node: &dyn Node, args: Args<'_>, first: usize) -> Result<Vec<u8>, Error> {
+    args.from(first + 1).try_fold(parse_value(node, args.at(first))?, |mut elements, text| {
+        elements.extend_from_slice(&parse_value(node, text)?);
         if elements.len() > DOCUMENT_BYTES_MAX { Err(Exceeded::DocumentSize.into()) } else { Ok(elements) }
     })
 }
 
 pub(super) fn arrappend(ctx: &mut Context<'_>, args: Args<'_>) -> Outcome {
-    let (update, elements) = (array_update(args, Event::ArrAppend)?, parse_elements(args, 3)?);
+    let (update, elements) = (array_update(args, Event::ArrAppend)?, parse_elements(ctx.node, args, 3)?);
     let lengths = update.run(ctx, |plan, location, array| {
         plan.push(location, Action::Append(&elements))?;
         Ok(array.array_len().unwrap_or(0) + args.len() - 3)
@@ -42,7 +42,7 @@ pub(super) fn arrappend(ctx: &mut Context<'_>, args: Args<'_>) -> Outcome {
 
 pub(super) fn arrinsert(ctx: &mut Context<'_>, args: Args<'_>) -> Outcome {
     let update = array_update(args, Event::ArrInsert)?;
-    let (index, elements) = (integer_arg(args, 3)?, parse_elements(args, 4)?);
+    let (index, elements) = (integer_arg(args, 3)?, parse_elements(ctx.node, args, 4)?);
     let lengths = update.run(ctx, |plan, location, array| {
         let len = array.array_len().unwrap_or(0);
         if index.unsigned_abs() > len as u64 {

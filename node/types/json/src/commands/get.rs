@@ -2,7 +2,7 @@
 
 use super::scalars::reply_number;
 use super::{missing_path, path_arg, read, reply_each, wrong_arity};
-use crate::limits::Exceeded;
+use crate::limits::{Exceeded, REPLY_BYTES_MAX, UNMEASURED_REPLY_BYTES_MAX};
 use crate::path::{Path, PathError, PathText, Search};
 use crate::text::write::{Layout, Writer, to_text};
 use crate::value::{Json, Shape, Text};
@@ -72,34 +72,52 @@ pub(super) fn get(ctx: &mut Context<'_>, args: Args<'_>) -> Outcome {
         return Ok(());
     };
     let first_path = first_path.unwrap_or(PathText::LEGACY_ROOT);
-    let (mut search, mut writer) = (Search::new(root), Writer::new(layout));
-    if format == Format::String && paths.is_empty() {
-        if !write_result(&mut search, first_path, &first_path.parse()?, &mut writer)? {
-            return Err(missing_path(first_path.normalized()));
-        }
+    let text = if format == Format::String && paths.is_empty() {
+        result_text(root, layout, first_path, &first_path.parse()?)?
+            .ok_or_else(|| missing_path(first_path.normalized()))?
     } else {
         paths.insert(0, first_path);
         if format != Format::String {
-            return reply_expanded(ctx.out, &mut search, &paths, format);
+            return reply_expanded(ctx.out, &mut Search::new(root), &paths, format);
         }
-        write_by_path(&mut search, &paths, &mut writer)?;
-    }
-    ctx.out.bulk_owned(writer.into_text());
+        bounded_text(root, layout, |search, writer| write_by_path(search, &paths, writer))?.1
+    };
+    ctx.out.bulk_owned(text);
     Ok(())
 }
 
-/// Writes the first match of a legacy path, or all matches of a JSONPath. Returns whether it wrote anything.
-fn write_result(
-    search: &mut Search<'_>,
+/// Returns the result of `write`, and its text. A text that is much larger than the document is measured first, so that
+/// one beyond the limit takes no memory.
+fn bounded_text<T>(
+    root: Json<'_>,
+    layout: Layout<'_>,
+    write: impl Fn(&mut Search<'_>, &mut Writer<'_>) -> Result<T, Error>,
+) -> Result<(T, Vec<u8>), Error> {
+    let mut writer = Writer::new(layout, UNMEASURED_REPLY_BYTES_MAX + 2 * root.size());
+    let mut result = write(&mut Search::new(root), &mut writer);
+    if writer.is_full() {
+        writer = Writer::new(layout, REPLY_BYTES_MAX);
+        write(&mut Search::new(root), &mut Writer::measuring(layout))?;
+        result = write(&mut Search::new(root), &mut writer);
+    }
+    Ok((result?, writer.into_text()))
+}
+
+/// Returns the text of the first match of a legacy path if it has one, or of all matches of a JSONPath.
+fn result_text(
+    root: Json<'_>,
+    layout: Layout<'_>,
     text: PathText<'_>,
     path: &Path<'_>,
-    writer: &mut Writer<'_>,
-) -> Result<bool, Exceeded> {
-    if text.is_legacy() {
-        Ok(search.first(path)?.map(|value| writer.value(value)).transpose()?.is_some())
-    } else {
-        write_matches(search, path, writer).map(|()| true)
-    }
+) -> Result<Option<Vec<u8>>, Error> {
+    let (is_found, result) = bounded_text(root, layout, |search, writer| {
+        if text.is_legacy() {
+            Ok(search.first(path)?.map(|value| writer.value(value)).transpose()?.is_some())
+        } else {
+            Ok(write_matches(search, path, writer).map(|()| true)?)
+        }
+    })?;
+    Ok(is_found.then_some(result))
 }
 
 fn write_matches(search: &mut Search<'_>, path: &Path<'_>, writer: &mut Writer<'_>) -> Result<(), Exceeded> {
@@ -135,7 +153,7 @@ fn reply_expanded(
     format: Format,
 ) -> Outcome {
     reply_each(out, paths.iter(), |out, path| {
-        reply_each(out, search.all(&path.parse()?)?.into_iter(), |out, value| {
+        reply_each(out, search.all(&path.parse()?)?.iter().copied(), |out, value| {
             reply_value(out, value, format);
             Ok(())
         })
@@ -167,13 +185,12 @@ pub(super) fn mget(ctx: &mut Context<'_>, args: Args<'_>) -> Outcome {
         Err(PathError::Syntax { .. }) => None,
         parsed => Some(parsed?),
     };
-    reply_each(ctx.out, args.keys(), |out, key| {
-        let mut writer = Writer::new(Layout::default());
-        let is_found = match (read(&mut ctx.data, key), &path) {
-            (Ok(Some(root)), Some(path)) => write_result(&mut Search::new(root), text, path, &mut writer)?,
-            _ => false,
+    reply_each(ctx.out, 0..args.key_count(), |out, position| {
+        let result = match (read(&mut ctx.data, args.key(position)), &path) {
+            (Ok(Some(root)), Some(path)) => result_text(root, Layout::default(), text, path)?,
+            _ => None,
         };
-        out.bulk_or_null(is_found.then(|| writer.text()));
+        out.bulk_or_null(result.as_deref());
         Ok(())
     })
 }

@@ -25,7 +25,7 @@ fn reply_matches(
     path: PathText<'_>,
     write: impl Fn(&mut Reply, Json<'_>),
 ) -> Outcome {
-    reply_each(out, Search::new(root).all(&path.parse()?)?.into_iter(), |out, value| {
+    reply_each(out, Search::new(root).all(&path.parse()?)?.iter().copied(), |out, value| {
         write(out, value);
         Ok(())
     })
@@ -154,7 +154,7 @@ pub(super) fn arrindex(ctx: &mut Context<'_>, args: Args<'_>) -> Outcome {
         ctx.out.int(position_in(value, len));
         return Ok(());
     }
-    reply_each(ctx.out, search.all(&parsed)?.into_iter(), |out, value| {
+    reply_each(ctx.out, search.all(&parsed)?.iter().copied(), |out, value| {
         match value.array_len() {
             Some(len) => {
                 search.spend(value.size().min(len * wanted.len()) / COMPARED_BYTES_PER_STEP)?;

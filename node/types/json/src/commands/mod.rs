@@ -9,20 +9,22 @@ mod delete;
 mod get;
 mod inspect;
 mod plan;
+mod replay;
 mod rows;
 mod scalars;
 mod set;
 mod update;
 mod work;
 
+pub use replay::depends_on_corrections;
 pub(crate) use rows::ROWS;
 
-use crate::limits::{Exceeded, REPLY_BYTES_MAX};
+use crate::limits::{Exceeded, REPLY_BYTES_MAX, UNMEASURED_REPLY_BYTES_MAX};
 use crate::path::PathText;
 use crate::text::parse::{ParseError, Trailing, parse};
 use crate::tree::Document;
 use crate::value::Json;
-use capstan_node_datatype::command::{Args, Data, Outcome};
+use capstan_node_datatype::command::{Args, Data, Node, Outcome};
 use capstan_node_datatype::numbers::text::parse_int;
 use capstan_node_datatype::resp::key::Key;
 use capstan_node_datatype::resp::{Error, Reply};
@@ -78,9 +80,10 @@ fn integer_arg(args: Args<'_>, at: usize) -> Result<i64, Error> {
     parse_int(args.at(at)).ok_or_else(|| bare_error("Couldn't parse as integer"))
 }
 
-/// Parses a value that is to be stored. Redis ignores text after it, and an import replays such commands.
-fn parse_value(text: &[u8]) -> Result<Vec<u8>, Error> {
-    parse(text, Trailing::Ignore).map_err(|error| parse_error(error, ""))
+/// Parses a value that is to be stored. Only a server that ignored text after the value can have logged such a command.
+fn parse_value(node: &dyn Node, text: &[u8]) -> Result<Vec<u8>, Error> {
+    let trailing = if node.is_replaying() { Trailing::Ignore } else { Trailing::Refuse };
+    parse(text, trailing).map_err(|error| parse_error(error, ""))
 }
 
 /// Parses a value that a command calculates with or searches for.
@@ -96,21 +99,32 @@ fn parse_error(error: ParseError, code: &str) -> Error {
     }
 }
 
-/// Writes an array, for each of whose `items` the function `write` writes one reply.
+/// Writes an array, for each of whose `items` the function `write` writes one reply. In a long reply, the
+/// later items are first written only to measure them.
 fn reply_each<T>(
     out: &mut Reply,
-    items: impl ExactSizeIterator<Item = T>,
+    mut items: impl ExactSizeIterator<Item = T> + Clone,
     mut write: impl FnMut(&mut Reply, T) -> Outcome,
 ) -> Outcome {
     let start = out.len();
     out.array(items.len());
-    for item in items {
+    while out.len() - start <= UNMEASURED_REPLY_BYTES_MAX {
+        let Some(item) = items.next() else { return Ok(()) };
         write(out, item)?;
-        if out.len() - start > REPLY_BYTES_MAX {
-            return Err(Exceeded::ReplySize.into());
+    }
+    let (end, mut bytes) = (out.len(), out.len() - start);
+    for item in items.clone() {
+        write(out, item)?;
+        bytes += out.len() - end;
+        out.truncate(end);
+        if bytes > REPLY_BYTES_MAX {
+            break;
         }
     }
-    Ok(())
+    if bytes > REPLY_BYTES_MAX {
+        return Err(Exceeded::ReplySize.into());
+    }
+    items.try_for_each(|item| write(out, item))
 }
 
 fn count_or_null(out: &mut Reply, count: Option<usize>) {

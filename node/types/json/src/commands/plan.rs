@@ -25,8 +25,12 @@ pub(super) struct Targets<'d> {
 
 impl<'d> Targets<'d> {
     pub(super) fn find(root: Json<'d>, path: &Path<'_>) -> Result<Self, Exceeded> {
+        Self::find_with(Search::new(root), path)
+    }
+
+    pub(super) fn find_with(mut search: Search<'d>, path: &Path<'_>) -> Result<Self, Exceeded> {
         let (mut locations, mut matches) = (Vec::with_capacity(64), Vec::new());
-        Search::new(root).for_each(path, |value, trail| {
+        search.for_each(path, |value, trail| {
             let start = locations.len();
             trail.append_to(&mut locations);
             matches.push((start..locations.len(), value));
@@ -36,11 +40,24 @@ impl<'d> Targets<'d> {
     }
 
     pub(super) fn iter(&self) -> impl ExactSizeIterator<Item = (Location<'_>, Json<'d>)> {
-        self.matches.iter().map(|(range, value)| (Location(&self.locations[range.clone()]), *value))
+        (0..self.len()).map(|position| self.get(position))
+    }
+
+    pub(super) fn get(&self, position: usize) -> (Location<'_>, Json<'d>) {
+        let (range, value) = &self.matches[position];
+        (Location(&self.locations[range.clone()]), *value)
     }
 
     pub(super) fn len(&self) -> usize {
         self.matches.len()
+    }
+
+    /// Keeps the distinct matches that lie within no other, in the order of their locations' bytes.
+    pub(super) fn outermost(mut self) -> Self {
+        let location = |(range, _): &(Range<usize>, _)| Location(&self.locations[range.clone()]);
+        self.matches.sort_unstable_by_key(location);
+        self.matches.dedup_by(|later, kept| location(kept).contains(location(later)));
+        self
     }
 
     /// Returns whether a match that `is_relevant` accepts is repeated, or lies within another such match.
@@ -96,6 +113,10 @@ impl Plan {
 
     pub(super) fn is_empty(&self) -> bool {
         self.changes.is_empty()
+    }
+
+    pub(super) const fn event(&self) -> Event {
+        self.event
     }
 
     /// Returns the size of the encoded changes.

@@ -17,14 +17,23 @@ const OVERFLOW: &str = "numeric overflow";
 /// An operation on two numbers. Its result is an integer only if both are.
 struct Arithmetic {
     event: Event,
-    on_integers: fn(i64, i64) -> Result<i64, &'static str>,
+    on_integers: fn(i128, i128) -> Result<i128, &'static str>,
     on_floats: fn(f64, f64) -> f64,
 }
 
 impl Arithmetic {
     fn calculate(&self, left: Number, right: Number) -> Result<Number, Error> {
         if let (Number::Integer(left), Number::Integer(right)) = (left, right) {
-            return (self.on_integers)(left, right).map(Number::Integer).map_err(Error::err);
+            let exact = (self.on_integers)(left.into(), right.into()).map_err(Error::err)?;
+            return exact.try_into().map(Number::Integer).map_err(|_| Error::err(OVERFLOW));
+        }
+        // With an operand above `i64::MAX`, only a result beyond 64 bits becomes a float.
+        let exact = left
+            .to_i128()
+            .zip(right.to_i128())
+            .and_then(|(left, right)| (self.on_integers)(left, right).ok());
+        if let Some(exact) = exact.and_then(Number::from_i128) {
+            return Ok(exact);
         }
         let result = (self.on_floats)(left.to_f64(), right.to_f64());
         if result.is_finite() { Ok(Number::Float(result)) } else { Err(Error::err("result is not a number")) }
@@ -91,17 +100,17 @@ pub(super) fn reply_number(out: &mut Reply, number: Number) {
 }
 
 pub(super) fn numincrby(ctx: &mut Context<'_>, args: Args<'_>) -> Outcome {
-    let on_integers = |left: i64, right| left.checked_add(right).ok_or(OVERFLOW);
+    let on_integers = |left: i128, right| left.checked_add(right).ok_or(OVERFLOW);
     Arithmetic { event: Event::NumIncrBy, on_integers, on_floats: |left, right| left + right }.run(ctx, args)
 }
 
 pub(super) fn nummultby(ctx: &mut Context<'_>, args: Args<'_>) -> Outcome {
-    let on_integers = |left: i64, right| left.checked_mul(right).ok_or(OVERFLOW);
+    let on_integers = |left: i128, right| left.checked_mul(right).ok_or(OVERFLOW);
     Arithmetic { event: Event::NumMultBy, on_integers, on_floats: |left, right| left * right }.run(ctx, args)
 }
 
 pub(super) fn numpowby(ctx: &mut Context<'_>, args: Args<'_>) -> Outcome {
-    let on_integers = |base: i64, exponent: i64| match (base, exponent) {
+    let on_integers = |base: i128, exponent: i128| match (base, exponent) {
         (1 | -1, _) => Ok(if exponent % 2 == 0 { 1 } else { base }),
         (_, ..0) => Err("an integer has no negative power; write the exponent as a float"),
         _ => exponent.try_into().ok().and_then(|exponent| base.checked_pow(exponent)).ok_or(OVERFLOW),

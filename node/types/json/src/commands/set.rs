@@ -11,7 +11,7 @@ use crate::path::{Path, PathText};
 use crate::precision::Precision;
 use crate::tree::Document;
 use crate::value::{Json, Shape};
-use capstan_node_datatype::command::{Args, Context, IfMissing, Outcome};
+use capstan_node_datatype::command::{Args, Context, IfMissing, Node, Outcome};
 use capstan_node_datatype::resp::Error;
 use capstan_node_datatype::resp::key::Key;
 use std::collections::BTreeMap;
@@ -53,8 +53,8 @@ impl Options {
         Ok(options)
     }
 
-    fn parse_value(&self, text: &[u8]) -> Result<Vec<u8>, Error> {
-        let value = parse_value(text)?;
+    fn parse_value(&self, node: &dyn Node, text: &[u8]) -> Result<Vec<u8>, Error> {
+        let value = parse_value(node, text)?;
         let Some(precision) = self.precision else { return Ok(value) };
         match precision.round_arrays(&value) {
             Some(rounded) if rounded.len() > DOCUMENT_BYTES_MAX => Err(Exceeded::DocumentSize.into()),
@@ -80,7 +80,7 @@ fn check_format(args: Args<'_>, at: usize) -> Outcome {
 pub(super) fn set(ctx: &mut Context<'_>, args: Args<'_>) -> Outcome {
     let (key, path, options) = (args.key(0), path_arg(args, 2)?, Options::parse(args)?);
     // A key of another type is reported before an invalid value.
-    let value = options.parse_value(args.at(3));
+    let value = options.parse_value(ctx.node, args.at(3));
     let is_stored = if path.is_root() {
         set_root(ctx, key, value, options.condition)?
     } else {
@@ -124,7 +124,7 @@ fn set_root(
     Ok(is_stored)
 }
 
-/// Plans to replace every match of `path` with `value`, or else to add the member that it names.
+/// Plans to replace the outermost matches of `path` with `value`, or else to add the member that it names.
 fn plan_set(
     root: Option<Json<'_>>,
     path: PathText<'_>,
@@ -142,11 +142,8 @@ fn plan_set(
         Condition::IfAbsent => plan_new_member(root, path, value, plan),
         Condition::Always if targets.len() == 0 => plan_new_member(root, path, value, plan),
         Condition::Always | Condition::IfPresent => {
-            // Overlapping replacements need no trial run on a copy, but the sizes of their old values are
-            // unknown.
-            let knows_old_values = plan.sees_stored_document() && !targets.has_overlap(|_| true);
-            for (location, old) in targets.iter() {
-                if knows_old_values {
+            for (location, old) in targets.outermost().iter() {
+                if plan.sees_stored_document() {
                     plan.replace(location, old, value)?;
                 } else {
                     plan.push(location, Action::Replace(value))?;
@@ -199,7 +196,7 @@ pub(super) fn mset(ctx: &mut Context<'_>, args: Args<'_>) -> Outcome {
             Some(earlier) => plans[earlier].successor(room_left),
             None => Plan::new(Event::Mset, size, room_left),
         };
-        let (path, value) = (path_arg(args, 3 * index + 2)?, parse_value(args.at(3 * index + 3)));
+        let (path, value) = (path_arg(args, 3 * index + 2)?, parse_value(ctx.node, args.at(3 * index + 3)));
         // An unusable path is reported before an invalid value.
         plan_set(root, path, value.as_deref().unwrap_or(&[packed::NULL]), Condition::Always, &mut plan)?;
         changes_bytes += plan.size().saturating_sub(value?.len());
@@ -223,7 +220,7 @@ pub(super) fn mset(ctx: &mut Context<'_>, args: Args<'_>) -> Outcome {
 pub(super) fn merge(ctx: &mut Context<'_>, args: Args<'_>) -> Outcome {
     let (key, path) = (args.key(0), path_arg(args, 2)?);
     (4..args.len()).step_by(2).try_for_each(|at| check_format(args, at))?;
-    let patch = parse_value(args.at(3));
+    let patch = parse_value(ctx.node, args.at(3));
     let (is_stored, is_changed) = write(ctx, key, Event::Merge, IfMissing::Create, |root, plan| {
         let has_match = plan_merge(root, path, &patch?, plan)?;
         Ok((has_match || !plan.is_empty(), !plan.is_empty()))

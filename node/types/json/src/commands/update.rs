@@ -2,7 +2,8 @@
 //!
 //! As in Redis, the locations of all matches are found first, and then changed one after the other. If they
 //! overlap, a later change therefore sees the earlier ones. Such a write is rehearsed on a copy of the
-//! document, so that it too changes nothing if it fails.
+//! document, so that it too changes nothing if it fails. A write that shifts the elements of arrays takes the
+//! deepest matches first, so that no change moves a later match.
 
 use super::plan::{Plan, Targets, room};
 use super::{count_or_null, missing_key, reword_wrong_type};
@@ -14,6 +15,7 @@ use crate::value::Json;
 use capstan_node_datatype::command::{Context, IfMissing, Outcome};
 use capstan_node_datatype::resp::key::Key;
 use capstan_node_datatype::resp::{Error, Reply};
+use std::cmp::Reverse;
 use std::mem::discriminant;
 
 /// Applies the plan that `make_plan` returns for the document at `key`, and raises its event unless it is
@@ -51,15 +53,22 @@ pub(super) fn plan_each<R>(
     mut step: impl FnMut(&mut Plan, Location<'_>, Json<'_>) -> Result<R, Error>,
 ) -> Result<Vec<Option<R>>, Error> {
     let mut copy = targets.has_overlap(accepts).then(|| Document::new(root));
-    let mut results = Vec::with_capacity(targets.len());
-    for (location, original) in targets.iter() {
+    let mut results = Vec::from_iter((0..targets.len()).map(|_| None));
+    let deepest_first = (copy.is_some() && plan.event().shifts_elements()).then(|| {
+        let mut order = Vec::from_iter(0..targets.len());
+        order.sort_by_cached_key(|position| Reverse(targets.get(*position).0.depth()));
+        order
+    });
+    for turn in 0..targets.len() {
+        let position = deepest_first.as_ref().map_or(turn, |order| order[turn]);
+        let (location, original) = targets.get(position);
         let current = copy.as_ref().map_or(Some(original), |copy| copy.root().at(location));
         let has_same_type =
             |current: Json<'_>| discriminant(&current.shape()) == discriminant(&original.shape());
         let current =
             current.filter(|current| accepts(original) && (has_same_type(*current) || accepts(*current)));
         let planned = plan.len();
-        results.push(current.map(|current| step(plan, location, current)).transpose()?);
+        results[position] = current.map(|current| step(plan, location, current)).transpose()?;
         if let Some(copy) = &mut copy {
             plan.changes_from(planned).for_each(|change| _ = copy.edit(change.location, change.action));
         }

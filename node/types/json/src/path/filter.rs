@@ -1,8 +1,7 @@
 //! Evaluates the condition of a filter.
 
-use super::select::Stop;
-use super::{Condition, Operator, Search, Term};
-use crate::limits::{Exceeded, REGEX_BYTES_MAX};
+use super::{Condition, Dialect, Operator, Search, Term};
+use crate::limits::{Exceeded, MATCHES_MAX, REGEX_BYTES_MAX};
 use crate::value::{Json, Shape};
 use regex::bytes::{Regex, RegexBuilder};
 use regex_syntax::hir::{Hir, HirKind};
@@ -10,12 +9,27 @@ use std::cmp::Ordering;
 
 /// The number of compiled regular expressions that a search keeps.
 const CACHED_REGEXES_MAX: usize = 16;
-/// The steps that compiling a regular expression counts as.
-const COMPILE_STEPS: usize = 1 << 15;
+/// The size up to which a regular expression is compiled at the first attempt.
+const SMALL_REGEX_BYTES_MAX: usize = 2 << 20;
+/// Compiling a regular expression counts as one step for this many bytes that it may take.
+const COMPILED_BYTES_PER_STEP: usize = 64;
 /// The number of bytes that can be compared in the time of one step.
 const COMPARED_BYTES_PER_STEP: usize = 8;
 /// The number of a pattern's states that can advance by one byte in the time of one step.
 const STATES_PER_STEP: usize = 32;
+
+/// The values of an operand. Most have one, which needs no allocation.
+#[derive(Default)]
+struct Values<'t> {
+    first: Option<Json<'t>>,
+    further: Vec<Json<'t>>,
+}
+
+impl<'t> Values<'t> {
+    fn iter(&self) -> impl Iterator<Item = Json<'t>> {
+        self.first.iter().chain(&self.further).copied()
+    }
+}
 
 /// The patterns that a search has met, the latest last.
 #[derive(Debug, Default)]
@@ -31,9 +45,9 @@ struct Pattern {
 }
 
 impl Pattern {
-    fn compile(text: &[u8]) -> Result<Self, Exceeded> {
+    fn compile(text: &[u8], bytes_max: usize) -> Result<Self, Exceeded> {
         let source = String::from_utf8_lossy(text);
-        let regex = match RegexBuilder::new(&source).size_limit(REGEX_BYTES_MAX).build() {
+        let regex = match RegexBuilder::new(&source).size_limit(bytes_max).build() {
             Err(regex::Error::CompiledTooBig(_)) => return Err(Exceeded::RegexSize),
             compiled => compiled.ok(),
         };
@@ -60,15 +74,10 @@ impl<'d> Search<'d> {
         match condition {
             Condition::Any(operands) => self.any_evaluates_to(true, operands, current),
             Condition::All(operands) => Ok(!self.any_evaluates_to(false, operands, current)?),
-            Condition::Exists(term) => Ok(self.value_of(term, current)?.is_some()),
+            Condition::Exists(term) => self.exists(term, current),
             // Redis searches only strings of the document.
             Condition::Compare(Term::Literal(_), Operator::Matches, _) => Ok(false),
-            Condition::Compare(left, operator, right) => {
-                match (self.value_of(left, current)?, self.value_of(right, current)?) {
-                    (Some(left), Some(right)) => self.compare(left, *operator, right),
-                    _ => Ok(*operator == Operator::NotEqual),
-                }
-            }
+            Condition::Compare(left, operator, right) => self.compare_terms(left, *operator, right, current),
         }
     }
 
@@ -86,28 +95,63 @@ impl<'d> Search<'d> {
         Ok(false)
     }
 
-    fn value_of<'t>(&mut self, term: &'t Term<'_>, current: Json<'d>) -> Result<Option<Json<'t>>, Exceeded>
+    /// Returns whether `operator` holds for any pair of the operands' values. `!=` is the negation of `==`.
+    fn compare_terms(
+        &mut self,
+        left: &Term<'_>,
+        operator: Operator,
+        right: &Term<'_>,
+        current: Json<'d>,
+    ) -> Result<bool, Exceeded> {
+        let held_before = self.operand_values;
+        let (left, right) = (self.values_of(left, current)?, self.values_of(right, current)?);
+        self.operand_values = held_before;
+        let is_negated = operator == Operator::NotEqual;
+        for left in left.iter() {
+            for right in right.iter() {
+                if self.compare(left, operator, right)? != is_negated {
+                    return Ok(!is_negated);
+                }
+            }
+        }
+        Ok(is_negated)
+    }
+
+    fn exists(&mut self, term: &Term<'_>, current: Json<'d>) -> Result<bool, Exceeded> {
+        let held_before = self.operand_values;
+        let exists = self.values_of(term, current)?.first.is_some();
+        self.operand_values = held_before;
+        Ok(exists)
+    }
+
+    /// Returns the values of `term`, and adds their number to `operand_values`.
+    fn values_of<'t>(&mut self, term: &'t Term<'_>, current: Json<'d>) -> Result<Values<'t>, Exceeded>
     where
         'd: 't,
     {
         let (start, selectors) = match term {
-            Term::Literal(value) => return Ok(Some(Json::Packed(value))),
+            Term::Literal(value) => {
+                return Ok(Values { first: Some(Json::Packed(value)), further: Vec::new() });
+            }
             Term::FromCurrent(selectors) => (current, selectors),
             Term::FromRoot(selectors) => (self.root, selectors),
         };
-        let mut only = None;
+        let (mut values, room) = (Values::default(), MATCHES_MAX.saturating_sub(self.operand_values));
         self.walk_from(start, selectors, &mut |value, _| {
-            if only.take().is_some() {
-                return Err(Stop::Enough);
+            match values.first {
+                None => values.first = Some(value),
+                Some(_) if values.further.len() < room => values.further.push(value),
+                Some(_) => return Err(Exceeded::Matches.into()),
             }
-            only = Some(value);
             Ok(())
         })?;
-        Ok(only)
+        self.operand_values += values.further.len();
+        let has_no_value = self.dialect == Dialect::Uncorrected && !values.further.is_empty();
+        Ok(if has_no_value { Values::default() } else { values })
     }
 
     fn compare(&mut self, left: Json<'_>, operator: Operator, right: Json<'_>) -> Result<bool, Exceeded> {
-        self.spend(left.size().min(right.size()) / COMPARED_BYTES_PER_STEP)?;
+        self.spend(1 + left.size().min(right.size()) / COMPARED_BYTES_PER_STEP)?;
         let is_equal = || left.equals(right, |left, right| left.compare(right) == Some(Ordering::Equal));
         let is_ordered = |test: fn(Ordering) -> bool| order(left.shape(), right.shape()).is_some_and(test);
         Ok(match operator {
@@ -130,9 +174,13 @@ impl<'d> Search<'d> {
         let index = match self.regexes.0.iter().position(|known| known.text == pattern) {
             Some(index) => index,
             None => {
-                self.spend(COMPILE_STEPS + 64 * pattern.len())?;
+                let mut compile = |bytes_max| {
+                    self.spend(bytes_max / COMPILED_BYTES_PER_STEP + 64 * pattern.len())?;
+                    Pattern::compile(pattern, bytes_max)
+                };
+                let compiled = compile(SMALL_REGEX_BYTES_MAX).or_else(|_| compile(REGEX_BYTES_MAX))?;
                 self.regexes.0.truncate(CACHED_REGEXES_MAX - 1);
-                self.regexes.0.push(Pattern::compile(pattern)?);
+                self.regexes.0.push(compiled);
                 self.regexes.0.len() - 1
             }
         };

@@ -8,7 +8,7 @@ mod parse;
 mod select;
 
 pub(crate) use parse::PathError;
-pub(crate) use select::{Search, clamp_index};
+pub(crate) use select::{Dialect, Search, clamp_index};
 
 use std::borrow::Cow;
 use std::fmt;
@@ -91,7 +91,7 @@ enum Condition<'a> {
     Compare(Term<'a>, Operator, Term<'a>),
 }
 
-/// An operand in a filter. A path has a value only if it has exactly one match.
+/// An operand in a filter. A path stands for all its matches.
 #[derive(Debug)]
 enum Term<'a> {
     /// A packed value.

@@ -44,19 +44,34 @@ impl From<Exceeded> for Stop {
 type Walked = Result<(), Stop>;
 type Visit<'v, 'd> = &'v mut dyn FnMut(Json<'d>, &Trail<'_>) -> Walked;
 
+/// The meaning of filters, which Redis has corrected in 8.8 and in the maintenance releases of that time.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Dialect {
+    Current,
+    /// A filter also tests a scalar itself, and an operand with several matches has no value. No command uses this.
+    Uncorrected,
+}
+
 /// Evaluates paths on one document. All of them share one budget.
 #[derive(Debug)]
 pub(crate) struct Search<'d> {
     pub(super) root: Json<'d>,
     pub(super) regexes: Regexes,
+    pub(super) dialect: Dialect,
+    /// The number of values that the operands of the open filters hold.
+    pub(super) operand_values: usize,
     steps_left: usize,
     recursion: usize,
 }
 
 impl<'d> Search<'d> {
     pub(crate) fn new(root: Json<'d>) -> Self {
+        Self::in_dialect(root, Dialect::Current)
+    }
+
+    pub(crate) fn in_dialect(root: Json<'d>, dialect: Dialect) -> Self {
         let steps_left = STEPS_BASE + STEPS_PER_BYTE * root.size();
-        Self { root, regexes: Regexes::default(), steps_left, recursion: 0 }
+        Self { root, regexes: Regexes::default(), dialect, operand_values: 0, steps_left, recursion: 0 }
     }
 
     /// Takes `steps` from the budget.
@@ -141,6 +156,7 @@ impl<'d> Search<'d> {
                 for_each_child(value, trail, |child, trail| self.walk(child, trail, selectors, visit))
             }),
             Selector::Filter(condition) => {
+                let dialect = self.dialect;
                 let mut test = |candidate, trail: &Trail<'_>| {
                     if self.holds(condition, candidate)? {
                         self.walk(candidate, trail, rest, visit)
@@ -150,7 +166,8 @@ impl<'d> Search<'d> {
                 };
                 match value.shape() {
                     Shape::Array(_) | Shape::Object(_) => for_each_child(value, trail, test),
-                    _ => test(value, trail),
+                    _ if dialect == Dialect::Uncorrected => test(value, trail),
+                    _ => Ok(()),
                 }
             }
         };

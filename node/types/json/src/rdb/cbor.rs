@@ -4,7 +4,7 @@ use super::{TOO_DEEP, TOO_LARGE};
 use crate::limits::{DEPTH_MAX, DOCUMENT_BYTES_MAX};
 use crate::number::Number;
 use crate::packed::Builder;
-use crate::precision::widen;
+use crate::precision::Precision;
 use crate::value::Text;
 use capstan_node_datatype::rdb::FormatError;
 use ciborium_ll::{Decoder, Header, simple};
@@ -25,21 +25,21 @@ pub(super) fn parse(bytes: &[u8]) -> Result<Vec<u8>, FormatError> {
 /// Converts the little-endian bytes of an element, extended with zeros, to its number.
 type ReadElement = fn(u64) -> Number;
 
-/// Returns the size and the conversion of the elements in the typed array with `tag`.
-fn element_type(tag: u64) -> Option<(usize, ReadElement)> {
+/// Returns the size and the conversion of the elements in the typed array with `tag`, and the type of floats.
+fn element_type(tag: u64) -> Option<(usize, ReadElement, Option<Precision>)> {
     Some(match tag {
-        64 => (1, Number::from),
-        69 => (2, Number::from),
-        70 => (4, Number::from),
-        71 => (8, Number::from),
-        72 => (1, |bits| Number::Integer((bits as i8).into())),
-        77 => (2, |bits| Number::Integer((bits as i16).into())),
-        78 => (4, |bits| Number::Integer((bits as i32).into())),
-        79 => (8, |bits| Number::Integer(bits as i64)),
-        84 => (2, |bits| Number::Float(widen(f16::from_bits(bits as u16).to_f32()))),
-        85 => (4, |bits| Number::Float(widen(f32::from_bits(bits as u32)))),
-        86 => (8, |bits| Number::Float(f64::from_bits(bits))),
-        65536 => (2, |bits| Number::Float(widen(bf16::from_bits(bits as u16).to_f32()))),
+        64 => (1, Number::from, None),
+        69 => (2, Number::from, None),
+        70 => (4, Number::from, None),
+        71 => (8, Number::from, None),
+        72 => (1, |bits| Number::Integer((bits as i8).into()), None),
+        77 => (2, |bits| Number::Integer((bits as i16).into()), None),
+        78 => (4, |bits| Number::Integer((bits as i32).into()), None),
+        79 => (8, |bits| Number::Integer(bits as i64), None),
+        84 => (2, |bits| Number::Float(f16::from_bits(bits as u16).to_f64()), Some(Precision::Fp16)),
+        85 => (4, |bits| Number::Float(f32::from_bits(bits as u32).into()), Some(Precision::Fp32)),
+        86 => (8, |bits| Number::Float(f64::from_bits(bits)), Some(Precision::Fp64)),
+        65536 => (2, |bits| Number::Float(bf16::from_bits(bits as u16).to_f64()), Some(Precision::Bf16)),
         _ => return None,
     })
 }
@@ -137,14 +137,21 @@ impl<'a> Reader<'a> {
     }
 
     fn typed_array(&mut self, tag: u64) -> Result<(), FormatError> {
-        let (element_bytes, read_element) = element_type(tag).ok_or(INVALID)?;
+        let (element_bytes, read_element, precision) = element_type(tag).ok_or(INVALID)?;
         let bytes = match self.header()? {
             Header::Bytes(Some(len)) if len % element_bytes == 0 => self.take(len)?,
             _ => return Err(INVALID),
         };
         let open = self.builder.open();
-        for element in bytes.chunks_exact(element_bytes) {
-            self.number(read_element(element.iter().rfold(0, |bits, byte| bits << 8 | u64::from(*byte))))?;
+        let elements = bytes
+            .chunks_exact(element_bytes)
+            .map(|element| read_element(element.iter().rfold(0, |bits, byte| bits << 8 | u64::from(*byte))));
+        let rounded_to = precision
+            .filter(|precision| !elements.clone().all(|number| precision.looks_unrounded(number.to_f64())));
+        for number in elements {
+            self.number(
+                rounded_to.map_or(number, |precision| Number::Float(precision.shortest(number.to_f64()))),
+            )?;
         }
         self.builder.close_array(open, bytes.len() / element_bytes);
         Ok(())

@@ -109,7 +109,7 @@ fn the_rdb_form_is_that_of_redis() {
 
 #[test]
 fn cbor_is_read_with_its_typed_arrays() {
-    let cases: [(&[u8], &str); 9] = [
+    let cases: [(&[u8], &str); 12] = [
         (b"\xa2\x61a\x83\xf6\xf5\x38\x63\x61\n\xf9\x3e\x00", r#"{"a":[null,true,-100],"\n":1.5}"#),
         (b"\xbf\x7f\x61a\x61b\xff\x9f\x01\xff\xff", r#"{"ab":[1]}"#),
         (b"\xd8\x40\x42\x01\xff", "[1,255]"),
@@ -117,6 +117,9 @@ fn cbor_is_read_with_its_typed_arrays() {
         (b"\xd8\x47\x48\xff\xff\xff\xff\xff\xff\xff\xff", "[18446744073709551615]"),
         (b"\xd8\x54\x42\x00\x3e", "[1.5]"),
         (b"\xd8\x55\x44\xcd\xcc\x8c\x3f", "[1.1]"),
+        (b"\xd8\x54\x44\xcd\x34\x66\x2e", "[0.3,0.1]"),
+        (b"\xd8\x54\x42\x42\x56", "[100.125]"),
+        (b"\xd8\x55\x48\x3a\xb4\x96\x49\0\0\0\x3f", "[1234567.25,0.5]"),
         (b"\xd8\x56\x48\0\0\0\0\0\0\xf0\x3f", "[1.0]"),
         (b"\xda\x00\x01\x00\x00\x42\xc0\xbf", "[-1.5]"),
     ];

@@ -27,7 +27,7 @@ fn no_write_nests_more_than_127_levels() {
     let mut sandbox = sandbox_with(&nested(127));
     let innermost = format!("${}", "[0]".repeat(126));
     assert_eq!(run(&mut sandbox, &format!("ARRAPPEND k {innermost} 1")), "*1 :1");
-    assert_eq!(run(&mut sandbox, "GET k $..[?(@==1)]"), "$5 [1,1]");
+    assert_eq!(run(&mut sandbox, "GET k $..[?(@==1)]"), "$3 [1]");
     let reply = run(&mut sandbox, &format!("SET k $ {}", nested(128)));
     assert_eq!(reply, "-recursion limit exceeded at line 1 column 128");
     for write in
@@ -81,10 +81,11 @@ fn paths_have_limited_work_matches_and_nesting() {
     assert_exceeds(&nested(40), "GET k $..*..*..*..*..*..missing", Exceeded::Steps);
     assert_exceeds(&nested(40), &format!("DEL k ${}.missing", "[0,0]".repeat(30)), Exceeded::Steps);
     assert_exceeds(&zeros(MATCHES_MAX + 1), "TYPE k $[*]", Exceeded::Matches);
-    assert_exceeds("0", &format!("GET k ${}", "[?(@)]".repeat(1000)), Exceeded::Steps);
+    assert_exceeds(&format!("[{}]", zeros(MATCHES_MAX + 2)), "GET k $[?(@.*==1)]", Exceeded::Matches);
+    assert_exceeds(&format!("[{}]", zeros(1000)), "GET k $[?(@.*<@.*)]", Exceeded::Steps);
     assert_exceeds("0", &format!("GET k $[?{}", "(".repeat(FILTER_DEPTH_MAX)), Exceeded::PathSize);
-    assert_exceeds("\"a\"", "GET k $[?(@=~'a{1000}{1000}')]", Exceeded::RegexSize);
-    assert_exceeds(&string(10_000), "GET k $[?(@=~'x[xy]{2000}z')]", Exceeded::Steps);
+    assert_exceeds(&format!("[{}]", string(10_000)), "GET k $[?(@=~'a{1000}{1000}')]", Exceeded::RegexSize);
+    assert_exceeds(&format!("[{}]", string(10_000)), "GET k $[?(@=~'x[xy]{2000}z')]", Exceeded::Steps);
 }
 
 #[test]
@@ -106,7 +107,23 @@ fn replies_have_a_limited_size() {
 #[test]
 fn a_write_shifts_a_limited_number_of_elements() {
     let document = format!("[{}]", zeros(2000));
-    assert_exceeds(&document, "DEL k $[0][:1000]", Exceeded::Shifts);
     assert_exceeds(&document, &format!("ARRPOP k ${} 0", zeros(200)), Exceeded::Shifts);
-    assert_eq!(run(&mut sandbox_with(&document), "DEL k $[0][1000:]"), ":1000");
+}
+
+#[test]
+fn deleting_many_elements_is_one_change() {
+    for path in ["$[0][:1000]", "$[0][1000:]", "$[0][::2]"] {
+        let mut sandbox = sandbox_with(&format!("[{}]", zeros(2000)));
+        assert_eq!(run(&mut sandbox, &format!("DEL k {path}")), ":1000");
+        assert_eq!((sandbox.log().len(), text_of(&sandbox)), (1, format!("[{}]", zeros(1000))));
+    }
+}
+
+#[test]
+fn reply_that_is_measured_first_is_complete() {
+    let (element, mut sandbox) = (string(20_000), sandbox_with(&format!("[{}]", string(20_000))));
+    let text = format!("[{}]", [element.as_str(); 20].join(","));
+    assert_eq!(run(&mut sandbox, &format!("GET k ${}", zeros(20))), format!("${} {text}", text.len()));
+    let reply = run(&mut sandbox, &format!("RESP k ${}", zeros(20)));
+    assert_eq!(reply, format!("*20{}", format!(" $20000 {}", element.trim_matches('"')).repeat(20)));
 }

@@ -175,6 +175,42 @@ fn random_writes_give_the_document_of_the_model_also_on_a_follower() {
     assert!(expansions > 15 && repackings > 15, "{expansions} expansions, {repackings} repackings");
 }
 
+impl Model {
+    /// Removes the integers that are at least `least` from all arrays within this value, and returns their number.
+    fn delete_integers(&mut self, least: i64) -> usize {
+        let Self::Array(elements) = self else { return 0 };
+        let deleted = elements
+            .extract_if(.., |element| matches!(element, Self::Integer(number) if *number >= least))
+            .count();
+        deleted + elements.iter_mut().map(|element| element.delete_integers(least)).sum::<usize>()
+    }
+
+    fn random_arrays(rng: &mut SmallRng, depth: usize) -> Self {
+        let element = |rng: &mut SmallRng| match depth > 0 && rng.gen_bool(0.2) {
+            true => Self::random_arrays(rng, depth - 1),
+            false => Self::Integer(rng.gen_range(0..10)),
+        };
+        Self::Array((0..rng.gen_range(0..25)).map(|_| element(rng)).collect())
+    }
+}
+
+#[test]
+fn deleting_from_nested_arrays_gives_the_document_of_the_model_also_on_a_follower() {
+    for seed in 0..100 {
+        let mut rng = SmallRng::seed_from_u64(seed);
+        let mut model = Model::Array(vec![Model::random_arrays(&mut rng, 2)]);
+        let (mut sandbox, mut follower) = (sandbox_with(&model.text()), sandbox_with(&model.text()));
+        let least = rng.gen_range(0..10);
+        let reply = super::run(&mut sandbox, &format!("DEL k $..[?(@>={least})]"));
+        assert_eq!(reply, format!(":{}", model.delete_integers(least)), "seed {seed}");
+        for change in sandbox.log().iter().filter_map(|(_, change)| change.as_ref()) {
+            change.borrowed().commands(b"k", &mut |words| _ = follower.run(words)).unwrap();
+        }
+        assert_eq!([text_of(&sandbox), text_of(&follower)], [model.text(), model.text()], "seed {seed}");
+        assert_sound(root_of(sandbox.value(b"k").unwrap()));
+    }
+}
+
 #[test]
 fn repeated_insertions_and_deletions_leave_no_run_for_each_element() {
     let mut sandbox = sandbox_with("[]");
@@ -182,7 +218,7 @@ fn repeated_insertions_and_deletions_leave_no_run_for_each_element() {
     for round in 0..300 {
         super::run(&mut sandbox, &format!("ARRINSERT k $ {} 1", [0, round / 2, round][round % 3]));
     }
-    super::run(&mut sandbox, "DEL k $[::2]");
+    (0..150).for_each(|index| _ = super::run(&mut sandbox, &format!("DEL k $[{index}]")));
     // A run takes 48 bytes.
     assert!(sandbox.value(b"k").unwrap().borrowed().memory() < 150 * 48 / 2);
 }

@@ -40,14 +40,20 @@ GET k $.a[?((@==1||@==2)&&@>$.f)] => $3 [2]
 GET k $.a[?(@.q!=1)] => $7 [1,2,3]
 GET k $.a[?(@.q==@.r)] => $2 []
 GET k $[?(@.n)] => $16 [{"a":[],"n":1}]
-GET k $[?(@.*)] => $2 []
+GET k $[?(@.*)] => $24 [[1,2,3],{"a":[],"n":1}]
+GET k $[?(@.*==1)] => $24 [[1,2,3],{"a":[],"n":1}]
+GET k $[?(@[*]>2)] => $9 [[1,2,3]]
+GET k $["a","o"][?($.a[*]==@)] => $9 [1,2,3,1]
+GET k $[?(@.*&&@.*!=3)] => $16 [{"a":[],"n":1}]
+GET k $.a[?($.*=~"x")] => $7 [1,2,3]
 GET k $[?(@>=null)] => $6 [null]
 GET k $[?(@>false)] => $6 [true]
 GET k $[?(@==$.a)] => $9 [[1,2,3]]
 GET k $[?(@==2.0)] => $3 [2]
 GET k $[?(@=~"(?i)X")] => $5 ["x"]
 GET k $[?(@=~"(")] => $2 []
-GET k $.n[?@==2] => $3 [2]
+GET k $.n[?@==2] => $2 []
+GET k $..[?@==2] => $5 [2,2]
 GET k .q.r => -ERR Path '$.q.r' does not exist
 GET k .n .n => $8 {".n":2}
 GET k .q .r => -ERR Path '.q' does not exist
@@ -109,7 +115,6 @@ fn resp3_replies_have_their_own_shapes() {
 const WRITES: &str = r#"
 SET k $ {"a":1,"b":2,"a":3} => +OK => {"a":3,"b":2}
 SET k $ [1e2,1e16,1e-7,-0,18446744073709551615,"\u0001\/"] => +OK => [100.0,1e16,1e-7,-0.0,18446744073709551615,"\u0001/"]
-SET k $ [1]x => +OK => [1]
 SET k $ [1, => -EOF while parsing a value at line 1 column 3
 SET k $ 1 NX => $-1
 SET k $ 1 NX XX => -ERR syntax error
@@ -123,7 +128,6 @@ SET k $.q.r 1 => $-1
 SET k $.a[3] 1 => -ERR array index out of range
 SET k $..q 1 => -Err wrong static path
 SET k $..a 0 => +OK => {"a":0,"s":"x","n":2,"o":{"a":0,"b":true}}
-SET k $..* {"a":7} => +OK => {"a":{"a":7},"s":{"a":7},"n":{"a":7},"o":{"a":{"a":7}}}
 MSET k $.n 5 k $.q 6 => +OK => {"a":[1,[2],3],"s":"x","n":5,"o":{"a":[],"b":true},"q":6}
 MSET k $.s {} k $.s.q 6 => +OK => {"a":[1,[2],3],"s":{"q":6},"n":2,"o":{"a":[],"b":true}}
 MSET k $.n 5 k $.s x => -expected value at line 1 column 1
@@ -174,7 +178,9 @@ const ADDED_IN_REDIS_8: &str = r#"
 DEL k $.* => :4 => deleted
 DEL k $..* => :4 => deleted
 SET k $ {"a":[1,1.1],"b":[1,"x"]} FPHA fp32 => +OK => {"a":[1.0,1.1],"b":[1,"x"]}
-SET k $ [[0.1]] FPHA FP16 XX => +OK => [[0.099975586]]
+SET k $ [[0.1]] FPHA FP16 XX => +OK => [[0.1]]
+SET k $ [0.3,-0.2,1.1,0,65504,1e-7] FPHA FP16 => +OK => [0.3,-0.2,1.1,0.0,65500.0,1e-7]
+SET k $ [0.3,-0.2,1.1,3e38,1.234e-30] FPHA BF16 => +OK => [0.3,-0.2,1.1,3e38,1.23e-30]
 SET k $ [257] FPHA BF16 => +OK => [256.0]
 SET k $ [70000.0] FPHA FP16 => -ERR value out of range for F16
 SET k $ [1.0] FPHA FP8 => -ERR invalid FPHA type
@@ -195,11 +201,51 @@ DEL k $[?(@.b)] => :1 => {"a":[1,[2],3],"s":"x","n":2}
 SET k $.o["\"\\"] 1 => +OK => {"a":[1,[2],3],"s":"x","n":2,"o":{"a":[],"b":true,"\"\\":1}}
 MSET k $.q 1 k $.q 2 => +OK => {"a":[1,[2],3],"s":"x","n":2,"o":{"a":[],"b":true},"q":2}
 SET k $..* [] => +OK => {"a":[],"s":[],"n":[],"o":[]}
+SET k $..* {"a":7} => +OK => {"a":{"a":7},"s":{"a":7},"n":{"a":7},"o":{"a":7}}
+SET k $.s 2027-01-02 => -trailing characters at line 1 column 5
+MSET k $.s 19,99 => -trailing characters at line 1 column 3
+MERGE k $ {}{} => -trailing characters at line 1 column 3
+ARRAPPEND k $.a 1 [1]x => -trailing characters at line 1 column 4
+ARRINSERT k $.a 0 1x => -trailing characters at line 1 column 2
+CLEAR k $.a $.n => -ERR wrong number of arguments for 'json.clear' command
+DEL k $[?(@.*!=3)] => :3 => {"a":[1,[2],3]}
+NUMINCRBY k $..[?(@>=2)] 10 => $10 [12,13,12] => {"a":[1,[12],13],"s":"x","n":12,"o":{"a":[],"b":true}}
+ARRINSERT k $..[?(@[0])] 0 9 => *2 :4 :2 => {"a":[9,1,[9,2],3],"s":"x","n":2,"o":{"a":[],"b":true}}
+ARRPOP k $..[?(@[0])] 0 => *2 $1 1 $1 2 => {"a":[[],3],"s":"x","n":2,"o":{"a":[],"b":true}}
+ARRTRIM k $..[?(@[0])] 1 2 => *2 :2 :0 => {"a":[[],3],"s":"x","n":2,"o":{"a":[],"b":true}}
 "#;
 
 #[test]
 fn commands_that_redis_7_gets_wrong_work() {
     check(FOR_WRITES, Resp::Two, FAULTY_IN_REDIS_7);
+}
+
+#[test]
+fn unsigned_integers_are_calculated_exactly() {
+    let rows = "NUMINCRBY k $[0] -1 => $22 [18446744073709551614] => [18446744073709551614]
+NUMMULTBY k $[0] 2 => $23 [3.6893488147419103e19] => [3.6893488147419103e19]";
+    check("[18446744073709551615]", Resp::Two, rows);
+}
+
+#[test]
+fn replay_depends_on_corrections_only_where_the_result_can_differ() {
+    let sandbox = sandbox_with(FOR_WRITES);
+    for (command, path, expected) in [
+        ("json.del", "$[?(@.*!=3)]", true),
+        ("json.del", "$[?(@.b==true)]", false),
+        ("json.numincrby", "$..[?(@>=2)]", true),
+        ("json.numincrby", "$.a[?(@>=2)]", false),
+        ("json.arrpop", "$..*", true),
+        ("json.arrpop", "$..a", false),
+        ("json.arrappend", "$..*", false),
+    ] {
+        let document = sandbox.value(b"k").unwrap().borrowed();
+        assert_eq!(
+            crate::depends_on_corrections(command, document, path.as_bytes()),
+            expected,
+            "{command} {path}"
+        );
+    }
 }
 
 #[test]

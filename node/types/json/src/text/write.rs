@@ -121,6 +121,10 @@ pub(crate) struct Layout<'a> {
 #[derive(Debug)]
 pub(crate) struct Writer<'a> {
     text: Vec<u8>,
+    bytes_max: usize,
+    /// The bytes that were counted and not kept, or `None` if the text is kept.
+    measured_bytes: Option<usize>,
+    is_full: bool,
     layout: Layout<'a>,
     depth: usize,
     /// Whether the innermost open container has no entry yet.
@@ -128,12 +132,26 @@ pub(crate) struct Writer<'a> {
 }
 
 impl<'a> Writer<'a> {
-    pub(crate) const fn new(layout: Layout<'a>) -> Self {
-        Self { text: Vec::new(), layout, depth: 0, is_first: true }
+    pub(crate) const fn new(layout: Layout<'a>, bytes_max: usize) -> Self {
+        Self {
+            text: Vec::new(),
+            bytes_max,
+            measured_bytes: None,
+            is_full: false,
+            layout,
+            depth: 0,
+            is_first: true,
+        }
     }
 
-    pub(crate) fn text(&self) -> &[u8] {
-        &self.text
+    /// Creates a writer that keeps no text, and only fails if that would be too large for a reply.
+    pub(crate) fn measuring(layout: Layout<'a>) -> Self {
+        Self { measured_bytes: Some(0), ..Self::new(layout, REPLY_BYTES_MAX) }
+    }
+
+    /// Returns whether a write has failed for the size of the text.
+    pub(crate) const fn is_full(&self) -> bool {
+        self.is_full
     }
 
     pub(crate) fn into_text(self) -> Vec<u8> {
@@ -170,9 +188,7 @@ impl<'a> Writer<'a> {
         self.element()?;
         write_string(name, &mut self.text);
         self.text.push(b':');
-        self.check_room(self.layout.space.len())?;
-        self.text.extend_from_slice(self.layout.space);
-        Ok(())
+        self.repeat(self.layout.space, 1)
     }
 
     pub(crate) fn value(&mut self, value: Json<'_>) -> Result<(), Exceeded> {
@@ -194,20 +210,32 @@ impl<'a> Writer<'a> {
             _ => {
                 self.text.reserve(expected_text_bytes(value));
                 write_compact(value, &mut self.text);
-                self.check_room(0)
+                self.count(0)
             }
         }
     }
 
     fn new_line(&mut self) -> Result<(), Exceeded> {
-        let Layout { indent, newline, .. } = self.layout;
-        self.check_room(newline.len() + self.depth * indent.len())?;
-        self.text.extend_from_slice(newline);
-        (0..self.depth).for_each(|_| self.text.extend_from_slice(indent));
+        self.repeat(self.layout.newline, 1)?;
+        self.repeat(self.layout.indent, self.depth)
+    }
+
+    fn repeat(&mut self, white_space: &[u8], times: usize) -> Result<(), Exceeded> {
+        self.count(white_space.len() * times)?;
+        if self.measured_bytes.is_none() {
+            (0..times).for_each(|_| self.text.extend_from_slice(white_space));
+        }
         Ok(())
     }
 
-    const fn check_room(&self, bytes: usize) -> Result<(), Exceeded> {
-        if self.text.len() + bytes > REPLY_BYTES_MAX { Err(Exceeded::ReplySize) } else { Ok(()) }
+    /// Fails unless the text so far has room for `bytes` more.
+    fn count(&mut self, bytes: usize) -> Result<(), Exceeded> {
+        let total = self.measured_bytes.unwrap_or(0) + self.text.len() + bytes;
+        if self.measured_bytes.is_some() {
+            self.measured_bytes = Some(total);
+            self.text.clear();
+        }
+        self.is_full = total > self.bytes_max;
+        if self.is_full { Err(Exceeded::ReplySize) } else { Ok(()) }
     }
 }

@@ -156,7 +156,7 @@ pub(super) fn merge(ctx: &mut Context<'_>, args: Args<'_>) -> Outcome {
 }
 
 pub(super) fn info(ctx: &mut Context<'_>, args: Args<'_>) -> Outcome {
-    let Digest { header, centroids, weight } = existing(ctx.data.read::<Digest>(args.key(0))?)?;
+    let Digest { header, centroids, weight, .. } = existing(ctx.data.read::<Digest>(args.key(0))?)?;
     let merged_weight = centroids[..header.merged].iter().map(|centroid| centroid.weight).sum();
     let fields = [
         ("Compression", header.compression),
@@ -191,7 +191,8 @@ fn answer_each(
 ) -> Outcome {
     let distribution = Distribution::of(existing(ctx.data.read::<Digest>(args.key(0))?)?);
     ctx.out.array(args.len() - 2);
-    (2..args.len()).try_for_each(|at| parse(at).map(|number| answer(ctx.out, distribution.as_ref(), number)))
+    (2..args.len())
+        .try_for_each(|at| parse(at).map(|number| answer(ctx.out, distribution.as_deref(), number)))
 }
 
 pub(super) fn quantile(ctx: &mut Context<'_>, args: Args<'_>) -> Outcome {

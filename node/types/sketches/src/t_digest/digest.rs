@@ -4,8 +4,10 @@
 //! The checksum and the RDB form are those of the compressed digest, so [`Digest::compress`] must never
 //! change its results. It uses only operations that IEEE 754 defines exactly.
 
+use super::estimate::Distribution;
 use std::borrow::Cow;
 use std::f64::consts::{LN_2, SQRT_2, TAU};
+use std::sync::OnceLock;
 
 pub(super) const COMPRESSION_MAX: u64 = 100_000;
 /// Maximum number of observations, so that a rank fits an integer reply.
@@ -89,6 +91,8 @@ pub(super) struct Digest {
     pub(super) centroids: Vec<Centroid>,
     /// The sum of the centroids' weights.
     pub(super) weight: u64,
+    /// What reads have computed since the last observation was added. It is neither stored nor copied.
+    pub(super) distribution: OnceLock<Distribution>,
 }
 
 impl Digest {
@@ -98,7 +102,8 @@ impl Digest {
 
     /// Builds a digest from parts that satisfy [`Header::is_valid_with`].
     pub(super) fn from_parts(header: Header, centroids: Vec<Centroid>) -> Self {
-        Self { header, weight: centroids.iter().map(|centroid| centroid.weight).sum(), centroids }
+        let weight = centroids.iter().map(|centroid| centroid.weight).sum();
+        Self { header, centroids, weight, distribution: OnceLock::new() }
     }
 
     /// Returns whether `count` single observations can be added without a compression.
@@ -108,6 +113,7 @@ impl Digest {
 
     /// Appends `centroid`, for which there must be room.
     pub(super) fn push(&mut self, centroid: Centroid) {
+        self.distribution.take();
         if centroid.mean < self.header.min {
             self.header.min = centroid.mean;
         }

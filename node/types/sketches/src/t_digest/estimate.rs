@@ -4,6 +4,8 @@
 //! centroid of weight 1 is an exact observation, and is not spread.
 
 use super::digest::Digest;
+use capstan_node_datatype::memory::allocation_size;
+use std::borrow::Cow;
 
 /// The end of the distribution from which ranks are counted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -32,7 +34,7 @@ impl Point {
 }
 
 /// The distribution of a digest that has observations.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(super) struct Distribution {
     /// Not empty, and sorted by mean.
     points: Vec<Point>,
@@ -42,8 +44,30 @@ pub(super) struct Distribution {
 }
 
 impl Distribution {
-    /// Returns `None` if `digest` has no observations.
-    pub(super) fn of(digest: &Digest) -> Option<Self> {
+    /// Returns `None` if `digest` has no observations. The digest keeps the result until its next change.
+    pub(super) fn of(digest: &Digest) -> Option<Cow<'_, Self>> {
+        if let Some(kept) = digest.distribution.get() {
+            return Some(Cow::Borrowed(kept));
+        }
+        let computed = Self::compute(digest)?;
+        Some(match computed.points.len() <= Self::kept_points_max(digest) {
+            true => Cow::Borrowed(digest.distribution.get_or_init(|| computed)),
+            false => Cow::Owned(computed),
+        })
+    }
+
+    /// Returns the memory that a digest counts for its distribution, even before it has one: a read must not change
+    /// the size of a value.
+    pub(super) fn reserved_bytes(digest: &Digest) -> usize {
+        allocation_size(Self::kept_points_max(digest) * size_of::<Point>())
+    }
+
+    /// A compression leaves about half as many centroids as its parameter says, and a few more if that is small.
+    fn kept_points_max(digest: &Digest) -> usize {
+        digest.centroids.len().min(digest.header.compression as usize + 16)
+    }
+
+    fn compute(digest: &Digest) -> Option<Self> {
         let (digest, mut total) = (digest.compressed(), 0.0);
         let points = digest.centroids.iter().map(|centroid| {
             let point = Point { mean: centroid.mean, weight: centroid.weight as f64, before: total };
@@ -166,5 +190,17 @@ impl Distribution {
             count += weight;
         }
         sum / count
+    }
+}
+
+#[test]
+fn digest_keeps_its_distribution_until_the_next_observation() {
+    use super::digest::Centroid;
+    for (compression, observations) in [(1, 10), (100, 90), (100, 5000), (1000, 5000)] {
+        let mut digest = Digest::empty(compression);
+        (0..observations).for_each(|value| digest.add(Centroid::single(value.into())).unwrap());
+        assert!(matches!(Distribution::of(&digest), Some(Cow::Borrowed(_))), "{compression}, {observations}");
+        digest.add(Centroid::single(1e9)).unwrap();
+        assert_eq!(Distribution::of(&digest).unwrap().quantile(1.0), 1e9);
     }
 }

@@ -16,6 +16,7 @@ use capstan_node_datatype::{
 };
 use change::{Change, decode_centroids, encode_centroids};
 use digest::{Centroid, Digest};
+use estimate::Distribution;
 use std::ops::Range;
 
 pub static T_DIGEST: Descriptor = Descriptor {
@@ -57,10 +58,12 @@ impl DataType for Digest {
 
     fn memory(&self) -> usize {
         allocation_size(self.centroids.capacity() * size_of::<Centroid>())
+            + Distribution::reserved_bytes(self)
     }
 
     fn relocate(&mut self, _: u64, relocator: &mut dyn Relocator) -> Option<u64> {
         relocator.visit_vec(&mut self.centroids);
+        self.distribution.take();
         None
     }
 

@@ -11,7 +11,7 @@ use capstan_node_datatype::rdb::{Foreign, FormatError};
 const INCONSISTENT: FormatError = FormatError::Corrupt("inconsistent t-digest");
 
 pub(super) fn write(digest: &Digest, out: &mut Vec<u8>) {
-    let Digest { header, centroids, weight } = &*digest.compressed();
+    let Digest { header, centroids, weight, .. } = &*digest.compressed();
     for number in [header.compression as f64, header.min, header.max] {
         write_double(out, number);
     }
