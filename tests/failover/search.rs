@@ -127,3 +127,28 @@ fn restore_over_existing_keys_ends_only_when_its_index_is_built() {
     cluster.done(&["backup", "restore", &backup, "--replace", "--yes"]);
     assert!(client.ask("FT.INFO texts").contains("indexing :0"));
 }
+
+#[test]
+fn any_node_continues_a_cursor_for_a_user_who_may_read_its_index() {
+    let cluster = Cluster::with_long_lease(Shape { shards: 2, replicas: 1, meta: 1 });
+    let [first, second] = [1, 2].map(|number| cluster.shard(number));
+    (0..5).for_each(|number| {
+        assert_eq!(ask(first.primary, &format!("HSET {} n {number}", key(0, number))), ":1")
+    });
+    assert_eq!(ask(first.primary, "FT.CREATE index SCHEMA n NUMERIC"), "+OK");
+    assert_eq!(ask(first.primary, "FT.CREATE own PREFIX 1 own: SCHEMA n NUMERIC"), "+OK");
+    assert_eq!(ask(first.primary, "ACL SETUSER tenant on >secret +@all ~own:*"), "+OK");
+    let opened = ask(first.primary, "FT.AGGREGATE index * SORTBY 1 @n WITHCURSOR COUNT 1");
+    let id = opened.rsplit(':').next().expect("an id").trim_end_matches([']', ' ']).to_owned();
+
+    let mut tenant = Talk::to(second.primary);
+    assert_eq!(tenant.ask("AUTH tenant secret"), "+OK");
+    assert!(tenant.ask(&format!("FT.CURSOR READ index {id}")).starts_with("-NOPERM"));
+    assert!(tenant.ask(&format!("FT.CURSOR READ own {id}")).contains("Cursor not found"));
+    for (number, port) in (1..).zip([second.primary, first.replicas[0], first.primary]) {
+        let reply = ask(port, &format!("FT.CURSOR READ index {id}"));
+        assert!(reply.contains(&format!("n {number}")) && reply.contains(&id), "{reply}");
+    }
+    assert_eq!(ask(second.replicas[0], &format!("FT.CURSOR DEL index {id}")), "+OK");
+    assert!(ask(second.primary, &format!("FT.CURSOR READ index {id}")).contains("Cursor not found"));
+}

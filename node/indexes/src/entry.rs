@@ -6,12 +6,10 @@ use capstan_node_store::registered::Registered;
 use capstan_proto::env::UnixMs;
 use capstan_search::definition::KeyType;
 use capstan_search::{
-    Definition, Document, Error, Fields, JsonForm, JsonValue, Source, Value, limits, quoted,
+    Definition, Document, EXACT_INTEGER_MAX, Error, Fields, JsonForm, JsonValue, Source, Value, limits,
+    quoted,
 };
 use capstan_type_json::read::{Content, Node, PathEvaluator};
-
-/// Up to this magnitude, an `f64` holds every integer.
-const EXACT_INTEGER_MAX: f64 = ((1u64 << f64::MANTISSA_DIGITS) - 1) as f64;
 
 /// The value of a key of an indexed type.
 #[derive(Clone, Copy)]

@@ -30,7 +30,7 @@ mod stored_graphs;
 mod tests;
 
 pub use answer::{Answer, Outcome, Part, Phase, Role};
-pub use info::Info;
+pub use info::{CursorCounts, Info};
 pub use linker::LinkingDebt;
 pub use pace::{Failure, Meter, Pace};
 pub use query::{Command, Plan, Query};

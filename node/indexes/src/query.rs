@@ -3,7 +3,7 @@
 use crate::schema::slices;
 use crate::{Failure, Pace, Schema};
 use capstan_proto::search_index::Arguments;
-use capstan_search::{Aggregation, Batch, Request};
+use capstan_search::{Aggregation, Batch, Request, Rules};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +15,8 @@ const PARSING_COST: usize = 32;
 pub enum Command {
     /// With the arguments after the name of the index.
     Search(Arguments),
-    Aggregate(Arguments),
+    /// An aggregation in a cluster below feature level 10.
+    OldAggregate(Arguments),
     Info,
     /// Deletes the keys of an index that was dropped, and so comes with its definition. Used below feature level 10.
     DeleteDropped(Vec<Arguments>),
@@ -23,6 +24,8 @@ pub enum Command {
     Delete,
     /// A part of an aggregation. Requires feature level 10.
     AggregateBatch(Arguments, Batch),
+    /// Requires feature level 10.
+    Aggregate(Arguments),
 }
 
 /// A parsed [`Command`].
@@ -45,9 +48,10 @@ impl Command {
     /// Returns the size of the arguments of a search.
     pub fn bytes(&self) -> usize {
         match self {
-            Self::Search(arguments) | Self::Aggregate(arguments) | Self::AggregateBatch(arguments, _) => {
-                arguments.iter().map(|argument| 1 + argument.len()).sum()
-            }
+            Self::Search(arguments)
+            | Self::OldAggregate(arguments)
+            | Self::Aggregate(arguments)
+            | Self::AggregateBatch(arguments, _) => arguments.iter().map(|argument| 1 + argument.len()).sum(),
             Self::Info | Self::DeleteDropped(_) | Self::Delete => 0,
         }
     }
@@ -61,17 +65,20 @@ impl Query {
 
     pub fn parse(schema: &Arc<Schema>, command: &Arc<Command>, pace: &Pace<'_>) -> Result<Self, Failure> {
         pace.count_bytes(command.bytes() * PARSING_COST)?;
+        let aggregation =
+            |arguments, rules| Aggregation::parse(&schema.definition, &slices(arguments), rules);
         let plan = match &**command {
             Command::Search(arguments) => {
                 Plan::Search(Request::parse(&schema.definition, &slices(arguments))?)
             }
-            Command::Aggregate(arguments) => {
-                Plan::Aggregate(Aggregation::parse(&schema.definition, &slices(arguments))?)
+            Command::Aggregate(arguments) => Plan::Aggregate(aggregation(arguments, Rules::Current)?),
+            Command::OldAggregate(arguments) => {
+                Plan::Aggregate(aggregation(arguments, Rules::BeforeLevel10)?)
             }
             Command::Info => Plan::Info,
             Command::DeleteDropped(_) | Command::Delete => Plan::Delete,
             Command::AggregateBatch(arguments, batch) => {
-                Plan::Aggregate(Aggregation::parse(&schema.definition, &slices(arguments))?.within(batch))
+                Plan::Aggregate(aggregation(arguments, Rules::Current)?.within(batch))
             }
         };
         Ok(Self { schema: Arc::clone(schema), command: Arc::clone(command), plan })

@@ -137,7 +137,10 @@ impl Indexes {
             str::from_utf8(name).ok().and_then(|name| catalog.get(name).or_else(|| catalog.aliased(name)));
         row.cloned().ok_or_else(|| {
             let shown = String::from_utf8_lossy(&name[..name.len().min(NAME_BYTES_MAX)]);
-            Failure::Refused(format!("SEARCH_INDEX_NOT_FOUND Index not found: {shown} (no such index)"))
+            // Libraries look for the words of Redis 8, or for either of those in Redis 7.
+            Failure::Refused(format!(
+                "SEARCH_INDEX_NOT_FOUND Index not found: {shown} (no such index). Unknown index name"
+            ))
         })
     }
 

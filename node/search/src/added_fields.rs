@@ -2,7 +2,7 @@
 
 use crate::query::Filter;
 use crate::request::SortBy;
-use crate::{Definition, Request, Source};
+use crate::{Definition, Request};
 
 impl Request {
     /// Returns whether this search reads a field from position `first` on. A word without a field reads all TEXT fields.
@@ -25,9 +25,10 @@ impl Request {
         });
         let is_measured = self.query.vectors.iter().any(|vector| vector.field >= first);
         let is_sorted = matches!(self.order.by, SortBy::Number { field } | SortBy::StoredText { field } if field >= first);
-        let is_returned = self.columns.iter().any(|column| {
-            matches!(column.source, Source::Number { field } | Source::SortText { field } if field >= first)
-        });
+        let is_returned = self
+            .columns
+            .iter()
+            .any(|column| column.source.indexed_field().is_some_and(|field| field >= first));
         is_filtered || is_measured || is_sorted || is_returned
     }
 }

@@ -10,6 +10,11 @@ use crate::{limits, packed};
 use capstan_distance::Expected;
 use capstan_node_resp::numbers::text::parse_float;
 
+/// Up to this magnitude, an `f64` holds every integer.
+pub const EXACT_INTEGER_MAX: f64 = ((1u64 << f64::MANTISSA_DIGITS) - 1) as f64;
+/// Starts a stop word among the words of a text. Those are in lower case, so no other starts like this.
+pub(crate) const STOP_WORD_MARK: u8 = b'S';
+
 /// The indexed values of one key. Valid only for an index with the same definition, or with further fields.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Document {
@@ -21,9 +26,11 @@ pub struct Document {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct FieldValues {
     /// Packed numbers or points, prepared vectors, or packed strings for tags and words. An empty string
-    /// separates the words of two values.
+    /// separates the words of two values, and a stop word is [`STOP_WORD_MARK`] with its packed number.
     pub(crate) values: Vec<u8>,
-    /// The first value of a SORTABLE TAG or TEXT field, as a packed string. Empty if there is none.
+    /// The first value of a SORTABLE TAG or TEXT field, as a packed string. Empty if there is none. After a JSON
+    /// boolean, a second string has its value as one byte. A NUMERIC field has the digits of an integer that an `f64`
+    /// would round.
     pub(crate) sort_text: Vec<u8>,
     pub(crate) absence: Option<Absence>,
 }
@@ -130,7 +137,13 @@ impl FieldBuilder<'_> {
         match self.field.kind {
             FieldKind::Tag { .. } | FieldKind::Text { .. } => self.add_string(value),
             FieldKind::Numeric => {
-                self.add_number(parse_float(value).ok_or_else(|| self.expected("a number"))?)
+                let number = parse_float(value).ok_or_else(|| self.expected("a number"))?;
+                let is_integer = || value.iter().all(|byte| byte.is_ascii_digit() || *byte == b'-');
+                if number.abs() > EXACT_INTEGER_MAX && is_integer() {
+                    self.count_bytes(value.len())?;
+                    packed::push_string(&mut self.out.sort_text, value);
+                }
+                self.add_number(number)
             }
             FieldKind::Geo => self.add_point(value),
             FieldKind::Vector(options) => self.add_vector(options.space.prepare(value)),
@@ -143,7 +156,14 @@ impl FieldBuilder<'_> {
             (FieldKind::Tag { .. } | FieldKind::Text { .. }, JsonValue::String(text)) => {
                 self.add_string(text)
             }
-            (FieldKind::Tag { .. }, JsonValue::Bool(flag)) => self.add_string(flag.to_string().as_bytes()),
+            (FieldKind::Tag { .. }, JsonValue::Bool(flag)) => {
+                let is_first = self.out.sort_text.is_empty();
+                self.add_string(flag.to_string().as_bytes())?;
+                if is_first && !self.out.sort_text.is_empty() {
+                    packed::push_string(&mut self.out.sort_text, &[u8::from(*flag)]);
+                }
+                Ok(())
+            }
             (FieldKind::Numeric, JsonValue::Number(number)) => self.add_number(*number),
             (FieldKind::Geo, JsonValue::String(text)) => self.add_point(text),
             (FieldKind::Vector(options), JsonValue::Array(elements)) => {
@@ -205,9 +225,14 @@ impl FieldBuilder<'_> {
         if !values.is_empty() {
             packed::push_string(values, b"");
         }
-        for_each_word(text, |word| {
-            if !self.definition.stop_words.contains(word) {
-                packed::push_string(values, word);
+        for_each_word(text, |word| match self.definition.stop_words.number_of(word) {
+            None => packed::push_string(values, word),
+            Some(number) => {
+                // The length is below 128, and so takes one byte.
+                let start = values.len();
+                values.extend([0, STOP_WORD_MARK]);
+                packed::push_integer(values, number);
+                values[start] = (values.len() - start - 1) as u8;
             }
         });
         Ok(())

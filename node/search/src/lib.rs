@@ -34,10 +34,10 @@ mod tests;
 mod text;
 mod value;
 
-pub use aggregate::{Aggregation, Batch, Collector, CursorOptions, Reduced, Table};
+pub use aggregate::{Aggregation, Batch, Collector, CursorOptions, Reduced, Rules, Table};
 pub use deadline::{MayHold, ShouldStop};
 pub use definition::Definition;
-pub use document::{Document, JsonValue};
+pub use document::{Document, EXACT_INTEGER_MAX, JsonValue};
 pub use error::{Error, quoted};
 pub use hits::{Hit, Hits, Page};
 pub use index::{Index, Scope, View};

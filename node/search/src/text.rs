@@ -2,6 +2,7 @@
 
 use crate::Error;
 use crate::arguments::Arguments;
+use hashbrown::HashMap;
 use rust_stemmers::{Algorithm, Stemmer};
 
 /// Redis' default stop words.
@@ -9,6 +10,26 @@ pub(crate) const STOP_WORDS: &str = "a an and are as at be but by for if in into
                                      that the their then there these they this to was will with";
 /// A longer word is its own stem, which bounds the stemmer's time.
 const STEMMED_BYTES_MAX: usize = 128;
+
+/// The words that an index does not look up. Each has a number, by which a record keeps its place in a text.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct StopWords(HashMap<Vec<u8>, usize>);
+
+impl StopWords {
+    pub(crate) fn number_of(&self, word: &[u8]) -> Option<usize> {
+        self.0.get(word).copied()
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &[u8]> {
+        self.0.keys().map(Vec::as_slice)
+    }
+}
+
+impl FromIterator<Vec<u8>> for StopWords {
+    fn from_iter<I: IntoIterator<Item = Vec<u8>>>(words: I) -> Self {
+        Self(words.into_iter().zip(0..).collect())
+    }
+}
 
 /// The language whose stemmer is used.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -44,7 +65,9 @@ impl Language {
     pub(crate) fn stem(self, word: &[u8]) -> Vec<u8> {
         match str::from_utf8(word) {
             Ok(word) if word.len() <= STEMMED_BYTES_MAX => {
-                Stemmer::create(self.0).stem(word).into_owned().into()
+                // Russian is often written without the dots, and its stemmer expects that.
+                let undotted = (self.0 == Algorithm::Russian).then(|| word.replace('ё', "е"));
+                Stemmer::create(self.0).stem(undotted.as_deref().unwrap_or(word)).into_owned().into()
             }
             _ => word.to_vec(),
         }

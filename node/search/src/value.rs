@@ -1,5 +1,6 @@
 //! The values in a hit or a row, and where they come from.
 
+use capstan_node_resp::numbers::double;
 use capstan_node_resp::numbers::text::parse_float;
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
@@ -74,7 +75,15 @@ pub enum Source {
     Number {
         field: usize,
     },
+    /// Like `Number`, but an integer that an `f64` would round is its digits.
+    ExactNumber {
+        field: usize,
+    },
     SortText {
+        field: usize,
+    },
+    /// Like `SortText`, but a JSON boolean is 1 or 0, as it is for `Path`.
+    SortValue {
         field: usize,
     },
     /// Missing, unless a step of an aggregation sets it.
@@ -94,9 +103,32 @@ impl Source {
     pub const fn is_loaded(&self) -> bool {
         matches!(self, Self::Path(..) | Self::Everything(_))
     }
+
+    /// Returns the field whose copy in the index is the value.
+    pub(crate) const fn indexed_field(&self) -> Option<usize> {
+        match *self {
+            Self::Number { field }
+            | Self::ExactNumber { field }
+            | Self::SortText { field }
+            | Self::SortValue { field } => Some(field),
+            Self::Path(..)
+            | Self::Everything(_)
+            | Self::Key
+            | Self::Score
+            | Self::Distance { .. }
+            | Self::Computed => None,
+        }
+    }
 }
 
 impl Value {
+    /// Returns a value that a reply shows with all digits of `number`.
+    pub(crate) fn unrounded(number: f64) -> Self {
+        let is_kept = number.fract() == 0.0 && number.abs() < i64::MAX as f64
+            || rounded_text(number).parse() == Ok(number);
+        if is_kept { Self::Number(number) } else { Self::Text(double::text(number)) }
+    }
+
     pub(crate) const fn exists(&self) -> bool {
         !matches!(self, Self::Null | Self::Missing)
     }

@@ -1,14 +1,16 @@
 //! The cursors of FT.AGGREGATE. The node that ran the aggregation holds its remaining rows, so later reads involve
 //! no shard, and neither a failover nor a migration can make them skip or repeat a row. [`super::export`] refills the
-//! cursors that are too large for that.
+//! cursors that are too large for that, and [`super::forward`] brings the reads that clients send to other nodes.
 
 use super::Caller;
 use super::export::{BATCH_BYTES, Remainder};
+use super::forward::CursorAction;
 use super::scheduler::{Charge, Holder, Scheduler};
 use crate::engine::Engine;
 use crate::resp::Reply;
-use capstan_node_indexes::{Failure, Query, Schema};
+use capstan_node_indexes::{CursorCounts, Failure, Query, Schema};
 use capstan_proto::env::BootInstant;
+use capstan_proto::ids::NodeId;
 use capstan_search::{Batch, CursorOptions, Table};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -21,6 +23,8 @@ const IDLE_MAX: Duration = Duration::from_secs(300);
 const ROWS_PER_READ_DEFAULT: usize = 1000;
 /// Ids have at most this number of bits, so that Lua and JavaScript print them exactly.
 const ID_BITS: u32 = 46;
+/// The lower bits of an id are random, and the others are the first of its node's id.
+const RANDOM_ID_BITS: u32 = 32;
 
 pub(crate) struct Cursors {
     engine: Arc<Engine>,
@@ -129,15 +133,33 @@ impl Cursors {
         }
         let mut id = 0;
         while id == 0 || cursors.contains_key(&id) {
-            id = self.engine.env.random.u64() >> (u64::BITS - ID_BITS);
+            let random = self.engine.env.random.u64() >> (u64::BITS - RANDOM_ID_BITS);
+            id = self.engine.id().map_or(0, id_prefix) << RANDOM_ID_BITS | random;
         }
         cursors.insert(id, Arc::new(cursor));
         Ok(id)
     }
 
     fn get(&self, id: u64) -> Result<Arc<Cursor>, Failure> {
-        let error = "ERR Cursor not found: it has ended or expired, or another node has run the aggregation";
-        self.by_id.lock().get(&id).cloned().ok_or_else(|| Failure::Refused(error.into()))
+        self.by_id.lock().get(&id).cloned().ok_or_else(not_found)
+    }
+
+    pub(super) fn counts(&self, schema: &Schema) -> CursorCounts {
+        let cursors = self.by_id.lock();
+        let of_index = cursors.values().filter(|cursor| cursor.schema.name == schema.name).count();
+        CursorCounts { of_node: cursors.len(), of_index, capacity: CURSORS_OF_USER_MAX }
+    }
+
+    /// Writes the reply to FT.CURSOR, unless rows must be fetched first. Blocking.
+    pub(crate) fn run(&self, id: u64, action: CursorAction, out: &mut Reply) -> Result<Read, Failure> {
+        match action {
+            CursorAction::Read { count } => self.read(id, count, out),
+            CursorAction::Delete => {
+                self.delete(id);
+                out.ok();
+                Ok(Read::Done)
+            }
+        }
     }
 
     /// Returns the index from which the rows of cursor `id` came.
@@ -146,7 +168,7 @@ impl Cursors {
     }
 
     /// Writes the next rows, and the id or 0 after the last row. Blocking.
-    pub(crate) fn read(&self, id: u64, count: Option<usize>, out: &mut Reply) -> Result<Read, Failure> {
+    pub(super) fn read(&self, id: u64, count: Option<usize>, out: &mut Reply) -> Result<Read, Failure> {
         let cursor = self.get(id)?;
         self.set_idle_since(id, self.engine.now());
         let Rows { table, remainder, per_read } = &mut *cursor.rows.lock();
@@ -206,7 +228,7 @@ impl Cursors {
     }
 
     /// Frees a cursor. Blocking.
-    pub(crate) fn delete(&self, id: u64) {
+    fn delete(&self, id: u64) {
         let removed = self.by_id.lock().remove(&id);
         drop(removed);
     }
@@ -218,6 +240,19 @@ impl Cursors {
             tokio::task::spawn_blocking(move || drop(expired));
         }
     }
+}
+
+fn id_prefix(node: &NodeId) -> u64 {
+    u64::from(u16::from_be_bytes([node.0[0], node.0[1]])) >> (u16::BITS + RANDOM_ID_BITS - ID_BITS)
+}
+
+/// Returns whether `node` could have given a cursor this `id`.
+pub(super) fn may_hold(node: &NodeId, id: u64) -> bool {
+    id >> RANDOM_ID_BITS == id_prefix(node)
+}
+
+pub(crate) fn not_found() -> Failure {
+    Failure::Refused("ERR Cursor not found: it has ended or expired, or another node has run the aggregation and cannot be asked".into())
 }
 
 fn too_many(owner: &str, count: usize, bytes: usize) -> Failure {

@@ -55,8 +55,7 @@ impl Search {
         else {
             return None;
         };
-        let options =
-            aggregation.cursor.filter(|_| aggregation.is_divisible() && self.peers_know_all_commands())?;
+        let options = aggregation.cursor.filter(|_| aggregation.is_divisible())?;
         let remainder = Remainder {
             schema: Arc::clone(&query.schema),
             arguments: Arc::new(arguments.clone()),

@@ -1,9 +1,10 @@
 //! The connections on which nodes ask each other for their parts of a search.
 //!
 //! A connection carries one question at a time, and is kept for the next. Closing it cancels the question. A message
-//! is its length as a little-endian `u32`, a format byte, and the bincode of a [`Question`] or of its result.
+//! is its length as a little-endian `u32`, a format byte, and the bincode of a [`Question`], a [`CursorRequest`] or a result.
 
 use super::Search;
+use super::forward::CursorRequest;
 use super::scheduler::{Job, LONG_TURNS_MAX, Origin, WAITING_MAX};
 use crate::services::search_link::{self, Searcher};
 use bytes::BytesMut;
@@ -12,6 +13,7 @@ use capstan_proto::codec::{self, CodecError};
 use capstan_proto::env::{BootInstant, BoxFuture, Stream};
 use capstan_proto::ids::NodeId;
 use parking_lot::Mutex;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -24,6 +26,8 @@ use tokio::time::timeout;
 
 /// The format of the messages. Another one needs a feature level.
 const FORMAT: u8 = 1;
+/// Takes the place of [`FORMAT`] in a [`CursorRequest`].
+const CURSOR_FORMAT: u8 = 2;
 /// The maximum number of connections to one node. Further questions wait. The long ones that run or wait there leave
 /// some connections for short ones.
 const CONNECTIONS_MAX: usize = WAITING_MAX + 2 * LONG_TURNS_MAX;
@@ -111,7 +115,11 @@ impl Link {
 }
 
 fn encode(value: &impl Serialize) -> Result<Vec<u8>, Failure> {
-    let body = codec::encode(FORMAT, value).map_err(|error| malformed(&error))?;
+    encode_in(FORMAT, value)
+}
+
+fn encode_in(format: u8, value: &impl Serialize) -> Result<Vec<u8>, Failure> {
+    let body = codec::encode(format, value).map_err(|error| malformed(&error))?;
     Ok([&(body.len() as u32).to_le_bytes(), &body[..]].concat())
 }
 
@@ -130,14 +138,7 @@ impl Search {
     ) -> io::Result<Result<Answer, Failure>> {
         let (peer, deadline) = (self.links.peer(node), job.deadline);
         let _permit = peer.permits.acquire().await;
-        let idle = peer.idle.lock().pop();
-        let mut link = match idle {
-            Some((link, _)) => link,
-            None => Link {
-                stream: Box::pin(search_link::dial(&self.services, node)).await?,
-                received: BytesMut::new(),
-            },
-        };
+        let link = self.link_to(node, &peer).await?;
         let key_bytes =
             if let Role::Target { counted_keys } = &part.role { size_of_val(&counted_keys[..]) } else { 0 };
         let bytes = query.command.bytes() + key_bytes;
@@ -152,10 +153,50 @@ impl Search {
             Ok(message) => message,
             Err(failure) => return Ok(Err(failure)),
         };
+        self.exchange(&peer, link, &message, deadline, &|bytes| job.reserve(bytes)).await
+    }
+
+    /// Sends `request` to `node`. The result is `None` if that has no such cursor. The caller limits the wait.
+    pub(super) async fn ask_cursor_holder(
+        &self,
+        node: NodeId,
+        request: &CursorRequest,
+        deadline: BootInstant,
+    ) -> io::Result<Result<Option<Vec<u8>>, Failure>> {
+        let peer = self.links.peer(node);
+        let _permit = peer.permits.acquire().await;
+        let link = self.link_to(node, &peer).await?;
+        match encode_in(CURSOR_FORMAT, request) {
+            // The rows have left the cursor, so the reply must be taken even beyond the budget.
+            Ok(message) => self.exchange(&peer, link, &message, deadline, &|_| true).await,
+            Err(failure) => Ok(Err(failure)),
+        }
+    }
+
+    async fn link_to(&self, node: NodeId, peer: &Peer) -> io::Result<Link> {
+        let idle = peer.idle.lock().pop();
+        Ok(match idle {
+            Some((link, _)) => link,
+            None => Link {
+                stream: Box::pin(search_link::dial(&self.services, node)).await?,
+                received: BytesMut::new(),
+            },
+        })
+    }
+
+    /// Sends `message`, and returns the result in the response if `reserve` grants its memory.
+    async fn exchange<T: DeserializeOwned + Send + 'static>(
+        &self,
+        peer: &Peer,
+        mut link: Link,
+        message: &[u8],
+        deadline: BootInstant,
+        reserve: &(dyn Fn(usize) -> bool + Sync),
+    ) -> io::Result<Result<T, Failure>> {
         let exchanged = async {
-            link.send(&message).await?;
+            link.send(message).await?;
             let len = link.next_len().await?;
-            if job.reserve(len * DECODED_SIZE_FACTOR) { link.receive().await.map(Some) } else { Ok(None) }
+            if reserve(len * DECODED_SIZE_FACTOR) { link.receive().await.map(Some) } else { Ok(None) }
         }
         .await;
         // If the node has restarted, its other connections are broken too.
@@ -185,6 +226,15 @@ impl Search {
 
     async fn respond(self: &Arc<Self>, message: BytesMut) -> Result<Vec<u8>, Failure> {
         let began = self.engine.now();
+        if message.first() == Some(&CURSOR_FORMAT) {
+            let request = codec::decode(CURSOR_FORMAT, &message).map_err(|error| malformed(&error))?;
+            let reply = Box::pin(self.run_forwarded(request)).await?;
+            let bytes = reply.as_ref().map_or(0, Vec::len);
+            let encode = move |pace: &Pace<'_>| {
+                pace.count_bytes(bytes).and_then(|()| encode(&Ok::<_, Failure>(&reply)))
+            };
+            return self.work(self.engine.now().after(SILENCE_MAX), Box::new(encode)).await;
+        }
         let decode = move |pace: &Pace<'_>| {
             pace.count_bytes(message.len())?;
             codec::decode(FORMAT, &message).map_err(|error| malformed(&error))
@@ -196,6 +246,7 @@ impl Search {
             Command::DeleteDropped(parts) => Some(Schema::parse(&index, parts)?),
             Command::Search(_)
             | Command::Aggregate(_)
+            | Command::OldAggregate(_)
             | Command::AggregateBatch(..)
             | Command::Info
             | Command::Delete => self.engine.indexes.schema(index.as_bytes()).ok(),

@@ -8,6 +8,7 @@
 pub(crate) mod cursors;
 mod delete;
 mod export;
+pub(crate) mod forward;
 mod gather;
 mod link;
 pub(crate) mod scheduler;
@@ -86,7 +87,7 @@ impl Search {
         self.cursors.sweep(now);
     }
 
-    /// Returns whether all nodes know [`Command::Delete`] and [`Command::AggregateBatch`].
+    /// Returns whether all nodes know the commands that require feature level 10.
     pub(crate) fn peers_know_all_commands(&self) -> bool {
         self.engine.lanes.open_batch().level() >= Level::TENTH
     }
@@ -109,7 +110,7 @@ impl Search {
     ) -> Result<Vec<u8>, Failure> {
         let timed = match command {
             Command::Search(_) => Some(0),
-            Command::Aggregate(_) => Some(1),
+            Command::Aggregate(_) | Command::OldAggregate(_) => Some(1),
             Command::Info | Command::Delete | Command::DeleteDropped(_) | Command::AggregateBatch(..) => None,
         };
         let (mut schema, command) = (schema, Arc::new(command));
@@ -208,7 +209,7 @@ impl Search {
                     None => table.write(usize::MAX, &mut out),
                 }
             }
-            Plan::Info => info.write(&query.schema, &mut out),
+            Plan::Info => info.write(&query.schema, self.cursors.counts(&query.schema), &mut out),
             Plan::Delete => out.ok(),
         }
         Ok(out.into_bytes())

@@ -2,6 +2,7 @@
 //! AUTH, limits, start and stop.
 
 mod abandoned;
+mod aggregations;
 mod blocking;
 mod cluster_of_one;
 mod disk;

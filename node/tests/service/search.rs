@@ -184,6 +184,42 @@ fn user_needs_every_key_of_the_index_and_dd_deletes_only_indexed_keys() {
 }
 
 #[test]
+fn info_and_errors_have_what_libraries_look_for() {
+    let (_node, mut client) = start(&[]);
+    let info = run(
+        &mut client,
+        &format!(
+            "{CREATE}; HSET doc:1 size 1; HSET doc:2 size 2; FT.AGGREGATE index * WITHCURSOR COUNT 1; FT.INFO index"
+        ),
+    );
+    let names = [6, 8, 42, 46, 48, 54, 56].map(|position| info.list()[position].string());
+    assert_eq!(
+        names,
+        [
+            "attributes",
+            "num_docs",
+            "offsets_per_term_avg",
+            "hash_indexing_failures",
+            "total_indexing_time",
+            "number_of_uses",
+            "cleaning"
+        ]
+    );
+    assert_eq!(
+        [info.get("num_docs"), info.get("cursor_stats").get("index_total")],
+        [2, 1].map(Value::Integer)
+    );
+    assert_eq!(client.error("FT.DROPINDEX absent"), "Unknown Index name");
+    client.ok("CONFIG SET announced-redis-version 8.0.0");
+    for command in ["FT.DROPINDEX absent", "FT.INFO absent", "FT.SEARCH absent *"] {
+        let error = client.error(command);
+        let wanted =
+            ["SEARCH_INDEX_NOT_FOUND Index not found: absent", "no such index", "Unknown index name"];
+        assert!(wanted.iter().all(|words| error.contains(words)), "{error}");
+    }
+}
+
+#[test]
 fn commands_that_block_while_they_hold_the_lanes_send_their_replies() {
     let (_node, mut client) = start(&[]);
     for _ in 0..30 {

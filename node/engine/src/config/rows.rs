@@ -231,7 +231,7 @@ rows! {
         TlsSessionCacheSize "tls-session-cache-size": Kind::Int { min: 0, max: INT_MAX }, "20480", Node, Running, "Number of cached TLS sessions, 262144 at most; 0 means that maximum";
         TlsSessionCacheTimeout "tls-session-cache-timeout": SECONDS, "300" in "s", Node, Running, "How long a TLS session can be resumed";
         Daemonize "daemonize": Kind::Fixed("the process stays in the foreground"), "no", Node, Start, "The process stays in the foreground";
-        AnnouncedRedisVersion "announced-redis-version": Kind::Checked(version), "7.2.4", Node, Running, "Redis version that HELLO and INFO report, as X.Y.Z; it changes no command. Client-side caching in redis-py needs 7.4.0";
+        AnnouncedRedisVersion "announced-redis-version": Kind::Checked(version), "7.2.4", Node, Running, "Redis version that HELLO and INFO report, as X.Y.Z; it changes only the error of FT.DROPINDEX for a missing index. Client-side caching in redis-py needs 7.4.0";
         FollowerModules "follower-modules": Kind::YesNo, "no", Node, Running, "Whether the Redis or Valkey servers that follow this shard by PSYNC have the modules for JSON, vector sets and the probabilistic types";
         EnableDebugCommand "enable-debug-command": DEBUG, "no", Node, Start, "Which clients may run DEBUG: none, local ones, or all";
         BusyReplyThreshold "busy-reply-threshold" | "lua-time-limit": SIZE, "5000" in "ms", Node, Running, "Run time of a script after which commands that wait for it get the error BUSY; 0 lets them wait";

@@ -1,7 +1,7 @@
 //! Runs the stages of an aggregation, and merges the results that the shards have for the first stage.
 
 use super::reducer::{Reducer, State};
-use super::{Aggregation, Row, Sort, Stage, StageEnd, Step, TIE_CELL, Table};
+use super::{Aggregation, Origin, Row, Sort, Stage, StageEnd, Step, TIE_CELL, Table};
 use crate::deadline::{Deadline, MayHold, ShouldStop, check_size};
 use crate::{Error, Page, Value, limits};
 use foldhash::fast::RandomState;
@@ -148,10 +148,17 @@ impl<'a> Collector<'a> {
                 total += beyond_page;
             }
         }
-        let (names, cells): (Vec<_>, Vec<_>) = self.aggregation.output.iter().cloned().unzip();
+        let output = &self.aggregation.output;
+        let names = Vec::from_iter(output.iter().map(|named| named.name.clone()));
         // The reply repeats the names in each row.
         limits::RESULT_BYTES.check(rows.len() * names.iter().map(Vec::len).sum::<usize>())?;
-        let shown = |mut row: Row| cells.iter().map(|cell| std::mem::take(&mut row[*cell])).collect();
+        let shown = |mut row: Row| {
+            let values = output.iter().map(|named| match std::mem::take(&mut row[named.cell]) {
+                Value::Number(number) if named.origin != Origin::Computed => Value::unrounded(number),
+                value => value,
+            });
+            values.collect()
+        };
         Ok(Table { names, rows: rows.into_iter().map(shown).collect(), total })
     }
 
@@ -190,7 +197,7 @@ impl<'a> Collector<'a> {
         self.deadline.count_steps(STEPS_PER_STORED_ROW)?;
         self.count_bytes(size_of::<Row>() + Value::bytes_of(&row))?;
         self.reduced.rows.push(row);
-        if sort.page.as_ref().is_some_and(|page| self.reduced.rows.len() > 2 * page.end + 16) {
+        if sort.page.as_ref().is_some_and(|page| self.reduced.rows.len().saturating_sub(16) / 2 > page.end) {
             self.sort(sort);
         }
         Ok(())

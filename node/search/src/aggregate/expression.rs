@@ -34,18 +34,20 @@ pub(super) enum Operator {
 }
 
 const SUBTRACT: Operator = Operator::Arithmetic(|left, right| left - right);
+/// The precedence of comparisons. As in Redis, `!` applies to a whole comparison.
+const COMPARISON: u8 = 3;
 /// The precedence of `^`, which binds most tightly, and to the right.
 const POWER: u8 = 6;
 /// Each symbol with its precedence. A symbol comes before its prefixes.
 const OPERATORS: &[(&str, u8, Operator)] = &[
     ("||", 1, Operator::Or),
     ("&&", 2, Operator::And),
-    ("==", 3, Operator::Compare(|order| order.is_some_and(Ordering::is_eq))),
-    ("!=", 3, Operator::Compare(|order| order.is_none_or(Ordering::is_ne))),
-    ("<=", 3, Operator::Compare(|order| order.is_some_and(Ordering::is_le))),
-    (">=", 3, Operator::Compare(|order| order.is_some_and(Ordering::is_ge))),
-    ("<", 3, Operator::Compare(|order| order.is_some_and(Ordering::is_lt))),
-    (">", 3, Operator::Compare(|order| order.is_some_and(Ordering::is_gt))),
+    ("==", COMPARISON, Operator::Compare(|order| order.is_some_and(Ordering::is_eq))),
+    ("!=", COMPARISON, Operator::Compare(|order| order.is_none_or(Ordering::is_ne))),
+    ("<=", COMPARISON, Operator::Compare(|order| order.is_some_and(Ordering::is_le))),
+    (">=", COMPARISON, Operator::Compare(|order| order.is_some_and(Ordering::is_ge))),
+    ("<", COMPARISON, Operator::Compare(|order| order.is_some_and(Ordering::is_lt))),
+    (">", COMPARISON, Operator::Compare(|order| order.is_some_and(Ordering::is_gt))),
     ("+", 4, Operator::Arithmetic(|left, right| left + right)),
     ("-", 4, SUBTRACT),
     ("*", 5, Operator::Arithmetic(|left, right| left * right)),
@@ -144,7 +146,7 @@ impl<'t> Parser<'t, '_> {
                 let inner = self.expression(0)?;
                 if self.accept(")") { Ok(inner) } else { Err(self.expected(")")) }
             }
-            _ if self.accept("!") => Ok(Expression::Not(self.operand()?.into())),
+            _ if self.accept("!") => Ok(Expression::Not(self.expression(COMPARISON)?.into())),
             _ if self.accept("+") => self.operand(),
             _ if self.accept("-") => Ok(Expression::Binary(
                 SUBTRACT,

@@ -7,6 +7,7 @@
 //! That cell breaks ties, so the result does not depend on how the keys are spread.
 
 mod batch;
+mod builder;
 mod collector;
 mod expression;
 mod functions;
@@ -38,7 +39,32 @@ pub struct Aggregation {
     /// At least one.
     stages: Vec<Stage>,
     /// The names in the reply, with their cells in the last stage.
-    output: Vec<(Vec<u8>, usize)>,
+    output: Vec<Named>,
+}
+
+/// How the clauses of a command become stages and cells. All nodes that work on an aggregation must agree on that.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Rules {
+    Current,
+    /// For a cluster below feature level 10. All SORTBY and LIMIT clauses between two GROUPBY clauses are one step, and
+    /// LOAD keeps the index's copy of a value.
+    BeforeLevel10,
+}
+
+/// A cell that steps and the reply refer to by name.
+#[derive(Debug, Clone)]
+struct Named {
+    name: Vec<u8>,
+    cell: usize,
+    origin: Origin,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Origin {
+    Loaded,
+    /// A step has used the field without LOAD. The value may be the index's copy, which is in lower case.
+    Implied,
+    Computed,
 }
 
 #[derive(Debug, Clone, Copy, Default)]

@@ -28,9 +28,20 @@ impl Definition {
         self.fields.iter().for_each(|field| field.describe(out));
     }
 
+    /// Writes the value of `field statistics`. Failures are counted only for the whole index.
+    pub fn name_fields(&self, out: &mut Reply) {
+        out.array(self.fields.len());
+        for field in &self.fields {
+            out.map(2);
+            [b"identifier", &field.path[..], b"attribute", &field.name]
+                .into_iter()
+                .for_each(|item| out.bulk(item));
+        }
+    }
+
     /// Returns the stop words in order, unless they are the default ones.
     pub fn custom_stop_words(&self) -> Option<Vec<&[u8]>> {
-        let mut words = Vec::from_iter(self.stop_words.iter().map(Vec::as_slice));
+        let mut words = Vec::from_iter(self.stop_words.iter());
         words.sort_unstable();
         (words.join(&b' ') != STOP_WORDS.as_bytes()).then_some(words)
     }

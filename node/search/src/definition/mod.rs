@@ -3,11 +3,10 @@
 mod describe;
 mod parse;
 
-use crate::text::Language;
+use crate::text::{Language, StopWords};
 use capstan_base::slot::Slot;
 use capstan_base::slot_set::SlotSet;
 use capstan_distance::{ElementType, Metric, Space};
-use hashbrown::HashSet;
 
 #[derive(Debug, Clone, PartialEq)]
 pub struct Definition {
@@ -16,7 +15,7 @@ pub struct Definition {
     pub prefixes: Vec<Vec<u8>>,
     pub default_score: f64,
     /// The words that are not indexed, in lower case.
-    pub(crate) stop_words: HashSet<Vec<u8>>,
+    pub(crate) stop_words: StopWords,
     pub(crate) language: Language,
     pub(crate) fields: Vec<Field>,
 }

@@ -6,7 +6,7 @@
 use super::id_set::{IdSet, Union};
 use super::record::Record;
 use super::table::Named;
-use super::terms::PhraseFinder;
+use super::words::{PhraseFinder, Word};
 use super::{FieldIndex, Search};
 use crate::geo::Point;
 use crate::query::{Filter, NumberRange, Pattern};
@@ -156,17 +156,22 @@ impl<'a> Search<'a> {
     fn phrase(&mut self, field: usize, words: &[Vec<u8>], candidates: &RoaringBitmap) -> Matches {
         self.deadline.count_steps(words.len())?;
         let Some(index) = self.index.fields[field].terms() else { return Ok(RoaringBitmap::new()) };
-        let Some(mut terms) = words.iter().map(|word| index.find(word)).collect::<Option<Vec<_>>>() else {
+        let stop_words = &self.index.definition.stop_words;
+        let look_up = |word: &Vec<u8>| {
+            stop_words.number_of(word).map(Word::Stop).or_else(|| index.find(word).map(Word::Term))
+        };
+        let Some(phrase) = words.iter().map(look_up).collect::<Option<Vec<_>>>() else {
             return Ok(RoaringBitmap::new());
         };
-        let finder = PhraseFinder::new(&terms);
+        let (finder, mut terms) =
+            (PhraseFinder::new(&phrase), Vec::from_iter(phrase.iter().filter_map(|word| word.term())));
         terms.sort_by_key(|term| index.records_of(*term).len());
         let mut remaining = None;
         for term in terms {
             remaining =
                 Some(self.union_of(&mut [index.records_of(term)], remaining.as_ref().unwrap_or(candidates))?);
         }
-        self.scan(&remaining.unwrap_or_default(), |record| finder.is_in(record.values(field)))
+        self.scan(remaining.as_ref().unwrap_or(candidates), |record| finder.is_in(record.values(field)))
     }
 
     /// For a GEO field, returns at least the candidates with a latitude in `range`.

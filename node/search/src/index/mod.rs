@@ -19,6 +19,7 @@ mod table;
 mod terms;
 mod vectors;
 mod view;
+mod words;
 
 pub use view::{Scope, View};
 
@@ -111,9 +112,9 @@ impl Index {
         let known = self.fields.len();
         let fields = definition.fields.iter().skip(known).map(|field| match field.kind {
             _ if !field.is_searchable => FieldIndex::None,
-            FieldKind::Tag { .. } => FieldIndex::Terms(TermIndex::new(None).into()),
+            FieldKind::Tag { .. } => FieldIndex::Terms(TermIndex::of_tags().into()),
             FieldKind::Text { is_stemmed, .. } => {
-                FieldIndex::Terms(TermIndex::new(is_stemmed.then_some(definition.language)).into())
+                FieldIndex::Terms(TermIndex::of_text(is_stemmed.then_some(definition.language)).into())
             }
             FieldKind::Numeric => FieldIndex::Numbers(NumberIndex::default()),
             FieldKind::Geo => FieldIndex::Latitudes(NumberIndex::default()),
@@ -190,7 +191,7 @@ impl Index {
         let has_values =
             self.fields.iter().zip(&document.fields).enumerate().all(|(position, (index, field))| {
                 let stored = record.values(position);
-                record.sort_text(position) == packed::strings(&field.sort_text).next()
+                record.packed_sort_text(position) == field.sort_text
                     && match index {
                         FieldIndex::Terms(terms) => terms.stands_for(stored, &field.values),
                         FieldIndex::Vectors(vectors) => vectors.stands_for(stored, &field.values),
@@ -238,7 +239,7 @@ impl Index {
                 (None, FieldIndex::Numbers(_) | FieldIndex::Latitudes(_) | FieldIndex::None) => &read.values,
             };
             if is_weighted_text {
-                let words = terms::sorted_terms(values);
+                let words = words::sorted_terms(values);
                 let repeats = words.chunk_by(Id::eq).map(<[Id]>::len).max().unwrap_or(0);
                 words
                     .windows(2)

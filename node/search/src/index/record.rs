@@ -130,6 +130,11 @@ impl Record {
         packed::strings(self.packed_sort_text(field)).next()
     }
 
+    /// Returns the JSON boolean for which the sort text stands, if any.
+    pub(super) fn sort_boolean(&self, field: usize) -> Option<bool> {
+        packed::strings(self.packed_sort_text(field)).nth(1).map(|flag| flag == [1])
+    }
+
     #[inline]
     pub(super) fn packed_sort_text(&self, field: usize) -> &[u8] {
         self.string(2 + 2 * field)

@@ -7,7 +7,8 @@
 use super::id_set::to_vec;
 use super::key_code::KeyCode;
 use super::record::{PREFETCHED_RECORDS, Record, prefetch, word_bit};
-use super::terms::{TermIndex, count_occurrences};
+use super::terms::TermIndex;
+use super::words::count_occurrences;
 use super::{Id, Search};
 use crate::Error;
 use crate::deadline::Deadline;
@@ -270,7 +271,8 @@ impl Search<'_> {
                 }
             }
         } else if let Filter::Phrase { fields, words } = filter {
-            for word in words {
+            let stop_words = &self.index.definition.stop_words;
+            for word in words.iter().filter(|word| stop_words.number_of(word).is_none()) {
                 terms.push(self.find_term(*fields, &|index, _| Ok(Vec::from_iter(index.find(word))))?);
             }
         }

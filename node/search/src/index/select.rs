@@ -173,6 +173,14 @@ impl<'a> Search<'a> {
                 Source::Distance { vector } => self.sort_value(record, SortBy::Distance { vector })?,
                 Source::Number { field } => self.sort_value(record, SortBy::Number { field })?,
                 Source::SortText { field } => self.sort_value(record, SortBy::StoredText { field })?,
+                Source::ExactNumber { field } => match record.sort_text(field) {
+                    Some(digits) => Some(SortValue::Text(digits)),
+                    None => self.sort_value(record, SortBy::Number { field })?,
+                },
+                Source::SortValue { field } => match record.sort_boolean(field) {
+                    Some(flag) => Some(SortValue::Number(flag.into())),
+                    None => self.sort_value(record, SortBy::StoredText { field })?,
+                },
                 Source::Path(..) | Source::Everything(_) | Source::Computed => None,
             };
             if let Some(SortValue::Text(text)) = stored {

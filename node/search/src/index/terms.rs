@@ -7,7 +7,9 @@ use super::Id;
 use super::dictionary::Dictionary;
 use super::id_set::IdSet;
 use super::sorted::SortedList;
+use super::words::{Word, distinct_terms, words_in};
 use crate::deadline::Deadline;
+use crate::document::STOP_WORD_MARK;
 use crate::query::{Pattern, TermPart};
 use crate::text::Language;
 use crate::{Error, limits, packed};
@@ -17,8 +19,6 @@ use memchr::memmem::Finder;
 const PARTIAL_BYTES_MIN: usize = 2;
 /// As in Redis, a shorter word of a document is not stemmed.
 const STEMMED_BYTES_MIN: usize = 4;
-/// Separates two values in a record, where a term is written as its id plus one.
-const SEPARATOR: usize = 0;
 
 #[derive(Debug)]
 pub(super) struct TermIndex {
@@ -29,15 +29,22 @@ pub(super) struct TermIndex {
     terms_by_stem: Dictionary,
     /// `None` if the field is not stemmed.
     language: Option<Language>,
+    /// Whether the field is a text. A tag may start with [`STOP_WORD_MARK`].
+    has_stop_words: bool,
 }
 
 impl TermIndex {
-    pub(super) fn new(language: Option<Language>) -> Self {
+    pub(super) fn of_tags() -> Self {
+        Self { has_stop_words: false, ..Self::of_text(None) }
+    }
+
+    pub(super) fn of_text(language: Option<Language>) -> Self {
         Self {
             records_by_term: Dictionary::default(),
             sorted_terms: SortedList::default(),
             terms_by_stem: Dictionary::default(),
             language,
+            has_stop_words: true,
         }
     }
 
@@ -55,18 +62,25 @@ impl TermIndex {
     pub(super) fn assign_ids(&mut self, texts: &[u8], out: &mut Vec<u8>) {
         out.clear();
         for text in packed::strings(texts) {
-            let term = (!text.is_empty())
-                .then(|| self.records_by_term.terms().find(text).unwrap_or_else(|| self.add_term(text)));
-            packed::push_integer(out, term.map_or(SEPARATOR, |term| term as usize + 1));
+            self.word_of(text).unwrap_or_else(|| Word::Term(self.add_term(text))).push_to(out);
+        }
+    }
+
+    /// Looks up one of a document's texts. Returns `None` for a term that is not in the dictionary.
+    #[inline]
+    fn word_of(&self, text: &[u8]) -> Option<Word> {
+        match text {
+            [] => Some(Word::Separator),
+            [STOP_WORD_MARK, number @ ..] if self.has_stop_words => {
+                packed::take_integer(&mut &*number).map(Word::Stop)
+            }
+            _ => self.find(text).map(Word::Term),
         }
     }
 
     /// Returns whether a record's `values` are the ids of the packed `texts`.
     pub(super) fn stands_for(&self, values: &[u8], texts: &[u8]) -> bool {
-        let terms = self.records_by_term.terms();
-        terms_in(values)
-            .map(|term| term.map_or(&[][..], |term| &terms[term].text[..]))
-            .eq(packed::strings(texts))
+        words_in(values).map(Some).eq(packed::strings(texts).map(|text| self.word_of(text)))
     }
 
     /// Moves `record` from the terms in `old` to those in `new`, and drops the terms that no record has left.
@@ -161,65 +175,5 @@ impl TermIndex {
             }
         }
         Ok(found)
-    }
-}
-
-/// Returns the terms in a record's `values`, with `None` for each separator.
-fn terms_in(mut values: &[u8]) -> impl Iterator<Item = Option<Id>> {
-    let integers = std::iter::from_fn(move || packed::take_integer(&mut values));
-    integers.map(|integer| (integer != SEPARATOR).then(|| (integer - 1) as Id))
-}
-
-/// Returns the terms in a record's `values`, in ascending order.
-pub(super) fn sorted_terms(values: &[u8]) -> Vec<Id> {
-    let mut terms = Vec::with_capacity(values.len());
-    terms.extend(terms_in(values).flatten());
-    terms.sort_unstable();
-    terms
-}
-
-fn distinct_terms(values: &[u8]) -> Vec<Id> {
-    let mut terms = sorted_terms(values);
-    terms.dedup();
-    terms
-}
-
-/// Counts the terms in a record's `values` that are among the ascending `wanted`.
-pub(super) fn count_occurrences(values: &[u8], wanted: &[Id]) -> usize {
-    terms_in(values).flatten().filter(|term| wanted.binary_search(term).is_ok()).count()
-}
-
-/// Finds consecutive terms in a record's values in linear time, by the method of Knuth, Morris and Pratt.
-pub(super) struct PhraseFinder {
-    phrase: Vec<Id>,
-    /// For each n, the length of the longest proper prefix of `phrase[..=n]` that is also its suffix.
-    overlaps: Vec<usize>,
-}
-
-impl PhraseFinder {
-    /// `phrase` must not be empty.
-    pub(super) fn new(phrase: &[Id]) -> Self {
-        let (mut finder, mut matched) = (Self { phrase: phrase.to_vec(), overlaps: vec![0] }, 0);
-        for term in phrase.iter().skip(1) {
-            matched = finder.advance(matched, *term);
-            finder.overlaps.push(matched);
-        }
-        finder
-    }
-
-    pub(super) fn is_in(&self, values: &[u8]) -> bool {
-        let mut matched = 0;
-        terms_in(values).any(|term| {
-            matched = term.map_or(0, |term| self.advance(matched, term));
-            matched == self.phrase.len()
-        })
-    }
-
-    /// Returns how many terms of the phrase are matched if `term` follows a match of the first `matched`.
-    fn advance(&self, mut matched: usize, term: Id) -> usize {
-        while matched > 0 && self.phrase[matched] != term {
-            matched = self.overlaps[matched - 1];
-        }
-        matched + usize::from(self.phrase[matched] == term)
     }
 }

@@ -58,6 +58,7 @@ pub(crate) enum Filter {
         pattern: Pattern,
         stem: Option<Vec<u8>>,
     },
+    /// Consecutive words, which may be stop words.
     Phrase {
         fields: TextFields,
         words: Vec<Vec<u8>>,
@@ -117,6 +118,7 @@ impl Query {
         }
         let path = match definition.position(name) {
             Some(field) => &definition.fields[field].path,
+            None if name == b"__key" => return Source::Key,
             None if definition.key_type == KeyType::Json && !name.starts_with(b"$") => {
                 return Source::Computed;
             }

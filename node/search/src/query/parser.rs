@@ -25,6 +25,8 @@ pub(super) struct Parser<'a> {
     /// The fields in which a word at the current position is searched.
     pub(super) text_fields: TextFields,
     stems_words: bool,
+    /// Whether a stop word at the current position is searched for, instead of being left out.
+    pub(super) keeps_stop_words: bool,
     depth: usize,
     /// The size of the query and of the parameters that it has used so far.
     query_bytes: usize,
@@ -44,6 +46,7 @@ pub(crate) fn parse(
         vectors: Vec::new(),
         text_fields,
         stems_words: !options.is_verbatim,
+        keeps_stop_words: options.keeps_stop_words,
         depth: 0,
         query_bytes,
     };
@@ -140,14 +143,16 @@ impl<'a> Parser<'a> {
     }
 
     fn word(&mut self) -> Parsed {
+        let is_parameter = matches!(self.tokens.current, Token::Parameter(..));
         let mut pattern = self.pattern("a word, a phrase, @field or (")?;
         make_lower_case(&mut pattern.text);
         let is_whole = pattern.part == TermPart::Whole;
         if is_whole && pattern.text.is_empty() {
             return self.empty_in(&Vec::from_iter(self.text_fields.positions(self.definition))).map(Some);
         }
-        if is_whole && self.is_stop_word(&pattern.text) {
-            return Ok(None);
+        if is_whole && self.definition.stop_words.number_of(&pattern.text).is_some() {
+            let phrase = Filter::Phrase { fields: self.text_fields, words: vec![pattern.text] };
+            return Ok((self.keeps_stop_words || is_parameter).then_some(phrase));
         }
         let stem = (is_whole && self.stems_words).then(|| self.options.language.stem(&pattern.text));
         Ok(Some(Filter::Word { fields: self.text_fields, pattern, stem }))
@@ -156,16 +161,12 @@ impl<'a> Parser<'a> {
     fn phrase(&mut self, text: &[u8]) -> Option<Filter> {
         self.tokens.advance();
         let mut words = Vec::new();
-        for_each_word(text, |word| words.extend((!self.is_stop_word(word)).then(|| word.to_vec())));
+        for_each_word(text, |word| words.push(word.to_vec()));
         Some(if words.is_empty() {
             Filter::NOTHING
         } else {
             Filter::Phrase { fields: self.text_fields, words }
         })
-    }
-
-    fn is_stop_word(&self, word: &[u8]) -> bool {
-        !self.options.keeps_stop_words && self.definition.stop_words.contains(word)
     }
 
     /// Reads a word, a quoted text or a parameter. In a parameter's value, only backslashes have a meaning.

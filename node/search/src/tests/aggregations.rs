@@ -1,13 +1,14 @@
 //! The steps, reducers and expressions of FT.AGGREGATE, on [`Fixture::shop`].
 
 use super::{Fixture, unrestricted, words};
-use crate::{Aggregation, Collector, Error, Hits, Statistics, limits};
+use crate::{Aggregation, Collector, Error, Hits, Rules, Statistics, limits};
 use capstan_node_resp::{Reply, Resp};
 
 /// Runs an aggregation as a cluster of `shards` does. Returns the total, and the names and values of the rows.
 pub(super) fn run(shards: &[Fixture], query: &str, pipeline: &str) -> Result<String, Error> {
     let start = vec![query.as_bytes(), b"DIALECT", b"2", b"PARAMS", b"2", b"origin", &[0; 8]];
-    let aggregation = Aggregation::parse(&shards[0].definition, &[start, words(pipeline)].concat())?;
+    let aggregation =
+        Aggregation::parse(&shards[0].definition, &[start, words(pipeline)].concat(), Rules::Current)?;
     let views = Vec::from_iter(shards.iter().map(|shard| shard.index.view(unrestricted()).unwrap()));
     let (request, mut statistics, mut hits) = (&aggregation.request, Statistics::default(), Hits::default());
     views.iter().for_each(|view| statistics.merge(&view.statistics(request).unwrap()));
@@ -46,10 +47,29 @@ fn steps_run_in_order() {
         ),
         ("*", "GROUPBY 1 @price GROUPBY 0 REDUCE COUNT 0", ":1 __generated_aliascount 5"),
         ("*=>[KNN 2 @place $origin AS far]", "LOAD 1 __key", ":2 far 0 __key 4 far 1 __key 1"),
+        ("*", "SORTBY 2 @price DESC LIMIT 1 2 SORTBY 2 @price ASC", ":5 price 10 price 20.5"),
+        ("*", "LIMIT 2 1 SORTBY 2 @price ASC MAX 1", ":5 price 20.5"),
+        ("*", "SORTBY 1 @price MAX 2 FILTER @price>0 LIMIT 0 5", ":1 price 10"),
+        ("*", "SORTBY 1 @price MAX 1 LIMIT 0 2", ":5 price -3 price 10"),
+        ("red", "FILTER !@price==10 LIMIT 0 9223372036854775807", ":2 price 20.5 price -3"),
         ("nothing", "GROUPBY 0 REDUCE COUNT 0", ":0"),
         ("*", "GROUPBY 0 SORTBY 1 @price", "Property `price` not loaded nor in pipeline"),
     ] {
         assert_eq!(in_shop(query, pipeline), expected, "{pipeline}");
+    }
+}
+
+#[test]
+fn cluster_below_level_10_has_the_stages_and_cells_of_the_earlier_release() {
+    let definition = Fixture::shop().definition;
+    for (pipeline, cells) in
+        [("SORTBY 1 @title LOAD 2 @title @price", [3, 5]), ("LOAD * FILTER @price>0", [3, 4])]
+    {
+        let parse = |rules| Aggregation::parse(&definition, &words(&format!("* {pipeline}")), rules).unwrap();
+        assert_eq!(
+            [Rules::BeforeLevel10, Rules::Current].map(|rules| parse(rules).request.columns.len()),
+            cells
+        );
     }
 }
 

@@ -1,7 +1,7 @@
 //! An index that gets new fields, is searched in some of its slots, or is read in batches.
 
 use super::{Fixture, SCHEMA, keys_of, unrestricted, vector, words};
-use crate::{Aggregation, Batch, Document, Scope};
+use crate::{Aggregation, Batch, Document, Rules, Scope};
 use capstan_base::slot::Slot;
 use capstan_base::slot_set::SlotSet;
 use std::cell::Cell;
@@ -101,7 +101,8 @@ fn search_knows_whether_it_needs_added_fields() {
             "{query} {options}"
         );
     }
-    let sum = Aggregation::parse(&shop.definition, &words("* GROUPBY 0 REDUCE SUM 1 @size")).unwrap();
+    let sum = Aggregation::parse(&shop.definition, &words("* GROUPBY 0 REDUCE SUM 1 @size"), Rules::Current)
+        .unwrap();
     assert!(sum.request.needs_fields_from(&shop.definition, 5));
 }
 
@@ -173,7 +174,10 @@ fn batches_have_each_key_once_although_the_keys_move_between_them() {
         keys.iter()
             .zip(pages.len()..)
             .for_each(|(key, number)| shards[number % 3 / 2].set(key, &[]).unwrap());
-        let request = Aggregation::parse(&shards[0].definition, &words("*")).unwrap().within(&batch).request;
+        let request = Aggregation::parse(&shards[0].definition, &words("*"), Rules::Current)
+            .unwrap()
+            .within(&batch)
+            .request;
         let page;
         (page, next) = batch.merge(
             shards

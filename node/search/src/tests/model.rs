@@ -26,6 +26,9 @@ const WORDS: [(&str, &str); 12] = [
     ("city", "citi"),
 ];
 
+const STOP_WORDS: [&str; 2] = ["the", "not"];
+const PARAMETERS: &str = "PARAMS 4 the The not not";
+
 #[derive(Debug, Clone, Copy)]
 struct Schema {
     is_case_sensitive: bool,
@@ -37,6 +40,8 @@ struct Schema {
 struct Row {
     tags: Vec<&'static str>,
     text: Vec<(&'static str, &'static str)>,
+    /// For each word of `text`, the stop word before it.
+    stop_words: Vec<Option<&'static str>>,
     numbers: Vec<i32>,
     point: Option<[i32; 2]>,
     expires: Option<UnixMs>,
@@ -94,7 +99,15 @@ impl Schema {
                 row.text.iter().any(|(stored, _)| test(&stored.to_lowercase(), &word.to_lowercase()))
             })
         };
-        match rng.gen_range(0..8) {
+        let stop_word = STOP_WORDS[rng.gen_range(0..STOP_WORDS.len())];
+        let has_stop_word = move |row: &Row| row.words().any(|(before, _)| before == Some(stop_word));
+        let follows_stop_word = move |(before, stored): (Option<&str>, &str)| {
+            before == Some(stop_word) && stored.eq_ignore_ascii_case(word)
+        };
+        match rng.gen_range(0..11) {
+            8 => (format!("\"{stop_word} {word}\""), Box::new(move |row| row.words().any(follows_stop_word))),
+            9 => (format!("${stop_word}"), Box::new(has_stop_word)),
+            10 => (format!("@text:({stop_word})"), Box::new(has_stop_word)),
             0 => (format!("@tags:{{{word}|{other}*}}"), Box::new(move |row| row.tags.iter().any(is_tag))),
             1 if self.is_stemmed => {
                 (word.into(), Box::new(move |row| row.text.iter().any(|(_, stored)| *stored == stem)))
@@ -120,10 +133,16 @@ impl Row {
         Self {
             tags: (0..rng.gen_range(0..3)).map(|_| random_word(rng).0).collect(),
             text: (0..rng.gen_range(0..5)).map(|_| random_word(rng)).collect(),
+            stop_words: (0..5).map(|_| STOP_WORDS.get(rng.gen_range(0..4)).copied()).collect(),
             numbers: (0..rng.gen_range(0..4)).map(|_| rng.gen_range(-20..20)).collect(),
             point: rng.gen_bool(0.8).then(|| [(); 2].map(|()| rng.gen_range(-5..5))),
             expires: random_expiry(rng),
         }
+    }
+
+    /// Returns the words of the text, each with the stop word before it.
+    fn words(&self) -> impl Iterator<Item = (Option<&'static str>, &'static str)> {
+        self.stop_words.iter().zip(&self.text).map(|(before, (word, _))| (*before, *word))
     }
 
     fn distance(&self) -> Option<i32> {
@@ -131,7 +150,8 @@ impl Row {
     }
 
     fn store(&self, key: &str, fixture: &mut Fixture) {
-        let text = Vec::from_iter(self.text.iter().map(|(word, _)| *word)).join(", the ");
+        let text = Vec::from_iter(self.words().flat_map(|(before, word)| before.into_iter().chain([word])))
+            .join(", ");
         let numbers = |numbers: &[i32]| {
             Vec::from_iter(numbers.iter().map(|number| JsonValue::Number((*number).into())))
         };
@@ -180,7 +200,7 @@ fn compare_search(
         _ => "SCORER DOCSCORE",
     };
     let (offset, count) = (rng.gen_range(0..3), [0, 1, 5, 1000][rng.gen_range(0..4)]);
-    let options = format!("DIALECT 2 {order} LIMIT {offset} {count}");
+    let options = format!("DIALECT 2 {PARAMETERS} {order} LIMIT {offset} {count}");
     let (request, mut merged) = (parts[0].request(&query, &options).unwrap(), Hits::default());
     for part in parts {
         let mut hits =
@@ -257,8 +277,9 @@ fn scores_and_aggregations_do_not_depend_on_how_keys_are_spread() {
         }
         for pipeline in PIPELINES.repeat(10) {
             let query = format!("{} ~{}", schema.random_query(rng, 2).0, schema.random_clause(rng).0);
-            let [expected, merged] =
-                [&*whole, parts].map(|indexes| super::aggregations::run(indexes, &query, pipeline).unwrap());
+            let [expected, merged] = [&*whole, parts].map(|indexes| {
+                super::aggregations::run(indexes, &query, &format!("{PARAMETERS} {pipeline}")).unwrap()
+            });
             assert_eq!(merged, expected, "{query} {pipeline}");
         }
     }

@@ -46,7 +46,37 @@ fn phrases_match_exact_words_in_one_field() {
         ("\"running rain\"", "1"),
         ("\"running in the rain\"", "1"),
         ("\"shoes running\"", ""),
+        ("\"not running\"", ""),
+        ("\"running the rain\"", ""),
+        ("\"in the\"", "1"),
+        ("-\"the rain\"", "2 3 4 5"),
     ]);
+}
+
+#[test]
+fn stop_word_that_is_a_whole_condition_is_searched_for() {
+    assert_in_both_dialects(&[
+        ("@body:the @tags:{sale}", "1"),
+        ("@title:(the|will) @tags:{sale}", ""),
+        ("@tags:{sale} -@body:the", "2"),
+        ("@title:the hat", "3 4"),
+    ]);
+    let shop = Fixture::shop();
+    for query in ["@body:$word @tags:{sale}", "$word @tags:{sale}", "$word=>[KNN 3 @place $origin]"] {
+        assert_eq!(shop.keys(query, "DIALECT 2 PARAMS 2 word The"), "1", "{query}");
+    }
+    let words = Vec::from_iter((0..200).map(|number| format!("s{number}"))).join(" ");
+    let mut custom = Fixture::new(&format!("STOPWORDS 200 {words} SCHEMA text TEXT tag TAG CASESENSITIVE"));
+    custom.set("1", &[("text", b"s3 s199 word"), ("tag", b"Sale")]).unwrap();
+    let queries = ["\"s3 s199 word\"", "\"s198 word\"", "@tag:{Sale}"];
+    assert_eq!(queries.map(|query| custom.keys(query, "")), ["1", "", "1"]);
+}
+
+#[test]
+fn russian_words_match_with_and_without_dots() {
+    let mut texts = Fixture::new("LANGUAGE russian SCHEMA text TEXT");
+    texts.set("1", &[("text", "чёрный".as_bytes())]).unwrap();
+    assert_eq!(["чёрная", "черный"].map(|query| texts.keys(query, "")), ["1"; 2]);
 }
 
 #[test]

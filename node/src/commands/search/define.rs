@@ -7,7 +7,7 @@ use crate::acl::selector::Access;
 use crate::clients::deferred_reply::{Answer, DeferredReply, OnDisconnect};
 use crate::commands::framework::{acl_check, level};
 use crate::commands::{Args, Ctx, Outcome};
-use crate::config::Mode;
+use crate::config::{Key, Mode};
 use crate::control::admin::{AdminError, MetaRequest};
 use crate::control::propose::Proposer;
 use crate::engine::offload::Offload;
@@ -77,6 +77,12 @@ pub(super) fn drop_index(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
         3 if args.is(2, "DD") || args.at(2).is_empty() => args.is(2, "DD"),
         _ => return Err(Error::Syntax),
     };
+    // Libraries that drop an index before they create it compare the whole text with that of their server's version.
+    let version = ctx.core.config().text(Key::AnnouncedRedisVersion);
+    let is_before_redis_8 = version.split('.').next().and_then(|major| major.parse::<u32>().ok()) < Some(8);
+    if is_before_redis_8 && ctx.core.engine.indexes.row(args.at(1)).is_err() {
+        return Err(Error::Custom("Unknown Index name".into()));
+    }
     let row = permitted_row(ctx, args, args.at(1), Access::FULL)?;
     if deletes_keys && ctx.session.db != INDEXED_DB {
         return Err(Error::err("DD deletes keys of database 0: select it first"));

@@ -7,9 +7,10 @@ use crate::commands::framework::invoke::account::TimedCall;
 use crate::commands::framework::invoke::replica;
 use crate::commands::{Args, Ctx, Outcome};
 use crate::config::Mode;
-use crate::resp::Error;
+use crate::resp::{Error, Resp};
 use crate::search::Caller;
-use crate::search::cursors::Read;
+use crate::search::cursors::{Read, not_found};
+use crate::search::forward::{CursorAction, CursorRequest};
 use capstan_node_indexes::{Command, Failure, Pace, Query, Schema};
 use capstan_proto::env::{BootInstant, BoxFuture};
 use capstan_proto::search_index::Arguments;
@@ -28,7 +29,13 @@ pub(super) fn search(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 
 /// `FT.AGGREGATE index query [steps]`
 pub(super) fn aggregate(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
-    run(ctx, args, Command::Aggregate(query_arguments(args)?))
+    let arguments = query_arguments(args)?;
+    let has_old_peers = !ctx.core.search.peers_know_all_commands();
+    run(
+        ctx,
+        args,
+        if has_old_peers { Command::OldAggregate(arguments) } else { Command::Aggregate(arguments) },
+    )
 }
 
 /// `FT.INFO index`
@@ -140,25 +147,42 @@ fn run_holding_lanes(
 
 /// `FT.CURSOR READ index id [COUNT count]` and `FT.CURSOR DEL index id`
 pub(super) fn cursor(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
-    let count = match args.len() {
-        4 if args.is(1, "READ") || args.is(1, "DEL") => None,
-        6 if args.is(1, "READ") && args.is(4, "COUNT") => Some(args.count(5)?).filter(|count| *count > 0),
+    let action = match args.len() {
+        4 if args.is(1, "DEL") => CursorAction::Delete,
+        4 if args.is(1, "READ") => CursorAction::Read { count: None },
+        6 if args.is(1, "READ") && args.is(4, "COUNT") => {
+            CursorAction::Read { count: Some(args.count(5)?).filter(|count| *count > 0) }
+        }
         _ => return Err(Error::Syntax),
     };
     let (cursors, id) = (&ctx.core.search.cursors, args.int(3)? as u64);
-    acl_check::permit_prefixes(ctx, args, &cursors.schema(id)?.definition.prefixes, Access::READ)?;
-    if args.is(1, "READ") {
-        if let Read::Needs(remainder) = cursors.read(id, count, ctx.out)? {
-            if !ctx.within.may_wait() {
-                return Err(Error::err("this cursor is too large to be read in a transaction or script"));
-            }
-            let reply = Arc::clone(&ctx.core.search).fetch_and_read(id, remainder, ctx.out.resp());
-            defer(ctx, args, ctx.core.now(), Box::pin(reply));
+    let Ok(schema) = cursors.schema(id) else { return forward_cursor(ctx, args, id, action) };
+    acl_check::permit_prefixes(ctx, args, &schema.definition.prefixes, Access::READ)?;
+    if let Read::Needs(remainder) = cursors.run(id, action, ctx.out)? {
+        if !ctx.within.may_wait() {
+            return Err(Error::err("this cursor is too large to be read in a transaction or script"));
         }
-        return Ok(());
+        let reply = Arc::clone(&ctx.core.search).fetch_and_read(id, remainder, ctx.out.resp());
+        defer(ctx, args, ctx.core.now(), Box::pin(reply));
     }
-    cursors.delete(id);
-    ctx.out.ok();
+    Ok(())
+}
+
+/// Passes FT.CURSOR on to the node that holds cursor `id`.
+fn forward_cursor(ctx: &mut Ctx<'_>, args: Args<'_>, id: u64, action: CursorAction) -> Outcome {
+    let holders = ctx.core.search.possible_holders(id);
+    if holders.is_empty() || !ctx.within.may_wait() {
+        return Err(not_found().into());
+    }
+    let mut permitted_prefixes = None;
+    if !acl_check::may_access_prefixes(ctx, args, &[Vec::new()], Access::READ) {
+        let schema = ctx.core.engine.indexes.schema(args.at(2))?;
+        acl_check::permit_prefixes(ctx, args, &schema.definition.prefixes, Access::READ)?;
+        permitted_prefixes = Some(schema.definition.prefixes.clone());
+    }
+    let request = CursorRequest { id, action, is_resp3: ctx.out.resp() == Resp::Three, permitted_prefixes };
+    let reply = Arc::clone(&ctx.core.search).forward(holders, request);
+    defer(ctx, args, ctx.core.now(), Box::pin(reply));
     Ok(())
 }
 

@@ -1,0 +1,113 @@
+//! The words of a text or the tags of a field, in their order, as a record stores them.
+//!
+//! Each is a packed integer. A stop word keeps its place there, although it is no term, so that a phrase can require it.
+
+use super::Id;
+use crate::packed;
+
+const SEPARATOR: usize = 0;
+/// Is followed by the number of a stop word that has no code of its own.
+const RARE_STOP_WORD: usize = 1;
+const FIRST_STOP_WORD: usize = 2;
+/// The codes below this one suffice for the default stop words.
+const FIRST_TERM: usize = 40;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Word {
+    /// Stands between two values of a field.
+    Separator,
+    /// A stop word, by its number in the definition.
+    Stop(usize),
+    Term(Id),
+}
+
+impl Word {
+    pub(super) fn push_to(self, values: &mut Vec<u8>) {
+        match self {
+            Self::Separator => packed::push_integer(values, SEPARATOR),
+            Self::Stop(number) if FIRST_STOP_WORD + number < FIRST_TERM => {
+                packed::push_integer(values, FIRST_STOP_WORD + number)
+            }
+            Self::Stop(number) => {
+                [RARE_STOP_WORD, number].into_iter().for_each(|code| packed::push_integer(values, code))
+            }
+            Self::Term(term) => packed::push_integer(values, FIRST_TERM + term as usize),
+        }
+    }
+
+    pub(super) const fn term(self) -> Option<Id> {
+        if let Self::Term(term) = self { Some(term) } else { None }
+    }
+}
+
+#[inline]
+pub(super) fn words_in(mut values: &[u8]) -> impl Iterator<Item = Word> {
+    std::iter::from_fn(move || {
+        Some(match packed::take_integer(&mut values)? {
+            code @ FIRST_TERM.. => Word::Term((code - FIRST_TERM) as Id),
+            SEPARATOR => Word::Separator,
+            RARE_STOP_WORD => Word::Stop(packed::take_integer(&mut values)?),
+            code => Word::Stop(code - FIRST_STOP_WORD),
+        })
+    })
+}
+
+/// Returns the terms in a record's `values`, in ascending order.
+pub(super) fn sorted_terms(values: &[u8]) -> Vec<Id> {
+    let mut terms = Vec::with_capacity(values.len());
+    terms.extend(words_in(values).filter_map(Word::term));
+    terms.sort_unstable();
+    terms
+}
+
+pub(super) fn distinct_terms(values: &[u8]) -> Vec<Id> {
+    let mut terms = sorted_terms(values);
+    terms.dedup();
+    terms
+}
+
+/// Counts the terms in a record's `values` that are among the ascending `wanted`.
+pub(super) fn count_occurrences(values: &[u8], wanted: &[Id]) -> usize {
+    words_in(values).filter_map(Word::term).filter(|term| wanted.binary_search(term).is_ok()).count()
+}
+
+/// Finds consecutive words in a record's values in linear time, by the method of Knuth, Morris and Pratt.
+pub(super) struct PhraseFinder {
+    phrase: Vec<Word>,
+    /// For each n, the length of the longest proper prefix of `phrase[..=n]` that is also its suffix.
+    overlaps: Vec<usize>,
+    /// As in Redis, a phrase without stop words also matches with stop words between its words.
+    skips_stop_words: bool,
+}
+
+impl PhraseFinder {
+    /// `phrase` must not be empty.
+    pub(super) fn new(phrase: &[Word]) -> Self {
+        let skips_stop_words = phrase.iter().all(|word| word.term().is_some());
+        let (mut finder, mut matched) =
+            (Self { phrase: phrase.to_vec(), overlaps: vec![0], skips_stop_words }, 0);
+        for word in phrase.iter().skip(1) {
+            matched = finder.advance(matched, *word);
+            finder.overlaps.push(matched);
+        }
+        finder
+    }
+
+    pub(super) fn is_in(&self, values: &[u8]) -> bool {
+        let mut matched = 0;
+        words_in(values).filter(|word| !(self.skips_stop_words && matches!(word, Word::Stop(_)))).any(
+            |word| {
+                matched = self.advance(matched, word);
+                matched == self.phrase.len()
+            },
+        )
+    }
+
+    /// Returns how many words of the phrase are matched if `word` follows a match of the first `matched`.
+    fn advance(&self, mut matched: usize, word: Word) -> usize {
+        while matched > 0 && self.phrase[matched] != word {
+            matched = self.overlaps[matched - 1];
+        }
+        matched + usize::from(self.phrase[matched] == word)
+    }
+}
