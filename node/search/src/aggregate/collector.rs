@@ -44,6 +44,13 @@ pub struct Collector<'a> {
     may_hold: MayHold<'a>,
 }
 
+/// A stage that only groups its rows.
+pub(crate) struct PlainGrouping<'a> {
+    pub(crate) key_cells: &'a [usize],
+    /// The cells that its reducers read.
+    pub(crate) reduced_cells: Vec<usize>,
+}
+
 impl Reduced {
     pub const fn memory_bytes(&self) -> usize {
         self.bytes
@@ -85,6 +92,36 @@ impl<'a> Collector<'a> {
                 self.reduced.total += 1;
                 self.keep(std::mem::take(row), sort)
             }
+        }
+    }
+
+    /// Describes the current stage if it only groups. [`Self::group_of_row`] and [`Self::add_to_group`] can then take
+    /// the place of [`Self::add`], for rows without lists.
+    pub(crate) fn plain_grouping(&self) -> Option<PlainGrouping<'a>> {
+        let (key_cells, reducers) = self.grouping();
+        let mut reduced_cells = Vec::from_iter(reducers.iter().flat_map(Reducer::cells));
+        reduced_cells.sort_unstable();
+        reduced_cells.dedup();
+        let is_plain = self.stage.steps.is_empty() && matches!(self.stage.end, StageEnd::Group { .. });
+        is_plain.then_some(PlainGrouping { key_cells, reduced_cells })
+    }
+
+    /// Returns the position of the group of `row`, which it adds if necessary.
+    pub(crate) fn group_of_row(&mut self, row: &Row) -> Result<usize, Error> {
+        let (cells, reducers) = self.grouping();
+        self.group_of(cells.iter().map(|cell| &row[*cell]), reducers)
+    }
+
+    #[inline]
+    pub(crate) fn add_to_group(&mut self, position: usize, row: &Row) -> Result<(), Error> {
+        self.reduce_into(position, row, self.grouping().1)
+    }
+
+    /// Returns the cells by which the current stage groups, and its reducers.
+    fn grouping(&self) -> (&'a [usize], &'a [Reducer]) {
+        match &self.stage.end {
+            StageEnd::Group { cells, reducers } => (cells, reducers),
+            StageEnd::Sort(_) => (&[], &[]),
         }
     }
 
@@ -225,7 +262,7 @@ impl<'a> Collector<'a> {
     /// Adds `row` to its group. If it has lists, each combination of their elements is a group.
     fn add_to_groups(&mut self, row: &Row, cells: &[usize], reducers: &[Reducer]) -> Result<(), Error> {
         if !cells.iter().any(|cell| matches!(row[*cell], Value::List(_))) {
-            let position = self.group_of(cells.iter().map(|cell| &row[*cell]), reducers)?;
+            let position = self.group_of_row(row)?;
             return self.reduce_into(position, row, reducers);
         }
         let lists = || {
@@ -246,6 +283,7 @@ impl<'a> Collector<'a> {
         Ok(())
     }
 
+    #[inline]
     fn reduce_into(&mut self, position: usize, row: &Row, reducers: &[Reducer]) -> Result<(), Error> {
         for (number, reducer) in reducers.iter().enumerate() {
             let bytes = reducer.add(&mut self.reduced.groups[position].states[number], row);

@@ -15,6 +15,7 @@ mod parse;
 mod reducer;
 
 pub use batch::Batch;
+pub(crate) use collector::PlainGrouping;
 pub use collector::{Collector, Reduced};
 
 use crate::reply::{write_fields, write_results};

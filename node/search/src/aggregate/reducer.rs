@@ -91,6 +91,13 @@ impl Reducer {
         matches!(self.function, Function::First(_) | Function::Sample(_))
     }
 
+    /// Returns the cells that [`Self::add`] reads.
+    pub(super) fn cells(&self) -> impl Iterator<Item = usize> {
+        let value = (!matches!(self.function, Function::Count)).then_some(self.cell);
+        let rank = if let Function::First(by) = self.function { Some(by.cell) } else { None };
+        value.into_iter().chain(rank).chain(self.breaks_ties().then_some(TIE_CELL))
+    }
+
     /// Returns at least the bytes of `row` that [`Self::add`] parses or copies.
     #[inline]
     pub(super) fn bytes_read(&self, row: &[Value]) -> usize {
@@ -117,6 +124,7 @@ impl Reducer {
     }
 
     /// Adds `row` to `state`, and returns by how many bytes that has grown.
+    #[inline]
     pub(super) fn add(&self, state: &mut State, row: &[Value]) -> usize {
         let value = &row[self.cell];
         let ranked = |rank| Value::List(vec![rank, row[TIE_CELL].clone(), value.clone()]);

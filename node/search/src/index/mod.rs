@@ -11,6 +11,7 @@ mod key_code;
 mod nearest;
 mod numbers;
 mod record;
+mod reduce;
 mod score;
 mod select;
 mod sorted;

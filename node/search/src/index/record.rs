@@ -103,8 +103,8 @@ impl Record {
     }
 
     /// Returns an empty string if the record ends before `position`: it is the default, or older than that field.
-    #[inline]
-    fn string(&self, position: usize) -> &[u8] {
+    #[inline(always)]
+    pub(super) fn string(&self, position: usize) -> &[u8] {
         let bytes = &self.bytes[..];
         let offset = |position: usize| match offset_width(bytes.len()) {
             1 => bytes.get(position).map_or(0, |offset| usize::from(*offset)),
@@ -117,9 +117,17 @@ impl Record {
         &bytes[offset(position)..offset(position + 1)]
     }
 
+    pub(super) const fn position_of_values(field: usize) -> usize {
+        1 + 2 * field
+    }
+
+    pub(super) const fn position_of_sort_text(field: usize) -> usize {
+        2 + 2 * field
+    }
+
     #[inline]
     pub(super) fn values(&self, field: usize) -> &[u8] {
-        self.string(1 + 2 * field)
+        self.string(Self::position_of_values(field))
     }
 
     pub(super) const fn text_size(&self) -> TextSize {
@@ -137,7 +145,7 @@ impl Record {
 
     #[inline]
     pub(super) fn packed_sort_text(&self, field: usize) -> &[u8] {
-        self.string(2 + 2 * field)
+        self.string(Self::position_of_sort_text(field))
     }
 
     pub(super) fn memory_bytes(&self) -> usize {

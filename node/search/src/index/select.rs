@@ -167,39 +167,54 @@ impl<'a> Search<'a> {
         row.reserve_exact(columns.len().saturating_sub(row.len()));
         row.resize(columns.len(), Value::Missing);
         for (value, column) in row.iter_mut().zip(columns) {
-            let stored = match column.source {
-                Source::Key => Some(SortValue::Text(record.name())),
-                Source::Score => Some(SortValue::Number(score)),
-                Source::Distance { vector } => self.sort_value(record, SortBy::Distance { vector })?,
-                Source::Number { field } => self.sort_value(record, SortBy::Number { field })?,
-                Source::SortText { field } => self.sort_value(record, SortBy::StoredText { field })?,
-                Source::ExactNumber { field } => match record.sort_text(field) {
-                    Some(digits) => Some(SortValue::Text(digits)),
-                    None => self.sort_value(record, SortBy::Number { field })?,
-                },
-                Source::SortValue { field } => match record.sort_boolean(field) {
-                    Some(flag) => Some(SortValue::Number(flag.into())),
-                    None => self.sort_value(record, SortBy::StoredText { field })?,
-                },
-                Source::Path(..) | Source::Everything(_) | Source::Computed => None,
-            };
-            if let Some(SortValue::Text(text)) = stored {
-                text_bytes = limits::RESULT_BYTES.check(text_bytes + text.len())?;
-                self.deadline.count_read(text)?;
-            }
-            match (stored, value) {
-                // The row may be kept, and its spare capacity is not counted.
-                (Some(SortValue::Text(text)), Value::Text(buffer))
-                    if buffer.capacity() <= text.len() + SPARE_BYTES_MAX =>
-                {
-                    text.clone_into(buffer)
-                }
-                (Some(SortValue::Text(text)), value) => *value = Value::Text(text.to_vec()),
-                (Some(SortValue::Number(number)), value) => *value = Value::Number(number),
-                (None, value) => *value = Value::Missing,
-            }
+            text_bytes = limits::RESULT_BYTES
+                .check(text_bytes + self.fill_cell(value, &column.source, record, score)?)?;
         }
         Ok(())
+    }
+
+    /// Sets `value` to what `source` is in `record`, and returns the bytes of text that this has copied.
+    #[inline]
+    pub(super) fn fill_cell(
+        &mut self,
+        value: &mut Value,
+        source: &Source,
+        record: &'a Record,
+        score: f64,
+    ) -> Result<usize, Error> {
+        let mut text_bytes = 0;
+        let stored = match *source {
+            Source::Key => Some(SortValue::Text(record.name())),
+            Source::Score => Some(SortValue::Number(score)),
+            Source::Distance { vector } => self.sort_value(record, SortBy::Distance { vector })?,
+            Source::Number { field } => self.sort_value(record, SortBy::Number { field })?,
+            Source::SortText { field } => self.sort_value(record, SortBy::StoredText { field })?,
+            Source::ExactNumber { field } => match record.sort_text(field) {
+                Some(digits) => Some(SortValue::Text(digits)),
+                None => self.sort_value(record, SortBy::Number { field })?,
+            },
+            Source::SortValue { field } => match record.sort_boolean(field) {
+                Some(flag) => Some(SortValue::Number(flag.into())),
+                None => self.sort_value(record, SortBy::StoredText { field })?,
+            },
+            Source::Path(..) | Source::Everything(_) | Source::Computed => None,
+        };
+        if let Some(SortValue::Text(text)) = stored {
+            text_bytes = text.len();
+            self.deadline.count_read(text)?;
+        }
+        match (stored, value) {
+            // The row may be kept, and its spare capacity is not counted.
+            (Some(SortValue::Text(text)), Value::Text(buffer))
+                if buffer.capacity() <= text.len() + SPARE_BYTES_MAX =>
+            {
+                text.clone_into(buffer)
+            }
+            (Some(SortValue::Text(text)), value) => *value = Value::Text(text.to_vec()),
+            (Some(SortValue::Number(number)), value) => *value = Value::Number(number),
+            (None, value) => *value = Value::Missing,
+        }
+        Ok(text_bytes)
     }
 }
 

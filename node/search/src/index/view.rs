@@ -5,7 +5,7 @@ use super::table::Named;
 use super::{Index, Search};
 use crate::aggregate::{Aggregation, Collector, Reduced};
 use crate::deadline::{Deadline, MayHold, ShouldStop};
-use crate::{Error, Hits, Request, Statistics, Value, limits};
+use crate::{Error, Hits, Request, Statistics, limits};
 use capstan_base::slot_set::SlotSet;
 use capstan_base::time::UnixMs;
 use roaring::RoaringBitmap;
@@ -92,14 +92,9 @@ impl View<'_> {
         let (mut search, statistics) = (self.begin(request), self.statistics_or_own(request, statistics)?);
         let matches = search.matches(self.visible())?;
         search.deadline.count_steps(matches.len() as usize * 4 * request.columns.len())?;
-        let mut scores =
-            if request.has_scores { search.scores(&matches, &statistics)? } else { Vec::new() }.into_iter();
-        let (mut collector, mut row) =
-            (Collector::new(aggregation, self.scope.should_stop, self.scope.may_hold), Vec::<Value>::new());
-        self.index.records.for_each(&matches, &mut |_, record| {
-            search.fill(&mut row, record, scores.next().map_or(0.0, |scored| scored.score))?;
-            collector.add(&mut row)
-        })?;
+        let scores = if request.has_scores { search.scores(&matches, &statistics)? } else { Vec::new() };
+        let mut collector = Collector::new(aggregation, self.scope.should_stop, self.scope.may_hold);
+        search.reduce(&matches, scores, &mut collector)?;
         Ok(collector.into_reduced())
     }
 

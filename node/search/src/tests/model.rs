@@ -257,6 +257,22 @@ fn merged_indexes_answer_like_a_scan_of_every_key() {
 }
 
 #[test]
+fn grouping_by_stored_bytes_gives_the_groups_of_whole_rows() {
+    const REDUCERS: &str =
+        "REDUCE COUNT 0 REDUCE SUM 1 numbers REDUCE TOLIST 1 tags REDUCE FIRST_VALUE 3 __key BY numbers";
+    let schema = Schema { is_case_sensitive: false, is_stemmed: true, is_sortable: true };
+    let (rng, mut index) = (&mut SmallRng::seed_from_u64(1), [Fixture::new(&schema.definition())]);
+    (0..300).for_each(|number| Row::random(rng).store(&number.to_string(), &mut index[0]));
+    for keys in ["0", "1 tags", "1 numbers", "2 numbers tags"] {
+        // A step before GROUPBY makes the index build every row.
+        let [plain, with_step] = ["", "FILTER 1"].map(|step| {
+            super::aggregations::run(&index, "*", &format!("{step} GROUPBY {keys} {REDUCERS}")).unwrap()
+        });
+        assert_eq!(plain, with_step, "{keys}");
+    }
+}
+
+#[test]
 fn scores_and_aggregations_do_not_depend_on_how_keys_are_spread() {
     const PIPELINES: [&str; 4] = [
         "ADDSCORES SCORER BM25STD LOAD 1 __key SORTBY 2 __score DESC MAX 7",
