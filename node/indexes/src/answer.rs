@@ -257,12 +257,16 @@ impl Task<'_> {
         if fraction < 1.0
             && self.query.request().is_some_and(|request| !self.old_fields_suffice(request, slots))
         {
-            let state =
-                if self.indexes.lacks_memory() { "waiting for room within maxmemory" } else { "being built" };
-            return Err(Failure::Unavailable(format!(
-                "the index was {state} ({}% done)",
-                (fraction * 100.0).floor()
-            )));
+            let lacks_memory = self.indexes.lacks_memory();
+            let state = if lacks_memory { "waiting for room within maxmemory" } else { "being built" };
+            let why = format!("the index was {state} ({}% done)", (fraction * 100.0).floor());
+            // Such a wait may never end, and many clients give up before the timeout of a search.
+            return Err(match lacks_memory && self.indexes.paused_build().is_some() {
+                true => Failure::Refused(format!(
+                    "ERR The search came while {why}: raise maxmemory, or drop the index"
+                )),
+                false => Failure::Unavailable(why),
+            });
         }
         Ok(fraction)
     }

@@ -11,6 +11,7 @@ use crate::resp::Reply;
 use capstan_node_indexes::{CursorCounts, Failure, Query, Schema};
 use capstan_proto::env::BootInstant;
 use capstan_proto::ids::NodeId;
+use capstan_proto::search_index::{Catalog, IndexRow};
 use capstan_search::{Batch, CursorOptions, Table};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -34,6 +35,8 @@ pub(crate) struct Cursors {
 
 struct Cursor {
     schema: Arc<Schema>,
+    /// The definition when the cursor was opened, unless the index was already dropped.
+    row: Option<Arc<IndexRow>>,
     user: String,
     memory: Charge,
     /// The size of the command, if the cursor keeps it.
@@ -54,6 +57,14 @@ pub(crate) enum Read {
     Done,
     /// Nothing was written, because rows must be fetched first.
     Needs(Remainder),
+}
+
+impl Cursor {
+    /// Returns whether its index still exists, perhaps with further fields.
+    fn has_index(&self, catalog: &Catalog) -> bool {
+        let rows = self.row.as_ref().zip(catalog.get(&self.schema.name));
+        rows.is_some_and(|(old, new)| Arc::ptr_eq(old, new) || new.parts.starts_with(&old.parts))
+    }
 }
 
 impl Cursors {
@@ -105,6 +116,7 @@ impl Cursors {
         let per_read = options.count.unwrap_or(ROWS_PER_READ_DEFAULT);
         Cursor {
             schema: Arc::clone(schema),
+            row: self.engine.indexes.catalog().get(&schema.name).cloned(),
             user: caller.user.clone(),
             memory: Charge::new(&self.scheduler, Holder::Cursor),
             command_bytes: 0,
@@ -141,7 +153,8 @@ impl Cursors {
     }
 
     fn get(&self, id: u64) -> Result<Arc<Cursor>, Failure> {
-        self.by_id.lock().get(&id).cloned().ok_or_else(not_found)
+        let catalog = self.engine.indexes.catalog();
+        self.by_id.lock().get(&id).filter(|cursor| cursor.has_index(&catalog)).cloned().ok_or_else(not_found)
     }
 
     pub(super) fn counts(&self, schema: &Schema) -> CursorCounts {
@@ -234,8 +247,9 @@ impl Cursors {
     }
 
     pub(super) fn sweep(&self, now: BootInstant) {
-        let expired =
-            Vec::from_iter(self.by_id.lock().extract_if(.., |_, cursor| now > *cursor.expires.lock()));
+        let catalog = self.engine.indexes.catalog();
+        let has_ended = |cursor: &Cursor| now > *cursor.expires.lock() || !cursor.has_index(&catalog);
+        let expired = Vec::from_iter(self.by_id.lock().extract_if(.., |_, cursor| has_ended(cursor)));
         if !expired.is_empty() {
             tokio::task::spawn_blocking(move || drop(expired));
         }
@@ -252,12 +266,12 @@ pub(super) fn may_hold(node: &NodeId, id: u64) -> bool {
 }
 
 pub(crate) fn not_found() -> Failure {
-    Failure::Refused("ERR Cursor not found: it has ended or expired, or another node has run the aggregation and cannot be asked".into())
+    Failure::Refused("ERR Cursor not found: it has ended or expired, its index was dropped, or another node has run the aggregation and cannot be asked".into())
 }
 
 fn too_many(owner: &str, count: usize, bytes: usize) -> Failure {
     Failure::Refused(format!(
-        "ERR Too many cursors: {owner} may keep {count}, with {bytes} bytes of rows (see maxmemory-search). Read them to \
-         the end, or use FT.CURSOR DEL"
+        "ERR Too many cursors: {owner} has {count} of them, or they hold {bytes} bytes of rows (see maxmemory-search). Read \
+         them to the end, or use FT.CURSOR DEL"
     ))
 }

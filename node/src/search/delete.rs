@@ -15,7 +15,25 @@ use capstan_node_indexes::{Answer, Command, Failure, Outcome, Pace, Part, Query,
 use capstan_proto::env::BootInstant;
 use capstan_proto::search_index::IndexRow;
 use capstan_proto::slot::Slot;
-use std::sync::Arc;
+use parking_lot::Mutex;
+use std::sync::{Arc, Weak};
+
+/// The definitions whose keys an FT.DROPINDEX of this node has deleted. A client that has timed out sends the command
+/// again, and the second one must not fail because the first has dropped the index.
+#[derive(Default)]
+pub(crate) struct FinishedDeletions(Mutex<Vec<Weak<IndexRow>>>);
+
+impl FinishedDeletions {
+    pub(crate) fn add(&self, row: &Arc<IndexRow>) {
+        let mut rows = self.0.lock();
+        rows.retain(|other| other.upgrade().is_some_and(|other| !Arc::ptr_eq(&other, row)));
+        rows.push(Arc::downgrade(row));
+    }
+
+    pub(crate) fn contains(&self, row: &Arc<IndexRow>) -> bool {
+        self.0.lock().iter().any(|other| other.as_ptr() == Arc::as_ptr(row))
+    }
+}
 
 struct Deletion<'a> {
     schema: &'a Schema,

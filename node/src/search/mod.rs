@@ -45,6 +45,7 @@ pub(crate) struct Search {
     threads: Arc<Semaphore>,
     pub(crate) scheduler: Arc<Scheduler>,
     pub(crate) cursors: Cursors,
+    pub(crate) finished_deletions: delete::FinishedDeletions,
 }
 
 /// The client of a search.
@@ -69,6 +70,7 @@ impl Search {
             let scheduler = Scheduler::new(Arc::clone(&engine));
             Self {
                 cursors: Cursors::new(Arc::clone(&engine), Arc::clone(&scheduler)),
+                finished_deletions: delete::FinishedDeletions::default(),
                 scheduler,
                 engine,
                 services,

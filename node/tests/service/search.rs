@@ -242,6 +242,23 @@ fn dd_deletes_all_old_keys_and_none_that_is_written_once_the_index_is_gone() {
 }
 
 #[test]
+fn dd_succeeds_if_another_one_ends_first_and_is_logged_with_its_whole_time() {
+    let (node, mut client) = start(&[("slowlog-log-slower-than", "2000")]);
+    fill(&mut client, 5000);
+    client.ok(CREATE);
+    let mut droppers = [(); 2].map(|()| node.client());
+    droppers.iter_mut().for_each(|dropper| dropper.send("FT.DROPINDEX index DD"));
+    let errors =
+        Vec::from_iter(droppers.iter_mut().filter_map(|dropper| dropper.read().expect("a reply").error()));
+    // On a busy machine, the second command may arrive after the end of the first.
+    assert!(errors.is_empty() || errors == ["Unknown Index name"], "{errors:?}");
+    assert_eq!(client.ask("DBSIZE"), Value::Integer(0));
+    assert!(
+        client.ask("SLOWLOG GET 128").list().iter().any(|entry| entry.list()[3].texts()[0] == "FT.DROPINDEX")
+    );
+}
+
+#[test]
 fn old_fields_are_searched_while_a_new_one_is_indexed() {
     let (_node, mut client) = start(&[]);
     client.ok("FT.CREATE index SCHEMA colour TEXT");
@@ -309,6 +326,7 @@ fn index_that_far_exceeds_maxmemory_waits_for_room() {
         &format!("CONFIG SET maxmemory {limit}; MULTI; FT.CREATE index SCHEMA{fields}; {small}; EXEC"),
     );
     wait_until("building has paused", || client.error("FT.SEARCH index * TIMEOUT 50").contains("maxmemory"));
+    assert!(client.error("FT.SEARCH index * TIMEOUT 0").contains("raise maxmemory"));
     // A smaller index gets built meanwhile, and again when both start from nothing.
     for commands in ["PING", "SWAPDB 0 1; SWAPDB 0 1"] {
         let reply = run(&mut client, &format!("{commands}; FT.SEARCH small * LIMIT 0 0 TIMEOUT 30000"));

@@ -72,6 +72,21 @@ fn one_user_cannot_take_all_cursors() {
 }
 
 #[test]
+fn cursor_ends_with_its_index() {
+    let (_node, mut client) = start(&[]);
+    client.ok(CREATE);
+    fill(&mut client, 5);
+    let read = format!(
+        "FT.CURSOR READ index {}",
+        cursor_id(&run(&mut client, "FT.AGGREGATE index * LOAD * WITHCURSOR COUNT 1"))
+    );
+    run(&mut client, &format!("FT.ALIASADD alias index; FT.ALTER index SCHEMA ADD new TAG; {read}"));
+    run(&mut client, "FT.DROPINDEX index DD; FT.CREATE index PREFIX 1 other: SCHEMA size NUMERIC");
+    assert!(client.error(&read).contains("Cursor not found"));
+    wait_until("its memory is returned", || figure(&mut client, "mem_search") == 0);
+}
+
+#[test]
 #[ignore = "slow"]
 fn cursor_exports_more_than_a_result_can_hold() {
     let (_node, mut client) = start(&[]);

@@ -140,7 +140,10 @@ fn preview(view: &View, shard: &ShardRow, to: Option<NodeId>, args: &FailoverArg
     let (number, cost) = (shard.number, if args.force { ", and the writes it lacks are lost" } else { "" });
     match candidates.is_empty() {
         true => {
-            Err(format!("shard {number} has no matching replica that can be promoted: see `capstan nodes`"))
+            let why = view.unready_member(shard).map_or(String::new(), |member| format!(" ({member})"));
+            Err(format!(
+                "shard {number} has no matching replica that can be promoted{why}: see `capstan nodes`"
+            ))
         }
         false => Ok(format!("{candidates} becomes the primary of shard {number}{cost}")),
     }

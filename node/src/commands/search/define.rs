@@ -90,10 +90,10 @@ pub(super) fn drop_index(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     if deletes_keys && !ctx.within.may_wait() {
         return Err(Error::err("FT.DROPINDEX with DD is not allowed inside a transaction"));
     }
-    if deletes_keys { drop_with_keys(ctx, row) } else { commit(ctx, IndexChange::Drop(row)) }
+    if deletes_keys { drop_with_keys(ctx, args, row) } else { commit(ctx, IndexChange::Drop(row)) }
 }
 
-fn drop_with_keys(ctx: &mut Ctx<'_>, row: Arc<IndexRow>) -> Outcome {
+fn drop_with_keys(ctx: &mut Ctx<'_>, args: Args<'_>, row: Arc<IndexRow>) -> Outcome {
     let (schema, proposer) = (Schema::parse(&row.name, &row.parts).map_err(refused)?, proposer(ctx)?);
     let (search, disk, began) = (Arc::clone(&ctx.core.search), Arc::clone(&ctx.core.disk), ctx.core.now());
     let caller = Caller {
@@ -122,24 +122,39 @@ fn drop_with_keys(ctx: &mut Ctx<'_>, row: Arc<IndexRow>) -> Outcome {
             proposer.check_quorum().await.map_err(reply_to)?;
         }
         // The deletions may wait for minutes, and must not go on with another index of this name.
-        let mut deleting = Box::pin(search.run(schema, Command::Delete, caller, began));
-        let deleted = std::future::poll_fn(move |context| {
+        let mut deleting = Box::pin(Arc::clone(&search).run(schema, Command::Delete, caller, began));
+        let deleted = std::future::poll_fn(|context| {
             indexes.check_unchanged(&row)?;
             deleting.as_mut().poll(context)
         })
         .await;
-        deleted.map_err(|why| {
-            failed("the index was not dropped, but some of its keys may be deleted", why.into())
-        })?;
-        let dropped = if let Some(proposer) = proposer {
-            proposer.change(request_for(&change)).await.map(drop).map_err(reply_to)
-        } else {
-            let apply =
-                move || search_indexes::change(&disk, &|catalog| catalog.apply(&change)).map_err(refused);
-            offload.run(apply).await.unwrap_or_else(|| Err(Error::err("the node is stopping")))
+        let outcome = match deleted {
+            Err(why) => {
+                Err(failed("the index was not dropped, but some of its keys may be deleted", why.into()))
+            }
+            Ok(_) => {
+                search.finished_deletions.add(&row);
+                let dropped = if let Some(proposer) = proposer {
+                    proposer.change(request_for(&change)).await.map(drop).map_err(reply_to)
+                } else {
+                    let apply = move || {
+                        search_indexes::change(&disk, &|catalog| catalog.apply(&change)).map_err(refused)
+                    };
+                    offload.run(apply).await.unwrap_or_else(|| Err(Error::err("the node is stopping")))
+                };
+                // The meta group may know of another drop before this node does.
+                let is_gone = dropped == Err(refused(Conflict::IndexNotFound(row.name.clone())));
+                if is_gone {
+                    Ok(())
+                } else {
+                    dropped.map_err(|why| failed("the keys are deleted, but the index may remain", why))
+                }
+            }
         };
-        dropped.map_err(|why| failed("the keys are deleted, but the index may remain", why))
+        let is_done = search.finished_deletions.contains(&row) && indexes.catalog().get(&row.name).is_none();
+        if is_done { Ok(()) } else { outcome }
     });
+    super::query::time_until_reply(ctx, args, began);
     Ok(())
 }
 

@@ -109,12 +109,15 @@ fn defer(
     reply: BoxFuture<'static, Result<Vec<u8>, Failure>>,
 ) {
     let answer = async { Answer::without_data(reply.await.map(Some).map_err(Error::from)) };
-    let timed = ctx
-        .table
-        .command(args.at(0))
-        .map(|command| Box::new(TimedCall { command, args: args.to_owned(), began }));
     ctx.session.later = Some(DeferredReply::new(OnDisconnect::Cancel, answer));
-    ctx.session.timed_call = timed;
+    time_until_reply(ctx, args, began);
+}
+
+/// Makes the time from `began` until the deferred reply count as that of the command.
+pub(super) fn time_until_reply(ctx: &mut Ctx<'_>, args: Args<'_>, began: BootInstant) {
+    let command = ctx.table.command(args.at(0));
+    ctx.session.timed_call =
+        command.map(|command| Box::new(TimedCall { command, args: args.to_owned(), began }));
 }
 
 /// Searches inside a transaction or script. It holds all lanes, and the search sees its earlier writes.

@@ -61,6 +61,8 @@ async fn restore(folder: &Folder, args: &RestoreArgs, options: &AdminOptions) ->
     if args.steps.dry_run {
         if keys.is_some() {
             check_restorable(folder, &manifest, &view, options).await?;
+            StatusLines::new(options.json)
+                .print("not checked: whether the keys and their indexes fit into maxmemory");
         }
         print_summary(
             &manifest,
