@@ -52,7 +52,7 @@ impl LiveIndex {
     fn add_scanned_entry(&self, slot: Slot, entry: &Entry) {
         let kept_fields = self.progress.lock().kept_fields(slot);
         let (key, definition) = (entry.key(), &self.schema().definition);
-        // The limit of a document's size covers all its fields together.
+        // The limit of a document's size covers all its fields together. Each may index the whole key, in a larger form.
         let may_exceed_limit = entry.allocated() * definition.fields().len() > DOCUMENT_BYTES.max / 4;
         if kept_fields == 0 || may_exceed_limit {
             return self.update(slot, key, Some(entry));

@@ -83,7 +83,7 @@ pub enum Source {
         field: usize,
     },
     /// Like `SortText`, but a JSON boolean is 1 or 0, as it is for `Path`.
-    SortValue {
+    TypedSortText {
         field: usize,
     },
     /// Missing, unless a step of an aggregation sets it.
@@ -110,7 +110,7 @@ impl Source {
             Self::Number { field }
             | Self::ExactNumber { field }
             | Self::SortText { field }
-            | Self::SortValue { field } => Some(field),
+            | Self::TypedSortText { field } => Some(field),
             Self::Path(..)
             | Self::Everything(_)
             | Self::Key

@@ -266,7 +266,7 @@ pub(super) fn may_hold(node: &NodeId, id: u64) -> bool {
 }
 
 pub(crate) fn not_found() -> Failure {
-    Failure::Refused("ERR Cursor not found: it has ended or expired, its index was dropped, or another node has run the aggregation and cannot be asked".into())
+    Failure::Refused("ERR Cursor not found: it has ended or expired, its index was dropped, or its node is out of reach. Run the aggregation again".into())
 }
 
 fn too_many(owner: &str, count: usize, bytes: usize) -> Failure {

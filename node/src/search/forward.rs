@@ -7,6 +7,7 @@ use super::cursors::{self, Read};
 use super::threads::Thread;
 use crate::resp::{Reply, Resp};
 use capstan_node_indexes::{Failure, Pace, Query};
+use capstan_proto::env::BootInstant;
 use capstan_proto::ids::NodeId;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -51,25 +52,33 @@ impl Search {
     ) -> Result<Vec<u8>, Failure> {
         let deadline = self.engine.now().after(TIMEOUT);
         for node in holders {
-            let mut reply = Box::pin(self.ask_cursor_holder(node, &request, deadline));
-            let is_running = || self.engine.topology().nodes.get(&node).is_some_and(|row| !row.is_failed());
-            let why = loop {
-                match tokio::time::timeout(FAILURE_CHECK_INTERVAL, &mut reply).await {
-                    Ok(Ok(Ok(None))) => break None,
-                    Ok(Ok(Ok(Some(reply)))) => return Ok(reply),
-                    Ok(Ok(Err(failure))) => return Err(failure),
-                    Ok(Err(error)) => break Some(error.to_string()),
-                    Err(_) if is_running() && self.engine.now() < deadline => {}
-                    Err(_) => break Some("it did not answer".to_owned()),
-                }
-            };
-            if let Some(why) = why {
-                return Err(Failure::Refused(format!(
-                    "ERR The node that holds the cursor cannot be reached ({why}). Rows may be lost, so run the aggregation again"
-                )));
+            if let Some(reply) = self.ask_while_running(node, &request, deadline).await? {
+                return Ok(reply);
             }
         }
         Err(cursors::not_found())
+    }
+
+    /// Returns the reply of `node`, or `None` if it has no such cursor.
+    async fn ask_while_running(
+        &self,
+        node: NodeId,
+        request: &CursorRequest,
+        deadline: BootInstant,
+    ) -> Result<Option<Vec<u8>>, Failure> {
+        let mut reply = Box::pin(self.ask_cursor_holder(node, request, deadline));
+        let is_running = || self.engine.topology().nodes.get(&node).is_some_and(|row| !row.is_failed());
+        let why = loop {
+            match tokio::time::timeout(FAILURE_CHECK_INTERVAL, &mut reply).await {
+                Ok(Ok(reply)) => return reply,
+                Ok(Err(error)) => break error.to_string(),
+                Err(_) if is_running() && self.engine.now() < deadline => {}
+                Err(_) => break "it did not answer".to_owned(),
+            }
+        };
+        Err(Failure::Refused(format!(
+            "ERR The node that holds the cursor cannot be reached ({why}). Rows may be lost, so run the aggregation again"
+        )))
     }
 
     /// Runs a request of another node. Returns `None` if this node has no such cursor for that client.

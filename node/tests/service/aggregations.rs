@@ -108,6 +108,14 @@ fn steps_run_in_order_on_the_stored_values() {
 }
 
 #[test]
+fn loading_a_whole_json_document_leaves_its_sortable_fields_as_in_redis() {
+    let (_node, mut client) = start(&[]);
+    client.ok("FT.CREATE index ON JSON SCHEMA $ AS paid TAG SORTABLE");
+    run(&mut client, "JSON.SET yes $ true; JSON.SET no $ false");
+    assert_eq!(aggregate(&mut client, "LOAD * FILTER @paid=='true'").len(), 1);
+}
+
+#[test]
 fn loaded_integer_keeps_all_its_digits() {
     let (_node, mut client) = start(&[]);
     run(

@@ -25,8 +25,8 @@ pub(super) struct Builder<'a> {
     steps: Vec<Step>,
     /// The names that a step can use.
     names: Vec<Named>,
-    /// The cells that the reply shows in place of the next cell, which has the first of several JSON values, or a
-    /// rounded integer.
+    /// A loaded name may get two adjacent cells. The first, which is listed here, is for the reply: it has all JSON
+    /// values, or all digits of an integer. The second is for the steps.
     reply_cells: Vec<usize>,
     cell_count: usize,
     is_grouped: bool,
@@ -69,23 +69,29 @@ impl<'a> Builder<'a> {
             }
             Clause::LoadEverything => {
                 self.add_cell(b"*", Source::Everything(self.json_form), Origin::Loaded)?;
-                let implied = Vec::from_iter(self.names.iter().filter(|named| self.is_copy(named)).cloned());
+                if self.definition.key_type == KeyType::Json {
+                    // This loads only `$`, and no field by its name.
+                    return Ok(());
+                }
+                let implied = Vec::from_iter(
+                    self.names.iter().filter(|named| self.is_replaced_by_load(named)).cloned(),
+                );
                 implied.iter().try_for_each(|named| self.load(&named.name, &named.name))?;
             }
             Clause::Load(items) => {
                 for (source, name) in parse_returned(items)? {
-                    if self.find(without_at(name)).is_none_or(|named| self.is_copy(named)) {
+                    if self.find(without_at(name)).is_none_or(|named| self.is_replaced_by_load(named)) {
                         self.load(without_at(source), without_at(name))?;
                     }
                 }
             }
             Clause::Apply { expression, name } => {
-                let expression = Expression::parse(expression, &mut |name| self.cell_of(name))?;
+                let expression = Expression::parse(expression, self.rules, &mut |name| self.cell_of(name))?;
                 let cell = self.add_cell(name, Source::Computed, Origin::Computed)?;
                 self.steps.push(Step::Apply { expression, cell });
             }
             Clause::Filter(expression) => {
-                let expression = Expression::parse(expression, &mut |name| self.cell_of(name))?;
+                let expression = Expression::parse(expression, self.rules, &mut |name| self.cell_of(name))?;
                 self.steps.push(Step::Filter(expression));
             }
             Clause::GroupBy(names, reducers) => self.add_group(names, &reducers)?,
@@ -113,7 +119,7 @@ impl<'a> Builder<'a> {
 
     fn load(&mut self, source: &[u8], name: &[u8]) -> Result<(), Error> {
         let for_steps = match (self.source_of(source), self.rules) {
-            (Source::SortText { field }, Rules::Current) => Source::SortValue { field },
+            (Source::SortText { field }, Rules::Current) => Source::TypedSortText { field },
             (for_steps, _) => for_steps,
         };
         let from_key = self.request.query.source_of(self.definition, source, self.json_form);
@@ -133,7 +139,7 @@ impl<'a> Builder<'a> {
     }
 
     /// Returns whether a LOAD of this name must replace its value, which may differ from the stored one.
-    fn is_copy(&self, named: &Named) -> bool {
+    fn is_replaced_by_load(&self, named: &Named) -> bool {
         named.origin == Origin::Implied && self.rules == Rules::Current
     }
 
@@ -226,7 +232,10 @@ impl<'a> Builder<'a> {
         if self.is_grouped || field.is_none() && name != b"__key" && self.find(b"*").is_none() {
             return Err(Error::Invalid(format!("Property {} not loaded nor in pipeline", quoted(name))));
         }
-        if self.find(b"*").is_some() && self.rules == Rules::Current {
+        if self.find(b"*").is_some()
+            && self.definition.key_type == KeyType::Hash
+            && self.rules == Rules::Current
+        {
             self.load(name, name)?;
             return Ok(self.cell_count - 1);
         }

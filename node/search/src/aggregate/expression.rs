@@ -2,6 +2,7 @@
 //!
 //! Arithmetic on a missing value gives null, and an order comparison with one is false.
 
+use super::Rules;
 use super::functions::{self, Function};
 use crate::deadline::Deadline;
 use crate::error::{Error, quoted};
@@ -57,8 +58,8 @@ const OPERATORS: &[(&str, u8, Operator)] = &[
 ];
 
 impl Expression {
-    pub(super) fn parse(text: &[u8], cell_of: FindCell<'_>) -> Result<Self, Error> {
-        let mut parser = Parser { text, rest: text.trim_ascii_start(), operands: 0, cell_of };
+    pub(super) fn parse(text: &[u8], rules: Rules, cell_of: FindCell<'_>) -> Result<Self, Error> {
+        let mut parser = Parser { text, rest: text.trim_ascii_start(), operands: 0, rules, cell_of };
         let expression = parser.expression(0)?;
         if parser.rest.is_empty() { Ok(expression) } else { Err(parser.expected("an operator")) }
     }
@@ -122,6 +123,7 @@ struct Parser<'t, 'f> {
     rest: &'t [u8],
     /// The number of operands so far, which also bounds the depth.
     operands: usize,
+    rules: Rules,
     cell_of: FindCell<'f>,
 }
 
@@ -146,7 +148,10 @@ impl<'t> Parser<'t, '_> {
                 let inner = self.expression(0)?;
                 if self.accept(")") { Ok(inner) } else { Err(self.expected(")")) }
             }
-            _ if self.accept("!") => Ok(Expression::Not(self.expression(COMPARISON)?.into())),
+            _ if self.accept("!") => Ok(Expression::Not(Box::new(match self.rules {
+                Rules::Current => self.expression(COMPARISON)?,
+                Rules::BeforeLevel10 => self.operand()?,
+            }))),
             _ if self.accept("+") => self.operand(),
             _ if self.accept("-") => Ok(Expression::Binary(
                 SUBTRACT,

@@ -47,8 +47,8 @@ pub struct Aggregation {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Rules {
     Current,
-    /// For a cluster below feature level 10. All SORTBY and LIMIT clauses between two GROUPBY clauses are one step, and
-    /// LOAD keeps the index's copy of a value.
+    /// For a cluster below feature level 10. All SORTBY and LIMIT clauses between two GROUPBY clauses are one step, LOAD
+    /// keeps the index's copy of a value, and `!` applies to one operand.
     BeforeLevel10,
 }
 

@@ -30,7 +30,7 @@ impl<'a> KnownGroups<'a> {
     fn new<'s>(sources: impl Iterator<Item = &'s Source>) -> Option<Self> {
         let key_strings = sources.map(|source| match *source {
             Source::Number { field } => Some(Record::position_of_values(field)),
-            Source::SortText { field } | Source::SortValue { field } => {
+            Source::SortText { field } | Source::TypedSortText { field } => {
                 Some(Record::position_of_sort_text(field))
             }
             _ => None,

@@ -193,7 +193,7 @@ impl<'a> Search<'a> {
                 Some(digits) => Some(SortValue::Text(digits)),
                 None => self.sort_value(record, SortBy::Number { field })?,
             },
-            Source::SortValue { field } => match record.sort_boolean(field) {
+            Source::TypedSortText { field } => match record.sort_boolean(field) {
                 Some(flag) => Some(SortValue::Number(flag.into())),
                 None => self.sort_value(record, SortBy::StoredText { field })?,
             },

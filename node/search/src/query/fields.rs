@@ -49,24 +49,8 @@ impl Parser<'_> {
             }
         }
         self.text_fields = TextFields(outer.0 & named.0);
-        let filter = self.text_operand();
+        let filter = self.condition(Self::field_operand);
         self.text_fields = outer;
-        filter
-    }
-
-    /// Parses what follows `@field:`. If it has only stop words, they are searched for: leaving out a condition on a
-    /// field would widen the query. The first word of running text, as in `@title:the fox`, is no such condition.
-    fn text_operand(&mut self) -> Parsed {
-        let start = self.tokens.clone();
-        let filter = self.field_operand()?;
-        let is_running_text =
-            matches!((start.current, self.tokens.current), (Token::Word(..), Token::Word(..)));
-        if filter.is_some() || is_running_text {
-            return Ok(filter);
-        }
-        (self.tokens, self.keeps_stop_words) = (start, true);
-        let filter = self.field_operand();
-        self.keeps_stop_words = self.options.keeps_stop_words;
         filter
     }
 

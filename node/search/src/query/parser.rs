@@ -26,7 +26,8 @@ pub(super) struct Parser<'a> {
     pub(super) text_fields: TextFields,
     stems_words: bool,
     /// Whether a stop word at the current position is searched for, instead of being left out.
-    pub(super) keeps_stop_words: bool,
+    keeps_stop_words: bool,
+    is_negated: bool,
     depth: usize,
     /// The size of the query and of the parameters that it has used so far.
     query_bytes: usize,
@@ -47,6 +48,7 @@ pub(crate) fn parse(
         text_fields,
         stems_words: !options.is_verbatim,
         keeps_stop_words: options.keeps_stop_words,
+        is_negated: false,
         depth: 0,
         query_bytes,
     };
@@ -83,12 +85,13 @@ impl<'a> Parser<'a> {
         let continues = |token: Token<'_>| {
             starts_operand(token) && !matches!(token, Token::Symbol("-") | Token::Quoted(..))
         };
+        self.is_negated = !self.is_negated;
         let was_stemming = std::mem::replace(&mut self.stems_words, false);
         let operand = match self.options.dialect {
             Dialect::One => self.all_of(Self::field_operand, continues),
             Dialect::Two => self.operand(),
         };
-        self.stems_words = was_stemming;
+        (self.stems_words, self.is_negated) = (was_stemming, !self.is_negated);
         operand
     }
 
@@ -101,10 +104,26 @@ impl<'a> Parser<'a> {
         Ok(if operands.len() > 1 { Some(Filter::And(operands)) } else { operands.pop() })
     }
 
+    /// Parses an `operand` whose absence would widen the query. If it has only stop words, they are searched for.
+    pub(super) fn condition(&mut self, operand: fn(&mut Self) -> Parsed) -> Parsed {
+        let start = self.tokens.clone();
+        if let Some(filter) = operand(self)? {
+            return Ok(Some(filter));
+        }
+        (self.tokens, self.keeps_stop_words) = (start, true);
+        let filter = operand(self);
+        self.keeps_stop_words = self.options.keeps_stop_words;
+        filter
+    }
+
     fn any_of(&mut self, operand: fn(&mut Self) -> Parsed) -> Parsed {
-        let mut operands = Vec::from_iter(operand(self)?);
+        // Each alternative of `-@field:(a|b)` excludes keys.
+        let are_conditions = self.is_negated && self.text_fields != self.options.text_fields;
+        let alternative =
+            |parser: &mut Self| if are_conditions { parser.condition(operand) } else { operand(parser) };
+        let mut operands = Vec::from_iter(alternative(self)?);
         while self.tokens.accept("|") {
-            operands.extend(operand(self)?);
+            operands.extend(alternative(self)?);
         }
         Ok(if operands.len() > 1 { Some(Filter::Or(operands)) } else { operands.pop() })
     }

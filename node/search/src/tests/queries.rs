@@ -59,7 +59,8 @@ fn stop_word_that_is_a_whole_condition_is_searched_for() {
         ("@body:the @tags:{sale}", "1"),
         ("@title:(the|will) @tags:{sale}", ""),
         ("@tags:{sale} -@body:the", "2"),
-        ("@title:the hat", "3 4"),
+        ("@title:(the hat)", "3 4"),
+        ("-@body:(the|blue)", "2 3 5"),
     ]);
     let shop = Fixture::shop();
     for query in ["@body:$word @tags:{sale}", "$word @tags:{sale}", "$word=>[KNN 3 @place $origin]"] {

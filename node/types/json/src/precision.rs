@@ -95,6 +95,9 @@ impl Precision {
     }
 
     fn round(self, number: f64) -> Option<f64> {
+        if self.nearest(number) == number && self.looks_unrounded(number) {
+            return Some(number);
+        }
         Some(self.nearest(number)).filter(|rounded| rounded.is_finite()).map(|rounded| self.shortest(rounded))
     }
 

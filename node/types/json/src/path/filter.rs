@@ -7,8 +7,8 @@ use regex::bytes::{Regex, RegexBuilder};
 use regex_syntax::hir::{Hir, HirKind};
 use std::cmp::Ordering;
 
-/// The number of compiled regular expressions that a search keeps.
-const CACHED_REGEXES_MAX: usize = 16;
+/// The most that the compiled regular expressions of a search may take together.
+const CACHED_REGEX_BYTES_MAX: usize = 32 << 20;
 /// The size up to which a regular expression is compiled at the first attempt.
 const SMALL_REGEX_BYTES_MAX: usize = 2 << 20;
 /// Compiling a regular expression counts as one step for this many bytes that it may take.
@@ -42,6 +42,8 @@ struct Pattern {
     regex: Option<Regex>,
     /// The steps that a search takes for each byte, at worst.
     steps_per_byte: usize,
+    /// The limit within which the pattern was compiled.
+    bytes_max: usize,
 }
 
 impl Pattern {
@@ -53,7 +55,7 @@ impl Pattern {
         };
         let parsed = regex_syntax::ParserBuilder::new().utf8(false).build().parse(&source);
         let steps_per_byte = 1 + parsed.map_or(0, |parsed| states(&parsed)) / STATES_PER_STEP;
-        Ok(Self { text: text.to_vec(), regex, steps_per_byte })
+        Ok(Self { text: text.to_vec(), regex, steps_per_byte, bytes_max })
     }
 }
 
@@ -179,7 +181,11 @@ impl<'d> Search<'d> {
                     Pattern::compile(pattern, bytes_max)
                 };
                 let compiled = compile(SMALL_REGEX_BYTES_MAX).or_else(|_| compile(REGEX_BYTES_MAX))?;
-                self.regexes.0.truncate(CACHED_REGEXES_MAX - 1);
+                let cached_bytes =
+                    |patterns: &[Pattern]| patterns.iter().map(|pattern| pattern.bytes_max).sum::<usize>();
+                while cached_bytes(&self.regexes.0) + compiled.bytes_max > CACHED_REGEX_BYTES_MAX {
+                    self.regexes.0.pop();
+                }
                 self.regexes.0.push(compiled);
                 self.regexes.0.len() - 1
             }
