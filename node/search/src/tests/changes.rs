@@ -38,7 +38,8 @@ fn reading_only_the_added_fields_gives_the_same_index_as_reading_all() {
     let (mut altered, mut created) =
         (Fixture::new(&old_schema), Fixture::new(&format!("{old_schema} {ADDED}")));
     let place = vector(&[1.0, 2.0]);
-    let hashes: [(&str, &[(&str, &[u8])]); 4] = [
+    type Fields<'a> = &'a [(&'a str, &'a [u8])];
+    let hashes: [(&str, Fields<'_>); 4] = [
         (
             "1",
             &[
