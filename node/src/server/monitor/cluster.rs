@@ -69,7 +69,8 @@ pub(super) fn shard(page: &mut Page, core: &NodeCore) {
     if is_primary {
         let left = core.engine.serving.until().since(core.now());
         page.gauge("capstan_lease_remaining_seconds", "Time until this primary's lease expires", left);
-        let lease = LeaseFacts::collect(&core.engine.serving, &view, core.now());
+        let lease =
+            LeaseFacts::collect(&core.engine.serving, core.engine.log.replica_lag(), &view, core.now());
         let help = "How long this primary has been serving without a grant; 0 if it is not";
         page.gauge("capstan_serving_on_promises_seconds", help, lease.on_promises);
         let help = "Witnesses of this primary; -1 if it serves only under grants";

@@ -68,6 +68,13 @@ impl ReplicaLag {
         self.tracker.lock().counter()
     }
 
+    /// Returns whether this primary has seen the record of a lag. It acts on the record before it publishes
+    /// the view that contains it.
+    #[must_use]
+    pub fn has_record_of_lag(&self) -> bool {
+        self.tracker.lock().has_record_of_lag()
+    }
+
     /// Records that a replica's socket has accepted all batches up to `batch`.
     pub(super) fn record_written(&self, batch: u64) {
         self.written.fetch_max(batch, SeqCst);

@@ -107,6 +107,11 @@ impl Tracker {
         self.counter
     }
 
+    /// Returns whether the cluster state, as last followed, records a lag.
+    pub(super) const fn has_record_of_lag(&self) -> bool {
+        self.params.recorded.is_lagging()
+    }
+
     /// Returns whether the replies to a batch that no replica was sent must wait.
     pub(super) fn withholds(&self) -> bool {
         let is_recorded = self.counter.is_lagging() && self.params.recorded == self.counter;

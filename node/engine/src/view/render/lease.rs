@@ -1,5 +1,6 @@
 //! The source of a primary's lease and its witnesses, for INFO and the metrics.
 
+use crate::log::replica_lag::ReplicaLag;
 use crate::view::View;
 use crate::view::lease::LeaseSource;
 use crate::view::serving::Serving;
@@ -21,10 +22,11 @@ pub struct LeaseFacts {
 
 impl LeaseFacts {
     #[must_use]
-    pub fn collect(serving: &Serving, view: &View, now: BootInstant) -> Self {
+    pub fn collect(serving: &Serving, lag: &ReplicaLag, view: &View, now: BootInstant) -> Self {
         let witnesses = view.shard().and_then(|shard| shard.witness_set.witnesses.as_ref()).map(Vec::len);
         let primary = view.shard().and_then(|shard| view.topology().nodes.get(&shard.primary));
-        let replicas_lag = primary.is_some_and(|row| row.holding.lag_counter.is_lagging());
+        let replicas_lag =
+            lag.has_record_of_lag() || primary.is_some_and(|row| row.holding.lag_counter.is_lagging());
         Self {
             source: serving.source(now),
             on_promises: serving.on_promises_for(now),

@@ -178,8 +178,10 @@ impl Facts {
                 .is_in_plain_group()
                 .then(|| core.engine.view().shard().map_or(0, |shard| shard.epoch.0)),
             is_plain: core.config().is_plain(),
-            lease: (core.engine.mode == Mode::Cluster)
-                .then(|| LeaseFacts::collect(&core.engine.serving, &core.engine.view(), core.now())),
+            lease: (core.engine.mode == Mode::Cluster).then(|| {
+                let engine = &core.engine;
+                LeaseFacts::collect(&engine.serving, engine.log.replica_lag(), &engine.view(), core.now())
+            }),
             refusals: core.control.refusals(),
             feature_level: core.lanes().open_batch().level().0,
             worker_threads: crate::persistence::watchdog::workers() as u64,
