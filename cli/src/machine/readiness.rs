@@ -8,6 +8,7 @@ use super::layout::{Layout, rows_at};
 use crate::admin::view::View;
 use crate::args::Host;
 use capstan_proto::autopilot::Mode;
+use capstan_proto::copy_state::CopyState;
 use capstan_proto::rpc::v1;
 use capstan_proto::topology::NodeRow;
 use std::net::IpAddr;
@@ -77,10 +78,11 @@ impl Layout {
         if topology.autopilot.mode != Mode::On || self.machines.len() < 2 {
             return Ok(());
         }
+        let could_take_over = |row: &NodeRow| view.copy_state(row) >= CopyState::NotPromotable;
         let is_usable = |row: &&NodeRow| match self.machines.iter().find(|host| host.is_in(&row.addresses)) {
             Some(host) if *host == self.own => is_reporting(row),
-            Some(_) => row.is_failed() || view.is_synced(row),
-            None => !row.is_failed() && view.is_synced(row),
+            Some(_) => row.is_failed() || could_take_over(row),
+            None => !row.is_failed() && could_take_over(row),
         };
         let exposed = view.shards().into_iter().find_map(|shard| {
             let host = topology.nodes.get(&shard.primary)?.machine();
@@ -245,6 +247,10 @@ mod tests {
         assert!(layout.members(&view, since).is_err(), "the new replica is still syncing");
         node(&mut view, far).whole = true;
         assert_eq!(layout.members(&view, since), Ok(vec![7002]));
+        let mut building = view.reports[&REPLICA].clone();
+        building.health.index_build = Some(v1::IndexBuild::default());
+        view.reports.insert(far, building);
+        assert!(layout.members(&view, since).is_err(), "the new replica is building an index");
         (node(&mut view, far).whole, node(&mut view, far).dead) = (false, true);
         assert_eq!(
             layout.members(&view, since),

@@ -20,6 +20,7 @@ use capstan_proto::slot::{Slot, SlotRange};
 use capstan_proto::topology::{ShardRow, Topology};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
+use tokio::sync::Semaphore;
 
 /// How long a client waits for a change to the cluster.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -43,6 +44,8 @@ pub struct Proposer {
     incarnation: Weak<IncarnationContext>,
     node: NodeId,
     group: Arc<MetaGroup>,
+    /// One permit, for the CLUSTER FAILOVER that waits for this node's search indexes.
+    pub(crate) failover_waiter: Semaphore,
 }
 
 impl Proposer {
@@ -50,7 +53,12 @@ impl Proposer {
     /// because each client chooses its own meta server.
     #[must_use]
     pub fn new(incarnation: &Arc<IncarnationContext>, group: Arc<MetaGroup>) -> Self {
-        Self { incarnation: Arc::downgrade(incarnation), node: incarnation.node, group }
+        Self {
+            incarnation: Arc::downgrade(incarnation),
+            node: incarnation.node,
+            group,
+            failover_waiter: Semaphore::new(1),
+        }
     }
 
     fn incarnation(&self) -> Result<Arc<IncarnationContext>, AdminError> {

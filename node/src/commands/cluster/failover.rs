@@ -7,6 +7,7 @@
 use super::super::{Args, Ctx, Outcome};
 use crate::config::Mode;
 use crate::control::admin::{FailoverKind, MetaRequest};
+use crate::control::propose::Proposer;
 use crate::resp::Error;
 use crate::view::View;
 use capstan_proto::ids::ShardId;
@@ -15,6 +16,9 @@ use std::time::Duration;
 /// The longest that CLUSTER FAILOVER delays its request while this replica is still writing its first
 /// checkpoint. A planned failover would be refused during that time.
 const CHECKPOINT_WAIT_MAX: Duration = Duration::from_secs(60);
+/// The longest that a planned CLUSTER FAILOVER delays its request while this replica is building search indexes.
+const INDEX_WAIT_MAX: Duration = Duration::from_secs(3600);
+const INDEX_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(super) fn run(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let kind = match args.len() {
@@ -35,6 +39,9 @@ pub(super) fn run(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let (log, epoch) = (ctx.core.engine.log.clone(), view.shard().map(|shard| shard.epoch));
     let (name, forced) = (view.topology().shard_name(shard), kind == FailoverKind::Forced);
     runtime.spawn(async move {
+        if !forced && !await_indexes(&admin).await {
+            return;
+        }
         let is_ready = log.wal().until(|it| {
             (kind == FailoverKind::Forced || it.gate() > 0 || it.disk_failure().is_some()).then_some(())
         });
@@ -51,6 +58,23 @@ pub(super) fn run(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     });
     ctx.out.ok();
     Ok(())
+}
+
+/// Waits until this replica has built its search indexes. Returns `false` at once if an earlier CLUSTER
+/// FAILOVER is waiting for them, because one request is enough.
+async fn await_indexes(admin: &Proposer) -> bool {
+    let unfinished = || admin.core().ok()?.services.replication.unfinished_index();
+    let Some(index) = unfinished() else { return true };
+    let Ok(_only_waiter) = admin.failover_waiter.try_acquire() else { return false };
+    tracing::info!(index = ?index.name, "CLUSTER FAILOVER waits until the search indexes are built");
+    let built = async {
+        while unfinished().is_some() {
+            tokio::time::sleep(INDEX_POLL_INTERVAL).await;
+        }
+    };
+    // After a timeout, the meta group refuses the request, and says why.
+    let _ = tokio::time::timeout(INDEX_WAIT_MAX, built).await;
+    true
 }
 
 /// Returns the shard that this replica may take over, or the error that Redis would reply with.
