@@ -54,6 +54,33 @@ fn scripts_on_undeclared_keys_are_atomic_against_multi_lane_commands() {
 }
 
 #[test]
+fn keys_and_dbsize_see_no_half_of_a_transaction() {
+    let (_node, connect) = start(&["--worker-threads", "4"]);
+    let (mut writer, mut reader) = (connect(), connect());
+    (0..16).for_each(|key| assert_eq!(writer.ask(&format!("SET 0:{key} 1")), "+OK"));
+    std::thread::scope(|scope| {
+        let renaming = scope.spawn(move || {
+            for old in 0..1000 {
+                let deletions = (0..16).map(|key| format!("DEL {old}:{key}"));
+                let writes = (0..16).map(|key| format!("SET {}:{key} 1", old + 1));
+                let lines = Vec::from_iter(["MULTI".into()].into_iter().chain(deletions).chain(writes));
+                for line in &lines {
+                    writer.say(line);
+                }
+                lines.iter().for_each(|_| assert!(writer.hear().starts_with('+')));
+                assert!(writer.ask("EXEC").starts_with("*32"));
+            }
+        });
+        while !renaming.is_finished() {
+            let keys = reader.ask("KEYS *");
+            let generations = Vec::from_iter(keys.split(' ').skip(1).map(|key| key.split(':').next()));
+            assert_eq!(generations, [generations[0]; 16], "{keys}");
+            assert_eq!(reader.ask("DBSIZE"), ":16");
+        }
+    });
+}
+
+#[test]
 fn a_long_script_blocks_only_its_lanes_and_can_be_killed_even_on_one_worker() {
     let (_node, connect) = start(&["--worker-threads", "1", "--lua-time-limit", "50"]);
     let (mut runner, mut other) = (connect(), connect());
@@ -70,6 +97,7 @@ fn a_long_script_blocks_only_its_lanes_and_can_be_killed_even_on_one_worker() {
             assert!(other.ask(line).starts_with("-BUSY Redis is busy running a script"), "{line}");
         }
         assert_eq!(connect().ask(&format!("SET {free} 1")), "+OK");
+        assert_eq!(other.ask("DBSIZE"), ":1");
         assert_eq!(other.ask("SCRIPT KILL"), "+OK");
         if stays {
             assert!(runner.hear().starts_with("-ERR Script killed by user with SCRIPT KILL"));

@@ -342,7 +342,7 @@ fn lock_multi_key<'c>(
 }
 
 /// Locks the lanes of a command without keys: those of the transaction for EXEC, all lanes for a write to the
-/// whole node, those that `lock_for_replica_read` chooses, and otherwise none.
+/// whole node, those that `lock_for_node_read` chooses, and otherwise none.
 fn lock_keyless<'c>(
     core: &'c NodeCore,
     session: &Session,
@@ -356,11 +356,8 @@ fn lock_keyless<'c>(
     if wait_policy == WaitPolicy::Worker && spec.flags.contains(Flags::LONG) {
         return Err(WaitReason::Long.into());
     }
-    if spec.flags.contains(Flags::WHOLE_NODE.union(Flags::READONLY))
-        && !core.engine.serving.covers(now.boot)
-        && replica::is_replica(core)
-    {
-        return lock_for_replica_read(core, spec, wait_policy);
+    if spec.flags.contains(Flags::WHOLE_NODE.union(Flags::READONLY)) {
+        return lock_for_node_read(core, spec, now, wait_policy);
     }
     if !(spec.flags.contains(Flags::WHOLE_NODE) && spec.flags.contains(Flags::WRITE)) {
         return Ok(Locked::nothing(wait_policy));
@@ -371,17 +368,26 @@ fn lock_keyless<'c>(
     Ok(locked)
 }
 
-/// Locks the lanes for a read of the whole node on a replica. KEYS and DBSIZE describe all keys at once, so
-/// they hold every lane, or they would show half of a batch. SCAN and RANDOMKEY promise no such thing.
-fn lock_for_replica_read<'c>(
+/// Locks the lanes for a read of the whole node. KEYS and DBSIZE describe all keys at once, so they hold every
+/// lane, or they would show half of a transaction or a batch. SCAN and RANDOMKEY promise no such thing.
+fn lock_for_node_read<'c>(
     core: &'c NodeCore,
     spec: &Spec,
+    now: &mut Now,
     wait_policy: WaitPolicy,
 ) -> Result<Locked<'c>, Refused> {
+    let is_replica = !core.engine.serving.covers(now.boot) && replica::is_replica(core);
     let locked = match spec.name {
+        // Health checks send DBSIZE, so it only reads the counters of a lane that a long command holds.
+        "dbsize" if !is_replica => {
+            Locked::Many((0..core.lanes().count()).map(|lane| core.lanes().enter(lane).ok()).collect())
+        }
         "keys" | "dbsize" => locks::claim_all(core, wait_policy)?,
         _ => Locked::nothing(wait_policy),
     };
-    core.engine.readers.admit()?;
+    now.renew(core, wait_policy);
+    if is_replica {
+        core.engine.readers.admit()?;
+    }
     Ok(locked)
 }

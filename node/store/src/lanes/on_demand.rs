@@ -87,6 +87,13 @@ impl<'a> Data<'a> {
         }
     }
 
+    /// Releases one of several lanes early, for a command that has only read it.
+    pub fn release_lane(&mut self, number: usize) {
+        if let Locked::Many(all) = &mut self.locked {
+            all[number] = None;
+        }
+    }
+
     /// Converts the set of held lanes to `Locked::Many`, which has an element for every lane, as node-wide
     /// commands expect. Locks no further lane.
     pub fn spread(&mut self) {

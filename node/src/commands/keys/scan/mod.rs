@@ -1,12 +1,13 @@
 //! Keyspace iteration: SCAN, KEYS and RANDOMKEY.
 //!
-//! Each lane is locked only while it is visited, so the result of KEYS is not a snapshot of the whole node.
+//! KEYS starts with all lanes locked, so its result is that of one instant. It releases each lane that it has read.
 //! SCAN and RANDOMKEY avoid waiting for a lane that a long command holds: SCAN may end the call before that
 //! lane, and RANDOMKEY tries another. Expired keys are skipped but not removed; that is left to the commands
 //! that access them and to the background sweep.
 
 pub(super) mod slots;
 
+use crate::commands::framework::invoke::call::Within;
 use crate::commands::types::cursor::{Cursor, RESTARTS_MAX, SLOT_STEPS, step_length};
 use crate::commands::{Args, Ctx, Outcome};
 use crate::resp::glob::{self, Case};
@@ -181,6 +182,9 @@ pub(super) fn keys(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
                 bulks.bulk(entry.key());
                 found += 1;
             }
+        }
+        if ctx.within == Within::Connection {
+            ctx.data.release_lane(number);
         }
     }
     ctx.out.array(found);
