@@ -41,6 +41,8 @@ APPLICATIONS = [
     Application("redisvl", "python", ["venv/bin/python", "redisvl_search.py"]),
     Application("langgraph", "python", ["venv/bin/python", "langgraph_memory.py"]),
     Application("redis-om", "python", ["venv/bin/python", "om_models.py"], supports_clusters=False),
+    Application("redis-om-node", "node", ["node", "redis-om.mjs"]),
+    Application("langchain", "node", ["node", "langchain.mjs"]),
 ]
 
 # For each language: the file that pins its packages, the commands that install them, and those that build the programs.

@@ -1,4 +1,4 @@
-// go-redis' ClusterClient: every key, a pipeline over all nodes, a transaction, redirects out of a stale map.
+// go-redis' ClusterClient: every key, a pipeline over all nodes, a transaction, redirects out of a stale map, cursors.
 package main
 
 import (
@@ -119,7 +119,9 @@ func run(seeds []string) error {
 	defer cancel()
 	client := redis.NewClusterClient(&redis.ClusterOptions{Addrs: seeds})
 	defer client.Close()
-	return errors.Join(everyKey(ctx, client), pipeline(ctx, client), transaction(ctx, client), staleRedirects(ctx, client, seeds))
+	return errors.Join(
+		everyKey(ctx, client), pipeline(ctx, client), transaction(ctx, client), staleRedirects(ctx, client, seeds), cursors(ctx, seeds),
+	)
 }
 
 func main() {
@@ -127,5 +129,5 @@ func main() {
 		fmt.Fprintf(os.Stderr, "go-redis %s: %v\n", redis.Version(), err)
 		os.Exit(1)
 	}
-	fmt.Printf("go-redis %s: %d keys, pipeline, transaction, redirects: ok\n", redis.Version(), keys)
+	fmt.Printf("go-redis %s: %d keys, pipeline, transaction, redirects, cursors: ok\n", redis.Version(), keys)
 }

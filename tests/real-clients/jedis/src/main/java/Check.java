@@ -1,4 +1,4 @@
-// Jedis' cluster client: every key, a pipeline over all nodes, a transaction, a redirect out of a stale map.
+// Jedis' cluster client: every key, a pipeline over all nodes, a transaction, a redirect out of a stale map, cursors.
 
 import java.nio.charset.StandardCharsets;
 import java.util.ArrayList;
@@ -37,7 +37,7 @@ public final class Check {
     return (number + "\r\n\0\u00ff" + "x".repeat(number % 100)).getBytes(StandardCharsets.ISO_8859_1);
   }
 
-  private static void expect(String what, boolean holds, Object got) {
+  static void expect(String what, boolean holds, Object got) {
     if (!holds) {
       throw new IllegalStateException(what + ": got " + got);
     }
@@ -106,7 +106,8 @@ public final class Check {
       pipeline(client);
       transaction(provider);
       staleRedirect(client, provider);
+      Cursors.check(client);
     }
-    System.out.println("jedis " + args[1] + ": " + KEYS + " keys, pipeline, transaction, redirect: ok");
+    System.out.println("jedis " + args[1] + ": " + KEYS + " keys, pipeline, transaction, redirect, cursors: ok");
   }
 }
