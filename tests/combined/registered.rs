@@ -55,6 +55,12 @@ pub(crate) const RECIPES: &[Recipe] = &[
         read: "VSIM <key> VALUES 2 1 0",
         reply: "e<n> far",
     },
+    Recipe {
+        type_name: "trietype0",
+        writes: &["FT.SUGADD <key> e<n> 2", "FT.SUGADD <key> other 1"],
+        read: "FT.SUGGET <key> e",
+        reply: "e<n>",
+    },
 ];
 
 #[test]

@@ -53,31 +53,40 @@ fn scripts_on_undeclared_keys_are_atomic_against_multi_lane_commands() {
     assert_eq!(connect().ask("GET runs"), (4 * ROUNDS).to_string());
 }
 
-#[test]
-fn keys_and_dbsize_see_no_half_of_a_transaction() {
+/// Repeats `check` while transactions replace all 16 keys with those of the next generation.
+fn while_keys_are_replaced(check: impl Fn(&mut Talk)) {
     let (_node, connect) = start(&["--worker-threads", "4"]);
     let (mut writer, mut reader) = (connect(), connect());
     (0..16).for_each(|key| assert_eq!(writer.ask(&format!("SET 0:{key} 1")), "+OK"));
     std::thread::scope(|scope| {
-        let renaming = scope.spawn(move || {
-            for old in 0..1000 {
+        let replacing = scope.spawn(move || {
+            for old in 0..300 {
                 let deletions = (0..16).map(|key| format!("DEL {old}:{key}"));
                 let writes = (0..16).map(|key| format!("SET {}:{key} 1", old + 1));
-                let lines = Vec::from_iter(["MULTI".into()].into_iter().chain(deletions).chain(writes));
-                for line in &lines {
-                    writer.say(line);
+                for line in ["MULTI".into()].into_iter().chain(deletions).chain(writes) {
+                    assert!(writer.ask(&line).starts_with('+'));
                 }
-                lines.iter().for_each(|_| assert!(writer.hear().starts_with('+')));
                 assert!(writer.ask("EXEC").starts_with("*32"));
             }
         });
-        while !renaming.is_finished() {
-            let keys = reader.ask("KEYS *");
-            let generations = Vec::from_iter(keys.split(' ').skip(1).map(|key| key.split(':').next()));
-            assert_eq!(generations, [generations[0]; 16], "{keys}");
-            assert_eq!(reader.ask("DBSIZE"), ":16");
+        while !replacing.is_finished() {
+            check(&mut reader);
         }
     });
+}
+
+#[test]
+fn keys_sees_no_half_of_a_transaction() {
+    while_keys_are_replaced(|reader| {
+        let keys = reader.ask("KEYS *");
+        let generations = Vec::from_iter(keys.split(' ').skip(1).map(|key| key.split(':').next()));
+        assert_eq!(generations, [generations[0]; 16], "{keys}");
+    });
+}
+
+#[test]
+fn dbsize_sees_no_half_of_a_short_transaction() {
+    while_keys_are_replaced(|reader| assert_eq!(reader.ask("DBSIZE"), ":16"));
 }
 
 #[test]

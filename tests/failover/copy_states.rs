@@ -190,7 +190,7 @@ fn planned_work_waits_for_the_indexes_of_a_restarted_replica() {
 
     let probes = restart_with(&mut cluster, shard.replicas[0], &[]);
     await_readiness(probes, "building-indexes");
-    assert_eq!(ask(shard.replicas[0], "CLUSTER FAILOVER"), "+OK");
+    assert_eq!([(); 2].map(|()| ask(shard.replicas[0], "CLUSTER FAILOVER")), ["+OK"; 2]);
     let primary = cluster.wait_for_another_primary(&shard).primary;
     assert!(is_built(primary), "after CLUSTER FAILOVER");
     assert!(cluster.log(primary).contains("waits until the search indexes are built"));

@@ -9,16 +9,22 @@ use std::time::Duration;
 
 const SLOTS: u16 = 20;
 const KEYS_PER_SLOT: u16 = 3;
-const QUERIES: [&str; 3] = [
+const QUERIES: [&str; 6] = [
     "FT.SEARCH index word0|word1|word2 WITHSCORES SCORER BM25STD RETURN 1 text LIMIT 0 100",
     "FT.SEARCH index * SORTBY text DESC RETURN 1 slot LIMIT 5 10",
     "FT.AGGREGATE index * GROUPBY 1 @text REDUCE COUNT 0 REDUCE SUM 1 @slot",
+    "FT.SEARCH index first WITHSCORES RETURN 1 text HIGHLIGHT LIMIT 0 5",
+    "FT.SEARCH index %wort1% WITHSCORES NOCONTENT LIMIT 0 5",
+    "FT.HYBRID index SEARCH word1 VSIM @place A KNN 2 K 5 LOAD 2 @__score @slot",
 ];
 
-fn answers(port: u16) -> [Value; 3] {
+fn answers(port: u16) -> [Value; 6] {
     let Talk(mut wire) = Talk::to(port);
-    QUERIES
-        .map(|query| wire.call(&Vec::from_iter(query.split(' ').chain(["TIMEOUT", "0"]))).expect("a reply"))
+    let mut answers = QUERIES
+        .map(|query| wire.call(&Vec::from_iter(query.split(' ').chain(["TIMEOUT", "0"]))).expect("a reply"));
+    // The reply of FT.HYBRID ends in its duration.
+    answers[5] = answers[5].items().and_then(|items| items.get(3)).expect("the results").clone();
+    answers
 }
 
 fn key(slot: u16, number: u16) -> String {
@@ -60,14 +66,25 @@ fn searches_count_every_key_once_while_slots_move_and_primaries_change() {
     let cluster = Cluster::with_long_lease(Shape { shards: 2, replicas: 1, meta: 1 });
     let [first, second] = [1, 2].map(|number| cluster.shard(number));
     for (slot, number) in (0..SLOTS).flat_map(|slot| (0..KEYS_PER_SLOT).map(move |number| (slot, number))) {
-        let write = format!("HSET {} text word{number},word{} slot {slot}", key(slot, number), slot / 4);
-        assert_eq!(ask(first.primary, &write), ":2");
+        let write = format!(
+            "HSET {} text word{number},word{} slot {slot} place {}",
+            key(slot, number),
+            slot / 4,
+            char::from(b'A' + slot as u8)
+        );
+        assert_eq!(ask(first.primary, &write), ":3");
     }
-    assert_eq!(ask(second.primary, "FT.CREATE index SCHEMA text TEXT slot NUMERIC mark TAG"), "+OK");
+    let vector = "VECTOR FLAT 6 TYPE UINT8 DIM 1 DISTANCE_METRIC L2";
+    let create =
+        format!("FT.CREATE index SCORE_FIELD slot SCHEMA text TEXT slot NUMERIC mark TAG place {vector}");
+    for command in [&create, "FT.SYNUPDATE index group first word0", "FT.CONFIG SET DEFAULT_DIALECT 2"] {
+        assert_eq!(ask(second.primary, command), "+OK", "{command}");
+    }
+    assert!(ask(first.primary, "FT.CONFIG GET DEFAULT_DIALECT").ends_with(" 2"));
     let expected = answers(first.primary);
     assert_eq!(
         expected.each_ref().map(|answer| answer.items().unwrap_or_default().len()),
-        [1 + 3 * 60, 1 + 2 * 10, 1 + 15]
+        [1 + 3 * 60, 1 + 2 * 10, 1 + 15, 1 + 3 * 5, 1 + 2 * 5, 10]
     );
     let ports = [first.primary, second.primary, second.replicas[0]];
     let check = || ports.into_iter().for_each(|port| assert_eq!(answers(port), expected, "port {port}"));
@@ -86,6 +103,7 @@ fn searches_count_every_key_once_while_slots_move_and_primaries_change() {
         }
     });
     check();
+    assert!(ask(second.replicas[0], "FT.TAGVALS index mark").ends_with("1 new"));
 
     let (dir, promoted) = (tempfile::tempdir().expect("a directory"), first.replicas[0]);
     let backup = dir.path().join("backup").display().to_string();

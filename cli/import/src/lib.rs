@@ -15,6 +15,7 @@ pub mod import;
 mod layout;
 mod renames;
 mod resp;
+mod search;
 mod selection;
 mod values;
 mod walk;

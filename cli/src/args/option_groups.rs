@@ -29,6 +29,7 @@ const SERVER_GROUPS: &[Group] = &[
     ),
     ("Persistence", "append* auto-aof-* save dbfilename leave-out-unknown recover disk-* set-aside*"),
     ("Memory", "maxmemory* lfu-* lazyfree-* activedefrag active-defrag-*"),
+    ("Search", "search-*"),
     ("Encodings", "hash-max-* set-max-* zset-max-* list-* hll-*"),
     (
         "Clients",

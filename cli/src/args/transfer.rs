@@ -157,6 +157,9 @@ pub(crate) struct CompareArgs {
     /// How many differences to list; all are counted
     #[arg(long, value_name = "N", default_value = "100")]
     pub(crate) show: usize,
+    /// Also compare search indexes, with their aliases and synonyms
+    #[arg(long)]
+    pub(crate) indexes: bool,
     #[command(flatten)]
     pub(crate) sides: Sides,
 }

@@ -3,14 +3,22 @@
 use crate::args::transfer::CompareArgs;
 use crate::output::{self, Code, Ended, counted};
 use crate::progress::Meter;
-use capstan_import::compare::{self, Options, Report};
+use capstan_import::compare::{self, IndexReport, Options, Report};
 use std::time::Duration;
 
 pub(super) async fn run(args: CompareArgs) -> Result<Ended, Ended> {
     let (source, target, selection) = super::read(&args.sides)?;
     let (tolerance, recheck) =
         (Duration::from_millis(args.ttl_tolerance), Duration::from_millis(args.recheck));
-    let options = Options { source, target, selection, tolerance, recheck, listed: args.show };
+    let options = Options {
+        source,
+        target,
+        selection,
+        tolerance,
+        recheck,
+        listed: args.show,
+        compares_indexes: args.indexes,
+    };
     let (mut meter, json) = (None, args.sides.json);
     let mut show = |done, all| meter.get_or_insert_with(|| Meter::new("comparing", all, json)).at(done);
     let interruption = super::interruption()?;
@@ -24,8 +32,11 @@ pub(super) async fn run(args: CompareArgs) -> Result<Ended, Ended> {
         output::json(&report);
     } else {
         print(&report);
+        report.indexes.iter().for_each(print_indexes);
     }
-    Ok(match (report.different, report.changing) {
+    let different_indexes = report.indexes.as_ref().map_or(0, |indexes| indexes.differences.len() as u64);
+    let undecided = report.changing + report.indexes.as_ref().map_or(0, |indexes| indexes.unreadable);
+    Ok(match (report.different + different_indexes, undecided) {
         (0, 0) => Ended::Success,
         (0, _) => Ended::Reported { code: Code::Unknown as u8 },
         _ => Ended::Reported { code: Code::Refused as u8 },
@@ -52,4 +63,21 @@ fn print(report: &Report) {
     };
     let keys = counted(report.source_keys, "key");
     output::line(format!("{keys} at the source, {} at the target: {verdict}", report.target_keys));
+}
+
+fn print_indexes(report: &IndexReport) {
+    if !report.differences.is_empty() {
+        let rows = report.differences.iter().map(|it| vec![it.name.clone(), it.message.clone()]);
+        output::table(&["INDEX", "DIFFERENCE"], rows);
+    }
+    for unchecked in &report.unchecked {
+        output::line(format!("not compared in the search index {unchecked}"));
+    }
+    let verdict = match report.differences.len() as u64 {
+        0 if report.unreadable > 0 => "no verdict".to_owned(),
+        0 => "no difference".to_owned(),
+        different => counted(different, "difference"),
+    };
+    let (source, target) = (report.source_indexes, report.target_indexes);
+    output::line(format!("search indexes: {source} at the source, {target} at the target: {verdict}"));
 }

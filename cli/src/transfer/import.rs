@@ -14,6 +14,8 @@ use std::time::Duration;
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 const TERMINAL_PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
+const FOLLOWING: &str =
+    "in sync, and following the source; to finish, press Ctrl-C and run the same command with --cutover";
 
 fn options(args: &ImportArgs) -> Result<Options, Ended> {
     let (source, target, selection) = super::read(&args.sides)?;
@@ -159,16 +161,15 @@ pub(super) async fn run(args: ImportArgs) -> Result<Ended, Ended> {
         return Ok(Ended::Success);
     }
     let printer = screen.clone();
-    let on_event = move |event| {
-        match event {
+    let on_event = move |event| match event {
         Event::Notice(text) => printer.print_event("notice", &text, json!({})),
-        Event::InSync if follows => printer.print_event(
-            "in_sync",
-            "in sync, and following the source; to finish, press Ctrl-C and run the same command with --cutover",
-            json!({}),
-        ),
-        Event::InSync => printer.print_event("in_sync", "in sync", json!({})),
-    }
+        Event::InSync => {
+            printer.print_event("in_sync", if follows { FOLLOWING } else { "in sync" }, json!({}))
+        }
+        Event::LeftOut(items) => {
+            let text = format!("check these before you switch:\n* {}", items.join("\n* "));
+            printer.print_event("left_out", &text, json!({ "items": items }));
+        }
     };
     let mut running = import.run(Box::new(on_event), Box::pin(super::interruption()?));
     let every = if screen.status.is_hidden() { PROGRESS_INTERVAL } else { TERMINAL_PROGRESS_INTERVAL };

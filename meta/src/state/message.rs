@@ -201,7 +201,7 @@ fn to_protobuf(operation: &Operation) -> Option<(Level, Deed)> {
         Operation::Restore(what) => (Level::FIFTH, Deed::Restore(what.as_ref().into())),
         Operation::Access(change) => (change.level(), Deed::Access(change.into())),
         Operation::Libraries(change) => (Level::SIXTH, Deed::Libraries(change.into())),
-        Operation::SearchIndex(change) => (Level::NINTH, Deed::SearchIndex(change.into())),
+        Operation::SearchIndex(change) => (change.level(), Deed::SearchIndex(change.into())),
         Operation::Users(change) => (Level::SIXTH, Deed::Users(change.into())),
         Operation::Witnesses(change) => (Level::SEVENTH, Deed::Witnesses(change.into())),
         Operation::Outage(outage) => (Level::EIGHTH, Deed::Outage((*outage).into())),

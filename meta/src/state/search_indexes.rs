@@ -7,7 +7,6 @@ use super::rejection::Rejection;
 use capstan_proto::event::{Kind, Subject};
 use capstan_proto::search_index::{Conflict, IndexChange, IndexRow};
 use capstan_proto::topology::{Row, Topology};
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 pub(super) fn judge(state: &State, change: &IndexChange) -> Result<Change, Rejection> {
@@ -27,6 +26,7 @@ pub(super) fn judge(state: &State, change: &IndexChange) -> Result<Change, Rejec
             format!("gave search index {index} the alias {alias}")
         }
         IndexChange::DeleteAlias { alias } => format!("deleted the alias {alias} of a search index"),
+        IndexChange::AddSynonyms { index, .. } => format!("added synonyms to search index {index}"),
     };
     if rows.is_empty() {
         return Ok(Change::nothing(Done::Updated));
@@ -54,7 +54,7 @@ fn rejection(conflict: &Conflict) -> Rejection {
 pub(super) fn undo_row(before: &Topology, name: &str) -> Row {
     let name = name.to_owned();
     match before.search_indexes.get(&name) {
-        Some(_) => Row::SearchIndex(Arc::new(IndexRow { name, parts: Vec::new(), aliases: BTreeSet::new() })),
+        Some(_) => Row::SearchIndex(Arc::new(IndexRow { name, ..IndexRow::default() })),
         None => Row::SearchIndexGone(name),
     }
 }

@@ -58,8 +58,8 @@ impl LiveIndex {
             return self.update(slot, key, Some(entry));
         }
         let Some(contents) = Contents::of(entry, definition) else { return };
-        let added = contents.document_after(definition, kept_fields);
-        let added = added.inspect_err(|why| self.record_failure(key, why)).ok();
+        let added = contents.document_after(key, definition, kept_fields);
+        let added = added.inspect_err(|why| self.record_failure(key, why)).ok().flatten();
         if !added.as_ref().is_some_and(|added| added.is_blank(definition)) {
             self.set(slot, key, added, entry.expires());
         }

@@ -27,17 +27,35 @@ impl<'a> Contents<'a> {
         }
     }
 
-    /// Returns the values to index. An expired field counts until the primary removes it.
-    pub(crate) fn document(self, definition: &Definition) -> Result<Document, Error> {
-        self.document_after(definition, 0)
+    /// Returns the values to index, or `None` if the index's FILTER leaves `key` out. An expired field counts until
+    /// the primary removes it.
+    pub(crate) fn document(self, key: &[u8], definition: &Definition) -> Result<Option<Document>, Error> {
+        self.document_after(key, definition, 0)
     }
 
     /// Like [`Self::document`], without reading the first `kept_fields`.
     pub(crate) fn document_after(
         self,
+        key: &[u8],
         definition: &Definition,
         kept_fields: usize,
-    ) -> Result<Document, Error> {
+    ) -> Result<Option<Document>, Error> {
+        let mut evaluator = None;
+        let mut value_at = |path: &[u8]| match self {
+            Self::Hash(hash) => hash.get(path).map_or(Ok(Value::Missing), |value| {
+                limits::DOCUMENT_BYTES.check(value.len()).map(|_| Value::Text(value.to_vec()))
+            }),
+            Self::Json(root) => {
+                let matches = select(evaluator.get_or_insert_with(|| PathEvaluator::new(root)), path)?;
+                matches.first().map_or(Ok(Value::Missing), |first| {
+                    limits::DOCUMENT_BYTES.check(first.size()).map(|_| typed(*first))
+                })
+            }
+        };
+        definition.read_key(key, &mut value_at, || self.read_fields(definition, kept_fields))
+    }
+
+    fn read_fields(self, definition: &Definition, kept_fields: usize) -> Result<Document, Error> {
         match self {
             Self::Hash(hash) => Document::from_hash(definition, kept_fields, |field| hash.get(&field.path)),
             Self::Json(root) => {
@@ -89,11 +107,12 @@ impl<'a> Contents<'a> {
                 match (&select(evaluator.get_or_insert_with(|| PathEvaluator::new(root)), path)?[..], form) {
                     ([], _) => Value::Missing,
                     ([first, ..], JsonForm::FirstMatch) => returned(*first),
+                    ([first, ..], JsonForm::FirstTyped) => typed(*first),
                     (matches, JsonForm::AllMatches) => Value::Text(array_text(matches)?),
                 }
             }
             (Self::Json(root), Source::Everything(form)) => {
-                let text = if *form == JsonForm::FirstMatch { root.to_text() } else { array_text(&[root])? };
+                let text = if *form == JsonForm::AllMatches { array_text(&[root])? } else { root.to_text() };
                 let mut fields = Fields::with_capacity(1, 1 + text.len());
                 fields.push(b"$", &text);
                 Value::Fields(fields)
@@ -139,6 +158,13 @@ fn returned(node: Node<'_>) -> Value {
         Content::String(text) => Value::Text(text.to_vec()),
         Content::Integer(_) | Content::Array | Content::Object => Value::Text(node.to_text()),
     }
+}
+
+/// Like [`returned`], but a large integer stays a number.
+fn typed(node: Node<'_>) -> Value {
+    let value = returned(node);
+    let (Content::Integer(_), Value::Text(digits)) = (node.content(), &value) else { return value };
+    str::from_utf8(digits).ok().and_then(|digits| digits.parse().ok()).map_or(value, Value::Integer)
 }
 
 fn array_text(matches: &[Node<'_>]) -> Result<Vec<u8>, Error> {

@@ -18,6 +18,7 @@ use arc_swap::{ArcSwap, Guard};
 use capstan_node_store::slot_set::SlotSet;
 use capstan_node_store::{Entry, Lanes};
 use capstan_proto::env::UnixMs;
+use capstan_proto::search_index::IndexRow;
 use capstan_proto::slot::Slot;
 use capstan_search::{Document, Error, Index};
 use parking_lot::{Mutex, RwLock, RwLockWriteGuard};
@@ -109,6 +110,11 @@ impl LiveIndex {
         self.schema.store(schema);
     }
 
+    /// Takes the synonyms of `row`, which has the present fields.
+    pub(crate) fn follow_synonyms(&self, row: &IndexRow) {
+        self.schema.store(self.schema.load_full().with_synonyms(&row.synonyms));
+    }
+
     /// Returns whether a long queue waits for a search, and `key` will have `document` without a further update.
     fn needs_no_copy(&self, key: &[u8], document: &Document) -> bool {
         if self.searches.load(SeqCst) == 0 || self.state.lock().queue.len() <= SHORT_QUEUE_LEN {
@@ -136,7 +142,7 @@ impl LiveIndex {
         let definition = &self.schema().definition;
         let contents = entry.and_then(|entry| Contents::of(entry, definition));
         let document = contents.and_then(|contents| {
-            contents.document(definition).inspect_err(|why| self.record_failure(key, why)).ok()
+            contents.document(key, definition).inspect_err(|why| self.record_failure(key, why)).ok()?
         });
         self.set(slot, key, document, entry.and_then(Entry::expires));
     }

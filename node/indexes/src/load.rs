@@ -93,7 +93,10 @@ impl<'a> Loader<'a> {
             } else {
                 &mut hits.best
             };
-            shown.iter_mut().try_for_each(|hit| self.load_hit(hit, request, None))?;
+            for hit in shown {
+                self.load_hit(hit, request, None)?;
+                self.highlight(hit, request)?;
+            }
         }
         if !hits.best.iter().any(|hit| hit.is_gone) {
             return Ok(());
@@ -147,11 +150,11 @@ impl<'a> Loader<'a> {
         }
         if index.may_have_changed(slot, self.last_update) {
             pace.count_bytes(bytes * MATCHING_COST)?;
-            match contents.document(definition) {
-                Ok(document) => {
+            match contents.document(&hit.key, definition) {
+                Ok(Some(document)) => {
                     hit.check_again(request, definition, &document, &|steps| pace.should_stop(steps))?
                 }
-                Err(_) => hit.is_gone = true,
+                Ok(None) | Err(_) => hit.is_gone = true,
             }
         }
         let mut evaluator = None;
@@ -165,6 +168,16 @@ impl<'a> Loader<'a> {
         {
             *value = load(&column.source)?;
         }
+        Ok(())
+    }
+
+    /// Applies HIGHLIGHT and SUMMARIZE, for which the key's lane need not stay locked.
+    fn highlight(&mut self, hit: &mut Hit, request: &Request) -> Result<(), Error> {
+        let (Task { query, pace, .. }, loaded_bytes) = (self.task, self.loaded_bytes);
+        let should_stop = |steps| pace.should_stop(steps);
+        let may_hold = |bytes| pace.may_hold(loaded_bytes + bytes);
+        let bytes = hit.highlight(request, &query.schema.definition, &should_stop, &may_hold)?;
+        self.loaded_bytes = limits::RESULT_BYTES.check(loaded_bytes + bytes)?;
         Ok(())
     }
 

@@ -3,7 +3,7 @@
 use crate::schema::slices;
 use crate::{Failure, Pace, Schema};
 use capstan_proto::search_index::Arguments;
-use capstan_search::{Aggregation, Batch, Request, Rules};
+use capstan_search::{Aggregation, Batch, Hybrid, Request, Rules, Side};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,6 +26,10 @@ pub enum Command {
     AggregateBatch(Arguments, Batch),
     /// Requires feature level 10.
     Aggregate(Arguments),
+    /// One of the two searches of an FT.HYBRID. Requires feature level 10.
+    Hybrid(Arguments, Side),
+    /// With the name of a field. Requires feature level 10.
+    TagValues(Vec<u8>),
 }
 
 /// A parsed [`Command`].
@@ -51,15 +55,17 @@ impl Command {
             Self::Search(arguments)
             | Self::OldAggregate(arguments)
             | Self::Aggregate(arguments)
+            | Self::Hybrid(arguments, _)
             | Self::AggregateBatch(arguments, _) => arguments.iter().map(|argument| 1 + argument.len()).sum(),
+            Self::TagValues(field) => field.len(),
             Self::Info | Self::DeleteDropped(_) | Self::Delete => 0,
         }
     }
 }
 
 impl Query {
-    /// The timeout of a search without TIMEOUT. It outlasts a failover.
-    pub const TIMEOUT_DEFAULT: Duration = Duration::from_secs(10);
+    /// The timeout of work that no TIMEOUT covers, such as parsing a command or forwarding a cursor's read.
+    pub const STEP_TIMEOUT: Duration = Duration::from_secs(10);
     /// The longest timeout, which also applies to `TIMEOUT 0` and to the deletions of FT.DROPINDEX.
     pub const TIMEOUT_MAX: Duration = Duration::from_secs(600);
 
@@ -75,6 +81,12 @@ impl Query {
             Command::OldAggregate(arguments) => {
                 Plan::Aggregate(aggregation(arguments, Rules::BeforeLevel10)?)
             }
+            Command::Hybrid(arguments, side) => {
+                Plan::Search(Hybrid::parse(&schema.definition, &slices(arguments))?.into_request(*side))
+            }
+            Command::TagValues(field) => {
+                Plan::Aggregate(Aggregation::of_tag_values(&schema.definition, field)?)
+            }
             Command::Info => Plan::Info,
             Command::DeleteDropped(_) | Command::Delete => Plan::Delete,
             Command::AggregateBatch(arguments, batch) => {
@@ -84,11 +96,23 @@ impl Query {
         Ok(Self { schema: Arc::clone(schema), command: Arc::clone(command), plan })
     }
 
-    pub fn timeout(&self) -> Duration {
-        match (&self.plan, self.request().and_then(|request| request.timeout_ms)) {
-            (Plan::Delete, _) | (_, Some(0)) => Self::TIMEOUT_MAX,
-            (_, Some(milliseconds)) => Duration::from_millis(milliseconds as u64).min(Self::TIMEOUT_MAX),
-            (_, None) => Self::TIMEOUT_DEFAULT,
+    /// Parses the whole FT.HYBRID of which this query is one side.
+    pub fn parse_hybrid(&self, pace: &Pace<'_>) -> Result<Hybrid, Failure> {
+        pace.count_bytes(self.command.bytes() * PARSING_COST)?;
+        let Command::Hybrid(arguments, _) = &*self.command else {
+            return Err(Failure::Refused("ERR The search is no part of an FT.HYBRID".into()));
+        };
+        Ok(Hybrid::parse(&self.schema.definition, &slices(arguments))?)
+    }
+
+    /// `default_ms` stands for a missing TIMEOUT.
+    pub fn timeout(&self, default_ms: u64) -> Duration {
+        match (
+            &self.plan,
+            self.request().and_then(|request| request.timeout_ms).map_or(default_ms, |ms| ms as u64),
+        ) {
+            (Plan::Delete, _) | (_, 0) => Self::TIMEOUT_MAX,
+            (_, milliseconds) => Duration::from_millis(milliseconds).min(Self::TIMEOUT_MAX),
         }
     }
 

@@ -161,8 +161,8 @@ impl Indexes {
         }
         let row = self.row(name)?;
         match registry.unchanged(&row) {
-            Some(index) => Ok(Arc::clone(&index.schema())),
-            None => Ok(Schema::parse(&row.name, &row.parts)?),
+            Some(index) => Ok(Arc::clone(&index.schema()).with_synonyms(&row.synonyms)),
+            None => Ok(Schema::of(&row)?),
         }
     }
 
@@ -206,7 +206,10 @@ impl Indexes {
                 }),
             };
             match index {
-                Ok(index) => new.add(row, index),
+                Ok(index) => {
+                    index.follow_synonyms(row);
+                    new.add(row, index);
+                }
                 Err(why) => tracing::error!(index = row.name, %why, "cannot parse a search index: drop it"),
             }
         }

@@ -117,7 +117,7 @@ impl TrialIndexes {
             let (definition, index) = &mut self.all[position];
             self.bytes -= index.memory_bytes();
             let inserted = entry.and_then(|entry| {
-                let document = Contents::of(entry, definition)?.document(definition).ok()?;
+                let document = Contents::of(entry, definition)?.document(key, definition).ok()??;
                 index.insert(key, &document, entry.expires()).ok()
             });
             if inserted.is_none() {

@@ -1,6 +1,6 @@
 //! Tells whether a search can run while an index is still reading the fields that FT.ALTER has added.
 
-use crate::query::Filter;
+use crate::query::{Filter, FuzzyWord};
 use crate::request::SortBy;
 use crate::{Definition, Request};
 
@@ -12,10 +12,11 @@ impl Request {
             | Filter::Near { field, .. }
             | Filter::Tags { field, .. }
             | Filter::Range { field, .. } => *field >= first,
-            Filter::Word { fields, .. } | Filter::Phrase { fields, .. } => {
-                fields.positions(definition).any(|field| field >= first)
-            }
+            Filter::Word { fields, .. }
+            | Filter::Fuzzy(FuzzyWord { fields, .. })
+            | Filter::Phrase { fields, .. } => fields.positions(definition).any(|field| field >= first),
             Filter::And(_)
+            | Filter::Proximate(..)
             | Filter::Or(_)
             | Filter::Not(_)
             | Filter::Optional(_)

@@ -1,7 +1,7 @@
 //! Reads the keywords, numbers and counted lists in the arguments of a command.
 
 use crate::error::{Error, quoted};
-use crate::limits::{ARGUMENTS, Limit, RESULTS};
+use crate::limits::{ARGUMENTS, Limit};
 use capstan_node_resp::numbers::text::parse_float;
 use std::ops::{Bound, Range, RangeInclusive};
 
@@ -63,7 +63,7 @@ impl<'a> Arguments<'a> {
     /// Reads the offset and the count after LIMIT.
     pub(crate) fn page(&mut self) -> Result<Range<usize>, Error> {
         let (offset, count) = (self.count("LIMIT")?, self.count("LIMIT")?);
-        Ok(offset..RESULTS.check(offset.saturating_add(count))?)
+        Ok(offset..offset.saturating_add(count))
     }
 
     /// Reads an optional ASC or DESC.

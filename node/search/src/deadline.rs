@@ -49,6 +49,15 @@ impl<'a> Deadline<'a> {
         }
     }
 
+    /// Reports the steps since the last poll. Many short pieces of work would otherwise never be counted.
+    pub(crate) fn finish(self) -> Result<(), Error> {
+        if (self.should_stop)(self.steps_since_poll - self.announced_steps) {
+            Err(Error::Timeout)
+        } else {
+            Ok(())
+        }
+    }
+
     /// Polls during work that was counted beforehand.
     pub(crate) fn count_announced(&mut self, steps: usize) -> Result<(), Error> {
         self.announced_steps += steps;

@@ -5,7 +5,7 @@
 use crate::definition::{Definition, Field, FieldKind, Sortable};
 use crate::error::{Error, quoted};
 use crate::geo::Point;
-use crate::text::{for_each_word, lower_case};
+use crate::text::{Language, for_each_word, lower_case};
 use crate::{limits, packed};
 use capstan_distance::Expected;
 use capstan_node_resp::numbers::text::parse_float;
@@ -21,6 +21,8 @@ pub struct Document {
     /// The number of leading fields that were not read. They are empty here, and an index keeps its values for them.
     pub(crate) kept_fields: usize,
     pub(crate) fields: Vec<FieldValues>,
+    /// The bits of the `f64` in the key's SCORE_FIELD, if it has a valid one.
+    score_bits: Option<u64>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -105,6 +107,30 @@ impl Document {
         })
     }
 
+    pub(crate) fn set_score(&mut self, score: Option<f64>) {
+        // The bounds keep the scores of all searches finite.
+        self.score_bits = score.map(|score| (score.clamp(0.0, f32::MAX.into()) + 0.0).to_bits());
+    }
+
+    pub(crate) fn score(&self, definition: &Definition) -> f64 {
+        self.score_bits.map_or(definition.default_score, f64::from_bits)
+    }
+
+    /// Appends the [mark](Language::mark) of `language` to each word that is stemmed.
+    pub(crate) fn mark_words(&mut self, definition: &Definition, language: Language) {
+        for (read, field) in self.fields.iter_mut().zip(&definition.fields) {
+            if !matches!(field.kind, FieldKind::Text { is_stemmed: true, .. }) {
+                continue;
+            }
+            for word in packed::strings(&std::mem::take(&mut read.values)) {
+                match word {
+                    [] | [STOP_WORD_MARK, ..] => packed::push_string(&mut read.values, word),
+                    _ => packed::push_string(&mut read.values, &[word, &[language.mark()]].concat()),
+                }
+            }
+        }
+    }
+
     fn build(
         definition: &Definition,
         kept_fields: usize,
@@ -120,7 +146,7 @@ impl Document {
             document_bytes = builder.document_bytes;
             fields.push(builder.out);
         }
-        Ok(Self { kept_fields, fields })
+        Ok(Self { kept_fields, fields, score_bits: None })
     }
 }
 

@@ -4,6 +4,7 @@ use crate::Error;
 use crate::arguments::Arguments;
 use crate::query::NumberRange;
 use capstan_node_resp::numbers::text::parse_float;
+use std::fmt;
 use std::ops::Bound::Included;
 use std::ops::RangeInclusive;
 
@@ -23,6 +24,12 @@ pub(crate) struct Point {
 pub(crate) struct Circle {
     center: Point,
     radius_meters: f64,
+}
+
+impl fmt::Display for Circle {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{},{} --> {} m", self.center.longitude, self.center.latitude, self.radius_meters)
+    }
 }
 
 impl Point {

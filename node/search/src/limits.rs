@@ -23,22 +23,33 @@ pub const DOCUMENT_BYTES: Limit = Limit { max: 16 << 20, counted: "bytes in the 
 /// Checked before an insert, so it leaves room below `u32::MAX` for one document's terms, and for removed vectors.
 pub const ENTRIES: Limit =
     Limit { max: 2_000_000_000, counted: "keys in an index, or terms or vectors in a field" };
-/// Each use of a parameter counts.
+/// Each use of a parameter counts, and so does each synonym of a word.
 pub const QUERY_BYTES: Limit = Limit { max: 1 << 20, counted: "bytes in a query with its parameters" };
 pub const REQUEST_BYTES: Limit = Limit { max: 16 << 20, counted: "bytes in the arguments of a search" };
 pub const NESTING: Limit = Limit { max: 256, counted: "levels of nesting in a query" };
 pub const QUERY_VECTORS: Limit = Limit { max: 16, counted: "vectors in a query" };
-pub const EXPANSIONS: Limit = Limit { max: 100_000, counted: "terms that match a prefix, suffix or infix" };
+pub const EXPANSIONS: Limit =
+    Limit { max: 100_000, counted: "terms that match a prefix, suffix, infix or fuzzy word" };
+/// A search keeps the terms of each fuzzy word until it ends.
+pub const FUZZY_WORDS: Limit = Limit { max: 64, counted: "fuzzy words in a query" };
+/// With three edits, the automaton of a word takes 100 KiB or more for each character.
+pub const FUZZY_CHARACTERS: Limit = Limit { max: 64, counted: "characters in a fuzzy word" };
+pub const PROXIMATE_WORDS: Limit =
+    Limit { max: 256, counted: "words and phrases in a group with SLOP or INORDER" };
+/// Bounds KNN and the window of FT.HYBRID. A setting gives the maximum for the page of FT.SEARCH.
 pub const RESULTS: Limit = Limit { max: 1_000_000, counted: "results, including those before the offset" };
 pub const LOADED_MATCHES: Limit =
     Limit { max: 2_000_000, counted: "matches to sort or aggregate by a field that is not SORTABLE" };
 pub const KEYS_IN_OPEN_SLOT: Limit =
     Limit { max: 1_000_000, counted: "keys in a slot that is being moved key by key" };
 pub const RESULT_BYTES: Limit = Limit { max: 192 << 20, counted: "bytes in a result" };
+pub const EXPLANATION_BYTES: Limit = Limit { max: 16 << 20, counted: "bytes in the explanation of a query" };
 pub const NAME_BYTES: Limit = Limit { max: 4096, counted: "bytes in the name of a returned field" };
+pub const FRAGMENTS: Limit = Limit { max: 1024, counted: "fragments in a summary (FRAGS)" };
 pub const STEPS: Limit = Limit { max: 256, counted: "steps in an aggregation" };
 pub const OPERANDS: Limit = Limit { max: 256, counted: "operands and parentheses in an expression" };
 pub const COMPUTED_BYTES: Limit = Limit { max: 1 << 20, counted: "bytes in the result of a function" };
+pub const TIME_FORMAT_BYTES: Limit = Limit { max: 256, counted: "bytes in the format of a time" };
 pub const GROUPS_OF_ROW: Limit = Limit { max: 100_000, counted: "combinations of list elements in GROUPBY" };
 /// The largest weight and EPSILON.
 pub(crate) const FACTOR_MAX: f64 = 1e9;

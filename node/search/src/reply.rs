@@ -69,8 +69,13 @@ pub(crate) fn write_results(
     out.array(0);
 }
 
-/// Writes the `values` that are not missing. A named value hides a field of the same name in [`Value::Fields`].
 pub(crate) fn write_fields(names: &[&[u8]], values: &[Value], out: &mut Reply) {
+    label("extra_attributes", out);
+    write_map(names, values, out);
+}
+
+/// Writes the `values` that are not missing. A named value hides a field of the same name in [`Value::Fields`].
+pub(crate) fn write_map(names: &[&[u8]], values: &[Value], out: &mut Reply) {
     let named =
         || names.iter().zip(values).filter(|(_, value)| !matches!(value, Value::Missing | Value::Fields(_)));
     let named_count = named().count();
@@ -82,7 +87,6 @@ pub(crate) fn write_fields(names: &[&[u8]], values: &[Value], out: &mut Reply) {
             .flat_map(Fields::iter)
             .filter(|(name, _)| named_count == 0 || named().all(|(other, _)| other != name))
     };
-    label("extra_attributes", out);
     out.map(named_count + others().count());
     for (name, value) in named() {
         out.bulk(name);
@@ -97,6 +101,7 @@ pub(crate) fn write_fields(names: &[&[u8]], values: &[Value], out: &mut Reply) {
 fn write_value(value: &Value, out: &mut Reply) {
     match value {
         Value::Number(number) => out.bulk(rounded_text(*number).as_bytes()),
+        Value::Integer(integer) => out.bulk(integer.to_string().as_bytes()),
         Value::Text(text) => out.bulk(text),
         Value::List(elements) => {
             out.array(elements.len());

@@ -4,24 +4,15 @@ use crate::arguments::{Arguments, bad_value, unknown};
 use crate::definition::{Definition, FieldKind, Sortable};
 use crate::error::{Error, quoted};
 use crate::geo::Circle;
-use crate::query::{self, Dialect, Filter, Query, QueryOptions, TextFields};
+use crate::highlight::{HighlightOptions, Highlighter};
+use crate::query::{self, Dialect, Filter, Proximity, Query, QueryOptions, TextFields};
 use crate::scorer::Scorer;
 use crate::text::Language;
 use crate::{Column, JsonForm, Source, limits};
 use std::ops::Range;
 
-const UNSUPPORTED_OPTIONS: &[&str] = &[
-    "EXPANDER",
-    "EXPLAINSCORE",
-    "FORMAT",
-    "HIGHLIGHT",
-    "INORDER",
-    "PAYLOAD",
-    "SLOP",
-    "SUMMARIZE",
-    "WITHPAYLOADS",
-    "WITHSCHEMA",
-];
+const UNSUPPORTED_OPTIONS: &[&str] =
+    &["EXPANDER", "EXPLAINSCORE", "FORMAT", "PAYLOAD", "WITHPAYLOADS", "WITHSCHEMA"];
 
 /// A search. Valid only for an index with the same definition.
 #[derive(Debug, Clone, PartialEq)]
@@ -37,6 +28,8 @@ pub struct Request {
     pub(crate) scorer: Scorer,
     pub(crate) has_scores: bool,
     pub(crate) has_sort_keys: bool,
+    /// `None` without HIGHLIGHT and SUMMARIZE.
+    pub(crate) highlighter: Option<Box<Highlighter>>,
     /// What the reply has beside each key.
     pub columns: Vec<Column>,
     /// The value of TIMEOUT, in which 0 asks for no limit.
@@ -96,6 +89,11 @@ impl Request {
         Some(Source::Path(definition.fields[field].path.clone(), JsonForm::FirstMatch))
     }
 
+    /// Fails if the page reaches beyond the first `results_max` matches.
+    pub fn check_page(&self, results_max: usize) -> Result<(), Error> {
+        limits::Limit { max: results_max, ..limits::RESULTS }.check(self.page.end).map(drop)
+    }
+
     /// Returns whether the caller must read some of the columns from the keys.
     pub fn loads_values(&self) -> bool {
         self.columns.iter().any(|column| column.source.is_loaded())
@@ -139,6 +137,7 @@ fn sort_by(definition: &Definition, query: &Query, name: &[u8]) -> Result<SortBy
 }
 
 /// The options after the query, which must be known before the query can be parsed.
+#[derive(Clone)]
 pub(crate) struct Options<'a> {
     query: QueryOptions<'a>,
     /// The conditions of FILTER, GEOFILTER and INKEYS.
@@ -151,6 +150,7 @@ pub(crate) struct Options<'a> {
     scorer: Scorer,
     pub(crate) has_scores: bool,
     has_sort_keys: bool,
+    highlight: HighlightOptions,
     dialect: u8,
     timeout_ms: Option<usize>,
 }
@@ -164,6 +164,7 @@ impl<'a> Options<'a> {
             is_verbatim: false,
             keeps_stop_words: false,
             text_fields: TextFields::ALL,
+            proximity: Proximity::default(),
         };
         Self {
             query,
@@ -175,9 +176,14 @@ impl<'a> Options<'a> {
             scorer: Scorer::TfIdf,
             has_scores: false,
             has_sort_keys: false,
+            highlight: HighlightOptions::default(),
             dialect: 1,
             timeout_ms: None,
         }
+    }
+
+    pub(crate) fn parameter(&self, name: &[u8]) -> Option<&'a [u8]> {
+        self.query.parameters.get(name).copied()
     }
 
     pub(crate) const fn json_form(&self) -> JsonForm {
@@ -188,6 +194,8 @@ impl<'a> Options<'a> {
     pub(crate) fn into_request(mut self, definition: &Definition, text: &[u8]) -> Result<Request, Error> {
         let mut query = query::parse(text, definition, &self.query)?;
         let columns = self.columns(definition, &query);
+        let highlighter =
+            self.highlight.into_highlighter(definition, &query.filter, self.query.language)?.map(Box::new);
         if !self.filters.is_empty() {
             self.filters.push(query.filter);
             query.filter = Filter::And(self.filters);
@@ -208,6 +216,7 @@ impl<'a> Options<'a> {
             scorer,
             has_scores,
             has_sort_keys,
+            highlighter,
             columns,
             timeout_ms,
         })
@@ -249,6 +258,10 @@ impl<'a> Options<'a> {
         } else if arguments.accept("GEOFILTER") {
             let field = filtered_field(definition, arguments, FieldKind::Geo, "a GEO field")?;
             self.filters.push(Filter::Near { field, circle: Circle::parse(arguments)? });
+        } else if arguments.accept("HIGHLIGHT") {
+            self.highlight.parse_highlight(definition, arguments)?;
+        } else if arguments.accept("SUMMARIZE") {
+            self.highlight.parse_summarize(definition, arguments)?;
         } else if arguments.accept("WITHSCORES") {
             self.has_scores = true;
         } else if arguments.accept("WITHSORTKEYS") {
@@ -291,6 +304,8 @@ impl<'a> Options<'a> {
                 .push(Filter::Keys(arguments.list("INKEYS")?.iter().copied().map(Vec::from).collect())),
             b"SCORER" => self.scorer = arguments.choice("SCORER", Scorer::NAMES)?,
             b"LANGUAGE" => self.query.language = Language::parse(arguments)?,
+            b"SLOP" => self.query.proximity.parse_slop("SLOP", arguments)?,
+            b"INORDER" => self.query.proximity.is_ordered = true,
             b"VERBATIM" => self.query.is_verbatim = true,
             b"NOSTOPWORDS" => self.query.keeps_stop_words = true,
             b"TIMEOUT" => self.timeout_ms = Some(arguments.count("TIMEOUT")?),

@@ -3,13 +3,21 @@
 use crate::Error;
 use crate::arguments::Arguments;
 use hashbrown::HashMap;
+use rphonetic::{DoubleMetaphone, Encoder};
 use rust_stemmers::{Algorithm, Stemmer};
+use std::ops::Range;
 
 /// Redis' default stop words.
 pub(crate) const STOP_WORDS: &str = "a an and are as at be but by for if in into is it no not of on or such \
                                      that the their then there these they this to was will with";
+/// As in Redis, a shorter prefix, suffix or infix matches nothing.
+pub(crate) const PARTIAL_BYTES_MIN: usize = 2;
+/// As in Redis, a shorter word of a document is not stemmed.
+pub(crate) const STEMMED_BYTES_MIN: usize = 4;
 /// A longer word is its own stem, which bounds the stemmer's time.
 const STEMMED_BYTES_MAX: usize = 128;
+/// As in Redis, a shorter word has no sound.
+const SOUNDED_BYTES_MIN: usize = 3;
 
 /// The words that an index does not look up. Each has a number, by which a record keeps its place in a text.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -61,6 +69,27 @@ impl Language {
         arguments.choice("LANGUAGE", &Self::ALL)
     }
 
+    pub(crate) fn named(name: &[u8]) -> Option<Self> {
+        Self::parse(&mut Arguments(&[name])).ok()
+    }
+
+    /// Returns the capital letter that ends each word of a key whose LANGUAGE_FIELD names this language, unless it is
+    /// that of the index. Words are in lower case, so none has such a letter of its own.
+    pub(crate) fn mark(self) -> u8 {
+        b'A' + Self::ALL.iter().take_while(|(_, other)| *other != self).count() as u8
+    }
+
+    /// Splits a term of a text into its word and the language of its [mark](Self::mark).
+    #[inline]
+    pub(crate) fn split_mark(term: &[u8]) -> (&[u8], Option<Self>) {
+        match term {
+            [word @ .., mark @ b'A'..=b'Z'] => {
+                (word, Self::ALL.get(usize::from(mark - b'A')).map(|(_, language)| *language))
+            }
+            _ => (term, None),
+        }
+    }
+
     /// Returns the stem of a lower-case `word`.
     pub(crate) fn stem(self, word: &[u8]) -> Vec<u8> {
         match str::from_utf8(word) {
@@ -72,6 +101,16 @@ impl Language {
             _ => word.to_vec(),
         }
     }
+}
+
+/// Returns the primary Double Metaphone code of `word`, for which only its ASCII letters count.
+pub(crate) fn sound_of(word: &[u8]) -> Option<Vec<u8>> {
+    let letters = word.iter().take(STEMMED_BYTES_MAX).filter(|byte| byte.is_ascii_alphabetic());
+    let letters: String = letters.copied().map(char::from).collect();
+    if word.len() < SOUNDED_BYTES_MIN || letters.is_empty() {
+        return None;
+    }
+    Some(DoubleMetaphone::default().encode(&letters).into_bytes()).filter(|code| !code.is_empty())
 }
 
 pub(crate) const fn is_word_byte(byte: u8) -> bool {
@@ -93,7 +132,8 @@ pub(crate) fn make_lower_case(text: &mut Vec<u8>) {
     }
 }
 
-pub(crate) fn lower_case(text: &[u8]) -> Vec<u8> {
+/// Returns `text` in the lower case that words and tags are compared in.
+pub fn lower_case(text: &[u8]) -> Vec<u8> {
     let mut text = text.to_vec();
     make_lower_case(&mut text);
     text
@@ -117,4 +157,21 @@ pub(crate) fn for_each_word(mut text: &[u8], mut visit: impl FnMut(&[u8])) {
         }
         text = rest.get(1..).unwrap_or_default();
     }
+}
+
+/// Returns the ranges of `text` from which [`for_each_word`] makes its words.
+pub(crate) fn word_ranges(text: &[u8]) -> impl Iterator<Item = Range<usize>> {
+    let mut end = 0;
+    std::iter::from_fn(move || {
+        let mut start = end;
+        loop {
+            match text[end..] {
+                [b'\\', _, ..] => end += 2,
+                [byte, ..] if is_word_byte(byte) => end += 1,
+                _ if start < end => return Some(start..end),
+                [] => return None,
+                _ => (start, end) = (end + 1, end + 1),
+            }
+        }
+    })
 }

@@ -7,7 +7,7 @@ use std::borrow::Cow;
 use std::cmp::Ordering;
 use std::hash::{Hash, Hasher};
 
-/// Values of different variants are ordered like the variants.
+/// Numbers and integers come first, and other values are ordered like their variants.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub enum Value {
     Number(f64),
@@ -19,6 +19,8 @@ pub enum Value {
     /// Left out of the reply.
     #[default]
     Missing,
+    /// A JSON integer that an `f64` would round. Nodes below feature level 10 cannot decode it.
+    Integer(i128),
 }
 
 /// Pairs of a name and a value, in one allocation.
@@ -86,6 +88,10 @@ pub enum Source {
     TypedSortText {
         field: usize,
     },
+    /// The list of a field's tags, as the index has them.
+    Tags {
+        field: usize,
+    },
     /// Missing, unless a step of an aggregation sets it.
     Computed,
 }
@@ -95,6 +101,8 @@ pub enum Source {
 pub enum JsonForm {
     /// The first match: a scalar as such, and a container as JSON text.
     FirstMatch,
+    /// Like `FirstMatch`, but a large integer is a [`Value::Integer`] instead of its digits.
+    FirstTyped,
     /// The JSON text of an array of all matches, as from dialect 3 on.
     AllMatches,
 }
@@ -110,6 +118,7 @@ impl Source {
             Self::Number { field }
             | Self::ExactNumber { field }
             | Self::SortText { field }
+            | Self::Tags { field }
             | Self::TypedSortText { field } => Some(field),
             Self::Path(..)
             | Self::Everything(_)
@@ -136,6 +145,7 @@ impl Value {
     pub(crate) fn to_number(&self) -> Option<f64> {
         match self {
             Self::Number(number) => Some(*number),
+            Self::Integer(integer) => Some(*integer as f64),
             Self::Text(text) => parse_float(text),
             Self::List(_) | Self::Fields(_) | Self::Null | Self::Missing => None,
         }
@@ -144,6 +154,7 @@ impl Value {
     pub fn to_text(&self) -> Option<Cow<'_, [u8]>> {
         match self {
             Self::Number(number) => Some(rounded_text(*number).into_bytes().into()),
+            Self::Integer(integer) => Some(integer.to_string().into_bytes().into()),
             Self::Text(text) => Some(text.into()),
             Self::List(_) | Self::Fields(_) | Self::Null | Self::Missing => None,
         }
@@ -160,14 +171,14 @@ impl Value {
             Self::Text(text) => text.len(),
             Self::List(elements) => Self::bytes_of(elements),
             Self::Fields(fields) => fields.bytes.capacity(),
-            Self::Number(_) | Self::Null | Self::Missing => 0,
+            Self::Number(_) | Self::Integer(_) | Self::Null | Self::Missing => 0,
         });
         size_of_val(values) + allocated.sum::<usize>()
     }
 
     const fn variant_order(&self) -> u8 {
         match self {
-            Self::Number(_) => 0,
+            Self::Number(_) | Self::Integer(_) => 0,
             Self::Text(_) => 1,
             Self::List(_) => 2,
             Self::Fields(_) => 3,
@@ -181,6 +192,11 @@ impl Ord for Value {
         match (self, other) {
             // The addition turns -0 into 0.
             (Self::Number(left), Self::Number(right)) => (left + 0.0).total_cmp(&(right + 0.0)),
+            (Self::Integer(left), Self::Integer(right)) => left.cmp(right),
+            (Self::Integer(left), Self::Number(right)) => {
+                (*left as f64).total_cmp(right).then_with(|| left.cmp(&(*right as i128)))
+            }
+            (Self::Number(_), Self::Integer(_)) => other.cmp(self).reverse(),
             (Self::Text(left), Self::Text(right)) => left.cmp(right),
             (Self::List(left), Self::List(right)) => left.cmp(right),
             (Self::Fields(left), Self::Fields(right)) => left.cmp(right),
@@ -212,6 +228,7 @@ impl Hash for Value {
     fn hash<H: Hasher>(&self, state: &mut H) {
         match self {
             Self::Number(number) => (number + 0.0).to_bits().hash(state),
+            Self::Integer(integer) => (*integer as f64).to_bits().hash(state),
             Self::Text(text) => state.write(text),
             Self::List(elements) => elements.hash(state),
             Self::Fields(_) | Self::Null | Self::Missing => state.write_u8(0),

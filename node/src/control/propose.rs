@@ -18,9 +18,9 @@ use capstan_proto::rpc::v1::finished_request::Outcome as Reported;
 use capstan_proto::rpc::{redirect, v1};
 use capstan_proto::slot::{Slot, SlotRange};
 use capstan_proto::topology::{ShardRow, Topology};
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
-use tokio::sync::Semaphore;
 
 /// How long a client waits for a change to the cluster.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -44,8 +44,8 @@ pub struct Proposer {
     incarnation: Weak<IncarnationContext>,
     node: NodeId,
     group: Arc<MetaGroup>,
-    /// One permit, for the CLUSTER FAILOVER that waits for this node's search indexes.
-    pub(crate) failover_waiter: Semaphore,
+    /// How many CLUSTER FAILOVER commands this node has accepted.
+    pub(crate) failover_requests: AtomicU64,
 }
 
 impl Proposer {
@@ -57,7 +57,7 @@ impl Proposer {
             incarnation: Arc::downgrade(incarnation),
             node: incarnation.node,
             group,
-            failover_waiter: Semaphore::new(1),
+            failover_requests: AtomicU64::new(0),
         }
     }
 

@@ -368,8 +368,8 @@ fn lock_keyless<'c>(
     Ok(locked)
 }
 
-/// Locks the lanes for a read of the whole node. KEYS and DBSIZE describe all keys at once, so they hold every
-/// lane, or they would show half of a transaction or a batch. SCAN and RANDOMKEY promise no such thing.
+/// Locks the lanes for a read of the whole node. KEYS and DBSIZE describe all keys at once, so they lock the
+/// lanes, or they would show half of a transaction or a batch. SCAN and RANDOMKEY promise no such thing.
 fn lock_for_node_read<'c>(
     core: &'c NodeCore,
     spec: &Spec,
@@ -378,7 +378,7 @@ fn lock_for_node_read<'c>(
 ) -> Result<Locked<'c>, Refused> {
     let is_replica = !core.engine.serving.covers(now.boot) && replica::is_replica(core);
     let locked = match spec.name {
-        // Health checks send DBSIZE, so it only reads the counters of a lane that a long command holds.
+        // Health checks send DBSIZE, so it waits for no long command, and reads the counter of its lane unlocked.
         "dbsize" if !is_replica => {
             Locked::Many((0..core.lanes().count()).map(|lane| core.lanes().enter(lane).ok()).collect())
         }

@@ -99,11 +99,7 @@ impl Search {
                 Ok((search.cursors.read(id, None, &mut out)?, out.into_bytes()))
             };
             match self
-                .work_on_thread(
-                    Thread::Pooled,
-                    self.engine.now().after(Query::TIMEOUT_DEFAULT),
-                    Box::new(read),
-                )
+                .work_on_thread(Thread::Pooled, self.engine.now().after(Query::STEP_TIMEOUT), Box::new(read))
                 .await?
             {
                 (Read::Done, reply) => return Ok(reply),
@@ -114,10 +110,13 @@ impl Search {
 
     /// Appends the next batch of `remainder` to cursor `id`. Each batch has the whole timeout.
     async fn fetch(self: &Arc<Self>, id: u64, remainder: &Remainder) -> Result<(), Failure> {
-        let (began, schema) = (self.engine.now(), Arc::clone(&remainder.schema));
+        // The other shards answer only with their present synonyms.
+        let present = self.engine.indexes.schema(remainder.schema.name.as_bytes()).ok();
+        let schema = present.filter(|present| present.fingerprint == remainder.schema.fingerprint);
+        let (began, schema) = (self.engine.now(), schema.unwrap_or_else(|| Arc::clone(&remainder.schema)));
         let command = Command::AggregateBatch(remainder.arguments.to_vec(), remainder.batch.clone());
-        let query = &self.parse(schema, Arc::new(command), began.after(Query::TIMEOUT_DEFAULT)).await?;
-        let deadline = began.after(query.timeout());
+        let query = &self.parse(schema, Arc::new(command), began.after(Query::STEP_TIMEOUT)).await?;
+        let deadline = began.after(self.timeout_of(query));
         self.cursors.set_idle_since(id, deadline);
         let attempt = |job| async move {
             let mut answers = self.gather(query, &remainder.caller, &job).await?;

@@ -96,7 +96,7 @@ impl Search {
             let mut out = Reply::over(Vec::new(), resp);
             Ok((search.cursors.run(id, action, &mut out)?, out.into_bytes()))
         };
-        let deadline = self.engine.now().after(Query::TIMEOUT_DEFAULT);
+        let deadline = self.engine.now().after(Query::STEP_TIMEOUT);
         match self.work_on_thread(Thread::Pooled, deadline, Box::new(run)).await? {
             (Read::Done, reply) => Ok(Some(reply)),
             (Read::Needs(remainder), _) => {

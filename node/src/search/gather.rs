@@ -152,7 +152,7 @@ impl Search {
         let error = if matches!(*query.command, Command::DeleteDropped(_)) {
             indexes.catalog().get(&schema.name).map(|_| "ERR an index of this name exists again")
         } else {
-            let has_changed = indexes.schema(schema.name.as_bytes())?.fingerprint != schema.fingerprint;
+            let has_changed = indexes.schema(schema.name.as_bytes())?.query_hash() != schema.query_hash();
             has_changed.then_some("TRYAGAIN The definition of the index has changed during the search")
         };
         error.map_or(Ok(()), |error| Err(Failure::Refused(error.into())))

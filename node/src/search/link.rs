@@ -45,7 +45,7 @@ const _: () = assert!(capstan_search::limits::RESULT_BYTES.max < codec::DECODE_L
 #[derive(Serialize, Deserialize)]
 struct Question {
     index: String,
-    fingerprint: u64,
+    query_hash: u64,
     command: Command,
     part: Part,
     timeout_us: u64,
@@ -142,10 +142,10 @@ impl Search {
         let key_bytes =
             if let Role::Target { counted_keys } = &part.role { size_of_val(&counted_keys[..]) } else { 0 };
         let bytes = query.command.bytes() + key_bytes;
-        let (index, fingerprint) = (query.schema.name.clone(), query.schema.fingerprint);
+        let (index, query_hash) = (query.schema.name.clone(), query.schema.query_hash());
         let timeout_us = deadline.since(self.engine.now()).as_micros() as u64;
         let question =
-            Question { index, fingerprint, command: Command::clone(&query.command), part, timeout_us };
+            Question { index, query_hash, command: Command::clone(&query.command), part, timeout_us };
         let message = match self
             .work(deadline, Box::new(move |pace| pace.count_bytes(bytes).and_then(|()| encode(&question))))
             .await
@@ -239,7 +239,7 @@ impl Search {
             pace.count_bytes(message.len())?;
             codec::decode(FORMAT, &message).map_err(|error| malformed(&error))
         };
-        let Question { index, fingerprint, command, part, timeout_us } =
+        let Question { index, query_hash, command, part, timeout_us } =
             self.work(began.after(SILENCE_MAX), Box::new(decode)).await?;
         let deadline = began.after(Duration::from_micros(timeout_us).min(Query::TIMEOUT_MAX));
         let schema = match &command {
@@ -248,11 +248,13 @@ impl Search {
             | Command::Aggregate(_)
             | Command::OldAggregate(_)
             | Command::AggregateBatch(..)
+            | Command::Hybrid(..)
+            | Command::TagValues(_)
             | Command::Info
             | Command::Delete => self.engine.indexes.schema(index.as_bytes()).ok(),
         };
         let schema = schema
-            .filter(|schema| schema.fingerprint == fingerprint)
+            .filter(|schema| schema.query_hash() == query_hash)
             .ok_or_else(Failure::other_definition)?;
         let (query, part) = (&self.parse(schema, Arc::new(command), deadline).await?, &part);
         let attempt = |job| async move {

@@ -10,12 +10,14 @@ mod delete;
 mod export;
 pub(crate) mod forward;
 mod gather;
+pub(crate) mod hybrid;
 mod link;
 pub(crate) mod scheduler;
 mod shard;
 mod threads;
 
 use crate::clients::pause::Pause;
+use crate::config::Key;
 use crate::engine::Engine;
 use crate::metrics::sampled::SampledTimes;
 use crate::resp::{Reply, Resp};
@@ -28,12 +30,13 @@ use capstan_search::{Collector, Hits};
 use cursors::Cursors;
 use scheduler::{Origin, Scheduler};
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 use tokio::sync::Semaphore;
 
 /// Merging and sorting rows takes about as long as copying them this number of times.
 const SORTING_COST: usize = 8;
 /// The commands whose durations are recorded.
-const TIMED_COMMANDS: [&str; 2] = ["ft.search", "ft.aggregate"];
+const TIMED_COMMANDS: [&str; 3] = ["ft.search", "ft.aggregate", "ft.hybrid"];
 
 pub(crate) struct Search {
     engine: Arc<Engine>,
@@ -113,7 +116,12 @@ impl Search {
         let timed = match command {
             Command::Search(_) => Some(0),
             Command::Aggregate(_) | Command::OldAggregate(_) => Some(1),
-            Command::Info | Command::Delete | Command::DeleteDropped(_) | Command::AggregateBatch(..) => None,
+            Command::Hybrid(..) => Some(2),
+            Command::Info
+            | Command::TagValues(_)
+            | Command::Delete
+            | Command::DeleteDropped(_)
+            | Command::AggregateBatch(..) => None,
         };
         let (mut schema, command) = (schema, Arc::new(command));
         let reply = loop {
@@ -131,12 +139,12 @@ impl Search {
         reply
     }
 
-    /// Returns the index that has taken the place of `old` through FT.ALTER or FT.ALIASUPDATE, if the permission
+    /// Returns the index that has taken the place of `old` through FT.ALTER, FT.SYNUPDATE or FT.ALIASUPDATE, if the permission
     /// to read `old` extends to it.
     fn successor(&self, old: &Schema, caller: &Caller) -> Option<Arc<Schema>> {
         let new = self.engine.indexes.schema(&caller.index_name).ok()?;
         let is_permitted = caller.reads_all_keys || new.definition.prefixes == old.definition.prefixes;
-        (is_permitted && (&new.name, new.fingerprint) != (&old.name, old.fingerprint)).then_some(new)
+        (is_permitted && (&new.name, new.query_hash()) != (&old.name, old.query_hash())).then_some(new)
     }
 
     async fn run_since(
@@ -146,18 +154,32 @@ impl Search {
         command: Arc<Command>,
         caller: &Caller,
     ) -> Result<Vec<u8>, Failure> {
-        let query = &self.parse(schema, command, began.after(Query::TIMEOUT_DEFAULT)).await?;
+        if let Command::Hybrid(arguments, _) = &*command {
+            return Box::pin(self.run_hybrid(began, &schema, arguments, caller)).await;
+        }
+        let query = &self.parse(schema, command, began.after(Query::STEP_TIMEOUT)).await?;
+        self.check_page(query)?;
         let attempt = |job| async move {
             let mut answers = self.gather(query, caller, &job).await?;
             let (search, query, caller) = (Arc::clone(self), Arc::clone(query), caller.clone());
             self.work_for(&job, Box::new(move |pace| search.reply(&query, &mut answers, &caller, pace))).await
         };
-        match self.scheduler.run(Origin::Client, began.after(query.timeout()), attempt).await {
+        match self.scheduler.run(Origin::Client, began.after(self.timeout_of(query)), attempt).await {
             Err(failure) if export::is_too_large(&failure) => {
                 Box::pin(self.export(query, caller)).await.unwrap_or(Err(failure))
             }
             reply => reply,
         }
+    }
+
+    pub(crate) fn timeout_of(&self, query: &Query) -> Duration {
+        query.timeout(self.engine.config.size(Key::SearchTimeout))
+    }
+
+    /// Fails if `query` is an FT.SEARCH whose page reaches beyond `search-max-search-results`.
+    pub(crate) fn check_page(&self, query: &Query) -> Result<(), Failure> {
+        let Plan::Search(request) = &query.plan else { return Ok(()) };
+        Ok(request.check_page(self.engine.config.size(Key::SearchMaxSearchResults) as usize)?)
     }
 
     async fn parse(
@@ -208,6 +230,9 @@ impl Search {
                 let mut table = merged.and_then(|()| collector.into_table())?;
                 match aggregation.cursor {
                     Some(options) => self.cursors.open(&query.schema, caller, table, options, &mut out)?,
+                    None if matches!(*query.command, Command::TagValues(_)) => {
+                        table.write_tag_values(&mut out)
+                    }
                     None => table.write(usize::MAX, &mut out),
                 }
             }

@@ -21,6 +21,7 @@ mod pause;
 mod redis_8;
 mod search;
 mod search_load;
+mod search_options;
 mod wire;
 
 use wire::{Client, Node, Parts, Value, settings, wait_until};

@@ -77,8 +77,10 @@ impl Level {
     /// calls no primary empty that has keys without a log position. Autopilot may move a replica from one
     /// shard to another.
     pub const NINTH: Self = Self(9);
-    /// Adds two questions of searches on the peer port: one deletes the keys of an index that still exists, and one
-    /// reads a batch of a cursor's rows. The source of a migration announces the size of its search indexes.
+    /// Adds questions of searches on the peer port: to delete the keys of an index that still exists, to read a
+    /// batch of a cursor's rows, and those of FT.HYBRID and FT.TAGVALS. The source of a migration announces the size
+    /// of its search indexes. An index may have synonyms and further options, and searches have settings.
+    /// Allows suggestion dictionaries.
     pub const TENTH: Self = Self(10);
     /// The highest level that this build supports.
     pub const NEWEST: Self = Self::TENTH;

@@ -5,6 +5,7 @@ use crate::rpc::convert::BadMessage;
 use crate::rpc::v1::{self, search_index_change::Change};
 use bytes::Bytes;
 use prost::Message;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// The format version, stored in the first byte.
@@ -19,6 +20,14 @@ fn checked(name: String) -> Result<String, BadMessage> {
     Ok(name)
 }
 
+fn write_group((name, words): (&Vec<u8>, &BTreeSet<Vec<u8>>)) -> v1::SynonymGroup {
+    v1::SynonymGroup { name: name.clone().into(), words: words.iter().cloned().map(Bytes::from).collect() }
+}
+
+fn read_group(group: v1::SynonymGroup) -> (Vec<u8>, BTreeSet<Vec<u8>>) {
+    (group.name.into(), group.words.into_iter().map(Vec::from).collect())
+}
+
 impl From<&Arc<IndexRow>> for v1::SearchIndex {
     fn from(row: &Arc<IndexRow>) -> Self {
         let list = |part: &Arguments| v1::ArgumentList {
@@ -28,6 +37,7 @@ impl From<&Arc<IndexRow>> for v1::SearchIndex {
             name: row.name.clone(),
             parts: row.parts.iter().map(list).collect(),
             aliases: row.aliases.iter().cloned().collect(),
+            synonyms: row.synonyms.iter().map(write_group).collect(),
         }
     }
 }
@@ -42,6 +52,7 @@ impl TryFrom<v1::SearchIndex> for Arc<IndexRow> {
             name: checked(read.name)?,
             parts: read.parts.iter().map(part).collect(),
             aliases: read.aliases.into_iter().map(checked).collect::<Result<_, _>>()?,
+            synonyms: read.synonyms.into_iter().map(read_group).collect(),
         }))
     }
 }
@@ -58,6 +69,9 @@ impl From<&IndexChange> for v1::SearchIndexChange {
                 Change::UpdateAlias(v1::SearchAlias { alias, index })
             }
             IndexChange::DeleteAlias { alias } => Change::DeleteAlias(alias),
+            IndexChange::AddSynonyms { index, group, words } => {
+                Change::AddSynonyms(v1::SearchSynonyms { index, group: Some(write_group((&group, &words))) })
+            }
         };
         Self { change: Some(change) }
     }
@@ -79,6 +93,11 @@ impl TryFrom<v1::SearchIndexChange> for IndexChange {
                 Self::UpdateAlias { alias: checked(names.alias)?, index: checked(names.index)? }
             }
             Change::DeleteAlias(alias) => Self::DeleteAlias { alias: checked(alias)? },
+            Change::AddSynonyms(added) => {
+                let (group, words) =
+                    read_group(added.group.ok_or(BadMessage::Missing("a group of synonyms"))?);
+                Self::AddSynonyms { index: checked(added.index)?, group, words }
+            }
         })
     }
 }

@@ -10,12 +10,13 @@ mod tests;
 
 pub use message::{decode, encode};
 
+use crate::level::Level;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// The maximum total size of all definitions, as measured by [`IndexRow::bytes`].
 pub const CATALOG_BYTES_MAX: usize = 4 << 20;
-/// The maximum size of one definition with its aliases.
+/// The maximum size of one definition with its aliases and synonyms.
 pub const ROW_BYTES_MAX: usize = 256 << 10;
 pub const INDEXES_MAX: usize = 10_000;
 pub const NAME_BYTES_MAX: usize = 512;
@@ -24,23 +25,29 @@ const FRAMING_BYTES: usize = 4;
 
 /// The arguments of one command.
 pub type Arguments = Vec<Vec<u8>>;
+/// Groups of words in lower case, by the name of the group.
+pub type SynonymGroups = BTreeMap<Vec<u8>, BTreeSet<Vec<u8>>>;
 
 /// A search index.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct IndexRow {
     pub name: String,
     /// The arguments of FT.CREATE after the name, and then those of each FT.ALTER after `SCHEMA ADD`. They are
     /// kept apart, because the name of an added field may look like an option of the field before it.
     pub parts: Vec<Arguments>,
     pub aliases: BTreeSet<String>,
+    pub synonyms: SynonymGroups,
 }
 
 impl IndexRow {
     /// Returns the size that counts towards the limits.
     #[must_use]
     pub fn bytes(&self) -> usize {
-        let strings = self.parts.iter().flatten().map(Vec::len).chain(self.names().map(str::len));
-        strings.map(|len| len + FRAMING_BYTES).sum::<usize>() + (self.parts.len() + 3) * FRAMING_BYTES
+        let synonyms = self.synonyms.iter().flat_map(|(group, words)| words.iter().chain([group]));
+        let strings =
+            self.parts.iter().flatten().chain(synonyms).map(Vec::len).chain(self.names().map(str::len));
+        let lists = self.parts.len() + self.synonyms.len() + 3;
+        strings.map(|len| len + FRAMING_BYTES).sum::<usize>() + lists * FRAMING_BYTES
     }
 
     /// Iterates over the name and the aliases.
@@ -62,7 +69,7 @@ pub enum IndexChange {
     Create(Arc<IndexRow>),
     /// Adds an index, or replaces the one of that name.
     Replace(Arc<IndexRow>),
-    /// Appends the last of the row's parts, if the index has exactly the others. The row's aliases are ignored.
+    /// Appends the last of the row's parts, if the index has exactly the others. The row's aliases and synonyms are ignored.
     Alter(Arc<IndexRow>),
     /// Removes an index with its aliases, if it has exactly the row's parts.
     Drop(Arc<IndexRow>),
@@ -78,6 +85,24 @@ pub enum IndexChange {
     DeleteAlias {
         alias: String,
     },
+    /// Adds `words` to a group of synonyms, which it creates if necessary.
+    AddSynonyms {
+        index: String,
+        group: Vec<u8>,
+        words: BTreeSet<Vec<u8>>,
+    },
+}
+
+impl IndexChange {
+    /// Returns the feature level from which all meta servers apply the whole change.
+    #[must_use]
+    pub fn level(&self) -> Level {
+        match self {
+            Self::AddSynonyms { .. } => Level::TENTH,
+            Self::Create(row) | Self::Replace(row) if !row.synonyms.is_empty() => Level::TENTH,
+            _ => Level::NINTH,
+        }
+    }
 }
 
 /// Why a change is rejected. Client libraries look for the first four messages.
@@ -97,7 +122,9 @@ pub enum Conflict {
         "The name of an index or alias must be at most {NAME_BYTES_MAX} bytes of UTF-8, without control characters"
     )]
     InvalidName,
-    #[error("The definition of the index with its aliases would exceed {ROW_BYTES_MAX} bytes: shorten it")]
+    #[error(
+        "The definition of the index with its aliases and synonyms would exceed {ROW_BYTES_MAX} bytes: shorten it"
+    )]
     RowTooLarge,
     #[error(
         "There can be at most {INDEXES_MAX} indexes, with {CATALOG_BYTES_MAX} bytes of definitions: drop an index"
@@ -207,6 +234,11 @@ impl Catalog {
                 without_alias(alias).filter(|row| row.name != *index).into_iter().chain([target]).collect()
             }
             IndexChange::DeleteAlias { alias } => vec![without_alias(alias).ok_or(Conflict::AliasNotFound)?],
+            IndexChange::AddSynonyms { index, group, words } => {
+                vec![edited(existing(index)?, |row| {
+                    row.synonyms.entry(group.clone()).or_default().extend(words.iter().cloned());
+                })]
+            }
         };
         self.check_limits(&rows).map(|()| rows)
     }

@@ -5,7 +5,7 @@ use crate::rpc::v1;
 
 fn row(name: &str, parts: &[&str]) -> Arc<IndexRow> {
     let parts = parts.iter().map(|part| part.split(' ').map(Vec::from).collect()).collect();
-    Arc::new(IndexRow { name: name.into(), parts, aliases: BTreeSet::new() })
+    Arc::new(IndexRow { name: name.into(), parts, ..IndexRow::default() })
 }
 
 #[test]
@@ -55,4 +55,34 @@ fn stored_form_is_stable_and_detects_damage() {
     assert_eq!(decode(&bytes).unwrap(), catalog);
     bytes[5] ^= 1;
     assert!(decode(&bytes).is_err());
+}
+
+#[test]
+fn synonyms_accumulate_and_survive_an_alteration_and_the_stored_form() {
+    let add = |words: &[&str]| IndexChange::AddSynonyms {
+        index: "books".into(),
+        group: b"young".into(),
+        words: words.iter().copied().map(Vec::from).collect(),
+    };
+    let mut catalog = Catalog::default();
+    assert_eq!(catalog.apply(&add(&["boy"])), Err(Conflict::IndexNotFound("books".into())));
+    let changes = [
+        IndexChange::Create(row("books", &["x"])),
+        add(&["boy", "kid"]),
+        IndexChange::Alter(row("books", &["x", "y"])),
+        add(&["child", "kid"]),
+    ];
+    for change in &changes {
+        assert_eq!(
+            IndexChange::try_from(crate::rpc::v1::SearchIndexChange::from(change)).as_ref(),
+            Ok(change)
+        );
+        assert_eq!(catalog.apply(change), Ok(()));
+    }
+    let books = Arc::clone(catalog.get("books").expect("the index"));
+    assert!(books.synonyms[&b"young"[..]].iter().eq([&b"boy"[..], b"child", b"kid"]));
+    assert_eq!(decode(&encode(&catalog)).as_ref(), Ok(&catalog));
+    assert_eq!(catalog.apply(&add(&[&"x".repeat(ROW_BYTES_MAX)])), Err(Conflict::RowTooLarge));
+    assert_eq!(changes.map(|change| change.level().0), [9, 10, 9, 10]);
+    assert_eq!(IndexChange::Replace(books).level(), Level::TENTH);
 }

@@ -1,20 +1,22 @@
-//! The table of cluster-wide settings, with the default, format and validation of each.
+//! The names of the cluster-wide settings, and the formats and validation of their values.
 //!
 //! Per-node settings are part of the node's configuration instead. Values are stored and sent as text in
 //! canonical form. From feature level 6 on, a reset to the default is stored too, so that no node's
 //! configuration can undo it.
 
 mod spelling;
+mod table;
 
 pub use spelling::{closest, suggestion};
+pub use table::CLUSTER_SETTINGS;
 
 use crate::backups::{BACKUP_INTERVAL, BACKUP_SCHEDULE_START, LAST_BACKUP};
 use crate::level::Level;
 use crate::timing::{
     FAILURE_TIMEOUT_DEFAULT_MS, FAILURE_TIMEOUT_FLOOR_MS, LEASE_TTL_CEILING_MS, LEASE_TTL_DEFAULT_MS,
-    LEASE_TTL_FLOOR_MS,
 };
 use crate::topology::Topology;
+use table::PROGRESS_MARKERS;
 
 /// The maximum length of a setting's value.
 pub const VALUE_MAX: usize = 256;
@@ -100,6 +102,12 @@ pub const LOG_RETENTION_SIZE: &str = "log-retention-size";
 pub const MIGRATION_RATE: &str = "migration-rate";
 /// How many migrations a node may send at a time, and how many it may receive.
 pub const MIGRATIONS_PER_NODE: &str = "migrations-per-node";
+/// The dialect of a search without DIALECT.
+pub const SEARCH_DEFAULT_DIALECT: &str = "search-default-dialect";
+/// How far into its matches the page of an FT.SEARCH may reach.
+pub const SEARCH_MAX_RESULTS: &str = "search-max-search-results";
+/// The timeout of a search without TIMEOUT.
+pub const SEARCH_TIMEOUT: &str = "search-timeout";
 /// The name under which the Sentinel ports of a plain group know its primary.
 pub const SENTINEL_PRIMARY_NAME: &str = "sentinel-primary-name";
 /// Whether autopilot may exchange replicas although a shard then has one copy, or refuses writes.
@@ -114,214 +122,8 @@ pub const UNFINISHED_CREATE: &str = "unfinished-create";
 /// Unix milliseconds.
 pub const UNFINISHED_RESTORE: &str = "unfinished-restore";
 
-const DAY_MS: u64 = 86_400_000;
 /// The start of the description of a setting that is stored but not acted on.
 const NO_EFFECT: &str = "No effect";
-
-/// All cluster-wide settings, sorted by name.
-pub static CLUSTER_SETTINGS: &[ClusterSetting] = &[
-    ClusterSetting {
-        name: AUTOPILOT_EXCHANGE,
-        default: "no",
-        form: Form::YesNo,
-        unit: "",
-        about: "Autopilot repairs a placement by exchanging replicas even if a shard meanwhile has one copy or refuses writes",
-    },
-    ClusterSetting {
-        name: "cluster-allow-reads-when-down",
-        default: "no",
-        form: Form::YesNo,
-        unit: "",
-        about: "Serve reads while the cluster is down",
-    },
-    ClusterSetting {
-        name: REPLICA_MIGRATION,
-        default: "yes",
-        form: Form::YesNo,
-        unit: "",
-        about: "Move a replica from the shard that has the most to a primary that has none",
-    },
-    ClusterSetting {
-        name: MIGRATION_BARRIER,
-        default: "1",
-        form: Form::Number { min: 0, max: 1000 },
-        unit: "",
-        about: "Replicas that a shard must keep when one of them migrates",
-    },
-    ClusterSetting {
-        name: NODE_TIMEOUT,
-        default: "1000",
-        form: Form::Clamped { floor: LEASE_TTL_FLOOR_MS, max: LEASE_TTL_CEILING_MS },
-        unit: "ms",
-        about: "Length of a primary's lease: how long a silent primary is waited for before a failover",
-    },
-    ClusterSetting {
-        name: VALIDITY_FACTOR,
-        default: "10",
-        form: Form::Number { min: 0, max: i32::MAX as u64 },
-        unit: "",
-        about: "A replica that was disconnected for longer than this many failure timeouts plus 10 s is not promoted automatically; with 0 any replica is",
-    },
-    ClusterSetting {
-        name: FULL_COVERAGE,
-        default: "yes",
-        form: Form::YesNo,
-        unit: "",
-        about: "Refuse all keys while any slot is not served",
-    },
-    ClusterSetting {
-        name: SERVE_WITHOUT_META,
-        default: "yes",
-        form: Form::YesNo,
-        unit: "",
-        about: "Primaries keep serving while the meta group is unreachable, as long as all their witnesses answer",
-    },
-    ClusterSetting {
-        name: "databases",
-        default: "1",
-        form: Form::Number { min: 1, max: 1 },
-        unit: "",
-        about: "Number of databases; a cluster always has one, and a plain group 16",
-    },
-    ClusterSetting {
-        name: FAILOVER_MAX_LOSS,
-        default: "16777216",
-        form: Form::Bytes { max: 1 << 40 },
-        unit: "bytes",
-        about: "Maximum replication lag at which a replica is promoted without waiting for the primary to restart",
-    },
-    ClusterSetting {
-        name: HISTORY_LENGTH,
-        default: "10000",
-        form: Form::Number { min: 100, max: 100_000 },
-        unit: "",
-        about: "Number of events kept in the history (8 MiB at most)",
-    },
-    ClusterSetting {
-        name: HOLD_LIMIT,
-        default: "2000",
-        form: Form::Number { min: 1, max: DAY_MS },
-        unit: "ms",
-        about: "Longest time that a planned failover or slot migration may pause clients",
-    },
-    ClusterSetting {
-        name: LOG_RETENTION,
-        default: "0",
-        form: Form::Number { min: 0, max: 366 * DAY_MS / 1000 },
-        unit: "s",
-        about: "How long nodes keep old WAL for `backup restore --until`; 0 disables it",
-    },
-    ClusterSetting {
-        name: LOG_RETENTION_SIZE,
-        default: "17179869184",
-        form: Form::Bytes { max: 1 << 44 },
-        unit: "bytes",
-        about: "Maximum size of old WAL that each node keeps for log-retention",
-    },
-    ClusterSetting {
-        name: MIGRATION_RATE,
-        default: "0",
-        form: Form::Bytes { max: 1 << 40 },
-        unit: "bytes",
-        about: "Maximum bytes per second that a node sends in slot migrations; 0 means no limit",
-    },
-    ClusterSetting {
-        name: MIGRATIONS_PER_NODE,
-        default: "2",
-        form: Form::Number { min: 1, max: 16 },
-        unit: "",
-        about: "Maximum number of concurrent slot migrations per node in each direction",
-    },
-    ClusterSetting {
-        name: MIN_IN_SYNC,
-        default: "1",
-        form: Form::Number { min: 0, max: 32 },
-        unit: "",
-        about: "With write-safety strict, a primary refuses writes while fewer replicas are in sync",
-    },
-    ClusterSetting {
-        name: MIN_REPLICAS_MAX_LAG,
-        default: "10",
-        form: Form::Number { min: 0, max: DAY_MS / 1000 },
-        unit: "s",
-        about: "A replica that has not answered for this long does not count for min-replicas-to-write",
-    },
-    ClusterSetting {
-        name: MIN_REPLICAS_TO_WRITE,
-        default: "0",
-        form: Form::Number { min: 0, max: 32 },
-        unit: "",
-        about: "A primary refuses writes while fewer replicas are connected; 0 disables it",
-    },
-    ClusterSetting {
-        name: RESTART_WAIT,
-        default: "10000",
-        form: Form::Number { min: 0, max: DAY_MS },
-        unit: "ms",
-        about: "How long a failover waits for the primary to restart when all replicas lag by more than failover-max-loss, or the best one would evict keys",
-    },
-    ClusterSetting {
-        name: SENTINEL_PRIMARY_NAME,
-        default: "mymaster",
-        form: Form::Name,
-        unit: "",
-        about: "Name by which Sentinel clients ask for the primary of a plain group",
-    },
-    ClusterSetting {
-        name: STALLED_MEMBER_TIMEOUT,
-        default: "1000",
-        form: Form::Number { min: 10, max: DAY_MS },
-        unit: "ms",
-        about: "With write-safety strict, a replica that does not acknowledge a write for this long leaves the in-sync set",
-    },
-    ClusterSetting {
-        name: "strict-reads",
-        default: "lease",
-        form: Form::Word(&["lease"]),
-        unit: "",
-        about: "No effect in this version: reads on a primary always rely on its lease",
-    },
-    ClusterSetting {
-        name: WRITE_SAFETY,
-        default: "async",
-        form: Form::Word(&["async", "strict"]),
-        unit: "",
-        about: "With strict, replies wait for the in-sync replicas and a failover loses no acknowledged write",
-    },
-];
-
-/// Internal settings that record backups, a consent or an unfinished subcommand. They are committed like other
-/// settings but are not configuration, so lists of settings, exported files and restores omit them.
-static PROGRESS_MARKERS: &[ClusterSetting] = &[
-    ClusterSetting {
-        name: UNFINISHED_CREATE,
-        default: "no",
-        form: Form::YesNo,
-        unit: "",
-        about: "the first shard has slots that `capstan create` is to move",
-    },
-    ClusterSetting {
-        name: UNFINISHED_RESTORE,
-        default: "0",
-        form: Form::Number { min: 0, max: u64::MAX },
-        unit: "ms",
-        about: "the time of the backup that is restored in part",
-    },
-    ClusterSetting {
-        name: EXCHANGE_CONSENT,
-        default: "0",
-        form: Form::Number { min: 0, max: u64::MAX },
-        unit: "",
-        about: "the revision of autopilot's row for which an operator has consented to exchanges",
-    },
-    milliseconds(LAST_BACKUP, "the time of the newest backup with keys"),
-    milliseconds(BACKUP_INTERVAL, "the interval at which backups are expected"),
-    milliseconds(BACKUP_SCHEDULE_START, "the time since which backups are expected"),
-];
-
-const fn milliseconds(name: &'static str, about: &'static str) -> ClusterSetting {
-    ClusterSetting { name, default: "0", form: Form::Number { min: 0, max: u64::MAX }, unit: "ms", about }
-}
 
 /// Returns whether `name` is an internal setting, rather than a setting for operators.
 #[must_use]
@@ -331,7 +133,7 @@ pub fn is_mark(name: &str) -> bool {
 
 const _: () = assert!(
     LEASE_TTL_DEFAULT_MS == 1000 && FAILURE_TIMEOUT_DEFAULT_MS == 5000,
-    "the defaults of cluster-node-timeout are also written as text in this file"
+    "the defaults of cluster-node-timeout are also written as text in this module"
 );
 
 impl ClusterSetting {
@@ -345,6 +147,7 @@ impl ClusterSetting {
     #[must_use]
     pub fn since(&self) -> Level {
         match self.name {
+            SEARCH_DEFAULT_DIALECT | SEARCH_MAX_RESULTS | SEARCH_TIMEOUT => Level::TENTH,
             AUTOPILOT_EXCHANGE | EXCHANGE_CONSENT => Level::NINTH,
             LAST_BACKUP | BACKUP_INTERVAL | BACKUP_SCHEDULE_START | SENTINEL_PRIMARY_NAME => Level::EIGHTH,
             SERVE_WITHOUT_META => Level::SEVENTH,

@@ -3,11 +3,13 @@
 mod cluster;
 mod comparison;
 mod identity;
+mod indexes;
 mod losses;
 mod manners;
 mod memory;
 mod renames;
 mod single;
+mod slow_key;
 mod users;
 
 use capstan_tests::needs;

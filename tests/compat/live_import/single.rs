@@ -263,7 +263,12 @@ fn a_value_that_the_target_cannot_store_is_named() {
     run(&source, "SET newer a");
     let job = Job::new(source.address(), target.address());
     job.refused(&["--once"], r#"refuses the key "newer""#);
-    assert_eq!(job.import(&["--once", "--skip-unsupported"])["skipped"], 1);
+    let skipped = || job.import(&["--once", "--skip-unsupported"])["skipped"].clone();
+    assert_eq!(skipped(), 1);
+    run(&source, "SET second a; SET third a");
+    assert_eq!(skipped(), 3, "the key of the first run still counts");
+    run(&source, "DEL second");
+    assert_eq!(skipped(), 2);
 }
 
 #[test]

@@ -5,9 +5,11 @@
 //! other.
 
 mod content;
+mod indexes;
 
 pub use content::Kind;
 pub(crate) use content::is_same_value;
+pub use indexes::{IndexDifference, IndexKind, IndexReport};
 
 use crate::client::Client;
 use crate::id::Id;
@@ -37,6 +39,8 @@ pub struct Options {
     pub recheck: Duration,
     /// The maximum number of differences that the report lists.
     pub listed: usize,
+    /// Whether search indexes are compared too.
+    pub compares_indexes: bool,
 }
 
 /// One key that differs.
@@ -66,6 +70,9 @@ pub struct Report {
     /// Whether the source and the target share a primary and select the same keys, so that a match proves
     /// nothing.
     pub same_server: bool,
+    /// `None` unless `Options::compares_indexes` is set.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub indexes: Option<IndexReport>,
 }
 
 /// A key that differed when it was last read.
@@ -138,6 +145,9 @@ async fn compare(options: &Options, progress: &mut dyn FnMut(u64, u64)) -> Resul
         progress(job.report.source_keys + job.report.target_keys, total);
     }
     job.recheck().await?;
+    if options.compares_indexes {
+        job.report.indexes = Some(indexes::compare(&mut job.source, &mut job.target).await?);
+    }
     Ok(job.report)
 }
 

@@ -2,6 +2,7 @@
 //! replication links add to this backlog, and each round of copying takes all of it.
 
 use super::changes::{self, Change};
+use super::indexes::Unreported;
 use crate::resp;
 use crate::selection::{Key, Selection};
 use crate::{Error, Result};
@@ -41,9 +42,8 @@ pub(super) struct Replay {
 /// The changes that one round of the import applies to the target, in the order of the fields.
 #[derive(Default)]
 pub(super) struct Work {
-    /// Whether search indexes or their aliases may have changed.
+    /// Whether search indexes, their aliases or their synonyms may have changed.
     pub(super) indexes: bool,
-    pub(super) aliases: BTreeSet<Vec<u8>>,
     /// The snapshot files, each with the address of the primary that sent it.
     pub(super) snapshots: Vec<(String, PathBuf)>,
     /// Slots to copy again with SCAN.
@@ -88,6 +88,8 @@ pub(super) struct Backlog {
     /// Large keys, whose commands are queued and replayed at the target instead of copying the whole value
     /// again.
     pub(super) large: HashSet<Key>,
+    /// What the snapshots and the streams have told about search indexes.
+    pub(super) unreported: Unreported,
 }
 
 impl Backlog {
@@ -143,9 +145,9 @@ impl Backlog {
                 selected.for_each(|(db, name)| self.mark(Key::new(db, name)));
             }
             (Change::Flush, _) => (self.work.sweep, self.work.indexes) = (true, true),
-            (Change::Indexes { alias }, _) => {
+            (Change::Indexes, _) => {
                 self.work.indexes = true;
-                self.work.aliases.extend(alias.map(Vec::from));
+                self.unreported.observe(words);
             }
             (Change::Slots(ranges), _) => {
                 self.work.rescan.extend(ranges.into_iter().flatten().filter_map(Slot::new));

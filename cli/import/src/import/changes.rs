@@ -29,10 +29,8 @@ pub(super) enum Change<'a> {
     /// Any key of these slots.
     Slots(Vec<RangeInclusive<u16>>),
     Functions,
-    /// Search indexes, or this alias of one.
-    Indexes {
-        alias: Option<&'a [u8]>,
-    },
+    /// Search indexes, their aliases or their synonyms.
+    Indexes,
     /// The command is not one of Redis or Valkey, or is a script without keys (`unknown.rs`).
     Unknown,
     Nothing,
@@ -61,6 +59,8 @@ pub(super) fn of<'a>(words: &[&'a [u8]], db: u8) -> Change<'a> {
         // on reads, CF.INSERT reports a full filter as -1, and JSON's paths and numbers differ between servers.
         b"BF.ADD" | b"BF.MADD" | b"BF.INSERT" | b"CF.ADD" | b"CF.ADDNX" | b"CF.DEL" | b"CMS.INCRBY"
         | b"VADD" | b"VREM" | b"VSETATTR" => replayable(0),
+        b"FT.SUGADD" | b"FT.SUGDEL" if has_exact_suggestion(args) => replayable(0),
+        b"FT.SUGADD" | b"FT.SUGDEL" => keys(0, 1, 1),
         // Capstan replicates scripts that have one key. Redis 6 can be set to replicate any script.
         b"EVAL" if is(1, "1") => keys(2, 1, 1),
         b"EVAL" | b"EVALSHA" if !is(1, "0") => keys(2, 1, usize::MAX),
@@ -99,8 +99,7 @@ pub(super) fn of<'a>(words: &[&'a [u8]], db: u8) -> Change<'a> {
         | b"XREADGROUP" | b"ZDIFFSTORE" | b"ZINTERSTORE" | b"ZMPOP" | b"ZRANGESTORE" | b"ZUNIONSTORE" => {
             keys(0, 1, usize::MAX)
         }
-        name if name.starts_with(b"FT.") => of_search(&name[3..], args),
-        name if name.starts_with(b"_FT.") => of_search(&name[4..], args),
+        [b'F', b'T', b'.', name @ ..] | [b'_', b'F', b'T', b'.', name @ ..] => of_search(name),
         _ => match registered_keys(words) {
             keys if keys.is_empty() => Change::Unknown,
             keys => Change::Keys(keys.into_iter().map(|key| (db, key)).collect()),
@@ -108,16 +107,26 @@ pub(super) fn of<'a>(words: &[&'a [u8]], db: u8) -> Change<'a> {
     }
 }
 
+/// Returns whether Redis stores the suggestion in `args` unchanged. It alters invalid UTF-8, and cuts each character to 16 bits.
+fn has_exact_suggestion(args: &[&[u8]]) -> bool {
+    args.get(1)
+        .and_then(|text| str::from_utf8(text).ok())
+        .is_some_and(|text| text.chars().all(|letter| letter.len_utf16() == 1))
+}
+
 /// Returns the change made by the command `FT.<name>`, which Redis 8.8 prefixes with `_`. The keys that DD
 /// deletes arrive as DEL.
-fn of_search<'a>(name: &[u8], args: &[&'a [u8]]) -> Change<'a> {
+fn of_search(name: &[u8]) -> Change<'static> {
     match name {
-        b"CREATE" | b"_CREATEIFNX" | b"ALTER" | b"_ALTERIFNX" | b"_DROPINDEXIFX" => {
-            Change::Indexes { alias: None }
+        b"CREATE" | b"_CREATEIFNX" | b"ALTER" | b"_ALTERIFNX" | b"_RESTOREIFNX" | b"SYNUPDATE" => {
+            Change::Indexes
         }
-        b"ALIASADD" | b"_ALIASADDIFNX" | b"ALIASUPDATE" | b"ALIASDEL" | b"_ALIASDELIFX" => {
-            Change::Indexes { alias: args.first().copied() }
-        }
+        b"DROPINDEX" | b"_DROPINDEXIFX" | b"DROP" | b"_DROPIFX" => Change::Indexes,
+        b"ALIASADD" | b"_ALIASADDIFNX" | b"ALIASUPDATE" | b"ALIASDEL" | b"_ALIASDELIFX" => Change::Indexes,
+        // A cluster of Valkey replicates every change of an index in this form.
+        b"INTERNAL_UPDATE" => Change::Indexes,
+        // Neither settings nor the dictionaries of FT.SPELLCHECK are copied.
+        b"CONFIG" | b"DICTADD" | b"DICTDEL" => Change::Nothing,
         _ => Change::Unknown,
     }
 }
@@ -182,14 +191,30 @@ mod tests {
         assert_eq!(change("TRIMSLOTS RANGES 2 0 1 7 9"), Change::Slots(vec![0..=1, 7..=9]));
         assert_eq!(change("CLUSTER FLUSHSLOT 5 ASYNC"), Change::Slots(vec![5..=5]));
         assert_eq!([change("wipe"), change("EVAL script 0 a")], [Change::Unknown, Change::Unknown]);
-        assert_eq!(change("FT._DROPINDEXIFX i _FORCEKEEPDOCS"), Change::Indexes { alias: None });
-        assert_eq!(change("_FT._ALIASADDIFNX a i"), Change::Indexes { alias: Some(b"a") });
-        assert_eq!(change("FT.SUGADD key a 1"), Change::Unknown);
+        assert_eq!(change("FT.SUGADD key a 1"), Change::Replayable(b"key"));
+        assert_eq!(change("FT.SUGADD key 😀 1"), Change::Keys(vec![(1, &b"key"[..])]));
         assert_eq!(change("SELECT 256"), Change::Select(None));
         assert_eq!(
             [change("bf.madd f a b"), change("TS.ADD t 1 1")],
             [Change::Replayable(b"f"), Change::Unknown]
         );
+    }
+
+    #[test]
+    fn search_commands_of_redis_and_valkey_are_known() {
+        for line in [
+            "FT._DROPINDEXIFX i _FORCEKEEPDOCS",
+            "_FT._ALIASADDIFNX a i",
+            "FT.SYNUPDATE i g a b",
+            "FT.DROPINDEX i",
+            "FT.INTERNAL_UPDATE i entry header",
+        ] {
+            assert_eq!(change(line), Change::Indexes, "{line}");
+        }
+        for line in ["FT.DICTADD d a", "_FT.DICTDEL d a", "FT.CONFIG SET TIMEOUT 1"] {
+            assert_eq!(change(line), Change::Nothing, "{line}");
+        }
+        assert_eq!(change("FT.NEW i"), Change::Unknown);
     }
 
     #[test]

@@ -6,6 +6,7 @@
 use super::backlog::Work;
 use super::large::Anchor;
 use super::memory::{MemoryGuard, Sample};
+use super::slow_key::SlowKey;
 use super::state::Runs;
 use super::target::Target;
 use super::usage::Usage;
@@ -44,6 +45,8 @@ pub(super) struct Copier {
     pub(super) indexes: indexes::Seen,
     /// How long the source took to dump large keys in the last round.
     pub(super) large_dumps_took: Duration,
+    /// The large key that took longest to copy since the last attempt of a cutover began.
+    pub(super) slowest: Option<SlowKey>,
 }
 
 impl Copier {
@@ -57,7 +60,6 @@ impl Copier {
         }
         // Indexes come before keys, so that the target has nothing left to index once it has caught up.
         if work.indexes && self.shared.options.copies_indexes && self.shared.options.selection.has_db(0) {
-            self.indexes.aliases.extend(std::mem::take(&mut work.aliases));
             self.copy_indexes().await?;
             self.await_indexes().await?;
         }
@@ -74,6 +76,7 @@ impl Copier {
         if work.is_bulk() {
             // The bulk work may have taken a long time, during which the source may have restarted.
             self.check_source().await?;
+            self.sweep_skipped().await?;
         }
         if work.functions && self.shared.options.copies_functions {
             let mut retries = Retries::default();
@@ -158,6 +161,7 @@ impl Copier {
     /// ones are replayed instead.
     pub(super) async fn copy(&mut self, mut keys: &[Key], have_changed: bool) -> Result<()> {
         while !keys.is_empty() {
+            let began = now();
             let names = Vec::from_iter(keys.iter().take(self.fetcher.batch).map(|key| (key.db, &*key.name)));
             let dumps = self.fetcher.fetch(&mut self.source, &names).await?;
             let (batch, rest) = keys.split_at(dumps.len());
@@ -165,8 +169,23 @@ impl Copier {
             if have_changed {
                 self.note_large(&items);
             }
-            self.write(items).await?;
+            self.write_timed(items, began).await?;
             keys = rest;
+        }
+        Ok(())
+    }
+
+    /// Writes `items`, whose reading `began` at the given time, and updates `slowest`.
+    pub(super) async fn write_timed(
+        &mut self,
+        items: Vec<(Key, Option<Dump>)>,
+        began: BootInstant,
+    ) -> Result<()> {
+        let large = SlowKey::among(&items);
+        self.write(items).await?;
+        if let Some(mut large) = large {
+            large.took = now().since(began);
+            self.slowest = self.slowest.take().into_iter().chain([large]).max_by_key(|key| key.took);
         }
         Ok(())
     }

@@ -199,6 +199,7 @@ impl Follower {
 
     /// Copies everything with SCAN, and repeats that as long as the target may have lost writes.
     pub(super) async fn scan(&mut self) -> Result<()> {
+        self.copier.shared.backlog.lock().unreported.forget_indexes();
         if self.check_target().await? {
             self.apply(Work::full_copy()).await?;
         }
@@ -216,6 +217,7 @@ impl Follower {
     async fn save(&mut self) -> Result<()> {
         self.checkpoint.source_ids.clone_from(&self.copier.source_ids);
         self.checkpoint.usage = self.copier.usage;
+        self.checkpoint.search.clone_from(&self.copier.shared.backlog.lock().unreported);
         // Update only the write counts. The other fields must keep their old values, because the next check
         // compares them with the target to detect lost writes.
         for (node, old) in &mut self.checkpoint.target_runs {
@@ -223,7 +225,7 @@ impl Follower {
             old.writes = counted.map_or(old.writes, |run| run.writes);
         }
         self.checkpoint.usage.may_replay = !self.copier.anchors.is_empty();
-        if self.checkpoint != self.saved.1 {
+        if self.checkpoint != self.saved.1 || self.copier.target.state.skipped.is_unsaved() {
             self.copier.target.state.save(&self.checkpoint).await?;
         }
         self.saved = (now(), self.checkpoint.clone());
@@ -350,6 +352,7 @@ impl Follower {
     /// killing this process cannot leave the source paused before that.
     pub(super) async fn cut_over(&mut self, cutover: Cutover) -> Result<Option<Duration>> {
         let (began, layout) = (now(), self.copier.source.layout.clone());
+        self.copier.slowest = None;
         let is_in_time = || now().since(began) < cutover.max_pause;
         match self.pause(cutover.max_pause).await {
             Err(Error::Unavailable(_)) => return Ok(None),

@@ -101,7 +101,7 @@ impl Copier {
             return self.copy(std::slice::from_ref(key), true).await;
         };
         let stays_large = is_worth_replaying(&dump);
-        self.write(vec![(key.clone(), Some(dump))]).await?;
+        self.write_timed(vec![(key.clone(), Some(dump))], began).await?;
         if stays_large && self.target.owns(key) {
             self.anchors.insert(key.clone(), anchor);
         } else {

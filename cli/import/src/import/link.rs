@@ -4,7 +4,7 @@
 
 use super::backlog::Position;
 use super::unknown::CommandResolver;
-use super::{CAPSTAN_STREAM_ID, Shared, state};
+use super::{CAPSTAN_STREAM_ID, Shared, snapshot, state};
 use crate::client::{check_reply, optional};
 use crate::connection::{Connection, Reader, Writer};
 use crate::layout::Route;
@@ -140,24 +140,44 @@ async fn synchronize(
                 }
                 None => format!("{label} sends a snapshot"),
             });
-            let path = state::snapshot_path(&shared.options.state, address);
-            let db = download(shared, &mut connection.reader, &path).await;
-            let db = db.inspect_err(|_| state::discard(&path))?;
-            shared.progress.lock().full_syncs += 1;
-            let mut backlog = shared.backlog.lock();
-            backlog.work.snapshots.push((address.to_owned(), path));
-            backlog.work.functions = true;
-            backlog.work.indexes = true;
-            backlog.work.sweep |= known.is_some() || shared.has_resumed;
-            if let Some((old, _)) = known {
-                backlog.positions.remove(&old);
-                backlog.inherited.remove(&old);
-            }
-            backlog.positions.insert((*id).to_owned(), Position { offset, db });
+            let known = known.map(|(old, _)| old);
+            take_snapshot(shared, address, &mut connection.reader, (id, offset), known).await?;
             Ok(((*id).into(), offset))
         }
         _ => Err(connection.reader.malformed().into()),
     }
+}
+
+/// Receives a snapshot after which the stream `id` continues at `offset`, and adds it to the backlog. It replaces
+/// the stream `known`.
+async fn take_snapshot(
+    shared: &Shared,
+    address: &str,
+    reader: &mut Reader,
+    (id, offset): (&str, u64),
+    known: Option<String>,
+) -> Result<()> {
+    let path = state::snapshot_path(&shared.options.state, address);
+    let db = download(shared, reader, &path).await;
+    let db = db.inspect_err(|_| state::discard(&path))?;
+    shared.progress.lock().full_syncs += 1;
+    let file = path.clone();
+    let indexes = tokio::task::spawn_blocking(move || snapshot::search_indexes(&file)).await;
+    let mut backlog = shared.backlog.lock();
+    match indexes {
+        Ok(Some(indexes)) => backlog.unreported.add_snapshot(indexes),
+        Ok(None) | Err(_) => backlog.unreported.forget_indexes(),
+    }
+    backlog.work.snapshots.push((address.to_owned(), path));
+    backlog.work.functions = true;
+    backlog.work.indexes = true;
+    backlog.work.sweep |= known.is_some() || shared.has_resumed;
+    if let Some(old) = known {
+        backlog.positions.remove(&old);
+        backlog.inherited.remove(&old);
+    }
+    backlog.positions.insert(id.to_owned(), Position { offset, db });
+    Ok(())
 }
 
 /// Writes a snapshot to a file, and returns the database that the stream has selected after it. The end mark

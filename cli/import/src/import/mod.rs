@@ -29,10 +29,13 @@ mod large;
 mod link;
 mod memory;
 mod pending;
+mod skipped;
+mod slow_key;
 mod snapshot;
 mod state;
 mod sweep;
 mod target;
+mod transfer;
 mod unconfirmed;
 mod unknown;
 mod upgrade;
@@ -47,7 +50,6 @@ use backlog::Backlog;
 use capstan_proto::env::BootInstant;
 use copier::Copier;
 use follow::Follower;
-use link::LinkError;
 use parking_lot::Mutex;
 use serde::Serialize;
 use state::{Checkpoint, State};
@@ -57,14 +59,6 @@ use std::sync::Arc;
 use std::time::Duration;
 use target::Target;
 use tokio::sync::Notify;
-
-const CUTOVER_ATTEMPTS: usize = 10;
-/// How long writers run between two cutover attempts.
-const CUTOVER_RETRY: Duration = Duration::from_secs(1);
-const SCAN_MISSES: &str = "copying with SCAN and DUMP, in one pass: a key that is written, deleted or moved to another shard \
-                           meanwhile may be missed; stop the writers, run the import again, and check with `capstan compare`";
-const SENTINEL_WARNING: &str = "warning: Sentinel watches the source. After a cutover it takes the paused primary for dead, and \
-                                promotes a replica that accepts writes; unless you have done so, run SENTINEL SET NAME quorum 1000 on every Sentinel";
 
 /// How keys are read from the source.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -170,7 +164,7 @@ pub struct Progress {
     pub replayed: u64,
     /// Keys and libraries that the target already had, and kept.
     pub kept: u64,
-    /// Keys that the target cannot store.
+    /// Keys of the source that the target cannot store, including those that earlier runs have left out.
     pub skipped: u64,
     /// Keys of the target that release 0.2.0 may have imported. Its records cannot prove that, so the import
     /// reports them instead of deleting them.
@@ -202,6 +196,9 @@ pub enum Event {
     Notice(String),
     /// The target has caught up for the first time.
     InSync,
+    /// A cutover has succeeded, but the target lacks something. Each sentence names a key or a part of a search
+    /// index that was left out, or that the source does not tell.
+    LeftOut(Vec<String>),
 }
 
 /// How an import ended.
@@ -368,7 +365,8 @@ impl Import {
         };
         let (positions, inherited) =
             (checkpoint.positions.clone(), checkpoint.positions.keys().cloned().collect());
-        let backlog = Mutex::new(Backlog { positions, inherited, ..Backlog::default() });
+        let unreported = checkpoint.search.clone();
+        let backlog = Mutex::new(Backlog { positions, inherited, unreported, ..Backlog::default() });
         let (has_resumed, received) = (!state.owns_nothing(), Notify::new());
         let shared = Arc::new(Shared { options, has_resumed, backlog, received, progress, on_event });
         let mut target = Target::new(target, state, shared.clone()).await?;
@@ -392,98 +390,11 @@ impl Import {
             anchors,
             indexes: indexes::Seen::default(),
             large_dumps_took: Duration::ZERO,
+            slowest: None,
         };
         let mut follower = Follower::new(copier, checkpoint);
-        let outcome = transfer(&shared, &mut follower, &mut stop).await;
+        let outcome = transfer::run(&shared, &mut follower, &mut stop).await;
         state::discard_all(&shared.options.state).await;
         outcome
     }
-}
-
-/// Runs the import as a replica of the source, or with SCAN if the options ask for that or the source forbids
-/// replication.
-async fn transfer(
-    shared: &Arc<Shared>,
-    follower: &mut Follower,
-    stop: &mut (impl Future<Output = ()> + Unpin),
-) -> Result<Outcome> {
-    let begin = async {
-        follower.copier.upgrade_state().await?;
-        let Copier { source, target, .. } = &mut follower.copier;
-        unconfirmed::review(shared, target).await?;
-        if shared.options.copies_users { users::copy(shared, source, target).await } else { Ok(()) }
-    };
-    tokio::select! {
-        begun = begin => begun?,
-        () = &mut *stop => return Ok(Outcome::Interrupted),
-    }
-    if shared.options.method != Method::Scan {
-        match replicate(shared, follower, stop).await {
-            Ok(Outcome::Interrupted) => return follower.end().await.map(|()| Outcome::Interrupted),
-            Ok(outcome) => return Ok(outcome),
-            Err(LinkError::Failed(error)) => return Err(error),
-            Err(LinkError::Forbidden(why)) => match (shared.options.method, shared.options.until) {
-                (_, Until::Cutover(_)) => {
-                    return Err(Error::Refused(format!("{why}; a cutover needs PSYNC and REPLCONF")));
-                }
-                (Method::Psync, _) => {
-                    return Err(Error::Refused(format!("{why}; allow PSYNC and REPLCONF")));
-                }
-                (Method::Auto | Method::Scan, _) => shared.notice(why),
-            },
-        }
-    }
-    shared.notice(SCAN_MISSES.into());
-    tokio::select! {
-        done = follower.scan() => done.map(|()| Outcome::Scanned),
-        () = stop => Ok(Outcome::Interrupted),
-    }
-}
-
-/// Imports as a replica.
-async fn replicate(
-    shared: &Arc<Shared>,
-    follower: &mut Follower,
-    stop: &mut (impl Future<Output = ()> + Unpin),
-) -> std::result::Result<Outcome, LinkError> {
-    let mut source = Client::connect(&shared.options.source).await?;
-    let numsub =
-        source.ask(&shared.options.source.address, 0, &["PUBSUB", "NUMSUB", "__sentinel__:hello"]).await;
-    if numsub.is_ok_and(|reply| matches!(reply.items(), [_, resp::Reply::Integer(1..)])) {
-        shared.notice(SENTINEL_WARNING.into());
-    }
-    let mut links = watch::Task(tokio::spawn(watch::run(shared.clone(), source)));
-    for attempt in 0..CUTOVER_ATTEMPTS {
-        let rounds = async {
-            match shared.options.until {
-                Until::Interrupted => loop {
-                    follower.catch_up().await?;
-                },
-                Until::CaughtUp => follower.finish().await,
-                Until::Cutover(_) => {
-                    tokio::time::sleep(if attempt == 0 { Duration::ZERO } else { CUTOVER_RETRY }).await;
-                    follower.approach().await
-                }
-            }
-        };
-        tokio::select! {
-            done = rounds => done?,
-            ended = &mut links.0 => {
-                return Err(ended.unwrap_or_else(|why| Error::Refused(format!("the links have failed: {why}")).into()));
-            }
-            () = &mut *stop => return Ok(Outcome::Interrupted),
-        }
-        let Until::Cutover(cutover) = shared.options.until else { return Ok(Outcome::CaughtUp) };
-        if let Some(paused) = follower.cut_over(cutover).await? {
-            return Ok(Outcome::CutOver(paused));
-        }
-        shared.notice(format!(
-            "the cutover did not finish within {} ms; writers resume",
-            cutover.max_pause.as_millis()
-        ));
-    }
-    let message = format!(
-        "none of {CUTOVER_ATTEMPTS} cutovers finished in time, and writers have resumed; raise --max-pause"
-    );
-    Err(Error::Refused(message).into())
 }

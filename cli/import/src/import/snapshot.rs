@@ -1,5 +1,5 @@
-//! Splits an RDB file into RESTORE payloads. Only one window of the file is in memory, and it grows only for
-//! a larger value.
+//! Splits an RDB file into RESTORE payloads, and finds its search indexes. Only one window of the file is in
+//! memory, and it grows only for a larger value.
 
 use super::state;
 use crate::selection::{Key, Selection};
@@ -8,6 +8,8 @@ use crate::{Error, Result, unix_ms};
 use capstan_node_store::hash::Hasher;
 use capstan_node_store::rdb::crc64;
 use capstan_node_store::rdb::file::{RdbFileError, RdbItem, RdbReader};
+use capstan_node_store::rdb::redis_indexes::{self, Index};
+use capstan_proto::search_index::{self, Catalog};
 use std::io::Read;
 use std::path::Path;
 
@@ -16,6 +18,8 @@ const BATCH_KEYS: usize = 4096;
 const BATCH_BYTES: usize = 4 << 20;
 /// The size of the file header in bytes: `REDIS` or `VALKEY`, and the version.
 const HEAD: usize = 9;
+/// The opcode of the record that precedes the keys of a database.
+const SELECT_DB: u8 = 0xfe;
 
 /// A group of keys that were read from a snapshot, with their values.
 #[derive(Default)]
@@ -26,37 +30,57 @@ pub(super) struct Batch {
     bytes: usize,
 }
 
-/// Reads the snapshot at `path`, and passes batches of its selected keys to `deliver` until that returns
-/// `false`. Blocking.
-pub(super) fn split(
-    path: &Path,
-    selection: &Selection,
-    mut deliver: impl FnMut(Batch) -> bool,
-) -> Result<()> {
+/// One record of a snapshot.
+struct Record<'a> {
+    bytes: &'a [u8],
+    content: Content,
+    /// The RDB version of the file.
+    version: u16,
+    is_last: bool,
+}
+
+enum Content {
+    /// A key, with its expiry time.
+    Key(Key, Option<u64>),
+    /// The search indexes of Redis or Valkey.
+    SearchIndexes,
+    /// The encoded search indexes of Capstan.
+    Catalog(Vec<u8>),
+    Other,
+}
+
+fn damaged(why: RdbFileError) -> Error {
+    Error::Refused(format!("cannot read the source's snapshot: {why}; --method scan does not need it"))
+}
+
+/// Passes the records of the snapshot at `path` to `visit` until that returns `false`. Blocking.
+fn read_records(path: &Path, mut visit: impl FnMut(Record<'_>) -> Result<bool>) -> Result<()> {
     let unreadable = |why| state::failed("read", path, &why);
-    let damaged = |why: RdbFileError| {
-        Error::Refused(format!("cannot read the source's snapshot: {why}; --method scan does not need it"))
-    };
     let mut file = std::fs::File::open(path).map_err(unreadable)?;
     let mut extend = |window: &mut Vec<u8>| {
         file.by_ref().take(window.len().max(WINDOW) as u64).read_to_end(window).map_err(unreadable)
     };
-    let (hasher, mut window, mut batch) = (Hasher::seeded(unix_ms()), Vec::new(), Batch::default());
+    let (hasher, mut window) = (Hasher::seeded(unix_ms()), Vec::new());
     extend(&mut window)?;
     let (mut reading, mut at) = RdbReader::begin(&window, &hasher).map_err(damaged)?;
     let digits = window[..HEAD].iter().filter(|byte| byte.is_ascii_digit());
     let version = digits.fold(0, |version, digit| version * 10 + u16::from(digit - b'0'));
     while !reading.has_ended() {
-        let mut found = None;
-        let step = reading.step(&window[at..], |it| match it {
-            RdbItem::Key(entry) => found = Some((Key::new(entry.db(), entry.key()), entry.expires())),
-            RdbItem::Foreign { db, key, expires, .. } => found = Some((Key::new(db, key), expires)),
-            RdbItem::Import { .. }
-            | RdbItem::Functions(_)
-            | RdbItem::SearchIndexes(_)
-            | RdbItem::SkippedIndex(_) => {}
+        let mut content = Content::Other;
+        let step = reading.step(&window[at..], |it| {
+            content = match it {
+                RdbItem::Key(entry) => {
+                    Content::Key(Key::new(entry.db(), entry.key()), entry.expires().map(|at| at.0))
+                }
+                RdbItem::Foreign { db, key, expires, .. } => {
+                    Content::Key(Key::new(db, key), expires.map(|at| at.0))
+                }
+                RdbItem::SkippedIndex(_) => Content::SearchIndexes,
+                RdbItem::SearchIndexes(catalog) => Content::Catalog(catalog.to_vec()),
+                RdbItem::Import { .. } | RdbItem::Functions(_) => Content::Other,
+            }
         });
-        let record = match step {
+        let bytes = match step {
             Ok(len) => &window[at..at + len],
             Err(trouble) => {
                 window.drain(..std::mem::take(&mut at));
@@ -66,19 +90,56 @@ pub(super) fn split(
                 continue;
             }
         };
-        at += record.len();
-        batch.read += u64::from(found.is_some());
-        if let Some((key, expires)) = found.filter(|(key, _)| selection.has(key.db, &key.name)) {
-            let payload = payload(record, version).ok_or_else(|| damaged(RdbFileError::NotRdb))?.into();
-            batch.bytes += record.len();
-            batch.items.push((key, Some(Dump { payload, expires: expires.map(|at| at.0) })));
-        }
-        let is_due = batch.read >= BATCH_KEYS as u64 || batch.bytes >= BATCH_BYTES || reading.has_ended();
-        if is_due && !deliver(std::mem::take(&mut batch)) {
+        at += bytes.len();
+        if !visit(Record { bytes, content, version, is_last: reading.has_ended() })? {
             break;
         }
     }
     Ok(())
+}
+
+/// Reads the snapshot at `path`, and passes batches of its selected keys to `deliver` until that returns
+/// `false`. Blocking.
+pub(super) fn split(
+    path: &Path,
+    selection: &Selection,
+    mut deliver: impl FnMut(Batch) -> bool,
+) -> Result<()> {
+    let mut batch = Batch::default();
+    read_records(path, |Record { bytes, content, version, is_last }| {
+        if let Content::Key(key, expires) = content {
+            batch.read += 1;
+            if selection.has(key.db, &key.name) {
+                let payload = payload(bytes, version).ok_or_else(|| damaged(RdbFileError::NotRdb))?.into();
+                batch.bytes += bytes.len();
+                batch.items.push((key, Some(Dump { payload, expires })));
+            }
+        }
+        let is_due = batch.read >= BATCH_KEYS as u64 || batch.bytes >= BATCH_BYTES || is_last;
+        Ok(!is_due || deliver(std::mem::take(&mut batch)))
+    })
+}
+
+/// The search indexes in a snapshot.
+pub(super) enum SavedIndexes {
+    Redis(Vec<Index>),
+    Capstan(Catalog),
+}
+
+/// Returns the search indexes in the snapshot at `path`, or `None` if they cannot be read. They come before the
+/// keys. Blocking.
+pub(super) fn search_indexes(path: &Path) -> Option<SavedIndexes> {
+    let mut indexes = Some(SavedIndexes::Redis(Vec::new()));
+    let read = read_records(path, |record| {
+        indexes = match record.content {
+            Content::SearchIndexes => redis_indexes::from_record(record.bytes).map(SavedIndexes::Redis),
+            Content::Catalog(bytes) => search_index::decode(&bytes).ok().map(SavedIndexes::Capstan),
+            Content::Key(..) => return Ok(false),
+            Content::Other => return Ok(record.bytes.first() != Some(&SELECT_DB)),
+        };
+        Ok(false)
+    });
+    read.ok().and(indexes)
 }
 
 /// Converts an RDB record (type, key, value) to a RESTORE payload (type, value, version, checksum).

@@ -5,7 +5,9 @@
 //! marks a cutover. docs/reference/formats.md describes the files.
 
 use super::backlog::Positions;
+use super::indexes::Unreported;
 use super::memory::Evictions;
+use super::skipped::{self, Skipped};
 use super::unconfirmed::{self, Unconfirmed};
 use super::usage::Usage;
 use crate::id::Id;
@@ -49,6 +51,9 @@ pub(super) struct Checkpoint {
     /// The target's counts at the start of the last run that did not allow evictions.
     #[serde(default)]
     pub(super) evictions: Evictions,
+    /// What the source has told about its search indexes only in snapshots and replication streams.
+    #[serde(default)]
+    pub(super) search: Unreported,
 }
 
 /// A sample of one target primary. Comparing two samples shows whether it still has the writes that it
@@ -86,6 +91,7 @@ pub(super) struct State {
     /// The key hashes from a file `owned` of format 1, until `upgrade.rs` has converted it. `claim` must not
     /// be called before that.
     old_hashes: Option<Arc<HashSet<u64>>>,
+    pub(super) skipped: Skipped,
     journal: tokio::fs::File,
     records: usize,
     _lock: std::fs::File,
@@ -229,8 +235,11 @@ impl State {
             Some(_) => tokio::fs::File::open(&path).await.map_err(|why| failed("read", &path, &why))?,
             None => rewrite(&path, &owned).await?,
         };
+        let path = dir.join(skipped::FILE);
+        let skipped =
+            Skipped::decode(&read(&path).await?.unwrap_or_default()).ok_or_else(|| damaged(&path))?;
         let (dir, records) = (dir.to_owned(), owned.len());
-        Ok((Self { dir, owned, old_hashes, journal, records, _lock: lock }, checkpoint))
+        Ok((Self { dir, owned, old_hashes, skipped, journal, records, _lock: lock }, checkpoint))
     }
 
     /// Returns the hashes of the imported keys if the state directory has format 1 and has not been converted
@@ -307,6 +316,9 @@ impl State {
             self.records = self.owned.len();
         }
         self.journal.sync_data().await.map_err(|why| failed("write", &path, &why))?;
+        if let Some(content) = self.skipped.take_unsaved() {
+            replace(&self.dir.join(skipped::FILE), &content).await?;
+        }
         let path = self.dir.join("state.json");
         let text = serde_json::to_vec_pretty(&Checkpoint { format: FORMAT, ..checkpoint.clone() });
         replace(&path, &text.map_err(|why| failed("write", &path, &why))?).await.map(drop)
@@ -343,6 +355,17 @@ mod tests {
         drop(state);
         let (state, _) = State::open(dir.path()).await.unwrap();
         assert_eq!(ids.map(|id| state.owns(id)), [false, true, true]);
+    }
+
+    #[tokio::test]
+    async fn skipped_keys_are_saved_with_the_progress() {
+        let dir = tempfile::tempdir().unwrap();
+        let (mut state, _) = State::open(dir.path()).await.unwrap();
+        state.skipped.insert(&Key::new(0, b"series"));
+        state.save(&Checkpoint::default()).await.unwrap();
+        drop(state);
+        let (state, _) = State::open(dir.path()).await.unwrap();
+        assert_eq!(state.skipped.keys(), &[Key::new(0, b"series")].into());
     }
 
     #[tokio::test]

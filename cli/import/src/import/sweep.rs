@@ -10,6 +10,9 @@ use crate::{Error, Result, resp};
 use capstan_proto::slot::Slot;
 use std::collections::BTreeMap;
 
+/// How many skipped keys are looked up in one pipeline.
+const SKIPPED_BATCH: usize = 1024;
+
 /// Returns the replication ids and run id in a server's `info`, by which it is recognized after a failover or
 /// a restart. A restart without a snapshot changes all of them.
 fn lineage(address: &str, info: &str) -> Vec<String> {
@@ -48,6 +51,19 @@ impl Copier {
                 self.write(gone).await?;
             }
         }
+        Ok(())
+    }
+
+    /// Stops counting the skipped keys that the source no longer has.
+    pub(super) async fn sweep_skipped(&mut self) -> Result<()> {
+        let skipped = Vec::from_iter(self.target.state.skipped.keys().iter().cloned());
+        for keys in skipped.chunks(SKIPPED_BATCH) {
+            let exist = self.source.exist(keys.iter().map(|key| (key.db, &*key.name))).await?;
+            for (key, _) in keys.iter().zip(exist).filter(|(_, exists)| !exists) {
+                self.target.state.skipped.remove(key);
+            }
+        }
+        self.shared.progress.lock().skipped = self.target.state.skipped.keys().len() as u64;
         Ok(())
     }
 

@@ -25,8 +25,10 @@ pub(super) struct Target {
     /// Keys that release 0.2.0 may have imported. That is unproven, so the import does not delete them.
     pub(super) unconfirmed: Unconfirmed,
     shared: Arc<Shared>,
-    /// Keys that were left out, so that each is counted once.
+    /// Keys and libraries that this run has left out, so that each is counted or named once.
     left_out: HashSet<Id>,
+    /// How many unsupported keys this run has met.
+    unsupported: u64,
     write_commands: WriteCommands,
 }
 
@@ -42,12 +44,14 @@ impl Target {
         if !write_commands.are_known() {
             shared.notice("the target refuses ACL CAT, so the import cannot notice that clients switch to it; end it when they do".into());
         }
+        shared.progress.lock().skipped = state.skipped.keys().len() as u64;
         Ok(Self {
             client,
             state,
             unconfirmed: Unconfirmed::new(),
             shared,
             left_out: HashSet::new(),
+            unsupported: 0,
             write_commands,
         })
     }
@@ -59,6 +63,7 @@ impl Target {
     /// Writes each key's value, or deletes the key if its value is `None`. A key must not appear twice with
     /// different values.
     pub(super) async fn write(&mut self, mut items: Vec<(Key, Option<Dump>)>) -> Result<()> {
+        items.iter().filter(|(_, dump)| dump.is_none()).for_each(|(key, _)| self.state.skipped.remove(key));
         items.retain(|(key, dump)| dump.is_some() || self.owns(key));
         self.resolve_conflicts(&mut items).await?;
         let new: Vec<Id> =
@@ -80,7 +85,10 @@ impl Target {
                     }
                     failure = failure.or(outcome.err());
                 }
-                (_, Some(_)) => written += 1,
+                (_, Some(_)) => {
+                    written += 1;
+                    self.state.skipped.remove(key);
+                }
                 (_, None) => {
                     deleted += 1;
                     released.push(Id::of_key(key));
@@ -98,6 +106,7 @@ impl Target {
         }
         let mut progress = self.shared.progress.lock();
         progress.unconfirmed = self.unconfirmed.len() as u64;
+        progress.skipped = self.state.skipped.keys().len() as u64;
         progress.written += written;
         progress.deleted += deleted;
         failure.map_or(Ok(()), Err)
@@ -183,9 +192,10 @@ impl Target {
             let advice = if is_unsupported { "; --skip-unsupported leaves such keys out" } else { "" };
             return Err(Error::Refused(format!("the target refuses the key {key}: {why}{advice}")));
         }
+        self.state.skipped.insert(key);
         if self.left_out.insert(Id::of_key(key)) {
-            self.shared.progress.lock().skipped += 1;
-            if self.shared.progress.lock().skipped <= NAMED_MAX {
+            self.unsupported += 1;
+            if self.unsupported <= NAMED_MAX {
                 self.shared.notice(format!("the key {key} is left out: {why}"));
             }
         }

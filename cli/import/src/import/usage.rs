@@ -20,6 +20,8 @@ use std::collections::BTreeSet;
 const NON_CLIENT_WRITES: [&str; 4] = ["restore", "unlink", "migrate", "restore-asking"];
 /// The same for the commands that define function libraries and search indexes.
 const DEFINITION_PREFIXES: [&str; 3] = ["function", "ft.", "_ft."];
+/// The commands with this prefix define nothing: they change suggestion dictionaries, which are keys.
+const SUGGESTION_PREFIX: &str = "ft.sug";
 
 /// The commands by which clients change keys at a server.
 pub(super) struct WriteCommands(BTreeSet<String>);
@@ -33,8 +35,9 @@ impl WriteCommands {
         let reply =
             unless_transient(client.call(&node, 0, &command).await?, "ACL CAT", &client.label(&node))?;
         let is_of_clients = |name: &String| {
-            !NON_CLIENT_WRITES.contains(&&**name)
-                && !DEFINITION_PREFIXES.iter().any(|it| name.to_lowercase().starts_with(it))
+            let begins_with = |prefix: &str| name.to_lowercase().starts_with(prefix);
+            let defines = DEFINITION_PREFIXES.into_iter().any(begins_with) && !begins_with(SUGGESTION_PREFIX);
+            !NON_CLIENT_WRITES.contains(&&**name) && !defines
         };
         Ok(Self(reply.items().iter().map(resp::Reply::text).filter(is_of_clients).collect()))
     }

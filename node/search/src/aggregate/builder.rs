@@ -261,7 +261,15 @@ impl<'a> Builder<'a> {
     }
 
     /// Adds a cell, which hides any earlier one of that name.
-    fn add_cell(&mut self, name: &[u8], source: Source, origin: Origin) -> Result<usize, Error> {
+    pub(super) fn add_cell(
+        &mut self,
+        name: &[u8],
+        mut source: Source,
+        origin: Origin,
+    ) -> Result<usize, Error> {
+        if let (Source::Path(_, form @ JsonForm::FirstMatch), Rules::Current) = (&mut source, self.rules) {
+            *form = JsonForm::FirstTyped;
+        }
         let cell = limits::FIELDS.check(self.cell_count)?;
         limits::NAME_BYTES.check(name.len())?;
         self.cell_count += 1;

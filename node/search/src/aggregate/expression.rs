@@ -14,10 +14,10 @@ use std::borrow::Cow;
 use std::cmp::Ordering;
 
 /// Returns the cell of a name.
-pub(super) type FindCell<'a> = &'a mut dyn FnMut(&[u8]) -> Result<usize, Error>;
+pub(crate) type FindCell<'a> = &'a mut dyn FnMut(&[u8]) -> Result<usize, Error>;
 
 #[derive(Debug)]
-pub(super) enum Expression {
+pub(crate) enum Expression {
     Literal(Value),
     Cell(usize),
     Not(Box<Self>),
@@ -26,7 +26,7 @@ pub(super) enum Expression {
 }
 
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Operator {
+pub(crate) enum Operator {
     Or,
     And,
     /// Gets `None` for values that have no order.
@@ -58,13 +58,13 @@ const OPERATORS: &[(&str, u8, Operator)] = &[
 ];
 
 impl Expression {
-    pub(super) fn parse(text: &[u8], rules: Rules, cell_of: FindCell<'_>) -> Result<Self, Error> {
+    pub(crate) fn parse(text: &[u8], rules: Rules, cell_of: FindCell<'_>) -> Result<Self, Error> {
         let mut parser = Parser { text, rest: text.trim_ascii_start(), operands: 0, rules, cell_of };
         let expression = parser.expression(0)?;
         if parser.rest.is_empty() { Ok(expression) } else { Err(parser.expected("an operator")) }
     }
 
-    pub(super) fn evaluate<'a>(
+    pub(crate) fn evaluate<'a>(
         &'a self,
         row: &'a [Value],
         deadline: &mut Deadline<'_>,
@@ -99,9 +99,10 @@ impl Expression {
 }
 
 impl Value {
-    pub(super) fn is_true(&self) -> bool {
+    pub(crate) fn is_true(&self) -> bool {
         match self {
             Self::Number(number) => *number != 0.0,
+            Self::Integer(integer) => *integer != 0,
             Self::Text(text) => !text.is_empty(),
             Self::List(elements) => !elements.is_empty(),
             Self::Fields(_) | Self::Null | Self::Missing => false,
@@ -111,8 +112,16 @@ impl Value {
 
 /// Compares the values as numbers if one of them is a number.
 fn compare(left: &Value, right: &Value) -> Option<Ordering> {
+    let exact = |value: &Value| str::from_utf8(&value.to_text()?).ok()?.parse::<i128>().ok();
     match (left, right) {
-        (Value::Number(_), _) | (_, Value::Number(_)) => left.to_number()?.partial_cmp(&right.to_number()?),
+        (Value::Integer(_), Value::Integer(_) | Value::Text(_)) | (Value::Text(_), Value::Integer(_))
+            if exact(left).and(exact(right)).is_some() =>
+        {
+            exact(left).partial_cmp(&exact(right))
+        }
+        (Value::Number(_) | Value::Integer(_), _) | (_, Value::Number(_) | Value::Integer(_)) => {
+            left.to_number()?.partial_cmp(&right.to_number()?)
+        }
         _ => (left.exists() == right.exists()).then(|| left.cmp(right)),
     }
 }

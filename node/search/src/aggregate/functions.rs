@@ -1,18 +1,22 @@
 //! The functions in the expressions of APPLY and FILTER.
 
+use super::dates;
 use crate::arguments::is_keyword;
 use crate::error::{Error, quoted};
 use crate::geo::Point;
 use crate::text::lower_case;
 use crate::{Value, limits};
+use jiff::civil::Date;
 use std::borrow::Cow;
 use std::ops::RangeInclusive;
 
 type Operands<'a> = [Cow<'a, Value>];
 
 #[derive(Debug)]
-pub(super) enum Function {
+pub(crate) enum Function {
     Math(fn(f64) -> f64),
+    /// Gets the date of a Unix time. Gives null if the time is out of range.
+    Calendar(fn(Date) -> i64),
     /// Gives null if an operand is missing.
     Strict(fn(&Operands<'_>) -> Result<Value, Error>),
     /// Also gets missing operands.
@@ -32,6 +36,14 @@ static FUNCTIONS: &[(&str, RangeInclusive<usize>, Function)] = &[
     ("minute", 1..=1, Function::Math(|seconds| seconds - seconds.rem_euclid(60.0))),
     ("hour", 1..=1, Function::Math(|seconds| seconds - seconds.rem_euclid(3600.0))),
     ("day", 1..=1, Function::Math(|seconds| seconds - seconds.rem_euclid(86_400.0))),
+    ("month", 1..=1, Function::Calendar(|date| dates::midnight(date.first_of_month()))),
+    ("year", 1..=1, Function::Calendar(|date| date.year().into())),
+    ("monthofyear", 1..=1, Function::Calendar(|date| i64::from(date.month()) - 1)),
+    ("dayofyear", 1..=1, Function::Calendar(|date| i64::from(date.day_of_year()) - 1)),
+    ("dayofmonth", 1..=1, Function::Calendar(|date| date.day().into())),
+    ("dayofweek", 1..=1, Function::Calendar(|date| date.weekday().to_sunday_zero_offset().into())),
+    ("timefmt", 1..=2, Function::Strict(format_time)),
+    ("parsetime", 2..=2, Function::Strict(parse_time)),
     ("to_str", 1..=1, Function::Strict(|operands| Ok(Value::Text(text(&operands[0])?.into())))),
     ("lower", 1..=1, Function::Strict(|operands| Ok(Value::Text(lower_case(&text(&operands[0])?))))),
     ("upper", 1..=1, Function::Strict(upper)),
@@ -59,10 +71,14 @@ pub(super) fn find(name: &[u8], operand_count: usize) -> Result<&'static Functio
 impl Function {
     pub(super) fn call(&self, operands: &Operands<'_>) -> Result<Value, Error> {
         let result = match self {
-            Self::Math(_) | Self::Strict(_) if !operands.iter().all(|operand| operand.exists()) => {
+            Self::Math(_) | Self::Calendar(_) | Self::Strict(_)
+                if !operands.iter().all(|operand| operand.exists()) =>
+            {
                 Value::Null
             }
             Self::Math(calculate) => Value::Number(calculate(number(&operands[0])?)),
+            Self::Calendar(calculate) => dates::date_of(number(&operands[0])?)
+                .map_or(Value::Null, |date| Value::Number(calculate(date) as f64)),
             Self::Strict(call) | Self::Lenient(call) => call(operands)?,
         };
         limits::COMPUTED_BYTES.check(Value::bytes_of(std::slice::from_ref(&result))).map(|_| result)
@@ -137,6 +153,21 @@ fn geo_distance(operands: &Operands<'_>) -> Result<Value, Error> {
         other => Point::parse(&text(other)?).ok_or_else(|| not_convertible(other, "a point")),
     };
     Ok(Value::Number((point()?.meters_to(point()?) * 100.0).round() / 100.0))
+}
+
+/// `timefmt(seconds, format = "%FT%TZ")`
+fn format_time(operands: &Operands<'_>) -> Result<Value, Error> {
+    let format = operands.get(1).map_or(Ok(b"%FT%TZ".into()), |operand| text(operand))?;
+    limits::TIME_FORMAT_BYTES.check(format.len())?;
+    Ok(dates::format(number(&operands[0])?, &format).map_or(Value::Null, Value::Text))
+}
+
+/// `parsetime(text, format)`
+fn parse_time(operands: &Operands<'_>) -> Result<Value, Error> {
+    let format = text(&operands[1])?;
+    limits::TIME_FORMAT_BYTES.check(format.len())?;
+    Ok(dates::parse(&text(&operands[0])?, &format)
+        .map_or(Value::Null, |seconds| Value::Number(seconds as f64)))
 }
 
 /// Replaces each `%s` in the first operand with the next one, and `%%` with `%`.

@@ -9,19 +9,23 @@
 mod batch;
 mod builder;
 mod collector;
+mod dates;
 mod expression;
 mod functions;
+mod hybrid;
 mod parse;
 mod reducer;
+mod tag_values;
 
 pub use batch::Batch;
 pub(crate) use collector::PlainGrouping;
 pub use collector::{Collector, Reduced};
+pub(crate) use expression::Expression;
+pub use hybrid::{Hybrid, Side};
 
 use crate::reply::{write_fields, write_results};
 use crate::{Request, Value};
 use capstan_node_resp::Reply;
-use expression::Expression;
 use reducer::Reducer;
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -81,6 +85,13 @@ struct Stage {
     end: StageEnd,
 }
 
+impl Stage {
+    /// Returns whether the stage does more than sort its rows.
+    const fn computes(&self) -> bool {
+        !self.steps.is_empty() || matches!(self.end, StageEnd::Group { .. })
+    }
+}
+
 #[derive(Debug)]
 enum Step {
     Apply { expression: Expression, cell: usize },
@@ -123,7 +134,7 @@ impl Aggregation {
     /// Returns whether the work on the shards' results is more than merging and sorting them.
     pub fn computes_after_merging(&self) -> bool {
         let mut stages = self.stages.iter().skip(usize::from(!self.starts_with_page()));
-        stages.any(|stage| !stage.steps.is_empty() || matches!(stage.end, StageEnd::Group { .. }))
+        stages.any(Stage::computes)
     }
 
     /// Returns whether the pipeline starts with the best hits of all shards, as after KNN. The shards then send

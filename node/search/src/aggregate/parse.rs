@@ -66,7 +66,7 @@ fn parse_cursor_options(arguments: &mut Arguments<'_>) -> Result<CursorOptions, 
 
 impl<'a> Clause<'a> {
     /// Reads a clause, if the next argument starts one.
-    fn parse(arguments: &mut Arguments<'a>) -> Result<Option<Self>, Error> {
+    pub(super) fn parse(arguments: &mut Arguments<'a>) -> Result<Option<Self>, Error> {
         Ok(Some(if arguments.accept("LOAD") {
             if arguments.accept("*") {
                 Self::LoadEverything
@@ -99,8 +99,7 @@ impl<'a> Clause<'a> {
             Self::Max(arguments.count("MAX")?)
         } else if arguments.accept("LIMIT") {
             // Clients ask for all rows with a huge count. The limit on a result's bytes applies to the actual rows.
-            let (offset, count) = (arguments.count("LIMIT")?, arguments.count("LIMIT")?);
-            Self::Limit(offset..offset.saturating_add(count))
+            Self::Limit(arguments.page()?)
         } else {
             return Ok(None);
         }))

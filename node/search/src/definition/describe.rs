@@ -1,6 +1,8 @@
 //! Describes a definition for FT.INFO. Client libraries read the items by position, so their order is that of Redis.
 
-use super::{Definition, ELEMENT_TYPES, Field, FieldKind, KeyType, METRICS, Sortable};
+use super::{
+    Definition, ELEMENT_TYPES, Field, FieldKind, HNSW_DEFAULTS, HnswOptions, KeyType, METRICS, Sortable,
+};
 use crate::text::{Language, STOP_WORDS};
 use capstan_node_resp::{Reply, Resp};
 
@@ -8,18 +10,26 @@ impl Definition {
     /// Writes the value of `index_definition`.
     pub fn describe_keys(&self, out: &mut Reply) {
         let language = Some(self.language).filter(|language| *language != Language::ENGLISH);
-        out.map(3 + usize::from(language.is_some()));
+        let options = &self.key_options;
+        let filter = options.filter.as_ref().map(|filter| &filter.text);
+        let [language_field, score_field] = [&options.language_field, &options.score_field]
+            .map(|value| value.as_ref().map(|value| &value.name));
+        let optional = [filter, language_field, score_field].iter().flatten().count();
+        out.map(3 + optional + usize::from(language.is_some()));
         write_words(
             &["key_type", if self.key_type == KeyType::Hash { "HASH" } else { "JSON" }, "prefixes"],
             out,
         );
         out.array(self.prefixes.len());
         self.prefixes.iter().for_each(|prefix| out.bulk(prefix));
+        write_optional("filter", filter, out);
         if let Some(language) = language {
             write_words(&["default_language", name_of(&Language::ALL, language)], out);
         }
+        write_optional("language_field", language_field, out);
         out.simple("default_score");
         out.double(self.default_score);
+        write_optional("score_field", score_field, out);
     }
 
     /// Writes the value of `attributes`.
@@ -52,8 +62,10 @@ impl Field {
         let flags = self.flags();
         let pairs = match self.kind {
             FieldKind::Numeric | FieldKind::Geo => 3,
-            FieldKind::Tag { .. } | FieldKind::Text { .. } => 4,
-            FieldKind::Vector(options) => options.hnsw.map_or(7, |_| 9),
+            FieldKind::Tag { .. } | FieldKind::Text { .. } => {
+                4 + usize::from(self.phonetic_matcher.is_some())
+            }
+            FieldKind::Vector(options) => 7 + options.hnsw.map_or(0, |hnsw| hnsw.figures().len()),
         };
         match out.resp() {
             Resp::Two => out.array(2 * pairs + flags.len()),
@@ -72,19 +84,16 @@ impl Field {
             FieldKind::Text { weight, .. } => {
                 write_words(&["TEXT", "WEIGHT"], out);
                 out.double(weight);
+                self.phonetic_matcher.iter().for_each(|matcher| write_words(&["PHONETIC", matcher], out));
             }
             FieldKind::Vector(options) => {
                 write_words(&["VECTOR", "algorithm", options.hnsw.map_or("FLAT", |_| "HNSW")], out);
                 write_words(&["data_type", name_of(ELEMENT_TYPES, options.space.element_type), "dim"], out);
                 out.count(options.space.dimensions);
                 write_words(&["distance_metric", name_of(METRICS, options.space.metric)], out);
-                for (name, value) in options
-                    .hnsw
-                    .iter()
-                    .flat_map(|hnsw| [("M", hnsw.m), ("ef_construction", hnsw.ef_construction)])
-                {
+                for (name, value) in options.hnsw.iter().flat_map(HnswOptions::figures) {
                     out.simple(name);
-                    out.count(value);
+                    if name == "epsilon" { out.double(value) } else { out.int(value as i64) }
                 }
             }
         }
@@ -108,6 +117,25 @@ impl Field {
             ("INDEXMISSING", self.indexes_missing),
         ];
         flags.into_iter().filter_map(|(name, is_set)| is_set.then_some(name)).collect()
+    }
+}
+
+impl HnswOptions {
+    /// Returns the options to report. Redis Stack has only the first two, so the others are left out at their defaults.
+    fn figures(&self) -> Vec<(&'static str, f64)> {
+        let mut figures = vec![("M", self.m as f64), ("ef_construction", self.ef_construction as f64)];
+        figures.extend(
+            (self.ef_runtime != HNSW_DEFAULTS.ef_runtime).then_some(("ef_runtime", self.ef_runtime as f64)),
+        );
+        figures.extend((self.epsilon != HNSW_DEFAULTS.epsilon).then_some(("epsilon", self.epsilon)));
+        figures
+    }
+}
+
+fn write_optional(name: &str, value: Option<&Vec<u8>>, out: &mut Reply) {
+    if let Some(value) = value {
+        out.simple(name);
+        out.bulk(value);
     }
 }
 

@@ -1,12 +1,17 @@
 //! The definition of an index: the keys that it covers, and the fields that it reads from them.
 
 mod describe;
+mod key_options;
 mod parse;
+mod synonyms;
+
+pub use synonyms::Synonyms;
 
 use crate::text::{Language, StopWords};
 use capstan_base::slot::Slot;
 use capstan_base::slot_set::SlotSet;
 use capstan_distance::{ElementType, Metric, Space};
+use key_options::KeyOptions;
 
 #[derive(Debug, Clone, PartialEq)]
 pub struct Definition {
@@ -18,6 +23,11 @@ pub struct Definition {
     pub(crate) stop_words: StopWords,
     pub(crate) language: Language,
     pub(crate) fields: Vec<Field>,
+    pub(crate) key_options: KeyOptions,
+    /// Whether SKIPINITIALSCAN was given. The existing keys are indexed anyway, because each replica builds its own index.
+    pub has_skip_option: bool,
+    /// Only queries use these.
+    pub synonyms: Synonyms,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -40,6 +50,8 @@ pub struct Field {
     pub indexes_empty: bool,
     /// Whether WITHSUFFIXTRIE was given, which changes nothing.
     pub has_suffix_option: bool,
+    /// The value of PHONETIC. All values choose the same algorithm.
+    pub phonetic_matcher: Option<&'static str>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -82,6 +94,7 @@ const ELEMENT_TYPES: &[(&str, ElementType)] = &[
     ("INT8", ElementType::Int8),
     ("UINT8", ElementType::UInt8),
 ];
+const HNSW_DEFAULTS: HnswOptions = HnswOptions { m: 16, ef_construction: 200, ef_runtime: 10, epsilon: 0.01 };
 const METRICS: &[(&str, Metric)] =
     &[("L2", Metric::L2), ("IP", Metric::InnerProduct), ("COSINE", Metric::Cosine)];
 
@@ -103,6 +116,18 @@ impl Definition {
                 .map(|_| Slot::of_key(prefix))
         };
         self.prefixes.iter().map(slot_of).collect::<Option<_>>().unwrap_or_else(SlotSet::all)
+    }
+
+    /// Returns the name of an option that nodes below feature level 10 cannot parse.
+    pub fn option_of_level_10(&self) -> Option<&'static str> {
+        let options = [
+            ("FILTER", self.key_options.filter.is_some()),
+            ("SCORE_FIELD", self.key_options.score_field.is_some()),
+            ("LANGUAGE_FIELD", self.key_options.language_field.is_some()),
+            ("SKIPINITIALSCAN", self.has_skip_option),
+            ("PHONETIC", self.fields.iter().any(|field| field.phonetic_matcher.is_some())),
+        ];
+        options.into_iter().find_map(|(name, is_given)| is_given.then_some(name))
     }
 
     pub fn covers(&self, key: &[u8]) -> bool {

@@ -1,7 +1,9 @@
 //! Parses the arguments of FT.CREATE.
 
+use super::key_options::{KeyOptions, UnresolvedOptions};
 use super::{
-    Definition, ELEMENT_TYPES, Field, FieldKind, HnswOptions, KeyType, METRICS, Sortable, VectorOptions,
+    Definition, ELEMENT_TYPES, Field, FieldKind, HNSW_DEFAULTS, KeyType, METRICS, Sortable, Synonyms,
+    VectorOptions,
 };
 use crate::arguments::{Arguments, bad_value, unknown};
 use crate::error::{Error, quoted};
@@ -9,9 +11,8 @@ use crate::limits::{self, FACTOR_MAX};
 use crate::text::{Language, STOP_WORDS, lower_case};
 use capstan_distance::Space;
 
-const UNSUPPORTED_OPTIONS: &[&str] =
-    &["FILTER", "INDEXALL", "LANGUAGE_FIELD", "PAYLOAD_FIELD", "SCORE_FIELD", "SKIPINITIALSCAN", "TEMPORARY"];
-const HNSW_DEFAULTS: HnswOptions = HnswOptions { m: 16, ef_construction: 200, ef_runtime: 10, epsilon: 0.01 };
+const UNSUPPORTED_OPTIONS: &[&str] = &["INDEXALL", "PAYLOAD_FIELD", "TEMPORARY"];
+const PHONETIC_MATCHERS: [&str; 4] = ["dm:en", "dm:es", "dm:fr", "dm:pt"];
 
 impl Definition {
     /// Parses the arguments after the name of the index.
@@ -24,14 +25,20 @@ impl Definition {
             stop_words: STOP_WORDS.split(' ').map(Vec::from).collect(),
             language: Language::ENGLISH,
             fields: Vec::new(),
+            key_options: KeyOptions::default(),
+            has_skip_option: false,
+            synonyms: Synonyms::default(),
         };
+        let mut key_options = UnresolvedOptions::default();
         while !arguments.accept("SCHEMA") {
-            definition.parse_option(&mut arguments)?;
+            definition.parse_option(&mut arguments, &mut key_options)?;
         }
         if definition.prefixes.is_empty() {
             definition.prefixes.push(Vec::new());
         }
-        definition.with_fields(arguments.0)
+        definition = definition.with_fields(arguments.0)?;
+        definition.key_options = key_options.resolve(&definition)?;
+        Ok(definition)
     }
 
     /// Adds the fields in `arguments`, as FT.ALTER does.
@@ -50,7 +57,11 @@ impl Definition {
         Ok(self)
     }
 
-    fn parse_option(&mut self, arguments: &mut Arguments<'_>) -> Result<(), Error> {
+    fn parse_option<'a>(
+        &mut self,
+        arguments: &mut Arguments<'a>,
+        key_options: &mut UnresolvedOptions<'a>,
+    ) -> Result<(), Error> {
         arguments.refuse(UNSUPPORTED_OPTIONS)?;
         let option = arguments.value("SCHEMA")?;
         match &option.to_ascii_uppercase()[..] {
@@ -63,6 +74,10 @@ impl Definition {
             b"STOPWORDS" => {
                 self.stop_words = arguments.list("STOPWORDS")?.iter().copied().map(lower_case).collect()
             }
+            b"FILTER" => key_options.filter = Some(arguments.value("FILTER")?),
+            b"SCORE_FIELD" => key_options.score_field = Some(arguments.value("SCORE_FIELD")?),
+            b"LANGUAGE_FIELD" => key_options.language_field = Some(arguments.value("LANGUAGE_FIELD")?),
+            b"SKIPINITIALSCAN" => self.has_skip_option = true,
             // These choose among Redis' encodings of an index.
             b"MAXTEXTFIELDS" | b"NOFIELDS" | b"NOFREQS" | b"NOHL" | b"NOOFFSETS" => {}
             _ => return Err(unknown(option)),
@@ -97,6 +112,7 @@ fn parse_field(arguments: &mut Arguments<'_>, key_type: KeyType) -> Result<Field
         indexes_missing: false,
         indexes_empty: false,
         has_suffix_option: false,
+        phonetic_matcher: None,
     };
     // As in Redis, the options of the type come first. So `TEXT SORTABLE weight NUMERIC` starts a new field.
     while accept_type_option(arguments, &mut field)? {}
@@ -140,7 +156,10 @@ fn accept_type_option(arguments: &mut Arguments<'_>, field: &mut Field) -> Resul
             *weight = arguments.number("WEIGHT", 0.0..=FACTOR_MAX)?
         }
         FieldKind::Text { is_stemmed, .. } if arguments.accept("NOSTEM") => *is_stemmed = false,
-        FieldKind::Text { .. } if arguments.accept("PHONETIC") => return Err(Error::Unsupported("PHONETIC")),
+        FieldKind::Text { .. } if arguments.accept("PHONETIC") => {
+            field.phonetic_matcher =
+                Some(arguments.choice("PHONETIC", &PHONETIC_MATCHERS.map(|name| (name, name)))?)
+        }
         FieldKind::Tag { .. } | FieldKind::Text { .. } if arguments.accept("WITHSUFFIXTRIE") => {
             field.has_suffix_option = true
         }

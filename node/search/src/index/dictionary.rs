@@ -44,6 +44,21 @@ impl Dictionary {
         self.term_bytes -= allocation_size(text.len()) + ids.memory_bytes();
     }
 
+    /// Adds `id` to the set of `text`, which becomes a term if it is none.
+    pub(super) fn add_id(&mut self, text: &[u8], id: Id) {
+        let term = self.terms.find(text).unwrap_or_else(|| self.add_term(text));
+        self.change_ids(term, |ids| ids.insert(id));
+    }
+
+    /// Removes `id` from the set of `text`, and the term if that leaves its set empty.
+    pub(super) fn remove_id(&mut self, text: &[u8], id: Id) {
+        if let Some(term) = self.terms.find(text)
+            && self.change_ids(term, |ids| ids.remove(id)) == 0
+        {
+            self.remove_term(term);
+        }
+    }
+
     /// Changes the set of `term`, and returns its new length.
     pub(super) fn change_ids(&mut self, term: Id, change: impl FnOnce(&mut IdSet)) -> usize {
         let ids = &mut self.terms[term].ids;

@@ -6,6 +6,7 @@
 use super::id_set::{IdSet, Union};
 use super::record::Record;
 use super::table::Named;
+use super::terms::TermIndex;
 use super::words::{PhraseFinder, Word};
 use super::{FieldIndex, Search};
 use crate::geo::Point;
@@ -42,24 +43,46 @@ impl<'a> Search<'a> {
         Ok(matches)
     }
 
+    /// Handles the operators. Other clauses have a function of their own, which keeps the stack of this recursion small.
     pub(super) fn evaluate(&mut self, filter: &Filter, candidates: &RoaringBitmap) -> Matches {
-        let (index, mut found) = (self.index, RoaringBitmap::new());
         self.deadline.count_steps(1 + (candidates.len() / 1024) as usize)?;
         match filter {
-            _ if candidates.is_empty() => {}
-            Filter::And(clauses) => return self.intersection(clauses, candidates),
+            _ if candidates.is_empty() => Ok(RoaringBitmap::new()),
+            Filter::And(clauses) => self.intersection(clauses, candidates),
+            Filter::Proximate(clauses, proximity) => self
+                .intersection(clauses, candidates)
+                .and_then(|with_all| self.proximate(clauses, *proximity, &with_all)),
             Filter::Or(clauses) => {
+                let mut found = RoaringBitmap::new();
                 for clause in clauses {
                     found |= self.evaluate(clause, candidates)?;
                 }
+                Ok(found)
             }
             Filter::Not(clause) => {
                 let was_negated = std::mem::replace(&mut self.is_negated, true);
-                found = candidates - self.evaluate(clause, candidates)?;
+                let excluded = self.evaluate(clause, candidates);
                 self.is_negated = was_negated;
+                excluded.map(|excluded| candidates - excluded)
             }
-            Filter::Optional(_) => found = candidates.clone(),
-            Filter::Weighted(clause, _) => return self.evaluate(clause, candidates),
+            Filter::Optional(_) => Ok(candidates.clone()),
+            Filter::Weighted(clause, _) => self.evaluate(clause, candidates),
+            _ => self.evaluate_condition(filter, candidates),
+        }
+    }
+
+    /// Evaluates a clause that contains no other.
+    fn evaluate_condition(&mut self, filter: &Filter, candidates: &RoaringBitmap) -> Matches {
+        let (index, mut found) = (self.index, RoaringBitmap::new());
+        match filter {
+            Filter::And(_)
+            | Filter::Proximate(..)
+            | Filter::Or(_)
+            | Filter::Not(_)
+            | Filter::Optional(_)
+            | Filter::Weighted(..) => {
+                return self.evaluate(filter, candidates);
+            }
             Filter::Absent { field, absence } => {
                 let mut union = self.union_within(candidates);
                 let set = index
@@ -95,6 +118,10 @@ impl<'a> Search<'a> {
                     sets.extend(self.matching_sets(field, pattern, stem.as_deref())?);
                 }
                 return self.union_of(&mut sets, candidates);
+            }
+            Filter::Fuzzy(word) => {
+                let term = self.expand(word)?;
+                return self.union_of(&mut self.sets_of(&term), candidates);
             }
             Filter::Phrase { fields, words } => {
                 for field in fields.positions(&index.definition) {
@@ -156,15 +183,22 @@ impl<'a> Search<'a> {
     fn phrase(&mut self, field: usize, words: &[Vec<u8>], candidates: &RoaringBitmap) -> Matches {
         self.deadline.count_steps(words.len())?;
         let Some(index) = self.index.fields[field].terms() else { return Ok(RoaringBitmap::new()) };
-        let stop_words = &self.index.definition.stop_words;
-        let look_up = |word: &Vec<u8>| {
-            stop_words.number_of(word).map(Word::Stop).or_else(|| index.find(word).map(Word::Term))
-        };
-        let Some(phrase) = words.iter().map(look_up).collect::<Option<Vec<_>>>() else {
-            return Ok(RoaringBitmap::new());
-        };
+        let mut found = RoaringBitmap::new();
+        for phrase in index.find_phrases(words, &self.index.definition.stop_words) {
+            found |= self.with_phrase(field, index, &phrase, candidates)?;
+        }
+        Ok(found)
+    }
+
+    fn with_phrase(
+        &mut self,
+        field: usize,
+        index: &TermIndex,
+        phrase: &[Word],
+        candidates: &RoaringBitmap,
+    ) -> Matches {
         let (finder, mut terms) =
-            (PhraseFinder::new(&phrase), Vec::from_iter(phrase.iter().filter_map(|word| word.term())));
+            (PhraseFinder::new(phrase), Vec::from_iter(phrase.iter().filter_map(|word| word.term())));
         terms.sort_by_key(|term| index.records_of(*term).len());
         let mut remaining = None;
         for term in terms {
@@ -209,12 +243,17 @@ impl<'a> Search<'a> {
 /// Returns a number that is higher for clauses that gain more from having few candidates.
 fn cost_class(filter: &Filter) -> u8 {
     match filter {
-        Filter::Keys(_) | Filter::Tags { .. } | Filter::Word { .. } | Filter::Absent { .. } => 0,
+        Filter::Keys(_)
+        | Filter::Tags { .. }
+        | Filter::Word { .. }
+        | Filter::Fuzzy(_)
+        | Filter::Absent { .. } => 0,
         Filter::Range { .. } => 1,
         Filter::Phrase { .. } | Filter::Near { .. } | Filter::Optional(_) => 2,
         Filter::Weighted(clause, _) => cost_class(clause),
         Filter::VectorRange { .. } => 3,
         Filter::Not(clause) => cost_class(clause).max(1),
+        Filter::Proximate(clauses, _) => clauses.iter().map(cost_class).fold(2, u8::max),
         Filter::And(clauses) | Filter::Or(clauses) => clauses.iter().map(cost_class).max().unwrap_or(0),
     }
 }

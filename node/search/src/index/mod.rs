@@ -6,10 +6,13 @@
 
 mod dictionary;
 mod evaluate;
+mod fuzzy;
 mod id_set;
 mod key_code;
 mod nearest;
 mod numbers;
+mod positions;
+mod proximity;
 mod record;
 mod reduce;
 mod score;
@@ -66,6 +69,8 @@ pub struct Index {
     slots: SlotSet,
     keys_by_slot: HashMap<Slot, u32>,
     subsets: Subsets,
+    /// The score of each record by its id. Empty without a SCORE_FIELD.
+    key_scores: Vec<f64>,
 }
 
 #[derive(Debug)]
@@ -83,6 +88,7 @@ struct Search<'a> {
     index: &'a Index,
     request: &'a Request,
     deadline: Deadline<'a>,
+    expansions: &'a fuzzy::Expansions,
     /// Whether the current clause is within a negation.
     is_negated: bool,
 }
@@ -102,6 +108,7 @@ impl Index {
             slots,
             keys_by_slot,
             subsets: Subsets::default(),
+            key_scores: Vec::new(),
         };
         index.add_fields(definition);
         index
@@ -114,9 +121,13 @@ impl Index {
         let fields = definition.fields.iter().skip(known).map(|field| match field.kind {
             _ if !field.is_searchable => FieldIndex::None,
             FieldKind::Tag { .. } => FieldIndex::Terms(TermIndex::of_tags().into()),
-            FieldKind::Text { is_stemmed, .. } => {
-                FieldIndex::Terms(TermIndex::of_text(is_stemmed.then_some(definition.language)).into())
-            }
+            FieldKind::Text { is_stemmed, .. } => FieldIndex::Terms(
+                TermIndex::of_text(
+                    is_stemmed.then_some(definition.language),
+                    field.phonetic_matcher.is_some(),
+                )
+                .into(),
+            ),
             FieldKind::Numeric => FieldIndex::Numbers(NumberIndex::default()),
             FieldKind::Geo => FieldIndex::Latitudes(NumberIndex::default()),
             FieldKind::Vector(options) => FieldIndex::Vectors(VectorIndex::new(options).into()),
@@ -152,6 +163,7 @@ impl Index {
             + self.record_bytes
             + self.keys_by_slot.len() * 2 * size_of::<(Slot, u32)>()
             + self.expiries.memory_bytes()
+            + self.key_scores.capacity() * size_of::<f64>()
             + fields.chain(absent).sum::<usize>()
     }
 
@@ -179,6 +191,10 @@ impl Index {
             }
         };
         self.update_maps(id, &old, Some(document));
+        if self.definition.key_options.score_field.is_some() {
+            self.key_scores.resize(self.key_scores.len().max(id as usize + 1), 0.0);
+            self.key_scores[id as usize] = document.score(&self.definition);
+        }
         Ok(())
     }
 
@@ -202,6 +218,7 @@ impl Index {
                     }
             });
         has_values
+            && self.key_scores.get(id as usize).is_none_or(|score| *score == document.score(&self.definition))
             && self.absent.iter().all(|(field, absence, ids)| {
                 ids.contains(id) == (document.fields[*field].absence == Some(*absence))
             })

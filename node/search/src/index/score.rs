@@ -4,7 +4,7 @@
 //! itself, its stem, and the other words with that stem are three terms, so an exact match ranks higher. A
 //! clause without words counts like one word of rarity 1 if it is optional, weighted, or the whole query.
 
-use super::id_set::to_vec;
+use super::id_set::{IdSet, to_vec};
 use super::key_code::KeyCode;
 use super::record::{PREFETCHED_RECORDS, Record, prefetch, word_bit};
 use super::terms::TermIndex;
@@ -18,8 +18,8 @@ use roaring::RoaringBitmap;
 use std::cmp::Ordering;
 
 /// Words that are counted as one: for each field, its position and the ascending ids of the words.
-type ScoredTerm = Vec<(usize, Vec<Id>)>;
-type FindWords<'f> = &'f dyn Fn(&TermIndex, &mut Deadline<'_>) -> Result<Vec<Id>, Error>;
+pub(super) type ScoredTerm = Vec<(usize, Vec<Id>)>;
+pub(super) type FindWords<'f> = &'f dyn Fn(&TermIndex, &mut Deadline<'_>) -> Result<Vec<Id>, Error>;
 
 /// A match with its score. It copies what ranking needs from its record, which is then read only once.
 #[derive(Clone, Copy)]
@@ -78,7 +78,7 @@ impl Scores<'_> {
     }
 }
 
-impl Search<'_> {
+impl<'a> Search<'a> {
     pub(super) fn statistics(
         &mut self,
         visible: &RoaringBitmap,
@@ -119,7 +119,12 @@ impl Search<'_> {
         } else {
             &self.request.query.filter
         };
-        self.add_at_least_one_term(filter, matches, self.index.definition.default_score, &mut scores)?;
+        let key_scores = &self.index.key_scores;
+        let weight = if key_scores.is_empty() { self.index.definition.default_score } else { 1.0 };
+        self.add_at_least_one_term(filter, matches, weight, &mut scores)?;
+        if !key_scores.is_empty() {
+            scores.matches.iter_mut().for_each(|scored| scored.score *= key_scores[scored.id as usize]);
+        }
         Ok(scores.matches)
     }
 
@@ -175,7 +180,9 @@ impl Search<'_> {
                     self.add_at_least_one_term(clause, &matches, weight, scores)?;
                 }
                 // A word scores only the keys that have it anyway.
-                Filter::Or(_) if clause.is_scored() && !matches!(clause, Filter::Word { .. }) => {
+                Filter::Or(_)
+                    if clause.is_scored() && !matches!(clause, Filter::Word { .. } | Filter::Fuzzy(_)) =>
+                {
                     let matches = self.evaluate(clause, matches)?;
                     self.add_clause(clause, &matches, weight, scores)?;
                 }
@@ -258,28 +265,28 @@ impl Search<'_> {
     }
 
     /// Returns the terms of a word or a phrase. Their number depends only on the query.
-    fn scored_terms(&mut self, filter: &Filter) -> Result<Vec<ScoredTerm>, Error> {
+    pub(super) fn scored_terms(&mut self, filter: &Filter) -> Result<Vec<ScoredTerm>, Error> {
         let mut terms = Vec::new();
         if let Filter::Word { fields, pattern, stem } = filter {
             terms.push(self.find_term(*fields, &|index, deadline| index.matching(pattern, deadline))?);
             if let Some(stem) = stem {
                 terms.push(self.find_term(*fields, &|index, _| Ok(index.inflections(stem)))?);
                 if *stem != pattern.text {
-                    terms.push(
-                        self.find_term(*fields, &|index, _| Ok(Vec::from_iter(index.find_stem(stem))))?,
-                    );
+                    terms.push(self.find_term(*fields, &|index, _| Ok(index.find_stem(stem)))?);
                 }
             }
+        } else if let Filter::Fuzzy(word) = filter {
+            terms.push(self.expand(word)?);
         } else if let Filter::Phrase { fields, words } = filter {
             let stop_words = &self.index.definition.stop_words;
             for word in words.iter().filter(|word| stop_words.number_of(word).is_none()) {
-                terms.push(self.find_term(*fields, &|index, _| Ok(Vec::from_iter(index.find(word))))?);
+                terms.push(self.find_term(*fields, &|index, _| Ok(index.find_in_all_languages(word)))?);
             }
         }
         Ok(terms)
     }
 
-    fn find_term(&mut self, fields: TextFields, find: FindWords<'_>) -> Result<ScoredTerm, Error> {
+    pub(super) fn find_term(&mut self, fields: TextFields, find: FindWords<'_>) -> Result<ScoredTerm, Error> {
         let mut term = Vec::new();
         for field in fields.positions(&self.index.definition) {
             let Some(index) = self.index.fields[field].terms() else { continue };
@@ -291,12 +298,18 @@ impl Search<'_> {
         Ok(term)
     }
 
-    fn count_records(&mut self, term: &ScoredTerm, visible: &RoaringBitmap) -> Result<u64, Error> {
+    /// Returns the records of each word of `term`.
+    pub(super) fn sets_of(&self, term: &ScoredTerm) -> Vec<&'a IdSet> {
         let mut sets = Vec::new();
         for (field, words) in term {
             let Some(index) = self.index.fields[*field].terms() else { continue };
             sets.extend(words.iter().map(|word| index.records_of(*word)));
         }
+        sets
+    }
+
+    fn count_records(&mut self, term: &ScoredTerm, visible: &RoaringBitmap) -> Result<u64, Error> {
+        let mut sets = self.sets_of(term);
         match sets[..] {
             [only] if self.is_everything(visible) => Ok(only.len() as u64),
             _ => Ok(self.union_of(&mut sets, visible)?.len()),

@@ -197,6 +197,7 @@ impl<'a> Search<'a> {
                 Some(flag) => Some(SortValue::Number(flag.into())),
                 None => self.sort_value(record, SortBy::StoredText { field })?,
             },
+            Source::Tags { field } => return self.fill_tags(value, field, record),
             Source::Path(..) | Source::Everything(_) | Source::Computed => None,
         };
         if let Some(SortValue::Text(text)) = stored {
@@ -215,6 +216,17 @@ impl<'a> Search<'a> {
             (None, value) => *value = Value::Missing,
         }
         Ok(text_bytes)
+    }
+
+    #[cold]
+    fn fill_tags(&mut self, value: &mut Value, field: usize, record: &Record) -> Result<usize, Error> {
+        let tags = self.index.fields[field]
+            .terms()
+            .into_iter()
+            .flat_map(|terms| terms.tags_in(record.values(field)));
+        *value = Value::List(tags.map(|tag| Value::Text(tag.to_vec())).collect());
+        let bytes = Value::bytes_of(value.elements());
+        self.deadline.count_steps(bytes / 4).map(|()| bytes)
     }
 }
 

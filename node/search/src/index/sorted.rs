@@ -82,6 +82,10 @@ impl<T: Copy> SortedList<T> {
         self.chunks.iter().flatten()
     }
 
+    pub(super) fn cursor(&self) -> Cursor<'_, T> {
+        Cursor { items: &[], later_chunks: &self.chunks }
+    }
+
     pub(super) const fn memory_bytes(&self) -> usize {
         self.capacity * size_of::<T>() + self.chunks.len() * size_of::<Vec<T>>()
     }
@@ -90,4 +94,41 @@ impl<T: Copy> SortedList<T> {
     fn first_chunk_not_before(&self, is_before: impl Fn(&T) -> bool) -> usize {
         self.chunks.partition_point(|chunk| chunk.last().is_some_and(&is_before))
     }
+}
+
+/// Reads a [`SortedList`] in ascending order, and can skip ahead.
+pub(super) struct Cursor<'a, T> {
+    /// The rest of the current chunk.
+    items: &'a [T],
+    later_chunks: &'a [Vec<T>],
+}
+
+impl<T: Copy> Cursor<'_, T> {
+    pub(super) fn next(&mut self) -> Option<T> {
+        if self.items.is_empty() {
+            self.items = self.later_chunks.split_off_first()?;
+        }
+        self.items.split_off_first().copied()
+    }
+
+    /// Skips the items for which `is_before` holds. They must precede all other remaining items.
+    pub(super) fn skip_while(&mut self, is_before: impl Fn(&T) -> bool) {
+        self.items = without_leading(self.items, &is_before);
+        if self.items.is_empty() {
+            self.later_chunks =
+                without_leading(self.later_chunks, |chunk| chunk.last().is_some_and(&is_before));
+            let chunk = self.later_chunks.split_off_first();
+            self.items = chunk.map_or(&[], |chunk| without_leading(chunk, &is_before));
+        }
+    }
+}
+
+/// Returns `items` from their partition point on. Doubles its stride, because that point is usually near.
+fn without_leading<T>(mut items: &[T], is_before: impl Fn(&T) -> bool) -> &[T] {
+    let mut stride = 1;
+    while items.get(stride - 1).is_some_and(&is_before) {
+        items = &items[stride..];
+        stride *= 2;
+    }
+    &items[items[..items.len().min(stride - 1)].partition_point(is_before)..]
 }

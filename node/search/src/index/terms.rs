@@ -1,24 +1,24 @@
 //! The index of a TAG or TEXT field.
 //!
 //! Stems map to words, and words to records. So a word is stemmed only when it enters or leaves the
-//! dictionary, and a record is stored once for each word.
+//! dictionary, and a record is stored once for each word. The sounds of a PHONETIC field work like stems.
+//!
+//! A word of a key in another language than the index's is a term of its own, which ends in the
+//! [mark](Language::mark) of that language. So each term has one stem.
 
 use super::Id;
 use super::dictionary::Dictionary;
+use super::fuzzy;
 use super::id_set::IdSet;
 use super::sorted::SortedList;
 use super::words::{Word, distinct_terms, words_in};
 use crate::deadline::Deadline;
 use crate::document::STOP_WORD_MARK;
 use crate::query::{Pattern, TermPart};
-use crate::text::Language;
+use crate::text::{Language, PARTIAL_BYTES_MIN, STEMMED_BYTES_MIN, StopWords, sound_of};
 use crate::{Error, limits, packed};
+use levenshtein_automata::DFA;
 use memchr::memmem::Finder;
-
-/// As in Redis, a shorter prefix, suffix or infix matches nothing.
-const PARTIAL_BYTES_MIN: usize = 2;
-/// As in Redis, a shorter word of a document is not stemmed.
-const STEMMED_BYTES_MIN: usize = 4;
 
 #[derive(Debug)]
 pub(super) struct TermIndex {
@@ -27,6 +27,10 @@ pub(super) struct TermIndex {
     sorted_terms: SortedList<Id>,
     /// Has only the words that differ from their stem.
     terms_by_stem: Dictionary,
+    /// `None` unless the field is PHONETIC.
+    terms_by_sound: Option<Dictionary>,
+    /// The marks that terms have had so far.
+    language_marks: Vec<u8>,
     /// `None` if the field is not stemmed.
     language: Option<Language>,
     /// Whether the field is a text. A tag may start with [`STOP_WORD_MARK`].
@@ -35,14 +39,16 @@ pub(super) struct TermIndex {
 
 impl TermIndex {
     pub(super) fn of_tags() -> Self {
-        Self { has_stop_words: false, ..Self::of_text(None) }
+        Self { has_stop_words: false, ..Self::of_text(None, false) }
     }
 
-    pub(super) fn of_text(language: Option<Language>) -> Self {
+    pub(super) fn of_text(language: Option<Language>, is_phonetic: bool) -> Self {
         Self {
             records_by_term: Dictionary::default(),
             sorted_terms: SortedList::default(),
             terms_by_stem: Dictionary::default(),
+            terms_by_sound: is_phonetic.then(Dictionary::default),
+            language_marks: Vec::new(),
             language,
             has_stop_words: true,
         }
@@ -56,6 +62,7 @@ impl TermIndex {
         self.records_by_term.memory_bytes()
             + self.sorted_terms.memory_bytes()
             + self.terms_by_stem.memory_bytes()
+            + self.terms_by_sound.as_ref().map_or(0, Dictionary::memory_bytes)
     }
 
     /// Replaces `out` with a record's form of the packed `texts`. New terms have no record until `update`.
@@ -101,9 +108,16 @@ impl TermIndex {
         let terms = self.records_by_term.terms();
         self.sorted_terms.insert(term, |other| terms[*other].text[..].cmp(text));
         if let Some(stem) = self.differing_stem(text) {
-            let stem =
-                self.terms_by_stem.terms().find(&stem).unwrap_or_else(|| self.terms_by_stem.add_term(&stem));
-            self.terms_by_stem.change_ids(stem, |words| words.insert(term));
+            self.terms_by_stem.add_id(&stem, term);
+        }
+        let (word, language) = self.split_mark(text);
+        if let Some(sounds) = &mut self.terms_by_sound
+            && let Some(sound) = sound_of(word)
+        {
+            sounds.add_id(&sound, term);
+        }
+        if let Some(mark) = language.map(Language::mark).filter(|mark| !self.language_marks.contains(mark)) {
+            self.language_marks.push(mark);
         }
         term
     }
@@ -112,16 +126,27 @@ impl TermIndex {
         let terms = self.records_by_term.terms();
         let text = &terms[term].text;
         self.sorted_terms.remove(|other| terms[*other].text.cmp(text));
-        if let Some(stem) = self.differing_stem(text).and_then(|stem| self.terms_by_stem.terms().find(&stem))
-            && self.terms_by_stem.change_ids(stem, |words| words.remove(term)) == 0
+        if let Some(stem) = self.differing_stem(text) {
+            self.terms_by_stem.remove_id(&stem, term);
+        }
+        let (word, _) = self.split_mark(text);
+        if let Some(sounds) = &mut self.terms_by_sound
+            && let Some(sound) = sound_of(word)
         {
-            self.terms_by_stem.remove_term(stem);
+            sounds.remove_id(&sound, term);
         }
         self.records_by_term.remove_term(term);
     }
 
-    fn differing_stem(&self, word: &[u8]) -> Option<Vec<u8>> {
-        let language = self.language.filter(|_| word.len() >= STEMMED_BYTES_MIN)?;
+    /// Only the terms of a stemmed field have marks. A tag may end in a capital letter.
+    #[inline]
+    fn split_mark<'t>(&self, text: &'t [u8]) -> (&'t [u8], Option<Language>) {
+        if self.language.is_some() { Language::split_mark(text) } else { (text, None) }
+    }
+
+    fn differing_stem(&self, text: &[u8]) -> Option<Vec<u8>> {
+        let (word, own_language) = self.split_mark(text);
+        let language = own_language.or(self.language).filter(|_| word.len() >= STEMMED_BYTES_MIN)?;
         Some(language.stem(word)).filter(|stem| stem != word)
     }
 
@@ -129,8 +154,36 @@ impl TermIndex {
         &self.records_by_term.terms()[term].ids
     }
 
-    pub(super) fn find(&self, text: &[u8]) -> Option<Id> {
+    fn find(&self, text: &[u8]) -> Option<Id> {
         self.records_by_term.terms().find(text)
+    }
+
+    /// Iterates over the languages of the terms: `None` for that of the index, and then the marks of the others.
+    fn marks(&self) -> impl Iterator<Item = Option<u8>> {
+        [None].into_iter().chain(self.language_marks.iter().copied().map(Some))
+    }
+
+    fn find_marked(&self, word: &[u8], mark: Option<u8>) -> Option<Id> {
+        mark.map_or_else(|| self.find(word), |mark| self.find(&[word, &[mark]].concat()))
+    }
+
+    pub(super) fn find_in_all_languages(&self, word: &[u8]) -> Vec<Id> {
+        self.marks().filter_map(|mark| self.find_marked(word, mark)).collect()
+    }
+
+    /// Looks up `words` in each language in which all of them are terms or stop words.
+    pub(super) fn find_phrases(&self, words: &[Vec<u8>], stop_words: &StopWords) -> Vec<Vec<Word>> {
+        let look_up = |word: &[u8], mark| {
+            stop_words
+                .number_of(word)
+                .map(Word::Stop)
+                .or_else(|| self.find_marked(word, mark).map(Word::Term))
+        };
+        let in_language = |mark| words.iter().map(|word| look_up(word, mark)).collect::<Option<Vec<_>>>();
+        let mut phrases = Vec::from_iter(self.marks().filter_map(in_language));
+        // Stop words are the same in all languages.
+        phrases.dedup();
+        phrases
     }
 
     /// Returns the words other than `stem` that have that stem. A field that is not stemmed has none.
@@ -139,8 +192,8 @@ impl TermIndex {
     }
 
     /// Finds the word `stem`, if the field is stemmed.
-    pub(super) fn find_stem(&self, stem: &[u8]) -> Option<Id> {
-        self.language.and_then(|_| self.find(stem))
+    pub(super) fn find_stem(&self, stem: &[u8]) -> Vec<Id> {
+        if self.language.is_some() { self.find_in_all_languages(stem) } else { Vec::new() }
     }
 
     /// Returns the terms that match `pattern`.
@@ -148,7 +201,12 @@ impl TermIndex {
         let (terms, text) = (self.records_by_term.terms(), &pattern.text[..]);
         deadline.count_read(text)?;
         match pattern.part {
-            TermPart::Whole => Ok(Vec::from_iter(terms.find(text))),
+            TermPart::Whole => Ok(self.find_in_all_languages(text)),
+            TermPart::Sound => {
+                let alike = self.terms_by_sound.as_ref().and_then(|sounds| sounds.ids_of(text));
+                limits::EXPANSIONS.check(alike.map_or(0, IdSet::len))?;
+                Ok(alike.map(IdSet::to_vec).unwrap_or_default())
+            }
             _ if text.len() < PARTIAL_BYTES_MIN => Ok(Vec::new()),
             TermPart::Prefix => {
                 let slices = self
@@ -157,12 +215,28 @@ impl TermIndex {
                 limits::EXPANSIONS.check(slices.iter().map(|slice| slice.len()).sum())?;
                 Ok(slices.concat())
             }
-            TermPart::Suffix => self.scan(|term| term.ends_with(text), deadline),
+            TermPart::Suffix => self.scan(|term| self.split_mark(term).0.ends_with(text), deadline),
             TermPart::Infix => {
                 let finder = Finder::new(text);
                 self.scan(|term| finder.find(term).is_some(), deadline)
             }
         }
+    }
+
+    /// Returns the terms that `automaton` accepts.
+    pub(super) fn accepted_by(&self, automaton: &DFA, deadline: &mut Deadline<'_>) -> Result<Vec<Id>, Error> {
+        fuzzy::walk(
+            automaton,
+            self.sorted_terms.cursor(),
+            self.records_by_term.terms(),
+            !self.language_marks.is_empty(),
+            deadline,
+        )
+    }
+
+    /// Iterates over the tags in a record's `values`.
+    pub(super) fn tags_in<'t>(&'t self, values: &'t [u8]) -> impl Iterator<Item = &'t [u8]> {
+        words_in(values).filter_map(Word::term).map(|term| &self.records_by_term.terms()[term].text[..])
     }
 
     fn scan(&self, is_match: impl Fn(&[u8]) -> bool, deadline: &mut Deadline<'_>) -> Result<Vec<Id>, Error> {

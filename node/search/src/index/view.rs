@@ -1,5 +1,6 @@
 //! The part of an index that one request may see, and the questions that it answers.
 
+use super::fuzzy::Expansions;
 use super::subsets::Subset;
 use super::table::Named;
 use super::{Index, Search};
@@ -34,6 +35,7 @@ pub struct View<'a> {
     /// The sum of the visible records' text lengths.
     text_length: u64,
     scope: Scope<'a>,
+    expansions: Expansions,
 }
 
 impl Index {
@@ -51,7 +53,7 @@ impl Index {
                 text_length -= u64::from(self.records[id].text_length);
             }
         }
-        Ok(View { index: self, subset, remaining, text_length, scope })
+        Ok(View { index: self, subset, remaining, text_length, scope, expansions: Expansions::default() })
     }
 }
 
@@ -114,6 +116,7 @@ impl View<'_> {
             index: self.index,
             request,
             deadline: Deadline::new(self.scope.should_stop),
+            expansions: &self.expansions,
             is_negated: false,
         }
     }

@@ -103,6 +103,20 @@ impl PhraseFinder {
         )
     }
 
+    /// Returns the position after each occurrence of the phrase among `words`, which come with their positions.
+    pub(super) fn ends_in(&self, words: &[(usize, Word)]) -> impl Iterator<Item = usize> {
+        let mut matched = 0;
+        let words =
+            words.iter().filter(|(_, word)| !(self.skips_stop_words && matches!(word, Word::Stop(_))));
+        words.filter_map(move |(position, word)| {
+            matched = self.advance(matched, *word);
+            (matched == self.phrase.len()).then(|| {
+                matched = self.overlaps[matched - 1];
+                position + usize::from(word.term().is_some())
+            })
+        })
+    }
+
     /// Returns how many words of the phrase are matched if `word` follows a match of the first `matched`.
     fn advance(&self, mut matched: usize, word: Word) -> usize {
         while matched > 0 && self.phrase[matched] != word {

@@ -49,7 +49,11 @@ impl Parser<'_> {
             }
         }
         self.text_fields = TextFields(outer.0 & named.0);
-        let filter = self.condition(Self::field_operand);
+        let filter = if self.starts_running_text() {
+            self.field_operand()
+        } else {
+            self.condition(Self::field_operand)
+        };
         self.text_fields = outer;
         filter
     }

@@ -2,8 +2,10 @@
 //!
 //! A `field` is a position in the definition.
 
+mod expansion;
 mod fields;
 mod parser;
+mod proximity;
 mod tokens;
 mod vectors;
 
@@ -16,6 +18,7 @@ use hashbrown::HashMap;
 use std::ops::Bound;
 
 pub(crate) use parser::parse;
+pub(crate) use proximity::Proximity;
 pub(crate) use tokens::unescape;
 
 #[derive(Debug, Clone, PartialEq)]
@@ -29,6 +32,8 @@ pub(crate) struct Query {
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum Filter {
     And(Vec<Self>),
+    /// Like `And`, with a condition on the positions of the words.
+    Proximate(Vec<Self>, Proximity),
     Or(Vec<Self>),
     Not(Box<Self>),
     /// Matches every key, and raises the score of those that match the clause.
@@ -58,6 +63,7 @@ pub(crate) enum Filter {
         pattern: Pattern,
         stem: Option<Vec<u8>>,
     },
+    Fuzzy(FuzzyWord),
     /// Consecutive words, which may be stop words.
     Phrase {
         fields: TextFields,
@@ -76,7 +82,7 @@ impl Filter {
     /// Returns the clauses directly within this one that can add to a score.
     pub(crate) fn scored_clauses(&self) -> &[Self] {
         match self {
-            Self::And(clauses) | Self::Or(clauses) => clauses,
+            Self::And(clauses) | Self::Proximate(clauses, _) | Self::Or(clauses) => clauses,
             Self::Optional(clause) | Self::Weighted(clause, _) => std::slice::from_ref(clause),
             _ => &[],
         }
@@ -93,8 +99,10 @@ impl Filter {
     }
 
     pub(crate) fn is_scored(&self) -> bool {
-        matches!(self, Self::Word { .. } | Self::Phrase { .. } | Self::Optional(_) | Self::Weighted(..))
-            || self.scored_clauses().iter().any(Self::is_scored)
+        matches!(
+            self,
+            Self::Word { .. } | Self::Fuzzy(_) | Self::Phrase { .. } | Self::Optional(_) | Self::Weighted(..)
+        ) || self.scored_clauses().iter().any(Self::is_scored)
     }
 }
 
@@ -144,6 +152,21 @@ pub(crate) enum TermPart {
     Prefix,
     Suffix,
     Infix,
+    /// The Double Metaphone code of the term, in a PHONETIC field.
+    Sound,
+}
+
+/// Matches the words that differ from `text` by at most `edits` inserted, removed or replaced characters.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct FuzzyWord {
+    pub(crate) fields: TextFields,
+    pub(crate) text: String,
+    /// From 1 to [`Self::EDITS_MAX`].
+    pub(crate) edits: u8,
+}
+
+impl FuzzyWord {
+    pub(crate) const EDITS_MAX: u8 = 3;
 }
 
 /// A set of TEXT fields. Bit n stands for the nth TEXT field of the definition.
@@ -158,6 +181,10 @@ impl TextFields {
     pub(crate) fn add(&mut self, definition: &Definition, name: &[u8]) -> bool {
         let bit = definition.text_fields().position(|(_, field)| field.name == name);
         bit.inspect(|bit| self.0 |= 1 << bit).is_some()
+    }
+
+    pub(crate) const fn overlaps(self, other: Self) -> bool {
+        self.0 & other.0 != 0
     }
 
     pub(crate) fn positions(self, definition: &Definition) -> impl Iterator<Item = usize> {
@@ -198,7 +225,7 @@ pub(crate) enum Dialect {
 }
 
 /// The options of a command that change the meaning of its query.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct QueryOptions<'a> {
     pub(crate) dialect: Dialect,
     pub(crate) parameters: HashMap<&'a [u8], &'a [u8]>,
@@ -206,4 +233,5 @@ pub(crate) struct QueryOptions<'a> {
     pub(crate) is_verbatim: bool,
     pub(crate) keeps_stop_words: bool,
     pub(crate) text_fields: TextFields,
+    pub(crate) proximity: Proximity,
 }

@@ -8,7 +8,8 @@
 //! | `@f:x y\|z` | `@f:((x y)\|z)` | `((@f:x) y)\|z` |
 
 use super::tokens::{Token, Tokens, unescape};
-use super::{Dialect, Filter, Pattern, Query, QueryOptions, QueryVector, TermPart, TextFields};
+use super::vectors::Attributes;
+use super::{Dialect, Filter, FuzzyWord, Pattern, Query, QueryOptions, QueryVector, TermPart, TextFields};
 use crate::arguments::is_keyword;
 use crate::error::{Error, quoted};
 use crate::text::{for_each_word, make_lower_case};
@@ -29,7 +30,8 @@ pub(super) struct Parser<'a> {
     keeps_stop_words: bool,
     is_negated: bool,
     depth: usize,
-    /// The size of the query and of the parameters that it has used so far.
+    fuzzy_words: usize,
+    /// The size of the query and of the parameters and synonyms that it has used so far.
     query_bytes: usize,
 }
 
@@ -50,6 +52,7 @@ pub(crate) fn parse(
         keeps_stop_words: options.keeps_stop_words,
         is_negated: false,
         depth: 0,
+        fuzzy_words: 0,
         query_bytes,
     };
     let filter = if parser.tokens.current == Token::End { None } else { parser.expression()? };
@@ -57,7 +60,8 @@ pub(crate) fn parse(
     if parser.tokens.current != Token::End {
         return Err(parser.expected("the end of the query"));
     }
-    let filter = filter.unwrap_or(if knn.is_some() { Filter::EVERYTHING } else { Filter::NOTHING });
+    let mut filter = filter.unwrap_or(if knn.is_some() { Filter::EVERYTHING } else { Filter::NOTHING });
+    options.proximity.apply_to(&mut filter)?;
     Ok(Query { filter, vectors: parser.vectors, knn })
 }
 
@@ -116,6 +120,18 @@ impl<'a> Parser<'a> {
         filter
     }
 
+    /// Returns whether two words come next in dialect 2, as in `@title:the fox`. The field applies only to the first,
+    /// but that is the start of a text and no condition.
+    pub(super) fn starts_running_text(&self) -> bool {
+        let mut ahead = self.tokens.clone();
+        ahead.advance();
+        let are_words = matches!((self.tokens.current, ahead.current), (Token::Word(..), Token::Word(..)));
+        are_words
+            && self.options.dialect == Dialect::Two
+            && !self.is_negated
+            && !matches!(ahead.current, Token::Word(word, _) if is_keyword(word, "ismissing"))
+    }
+
     fn any_of(&mut self, operand: fn(&mut Self) -> Parsed) -> Parsed {
         // Each alternative of `-@field:(a|b)` excludes keys.
         let are_conditions = self.is_negated && self.text_fields != self.options.text_fields;
@@ -128,10 +144,10 @@ impl<'a> Parser<'a> {
         Ok(if operands.len() > 1 { Some(Filter::Or(operands)) } else { operands.pop() })
     }
 
-    /// Parses an expression without a binary operator. All recursion passes through here.
+    /// Parses an expression without a binary operator. All recursion passes through here, so the work that needs
+    /// none is in other functions, which keeps the stack small.
     fn operand(&mut self) -> Parsed {
         self.depth = limits::NESTING.check(self.depth + 1)?;
-        let is_plain_word = |token: Token<'_>| matches!(token, Token::Word(_, TermPart::Whole));
         let token = self.tokens.current;
         let operand = match token {
             _ if self.tokens.accept("-") => self.negated_operand()?.map(|filter| Filter::Not(filter.into())),
@@ -141,20 +157,37 @@ impl<'a> Parser<'a> {
                 inner
             }
             _ if self.tokens.accept("~") => self.operand()?.map(|filter| Filter::Optional(filter.into())),
-            Token::Symbol("%") => return Err(Error::Unsupported("Fuzzy matching (%)")),
-            Token::Word(word, _) if is_keyword(word, "ismissing") && self.is_followed_by("(") => {
-                Some(self.missing()?)
-            }
             Token::Field(name) => self.field_clause(name)?,
-            Token::Quoted(text, TermPart::Whole) if !text.is_empty() => self.phrase(text),
-            _ if is_plain_word(token) && self.options.dialect == Dialect::One => {
-                self.all_of(Self::word, is_plain_word)?
-            }
-            _ => self.word()?,
+            _ => self.simple_operand()?,
         };
-        let vector = if let Some(Filter::VectorRange { vector }) = operand { Some(vector) } else { None };
-        let weight = self.attributes(vector)?;
         self.depth -= 1;
+        self.with_attributes(operand)
+    }
+
+    /// Parses an operand that contains no other.
+    fn simple_operand(&mut self) -> Parsed {
+        let is_plain_word = |token: Token<'_>| matches!(token, Token::Word(_, TermPart::Whole));
+        match self.tokens.current {
+            Token::Symbol("%") => Ok(Some(Filter::Fuzzy(self.fuzzy_word()?))),
+            Token::Word(word, _) if is_keyword(word, "ismissing") && self.is_followed_by("(") => {
+                self.missing().map(Some)
+            }
+            Token::Quoted(text, TermPart::Whole) if !text.is_empty() => Ok(self.phrase(text)),
+            token if is_plain_word(token) && self.options.dialect == Dialect::One => {
+                self.all_of(Self::word, is_plain_word)
+            }
+            _ => self.word(),
+        }
+    }
+
+    /// Parses the attributes after `operand`, if there are any, and applies them.
+    fn with_attributes(&mut self, mut operand: Option<Filter>) -> Parsed {
+        let vector = if let Some(Filter::VectorRange { vector }) = operand { Some(vector) } else { None };
+        let Attributes { weight, proximity, is_phonetic } = self.attributes(vector)?;
+        if let Some((filter, is_phonetic)) = operand.as_mut().zip(is_phonetic) {
+            filter.set_phonetic(is_phonetic, self.definition)?;
+        }
+        operand.iter_mut().try_for_each(|filter| proximity.apply_to(filter))?;
         Ok(match weight {
             Some(weight) => operand.map(|filter| Filter::Weighted(filter.into(), weight)),
             None => operand,
@@ -173,8 +206,33 @@ impl<'a> Parser<'a> {
             let phrase = Filter::Phrase { fields: self.text_fields, words: vec![pattern.text] };
             return Ok((self.keeps_stop_words || is_parameter).then_some(phrase));
         }
-        let stem = (is_whole && self.stems_words).then(|| self.options.language.stem(&pattern.text));
-        Ok(Some(Filter::Word { fields: self.text_fields, pattern, stem }))
+        if is_whole && self.stems_words {
+            return self.expanded_word(pattern.text).map(Some);
+        }
+        Ok(Some(Filter::Word { fields: self.text_fields, pattern, stem: None }))
+    }
+
+    /// Parses a word with a percent sign on each side for each edit.
+    fn fuzzy_word(&mut self) -> Result<FuzzyWord, Error> {
+        const EXPECTED: &str = "a word without * between one to three % on each side";
+        self.fuzzy_words = limits::FUZZY_WORDS.check(self.fuzzy_words + 1)?;
+        let mut edits = 0;
+        while edits < FuzzyWord::EDITS_MAX && self.tokens.accept("%") {
+            edits += 1;
+        }
+        if let Token::Word(_, part) | Token::Parameter(_, part) | Token::Quoted(_, part) = self.tokens.current
+            && part != TermPart::Whole
+        {
+            return Err(self.expected(EXPECTED));
+        }
+        let mut text = self.pattern(EXPECTED)?.text;
+        (0..edits).try_for_each(|_| self.expect("%"))?;
+        make_lower_case(&mut text);
+        let text = String::from_utf8(text).map_err(|error| {
+            Error::Invalid(format!("The fuzzy word {} must be UTF-8", quoted(error.as_bytes())))
+        })?;
+        limits::FUZZY_CHARACTERS.check(text.chars().count())?;
+        Ok(FuzzyWord { fields: self.text_fields, text, edits })
     }
 
     fn phrase(&mut self, text: &[u8]) -> Option<Filter> {
@@ -217,8 +275,12 @@ impl<'a> Parser<'a> {
         }
         let value = self.options.parameters.get(name);
         let value = value.ok_or_else(|| Error::Invalid(format!("No such parameter {}", quoted(name))))?;
-        self.query_bytes = limits::QUERY_BYTES.check(self.query_bytes + value.len())?;
-        Ok(value)
+        self.count_query_bytes(value.len()).map(|()| *value)
+    }
+
+    pub(super) fn count_query_bytes(&mut self, bytes: usize) -> Result<(), Error> {
+        self.query_bytes = limits::QUERY_BYTES.check(self.query_bytes + bytes)?;
+        Ok(())
     }
 
     /// Skips the current token if it is the word `keyword`.

@@ -2,11 +2,44 @@
 
 use super::parser::Parser;
 use super::tokens::{Token, unescape};
-use super::{Filter, Knn, QueryVector, TermPart};
+use super::{Filter, Knn, Proximity, QueryVector, TermPart};
 use crate::arguments::{Arguments, is_keyword, unknown};
-use crate::definition::FieldKind;
+use crate::definition::{FieldKind, VectorOptions};
 use crate::error::{Error, quoted};
 use crate::limits;
+
+/// The attributes that are not options of a vector.
+#[derive(Default)]
+pub(super) struct Attributes {
+    pub(super) weight: Option<f64>,
+    pub(super) proximity: Proximity,
+    pub(super) is_phonetic: Option<bool>,
+}
+
+const BOOLEANS: [(&str, bool); 4] = [("true", true), ("false", false), ("1", true), ("0", false)];
+
+impl QueryVector {
+    /// Prepares `bytes` for the VECTOR field at position `field`, which has `name` and `options`.
+    pub(crate) fn new(
+        field: usize,
+        name: &[u8],
+        options: VectorOptions,
+        bytes: &[u8],
+    ) -> Result<Self, Error> {
+        let invalid = |expected| {
+            Error::Invalid(format!("Invalid query vector for {}: expected {expected}", quoted(name)))
+        };
+        Ok(Self {
+            field,
+            prepared: options.space.prepare(bytes).map_err(invalid)?,
+            radius: f64::INFINITY,
+            is_exact: false,
+            ef: options.hnsw.map_or(0, |hnsw| hnsw.ef_runtime),
+            epsilon: options.hnsw.map_or(0.0, |hnsw| hnsw.epsilon),
+            distance_name: None,
+        })
+    }
+}
 
 impl Parser<'_> {
     /// Parses `[KNN k @field $vector ...]` and its attributes.
@@ -25,7 +58,9 @@ impl Parser<'_> {
             let option = self.value("an option or ]")?;
             self.vector_option(vector, &option)?;
         }
-        self.attributes(Some(vector))?;
+        if self.attributes(Some(vector))?.proximity != Proximity::default() {
+            return Err(Error::Invalid("KNN takes no $slop or $inorder: put them after the words".into()));
+        }
         if self.vectors[vector].distance_name.is_none() {
             self.name_distance(vector, [b"__", &name[..], b"_score"].concat())?;
         }
@@ -50,43 +85,38 @@ impl Parser<'_> {
         if !matches!(self.tokens.current, Token::Parameter(..)) {
             return Err(self.expected(EXPECTED));
         }
-        let invalid = |expected| {
-            Error::Invalid(format!("Invalid query vector for {}: expected {expected}", quoted(name)))
-        };
-        let prepared = options.space.prepare(&self.value(EXPECTED)?).map_err(invalid)?;
-        self.vectors.push(QueryVector {
-            field,
-            prepared,
-            radius: options.space.round(radius),
-            is_exact: false,
-            ef: options.hnsw.map_or(0, |hnsw| hnsw.ef_runtime),
-            epsilon: options.hnsw.map_or(0.0, |hnsw| hnsw.epsilon),
-            distance_name: None,
-        });
+        let vector = QueryVector::new(field, name, options, &self.value(EXPECTED)?)?;
+        self.vectors.push(QueryVector { radius: options.space.round(radius), ..vector });
         Ok(limits::QUERY_VECTORS.check(self.vectors.len())? - 1)
     }
 
     /// Parses `=>{$name: value; ...}` if it follows. `vector` belongs to the clause before, if that has one.
-    /// Returns the value of `$weight`.
-    pub(super) fn attributes(&mut self, vector: Option<usize>) -> Result<Option<f64>, Error> {
+    pub(super) fn attributes(&mut self, vector: Option<usize>) -> Result<Attributes, Error> {
+        let mut attributes = Attributes::default();
         if self.tokens.current != Token::Symbol("=>") || !self.is_followed_by("{") {
-            return Ok(None);
+            return Ok(attributes);
         }
         self.expect("=>")?;
         self.expect("{")?;
-        let mut weight = None;
         while let Token::Parameter(name, TermPart::Whole) = self.tokens.current {
             self.tokens.advance();
             self.expect(":")?;
-            Arguments(&[&[b"$", name].concat()]).refuse(&["$inorder", "$phonetic", "$slop"])?;
             if is_keyword(name, "weight") {
-                weight =
+                attributes.weight =
                     Some(Arguments(&[&self.value("a weight")?]).number("$weight", 0.0..=limits::FACTOR_MAX)?);
+            } else if is_keyword(name, "slop") {
+                attributes.proximity.parse_slop("$slop", &mut Arguments(&[&self.value("a number")?]))?;
+            } else if is_keyword(name, "inorder") {
+                attributes.proximity.is_ordered =
+                    Arguments(&[&self.value("true or false")?]).choice("$inorder", &BOOLEANS)?;
+            } else if is_keyword(name, "phonetic") {
+                attributes.is_phonetic =
+                    Some(Arguments(&[&self.value("true or false")?]).choice("$phonetic", &BOOLEANS)?);
             } else {
                 self.vector_option(vector.ok_or_else(|| unknown(name))?, name)?;
             }
         }
-        self.expect("}").map(|()| weight)
+        self.expect("}").map(|()| attributes)
     }
 
     /// Reads the value of `option`.

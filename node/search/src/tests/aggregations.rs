@@ -6,9 +6,12 @@ use capstan_node_resp::{Reply, Resp};
 
 /// Runs an aggregation as a cluster of `shards` does. Returns the total, and the names and values of the rows.
 pub(super) fn run(shards: &[Fixture], query: &str, pipeline: &str) -> Result<String, Error> {
+    run_arguments(shards, query, words(pipeline))
+}
+
+pub(super) fn run_arguments(shards: &[Fixture], query: &str, pipeline: Vec<&[u8]>) -> Result<String, Error> {
     let start = vec![query.as_bytes(), b"DIALECT", b"2", b"PARAMS", b"2", b"origin", &[0; 8]];
-    let aggregation =
-        Aggregation::parse(&shards[0].definition, &[start, words(pipeline)].concat(), Rules::Current)?;
+    let aggregation = Aggregation::parse(&shards[0].definition, &[start, pipeline].concat(), Rules::Current)?;
     let views = Vec::from_iter(shards.iter().map(|shard| shard.index.view(unrestricted()).unwrap()));
     let (request, mut statistics, mut hits) = (&aggregation.request, Statistics::default(), Hits::default());
     views.iter().for_each(|view| statistics.merge(&view.statistics(request).unwrap()));
@@ -115,5 +118,5 @@ fn expressions_have_the_usual_precedence_and_twelve_digits() {
         assert_eq!(in_shop("green", &format!("APPLY {expression} AS x")), format!(":1 x {expected}"));
     }
     assert!(in_shop("*", &format!("FILTER !{deepest}")).starts_with("Too many operands"));
-    assert_eq!(in_shop("*", "FILTER timefmt(1)"), "The function `timefmt` is not supported");
+    assert_eq!(in_shop("*", "FILTER matched_terms()"), "The function `matched_terms` is not supported");
 }

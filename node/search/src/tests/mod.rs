@@ -2,15 +2,22 @@
 
 mod aggregations;
 mod changes;
+mod dates;
+mod expansions;
 mod fuzz;
+mod fuzzy;
+mod highlights;
+mod hybrid;
+mod key_options;
 mod model;
+mod proximity;
 mod queries;
 mod ranking;
 mod refusals;
 mod vectors;
 mod writes;
 
-use crate::{Definition, Document, Error, Index, Page, Request, Scope};
+use crate::{Definition, Document, Error, Index, Page, Request, Scope, Value};
 use capstan_base::slot_set::SlotSet;
 use capstan_base::time::UnixMs;
 use std::sync::{Arc, LazyLock};
@@ -70,17 +77,21 @@ impl Fixture {
     fn set(&mut self, key: &str, hash: &[(&str, &[u8])]) -> Result<(), Error> {
         let value_at =
             |path: &[u8]| hash.iter().find(|(name, _)| name.as_bytes() == path).map(|(_, value)| *value);
-        self.index.insert(
-            key.as_bytes(),
-            &Document::from_hash(&self.definition, 0, |field| value_at(&field.path))?,
-            None,
-        )
+        let mut load =
+            |path: &[u8]| Ok(value_at(path).map_or(Value::Missing, |text| Value::Text(text.into())));
+        let read_fields = || Document::from_hash(&self.definition, 0, |field| value_at(&field.path));
+        let Some(document) = self.definition.read_key(key.as_bytes(), &mut load, read_fields)? else {
+            self.index.remove(key.as_bytes());
+            return Ok(());
+        };
+        self.index.insert(key.as_bytes(), &document, None)
     }
 
     /// Parses a search that has the parameter `$origin`, a zero vector.
     fn request(&self, query: impl AsRef<[u8]>, options: &str) -> Result<Request, Error> {
         let start = vec![query.as_ref(), b"PARAMS", b"2", b"origin", &[0; 8]];
-        Request::parse(&self.definition, &[start, words(options)].concat())
+        let request = Request::parse(&self.definition, &[start, words(options)].concat())?;
+        request.check_page(crate::limits::RESULTS.max).map(|()| request)
     }
 
     fn search(&self, query: impl AsRef<[u8]>, options: &str) -> Result<Page, Error> {

@@ -55,6 +55,27 @@ fn random_word(rng: &mut SmallRng) -> (&'static str, &'static str) {
     WORDS[rng.gen_range(0..=last)]
 }
 
+/// Returns two or three suffixes with a slop. The model tries every choice of their positions.
+fn random_proximity(rng: &mut SmallRng) -> (String, Predicate) {
+    let suffixes = Vec::from_iter((0..rng.gen_range(2..4)).map(|_| random_word(rng).0.to_lowercase()));
+    let (slop, is_ordered) = (rng.gen_range(0..2), rng.gen_bool(0.5));
+    let query = format!("((*{})=>{{$slop: {slop}; $inorder: {is_ordered}}})", suffixes.join(" *"));
+    let is_match = move |row: &Row| {
+        let mut choices = vec![Vec::new()];
+        for suffix in &suffixes {
+            let positions = (0..row.text.len()).filter(|at| row.text[*at].0.to_lowercase().ends_with(suffix));
+            choices = positions
+                .flat_map(|at| choices.iter().map(move |choice| [&choice[..], &[at]].concat()))
+                .collect();
+        }
+        choices.iter().any(|choice| {
+            let span = choice.iter().max().unwrap() + 1 - choice.iter().min().unwrap();
+            span <= choice.len() + slop && (!is_ordered || choice.is_sorted_by(|left, right| left < right))
+        })
+    };
+    (query, Box::new(is_match))
+}
+
 fn random_expiry(rng: &mut SmallRng) -> Option<UnixMs> {
     rng.gen_bool(0.3).then(|| UnixMs(rng.gen_range(0..4)))
 }
@@ -104,7 +125,16 @@ impl Schema {
         let follows_stop_word = move |(before, stored): (Option<&str>, &str)| {
             before == Some(stop_word) && stored.eq_ignore_ascii_case(word)
         };
-        match rng.gen_range(0..11) {
+        let edits = rng.gen_range(1..=3);
+        let is_similar = move |(stored, _): &(&str, &str)| {
+            strsim::levenshtein(&stored.to_lowercase(), &word.to_lowercase()) <= edits
+        };
+        match rng.gen_range(0..14) {
+            12 | 13 => random_proximity(rng),
+            11 => (
+                format!("{0}{word}{0}", "%".repeat(edits)),
+                Box::new(move |row| row.text.iter().any(is_similar)),
+            ),
             8 => (format!("\"{stop_word} {word}\""), Box::new(move |row| row.words().any(follows_stop_word))),
             9 => (format!("${stop_word}"), Box::new(has_stop_word)),
             10 => (format!("@text:({stop_word})"), Box::new(has_stop_word)),

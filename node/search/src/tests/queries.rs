@@ -57,6 +57,7 @@ fn phrases_match_exact_words_in_one_field() {
 fn stop_word_that_is_a_whole_condition_is_searched_for() {
     assert_in_both_dialects(&[
         ("@body:the @tags:{sale}", "1"),
+        ("@title:the green hat", "4"),
         ("@title:(the|will) @tags:{sale}", ""),
         ("@tags:{sale} -@body:the", "2"),
         ("@title:(the hat)", "3 4"),

@@ -38,9 +38,23 @@ fn wrong_search_is_refused_with_the_reason() {
         ("*=>[KNN 1 @place $origin]", "DIALECT 1", "expected DIALECT 2"),
         ("*=>[KNN 1 @place $short]", "PARAMS 2 short abc", "8 bytes and not 3"),
         ("*=>[KNN 1 @place $origin AS price]", "", "`price` already exists"),
-        ("%red%", "", "Fuzzy matching (%) is not supported"),
-        ("red=>{$slop: 1}", "", "$slop is not supported"),
-        ("*", "HIGHLIGHT", "HIGHLIGHT is not supported"),
+        ("%%red%", "", "near the end: expected %"),
+        ("%%%%red%%%%", "", "one to three % on each side"),
+        ("%re*%", "", "a word without *"),
+        ("@tags:{%sale%}", "", "expected a tag"),
+        (&format!("%{}%", "é".repeat(65)), "", "Too many characters in a fuzzy word"),
+        (&"%red% ".repeat(65), "", "Too many fuzzy words"),
+        ("w'r?d'", "", "Wildcard matching (w'...') is not supported"),
+        ("red=>{$phonetic: true}", "", "field does not support phonetics"),
+        ("red=>{$inorder: yes}", "", "expected one of true, false"),
+        ("red", "SLOP far", "SLOP: expected a 32-bit integer"),
+        ("*=>[KNN 1 @place $origin]=>{$slop: 1}", "", "KNN takes no $slop"),
+        (&"red ".repeat(257), "INORDER", "Too many words and phrases"),
+        ("*", "EXPLAINSCORE", "EXPLAINSCORE is not supported"),
+        ("*", "HIGHLIGHT FIELDS 1 colour", "No such property `colour`"),
+        ("*", "HIGHLIGHT TAGS [", "TAGS: an argument is missing"),
+        ("*", "HIGHLIGHT HIGHLIGHT", "Duplicate HIGHLIGHT"),
+        ("*", "SUMMARIZE FRAGS 1025", "Too many fragments"),
         ("*", "SORTBY colour", "`colour` not loaded nor in schema"),
         ("*", "LIMIT 18446744073709551615 1", "Too many results"),
         (&"(".repeat(100_000), "", "Too many levels"),
@@ -75,7 +89,14 @@ fn long_search_fails_at_its_timeout() {
         fixture.set(&key, &[("tags", key.as_bytes()), ("price", b"1"), ("body", b"red hat")]).unwrap();
     }
     let scope = Scope { should_stop: &|_| true, ..unrestricted() };
-    for query in ["*", "@tags:{*none}", "-@price:[0 2]", "\"hat red\"", "@place:[VECTOR_RANGE 1 $origin]"] {
+    for query in [
+        "*",
+        "@tags:{*none}",
+        "-@price:[0 2]",
+        "\"hat red\"",
+        "(hat red)=>{$inorder: true}",
+        "@place:[VECTOR_RANGE 1 $origin]",
+    ] {
         let request = fixture.request(query, "DIALECT 2").unwrap();
         assert_eq!(fixture.index.view(scope).unwrap().search(&request, None), Err(Error::Timeout), "{query}");
     }

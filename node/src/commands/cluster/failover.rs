@@ -11,6 +11,7 @@ use crate::control::propose::Proposer;
 use crate::resp::Error;
 use crate::view::View;
 use capstan_proto::ids::ShardId;
+use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
 /// The longest that CLUSTER FAILOVER delays its request while this replica is still writing its first
@@ -38,9 +39,10 @@ pub(super) fn run(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let runtime = tokio::runtime::Handle::try_current().map_err(|error| refused(&error))?;
     let (log, epoch) = (ctx.core.engine.log.clone(), view.shard().map(|shard| shard.epoch));
     let (name, forced) = (view.topology().shard_name(shard), kind == FailoverKind::Forced);
+    let number = admin.failover_requests.fetch_add(1, SeqCst) + 1;
     runtime.spawn(async move {
-        if !forced && !await_indexes(&admin).await {
-            return;
+        if !forced && !await_indexes(&admin, number).await {
+            return tracing::info!(shard = %name, "CLUSTER FAILOVER is replaced by a later one");
         }
         let is_ready = log.wal().until(|it| {
             (kind == FailoverKind::Forced || it.gate() > 0 || it.disk_failure().is_some()).then_some(())
@@ -60,21 +62,24 @@ pub(super) fn run(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// Waits until this replica has built its search indexes. Returns `false` at once if an earlier CLUSTER
-/// FAILOVER is waiting for them, because one request is enough.
-async fn await_indexes(admin: &Proposer) -> bool {
-    let unfinished = || admin.core().ok()?.services.replication.unfinished_index();
-    let Some(index) = unfinished() else { return true };
-    let Ok(_only_waiter) = admin.failover_waiter.try_acquire() else { return false };
-    tracing::info!(index = ?index.name, "CLUSTER FAILOVER waits until the search indexes are built");
+/// Waits until this replica has built its search indexes. Returns `false` if a later CLUSTER FAILOVER has
+/// taken the place of the one with `number`, so that only one request keeps waiting.
+async fn await_indexes(admin: &Proposer, number: u64) -> bool {
+    let is_building =
+        || admin.core().is_ok_and(|core| core.services.replication.unfinished_index().is_some());
+    if !is_building() {
+        return true;
+    }
+    tracing::info!("CLUSTER FAILOVER waits until the search indexes are built");
+    let is_latest = || admin.failover_requests.load(SeqCst) == number;
     let built = async {
-        while unfinished().is_some() {
+        while is_latest() && is_building() {
             tokio::time::sleep(INDEX_POLL_INTERVAL).await;
         }
     };
     // After a timeout, the meta group refuses the request, and says why.
     let _ = tokio::time::timeout(INDEX_WAIT_MAX, built).await;
-    true
+    is_latest()
 }
 
 /// Returns the shard that this replica may take over, or the error that Redis would reply with.

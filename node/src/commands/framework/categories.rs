@@ -38,7 +38,7 @@ bitflags::bitflags! {
 }
 
 impl Categories {
-    /// The categories that belong to no registered type, with their names, in Redis' order and spelling.
+    /// The categories of the built-in commands, with their names, in Redis' order and spelling.
     const BUILT_IN: [(Self, &'static str); 22] = [
         (Self::KEYSPACE, "@keyspace"),
         (Self::READ, "@read"),
@@ -67,12 +67,16 @@ impl Categories {
     /// Iterates over all categories with their names. Those of the registered types follow `@string`.
     pub fn known() -> impl Iterator<Item = (Self, &'static str)> + Clone {
         let registered = TYPES.iter().map(|data_type| (Self::of_type(data_type), data_type.category));
+        let registered = registered.filter(|(category, _)| !Self::all().contains(*category));
         let (up_to_string, rest) = Self::BUILT_IN.split_at(Self::STRING.bits().ilog2() as usize + 1);
         up_to_string.iter().copied().chain(registered).chain(rest.iter().copied())
     }
 
-    const fn of_type(data_type: &Descriptor) -> Self {
-        Self::from_bits_retain(1 << (Self::BUILT_IN.len() + data_type.number as usize))
+    /// Returns the built-in category that `data_type` names, or else one of its own.
+    fn of_type(data_type: &Descriptor) -> Self {
+        let own = Self::from_bits_retain(1 << (Self::BUILT_IN.len() + usize::from(data_type.number)));
+        let built_in = Self::BUILT_IN.iter().find(|(_, name)| *name == data_type.category);
+        built_in.map_or(own, |(category, _)| *category)
     }
 
     /// Returns the names of the categories in this set.
@@ -123,4 +127,12 @@ impl Categories {
             Group::Server | Group::Cluster => Self::empty(),
         }
     }
+}
+
+#[test]
+fn every_category_is_known_once() {
+    let names = Vec::from_iter(Categories::known().map(|(_, name)| name));
+    let distinct = std::collections::BTreeSet::from_iter(names.iter().copied());
+    assert_eq!(distinct.len(), names.len());
+    assert!(TYPES.iter().all(|data_type| distinct.contains(data_type.category)));
 }

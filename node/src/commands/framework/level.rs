@@ -41,7 +41,7 @@ pub(crate) fn is_import(data: &Data<'_>) -> bool {
 /// Fails if the cluster's feature level is below `needed`. `what` names the feature in the error. An import is
 /// exempt here, and is checked afterwards by [`check_imported`].
 #[inline]
-pub(super) fn require(
+pub(crate) fn require(
     core: &NodeCore,
     data: &Data<'_>,
     within: Within,

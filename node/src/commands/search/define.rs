@@ -1,4 +1,4 @@
-//! FT.CREATE, FT.ALTER, FT.DROPINDEX and the aliases.
+//! FT.CREATE, FT.ALTER, FT.DROPINDEX, the aliases and FT.SYNUPDATE.
 //!
 //! A standalone node applies a change itself. With a meta group, a change is one commit, and its reply waits until
 //! every live member has it.
@@ -18,7 +18,6 @@ use crate::store::indexing::INDEXED_DB;
 use capstan_node_indexes::{Command, Schema};
 use capstan_proto::rpc::v1::verb::Verb;
 use capstan_proto::search_index::{self, Catalog, Conflict, IndexChange, IndexRow, ROW_BYTES_MAX};
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// As in Redis, the error for an existing index has no code. Applications compare its whole text.
@@ -36,7 +35,7 @@ pub(super) fn create(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     if ctx.session.db != INDEXED_DB {
         return Err(Error::err("Cannot create index on db != 0"));
     }
-    let row = IndexRow { name: parse_name(args.at(1))?, parts: Vec::new(), aliases: BTreeSet::new() };
+    let row = IndexRow { name: parse_name(args.at(1))?, ..IndexRow::default() };
     let row = with_part(ctx, args, row, 2)?;
     // Applications create their indexes at every start, which must also work without the meta group.
     if ctx.core.engine.indexes.catalog().get(&row.name).is_some() {
@@ -45,16 +44,14 @@ pub(super) fn create(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     commit(ctx, IndexChange::Create(row))
 }
 
-/// `FT.ALTER index SCHEMA ADD field ...`
+/// `FT.ALTER index [SKIPINITIALSCAN] SCHEMA ADD field ...`
 pub(super) fn alter(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let row = IndexRow::clone(&*permitted_row(ctx, args, args.at(1), Access::FULL)?);
-    if args.is(2, "SKIPINITIALSCAN") {
-        return Err(refused(capstan_search::Error::Unsupported("SKIPINITIALSCAN")));
-    }
-    if !(args.is(2, "SCHEMA") && args.is(3, "ADD")) {
+    let first = 2 + usize::from(args.is(2, "SKIPINITIALSCAN"));
+    if !(args.is(first, "SCHEMA") && args.is(first + 1, "ADD")) {
         return Err(Error::err("FT.ALTER expects SCHEMA ADD after the name of the index"));
     }
-    let row = with_part(ctx, args, row, 4)?;
+    let row = with_part(ctx, args, row, first + 2)?;
     commit(ctx, IndexChange::Alter(row))
 }
 
@@ -66,6 +63,9 @@ fn with_part(ctx: &Ctx<'_>, args: Args<'_>, mut row: IndexRow, first: usize) -> 
     }
     let schema = Schema::parse(&row.name, &row.parts).map_err(refused)?;
     acl_check::permit_prefixes(ctx, args, &schema.definition.prefixes, Access::READ)?;
+    if let Some(option) = schema.definition.option_of_level_10() {
+        super::require_level_10(ctx, option)?;
+    }
     Ok(Arc::new(row))
 }
 
@@ -95,6 +95,11 @@ pub(super) fn drop_index(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 
 fn drop_with_keys(ctx: &mut Ctx<'_>, args: Args<'_>, row: Arc<IndexRow>) -> Outcome {
     let (schema, proposer) = (Schema::parse(&row.name, &row.parts).map_err(refused)?, proposer(ctx)?);
+    if schema.definition.has_skip_option {
+        return Err(Error::err(
+            "DD would also delete the keys that SKIPINITIALSCAN was to leave out: drop the index without DD, and delete its keys yourself",
+        ));
+    }
     let (search, disk, began) = (Arc::clone(&ctx.core.search), Arc::clone(&ctx.core.disk), ctx.core.now());
     let caller = Caller {
         resp: ctx.session.resp,
@@ -177,6 +182,21 @@ pub(super) fn delete_alias(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     commit(ctx, IndexChange::DeleteAlias { alias })
 }
 
+/// `FT.SYNUPDATE index group [SKIPINITIALSCAN] word ...`
+pub(super) fn add_synonyms(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+    let index = permitted_row(ctx, args, args.at(1), Access::FULL)?.name.clone();
+    super::require_level_10(ctx, "FT.SYNUPDATE")?;
+    let first = 3 + usize::from(args.is(3, "SKIPINITIALSCAN"));
+    if first == args.len() {
+        return Err(Error::err("FT.SYNUPDATE expects at least one word after the name of the group"));
+    }
+    if args.from(2).map(|argument| 1 + argument.len()).sum::<usize>() > ROW_BYTES_MAX {
+        return Err(refused(Conflict::RowTooLarge));
+    }
+    let words = args.from(first).map(capstan_search::lower_case).collect();
+    commit(ctx, IndexChange::AddSynonyms { index, group: args.at(2).to_vec(), words })
+}
+
 /// Returns the first argument, unless it names an index whose keys the user may not write.
 fn permitted_alias(ctx: &Ctx<'_>, args: Args<'_>) -> Result<String, Error> {
     if ctx.core.engine.indexes.row(args.at(1)).is_ok() {
@@ -186,7 +206,12 @@ fn permitted_alias(ctx: &Ctx<'_>, args: Args<'_>) -> Result<String, Error> {
 }
 
 /// A definition that cannot be parsed counts as covering every key, so that it can still be dropped.
-fn permitted_row(ctx: &Ctx<'_>, args: Args<'_>, name: &[u8], needs: Access) -> Result<Arc<IndexRow>, Error> {
+pub(super) fn permitted_row(
+    ctx: &Ctx<'_>,
+    args: Args<'_>,
+    name: &[u8],
+    needs: Access,
+) -> Result<Arc<IndexRow>, Error> {
     let row = ctx.core.engine.indexes.row(name)?;
     let prefixes = Schema::parse(&row.name, &row.parts)
         .map_or(vec![Vec::new()], |schema| schema.definition.prefixes.clone());

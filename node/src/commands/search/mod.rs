@@ -1,14 +1,24 @@
-//! The FT commands. [`define`] changes the definitions of indexes, and [`query`] reads the indexes.
+//! The FT commands. [`define`] changes the definitions of indexes, [`describe`] shows them, and [`query`] reads
+//! the indexes.
 
+mod config;
 mod define;
+mod describe;
 mod query;
 mod rows;
 
 pub(crate) use define::drop_all_for_flush;
 pub(crate) use rows::ROWS;
 
-use crate::commands::Ctx;
+use crate::commands::framework::level;
+use crate::commands::{Ctx, Outcome};
+use capstan_proto::level::Level;
 use tokio::runtime::{Handle, RuntimeFlavor};
+
+/// Fails while the cluster may have nodes that do not know `feature`.
+fn require_level_10(ctx: &Ctx<'_>, feature: &str) -> Outcome {
+    level::require(ctx.core, &ctx.data, ctx.within, (Level::TENTH, feature))
+}
 
 /// Runs `work`, which may block, for a command that holds lanes and so cannot move to another thread. If this is a
 /// worker thread, its other tasks move instead.

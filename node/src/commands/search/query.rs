@@ -1,4 +1,4 @@
-//! FT.SEARCH, FT.AGGREGATE, FT.CURSOR, FT.INFO and FT._LIST.
+//! FT.SEARCH, FT.AGGREGATE, FT.HYBRID, FT.TAGVALS, FT.CURSOR and FT.INFO.
 
 use crate::acl::selector::Access;
 use crate::clients::deferred_reply::{Answer, DeferredReply, OnDisconnect};
@@ -6,15 +6,16 @@ use crate::commands::framework::acl_check;
 use crate::commands::framework::invoke::account::TimedCall;
 use crate::commands::framework::invoke::replica;
 use crate::commands::{Args, Ctx, Outcome};
-use crate::config::Mode;
+use crate::config::{Key, Mode};
 use crate::resp::{Error, Resp};
 use crate::search::Caller;
 use crate::search::cursors::{Read, not_found};
 use crate::search::forward::{CursorAction, CursorRequest};
+use crate::search::hybrid::GatheredSide;
 use capstan_node_indexes::{Command, Failure, Pace, Query, Schema};
 use capstan_proto::env::{BootInstant, BoxFuture};
 use capstan_proto::search_index::Arguments;
-use capstan_search::limits;
+use capstan_search::{Side, limits};
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
@@ -24,12 +25,12 @@ const YIELD_AFTER: Duration = Duration::from_micros(200);
 
 /// `FT.SEARCH index query [options]`
 pub(super) fn search(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
-    run(ctx, args, Command::Search(query_arguments(args)?))
+    run(ctx, args, Command::Search(query_arguments(ctx, args)?))
 }
 
 /// `FT.AGGREGATE index query [steps]`
 pub(super) fn aggregate(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
-    let arguments = query_arguments(args)?;
+    let arguments = query_arguments(ctx, args)?;
     let has_old_peers = !ctx.core.search.peers_know_all_commands();
     run(
         ctx,
@@ -38,19 +39,41 @@ pub(super) fn aggregate(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     )
 }
 
+/// `FT.HYBRID index SEARCH query ... VSIM field vector ... [steps]`
+pub(super) fn hybrid(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+    super::require_level_10(ctx, "FT.HYBRID")?;
+    run(ctx, args, Command::Hybrid(arguments_after_index(args)?, Side::Text))
+}
+
+/// `FT.TAGVALS index field`
+pub(super) fn tag_values(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+    super::require_level_10(ctx, "FT.TAGVALS")?;
+    run(ctx, args, Command::TagValues(arguments_after_index(args)?.concat()))
+}
+
 /// `FT.INFO index`
 pub(super) fn info(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     run(ctx, args, Command::Info)
 }
 
-fn query_arguments(args: Args<'_>) -> Result<Arguments, Failure> {
+/// Returns the query and its options. The default dialect comes first among those, so that all shards use the same.
+pub(super) fn query_arguments(ctx: &Ctx<'_>, args: Args<'_>) -> Result<Arguments, Failure> {
+    let (mut arguments, dialect) =
+        (arguments_after_index(args)?, ctx.core.config().number(Key::SearchDefaultDialect));
+    if dialect != 1 {
+        arguments.splice(1..1, [b"DIALECT".to_vec(), dialect.to_string().into_bytes()]);
+    }
+    Ok(arguments)
+}
+
+fn arguments_after_index(args: Args<'_>) -> Result<Arguments, Failure> {
     limits::ARGUMENTS.check(args.from(2).len())?;
     limits::REQUEST_BYTES.check(args.from(2).map(<[u8]>::len).sum())?;
     Ok(args.from(2).map(Vec::from).collect())
 }
 
 /// A node outside the shards has no definitions, and must not claim that an index does not exist.
-fn check_member(ctx: &Ctx<'_>) -> Outcome {
+pub(super) fn check_member(ctx: &Ctx<'_>) -> Outcome {
     let engine = &ctx.core.engine;
     if engine.mode == Mode::Cluster && engine.view().shard().is_none() {
         Err(Error::ClusterDown)
@@ -129,15 +152,26 @@ fn run_holding_lanes(
 ) -> Outcome {
     ctx.data.report_to_indexer();
     let (core, began) = (ctx.core, ctx.core.now());
-    let reply_to = |query: &Query, ctx: &Ctx<'_>, pace: &Pace<'_>| {
-        let answer = core.engine.indexes.answer_holding(query, ctx.data.locked(), ctx.now, pace)?;
-        core.search.reply(query, &mut vec![answer], caller, pace)
+    let reply_to = |query: Query, ctx: &Ctx<'_>, pace: &Pace<'_>| {
+        let gather = |query: Query| -> Result<GatheredSide, Failure> {
+            let answer = core.engine.indexes.answer_holding(&query, ctx.data.locked(), ctx.now, pace)?;
+            Ok(GatheredSide { query: Arc::new(query), answers: vec![answer] })
+        };
+        if let Command::Hybrid(arguments, _) = &**command {
+            let vector =
+                Query::parse(schema, &Arc::new(Command::Hybrid(arguments.clone(), Side::Vector)), pace)?;
+            return core.search.fuse(began, &mut [gather(query)?, gather(vector)?], caller, pace);
+        }
+        core.search.check_page(&query)?;
+        let GatheredSide { query, mut answers } = gather(query)?;
+        core.search.reply(&query, &mut answers, caller, pace)
     };
     let pace = &Pace::on_worker();
-    let reply = match Query::parse(schema, command, pace).and_then(|query| reply_to(&query, ctx, pace)) {
+    let reply = match Query::parse(schema, command, pace).and_then(|query| reply_to(query, ctx, pace)) {
         Err(Failure::Stopped) => super::block_holding_lanes(ctx, |ctx| {
             let query = Query::parse(schema, command, &Pace::Until(&|| false))?;
-            reply_to(&query, ctx, &Pace::Until(&|| core.now().since(began) >= query.timeout()))
+            let timeout = core.search.timeout_of(&query);
+            reply_to(query, ctx, &Pace::Until(&|| core.now().since(began) >= timeout))
         }),
         reply => reply,
     };
@@ -186,20 +220,5 @@ fn forward_cursor(ctx: &mut Ctx<'_>, args: Args<'_>, id: u64, action: CursorActi
     let request = CursorRequest { id, action, is_resp3: ctx.out.resp() == Resp::Three, permitted_prefixes };
     let reply = Arc::clone(&ctx.core.search).forward(holders, request);
     defer(ctx, args, ctx.core.now(), Box::pin(reply));
-    Ok(())
-}
-
-/// `FT._LIST`. Leaves out the indexes that the user may not read.
-pub(super) fn list(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
-    check_member(ctx)?;
-    let (indexes, catalog) = (&ctx.core.engine.indexes, ctx.core.engine.indexes.catalog());
-    let may_read = |prefixes: &[Vec<u8>]| acl_check::may_access_prefixes(ctx, args, prefixes, Access::READ);
-    let reads_all = may_read(&[Vec::new()]);
-    let is_shown = |name: &&[u8]| {
-        reads_all || indexes.schema(name).is_ok_and(|schema| may_read(&schema.definition.prefixes))
-    };
-    let names = Vec::from_iter(catalog.iter().map(|row| row.name.as_bytes()).filter(is_shown));
-    ctx.out.set(names.len());
-    names.into_iter().for_each(|name| ctx.out.bulk(name));
     Ok(())
 }

@@ -1,6 +1,6 @@
 //! Command table rows for the FT commands. The name of an index is not a key, so any node takes them.
 
-use super::{define, query};
+use super::{config, define, describe, query};
 use crate::commands::{Arg, Flags, Group, Handler, Spec};
 
 const INDEX: Arg = Arg::string("index");
@@ -8,6 +8,7 @@ const ALIAS: Arg = Arg::string("alias");
 const QUERY: Arg = Arg::string("query");
 const OPTIONS: Arg = Arg::string("option").optional().multiple();
 const SCHEMA: Arg = Arg::word("schema", "SCHEMA");
+const SKIP_SCAN: Arg = Arg::word("skip-initial-scan", "SKIPINITIALSCAN").optional();
 const FIELDS: Arg = Arg::string("field").multiple();
 
 const READ: Spec = Spec {
@@ -34,7 +35,7 @@ pub(crate) static ROWS: &[Spec] = &[
         arity: 1,
         complexity: "O(n), n = indexes",
         summary: "Lists the search indexes",
-        run: Handler::Node(query::list),
+        run: Handler::Node(describe::list),
         ..LONG_READ
     },
     Spec {
@@ -62,6 +63,15 @@ pub(crate) static ROWS: &[Spec] = &[
         ..REMOVE
     },
     Spec {
+        name: "ft.aliaslist",
+        arity: 2,
+        complexity: "O(n), n = aliases",
+        summary: "Lists the aliases of a search index",
+        args: &[INDEX],
+        run: Handler::Node(describe::list_aliases),
+        ..LONG_READ
+    },
+    Spec {
         name: "ft.aliasupdate",
         arity: 3,
         summary: "Adds an alias to a search index, or moves it there",
@@ -73,9 +83,26 @@ pub(crate) static ROWS: &[Spec] = &[
         name: "ft.alter",
         arity: -5,
         summary: "Adds fields to a search index",
-        args: &[INDEX, SCHEMA, Arg::word("add", "ADD"), FIELDS],
+        args: &[INDEX, SKIP_SCAN, SCHEMA, Arg::word("add", "ADD"), FIELDS],
         run: Handler::Node(define::alter),
         ..ADD
+    },
+    Spec {
+        name: "ft.config",
+        arity: -3,
+        flags: Flags::ADMIN.union(Flags::NOSCRIPT),
+        complexity: "O(1)",
+        summary: "Reads and changes the settings of searches",
+        args: &[
+            Arg::one_of(
+                "action",
+                &[Arg::word("get", "GET"), Arg::word("help", "HELP"), Arg::word("set", "SET")],
+            ),
+            Arg::string("name"),
+            Arg::string("value").optional(),
+        ],
+        run: Handler::Node(config::run),
+        ..REMOVE
     },
     Spec {
         name: "ft.create",
@@ -109,6 +136,32 @@ pub(crate) static ROWS: &[Spec] = &[
         ..REMOVE
     },
     Spec {
+        name: "ft.explain",
+        arity: -3,
+        complexity: "O(n), n = size of the query",
+        summary: "Shows how a query is parsed",
+        args: &[INDEX, QUERY, OPTIONS],
+        run: Handler::Node(describe::explain),
+        ..LONG_READ
+    },
+    Spec {
+        name: "ft.explaincli",
+        arity: -3,
+        complexity: "O(n), n = size of the query",
+        summary: "Shows how a query is parsed, as an array of lines",
+        args: &[INDEX, QUERY, OPTIONS],
+        run: Handler::Node(describe::explain_in_lines),
+        ..LONG_READ
+    },
+    Spec {
+        name: "ft.hybrid",
+        arity: -7,
+        summary: "Ranks keys by a query and by the distance to a vector together",
+        args: &[INDEX, Arg::string("query").with_token("SEARCH"), Arg::string("clause").multiple()],
+        run: Handler::Node(query::hybrid),
+        ..READ
+    },
+    Spec {
         name: "ft.info",
         arity: 2,
         complexity: "O(n), n = shards",
@@ -123,6 +176,32 @@ pub(crate) static ROWS: &[Spec] = &[
         summary: "Returns the keys that match a query",
         args: &[INDEX, QUERY, OPTIONS],
         run: Handler::Node(query::search),
+        ..READ
+    },
+    Spec {
+        name: "ft.syndump",
+        arity: 2,
+        complexity: "O(n), n = synonyms",
+        summary: "Lists the synonyms of a search index with their groups",
+        args: &[INDEX],
+        run: Handler::Node(describe::dump_synonyms),
+        ..LONG_READ
+    },
+    Spec {
+        name: "ft.synupdate",
+        arity: -4,
+        summary: "Adds words to a group of synonyms",
+        args: &[INDEX, Arg::string("group"), SKIP_SCAN, Arg::string("word").multiple()],
+        run: Handler::Node(define::add_synonyms),
+        ..ADD
+    },
+    Spec {
+        name: "ft.tagvals",
+        arity: 3,
+        complexity: "O(n), n = keys in the index",
+        summary: "Lists the distinct tags of a field",
+        args: &[INDEX, Arg::string("field")],
+        run: Handler::Node(query::tag_values),
         ..READ
     },
 ];

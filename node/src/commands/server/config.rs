@@ -101,11 +101,16 @@ fn set(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     }
     let pairs: Vec<(&[u8], &[u8])> =
         (2..args.len()).step_by(2).map(|at| (args.at(at), args.at(at + 1))).collect();
+    set_all(ctx, &pairs)
+}
+
+/// Changes the settings in `pairs` of a name and a value, and replies with OK.
+pub(crate) fn set_all(ctx: &mut Ctx<'_>, pairs: &[(&[u8], &[u8])]) -> Outcome {
     if pairs.iter().any(|(_, value)| value.ends_with(b"%")) {
         // The container may just have been resized, and a percentage of its old limit could evict keys.
         crate::metrics::cgroup::refresh_available_memory(ctx.core.config());
     }
-    let changes = ctx.core.config().plan(&pairs).map_err(|error| Error::Custom(error.to_string().into()))?;
+    let changes = ctx.core.config().plan(pairs).map_err(|error| Error::Custom(error.to_string().into()))?;
     let begins_a_log = changes.iter().any(|it| it.key == Key::Appendonly && it.value == Value::Number(1));
     if begins_a_log && ctx.core.disk.would_replace_unread() {
         return Err(Error::err(
@@ -127,7 +132,7 @@ fn set(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
             ctx.out.ok();
         }
     }
-    ctx.core.config().note_ignored(&pairs);
+    ctx.core.config().note_ignored(pairs);
     Ok(())
 }
 

@@ -18,6 +18,7 @@ mod index_names;
 mod intset;
 mod listpack;
 pub mod payload;
+pub mod redis_indexes;
 pub(crate) mod skip;
 mod stream;
 #[cfg(test)]

@@ -19,7 +19,7 @@ pub(crate) fn module_aux(input: &mut Input<'_>) -> Result<Vec<String>, FormatErr
     let module = TypeId(input.number()?);
     (0..2).try_for_each(|_| input.number().map(drop))?;
     match &*module.name() {
-        "ft_index0" => super::index_names::read(input),
+        super::redis_indexes::MODULE_NAME => super::index_names::read(input, module.version()),
         "Vk-Search" => skip_parts(input).map(|()| vec!["any search index of Valkey".into()]),
         _ => skip_parts(input).map(|()| Vec::new()),
     }

@@ -15,6 +15,7 @@ pub const TYPES: &[&Descriptor] = &[
     &capstan_type_sketches::TOP_K,
     &capstan_type_sketches::T_DIGEST,
     &capstan_type_vector_set::VECTOR_SET,
+    &capstan_type_suggestions::SUGGESTIONS,
 ];
 
 /// The number of the first registered type.

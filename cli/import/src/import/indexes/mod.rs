@@ -1,33 +1,35 @@
-//! Copies the definitions of search indexes, and their aliases. As with keys, the replication stream only says
-//! when to read them again, so every step can be repeated.
+//! Copies search indexes with their aliases and synonyms. As with keys, the replication stream says when to read
+//! them again, so every step can be repeated. `unreported` adds what no command of the source tells.
 //!
-//! The import owns an index by its whole definition. So it does not touch one that somebody else has created,
-//! altered or replaced with another. An index holds no data, so one that cannot be copied only causes a warning.
+//! The import owns an index by its definition. So it does not touch one that somebody else has created, altered
+//! or replaced with another. An index holds no data, so what cannot be copied only causes a warning, which a
+//! cutover repeats.
 
-mod definition;
+mod arguments;
+mod builds;
+mod unreported;
+
+pub(super) use unreported::Unreported;
 
 use super::copier::Copier;
-use super::memory::ADVICE;
-use crate::client::{Client, Retries, check_reply};
+use crate::client::{Retries, check_reply};
 use crate::resp::{self, Reply};
-use crate::{Error, Result, now};
-use definition::{Definition, value_of};
+use crate::search::{self, Abilities, Definition, Supplement, any_primary};
+use crate::{Error, Result};
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
-const BUILD_POLL_INTERVAL: Duration = Duration::from_millis(50);
-const UNREPORTED: &str = "copying search indexes. FT.INFO does not report existing aliases, synonyms, PHONETIC and \
-                          TEMPORARY, so those are left out; add aliases at the target with FT.ALIASADD";
-
-/// What this run remembers about search indexes.
+/// What this run knows about search indexes.
 #[derive(Default)]
 pub(super) struct Seen {
-    /// The aliases that the replication streams have named. No command lists the others.
-    pub(super) aliases: BTreeSet<Vec<u8>>,
+    /// What the last attempt to copy the indexes has left out, or could not learn from the source.
+    pub(super) omissions: Vec<String>,
     /// The indexes that the source had when they were last copied.
     names: Vec<Vec<u8>>,
     has_indexes: bool,
-    notices: BTreeSet<String>,
+    source: Abilities,
+    target: Abilities,
+    /// The omissions that have had their warning.
+    announced: BTreeSet<String>,
 }
 
 enum Failure {
@@ -49,142 +51,63 @@ fn refusal(why: &str) -> Attempt {
     Err(Error::Refused(why.into()).into())
 }
 
-fn any_primary(client: &Client) -> String {
-    client.layout.serving().into_iter().next().unwrap_or_default()
-}
-
-/// Returns the name of each index, with a primary that has it.
-async fn list(client: &mut Client) -> Result<BTreeMap<Vec<u8>, String>> {
-    let mut names = BTreeMap::new();
-    for node in client.layout.serving() {
-        let reply = client.call(&node, 0, &resp::encode(&["FT._LIST"])).await?;
-        if !matches!(&reply, Reply::Error(why) if why.starts_with("ERR unknown command")) {
-            let reply = check_reply(reply, "FT._LIST", &client.label(&node))?;
-            names.extend(reply.items().iter().map(|name| (name.bytes().to_vec(), node.clone())));
-        }
-    }
-    Ok(names)
-}
-
-/// Returns FT.INFO of an index or an alias, or `None` if there is none of this name.
-async fn info(client: &mut Client, node: &str, name: &[u8]) -> Result<Option<Reply>> {
-    let reply = client.call(node, 0, &resp::encode(&[b"FT.INFO", name])).await?;
-    let missing = ["unknown index name", "no such index", "index not found"];
-    if matches!(&reply, Reply::Error(why) if missing.iter().any(|text| why.to_lowercase().contains(text))) {
-        return Ok(None);
-    }
-    check_reply(reply, "FT.INFO", &client.label(node)).map(Some)
-}
-
-/// Returns the name of the index that `alias` stands for.
-async fn resolve(client: &mut Client, alias: &[u8]) -> Result<Option<Vec<u8>>> {
-    let info = info(client, &any_primary(client), alias).await?;
-    Ok(info
-        .and_then(|info| Some(value_of(&info, "index_name")?.bytes().to_vec()))
-        .filter(|name| name != alias))
-}
-
-/// Returns the definition of the index `name`. An alias does not count.
-async fn describe(client: &mut Client, node: &str, name: &[u8]) -> Result<Option<Definition>> {
-    let is_alias = |info: &Reply| value_of(info, "index_name").is_some_and(|it| it.bytes() != name);
-    info(client, node, name).await?.filter(|it| !is_alias(it)).as_ref().map(Definition::from_info).transpose()
-}
-
-/// An index that the target is still building.
-#[derive(PartialEq)]
-struct Build {
-    name: String,
-    /// The figures of FT.INFO that change while the build advances.
-    progress: [Option<Reply>; 2],
-}
-
-/// Returns the indexes among `names` that are still being built.
-async fn builds(client: &mut Client, names: &[Vec<u8>]) -> Result<Vec<Build>> {
-    let (node, mut builds) = (any_primary(client), Vec::new());
-    for name in names {
-        match info(client, &node, name).await {
-            Ok(Some(info)) if value_of(&info, "indexing") == Some(&Reply::Integer(1)) => {
-                let progress = ["percent_indexed", "num_docs"].map(|field| value_of(&info, field).cloned());
-                builds.push(Build { name: name.escape_ascii().to_string(), progress });
-            }
-            // The attempt to copy the index has already warned of a refusal.
-            Ok(_) | Err(Error::Refused(_)) => {}
-            Err(error @ Error::Unavailable(_)) => return Err(error),
-        }
-    }
-    Ok(builds)
-}
-
 impl Copier {
-    /// Waits until a target with a `maxmemory` has indexed its existing keys, because only then is the size of
-    /// the indexes known. Fails if they do not fit.
-    pub(super) async fn await_indexes(&mut self) -> Result<()> {
-        if self.indexes.names.is_empty() || !self.check_memory().await?.is_some_and(|it| it.has_limit()) {
-            return Ok(());
-        }
-        let (mut before, mut advanced_at) = (Vec::new(), now());
-        loop {
-            let names = &self.indexes.names;
-            let unfinished = self.target.client.retry(async |target| builds(target, names).await).await?;
-            if let Some(sample) = self.check_memory().await? {
-                sample.check_limits()?;
-            }
-            let Some(Build { name, .. }) = unfinished.first() else { return Ok(()) };
-            if unfinished != before {
-                (before, advanced_at) = (unfinished, now());
-            } else if now().since(advanced_at) > self.shared.options.target.timeout {
-                return Err(Error::Refused(format!(
-                    "the target has stopped building the search index {name}. {ADVICE}"
-                )));
-            }
-            tokio::time::sleep(BUILD_POLL_INTERVAL).await;
-        }
-    }
-
     /// Gives the target the indexes of the source. Fails only if the state directory cannot be written.
     pub(super) async fn copy_indexes(&mut self) -> Result<()> {
         let mut retries = Retries::default();
         loop {
+            self.indexes.omissions.clear();
             let error = match self.try_copy_indexes().await {
-                Ok(()) => return Ok(()),
+                Ok(()) => break,
                 Err(Failure::State(error)) => return Err(error),
                 Err(Failure::Server(error)) => error,
             };
             if self.source.recover(&mut retries, error.clone()).await.is_err()
                 || self.target.client.recover(&mut retries, error.clone()).await.is_err()
             {
-                self.notice_once(format!("warning: search indexes may be missing at the target: {error}"));
-                return Ok(());
+                self.omit(format!("search indexes may be missing at the target: {error}"));
+                break;
             }
         }
+        let Seen { omissions, announced, .. } = &mut self.indexes;
+        for omission in omissions.iter().filter(|omission| announced.insert((*omission).clone())) {
+            self.shared.notice(format!("warning: {omission}"));
+        }
+        Ok(())
     }
 
     async fn try_copy_indexes(&mut self) -> Attempt {
-        let wanted = list(&mut self.source).await?;
+        let wanted = search::list(&mut self.source).await?;
         self.indexes.has_indexes |= !wanted.is_empty();
         self.indexes.names = wanted.keys().cloned().collect();
         if !self.indexes.has_indexes && !self.shared.has_resumed {
             return Ok(());
         }
-        let present = match list(&mut self.target.client).await {
+        let present = match search::list(&mut self.target.client).await {
             Err(Error::Refused(_)) if !self.indexes.has_indexes => return Ok(()),
             Err(Error::Refused(why)) => {
-                self.notice_once(format!("warning: the import cannot drop search indexes: {why}"));
+                self.omit(format!("the import cannot drop search indexes: {why}"));
                 BTreeMap::new()
             }
             present => present?,
         };
+        if wanted.is_empty() && present.is_empty() {
+            return Ok(());
+        }
+        self.indexes.source = Abilities::of(&mut self.source).await?;
+        self.indexes.target = Abilities::of(&mut self.target.client).await?;
         for name in present.keys().filter(|name| !wanted.contains_key(*name)) {
             let dropped = self.drop_if_owned(name).await;
-            self.warn_of_refusal(dropped, "drop the search index", name)?;
+            self.omit_if_refused(dropped, "drop the search index", name)?;
         }
         for (name, node) in &wanted {
             let copied = self.copy_index(name, node).await;
-            self.warn_of_refusal(copied, "copy the search index", name)?;
+            self.omit_if_refused(copied, "copy the search index", name)?;
         }
-        for alias in self.indexes.aliases.clone() {
+        let aliases = self.shared.backlog.lock().unreported.aliases.clone();
+        for alias in aliases {
             let copied = self.copy_alias(&alias).await;
-            self.warn_of_refusal(copied, "copy the search alias", &alias)?;
+            self.omit_if_refused(copied, "copy the search alias", &alias)?;
         }
         Ok(())
     }
@@ -193,31 +116,93 @@ impl Copier {
         if self.shared.options.selection.target_db(0) != 0 {
             return refusal("its keys go to another database, and only database 0 is indexed");
         }
-        let Some(wanted) = describe(&mut self.source, source_node, name).await? else { return Ok(()) };
+        let Some(info) = search::info(&mut self.source, source_node, name).await? else { return Ok(()) };
+        let known = self.shared.backlog.lock().unreported.index(name).cloned().unwrap_or_default();
+        self.find_aliases(name, source_node, &info).await?;
+        let supplement = match self.indexes.source.supplement() {
+            Supplement::Nothing | Supplement::NoPhonetic if !known.fields.is_empty() => {
+                Supplement::Fields(&known.fields)
+            }
+            supplement => supplement,
+        };
+        let mut wanted = Definition::from_info(&info, supplement)?;
+        let mut lost = Vec::from_iter(wanted.foreign_options.iter().map(ToString::to_string));
+        lost.extend(known.is_temporary.then(|| "TEMPORARY".into()));
+        if self.indexes.target.lacks_phonetic() {
+            lost.extend(wanted.remove_phonetic().iter().map(|field| format!("PHONETIC of {field}")));
+        }
+        self.copy_definition(name, &wanted).await?;
+        let (shown, unknown) = (name.escape_ascii(), wanted.unknown_options());
+        if !lost.is_empty() {
+            self.omit(format!("the search index {shown} is copied without {}", lost.join(", ")));
+        }
+        if !unknown.is_empty() {
+            self.omit(format!(
+                "the source does not tell these options of the search index {shown}: {}. If you have set them, \
+                 drop the index at the target, and create it there with them",
+                unknown.join(", ")
+            ));
+        }
+        if wanted.has_filter() && matches!(self.indexes.source.supplement(), Supplement::Nothing) {
+            self.omit(format!(
+                "the FILTER of the search index {shown} leaves out the keys that lack a value which it compares, \
+                 although the source may index them. Compare num_docs in FT.INFO"
+            ));
+        }
+        let copied = self.copy_synonyms(name, source_node).await;
+        self.omit_if_refused(copied, "copy the synonyms of the search index", name)
+    }
+
+    /// Adds the aliases of an index to those that are copied, or says that they are unknown.
+    async fn find_aliases(&mut self, name: &[u8], source_node: &str, info: &Reply) -> Result<()> {
+        let listed = self.indexes.source.aliases(&mut self.source, source_node, info).await?;
+        let are_known = {
+            let unreported = &mut self.shared.backlog.lock().unreported;
+            unreported.aliases.extend(listed.iter().flatten().cloned());
+            listed.is_some() || unreported.index(name).is_some_and(|index| index.are_aliases_known)
+        };
+        if !are_known {
+            self.omit(format!(
+                "the source does not list the aliases of the search index {}. If it has any, add them at the \
+                 target with FT.ALIASADD",
+                name.escape_ascii()
+            ));
+        }
+        Ok(())
+    }
+
+    async fn copy_definition(&mut self, name: &[u8], wanted: &Definition) -> Attempt {
         let present = self.index_at_target(name).await?;
         let alteration = match &present {
-            Some(present) if *present == wanted => return Ok(()),
+            Some(present) if wanted.difference(present).is_none() => return Ok(()),
             Some(present) if !self.target.state.owns(present.id()) => {
                 return refusal("the target has a different index of this name, and keeps it");
             }
             Some(present) => wanted.alter_command(present),
             None => None,
         };
-        // FT.ALTER is preferred because it keeps the aliases.
+        // FT.ALTER is preferred because it keeps the index searchable.
         if present.is_some() && alteration.is_none() {
             self.drop_if_owned(name).await?;
         }
-        self.target.state.claim(&[wanted.id()]).await.map_err(Failure::State)?;
+        let mut claimed = vec![wanted.id(), wanted.untuned_id()];
+        claimed.dedup();
+        self.target.state.claim(&claimed).await.map_err(Failure::State)?;
         let sent = self.send_to_target(&alteration.unwrap_or_else(|| wanted.create_command())).await;
         let obsolete = match sent {
-            Ok(()) => present.map(|it| it.id()),
-            Err(Error::Refused(_)) => Some(wanted.id()),
-            Err(Error::Unavailable(_)) => None,
+            Ok(()) => {
+                // Only the id of what the target reports stays, so an index with other tunings is somebody else's.
+                let created =
+                    self.index_at_target(name).await?.filter(|it| it.untuned_id() == wanted.untuned_id());
+                let kept = created.map(|it| it.id());
+                self.target.state.claim(kept.as_slice()).await.map_err(Failure::State)?;
+                claimed.into_iter().chain(present.map(|it| it.id())).filter(|id| Some(*id) != kept).collect()
+            }
+            Err(Error::Refused(_)) => claimed,
+            Err(Error::Unavailable(_)) => Vec::new(),
         };
-        self.target.state.release(obsolete.as_slice()).await.map_err(Failure::State)?;
-        sent?;
-        self.notice_once(UNREPORTED.into());
-        Ok(())
+        self.target.state.release(&obsolete).await.map_err(Failure::State)?;
+        Ok(sent?)
     }
 
     async fn drop_if_owned(&mut self, name: &[u8]) -> Attempt {
@@ -226,9 +211,40 @@ impl Copier {
         self.target.state.release(&[index.id()]).await.map_err(Failure::State)
     }
 
+    async fn copy_synonyms(&mut self, name: &[u8], source_node: &str) -> Attempt {
+        let wanted = search::synonyms(&mut self.source, source_node, name).await?;
+        let node = any_primary(&self.target.client);
+        let present = search::synonyms(&mut self.target.client, &node, name).await?;
+        if !present.is_subset(&wanted) {
+            self.omit(format!(
+                "the search index {} has more synonyms at the target, in the groups {}. To remove them, drop \
+                 the index there and run the import again",
+                name.escape_ascii(),
+                search::name_groups(present.difference(&wanted))
+            ));
+        }
+        let missing = Vec::from_iter(wanted.difference(&present));
+        if !missing.is_empty() && self.owned_index(name).await?.is_none() {
+            return refusal("this import has not created the index");
+        }
+        for members in missing.chunk_by(|a, b| a.0 == b.0) {
+            let mut command = vec!["FT.SYNUPDATE".into(), name.into(), members[0].0.clone()];
+            command.extend(members.iter().map(|(_, term)| term.clone()));
+            self.send_to_target(&command).await?;
+        }
+        Ok(())
+    }
+
     async fn copy_alias(&mut self, alias: &[u8]) -> Attempt {
-        let wanted = resolve(&mut self.source, alias).await?;
-        let present = resolve(&mut self.target.client, alias).await?;
+        let wanted = search::resolve(&mut self.source, alias).await?;
+        let present = search::resolve(&mut self.target.client, alias).await?;
+        if wanted.is_none() && present.is_none() {
+            let mut backlog = self.shared.backlog.lock();
+            // A change that has arrived meanwhile may have added the alias again.
+            if !backlog.work.indexes {
+                backlog.unreported.aliases.remove(alias);
+            }
+        }
         if wanted == present {
             return Ok(());
         }
@@ -246,7 +262,8 @@ impl Copier {
 
     async fn index_at_target(&mut self, name: &[u8]) -> Result<Option<Definition>> {
         let node = any_primary(&self.target.client);
-        describe(&mut self.target.client, &node, name).await
+        let info = search::info(&mut self.target.client, &node, name).await?;
+        info.map(|info| Definition::from_info(&info, self.indexes.target.supplement())).transpose()
     }
 
     async fn owned_index(&mut self, name: &[u8]) -> Result<Option<Definition>> {
@@ -263,19 +280,17 @@ impl Copier {
         check_reply(reply, &String::from_utf8_lossy(&command[0]), &client.label(&node)).map(drop)
     }
 
-    fn warn_of_refusal(&mut self, attempt: Attempt, action: &str, name: &[u8]) -> Attempt {
+    fn omit_if_refused(&mut self, attempt: Attempt, action: &str, name: &[u8]) -> Attempt {
         let Err(Failure::Server(error)) = attempt else { return attempt };
         let message = format!("cannot {action} {}: {error}", name.escape_ascii());
         if matches!(error, Error::Unavailable(_)) {
             return Err(Error::Unavailable(message).into());
         }
-        self.notice_once(format!("warning: {message}"));
+        self.omit(message);
         Ok(())
     }
 
-    fn notice_once(&mut self, text: String) {
-        if self.indexes.notices.insert(text.clone()) {
-            self.shared.notice(text);
-        }
+    fn omit(&mut self, omission: String) {
+        self.indexes.omissions.push(omission);
     }
 }

@@ -120,11 +120,7 @@ fn plain_group_is_shown_with_its_sentinels_and_without_slots() {
 fn index_card_shows_size_and_progress_and_escapes_names() {
     let mut answers = healthy();
     assert_eq!(indexes::card(&picture(answers.clone())).into_string(), "");
-    let row = capstan_proto::search_index::IndexRow {
-        name: "<b>".into(),
-        parts: Vec::new(),
-        aliases: Default::default(),
-    };
+    let row = capstan_proto::search_index::IndexRow { name: "<b>".into(), ..Default::default() };
     let indexes = vec![v1::IndexUsage {
         name: row.name.clone(),
         keys: 950,

@@ -97,7 +97,7 @@ fn library() -> Case {
 
 fn search_index() -> Case {
     fn row() -> IndexRow {
-        IndexRow { name: "a".into(), parts: Vec::new(), aliases: Default::default() }
+        IndexRow { name: "a".into(), ..IndexRow::default() }
     }
     Case {
         what: "a search index, after it was dropped",

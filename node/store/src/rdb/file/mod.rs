@@ -25,7 +25,7 @@ const SEARCH_INDEXES_FIELD: &[u8] = b"capstan-search-indexes";
 /// The source of a function library.
 pub(super) const FUNCTIONS: u8 = 245;
 /// A module's auxiliary data, which belongs to no key.
-const MODULE_AUX: u8 = 247;
+pub(super) const MODULE_AUX: u8 = 247;
 /// The idle time of the next key, in seconds.
 const IDLE: u8 = 248;
 /// The access frequency of the next key.

@@ -1,0 +1,157 @@
+//! Asks a server about its search indexes, for the import and the comparison.
+//!
+//! Redis, Valkey and Capstan answer in different layouts, and each leaves something out. `definition` has the
+//! common form, in which an option that a server does not tell is unknown instead of default.
+
+mod definition;
+#[cfg(test)]
+pub(crate) mod recorded;
+#[cfg(test)]
+mod tests;
+mod valkey;
+
+pub(crate) use definition::{
+    DEFAULT_EF_RUNTIME, DEFAULT_EPSILON, Definition, FieldOptions, PHONETIC_MATCHER, Supplement, value_of,
+};
+
+use crate::Result;
+use crate::client::{Client, check_reply, unless_transient};
+use crate::resp::{self, Reply};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The synonyms of an index, as pairs of a group and a term.
+pub(crate) type Synonyms = BTreeSet<(Vec<u8>, Vec<u8>)>;
+
+/// What a server tells about its indexes.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Abilities {
+    is_capstan: bool,
+    lists_aliases: bool,
+}
+
+impl Abilities {
+    pub(crate) async fn of(client: &mut Client) -> Result<Self> {
+        let node = any_primary(client);
+        let info = client.ask(&node, 0, &["INFO", "server"]).await?.text();
+        // Without an index, a server that knows the command complains about the number of arguments.
+        let probe = client.call(&node, 0, &resp::encode(&["FT.ALIASLIST"])).await?;
+        let probe = unless_transient(probe, "FT.ALIASLIST", &client.label(&node))?;
+        Ok(Self {
+            is_capstan: resp::field(&info, "capstan_version").is_some(),
+            lists_aliases: !is_unknown_command(&probe),
+        })
+    }
+
+    /// Returns whether this is Capstan 0.5.0, which has no PHONETIC.
+    pub(crate) fn lacks_phonetic(self) -> bool {
+        self.is_capstan && !self.lists_aliases
+    }
+
+    /// Returns what it means if FT.INFO lacks an option.
+    pub(crate) fn supplement(self) -> Supplement<'static> {
+        match (self.is_capstan, self.lists_aliases) {
+            (true, true) => Supplement::Defaults,
+            (true, false) => Supplement::NoPhonetic,
+            (false, _) => Supplement::Nothing,
+        }
+    }
+
+    /// Returns the aliases of the index with this FT.INFO, or `None` if the server does not list them.
+    pub(crate) async fn aliases(
+        self,
+        client: &mut Client,
+        node: &str,
+        info: &Reply,
+    ) -> Result<Option<Vec<Vec<u8>>>> {
+        if !self.lists_aliases {
+            // Such a Valkey has no aliases.
+            return Ok(valkey::is_its_layout(info).then(Vec::new));
+        }
+        let reply = client.call(node, 0, &resp::encode(&[b"FT.ALIASLIST", index_name(info)])).await?;
+        Ok(match unless_transient(reply, "FT.ALIASLIST", &client.label(node))? {
+            Reply::Array(aliases) => Some(aliases.iter().map(|alias| alias.bytes().to_vec()).collect()),
+            Reply::Text(_) | Reply::Error(_) | Reply::Integer(_) | Reply::Nil => None,
+        })
+    }
+}
+
+fn is_unknown_command(reply: &Reply) -> bool {
+    matches!(reply, Reply::Error(why) if why.starts_with("ERR unknown command"))
+}
+
+fn is_missing_index(reply: &Reply) -> bool {
+    let Reply::Error(why) = reply else { return false };
+    let why = why.to_lowercase();
+    ["unknown index name", "no such index", "index not found"].iter().any(|text| why.contains(text))
+        || why.contains("index with name") && why.contains("not found")
+}
+
+fn index_name(info: &Reply) -> &[u8] {
+    value_of(info, "index_name").map_or(&[], Reply::bytes)
+}
+
+pub(crate) fn any_primary(client: &Client) -> String {
+    client.layout.serving().into_iter().next().unwrap_or_default()
+}
+
+/// Returns the name of each index, with a primary that has it.
+pub(crate) async fn list(client: &mut Client) -> Result<BTreeMap<Vec<u8>, String>> {
+    let mut names = BTreeMap::new();
+    for node in client.layout.serving() {
+        let reply = client.call(&node, 0, &resp::encode(&["FT._LIST"])).await?;
+        if !is_unknown_command(&reply) {
+            let reply = check_reply(reply, "FT._LIST", &client.label(&node))?;
+            names.extend(reply.items().iter().map(|name| (name.bytes().to_vec(), node.clone())));
+        }
+    }
+    Ok(names)
+}
+
+/// Returns FT.INFO of an index or an alias, or `None` if there is none of this name.
+async fn info_of_any(client: &mut Client, node: &str, name: &[u8]) -> Result<Option<Reply>> {
+    let reply = client.call(node, 0, &resp::encode(&[b"FT.INFO", name])).await?;
+    if is_missing_index(&reply) {
+        return Ok(None);
+    }
+    check_reply(reply, "FT.INFO", &client.label(node)).map(Some)
+}
+
+/// Returns FT.INFO of the index `name`, or `None` if there is none. An alias does not count.
+pub(crate) async fn info(client: &mut Client, node: &str, name: &[u8]) -> Result<Option<Reply>> {
+    Ok(info_of_any(client, node, name).await?.filter(|info| index_name(info) == name))
+}
+
+/// Returns the name of the index that `alias` stands for.
+pub(crate) async fn resolve(client: &mut Client, alias: &[u8]) -> Result<Option<Vec<u8>>> {
+    let info = info_of_any(client, &any_primary(client), alias).await?;
+    Ok(info.map(|info| index_name(&info).to_vec()).filter(|name| name != alias))
+}
+
+/// Returns the synonyms of the index `name`. A server without FT.SYNDUMP has none.
+pub(crate) async fn synonyms(client: &mut Client, node: &str, name: &[u8]) -> Result<Synonyms> {
+    let reply = client.call(node, 0, &resp::encode(&[b"FT.SYNDUMP", name])).await?;
+    if is_unknown_command(&reply) || is_missing_index(&reply) {
+        return Ok(Synonyms::new());
+    }
+    check_reply(reply, "FT.SYNDUMP", &client.label(node)).map(|dump| parse_synonyms(&dump))
+}
+
+fn parse_synonyms(dump: &Reply) -> Synonyms {
+    let terms = dump.items().as_chunks::<2>().0.iter();
+    let pairs = terms.flat_map(|[term, groups]| groups.items().iter().map(move |group| (group, term)));
+    // Older versions of Redis keep the case of letters outside ASCII.
+    let folded =
+        |term: &[u8]| str::from_utf8(term).map_or_else(|_| term.into(), |it| it.to_lowercase().into());
+    pairs.map(|(group, term)| (group.bytes().to_vec(), folded(term.bytes()))).collect()
+}
+
+/// Lists the distinct groups of `synonyms` for a message.
+pub(crate) fn name_groups<'a>(synonyms: impl Iterator<Item = &'a (Vec<u8>, Vec<u8>)>) -> String {
+    const NAMED_MAX: usize = 10;
+    let groups = BTreeSet::from_iter(synonyms.map(|(group, _)| group));
+    let named = Vec::from_iter(groups.iter().take(NAMED_MAX).map(|group| group.escape_ascii().to_string()));
+    match groups.len() - named.len() {
+        0 => named.join(", "),
+        more => format!("{} and {more} more", named.join(", ")),
+    }
+}
