@@ -3,6 +3,7 @@
 
 mod corpus;
 mod migration;
+mod search_box;
 
 use super::CONNECTIONS;
 use super::applications::cpu_row;
@@ -47,6 +48,7 @@ impl Plan<'_> {
         let servers = servers::of(&running);
         let (configurations, mut rows) = (servers::configurations(&servers)?, self.fill(&servers, &writes)?);
         rows.extend(self.queries(&servers)?);
+        rows.extend(self.search_box(&servers, &writes)?);
         rows.extend(self.updates(&servers, &writes)?);
         drop(running);
         rows.extend(self.second_worker(&writes)?);
@@ -110,14 +112,7 @@ impl Plan<'_> {
             if matches > 0 {
                 agreed_total(servers, &words)?;
             }
-            let words = [Vec::from_iter(words.into_iter().map(String::from))];
-            let commands = |_| Commands::of_words(&words, Keys::Sequence(0));
-            let trial = Load { connections: 1, pipeline: 16, ops: 1 };
-            let rates = trial.alternate(servers, &name, || commands(0))?;
-            let ops = rates[0].1.min(rates[1].1) * QUERY_SECONDS * self.scale;
-            let [cpu, _] =
-                self.measure(servers, &name, Load { ops: ops.ceil() as u64, ..trial }, &commands)?;
-            let mut row = cpu_row(name.clone(), servers, &cpu, None);
+            let mut row = cpu_row(name.clone(), servers, &self.cpu_of_read(servers, &name, &words)?, None);
             row.notes.push(format!("{matches} matches"));
             rows.push(reported(row).captioned(QUERY_CPU, name));
         }
@@ -127,6 +122,17 @@ impl Plan<'_> {
             rows.push(Row::summary("worst of the queries".into(), worst, Some(1.0)));
         }
         Ok(rows)
+    }
+
+    /// Repeats the command in `words`, and returns its microseconds of CPU by server and round.
+    fn cpu_of_read(&self, servers: &[&Server], name: &str, words: &[&str]) -> io::Result<Vec<Vec<f64>>> {
+        let words = [Vec::from_iter(words.iter().copied().map(String::from))];
+        let commands = |_| Commands::of_words(&words, Keys::Sequence(0));
+        let trial = Load { connections: 1, pipeline: 16, ops: 1 };
+        let rates = trial.alternate(servers, name, || commands(0))?;
+        let ops = rates[0].1.min(rates[1].1) * QUERY_SECONDS * self.scale;
+        let [cpu, _] = self.measure(servers, name, Load { ops: ops.ceil() as u64, ..trial }, &commands)?;
+        Ok(cpu)
     }
 
     /// Measures writes to existing documents. The peer's figures lack the process that it forks to collect garbage.
