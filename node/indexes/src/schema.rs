@@ -26,7 +26,7 @@ pub(crate) fn slices(arguments: &Arguments) -> Vec<&[u8]> {
 }
 
 impl Schema {
-    pub(crate) fn of(row: &IndexRow) -> Result<Arc<Self>, Error> {
+    pub fn of(row: &IndexRow) -> Result<Arc<Self>, Error> {
         Ok(Self::parse(&row.name, &row.parts)?.with_synonyms(&row.synonyms))
     }
 

@@ -60,7 +60,7 @@ fn an_index_that_was_created_again_at_the_target_with_other_tuning_is_kept() {
     job.import(&["--once"]);
     run(&source, "FT.DROPINDEX items");
     job.import(&["--once"]);
-    assert!(run(&target, "FT.INFO items").contains("ef_runtime :77"));
+    assert!(run(&target, "FT.INFO items").contains("ef_runtime\r\n:77"));
 }
 
 #[test]

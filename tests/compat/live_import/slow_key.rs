@@ -2,6 +2,7 @@
 
 use super::{Job, run};
 use capstan_tests::process::capstan_node;
+use std::time::Duration;
 
 #[test]
 #[ignore = "slow"]
@@ -15,9 +16,13 @@ fn a_failed_cutover_names_the_large_key_and_a_pause() {
     );
     let (job, mut wire) =
         (Job::new(source.address(), target.address()), source.connect().expect("it accepts"));
-    // The writer ends when the source does.
-    std::thread::spawn(move || while wire.tell("APPEND large x").is_ok() {});
-    let notice = job.start(&["--cutover", "--max-pause", "5"]).event("notice", "keeps changing");
+    // The import cannot replay EXPIRE, and so copies the whole key. The writer ends when the source does.
+    std::thread::spawn(move || {
+        while wire.tell("EXPIRE large 100000").is_ok() {
+            std::thread::park_timeout(Duration::from_millis(2));
+        }
+    });
+    let notice = job.start(&["--cutover", "--max-pause", "1"]).event("notice", "keeps changing");
     let message = notice["message"].as_str().expect("a text");
     assert!(message.contains(r#"The key "large""#) && message.contains("Use --max-pause"), "{message}");
 }

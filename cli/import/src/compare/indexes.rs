@@ -204,7 +204,9 @@ mod tests {
         assert_eq!(report.differences, []);
         assert_eq!(
             report.unchecked,
-            ["a: EF_RUNTIME of v, EPSILON of v, PHONETIC of title, aliases that only the source has"]
+            [
+                "a: EF_RUNTIME of v, EPSILON of v, PHONETIC of title, any aliases that the source does not list"
+            ]
         );
     }
 }

@@ -94,7 +94,7 @@ pub(super) fn drop_index(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 }
 
 fn drop_with_keys(ctx: &mut Ctx<'_>, args: Args<'_>, row: Arc<IndexRow>) -> Outcome {
-    let (schema, proposer) = (Schema::parse(&row.name, &row.parts).map_err(refused)?, proposer(ctx)?);
+    let (schema, proposer) = (Schema::of(&row).map_err(refused)?, proposer(ctx)?);
     if schema.definition.has_skip_option {
         return Err(Error::err(
             "DD would also delete the keys that SKIPINITIALSCAN was to leave out: drop the index without DD, and delete its keys yourself",
