@@ -20,8 +20,8 @@ fn checked(name: String) -> Result<String, BadMessage> {
     Ok(name)
 }
 
-fn write_group((name, words): (&Vec<u8>, &BTreeSet<Vec<u8>>)) -> v1::SynonymGroup {
-    v1::SynonymGroup { name: name.clone().into(), words: words.iter().cloned().map(Bytes::from).collect() }
+fn write_group(name: &[u8], words: &BTreeSet<Vec<u8>>) -> v1::SynonymGroup {
+    v1::SynonymGroup { name: name.to_vec().into(), words: words.iter().cloned().map(Bytes::from).collect() }
 }
 
 fn read_group(group: v1::SynonymGroup) -> (Vec<u8>, BTreeSet<Vec<u8>>) {
@@ -37,7 +37,7 @@ impl From<&Arc<IndexRow>> for v1::SearchIndex {
             name: row.name.clone(),
             parts: row.parts.iter().map(list).collect(),
             aliases: row.aliases.iter().cloned().collect(),
-            synonyms: row.synonyms.iter().map(write_group).collect(),
+            synonyms: row.synonyms.iter().map(|(name, words)| write_group(name, words)).collect(),
         }
     }
 }
@@ -70,7 +70,7 @@ impl From<&IndexChange> for v1::SearchIndexChange {
             }
             IndexChange::DeleteAlias { alias } => Change::DeleteAlias(alias),
             IndexChange::AddSynonyms { index, group, words } => {
-                Change::AddSynonyms(v1::SearchSynonyms { index, group: Some(write_group((&group, &words))) })
+                Change::AddSynonyms(v1::SearchSynonyms { index, group: Some(write_group(&group, &words)) })
             }
         };
         Self { change: Some(change) }

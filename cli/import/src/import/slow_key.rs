@@ -25,8 +25,8 @@ impl SlowKey {
         Some(Self { key: key.clone(), bytes, took: Duration::ZERO })
     }
 
-    /// Explains why an attempt that `lasted` so long has missed `max_pause`, or returns `None` if this key is not
-    /// the main reason.
+    /// Explains why a cutover attempt exceeded `max_pause`. `lasted` is the duration of the attempt. Returns `None`
+    /// if this key is not the main reason.
     pub(super) fn explain(&self, lasted: Duration, max_pause: Duration) -> Option<String> {
         let others = lasted.saturating_sub(self.took);
         let pause_ms = (lasted.as_millis() * 2).max(1).next_multiple_of(PAUSE_STEP_MS);
