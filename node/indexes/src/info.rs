@@ -146,7 +146,7 @@ impl Info {
         out.simple("index_name");
         out.bulk(schema.name.as_bytes());
         out.simple("index_options");
-        out.array(0);
+        schema.definition.describe_options(out);
         out.simple("index_definition");
         schema.definition.describe_keys(out);
         out.simple("attributes");

@@ -1,6 +1,6 @@
 //! An import keeps search working, and names what it leaves out.
 
-use super::{CUTOVER, Job, run};
+use super::{CUTOVER, Job, ask, run};
 use capstan_tests::process::{Server, capstan_node};
 use serde_json::Value;
 
@@ -35,6 +35,16 @@ fn aliases_synonyms_and_tuning_survive_a_cutover() {
     let info = run(&target, "FT.INFO items");
     assert!(["PHONETIC", "ef_runtime", "epsilon"].iter().all(|option| info.contains(option)), "{info}");
     assert_eq!(index_differences(&job.compare(&["--indexes"], 1)), ["alias own"]);
+}
+
+#[test]
+fn an_imported_index_that_skipped_the_initial_scan_refuses_to_delete_its_keys() {
+    let (source, target, job) = sides();
+    run(&source, "FT.CREATE later PREFIX 1 item: SKIPINITIALSCAN SCHEMA name TAG");
+    job.import(&["--once"]);
+    job.compare(&["--indexes"], 0);
+    assert!(ask(target.address(), "FT.DROPINDEX later DD").contains("SKIPINITIALSCAN"));
+    assert_eq!(run(&target, "EXISTS item:1"), ":1");
 }
 
 #[test]

@@ -15,6 +15,7 @@ pub(crate) const DEFAULT_EF_RUNTIME: &str = "10";
 pub(crate) const DEFAULT_EPSILON: &str = "0.01";
 /// Redis treats all its matchers alike, and does not remember which one was named.
 pub(crate) const PHONETIC_MATCHER: &str = "dm:en";
+pub(crate) const SKIP_INITIAL_SCAN: &str = "SKIPINITIALSCAN";
 
 /// The flags of a field, in the order that FT.CREATE needs. FT.INFO has another order.
 const FLAGS: [&str; 8] =
@@ -70,6 +71,8 @@ pub(crate) struct Definition {
     name: Vec<u8>,
     options: Words,
     fields: Vec<Field>,
+    /// Whether the index has SKIPINITIALSCAN, with which Capstan refuses `FT.DROPINDEX DD`. `None` if it is unknown.
+    pub(crate) skips_initial_scan: Option<bool>,
     /// The options of Valkey that FT.CREATE of Redis and Capstan cannot express.
     pub(crate) foreign_options: Vec<&'static str>,
 }
@@ -155,7 +158,14 @@ impl Definition {
         }
         let is_json = required(keys, "key_type")?.bytes() == b"JSON";
         let field = |attribute| Attribute::parse(attribute, supplement)?.to_field(is_json);
+        let flags = value_of(info, "index_options").map_or(&[][..], Reply::items);
+        let skips_initial_scan = match supplement {
+            _ if flags.iter().any(|flag| flag.bytes() == SKIP_INITIAL_SCAN.as_bytes()) => Some(true),
+            Supplement::Defaults | Supplement::NoPhonetic => Some(false),
+            Supplement::Nothing | Supplement::Fields(_) => None,
+        };
         Ok(Self {
+            skips_initial_scan,
             name: required(info, "index_name")?.bytes().into(),
             options,
             fields: required(info, "attributes")?.items().iter().map(field).collect::<Result<_>>()?,
@@ -175,28 +185,39 @@ impl Definition {
 
     /// Returns the id that the index has at a server which reports none of its tunings.
     pub(crate) fn untuned_id(&self) -> Id {
-        let mut plain = self.clone();
+        let mut plain = Self { skips_initial_scan: None, ..self.clone() };
         plain.fields.iter_mut().for_each(|field| field.tunings.clear());
         plain.id()
     }
 
     pub(crate) fn create_command(&self) -> Words {
-        let start = ["FT.CREATE".into(), self.name.clone()].into_iter().chain(self.options.clone());
+        let start = ["FT.CREATE".into(), self.name.clone()].into_iter().chain(self.option_words());
         start.chain(["SCHEMA".into()]).chain(self.fields.iter().flat_map(Field::words)).collect()
+    }
+
+    fn option_words(&self) -> Words {
+        let flag = (self.skips_initial_scan == Some(true)).then(|| SKIP_INITIAL_SCAN.into());
+        self.options.iter().cloned().chain(flag).collect()
+    }
+
+    /// Returns whether the options of the two indexes are equal in all that is known of both.
+    fn options_match(&self, other: &Self) -> bool {
+        let flags = self.skips_initial_scan.zip(other.skips_initial_scan);
+        self.options == other.options && flags.is_none_or(|(ours, theirs)| ours == theirs)
     }
 
     /// Returns the FT.ALTER that turns `old` into this definition, if it only lacks the last fields.
     pub(crate) fn alter_command(&self, old: &Self) -> Option<Words> {
         let (kept, added) = self.fields.split_at_checked(old.fields.len())?;
-        let is_start = self.options == old.options && kept.iter().zip(&old.fields).all(|(a, b)| a.matches(b));
+        let is_start = self.options_match(old) && kept.iter().zip(&old.fields).all(|(a, b)| a.matches(b));
         let start = ["FT.ALTER".into(), self.name.clone(), "SCHEMA".into(), "ADD".into()];
         is_start.then(|| start.into_iter().chain(added.iter().flat_map(Field::words)).collect())
     }
 
     /// Returns the first part in which the two definitions are known to differ, as it is in each of them.
     pub(crate) fn difference(&self, other: &Self) -> Option<[String; 2]> {
-        if self.options != other.options {
-            return Some([shown(&self.options), shown(&other.options)]);
+        if !self.options_match(other) {
+            return Some([shown(&self.option_words()), shown(&other.option_words())]);
         }
         let count = self.fields.len().max(other.fields.len());
         let mut pairs = (0..count).map(|at| [self.fields.get(at), other.fields.get(at)]);

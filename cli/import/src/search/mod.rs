@@ -11,7 +11,8 @@ mod tests;
 mod valkey;
 
 pub(crate) use definition::{
-    DEFAULT_EF_RUNTIME, DEFAULT_EPSILON, Definition, FieldOptions, PHONETIC_MATCHER, Supplement, value_of,
+    DEFAULT_EF_RUNTIME, DEFAULT_EPSILON, Definition, FieldOptions, PHONETIC_MATCHER, SKIP_INITIAL_SCAN,
+    Supplement, value_of,
 };
 
 use crate::Result;
@@ -42,8 +43,8 @@ impl Abilities {
         })
     }
 
-    /// Returns whether this is Capstan 0.5.0, which has no PHONETIC.
-    pub(crate) fn lacks_phonetic(self) -> bool {
+    /// Returns whether this is Capstan 0.5.0, which has neither PHONETIC nor SKIPINITIALSCAN.
+    pub(crate) fn is_capstan_0_5(self) -> bool {
         self.is_capstan && !self.lists_aliases
     }
 

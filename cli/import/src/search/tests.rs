@@ -54,6 +54,16 @@ fn only_options_that_both_servers_tell_can_differ() {
 }
 
 #[test]
+fn an_index_that_skips_the_initial_scan_is_created_with_that_option() {
+    let skipping = parse(&JSON.replace("index_options [", "index_options [ SKIPINITIALSCAN"));
+    assert!(line(&skipping.create_command()).contains("SKIPINITIALSCAN SCHEMA"));
+    assert_eq!(skipping.untuned_id(), parse(JSON).id());
+    assert_eq!(skipping.difference(&parse(JSON)), None);
+    let scanning = definition(JSON, Supplement::Defaults);
+    assert!(skipping.difference(&scanning).is_some() && skipping.alter_command(&scanning).is_none());
+}
+
+#[test]
 fn phonetic_can_be_removed_for_a_target_that_lacks_it() {
     let mut index = parse(&tuned());
     assert_eq!(index.remove_phonetic(), ["title"]);

@@ -7,6 +7,13 @@ use crate::text::{Language, STOP_WORDS};
 use capstan_node_resp::{Reply, Resp};
 
 impl Definition {
+    /// Writes the value of `index_options`.
+    pub fn describe_options(&self, out: &mut Reply) {
+        let options: &[&str] = if self.has_skip_option { &["SKIPINITIALSCAN"] } else { &[] };
+        out.array(options.len());
+        write_words(options, out);
+    }
+
     /// Writes the value of `index_definition`.
     pub fn describe_keys(&self, out: &mut Reply) {
         let language = Some(self.language).filter(|language| *language != Language::ENGLISH);

@@ -4,7 +4,7 @@
 //! options of the remaining fields stay unknown.
 
 use crate::resp::number;
-use crate::search::{DEFAULT_EF_RUNTIME, DEFAULT_EPSILON, FieldOptions, PHONETIC_MATCHER};
+use crate::search::{DEFAULT_EF_RUNTIME, DEFAULT_EPSILON, FieldOptions, PHONETIC_MATCHER, SKIP_INITIAL_SCAN};
 use std::collections::BTreeMap;
 
 const VALUED_INDEX_OPTIONS: [&str; 7] =
@@ -21,6 +21,13 @@ const VECTOR_OPTIONS: [(&str, &str, Option<&str>); 7] = [
     ("EF_RUNTIME", "ef_runtime", Some(DEFAULT_EF_RUNTIME)),
     ("EPSILON", "epsilon", Some(DEFAULT_EPSILON)),
 ];
+
+/// The options of a whole index that FT.INFO of Redis omits.
+#[derive(Clone, Copy, Default)]
+pub(super) struct IndexOptions {
+    pub(super) is_temporary: bool,
+    pub(super) skips_initial_scan: bool,
+}
 
 /// The arguments of a command that have not been read yet.
 pub(super) struct Arguments<'a>(pub(super) &'a [&'a [u8]]);
@@ -46,18 +53,20 @@ impl<'a> Arguments<'a> {
         self.0.split_off(..count)
     }
 
-    /// Reads the options of the index up to and including SCHEMA. Returns whether TEMPORARY is among them.
-    pub(super) fn read_index_options(&mut self) -> Option<bool> {
-        let mut is_temporary = false;
+    /// Reads the options of the index up to and including SCHEMA.
+    pub(super) fn read_index_options(&mut self) -> Option<IndexOptions> {
+        let mut options = IndexOptions::default();
         while !self.accept(&["SCHEMA"]) {
             if self.accept(&["PREFIX", "STOPWORDS"]) {
                 self.list()?;
+            } else if self.accept(&[SKIP_INITIAL_SCAN]) {
+                options.skips_initial_scan = true;
             } else {
-                is_temporary |= !self.accept(&VALUED_INDEX_OPTIONS) && self.accept(&["TEMPORARY"]);
+                options.is_temporary |= !self.accept(&VALUED_INDEX_OPTIONS) && self.accept(&["TEMPORARY"]);
                 self.word()?;
             }
         }
-        Some(is_temporary)
+        Some(options)
     }
 
     /// Returns the options of the text and vector fields, by their escaped names.

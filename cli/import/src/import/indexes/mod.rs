@@ -14,7 +14,7 @@ pub(super) use unreported::Unreported;
 use super::copier::Copier;
 use crate::client::{Retries, check_reply};
 use crate::resp::{self, Reply};
-use crate::search::{self, Abilities, Definition, Supplement, any_primary};
+use crate::search::{self, Abilities, Definition, SKIP_INITIAL_SCAN, Supplement, any_primary};
 use crate::{Error, Result};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -128,11 +128,16 @@ impl Copier {
         let mut wanted = Definition::from_info(&info, supplement)?;
         let mut lost = Vec::from_iter(wanted.foreign_options.iter().map(ToString::to_string));
         lost.extend(known.is_temporary.then(|| "TEMPORARY".into()));
-        if self.indexes.target.lacks_phonetic() {
+        wanted.skips_initial_scan = wanted.skips_initial_scan.or(known.skips_initial_scan);
+        let mut unknown = wanted.unknown_options();
+        unknown.extend(wanted.skips_initial_scan.is_none().then(|| SKIP_INITIAL_SCAN.into()));
+        if self.indexes.target.is_capstan_0_5() {
+            let skips_initial_scan = wanted.skips_initial_scan.take() == Some(true);
+            lost.extend(skips_initial_scan.then(|| SKIP_INITIAL_SCAN.into()));
             lost.extend(wanted.remove_phonetic().iter().map(|field| format!("PHONETIC of {field}")));
         }
         self.copy_definition(name, &wanted).await?;
-        let (shown, unknown) = (name.escape_ascii(), wanted.unknown_options());
+        let shown = name.escape_ascii();
         if !lost.is_empty() {
             self.omit(format!("the search index {shown} is copied without {}", lost.join(", ")));
         }

@@ -25,6 +25,8 @@ pub(super) struct UnreportedIndex {
     /// Whether the index was in a snapshot or was created afterwards, so that none of its aliases was missed.
     pub(super) are_aliases_known: bool,
     pub(super) is_temporary: bool,
+    /// `None` if it is unknown.
+    pub(super) skips_initial_scan: Option<bool>,
     /// By escaped name.
     pub(super) fields: BTreeMap<String, FieldOptions>,
 }
@@ -57,19 +59,22 @@ impl Unreported {
             let words = Vec::from_iter(part.iter().map(Vec::as_slice));
             let mut arguments = Arguments(&words);
             // The first part is from FT.CREATE, and the others have only fields.
-            if position > 0 || arguments.read_index_options().is_some() {
-                index.fields.extend(arguments.read_fields());
+            if position == 0 {
+                let Some(options) = arguments.read_index_options() else { continue };
+                index.skips_initial_scan = Some(options.skips_initial_scan);
             }
+            index.fields.extend(arguments.read_fields());
         }
         self.indexes.insert(escaped(row.name.as_bytes()), index);
         self.aliases.extend(row.aliases.iter().map(|alias| alias.as_bytes().to_vec()));
     }
 
     fn add_redis_indexes(&mut self, indexes: Vec<Index>) {
-        for Index { name, is_temporary, fields, aliases } in indexes {
+        for Index { name, is_temporary, skips_initial_scan, fields, aliases } in indexes {
             let fields = fields.iter().map(|field| (escaped(&field.name), options_of(field))).collect();
-            self.indexes
-                .insert(escaped(&name), UnreportedIndex { are_aliases_known: true, is_temporary, fields });
+            let skips_initial_scan = Some(skips_initial_scan);
+            let index = UnreportedIndex { are_aliases_known: true, is_temporary, skips_initial_scan, fields };
+            self.indexes.insert(escaped(&name), index);
             self.aliases.extend(aliases);
         }
     }
@@ -85,9 +90,13 @@ impl Unreported {
         } else if verb.starts_with(b"DROP") {
             self.indexes.remove(&escaped(name));
         } else if verb.starts_with(b"CREATE") {
-            let is_temporary = arguments.read_index_options().unwrap_or_default();
-            let index =
-                UnreportedIndex { are_aliases_known: true, is_temporary, fields: arguments.read_fields() };
+            let options = arguments.read_index_options();
+            let index = UnreportedIndex {
+                are_aliases_known: true,
+                is_temporary: options.is_some_and(|options| options.is_temporary),
+                skips_initial_scan: options.map(|options| options.skips_initial_scan),
+                fields: arguments.read_fields(),
+            };
             self.indexes.insert(escaped(name), index);
         } else if verb.starts_with(b"ALTER")
             && arguments.read_index_options().is_some()
@@ -209,6 +218,19 @@ mod tests {
         assert_eq!(unreported.index(b"products"), None);
         observe(&mut unreported, "FT.CREATE products TEMPORARY 5 SCHEMA v VECTOR HNSW 99 TYPE");
         assert!(unreported.index(b"products").is_some_and(|it| it.is_temporary && it.fields.is_empty()));
+    }
+
+    #[test]
+    fn only_the_creation_of_an_index_tells_whether_it_skipped_the_existing_keys() {
+        for (command, expected) in [
+            ("FT._CREATEIFNX products SKIPINITIALSCAN SCHEMA t TEXT", Some(true)),
+            ("FT._CREATEIFNX products PREFIX 1 SKIPINITIALSCAN SCHEMA t TEXT", Some(false)),
+            ("FT.ALTER products SKIPINITIALSCAN SCHEMA ADD t TEXT", None),
+        ] {
+            let mut unreported = Unreported::default();
+            observe(&mut unreported, command);
+            assert_eq!(unreported.index(b"products").unwrap().skips_initial_scan, expected, "{command}");
+        }
     }
 
     #[test]

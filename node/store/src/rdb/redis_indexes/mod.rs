@@ -22,6 +22,7 @@ const INDEX_ALL_VERSION: u16 = 24;
 const HAS_STOP_WORDS: u64 = 0x08;
 const HAS_SYNONYMS: u64 = 0x100;
 const IS_TEMPORARY: u64 = 0x200;
+const SKIPS_INITIAL_SCAN: u64 = 0x1000;
 
 // Types of a field, and one of its options.
 const TAG: u64 = 0x08;
@@ -43,6 +44,7 @@ const FIELD_NUMBERS_MAX: usize = 64;
 pub struct Index {
     pub name: Vec<u8>,
     pub is_temporary: bool,
+    pub skips_initial_scan: bool,
     pub fields: Vec<Field>,
     pub aliases: Vec<Vec<u8>>,
 }
@@ -142,7 +144,13 @@ impl<'a> Reader<'a> {
             self.list(|reader| reader.text().and_then(|_| reader.skip_texts()))?;
         }
         let _timeout = self.integer()?;
-        Some(Index { name, is_temporary: flags & IS_TEMPORARY != 0, fields, aliases: self.list(Self::text)? })
+        Some(Index {
+            name,
+            is_temporary: flags & IS_TEMPORARY != 0,
+            skips_initial_scan: flags & SKIPS_INITIAL_SCAN != 0,
+            fields,
+            aliases: self.list(Self::text)?,
+        })
     }
 
     fn skip_key_rule(&mut self) -> Option<()> {

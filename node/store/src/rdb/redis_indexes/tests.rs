@@ -26,6 +26,20 @@ fn record() -> &'static [u8] {
     &FILE[175..670]
 }
 
+/// Writes each of `words` as an integer, a double or a string.
+fn parts_of(words: &str) -> Vec<u8> {
+    let mut parts = Vec::new();
+    for word in words.split_whitespace() {
+        match (word.parse(), word.parse()) {
+            (Ok(integer), _) => module::write_unsigned(&mut parts, integer),
+            (_, Ok(double)) => module::write_double(&mut parts, double),
+            _ => module::write_text(&mut parts, format!("{word}\0").as_bytes()),
+        }
+    }
+    parts.push(0);
+    parts
+}
+
 #[test]
 fn a_recorded_file_has_aliases_and_the_options_of_fields() {
     let indexes = from_record(record()).unwrap();
@@ -42,6 +56,15 @@ fn a_recorded_file_has_aliases_and_the_options_of_fields() {
             Vector { element_type: "FLOAT64", dimensions: 3, metric: "IP", hnsw: None }
         ]
     );
+}
+
+/// Redis Stack 7.4 saves the flags 0x80053 for an index without options, and 0x81053 with SKIPINITIALSCAN.
+#[test]
+fn the_flags_of_an_index_tell_whether_it_skipped_the_existing_keys() {
+    for (flags, expected) in [(0x80053, false), (0x81053, true)] {
+        let parts = parts_of(&format!("1 i {flags} 1 t 0 1 0 0 HASH 0 0 0 0 0 1.0 0 0 0"));
+        assert_eq!(from_parts(&parts, 23).unwrap()[0].skips_initial_scan, expected);
+    }
 }
 
 #[test]
@@ -65,16 +88,7 @@ fn older_and_newer_versions_of_a_vector_field_are_read() {
     ] {
         let index_all = if version >= 24 { "0" } else { "" };
         let words = format!("1 i 0 1 v 0 16 0 0 {numbers} HASH 0 0 0 0 0 1.0 0 {index_all} 0 1 alias");
-        let mut parts = Vec::new();
-        for word in words.split_whitespace() {
-            match (word.parse(), word.parse()) {
-                (Ok(integer), _) => module::write_unsigned(&mut parts, integer),
-                (_, Ok(double)) => module::write_double(&mut parts, double),
-                _ => module::write_text(&mut parts, format!("{word}\0").as_bytes()),
-            }
-        }
-        parts.push(0);
-        let index = from_parts(&parts, version).unwrap().remove(0);
+        let index = from_parts(&parts_of(&words), version).unwrap().remove(0);
         let hnsw = Hnsw { m: 8, ef_construction: 100, ef_runtime: 50, epsilon };
         assert_eq!(index.fields[0].vector.unwrap().hnsw, Some(hnsw), "{version}");
         assert_eq!(index.aliases, [b"alias"], "{version}");
