@@ -9,13 +9,17 @@ pub(crate) fn push_integer(out: &mut Vec<u8>, mut value: usize) {
     out.push(value as u8);
 }
 
+pub(crate) const fn ends_integer(byte: u8) -> bool {
+    byte < 0x80
+}
+
 #[inline]
 pub(crate) fn take_integer(bytes: &mut &[u8]) -> Option<usize> {
     let (mut value, mut shift) = (0, 0);
     loop {
         let byte = *bytes.split_off_first()?;
         value |= usize::from(byte & 0x7f) << shift;
-        if byte < 0x80 {
+        if ends_integer(byte) {
             return Some(value);
         }
         shift += 7;

@@ -22,6 +22,8 @@ pub(super) struct WantedWords {
     other_language: Option<Language>,
     partial: Vec<(Pattern, TextFields)>,
     fuzzy: Vec<FuzzyWord>,
+    /// A bit for each ASCII letter or digit with which no wanted word begins. Such words need no stemming.
+    unwanted_initials: u128,
 }
 
 impl WantedWords {
@@ -30,7 +32,21 @@ impl WantedWords {
             definition.key_options.language_field.is_some() && language != definition.language;
         let mut words = Self { other_language: may_be_of_key.then_some(language), ..Self::default() };
         words.add(filter, definition);
+        words.unwanted_initials = words.find_unwanted_initials(definition.language);
         words
+    }
+
+    fn find_unwanted_initials(&self, language: Language) -> u128 {
+        // The stemmers of other languages may change the first letter.
+        let stems_keep_initials = language == Language::ENGLISH && self.other_language.is_none();
+        let has_loose_words = !self.sounds.is_empty() || !self.partial.is_empty() || !self.fuzzy.is_empty();
+        if has_loose_words || !(self.stems.is_empty() || stems_keep_initials) {
+            return 0;
+        }
+        let bit = |byte: u8| 1_u128.unbounded_shl(byte.into());
+        let all: u128 = (b'0'..=b'9').chain(b'a'..=b'z').map(bit).sum();
+        let initials = self.whole.keys().chain(self.stems.keys()).filter_map(|word| word.first().copied());
+        initials.fold(all, |unwanted, initial| unwanted & !bit(initial))
     }
 
     fn add(&mut self, filter: &Filter, definition: &Definition) {
@@ -69,10 +85,15 @@ impl WantedWords {
     ) -> Result<Vec<bool>, Error> {
         let comparisons =
             self.partial.len() + self.fuzzy.iter().map(|word| 8 * word.text.len()).sum::<usize>();
-        let mut marks = Vec::new();
+        let mut marks = Vec::with_capacity(32);
         for range in word_ranges(text) {
             deadline.count_steps((STEPS_PER_WORD + comparisons) * steps_to_read(range.len()))?;
-            for_each_word(&text[range], |word| marks.push(self.has(word, target, definition)));
+            let initial = text[range.start].to_ascii_lowercase();
+            if self.unwanted_initials.unbounded_shr(initial.into()) & 1 == 1 {
+                marks.push(false);
+            } else {
+                for_each_word(&text[range], |word| marks.push(self.has(word, target, definition)));
+            }
         }
         Ok(marks)
     }

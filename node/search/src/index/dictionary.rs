@@ -4,6 +4,7 @@ use super::Id;
 use super::id_set::IdSet;
 use super::table::{Named, Table};
 use capstan_node_datatype::memory::allocation_size;
+use std::cmp::Ordering;
 
 #[derive(Debug, Default)]
 pub(super) struct Term {
@@ -14,6 +15,28 @@ pub(super) struct Term {
 impl Named for Term {
     fn name(&self) -> &[u8] {
         &self.text
+    }
+}
+
+/// A term in a list that is sorted by text. Most comparisons need only its head, and so save two cache misses.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct SortedTerm {
+    /// The first bytes of the text, filled up with zeros.
+    pub(super) head: [u8; 4],
+    pub(super) id: Id,
+}
+
+impl SortedTerm {
+    /// Returns the first bytes of `text`, filled up with `padding`.
+    #[inline]
+    pub(super) fn head_of(text: &[u8], padding: u8) -> [u8; 4] {
+        std::array::from_fn(|position| text.get(position).copied().unwrap_or(padding))
+    }
+
+    /// Returns a function that compares a term of `terms` with `text`.
+    pub(super) fn compare_with(text: &[u8], terms: &Table<Term>) -> impl Fn(&Self) -> Ordering {
+        let head = u32::from_be_bytes(Self::head_of(text, 0));
+        move |term| u32::from_be_bytes(term.head).cmp(&head).then_with(|| terms[term.id].text[..].cmp(text))
     }
 }
 

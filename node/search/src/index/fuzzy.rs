@@ -3,7 +3,7 @@
 //! A Levenshtein automaton reads the sorted terms of a field. Once it rejects the start of a term, all terms with
 //! that start are skipped. So the index needs no structure for fuzzy words.
 
-use super::dictionary::Term;
+use super::dictionary::{SortedTerm, Term};
 use super::score::ScoredTerm;
 use super::sorted::Cursor;
 use super::table::Table;
@@ -14,10 +14,13 @@ use crate::text::Language;
 use crate::{Error, limits};
 use levenshtein_automata::{DFA, Distance, LevenshteinAutomatonBuilder, SINK_STATE};
 use std::cell::RefCell;
+use std::collections::BTreeSet;
 use std::sync::OnceLock;
 
-/// The work of reading a term and of skipping to the next candidate.
-const STEPS_PER_TERM: usize = 48;
+/// The work of reading the head of a term and of skipping to the next candidate.
+const STEPS_PER_HEAD: usize = 12;
+/// The further work if the head does not decide.
+const STEPS_PER_TEXT: usize = 24;
 
 /// Builds the automata for one number of edits.
 struct Builder {
@@ -46,66 +49,114 @@ impl Search<'_> {
             self.deadline.count_steps(term.iter().map(|(_, words)| words.len()).sum())?;
             return Ok(term.clone());
         }
-        let automaton = build_automaton(word, &mut self.deadline)?;
+        let automaton = Automaton::build(word, &mut self.deadline)?;
         let term = self.find_term(word.fields, &|index, deadline| index.accepted_by(&automaton, deadline))?;
         known.push((word.clone(), term.clone()));
         Ok(term)
     }
 }
 
-/// Counts the work beforehand, because it cannot be interrupted.
-fn build_automaton(word: &FuzzyWord, deadline: &mut Deadline<'_>) -> Result<DFA, Error> {
-    let builder = &BUILDERS[usize::from(word.edits) - 1];
-    if builder.tables.get().is_none() {
-        deadline.count_steps(builder.steps_for_tables)?;
-    }
-    deadline.count_steps(builder.steps_per_byte * (1 + word.text.len()))?;
-    // As in Redis, swapping two characters takes two edits.
-    let tables = builder.tables.get_or_init(|| LevenshteinAutomatonBuilder::new(word.edits, false));
-    Ok(tables.build_dfa(&word.text))
+pub(super) struct Automaton {
+    dfa: DFA,
+    /// The distinct bytes of the word, in ascending order.
+    word_bytes: Vec<u8>,
 }
 
-/// Returns those of the `sorted` ids of `terms` that `automaton` accepts. With `has_marks`, some of the terms end in the
-/// mark of a language.
-pub(super) fn walk(
-    automaton: &DFA,
-    mut sorted: Cursor<'_, Id>,
-    terms: &Table<Term>,
-    has_marks: bool,
-    deadline: &mut Deadline<'_>,
-) -> Result<Vec<Id>, Error> {
-    let mut found = Vec::new();
-    while let Some(term) = sorted.next() {
-        deadline.count_steps(STEPS_PER_TERM)?;
-        let (text, _) = Language::split_mark(&terms[term].text);
-        let (state, len) = read_viable_start(automaton, text);
-        let (start, rest) = text.split_at(len);
-        if let Some(rejected) = rest.first() {
-            // The mark of a language may follow a word that is accepted, so a capital letter is never skipped.
-            let viable = (*rejected..=u8::MAX).find(|byte| {
-                automaton.transition(state, *byte) != SINK_STATE || has_marks && byte.is_ascii_uppercase()
-            });
-            sorted.skip_while(|other| {
-                let other = &terms[*other].text;
-                other.get(len).is_some_and(|byte| viable.is_none_or(|viable| *byte < viable))
-                    && other.iter().zip(start).all(|(left, right)| left == right)
-            });
-        } else if matches!(automaton.distance(state), Distance::Exact(_)) && str::from_utf8(text).is_ok() {
-            found.push(term);
-            limits::EXPANSIONS.check(found.len())?;
-        }
-    }
-    Ok(found)
+/// The place at which the automaton rejects a text.
+struct Rejection<'t> {
+    /// The bytes that it has accepted.
+    start: &'t [u8],
+    /// The state after `start`.
+    state: u32,
+    byte: u8,
 }
 
-/// Reads `text` for as long as it can become a match. Returns the last state, and the number of bytes read.
-fn read_viable_start(automaton: &DFA, text: &[u8]) -> (u32, usize) {
-    let mut state = automaton.initial_state();
-    for (len, byte) in text.iter().enumerate() {
-        match automaton.transition(state, *byte) {
-            SINK_STATE => return (state, len),
-            next => state = next,
+impl Automaton {
+    /// Counts the work beforehand, because it cannot be interrupted.
+    fn build(word: &FuzzyWord, deadline: &mut Deadline<'_>) -> Result<Self, Error> {
+        let builder = &BUILDERS[usize::from(word.edits) - 1];
+        if builder.tables.get().is_none() {
+            deadline.count_steps(builder.steps_for_tables)?;
         }
+        deadline.count_steps(builder.steps_per_byte * (1 + word.text.len()))?;
+        // As in Redis, swapping two characters takes two edits.
+        let tables = builder.tables.get_or_init(|| LevenshteinAutomatonBuilder::new(word.edits, false));
+        let word_bytes = Vec::from_iter(BTreeSet::from_iter(word.text.bytes()));
+        Ok(Self { dfa: tables.build_dfa(&word.text), word_bytes })
     }
-    (state, text.len())
+
+    /// Returns the ids of the `sorted` terms that are accepted. With `has_marks`, some of the terms end in the
+    /// mark of a language.
+    pub(super) fn walk(
+        &self,
+        mut sorted: Cursor<'_, SortedTerm>,
+        terms: &Table<Term>,
+        has_marks: bool,
+        deadline: &mut Deadline<'_>,
+    ) -> Result<Vec<Id>, Error> {
+        let mut found = Vec::new();
+        while let Some(term) = sorted.next() {
+            deadline.count_steps(STEPS_PER_HEAD)?;
+            let result = match self.read(&term.head) {
+                // A zero may be padding and a capital letter a mark, which only the whole text tells.
+                Err(rejection) if rejection.byte != 0 && !rejection.byte.is_ascii_uppercase() => {
+                    Err(rejection)
+                }
+                _ => {
+                    deadline.count_steps(STEPS_PER_TEXT)?;
+                    self.read(Language::split_mark(&terms[term.id].text).0)
+                }
+            };
+            match result {
+                Ok(Distance::Exact(_)) if str::from_utf8(&terms[term.id].text).is_ok() => {
+                    found.push(term.id);
+                    limits::EXPANSIONS.check(found.len())?;
+                }
+                Ok(_) => {}
+                Err(rejection) => {
+                    skip(&mut sorted, terms, rejection.start, self.last_rejected_byte(&rejection, has_marks))
+                }
+            }
+        }
+        Ok(found)
+    }
+
+    /// Reads `text` for as long as it can become a match.
+    #[inline]
+    fn read<'t>(&self, text: &'t [u8]) -> Result<Distance, Rejection<'t>> {
+        let mut state = self.dfa.initial_state();
+        for (position, byte) in text.iter().copied().enumerate() {
+            match self.dfa.transition(state, byte) {
+                SINK_STATE => return Err(Rejection { start: &text[..position], state, byte }),
+                next => state = next,
+            }
+        }
+        Ok(self.dfa.distance(state))
+    }
+
+    /// Returns the end of the run of bytes, from that of `rejection` on, with which no match continues.
+    fn last_rejected_byte(&self, rejection: &Rejection<'_>, has_marks: bool) -> u8 {
+        // No edit is left, so a match continues with a byte of the word.
+        let is_viable = |byte: &&u8| {
+            **byte > rejection.byte && self.dfa.transition(rejection.state, **byte) != SINK_STATE
+        };
+        let last = self.word_bytes.iter().find(is_viable).map_or(u8::MAX, |viable| viable - 1);
+        // The mark of a language may follow a word that is accepted, so a capital letter is never skipped.
+        if has_marks && rejection.byte <= b'Z' { last.min(b'A' - 1) } else { last }
+    }
+}
+
+/// Skips the terms that continue `start` with a byte up to `last_byte`. The cursor is behind such a term.
+#[inline]
+fn skip(sorted: &mut Cursor<'_, SortedTerm>, terms: &Table<Term>, start: &[u8], last_byte: u8) {
+    let mut last_head = SortedTerm::head_of(start, u8::MAX);
+    if let Some(byte) = last_head.get_mut(start.len()) {
+        *byte = last_byte;
+        sorted.skip_while(|term| u32::from_be_bytes(term.head) <= u32::from_be_bytes(last_head));
+    } else {
+        sorted.skip_while(|term| {
+            term.head == last_head
+                && matches!(terms[term.id].text.strip_prefix(start), Some([byte, ..]) if *byte <= last_byte)
+        });
+    }
 }

@@ -7,8 +7,8 @@
 //! [mark](Language::mark) of that language. So each term has one stem.
 
 use super::Id;
-use super::dictionary::Dictionary;
-use super::fuzzy;
+use super::dictionary::{Dictionary, SortedTerm};
+use super::fuzzy::Automaton;
 use super::id_set::IdSet;
 use super::sorted::SortedList;
 use super::words::{Word, distinct_terms, words_in};
@@ -17,14 +17,12 @@ use crate::document::STOP_WORD_MARK;
 use crate::query::{Pattern, TermPart};
 use crate::text::{Language, PARTIAL_BYTES_MIN, STEMMED_BYTES_MIN, StopWords, sound_of};
 use crate::{Error, limits, packed};
-use levenshtein_automata::DFA;
 use memchr::memmem::Finder;
 
 #[derive(Debug)]
 pub(super) struct TermIndex {
     records_by_term: Dictionary,
-    /// The ids of the terms, ordered by their text.
-    sorted_terms: SortedList<Id>,
+    sorted_terms: SortedList<SortedTerm>,
     /// Has only the words that differ from their stem.
     terms_by_stem: Dictionary,
     /// `None` unless the field is PHONETIC.
@@ -106,7 +104,8 @@ impl TermIndex {
     fn add_term(&mut self, text: &[u8]) -> Id {
         let term = self.records_by_term.add_term(text);
         let terms = self.records_by_term.terms();
-        self.sorted_terms.insert(term, |other| terms[*other].text[..].cmp(text));
+        let sorted = SortedTerm { head: SortedTerm::head_of(text, 0), id: term };
+        self.sorted_terms.insert(sorted, SortedTerm::compare_with(text, terms));
         if let Some(stem) = self.differing_stem(text) {
             self.terms_by_stem.add_id(&stem, term);
         }
@@ -125,7 +124,7 @@ impl TermIndex {
     fn remove_term(&mut self, term: Id) {
         let terms = self.records_by_term.terms();
         let text = &terms[term].text;
-        self.sorted_terms.remove(|other| terms[*other].text.cmp(text));
+        self.sorted_terms.remove(SortedTerm::compare_with(text, terms));
         if let Some(stem) = self.differing_stem(text) {
             self.terms_by_stem.remove_id(&stem, term);
         }
@@ -209,11 +208,12 @@ impl TermIndex {
             }
             _ if text.len() < PARTIAL_BYTES_MIN => Ok(Vec::new()),
             TermPart::Prefix => {
+                let compare = SortedTerm::compare_with(text, terms);
                 let slices = self
                     .sorted_terms
-                    .range(|term| *terms[*term].text < *text, |term| terms[*term].text.starts_with(text));
+                    .range(|term| compare(term).is_lt(), |term| terms[term.id].text.starts_with(text));
                 limits::EXPANSIONS.check(slices.iter().map(|slice| slice.len()).sum())?;
-                Ok(slices.concat())
+                Ok(slices.into_iter().flatten().map(|term| term.id).collect())
             }
             TermPart::Suffix => self.scan(|term| self.split_mark(term).0.ends_with(text), deadline),
             TermPart::Infix => {
@@ -224,9 +224,12 @@ impl TermIndex {
     }
 
     /// Returns the terms that `automaton` accepts.
-    pub(super) fn accepted_by(&self, automaton: &DFA, deadline: &mut Deadline<'_>) -> Result<Vec<Id>, Error> {
-        fuzzy::walk(
-            automaton,
+    pub(super) fn accepted_by(
+        &self,
+        automaton: &Automaton,
+        deadline: &mut Deadline<'_>,
+    ) -> Result<Vec<Id>, Error> {
+        automaton.walk(
             self.sorted_terms.cursor(),
             self.records_by_term.terms(),
             !self.language_marks.is_empty(),

@@ -4,6 +4,7 @@
 
 use super::Id;
 use crate::packed;
+use memchr::memmem::Finder;
 
 const SEPARATOR: usize = 0;
 /// Is followed by the number of a stop word that has no code of its own.
@@ -71,6 +72,11 @@ pub(super) fn count_occurrences(values: &[u8], wanted: &[Id]) -> usize {
     words_in(values).filter_map(Word::term).filter(|term| wanted.binary_search(term).is_ok()).count()
 }
 
+/// Returns whether the last byte of `values` shows that a new word follows.
+fn certainly_ends_word(values: &[u8]) -> bool {
+    values.last().is_none_or(|byte| packed::ends_integer(*byte) && usize::from(*byte) != RARE_STOP_WORD)
+}
+
 /// Finds consecutive words in a record's values in linear time, by the method of Knuth, Morris and Pratt.
 pub(super) struct PhraseFinder {
     phrase: Vec<Word>,
@@ -78,14 +84,19 @@ pub(super) struct PhraseFinder {
     overlaps: Vec<usize>,
     /// As in Redis, a phrase without stop words also matches with stop words between its words.
     skips_stop_words: bool,
+    /// Finds the phrase as a record stores it.
+    packed: Finder<'static>,
 }
 
 impl PhraseFinder {
     /// `phrase` must not be empty.
     pub(super) fn new(phrase: &[Word]) -> Self {
         let skips_stop_words = phrase.iter().all(|word| word.term().is_some());
-        let (mut finder, mut matched) =
-            (Self { phrase: phrase.to_vec(), overlaps: vec![0], skips_stop_words }, 0);
+        let mut bytes = Vec::new();
+        phrase.iter().for_each(|word| word.push_to(&mut bytes));
+        let packed = Finder::new(&bytes).into_owned();
+        let mut finder = Self { phrase: phrase.to_vec(), overlaps: vec![0], skips_stop_words, packed };
+        let mut matched = 0;
         for word in phrase.iter().skip(1) {
             matched = finder.advance(matched, *word);
             finder.overlaps.push(matched);
@@ -94,6 +105,10 @@ impl PhraseFinder {
     }
 
     pub(super) fn is_in(&self, values: &[u8]) -> bool {
+        // Most matches have the very bytes of the phrase, which are found without decoding the words.
+        if self.packed.find(values).is_some_and(|position| certainly_ends_word(&values[..position])) {
+            return true;
+        }
         let mut matched = 0;
         words_in(values).filter(|word| !(self.skips_stop_words && matches!(word, Word::Stop(_)))).any(
             |word| {
@@ -123,5 +138,24 @@ impl PhraseFinder {
             matched = self.overlaps[matched - 1];
         }
         matched + usize::from(self.phrase[matched] == word)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_phrase_is_not_found_in_the_middle_of_a_word() {
+        let finder = PhraseFinder::new(&[Word::Term(1), Word::Term(2)]);
+        let ends_like_term_1 =
+            [Word::Term(((FIRST_TERM + 1) * 0x80 - FIRST_TERM) as Id), Word::Stop(FIRST_TERM + 1)];
+        for word in ends_like_term_1 {
+            let mut values = Vec::new();
+            [word, Word::Term(2)].into_iter().for_each(|word| word.push_to(&mut values));
+            assert!(finder.packed.find(&values).is_some() && !finder.is_in(&values), "{word:?}");
+            [Word::Term(1), Word::Term(2)].into_iter().for_each(|word| word.push_to(&mut values));
+            assert!(finder.is_in(&values), "{word:?}");
+        }
     }
 }

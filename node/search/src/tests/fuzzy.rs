@@ -45,19 +45,27 @@ fn terms_of_a_fuzzy_word_score_like_those_of_a_prefix() {
 
 #[test]
 fn skipping_terms_finds_what_testing_each_term_finds() {
-    const LETTERS: [char; 8] = ['a', 'b', 'z', 'é', 'è', 'я', '語', '😀'];
+    for letters in ["abzéèя語😀", "1abc", "\01abz"] {
+        check_fuzzy_words_of(&Vec::from_iter(letters.chars()));
+    }
+}
+
+fn check_fuzzy_words_of(letters: &[char]) {
     let rng = &mut SmallRng::seed_from_u64(1);
+    let escaped = |word: &str| word.replace('\0', "\\\0");
     let mut random_word =
-        || String::from_iter((0..rng.gen_range(1..8)).map(|_| LETTERS[rng.gen_range(0..LETTERS.len())]));
+        || String::from_iter((0..rng.gen_range(1..8)).map(|_| letters[rng.gen_range(0..letters.len())]));
     let words = BTreeSet::from_iter((0..1500).map(|_| random_word()));
-    let mut fixture = Fixture::new("STOPWORDS 0 SCHEMA text TEXT");
-    words.iter().for_each(|word| fixture.set(word, &[("text", word.as_bytes())]).unwrap());
+    let mut fixture = Fixture::new("STOPWORDS 0 LANGUAGE_FIELD language SCHEMA text TEXT");
+    for (word, language) in words.iter().zip(["english", "arabic", "turkish"].iter().cycle()) {
+        fixture.set(word, &[("text", escaped(word).as_bytes()), ("language", language.as_bytes())]).unwrap();
+    }
     fixture.set("not UTF-8", &[("text", b"a\xff b\xc3 \x80")]).unwrap();
     for edits in [1, 2, 3].repeat(20) {
         let (word, signs) = (random_word(), "%".repeat(edits));
         let near =
             words.iter().map(String::as_str).filter(|other| strsim::levenshtein(&word, other) <= edits);
-        let query = format!("{signs}{word}{signs}");
+        let query = format!("{signs}{}{signs}", escaped(&word));
         assert_eq!(fixture.keys(&query, "LIMIT 0 2000"), Vec::from_iter(near).join(" "), "{query}");
     }
 }

@@ -1,6 +1,7 @@
 //! HIGHLIGHT and SUMMARIZE.
 
 use super::Fixture;
+use crate::text::Language;
 use crate::{Error, Fields, Hit, Source, Value, limits};
 
 const SCHEMA: &str = "SCHEMA text TEXT plain TEXT NOSTEM tag TAG";
@@ -95,4 +96,18 @@ fn highlighting_keeps_to_the_limits() {
 fn json_documents_are_refused() {
     let error = Fixture::new("ON JSON SCHEMA text TEXT").keys("red", "SUMMARIZE");
     assert_eq!(error, "HIGHLIGHT or SUMMARIZE in an index of JSON documents is not supported");
+}
+
+/// The highlighter relies on this to leave out words by their first letter.
+#[test]
+fn an_english_stem_keeps_the_first_letter_of_its_word() {
+    const PARTS: [&str; 16] =
+        ["a", "e", "i", "y", "b", "l", "s", "1", "ed", "ing", "ies", "ly", "ational", "sk", "'s", "é"];
+    let mut words = Vec::from_iter(PARTS[..14].iter().copied().map(String::from));
+    for _ in 0..3 {
+        words = words.iter().flat_map(|word| PARTS.map(|part| format!("{word}{part}"))).collect();
+        for word in &words {
+            assert_eq!(Language::ENGLISH.stem(word.as_bytes()).first(), word.as_bytes().first(), "{word}");
+        }
+    }
 }
