@@ -7,9 +7,10 @@ use capstan_node_resp::{Reply, Resp};
 
 impl Page {
     pub fn write(mut self, request: &Request, out: &mut Reply) {
-        let optional_items = [request.has_scores, request.has_sort_keys, !request.columns.is_empty()];
+        let names = Vec::from_iter(request.content_columns().iter().map(|column| &column.name[..]));
+        let optional_items =
+            [request.has_scores, request.has_payloads, request.has_sort_keys, !names.is_empty()];
         let items = 1 + optional_items.into_iter().map(usize::from).sum::<usize>();
-        let names = Vec::from_iter(request.columns.iter().map(|column| &column.name[..]));
         write_results(out, self.total, self.hits.len(), items, &mut |position, out| {
             write_hit(&mut self.hits[position], request, &names, out);
         });
@@ -17,25 +18,29 @@ impl Page {
 }
 
 fn write_hit(hit: &mut Hit, request: &Request, names: &[&[u8]], out: &mut Reply) {
-    label("id", out);
-    out.bulk(&hit.key);
-    if request.has_scores {
-        label("score", out);
-        out.double(hit.score);
-    }
-    if request.has_sort_keys {
-        label("sortkey", out);
-        let number = hit.sort_number.map(|number| [b"#", &double::text(number)[..]].concat());
-        out.bulk_or_null(number.or_else(|| Some([b"$", hit.sort_text.as_deref()?].concat())).as_deref());
-    }
     // A stored number keeps all its digits.
     for (value, column) in hit.values.iter_mut().zip(&request.columns) {
         if let (Value::Number(number), Source::Path(..)) = (&*value, &column.source) {
             *value = Value::Text(double::text(*number));
         }
     }
+    label("id", out);
+    out.bulk(&hit.key);
+    if request.has_scores {
+        label("score", out);
+        out.double(hit.score);
+    }
+    if request.has_payloads {
+        label("payload", out);
+        write_value(hit.values.last().unwrap_or(&Value::Missing), out);
+    }
+    if request.has_sort_keys {
+        label("sortkey", out);
+        let number = hit.sort_number.map(|number| [b"#", &double::text(number)[..]].concat());
+        out.bulk_or_null(number.or_else(|| Some([b"$", hit.sort_text.as_deref()?].concat())).as_deref());
+    }
     if !names.is_empty() {
-        write_fields(names, &hit.values, out);
+        write_fields(names, &hit.values[..names.len().min(hit.values.len())], out);
     }
 }
 

@@ -28,6 +28,8 @@ pub struct Request {
     pub(crate) scorer: Scorer,
     pub(crate) has_scores: bool,
     pub(crate) has_sort_keys: bool,
+    /// Whether the last of `columns` is the payload.
+    pub(crate) has_payloads: bool,
     /// `None` without HIGHLIGHT and SUMMARIZE.
     pub(crate) highlighter: Option<Box<Highlighter>>,
     /// What the reply has beside each key.
@@ -94,6 +96,11 @@ impl Request {
         limits::Limit { max: results_max, ..limits::RESULTS }.check(self.page.end).map(drop)
     }
 
+    /// Returns the columns without the payload.
+    pub(crate) fn content_columns(&self) -> &[Column] {
+        &self.columns[..self.columns.len() - usize::from(self.has_payloads)]
+    }
+
     /// Returns whether the caller must read some of the columns from the keys.
     pub fn loads_values(&self) -> bool {
         self.columns.iter().any(|column| column.source.is_loaded())
@@ -150,6 +157,7 @@ pub(crate) struct Options<'a> {
     scorer: Scorer,
     pub(crate) has_scores: bool,
     has_sort_keys: bool,
+    has_payloads: bool,
     highlight: HighlightOptions,
     dialect: u8,
     timeout_ms: Option<usize>,
@@ -176,6 +184,7 @@ impl<'a> Options<'a> {
             scorer: Scorer::TfIdf,
             has_scores: false,
             has_sort_keys: false,
+            has_payloads: false,
             highlight: HighlightOptions::default(),
             dialect: 1,
             timeout_ms: None,
@@ -193,7 +202,10 @@ impl<'a> Options<'a> {
     /// Parses the query in `text`.
     pub(crate) fn into_request(mut self, definition: &Definition, text: &[u8]) -> Result<Request, Error> {
         let mut query = query::parse(text, definition, &self.query)?;
-        let columns = self.columns(definition, &query);
+        let mut columns = self.columns(definition, &query);
+        columns.extend(
+            self.has_payloads.then(|| Column { name: Vec::new(), source: definition.payload_source() }),
+        );
         let highlighter =
             self.highlight.into_highlighter(definition, &query.filter, self.query.language)?.map(Box::new);
         if !self.filters.is_empty() {
@@ -206,7 +218,8 @@ impl<'a> Options<'a> {
             (None, None) => SortBy::Score,
         };
         let keeps_all_matches = query.knn.is_none() && matches!(by, SortBy::LoadedText { .. });
-        let Self { page, scorer, has_scores, has_sort_keys, timeout_ms, is_descending, .. } = self;
+        let Self { page, scorer, has_scores, has_sort_keys, has_payloads, timeout_ms, is_descending, .. } =
+            self;
         Ok(Request {
             query,
             first_key: None,
@@ -216,6 +229,7 @@ impl<'a> Options<'a> {
             scorer,
             has_scores,
             has_sort_keys,
+            has_payloads,
             highlighter,
             columns,
             timeout_ms,
@@ -264,6 +278,8 @@ impl<'a> Options<'a> {
             self.highlight.parse_summarize(definition, arguments)?;
         } else if arguments.accept("WITHSCORES") {
             self.has_scores = true;
+        } else if arguments.accept("WITHPAYLOADS") {
+            self.has_payloads = true;
         } else if arguments.accept("WITHSORTKEYS") {
             self.has_sort_keys = true;
         } else {

@@ -34,6 +34,23 @@ fn filter_score_and_language_come_from_hashes_and_documents() {
 }
 
 #[test]
+fn a_payload_follows_its_key_and_is_not_highlighted() {
+    let (_node, mut client) = start(&[]);
+    run(
+        &mut client,
+        "FT.CREATE index PAYLOAD_FIELD note SCHEMA text TEXT note TEXT; FT.CREATE plain SCHEMA text TEXT",
+    );
+    run(&mut client, "HSET a text hat note hat; HSET b text hat");
+    let reply = run(&mut client, "FT.SEARCH index hat WITHPAYLOADS RETURN 1 text HIGHLIGHT");
+    let [_, _, payload_of_a, content_of_a, _, payload_of_b, _] = reply.list() else { panic!("{reply:?}") };
+    assert_eq!((payload_of_a.string(), payload_of_b), ("hat".into(), &Value::Null));
+    assert_eq!(Vec::from_iter(content_of_a.list().iter().map(Parts::string)), ["text", "<b>hat</b>"]);
+    let reply = run(&mut client, "FT.SEARCH plain hat WITHPAYLOADS NOCONTENT LIMIT 0 1");
+    assert_eq!(reply.list()[2..], [Value::Null]);
+    assert_eq!(client.ask("FT.INFO index").get("index_definition").get("payload_field").string(), "note");
+}
+
+#[test]
 fn keys_that_an_initial_scan_was_to_skip_are_indexed_but_not_deleted() {
     let (_node, mut client) = start(&[]);
     run(&mut client, "HSET old text hat; FT.CREATE index SKIPINITIALSCAN SCHEMA text TEXT");

@@ -19,9 +19,10 @@ impl Definition {
         let language = Some(self.language).filter(|language| *language != Language::ENGLISH);
         let options = &self.key_options;
         let filter = options.filter.as_ref().map(|filter| &filter.text);
-        let [language_field, score_field] = [&options.language_field, &options.score_field]
-            .map(|value| value.as_ref().map(|value| &value.name));
-        let optional = [filter, language_field, score_field].iter().flatten().count();
+        let [language_field, score_field, payload_field] =
+            [&options.language_field, &options.score_field, &options.payload_field]
+                .map(|value| value.as_ref().map(|value| &value.name));
+        let optional = [filter, language_field, score_field, payload_field].iter().flatten().count();
         out.map(3 + optional + usize::from(language.is_some()));
         write_words(
             &["key_type", if self.key_type == KeyType::Hash { "HASH" } else { "JSON" }, "prefixes"],
@@ -37,6 +38,7 @@ impl Definition {
         out.simple("default_score");
         out.double(self.default_score);
         write_optional("score_field", score_field, out);
+        write_optional("payload_field", payload_field, out);
     }
 
     /// Writes the value of `attributes`.

@@ -1,10 +1,10 @@
-//! The options of an index that depend on the values of each key: FILTER, SCORE_FIELD and LANGUAGE_FIELD.
+//! The options of an index that depend on the values of each key: FILTER, SCORE_FIELD, LANGUAGE_FIELD and PAYLOAD_FIELD.
 
 use super::{Definition, FieldKind, KeyType};
 use crate::aggregate::Expression;
 use crate::deadline::Deadline;
 use crate::text::Language;
-use crate::{Document, Error, Rules, Value, limits};
+use crate::{Document, Error, JsonForm, Rules, Source, Value, limits};
 use std::sync::Arc;
 
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -12,6 +12,8 @@ pub(crate) struct KeyOptions {
     pub(crate) filter: Option<KeyFilter>,
     pub(crate) score_field: Option<OptionInput>,
     pub(crate) language_field: Option<OptionInput>,
+    /// The index does not read it. WITHPAYLOADS loads it from the key.
+    pub(crate) payload_field: Option<OptionInput>,
 }
 
 /// A value of a key that an option names.
@@ -43,6 +45,7 @@ pub(super) struct UnresolvedOptions<'a> {
     pub(super) filter: Option<&'a [u8]>,
     pub(super) score_field: Option<&'a [u8]>,
     pub(super) language_field: Option<&'a [u8]>,
+    pub(super) payload_field: Option<&'a [u8]>,
 }
 
 impl UnresolvedOptions<'_> {
@@ -61,6 +64,7 @@ impl UnresolvedOptions<'_> {
             filter: self.filter.map(parse_filter).transpose()?,
             score_field: self.score_field.map(|name| OptionInput::named(name, definition)),
             language_field: self.language_field.map(|name| OptionInput::named(name, definition)),
+            payload_field: self.payload_field.map(|name| OptionInput::named(name, definition)),
         })
     }
 }
@@ -105,9 +109,18 @@ impl KeyFilter {
 }
 
 impl Definition {
+    /// Returns where WITHPAYLOADS finds the payload of a key. Without PAYLOAD_FIELD, no key has one.
+    pub(crate) fn payload_source(&self) -> Source {
+        match &self.key_options.payload_field {
+            Some(OptionInput { path: Some(path), .. }) => Source::Path(path.clone(), JsonForm::FirstMatch),
+            Some(OptionInput { path: None, .. }) => Source::Key,
+            None => Source::Computed,
+        }
+    }
+
     /// Iterates over all paths that the index reads from a key.
     pub fn paths(&self) -> impl Iterator<Item = &[u8]> {
-        let KeyOptions { filter, score_field, language_field } = &self.key_options;
+        let KeyOptions { filter, score_field, language_field, payload_field: _ } = &self.key_options;
         let values = filter.iter().flat_map(|filter| &filter.inputs).chain(score_field).chain(language_field);
         let of_options = values.filter_map(|value| value.path.as_deref());
         self.fields.iter().map(|field| &field.path[..]).chain(of_options)
@@ -121,7 +134,7 @@ impl Definition {
         value_at: ValueAt<'_>,
         read_fields: impl FnOnce() -> Result<Document, Error>,
     ) -> Result<Option<Document>, Error> {
-        let KeyOptions { filter, score_field, language_field } = &self.key_options;
+        let KeyOptions { filter, score_field, language_field, payload_field: _ } = &self.key_options;
         if let Some(filter) = filter
             && !filter.admits(key, value_at)?
         {

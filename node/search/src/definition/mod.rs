@@ -124,6 +124,7 @@ impl Definition {
             ("FILTER", self.key_options.filter.is_some()),
             ("SCORE_FIELD", self.key_options.score_field.is_some()),
             ("LANGUAGE_FIELD", self.key_options.language_field.is_some()),
+            ("PAYLOAD_FIELD", self.key_options.payload_field.is_some()),
             ("SKIPINITIALSCAN", self.has_skip_option),
             ("PHONETIC", self.fields.iter().any(|field| field.phonetic_matcher.is_some())),
         ];

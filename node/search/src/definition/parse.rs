@@ -11,7 +11,7 @@ use crate::limits::{self, FACTOR_MAX};
 use crate::text::{Language, STOP_WORDS, lower_case};
 use capstan_distance::Space;
 
-const UNSUPPORTED_OPTIONS: &[&str] = &["INDEXALL", "PAYLOAD_FIELD", "TEMPORARY"];
+const UNSUPPORTED_OPTIONS: &[&str] = &["INDEXALL", "TEMPORARY"];
 const PHONETIC_MATCHERS: [&str; 4] = ["dm:en", "dm:es", "dm:fr", "dm:pt"];
 
 impl Definition {
@@ -77,6 +77,7 @@ impl Definition {
             b"FILTER" => key_options.filter = Some(arguments.value("FILTER")?),
             b"SCORE_FIELD" => key_options.score_field = Some(arguments.value("SCORE_FIELD")?),
             b"LANGUAGE_FIELD" => key_options.language_field = Some(arguments.value("LANGUAGE_FIELD")?),
+            b"PAYLOAD_FIELD" => key_options.payload_field = Some(arguments.value("PAYLOAD_FIELD")?),
             b"SKIPINITIALSCAN" => self.has_skip_option = true,
             // These choose among Redis' encodings of an index.
             b"MAXTEXTFIELDS" | b"NOFIELDS" | b"NOFREQS" | b"NOHL" | b"NOOFFSETS" => {}

@@ -15,6 +15,9 @@ use wanted::WantedWords;
 
 pub(crate) use options::HighlightOptions;
 
+/// Saves short texts from growing in several steps.
+const FIRST_CAPACITY_BYTES: usize = 256;
+
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Highlighter {
     tags: Option<Tags>,
@@ -48,7 +51,7 @@ impl Hit {
         let Some(highlighter) = &request.highlighter else { return Ok(0) };
         let mut writer =
             Writer { highlighter, definition, deadline: Deadline::new(should_stop), may_hold, bytes: 0 };
-        for (value, column) in self.values.iter_mut().zip(&request.columns) {
+        for (value, column) in self.values.iter_mut().zip(request.content_columns()) {
             match (value, &column.source) {
                 (Value::Text(text), Source::Path(path, _)) => {
                     if let Some(changed) = writer.change(path, text)? {
@@ -56,7 +59,7 @@ impl Hit {
                     }
                 }
                 (Value::Fields(fields), _) => {
-                    let mut changed = Fields::with_capacity(0, 0);
+                    let mut changed = Fields::with_capacity(0, FIRST_CAPACITY_BYTES);
                     for (name, text) in fields.iter() {
                         changed.push(name, writer.change(name, text)?.as_deref().unwrap_or(text));
                     }
@@ -86,8 +89,12 @@ impl Writer<'_> {
         let Some(target) = targets.iter().find(|target| target.path == path) else { return Ok(None) };
         let marks = words.mark(text, target, self.definition, &mut self.deadline)?;
         let tags = tags.as_ref().filter(|_| target.is_tagged);
-        let mut out = Vec::new();
-        if let Some(summary) = summary.as_ref().filter(|_| target.is_summarized) {
+        let summary = summary.as_ref().filter(|_| target.is_summarized);
+        if summary.is_none() && !marks.contains(&true) {
+            return Ok(None);
+        }
+        let mut out = Vec::with_capacity(FIRST_CAPACITY_BYTES);
+        if let Some(summary) = summary {
             let (mut ranges, mut next_word) = (word_ranges(text), 0);
             for fragment in fragments::choose(&marks, summary) {
                 let mut ranges = ranges.by_ref().skip(fragment.start - next_word).take(fragment.len());
@@ -124,7 +131,8 @@ impl Writer<'_> {
     ) -> Result<(), Error> {
         let mut written = 0;
         if let Some(Tags { open, close }) = tags {
-            for (word, _) in word_ranges(text).zip(marks).filter(|(_, is_marked)| **is_marked) {
+            let end = marks.iter().rposition(|is_marked| *is_marked).map_or(0, |last| last + 1);
+            for (_, word) in marks[..end].iter().zip(word_ranges(text)).filter(|(is_marked, _)| **is_marked) {
                 push(out, &text[written..word.start]);
                 written = word.end;
                 for part in [open, &text[word], close] {

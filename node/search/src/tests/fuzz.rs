@@ -39,7 +39,7 @@ fn search_queries() {
 
 #[test]
 fn search_options() {
-    const TOKENS: &str = "0 1 2 18446744073709551615 (1 LIMIT RETURN AS SORTBY DESC PARAMS INKEYS INFIELDS FILTER SLOP INORDER price title tags";
+    const TOKENS: &str = "0 1 2 18446744073709551615 (1 LIMIT RETURN AS SORTBY DESC PARAMS INKEYS INFIELDS FILTER SLOP INORDER WITHPAYLOADS price title tags";
     let shop = std::panic::AssertUnwindSafe(Fixture::shop());
     bolero::check!().with_iterations(ITERATIONS).with_max_len(16).for_each(|bytes: &[u8]| {
         let page = shop.search("red", &String::from_utf8_lossy(&expand(bytes, TOKENS).join(&b' ')));
@@ -49,7 +49,7 @@ fn search_options() {
 
 #[test]
 fn search_definitions() {
-    const TOKENS: &str = "0 1 2 SCHEMA PREFIX STOPWORDS AS TAG TEXT NUMERIC SORTABLE SEPARATOR WEIGHT DIM M L2 FILTER @a>1 SCORE_FIELD PHONETIC dm:en";
+    const TOKENS: &str = "0 1 2 SCHEMA PREFIX STOPWORDS AS TAG TEXT NUMERIC SORTABLE SEPARATOR WEIGHT DIM M L2 FILTER @a>1 SCORE_FIELD PAYLOAD_FIELD PHONETIC dm:en";
     bolero::check!().with_iterations(ITERATIONS).with_max_len(16).for_each(|bytes: &[u8]| {
         for start in ["", "SCHEMA a", "SCHEMA a VECTOR HNSW 6 TYPE FLOAT32 DISTANCE_METRIC"] {
             let definition = Definition::parse(&[super::words(start), expand(bytes, TOKENS)].concat());
