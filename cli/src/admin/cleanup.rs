@@ -10,7 +10,7 @@ use tokio::task::JoinSet;
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 thread_local! {
-    /// A subcommand's runtime has only one thread.
+    /// A destructor has no parameter through which it could hand over its work. A subcommand's runtime has only one thread.
     static TASKS: RefCell<JoinSet<()>> = RefCell::default();
 }
 

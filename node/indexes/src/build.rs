@@ -55,7 +55,8 @@ impl LiveIndex {
         // The limit of a document's size covers all its fields together. Each may index the whole key, in a larger form.
         let may_exceed_limit = entry.allocated() * definition.fields().len() > DOCUMENT_BYTES.max / 4;
         if kept_fields == 0 || may_exceed_limit {
-            return self.update(slot, key, Some(entry));
+            self.update(slot, key, Some(entry));
+            return;
         }
         let Some(contents) = Contents::of(entry, definition) else { return };
         let added = contents.document_after(key, definition, kept_fields);

@@ -31,7 +31,6 @@ mod tests;
 
 pub use answer::{Answer, Outcome, Part, Phase, Role};
 pub use info::{CursorCounts, Info};
-pub use linker::LinkingDebt;
 pub use pace::{Failure, Meter, Pace};
 pub use query::{Command, Plan, Query};
 pub use registry::Indexes;

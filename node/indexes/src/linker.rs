@@ -1,14 +1,13 @@
 //! The background work of HNSW fields, and the throttling of clients that write vectors faster than it links them.
 //!
 //! One thread serves all indexes in turn, and ends when nothing is left. A write does not wait for its vector to be
-//! linked. If many vectors are pending, the writing thread gets a [`LinkingDebt`], which a client's connection pays by
+//! linked. If many vectors are pending, a write incurs a debt, which a client's connection pays by
 //! waiting before its next command. Replication, migration and loading never pay.
 
 use crate::Indexes;
 use crate::live::LiveIndex;
 use capstan_proto::env::{BootInstant, Clock};
 use parking_lot::Mutex;
-use std::cell::Cell;
 use std::sync::Weak;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
@@ -29,33 +28,6 @@ const AVERAGED_STEPS: u64 = 64;
 const TURN: Duration = Duration::from_millis(10);
 /// How often the thread looks at an index that is still reading its keys.
 const SCAN_POLL_INTERVAL: Duration = Duration::from_millis(50);
-
-thread_local! {
-    static OWED_NANOS: Cell<u64> = const { Cell::new(0) };
-}
-
-/// The time that linking will take for the vectors that one thread has added to full queues.
-#[derive(Debug)]
-pub struct LinkingDebt(Duration);
-
-impl LinkingDebt {
-    /// Forgets what this thread owes for the writes of others, such as replication.
-    #[inline]
-    pub fn clear() {
-        OWED_NANOS.set(0);
-    }
-
-    #[inline]
-    pub fn exists() -> bool {
-        OWED_NANOS.get() > 0
-    }
-
-    /// Returns this thread's debt since the last call.
-    #[inline]
-    pub fn take() -> Option<Self> {
-        Some(OWED_NANOS.take()).filter(|nanos| *nanos > 0).map(|nanos| Self(Duration::from_nanos(nanos)))
-    }
-}
 
 #[derive(Default)]
 pub(crate) struct Linker {
@@ -111,12 +83,11 @@ impl LinkQueue {
         self.has_work.store(index.has_graph_work(), Relaxed);
     }
 
-    /// Adds the linking of `vectors` to this thread's [`LinkingDebt`].
-    pub(crate) fn charge(&self, vectors: usize) {
+    /// Returns how many nanoseconds the writer of `vectors` must wait.
+    pub(crate) fn debt_nanos(&self, vectors: usize) -> u64 {
         let factor =
             (self.vectors() as f64 / FULL_QUEUE_LEN as f64).clamp(DELAY_FACTOR_MIN, DELAY_FACTOR_MAX);
-        let nanos = (vectors as f64 * self.nanos_per_vector.load(Relaxed) as f64 * factor) as u64;
-        OWED_NANOS.set(OWED_NANOS.get().saturating_add(nanos));
+        (vectors as f64 * self.nanos_per_vector.load(Relaxed) as f64 * factor) as u64
     }
 
     fn record_step(&self, linked: usize, took: Duration) {
@@ -130,9 +101,9 @@ impl LinkQueue {
 }
 
 impl Linker {
-    fn add_debt(&self, debt: LinkingDebt, now: BootInstant) -> BootInstant {
+    fn add_debt(&self, debt: Duration, now: BootInstant) -> BootInstant {
         let mut paid_until = self.paid_until.lock();
-        *paid_until = now.after((paid_until.since(now) + debt.0).min(DELAY_MAX));
+        *paid_until = now.after((paid_until.since(now) + debt).min(DELAY_MAX));
         *paid_until
     }
 }
@@ -146,7 +117,7 @@ impl Indexes {
 
     /// Returns when a client with this `debt` may run its next command.
     #[cold]
-    pub fn throttle(&self, debt: LinkingDebt) -> BootInstant {
+    pub fn throttle(&self, debt: Duration) -> BootInstant {
         self.linker.add_debt(debt, self.clock.boot())
     }
 
@@ -215,9 +186,9 @@ mod tests {
         let (linker, queue) =
             (Linker::default(), LinkQueue { nanos_per_vector: 400_000.into(), ..LinkQueue::default() });
         let delay_ms = |(at_ms, vectors)| {
-            queue.charge(vectors);
+            let debt = Some(Duration::from_nanos(queue.debt_nanos(vectors))).filter(|debt| !debt.is_zero());
             let now = BootInstant::default().after(Duration::from_millis(at_ms));
-            LinkingDebt::take().map_or(0, |debt| linker.add_debt(debt, now).since(now).as_millis())
+            debt.map_or(0, |debt| linker.add_debt(debt, now).since(now).as_millis())
         };
         let writes = [(0, 1), (0, 1), (0, 10), (0, 0), (4, 2), (4, 10_000), (2000, 2)];
         assert_eq!(writes.map(delay_ms), [0, 1, 6, 0, 3, 1000, 1]);

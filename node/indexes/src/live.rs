@@ -135,24 +135,26 @@ impl LiveIndex {
     }
 
     /// Records the current `entry` of `key`. The caller holds its lane, which orders the updates of one key.
-    pub(crate) fn update(&self, slot: Slot, key: &[u8], entry: Option<&Entry>) {
+    /// Returns the writer's debt for linking, in nanoseconds.
+    pub(crate) fn update(&self, slot: Slot, key: &[u8], entry: Option<&Entry>) -> u64 {
         if self.is_deferred() {
-            return;
+            return 0;
         }
         let definition = &self.schema().definition;
         let contents = entry.and_then(|entry| Contents::of(entry, definition));
         let document = contents.and_then(|contents| {
             contents.document(key, definition).inspect_err(|why| self.record_failure(key, why)).ok()?
         });
+        let debt_nanos = document.as_ref().filter(|_| self.link_queue.is_full()).map_or(0, |document| {
+            let index = self.index.try_read_recursive_for(WRITER_WAIT);
+            self.link_queue.debt_nanos(index.map_or(0, |index| index.count_new_vectors(document)))
+        });
         self.set(slot, key, document, entry.and_then(Entry::expires));
+        debt_nanos
     }
 
     /// Queues the `document` of `key`, or else its removal, and applies the queue if the index is free.
     pub(crate) fn set(&self, slot: Slot, key: &[u8], document: Option<Document>, expires: Option<UnixMs>) {
-        if let Some(document) = document.as_ref().filter(|_| self.link_queue.is_full()) {
-            let index = self.index.try_read_recursive_for(WRITER_WAIT);
-            self.link_queue.charge(index.map_or(0, |index| index.count_new_vectors(document)));
-        }
         let key = key.to_vec();
         let update = match document {
             Some(document) if self.needs_no_copy(&key, &document) => Update::SetExpiry { key, expires },

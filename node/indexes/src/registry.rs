@@ -226,15 +226,17 @@ impl Indexes {
 }
 
 impl Indexer for Indexes {
-    fn key_changed(&self, lane: &Lane, key: &[u8]) {
+    fn key_changed(&self, lane: &Lane, key: &[u8]) -> u64 {
         let registry = self.registry.load();
+        let mut debt_nanos = 0_u64;
         for position in registry.prefixes.covering(key) {
             let (slot, index) = (Slot::of_key(key), &registry.all[position]);
-            index.update(slot, key, lane.find_indexed(slot, key));
+            debt_nanos = debt_nanos.saturating_add(index.update(slot, key, lane.find_indexed(slot, key)));
             if index.link_queue.should_wake_linker() {
                 self.wake_linker();
             }
         }
+        debt_nanos
     }
 
     fn slots_cleared(&self, slots: &[Slot]) {

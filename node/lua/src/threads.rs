@@ -15,6 +15,7 @@ static FLUSHES: AtomicU64 = AtomicU64::new(0);
 static MEMORY: AtomicUsize = AtomicUsize::new(0);
 
 thread_local! {
+    /// Caches the interpreter, which is slow to create and cannot move to another thread.
     static RESIDENT: Cell<Option<Box<LocalInterpreter>>> = const { Cell::new(None) };
 }
 

@@ -29,6 +29,8 @@ pub(crate) struct TestNode {
     pub(crate) session: Session,
     pub(crate) now: UnixMs,
     pub(crate) within: Within,
+    /// Whether commands run as they do while writes are paused.
+    pub(crate) keeps_expired: bool,
 }
 
 impl TestNode {
@@ -42,7 +44,13 @@ impl TestNode {
         for number in 0..core.lanes().count() {
             core.lanes().lock(number).gathered().set_enabled(true);
         }
-        Self { core, session: Session::default(), now: UnixMs(1_700_000_000_000), within: Within::Connection }
+        Self {
+            core,
+            session: Session::default(),
+            now: UnixMs(1_700_000_000_000),
+            within: Within::Connection,
+            keeps_expired: false,
+        }
     }
 
     /// Creates an empty cluster node that serves every slot, at the feature level `level`.
@@ -89,13 +97,16 @@ impl TestNode {
             .collect();
         let mut out = Reply::over(Vec::new(), Resp::Two);
         let all = self.core.lanes().lock_all().into_iter().map(Some).collect();
-        let data = Data::new(self.core.lanes(), Locked::Many(all), self.session.db, self.now);
+        let mut data = Data::new(self.core.lanes(), Locked::Many(all), self.session.db, self.now);
+        if self.keeps_expired {
+            data.keep_expired();
+        }
         let (core, now, within) = (&*self.core, self.now, self.within);
         let mut ctx =
             Ctx { core, table: table(), session: &mut self.session, out: &mut out, data, now, within };
         let mut account = Account::of_chunk(core, BootInstant(0));
         call(&mut ctx, &mut account, row, Args::new(&bytes, &spans, &keys)).expect("every lane is held");
-        drop(ctx);
+        ctx.session.chunk_writes.merge(ctx.data.release());
         out.into_bytes()
     }
 

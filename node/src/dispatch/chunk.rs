@@ -64,6 +64,7 @@ pub enum End {
 const RETAINED_CAPACITY: usize = 16 * 1024;
 
 thread_local! {
+    /// A cache of buffers, which the connections of a thread share so that an idle one owns none.
     static SCRATCH: RefCell<Scratch> = RefCell::default();
 }
 

@@ -22,7 +22,6 @@ use crate::core::NodeCore;
 use crate::metrics::trace::TracedChunk;
 use crate::resp::args::OwnedArgs;
 use crate::resp::{Error, Reply};
-use crate::store::log::take_logged;
 use crate::store::moving::KeyTransfer;
 use crate::store::{Access, Data, Locked, WaitPolicy};
 use std::sync::Arc;
@@ -68,8 +67,6 @@ impl LongCall {
         session: &mut Session,
         out: &mut Reply,
     ) -> Result<RunSummary, Option<Arc<KeyTransfer>>> {
-        take_logged();
-        capstan_node_indexes::LinkingDebt::clear();
         let call = Call { command: self.command, args: self.args.args(), keys: self.args.key_positions() };
         let now = Now::read(core);
         crate::commands::framework::login::refresh(core, session, now.boot);
@@ -78,7 +75,9 @@ impl LongCall {
         let touched = TracedChunk::begin(&core.engine, core.trace.get(), now.boot);
         let account = Account::of_each(core, now.boot);
         let mut runner = Runner { wait_policy: WaitPolicy::Blocks, now, account, work: 0 };
-        ran.under_lease = match run_command(core, session, out, &call, &mut runner) {
+        let outcome = run_command(core, session, out, &call, &mut runner);
+        let mut written = std::mem::take(&mut session.chunk_writes);
+        ran.under_lease = match outcome {
             Ok(under_lease) => under_lease,
             Err(WaitReason::Moving(transfer)) => return Err(Some(transfer)),
             // On a thread that may block, `Long` does not occur, and `Busy` never stands for a locked lane.
@@ -93,10 +92,9 @@ impl LongCall {
             touched.end();
         }
         if core.engine.log.wal().is_on() || core.engine.log.in_sync().is_strict() {
-            super::set_log_wait(core, session, [call].into_iter(), &mut ran);
+            super::set_log_wait(core, session, [call].into_iter(), &mut written, &mut ran);
         }
-        ran.note_logged(session);
-        super::throttle_for_vectors(core, session);
+        ran.add_writes(core, session, written);
         Ok(ran)
     }
 }
@@ -232,7 +230,9 @@ fn attempt(
     } else {
         lock(&mut ctx, (spec, routed), call, now, wait_policy)?
     };
-    let _keep_expired = pause::check(core, ctx.session, (spec, call.args), now.boot)?;
+    if pause::check(core, ctx.session, (spec, call.args), now.boot)? {
+        ctx.data.keep_expired();
+    }
     let locked = ctx.data.locked();
     if runs_scripts {
         locked.all().try_for_each(|lane| locks::has_no_moving_keys(lane, *now))?;
@@ -245,15 +245,17 @@ fn attempt(
         WaitPolicy::Worker => runner.work += short_work(core, (spec, call), locked, ctx.session.db)?,
         WaitPolicy::Blocks => account.restart_timer(now.boot),
     }
-    call::call(&mut ctx, account, command, call.args)?;
-    if runs_scripts {
+    let called = call::call(&mut ctx, account, command, call.args);
+    if runs_scripts && called.is_ok() {
         under_lease |= script::after(&mut ctx, *now);
     }
-    if ctx.data.has_ready() {
-        blocking::serve(&core.engine, core.engine.serving.tenure(now.boot), ctx.data);
+    let written = if ctx.data.has_ready() {
+        blocking::serve(&core.engine, core.engine.serving.tenure(now.boot), ctx.data)
     } else {
-        ctx.data.log_together();
-    }
+        ctx.data.settle()
+    };
+    ctx.session.chunk_writes.merge(written);
+    called?;
     Ok(under_lease)
 }
 

@@ -25,15 +25,13 @@ use crate::engine::output::FLUSH_BYTES;
 use crate::metrics::trace::TracedChunk;
 use crate::resp::parse::{Limits, ProtocolError};
 use crate::resp::{Error, Reply};
-use crate::store::log::take_logged;
 use crate::store::moving::KeyTransfer;
-use crate::store::{Busy, WaitPolicy};
+use crate::store::{Busy, WaitPolicy, Written};
 use crate::view::serving::Tenure;
 pub use chunk::Scratch;
 pub use execute::LongCall;
 pub use script::wait_for_lane;
 
-use capstan_node_indexes::LinkingDebt;
 use capstan_proto::env::BootInstant;
 use chunk::{Chunk, End};
 use execute::Runner;
@@ -114,12 +112,17 @@ impl RunSummary {
         ReplyConditions { batch: self.batch, under_lease: self.under_lease, tenure: self.tenure }
     }
 
-    /// Makes the replies wait for the newest batch to which this thread has added an effect since the last
-    /// call, and lets the messages go that have waited for those effects.
-    fn note_logged(&mut self, session: &mut Session) {
+    /// Makes the replies wait for the batch of `written`, and the client's next command for its vectors. Lets the
+    /// messages go that have waited for those writes.
+    #[inline]
+    fn add_writes(&mut self, core: &NodeCore, session: &mut Session, written: Written) {
         session.publishing = None;
-        self.batch = self.batch.max(take_logged());
+        self.batch = self.batch.max(written.batch);
         session.note_written(self.tenure.epoch, self.batch);
+        if written.linking_nanos > 0 {
+            let debt = Duration::from_nanos(written.linking_nanos);
+            session.throttled_until = Some(core.engine.indexes.throttle(debt));
+        }
     }
 }
 
@@ -133,9 +136,6 @@ pub fn run(
     scratch: &mut Scratch,
     ran: &mut RunSummary,
 ) -> NextStep {
-    // Forget what this thread has written before: that was for another connection, and this one need not wait for it.
-    take_logged();
-    LinkingDebt::clear();
     crate::engine::flush::resume();
     let mut began = None;
     loop {
@@ -147,8 +147,6 @@ pub fn run(
         let chunk = scratch.chunk(input.pending());
         let all = chunk.len();
         let (done, step) = if all == 0 { (0, None) } else { run_chunk(core, session, out, chunk, ran) };
-        ran.note_logged(session);
-        throttle_for_vectors(core, session);
         if done == all {
             input.consume(read);
         } else {
@@ -166,14 +164,6 @@ pub fn run(
             End::Unfinished => return NextStep::Drained,
             End::Failed(error) => return protocol_error(core, session, input, out, error),
         }
-    }
-}
-
-/// Makes the client wait for the vectors that its commands have just written.
-#[inline]
-fn throttle_for_vectors(core: &NodeCore, session: &mut Session) {
-    if let Some(debt) = LinkingDebt::take() {
-        session.throttled_until = Some(core.engine.indexes.throttle(debt));
     }
 }
 
@@ -276,7 +266,7 @@ fn run_chunk(
         }
         done += 1;
         session.take_pushes(out);
-        let must_yield = runner.work > CHUNK_WORK_MAX || LinkingDebt::exists();
+        let must_yield = runner.work > CHUNK_WORK_MAX || session.chunk_writes.linking_nanos > 0;
         step = pending_step(session, out).or(must_yield.then_some(NextStep::Yield));
         if step.is_some() {
             break;
@@ -295,9 +285,11 @@ fn run_chunk(
         chunk.calls().take(taken).filter(|call| call.command.is_some_and(|it| may_write(it.spec.flags)));
     let delay = core.migrations.pressure.delay_for(writes.map(|call| (call.keys, call.args)), now.boot);
     ran.reply_delay = ran.reply_delay.max(delay);
+    let mut written = std::mem::take(&mut session.chunk_writes);
     if core.engine.log.wal().is_on() || core.engine.log.in_sync().is_strict() {
-        set_log_wait(core, session, chunk.calls().take(taken), ran);
+        set_log_wait(core, session, chunk.calls().take(taken), &mut written, ran);
     }
+    ran.add_writes(core, session, written);
     core.engine.stats.processed.fetch_add(taken as u64, Ordering::Relaxed);
     (taken, step)
 }
@@ -312,6 +304,7 @@ fn set_log_wait<'a>(
     core: &NodeCore,
     session: &mut Session,
     calls: impl Iterator<Item = Call<'a>>,
+    written: &mut Written,
     ran: &mut RunSummary,
 ) {
     let mut admin = false;
@@ -325,7 +318,7 @@ fn set_log_wait<'a>(
             ran.batch = ran.batch.max(core.lanes().open_batch().newest());
         }
     } else if !admin {
-        take_logged();
+        written.batch = 0;
     }
 }
 

@@ -5,7 +5,7 @@ use crate::effect::places::{self, Footprint, KeyLocation};
 use crate::events::Class;
 use crate::key::Key;
 use crate::object::{Collection, Done, Hash, Kind, Object, Value, hash};
-use crate::{Change, Effect, Entry, Lane, observe};
+use crate::{Change, Effect, Entry, Lane};
 use capstan_base::time::UnixMs;
 
 /// Returns the earliest field deadline of `entry`, or `None` unless it is a hash with expiring fields.
@@ -73,11 +73,9 @@ impl Lane {
                 self.counters().expire_field();
             }
         }
-        // The client that finds a field expired has not changed it, so it gets the tracking invalidation even
-        // with NOLOOP.
-        observe::as_writer(None, || match is_empty {
-            true => self.apply_hashed(key.hash, &Effect { slot, db, key: key.bytes, change: Change::DELETE }),
-            false => self.watchers.touch(db, key.bytes),
+        self.change_as_nobody(|lane| match is_empty {
+            true => lane.apply_hashed(key.hash, &Effect { slot, db, key: key.bytes, change: Change::DELETE }),
+            false => lane.watchers.touch(db, key.bytes),
         });
         self.notify_fields(db, "hexpired", key.bytes, fields.iter().map(AsRef::as_ref));
         if is_empty {

@@ -5,7 +5,7 @@
 //! effects have their batch number by then, so a search that has seen them can wait for that batch.
 
 use crate::key::Key;
-use crate::{Data, Entry, Lane, Locked, NodeWide};
+use crate::{Data, Entry, Lane, Locked, NodeWide, Written};
 use capstan_base::slot::Slot;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed, Ordering::SeqCst};
 use std::sync::{Arc, OnceLock, Weak};
@@ -17,8 +17,9 @@ const KEPT_KEYS: usize = 64;
 
 /// Keeps the search indexes up to date. It is called while lanes are locked, so it must not lock a lane.
 pub trait Indexer: Send + Sync {
-    /// Reports that `key` in `lane` has changed or is gone.
-    fn key_changed(&self, lane: &Lane, key: &[u8]);
+    /// Reports that `key` in `lane` has changed or is gone. Returns its share of
+    /// [`Written::linking_nanos`].
+    fn key_changed(&self, lane: &Lane, key: &[u8]) -> u64;
 
     /// Reports that all keys of `slots` were removed. The slots may have new keys already.
     fn slots_cleared(&self, slots: &[Slot]);
@@ -148,17 +149,19 @@ impl Lane {
         self.find(INDEXED_DB, Key { bytes: key, slot, hash: self.hasher.hash(key) })
     }
 
-    /// Reports the changes of a lane that is being released.
+    /// Reports the changes of a lane that is being released. Returns the nanoseconds of linking that they cause.
     #[inline(never)]
-    pub(crate) fn finish_indexing(&mut self) {
-        self.report_to_indexer();
+    pub(crate) fn finish_indexing(&mut self) -> u64 {
+        let linking_nanos = self.report_to_indexer();
         self.watchers.unreported.is_due = false;
         if std::mem::take(&mut self.watchers.unreported.is_early) {
             self.watchers.observers().indexing.early_lanes.fetch_sub(1, SeqCst);
         }
+        linking_nanos
     }
 
-    fn report_to_indexer(&mut self) {
+    fn report_to_indexer(&mut self) -> u64 {
+        let mut linking_nanos = 0;
         if self.watchers.unreported.key_lengths.len() > 2 {
             self.watchers.unreported.remove_duplicates();
         }
@@ -167,7 +170,8 @@ impl Lane {
             if !unreported.cleared.is_empty() {
                 indexer.slots_cleared(&unreported.cleared);
             }
-            unreported.keys().for_each(|key| indexer.key_changed(self, key));
+            linking_nanos =
+                unreported.keys().map(|key| indexer.key_changed(self, key)).fold(0, u64::saturating_add);
         }
         let Unreported { keys, key_lengths, distinct_keys, cleared, .. } = &mut self.watchers.unreported;
         *distinct_keys = 0;
@@ -176,6 +180,7 @@ impl Lane {
         key_lengths.clear();
         key_lengths.shrink_to(KEPT_KEYS);
         cleared.clear();
+        linking_nanos
     }
 }
 
@@ -188,7 +193,7 @@ impl Data<'_> {
             if !std::mem::replace(&mut lane.watchers.unreported.is_early, true) {
                 lane.watchers.observers().indexing.early_lanes.fetch_add(1, SeqCst);
             }
-            lane.report_to_indexer();
+            self.written.merge(Written { batch: 0, linking_nanos: lane.report_to_indexer() });
         }
     }
 }

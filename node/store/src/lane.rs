@@ -196,6 +196,8 @@ pub struct Lane {
     /// Set while an existing value moves to another key. A rename adds no data, so the command need not
     /// remove expired keys or free deleted values in return.
     pub(super) is_renaming: bool,
+    /// See [`crate::Data::keep_expired`].
+    pub(super) keeps_expired: bool,
 }
 
 impl Lane {
@@ -219,6 +221,7 @@ impl Lane {
             expiry_debt: 0,
             allocated_bytes: 0,
             is_renaming: false,
+            keeps_expired: false,
             stamper: Stamper::new(usage, hasher.hash(&number.to_le_bytes())),
             watchers: Watchers::new(Arc::default(), hasher.clone()),
             hasher,
@@ -371,7 +374,7 @@ impl Lane {
         let slot = self.slot(key.slot);
         let at = slot.entries.find_bucket_index(key.hash, |entry| entry.is(db, key.bytes))?;
         if slot.entries.get_bucket(at).is_some_and(|entry| Self::has_expired(entry, now)) {
-            if slot.access.is_served() && !super::keep_expired::is_on() {
+            if slot.access.is_served() && !self.keeps_expired {
                 self.expire(db, key);
             }
             return None;

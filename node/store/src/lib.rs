@@ -7,6 +7,7 @@
 
 mod access_table;
 pub mod accounts;
+mod caller;
 pub mod codec;
 pub mod command_stream;
 pub mod compaction;
@@ -24,7 +25,6 @@ pub mod frame;
 pub mod hash;
 pub mod huge_pages;
 pub mod indexing;
-pub mod keep_expired;
 mod key_filter;
 pub mod lane;
 pub mod lanes;
@@ -46,13 +46,16 @@ pub mod tracked;
 pub mod usage;
 pub mod waiting;
 pub mod watch;
+mod written;
 
 pub use capstan_base::slot_set;
 pub use effect::{Change, Effect, NodeWide};
 pub use lane::{Access, Lane, SlotTable};
 pub use lanes::{Busy, LaneGuard, Lanes, WaitPolicy};
 pub use raw::{Entry, SHORT_MAX};
+pub use written::Written;
 
+use caller::Caller;
 use capstan_base::slot::Slot;
 use capstan_base::time::UnixMs;
 use capstan_node_resp::key::{self, Key};
@@ -69,6 +72,9 @@ pub struct Data<'a> {
     now: UnixMs,
     /// Whether this command's lookups and changes update the keys' LRU and LFU data.
     touches: bool,
+    caller: Caller,
+    /// What the command has written, as far as it is settled.
+    written: Written,
     /// Keys that received an element and that blocked clients are waiting for.
     ready: Vec<Ready>,
     /// An empty lane that stands in if a buggy command uses a key that it has not declared: see
@@ -136,6 +142,16 @@ impl<'a> Locked<'a> {
         };
         held.map(|held| &mut **held).filter(|lane| lane.number() == number)
     }
+
+    /// Iterates over the lanes that are held now.
+    fn held_mut(&mut self) -> impl Iterator<Item = &mut LaneGuard<'a>> {
+        let (one, many) = match self {
+            Self::One(held) => (Some(held), &mut [][..]),
+            Self::Many(held) => (None, &mut held[..]),
+            Self::Visiting(visit) => (visit.held.as_mut(), &mut [][..]),
+        };
+        one.into_iter().chain(many.iter_mut().flatten())
+    }
 }
 
 /// Why a command that has run produced no valid reply. `dispatch` handles each case.
@@ -151,8 +167,18 @@ impl<'a> Data<'a> {
     /// Creates the keyspace for a command in database `db` at time `now`.
     #[inline]
     #[must_use]
-    pub const fn new(lanes: &'a Lanes, locked: Locked<'a>, db: u8, now: UnixMs) -> Self {
-        Self { lanes, locked, db, now, touches: true, ready: Vec::new(), scratch: None }
+    pub fn new(lanes: &'a Lanes, locked: Locked<'a>, db: u8, now: UnixMs) -> Self {
+        Self {
+            lanes,
+            locked,
+            db,
+            now,
+            touches: true,
+            caller: Caller::default(),
+            written: Written::default(),
+            ready: Vec::new(),
+            scratch: None,
+        }
     }
 
     #[inline]
@@ -218,9 +244,9 @@ impl<'a> Data<'a> {
             && let Locked::Visiting(visit) = &mut self.locked
         {
             // Release the previous lane first, so that two visiting commands cannot deadlock.
-            visit.held = None;
+            self.written.merge(visit.held.take().map(LaneGuard::release).unwrap_or_default());
             match self.lanes.claim(number, visit.wait_policy) {
-                Ok(held) => visit.held = Some(held),
+                Ok(held) => visit.held.insert(held).set_caller(self.caller),
                 Err(busy) => {
                     visit.busy = Some(busy);
                     return None;
@@ -315,7 +341,9 @@ impl<'a> Data<'a> {
             scratch_lane(self.lanes, &mut self.scratch);
             return;
         };
-        self.lanes.apply_node_wide_held(held.iter_mut().flatten().map(|held| &mut **held), record);
+        let batch =
+            self.lanes.apply_node_wide_held(held.iter_mut().flatten().map(|held| &mut **held), record);
+        self.written.batch = self.written.batch.max(batch);
         if let NodeWide::SwapDb(a, b) = record {
             self.note_swapped([a, b]);
         }

@@ -9,7 +9,6 @@ use crate::indexing::Indexing;
 use crate::watch::Watchers;
 use crate::{Access, Lane};
 use capstan_base::slot::Slot;
-use std::cell::Cell;
 use std::num::NonZeroU64;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering::Relaxed, Ordering::SeqCst};
 use std::sync::{OnceLock, Weak};
@@ -67,25 +66,6 @@ const TRACKING: u32 = 1 << 30;
 const BROADCAST: u32 = 1 << 31;
 
 const _: () = assert!(CLASSES < INDEXING);
-
-thread_local! {
-    /// The tracking client whose command runs on this thread.
-    static WRITER: Cell<Option<TrackerId>> = const { Cell::new(None) };
-}
-
-/// Runs `run`, and records `writer` as the tracking client that makes its changes, so that NOLOOP can skip
-/// that client.
-pub fn as_writer<T>(writer: Option<TrackerId>, run: impl FnOnce() -> T) -> T {
-    let outer = WRITER.replace(writer);
-    let result = run();
-    WRITER.set(outer);
-    result
-}
-
-/// Returns the tracking client to which the current change is attributed.
-pub(crate) fn writer() -> Option<TrackerId> {
-    WRITER.get()
-}
 
 /// The node's listener, and which events and invalidations it wants.
 #[derive(Debug, Default)]

@@ -6,7 +6,7 @@
 
 use crate::hash::Hasher;
 use crate::key::Key;
-use crate::observe::{self, Audience, Observers, TrackerId};
+use crate::observe::{Audience, Observers, TrackerId};
 use capstan_base::slot::Slot;
 use hashbrown::HashTable;
 use std::sync::Arc;
@@ -75,6 +75,8 @@ pub struct Sweep {
 #[derive(Debug)]
 pub struct Tracked {
     pub(crate) observers: Arc<Observers>,
+    /// The tracking client to which the changes are attributed.
+    pub(crate) writer: Option<TrackerId>,
     hasher: Hasher,
     table: HashTable<Item>,
     /// The number of readers, summed over all keys.
@@ -92,7 +94,7 @@ pub struct Tracked {
 impl Tracked {
     pub(crate) fn new(observers: Arc<Observers>, hasher: Hasher) -> Self {
         let (table, changed, ends) = (HashTable::new(), Vec::new(), Vec::new());
-        Self { observers, hasher, table, items: 0, layout: 0, hand: 0, changed, ends }
+        Self { observers, hasher, table, items: 0, layout: 0, hand: 0, writer: None, changed, ends }
     }
 
     /// Returns the number of tracked keys in this lane.
@@ -172,12 +174,12 @@ impl Tracked {
             && let Ok(entry) = self.table.find_entry(self.hasher.hash(key), |item| *item.key == *key)
         {
             let (item, _) = entry.remove();
-            self.invalidate(&item, observe::writer());
+            self.invalidate(&item, self.writer);
             self.shrink();
         }
         if self.observers.broadcasts() {
             self.changed.extend_from_slice(key);
-            self.ends.push((self.changed.len(), observe::writer()));
+            self.ends.push((self.changed.len(), self.writer));
             if self.ends.len() >= BROADCAST_KEYS_MAX || self.changed.len() >= BROADCAST_BYTES_MAX {
                 self.broadcast();
             }

@@ -8,6 +8,7 @@ use std::cell::Cell;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 thread_local! {
+    /// Is read by the panic hook, which gets no argument from the code that panics.
     static CONTAINED: Cell<bool> = const { Cell::new(false) };
 }
 

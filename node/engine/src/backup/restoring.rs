@@ -20,11 +20,10 @@ use crate::backup::Backups;
 use crate::engine::memory::{Incoming, Placing};
 use crate::migration::replica_acks;
 use crate::store::effect::{KeyChange, TextChange};
-use crate::store::log::take_logged;
 use crate::store::object::{Preallocation, ValueType};
 use crate::store::shadow::Shadow;
 use crate::store::slot_set::SlotSet;
-use crate::store::{Change, Effect, SlotTable, codec, rebuild};
+use crate::store::{Change, Effect, SlotTable, Written, codec, rebuild};
 use crate::view::lease::PrimaryRole;
 use capstan_node_indexes::TrialIndexes;
 use capstan_proto::ids::Position;
@@ -167,13 +166,15 @@ impl Restoring {
                 self.indexes = TrialIndexes::default();
             }
             let (mut bytes, until) = (0, core.engine.now().after(STEP_TIME));
-            take_logged();
+            let mut batch = 0;
             while let Some(&slot) =
                 self.remaining.last().filter(|_| bytes < STEP_BYTES && core.engine.now() < until)
             {
-                bytes += self.put_some(core, slot, present)?;
+                let (put_bytes, written) = self.put_some(core, slot, present)?;
+                bytes += put_bytes;
+                batch = written.batch.max(batch);
             }
-            Ok((self, take_logged()))
+            Ok((self, batch))
         });
         let (this, batch) = putting.await?;
         let mut kept = std::pin::pin!(replica_acks::floor(&core.engine, this.primary_role, batch));
@@ -189,8 +190,13 @@ impl Restoring {
     }
 
     /// Locks the lane once and writes the next keys of `slot`, about `BYTES_PER_LOCK` at most. Returns their
-    /// size in bytes.
-    fn put_some(&mut self, core: &Backups, slot: Slot, present: ExistingKeys) -> Result<usize, Refusal> {
+    /// size in bytes, and their batch.
+    fn put_some(
+        &mut self,
+        core: &Backups,
+        slot: Slot,
+        present: ExistingKeys,
+    ) -> Result<(usize, Written), Refusal> {
         let clear = Effect { slot, db: 0, key: b"", change: Change::Key(KeyChange::Clear) };
         // Declared before the lane, so that the shadow's entries are freed after the lane is released.
         let mut copied = Vec::new();
@@ -199,7 +205,7 @@ impl Restoring {
         if lane.is_stale() {
             // The lane has not applied the newest view yet, and the lease just checked may depend on that
             // view. Write nothing now: the lane applies it when it is next locked.
-            return Ok(0);
+            return Ok((0, Written::default()));
         }
         if self.bucket == 0 && !lane.slot(slot).is_empty() {
             (present == ExistingKeys::Replaced).then_some(()).ok_or(Refusal::Written(slot))?;
@@ -230,7 +236,7 @@ impl Restoring {
             self.remaining.pop();
             self.bucket = 0;
         }
-        Ok(bytes)
+        Ok((bytes, lane.release()))
     }
 }
 

@@ -22,7 +22,6 @@ use crate::engine::Engine;
 use crate::log::{Frame, FrameError, Kind};
 use crate::store::effect::KeyChange;
 use crate::store::frame::FRAME_HEADER_BYTES;
-use crate::store::log::take_logged;
 use crate::store::{Change, Effect, codec as effects};
 use crate::view::role::ShardRole;
 use capstan_proto::codec;
@@ -150,9 +149,6 @@ fn stamp(core: &Engine, last: LastStamp) -> Option<LastStamp> {
         (Effect { slot: lane.slot_at(0)?.0, db: 0, key: &key, change: MARKER }, Vec::new());
     lane.apply(&effect);
     drop(lane);
-    // Discard this thread's record of the batch that it just logged to, so that no client's reply waits for
-    // it.
-    take_logged();
     effects::encode(&effect, &mut bytes);
     Some(LastStamp { at, version, total_bytes: grown + (FRAME_HEADER_BYTES + bytes.len()) as u64 })
 }

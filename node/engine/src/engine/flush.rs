@@ -51,6 +51,7 @@ struct Gathered {
 }
 
 thread_local! {
+    /// The outboxes that this worker thread flushes before it parks. The runtime's callback for that takes no argument.
     static GATHERED: RefCell<Gathered> = RefCell::default();
     /// True while inside [`gathering_pushes`].
     static GATHERS_PUSHES: Cell<bool> = const { Cell::new(false) };

@@ -16,6 +16,7 @@ const IDLE_LARGE_BUFFERS_MAX: usize = 8;
 const POOLED_BUFFER_BYTES_MAX: usize = 4 * FLUSH_BYTES;
 
 thread_local! {
+    /// A cache of empty buffers, for each thread so that it needs no lock.
     static IDLE: RefCell<Vec<Vec<u8>>> = const { RefCell::new(Vec::new()) };
 }
 

@@ -44,6 +44,7 @@ pub struct Stats {
 }
 
 thread_local! {
+    /// Counts groups of commands to choose the timed ones. A shared counter would bounce between the CPU caches.
     static BATCHES: Cell<u32> = const { Cell::new(0) };
 }
 

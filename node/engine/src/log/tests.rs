@@ -1,7 +1,7 @@
 //! Tests of the log's invariants: exact batch tags, prefixes, a single history, and monotonic positions.
 
 use super::*;
-use crate::store::log::{Order, take_logged};
+use crate::store::log::Order;
 use crate::store::{Change, Effect, NodeWide};
 use capstan_proto::env::{RealClock, UnixMs};
 use capstan_proto::rules::Rule;
@@ -29,9 +29,9 @@ pub(super) fn primary(lanes: usize) -> (Arc<Lanes>, Arc<Log>) {
 /// Writes a key as a command would, and returns its batch number.
 pub(super) fn write(lanes: &Lanes, key: &[u8], value: &[u8]) -> u64 {
     let slot = HashSlot::of_key(key);
-    take_logged();
-    lanes.lock(lanes.of(slot)).apply(&Effect { slot, db: 0, key, change: Change::set(value, None) });
-    take_logged()
+    let mut lane = lanes.lock(lanes.of(slot));
+    lane.apply(&Effect { slot, db: 0, key, change: Change::set(value, None) });
+    lane.release().batch
 }
 
 pub(super) fn frames(log: &Log) -> Vec<Frame> {
@@ -233,10 +233,8 @@ fn effects_under_one_lane_lock_share_a_batch() {
         "nobody has seen it: no batch has it"
     );
     held.apply(&effect(b"b"));
-    take_logged();
-    drop(held);
-    let tag = take_logged();
-    assert_eq!(tag, before + 1, "what the replies of this thread wait for");
+    let tag = held.release().batch;
+    assert_eq!(tag, before + 1, "what the replies wait for");
     assert_eq!(lanes.lock(0).gathered().newest(), tag, "and those of whoever reads the lane");
     log.drain();
     assert_eq!(write(&lanes, b"c", b""), tag + 1);
@@ -257,9 +255,7 @@ fn a_long_command_that_has_written_holds_back_no_batch_of_other_lanes() {
     let batch = write(&lanes, other.expect("a lane of four").as_bytes(), b"");
     assert_eq!(log.drain(), Drained::All);
     assert!(log.is_sent(batch) && log.pending_work().is_none());
-    take_logged();
-    drop(long);
-    assert_eq!(take_logged(), batch + 1);
+    assert_eq!(long.release().batch, batch + 1);
     // A node-wide change becomes the newest batch of every lane.
     lanes.apply_node_wide(NodeWide::FlushAll);
     assert!((0..4).all(|lane| lanes.lock(lane).gathered().newest() == batch + 2));

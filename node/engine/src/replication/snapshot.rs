@@ -6,7 +6,7 @@ use crate::engine::offload::Offload;
 use crate::engine::{Engine, flush};
 use crate::store::slot_set::SlotSet;
 use crate::store::slot_stream::{self, Budget, SlotPiece, StreamCursor};
-use crate::store::{Lane, Lanes};
+use crate::store::{Lane, Lanes, Written};
 use capstan_proto::env::BootInstant;
 use capstan_proto::level::Level;
 use capstan_proto::rules::Rule;
@@ -135,9 +135,18 @@ impl<'a> PieceTaker<'a> {
 
 /// Runs `act` under the lock of lane `number`, after waiting for any long command that holds it.
 pub async fn with_lane<T>(lanes: &Lanes, number: usize, act: impl FnOnce(&mut Lane) -> T) -> T {
+    write_in_lane(lanes, number, act).await.0
+}
+
+/// Like [`with_lane`], but also returns what `act` has written.
+pub(super) async fn write_in_lane<T>(
+    lanes: &Lanes,
+    number: usize,
+    act: impl FnOnce(&mut Lane) -> T,
+) -> (T, Written) {
     loop {
         let busy = match lanes.enter(number) {
-            Ok(mut lane) => return act(&mut lane),
+            Ok(mut lane) => return (act(&mut lane), lane.release()),
             Err(busy) => busy,
         };
         lanes.turn(busy).await;

@@ -12,8 +12,6 @@ use crate::engine::Engine;
 use crate::engine::outbox::ReplyConditions;
 use crate::key::Key;
 use crate::resp::{Error, Reply, Resp};
-use crate::store::keep_expired::KeepExpired;
-use crate::store::log::{logged, take_logged};
 use crate::store::object::Kind;
 use crate::store::waiting::{self, Ready};
 use crate::store::{Access, Data, Locked};
@@ -138,9 +136,10 @@ impl KeyPoller {
             false => under_lease || access == Access::Replica && engine.readers.admit().is_ok(),
         };
         may_look.then_some(())?;
-        let _keeps = (!self.writes).then(KeepExpired::begin);
-        take_logged();
         let mut data = Data::new(lanes, Locked::One(lane), self.waiter.db, engine.wall_time());
+        if !self.writes {
+            data.keep_expired();
+        }
         let due = if access == Access::Migrating && data.peek(key).is_none() {
             let redirection = self.redirection(&mut data, key);
             // The slot is changing its owner or state, so the redirection may be outdated.
@@ -155,8 +154,8 @@ impl KeyPoller {
         } else {
             offer(&mut data, &self.waiter, key)
         };
-        drop(data);
-        let conditions = ReplyConditions { batch: logged(), under_lease, tenure: engine.serving.tenure(now) };
+        let batch = data.release().batch;
+        let conditions = ReplyConditions { batch, under_lease, tenure: engine.serving.tenure(now) };
         if let Some((sender, reply)) = due {
             // Sending fails only if the client has disconnected.
             let _ = sender.send(Answer { reply: reply.map(Some), conditions });

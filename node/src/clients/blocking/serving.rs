@@ -6,10 +6,9 @@ use crate::engine::Engine;
 use crate::engine::offload::Offload;
 use crate::engine::outbox::ReplyConditions;
 use crate::resp::{Error, Reply};
-use crate::store::log::{logged, take_logged};
 use crate::store::object::Kind;
 use crate::store::waiting::Ready;
-use crate::store::{Access, Data, Entry, Locked};
+use crate::store::{Access, Data, Entry, Locked, Written};
 use crate::view::serving::Tenure;
 use capstan_proto::slot::Slot;
 use std::sync::Arc;
@@ -20,9 +19,9 @@ use tokio::sync::oneshot;
 const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Serves the clients that are blocked on keys to which the last command added elements, while its lanes are
-/// still locked. Then unlocks the lanes and sends the answers.
+/// still locked. Then unlocks the lanes and sends the answers. Returns what the command and those clients have written.
 #[cold]
-pub fn serve(engine: &Arc<Engine>, tenure: Tenure, mut data: Data<'_>) {
+pub fn serve(engine: &Arc<Engine>, tenure: Tenure, mut data: Data<'_>) -> Written {
     let (mut served, mut elsewhere) = (Vec::new(), Vec::new());
     while let Some(ready) = data.take_ready() {
         data.set_db(ready.db);
@@ -30,10 +29,8 @@ pub fn serve(engine: &Arc<Engine>, tenure: Tenure, mut data: Data<'_>) {
             elsewhere.push((ready, target));
         }
     }
-    data.log_together();
-    drop(data);
-    // The batch that records the pops is known only after the lanes are released.
-    let conditions = ReplyConditions { batch: logged(), under_lease: true, tenure };
+    let written = data.release();
+    let conditions = ReplyConditions { batch: written.batch, under_lease: true, tenure };
     for (sender, reply) in served {
         // If the client has just disconnected, the element is lost, as in Redis.
         let _ = sender.send(Answer { reply: reply.map(Some), conditions });
@@ -41,6 +38,7 @@ pub fn serve(engine: &Arc<Engine>, tenure: Tenure, mut data: Data<'_>) {
     for (ready, target) in elsewhere {
         engine.spawn(serve_across(Arc::clone(engine), ready, target));
     }
+    written
 }
 
 /// An answer to send once the lanes are released.
@@ -101,7 +99,6 @@ enum Attempt {
 /// Locks both lanes and serves the key's clients if this node may write (rule `check-under-lane-lock`).
 /// Blocking.
 fn try_across(engine: &Arc<Engine>, ready: &Ready, target: Slot) -> Attempt {
-    take_logged();
     let (lanes, slots) = (&engine.lanes, [ready.slot, target]);
     let locked = Locked::Many(lanes.lock_several(|lane| slots.iter().any(|slot| lanes.of(*slot) == lane)));
     let now = engine.now();
@@ -119,6 +116,7 @@ fn try_across(engine: &Arc<Engine>, ready: &Ready, target: Slot) -> Attempt {
     }
     let mut data = Data::new(lanes, locked, ready.db, engine.wall_time());
     data.note_ready(ready.key());
-    serve(engine, tenure, data);
+    // Only the blocked clients wait for these writes.
+    let _ = serve(engine, tenure, data);
     Attempt::Finished
 }

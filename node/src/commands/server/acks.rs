@@ -11,7 +11,6 @@ use crate::commands::{Arg, Args, Ctx, Flags, Group, Handler, Outcome, Spec};
 use crate::config::Key;
 use crate::log::Log;
 use crate::resp::{Error, Reply};
-use crate::store::log::logged;
 use crate::view::role::Role;
 use capstan_proto::ids::ShardEpoch;
 use std::sync::Arc;
@@ -93,7 +92,7 @@ async fn acknowledged(
 /// in an earlier epoch and lost in a failover, so that no replica will ever have it.
 fn last_written(ctx: &Ctx<'_>) -> Option<u64> {
     let written = ctx.session.written;
-    match logged() {
+    match ctx.session.chunk_writes.batch.max(ctx.data.logged_batch()) {
         0 => ctx.core.engine.log.holds(written).then_some(written.batch.0),
         now => Some(now),
     }
@@ -209,7 +208,6 @@ mod tests {
     use crate::commands::framework::invoke::call::Within;
     use crate::commands::test_harness::TestNode;
     use crate::log::{EpochStart, Follower, FollowerOut, Log, LogWanted};
-    use crate::store::log::take_logged;
     use capstan_proto::ids::{BatchNumber, Incarnation, NodeId, Position, ShardEpoch, SpawnToken};
     use std::sync::Arc;
 
@@ -250,7 +248,6 @@ mod tests {
     fn lead(log: &Arc<Log>, epoch: u64) -> Follower {
         log.open_epoch(ShardEpoch(epoch));
         log.set_wanted(LogWanted::Yes);
-        take_logged();
         let incarnation = Incarnation { counter: 1, token: SpawnToken([0; 16]) };
         log.follow(NodeId([1; 20]), incarnation, FollowerOut::new(tokio::io::sink()))
     }
@@ -279,7 +276,8 @@ mod tests {
     fn write(node: &mut TestNode, epoch: u64) -> Position {
         assert_eq!(node.run_line("SET a 1"), "+OK\\r\\n");
         node.core.engine.log.drain();
-        node.session.note_written(ShardEpoch(epoch), take_logged());
+        let batch = std::mem::take(&mut node.session.chunk_writes).batch;
+        node.session.note_written(ShardEpoch(epoch), batch);
         node.session.written
     }
 

@@ -1,13 +1,13 @@
 //! Lazy expiry of hash fields: a command removes the expired fields among those that it names.
 
 use super::{Edit, WrongType};
+use crate::Data;
 use crate::effect::places::Footprint;
 use crate::events::Class;
 use crate::field_expiry::earliest;
 use crate::key::Key;
 use crate::object::hash::Live;
 use crate::object::{Collection, Hash, Value};
-use crate::{Data, keep_expired};
 
 impl<'l> Data<'l> {
     /// Starts an edit of a hash. First removes those of the fields in `named` that have expired.
@@ -49,7 +49,7 @@ impl<'l> Data<'l> {
         let deadline = lane.use_entry(key.slot, at, touches).and_then(|entry| earliest(entry));
         if deadline.is_some_and(|at| at <= now)
             && lane.slot(key.slot).access().is_served()
-            && !keep_expired::is_on()
+            && !lane.keeps_expired
             && !lane.expire_named(db, key, at, now, named)
         {
             return Ok(None);

@@ -10,7 +10,7 @@ pub use fields::ChangedFields;
 
 use crate::key::Key;
 use crate::object::ValueType;
-use crate::{Access, Change, Data, Effect, Lane, observe};
+use crate::{Access, Change, Data, Effect, Lane};
 use capstan_base::slot::Slot;
 use capstan_node_datatype::Descriptor;
 use std::fmt::{self, Write as _};
@@ -139,9 +139,7 @@ impl Lane {
     pub fn expire(&mut self, db: u8, key: Key<'_>) {
         self.counters().expire();
         let effect = Effect { slot: key.slot, db, key: key.bytes, change: Change::DELETE };
-        // The client that finds the key expired has not changed it, so it gets the tracking invalidation even
-        // with NOLOOP.
-        observe::as_writer(None, || self.apply_hashed(key.hash, &effect));
+        self.change_as_nobody(|lane| lane.apply_hashed(key.hash, &effect));
         self.notify(db, Class::EXPIRED, "expired", key.bytes);
     }
 

@@ -19,6 +19,7 @@ mod several;
 mod starvation;
 
 use super::access_table::AccessTable;
+use super::caller::Caller;
 use super::counters::Counters;
 use super::deferred_cleanup::DeferredCleanup;
 use super::effect::NodeWide;
@@ -30,6 +31,7 @@ use super::observe::Observers;
 use super::reclaim::Reclaimer;
 use super::usage::Usage;
 use super::watch::Watchers;
+use super::written::Written;
 use capstan_base::slot::Slot;
 use memory::MemorySum;
 use parking_lot::{Mutex, MutexGuard};
@@ -154,6 +156,24 @@ impl LaneGuard<'_> {
     pub fn is_stale(&self) -> bool {
         self.padded.stale.load(Ordering::Relaxed)
     }
+
+    /// Logs the effects since the lane was locked, and reports the changed keys to the indexes.
+    #[inline(always)]
+    pub(crate) fn settle(&mut self) -> Written {
+        let mut written = Written::default();
+        if !self.lane.log.is_empty() {
+            written.batch = self.padded.recorded.take_over(&mut self.lane.log);
+        }
+        if self.lane.watchers.unreported.is_due {
+            written.linking_nanos = self.lane.finish_indexing();
+        }
+        written
+    }
+
+    /// Releases the lane, and returns what was written while it was locked.
+    pub fn release(mut self) -> Written {
+        self.settle()
+    }
 }
 
 impl Deref for LaneGuard<'_> {
@@ -176,12 +196,8 @@ impl Drop for LaneGuard<'_> {
     #[inline(always)]
     fn drop(&mut self) {
         self.lane.watchers.tracked.release();
-        if !self.lane.log.is_empty() {
-            self.padded.recorded.take_over(&mut self.lane.log);
-        }
-        if self.lane.watchers.unreported.is_due {
-            self.lane.finish_indexing();
-        }
+        let _ = self.settle();
+        self.lane.set_caller(Caller::default());
         if self.long_queue.is_some() | self.is_kept.get() {
             self.end_long();
         }
@@ -430,14 +446,15 @@ impl Lanes {
         self.apply_node_wide_held(all.iter_mut().map(|held| &mut **held), record);
     }
 
-    /// Like `apply_node_wide`, for a caller that already holds every lane.
-    pub fn apply_node_wide_held<'h>(&self, all: impl Iterator<Item = &'h mut Lane>, record: NodeWide) {
+    /// Like `apply_node_wide`, for a caller that already holds every lane. Returns the batch of the change, or 0 if
+    /// logging is off.
+    pub fn apply_node_wide_held<'h>(&self, all: impl Iterator<Item = &'h mut Lane>, record: NodeWide) -> u64 {
         let mut lanes: Vec<&mut Lane> = all.collect();
         lanes.iter_mut().for_each(|lane| lane.apply_node_wide(record));
-        if lanes.iter().any(|lane| lane.log.is_enabled()) {
-            self.close(lanes.into_iter(), Some(record));
-        }
+        let is_logged = lanes.iter().any(|lane| lane.log.is_enabled());
+        let batch = if is_logged { self.close(lanes.into_iter(), Some(record)) } else { None };
         self.observers.indexing.report_node_wide(record);
+        batch.unwrap_or(0)
     }
 
     /// Closes the open batch, so that no more effects enter it. The caller holds every lane.
@@ -445,9 +462,9 @@ impl Lanes {
         self.close(all.iter_mut().map(|held| &mut **held), None);
     }
 
-    fn close<'h>(&self, all: impl Iterator<Item = &'h mut Lane>, record: Option<NodeWide>) {
+    fn close<'h>(&self, all: impl Iterator<Item = &'h mut Lane>, record: Option<NodeWide>) -> Option<u64> {
         let all = all.map(|lane| (self.recorded(lane.number()), &mut lane.log));
-        log::close(&self.open_batch, all, record);
+        log::close(&self.open_batch, all, record)
     }
 
     /// Returns the effects of `lane` that the batcher has not collected yet, without locking the lane.

@@ -75,11 +75,15 @@ impl<'a> Data<'a> {
     }
 
     /// Adds `held` to the lanes that the command holds.
-    pub fn add_lane(&mut self, held: LaneGuard<'a>) {
+    pub fn add_lane(&mut self, mut held: LaneGuard<'a>) {
         let number = held.number();
+        held.set_caller(self.caller);
         match &mut self.locked {
             Locked::Many(all) => all[number] = Some(held),
-            Locked::Visiting(_) => self.locked = Locked::One(held),
+            Locked::Visiting(_) => {
+                self.release_visited();
+                self.locked = Locked::One(held);
+            }
             Locked::One(_) => {
                 self.spread();
                 self.add_lane(held);
@@ -90,7 +94,7 @@ impl<'a> Data<'a> {
     /// Releases one of several lanes early, for a command that has only read it.
     pub fn release_lane(&mut self, number: usize) {
         if let Locked::Many(all) = &mut self.locked {
-            all[number] = None;
+            self.written.merge(all[number].take().map(LaneGuard::release).unwrap_or_default());
         }
     }
 
@@ -100,9 +104,17 @@ impl<'a> Data<'a> {
         if matches!(self.locked, Locked::Many(_)) {
             return;
         }
+        self.release_visited();
         let room = Locked::Many((0..self.lanes.count()).map(|_| None).collect());
         if let Locked::One(held) = std::mem::replace(&mut self.locked, room) {
             self.add_lane(held);
+        }
+    }
+
+    /// Releases the lane that the command has visited last, if any.
+    fn release_visited(&mut self) {
+        if let Locked::Visiting(visit) = &mut self.locked {
+            self.written.merge(visit.held.take().map(LaneGuard::release).unwrap_or_default());
         }
     }
 
@@ -114,11 +126,12 @@ impl<'a> Data<'a> {
 
     /// Logs the effects of all held lanes in one batch. Otherwise each lane would log its effects when it is
     /// released, and they could be split over two batches.
-    #[inline]
-    pub fn log_together(&mut self) {
+    pub(crate) fn log_together(&mut self) {
         if let Locked::Many(all) = &mut self.locked {
             let changed = all.iter_mut().flatten().filter(|held| !held.lane.log.is_empty());
-            log::together::take_over(changed.map(|held| (&held.padded.recorded, &mut held.lane.log)));
+            let batch =
+                log::together::take_over(changed.map(|held| (&held.padded.recorded, &mut held.lane.log)));
+            self.written.batch = self.written.batch.max(batch);
         }
     }
 }

@@ -32,7 +32,6 @@ use super::effect::{Effect, NodeWide};
 use capstan_base::level::Level;
 use lane_bits::DirtyLanes;
 use parking_lot::{Mutex, MutexGuard};
-use std::cell::Cell;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering::Relaxed, Ordering::SeqCst};
@@ -49,30 +48,6 @@ const BUFFER_REUSE_BYTES_MAX: usize = 64 * 1024;
 const COUNTED_BYTES_MIN: usize = 1024;
 /// A batch of this many bytes is full. It still fits the CPU cache while it is copied, checksummed and sent.
 const FULL_BATCH_BYTES: usize = 192 * 1024;
-
-thread_local! {
-    /// The newest batch in which this thread has recorded an effect.
-    static LOGGED: Cell<u64> = const { Cell::new(0) };
-}
-
-/// Returns and resets the newest batch in which this thread has recorded an effect, or 0 if there is none.
-/// Called after a sequence of commands, to find the batch that their replies must wait for.
-#[inline]
-pub fn take_logged() -> u64 {
-    LOGGED.take()
-}
-
-/// Returns the newest batch in which this thread has recorded an effect, like [`take_logged`] but without the
-/// reset. For a command such as WAIT, after which more commands of the same pipeline may follow.
-#[inline]
-#[must_use]
-pub fn logged() -> u64 {
-    LOGGED.get()
-}
-
-fn note_logged(batch: u64) {
-    LOGGED.set(LOGGED.get().max(batch));
-}
 
 /// Log contents that were collected while all lanes were locked, and that wait for the batcher.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -407,8 +382,8 @@ impl BatchBuffers {
 
     /// Assigns the effects in `gathered`, which must not be empty, to the open batch and moves them here.
     /// Called before the lane is released, so a command that sees these changes logs its own effects after
-    /// them.
-    pub(super) fn take_over(&self, gathered: &mut LockedEffects) {
+    /// them. Returns the number of the batch.
+    pub(super) fn take_over(&self, gathered: &mut LockedEffects) -> u64 {
         let mut buffers = self.buffers.lock();
         let tag = self.open_batch.enter(self.lane);
         let buffer = &mut buffers[parity(tag)];
@@ -424,8 +399,8 @@ impl BatchBuffers {
         buffer.pending.append(&mut gathered.pending);
         drop(buffers);
         gathered.newest = tag;
-        note_logged(tag);
         self.open_batch.schedule();
+        tag
     }
 
     /// Takes this lane's effects for the closed batch `number`, and returns their count. If their buffer is
@@ -464,12 +439,12 @@ impl BatchBuffers {
 }
 
 /// Closes the open batch while all lanes are held, so that no more effects enter it. The node-wide `record`,
-/// if any, follows under its own batch number.
+/// if any, follows under its own batch number, which is returned.
 pub(super) fn close<'a>(
     open_batch: &OpenBatch,
     lanes: impl Iterator<Item = (&'a BatchBuffers, &'a mut LockedEffects)>,
     record: Option<NodeWide>,
-) {
+) -> Option<u64> {
     let (recorded, mut gathered): (Vec<_>, Vec<_>) = lanes.unzip();
     for (recorded, gathered) in recorded.iter().zip(&mut gathered) {
         if !gathered.is_empty() {
@@ -481,7 +456,7 @@ pub(super) fn close<'a>(
     drop(buffers);
     if let Some(number) = number {
         gathered.iter_mut().for_each(|gathered| gathered.newest = number);
-        note_logged(number);
     }
     open_batch.schedule();
+    number
 }

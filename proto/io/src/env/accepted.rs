@@ -12,6 +12,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 
 thread_local! {
+    /// Is read when the HTTP and TLS libraries poll a socket, which they do without an argument of ours.
     static TAKES_OVER: Cell<bool> = const { Cell::new(false) };
 }
 

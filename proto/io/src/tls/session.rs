@@ -21,6 +21,7 @@ const NOT_TLS: &[u8] =
     b"-ERR this port requires TLS, and the client sent plain text: connect with TLS (redis-cli --tls)\r\n";
 
 thread_local! {
+    /// A cached buffer for encrypted input, which the connections of a thread share so that an idle one owns none.
     static RECEIVED: RefCell<Vec<u8>> = RefCell::new(vec![0; STEP_BYTES]);
 }
 

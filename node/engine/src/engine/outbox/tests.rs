@@ -4,7 +4,6 @@ use super::*;
 use crate::config::Config;
 use crate::engine::stats::Stats;
 use crate::log::LogWanted;
-use crate::store::log::take_logged;
 use crate::store::{Change, Effect};
 use capstan_proto::env::{BootInstant, Clock, Env, UnixMs};
 use capstan_proto::ids::ShardEpoch;
@@ -61,10 +60,9 @@ impl Fixture {
     /// Executes a write and queues its reply.
     fn write(&self, key: &[u8], reply: &[u8]) {
         let slot = Slot::of_key(key);
-        take_logged();
-        let lane = self.core.lanes.of(slot);
-        self.core.lanes.lock(lane).apply(&Effect { slot, db: 0, key, change: Change::DELETE });
-        let batch = take_logged();
+        let mut lane = self.core.lanes.lock(self.core.lanes.of(slot));
+        lane.apply(&Effect { slot, db: 0, key, change: Change::DELETE });
+        let batch = lane.release().batch;
         self.answer(reply, ReplyConditions { batch, under_lease: true, tenure: FIRST });
     }
 

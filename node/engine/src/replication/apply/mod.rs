@@ -11,14 +11,13 @@
 
 pub(crate) mod together;
 
-use super::snapshot::with_lane;
+use super::snapshot::{with_lane, write_in_lane};
 use crate::store::codec::{self, DecodeError};
 use crate::store::effect::{self, KeyChange};
 use crate::store::entries::PrefetchDepth;
 use crate::store::frame::Frame;
-use crate::store::log::take_logged;
 use crate::store::object::Preallocation;
-use crate::store::{Busy, Change, Effect, Lane, LaneGuard, Lanes};
+use crate::store::{Busy, Change, Effect, Lane, LaneGuard, Lanes, Written};
 use capstan_proto::slot::Slot;
 use std::sync::Arc;
 
@@ -120,12 +119,12 @@ async fn make_room(
     let Ok(entry) = tokio::task::spawn_blocking(move || room.entry((db, &key), &hasher)).await else {
         return Ok(None);
     };
-    let applied = with_lane(lanes, lane, |lane| {
-        take_logged();
+    let applying = write_in_lane(lanes, lane, |lane| {
         is_allowed(lane, effect.slot).then(|| effect::apply_preallocated(lane, &effect, entry))
     });
     *at = body.len() - after.len();
-    Ok(applied.await.map(|()| take_logged()))
+    let (applied, written) = applying.await;
+    Ok(applied.map(|()| written.batch))
 }
 
 /// Why applying a frame was interrupted.
@@ -160,9 +159,35 @@ impl Item<'_> {
     }
 }
 
+/// The one lane that is locked at a time.
+#[derive(Default)]
+struct HeldLane<'l> {
+    lane: Option<LaneGuard<'l>>,
+    /// What was written in the lanes that have been released.
+    written: Written,
+}
+
+impl<'l> HeldLane<'l> {
+    /// Locks lane `number` unless it is held. Releases any other lane first, which rules out deadlock.
+    #[inline]
+    fn enter(&mut self, lanes: &'l Lanes, number: usize) -> Result<&mut Lane, Busy> {
+        if self.lane.as_ref().is_some_and(|lane| lane.number() != number) {
+            self.release();
+        }
+        Ok(match &mut self.lane {
+            Some(lane) => lane,
+            none => none.insert(lanes.enter(number)?),
+        })
+    }
+
+    fn release(&mut self) {
+        self.written.merge(self.lane.take().map(LaneGuard::release).unwrap_or_default());
+    }
+}
+
 /// Applies the effects of `body` from offset `at`, and advances `at` past each applied effect.
 fn effects(lanes: &Lanes, body: &[u8], at: &mut usize) -> Result<(), Stop> {
-    let mut held: Option<LaneGuard<'_>> = None;
+    let mut held = HeldLane::default();
     let mut group = Vec::with_capacity(GROUP_EFFECTS);
     while *at < body.len() {
         next_group(lanes, body, at, (&mut held, &mut group), |_, _| true)?;
@@ -182,14 +207,17 @@ pub(crate) async fn on_primary(
 ) -> Result<Option<u64>, DecodeError> {
     let (mut at, mut newest, mut group) = (0, 0, Vec::with_capacity(GROUP_EFFECTS));
     while at < body.len() {
-        // Discard the batch number that other work on this thread has left behind.
-        take_logged();
         // A group's consecutive effects on one slot are applied without unlocking the lane, so ask
         // `is_allowed` only for the first.
         let mut asked = None;
         let once = |lane: &Lane, slot| asked.replace(slot) == Some(slot) || is_allowed(lane, slot);
-        let applied = next_group(lanes, body, &mut at, (&mut None, &mut group), once);
-        newest = newest.max(take_logged());
+        let applied = {
+            let mut held = HeldLane::default();
+            let applied = next_group(lanes, body, &mut at, (&mut held, &mut group), once);
+            held.release();
+            newest = newest.max(held.written.batch);
+            applied
+        };
         match applied {
             Ok(true) => {}
             Ok(false) => return Ok(None),
@@ -209,23 +237,18 @@ fn next_group<'a, 'l>(
     lanes: &'l Lanes,
     body: &'a [u8],
     at: &mut usize,
-    (held, group): (&mut Option<LaneGuard<'l>>, &mut Vec<Item<'a>>),
+    (held, group): (&mut HeldLane<'l>, &mut Vec<Item<'a>>),
     mut is_allowed: impl FnMut(&Lane, Slot) -> bool,
 ) -> Result<bool, Stop> {
     group.clear();
     read_group(lanes, body, *at, group)?;
     if group.len() > 1 {
-        lanes.prefetch(held.as_deref(), PrefetchDepth::Entry, group, |item| (item.effect.slot, item.hash));
+        lanes.prefetch(held.lane.as_deref(), PrefetchDepth::Entry, group, |item| {
+            (item.effect.slot, item.hash)
+        });
     }
     for item in group.drain(..) {
-        let lane = match &mut *held {
-            Some(lane) if lane.number() == item.lane => lane,
-            stale => {
-                // Release one lane before locking the next, which rules out deadlock.
-                *stale = None;
-                stale.insert(lanes.enter(item.lane).map_err(Stop::Busy)?)
-            }
-        };
+        let lane = held.enter(lanes, item.lane).map_err(Stop::Busy)?;
         if !is_allowed(lane, item.effect.slot) {
             return Ok(false);
         }

@@ -7,7 +7,6 @@
 use super::locks::{self, LaneSet, Now, Refused};
 use crate::core::NodeCore;
 use crate::engine::outbox::ReplyConditions;
-use crate::store::log::take_logged;
 use crate::store::{Access, Data, WaitPolicy};
 use capstan_proto::slot::Slot;
 
@@ -29,7 +28,6 @@ pub(crate) fn resume<T>(
     slots: &[(Slot, Access)],
     act: impl FnOnce(&mut Data<'_>) -> T,
 ) -> Result<(T, ReplyConditions), ResumeError> {
-    take_logged();
     let mut set = LaneSet::NONE;
     slots.iter().for_each(|(slot, _)| set.add(core.lanes().of(*slot)));
     let locked = locks::claim_set(core, &set, WaitPolicy::Blocks).map_err(|_| ResumeError::Retry)?;
@@ -45,8 +43,5 @@ pub(crate) fn resume<T>(
     }
     let mut data = Data::new(core.lanes(), locked, db, now.wall);
     let done = act(&mut data);
-    data.log_together();
-    // The effects of a single lane get their batch number only when it is released.
-    drop(data);
-    Ok((done, ReplyConditions { batch: take_logged(), under_lease: true, tenure }))
+    Ok((done, ReplyConditions { batch: data.release().batch, under_lease: true, tenure }))
 }

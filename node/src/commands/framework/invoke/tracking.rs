@@ -4,14 +4,15 @@ use super::call::Within;
 use crate::commands::framework::session::Session;
 use crate::commands::framework::{Args, Ctx, Flags, Outcome, Spec};
 use crate::config::Key;
-use crate::store::observe;
 
 /// Runs a command of a client that has CLIENT TRACKING on. Marks the client as the author of the command's
 /// writes, for NOLOOP, and records the keys that it reads while their lanes are still locked.
 #[inline(never)]
 pub(super) fn run(ctx: &mut Ctx<'_>, spec: &Spec, args: Args<'_>) -> Outcome {
     let (id, within) = (ctx.session.tracking.as_ref().map(|tracking| tracking.id), ctx.within);
-    let outcome = observe::as_writer(id, || spec.run.call(ctx, args));
+    let outer_id = ctx.data.replace_tracker(id);
+    let outcome = spec.run.call(ctx, args);
+    ctx.data.replace_tracker(outer_id);
     // Skip EVAL_RO and the like. Each command that a script calls passes through here too, so the keys that
     // the script reads are tracked, but not those that it merely declares.
     if spec.flags.contains(Flags::READONLY)

@@ -7,7 +7,6 @@ use crate::commands::framework::session::Session;
 use crate::commands::{Args, Ctx, Flags, Outcome, Spec};
 use crate::core::NodeCore;
 use crate::resp::Error;
-use crate::store::keep_expired::KeepExpired;
 use crate::store::{Busy, WaitPolicy};
 use capstan_proto::env::BootInstant;
 use std::time::Duration;
@@ -74,17 +73,16 @@ pub(super) fn unpause(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// Returns `Err` if CLIENT PAUSE stops the command. If CLIENT PAUSE is in effect but lets the command run,
-/// returns a guard that keeps the command from deleting expired keys. The caller must hold the command's
-/// lanes.
+/// Returns `Err` if CLIENT PAUSE stops the command. Otherwise returns whether a pause is in effect, during which
+/// the command must not delete expired keys. The caller must hold the command's lanes.
 #[inline(always)]
 pub(crate) fn check(
     core: &NodeCore,
     session: &mut Session,
     (spec, args): (&Spec, Args<'_>),
     now: BootInstant,
-) -> Result<Option<KeepExpired>, WaitReason> {
-    if core.pause.is_on(now) { check_paused(core, session, (spec, args), now) } else { Ok(None) }
+) -> Result<bool, WaitReason> {
+    if core.pause.is_on(now) { check_paused(core, session, (spec, args), now) } else { Ok(false) }
 }
 
 #[cold]
@@ -93,9 +91,9 @@ fn check_paused(
     session: &mut Session,
     (spec, args): (&Spec, Args<'_>),
     now: BootInstant,
-) -> Result<Option<KeepExpired>, WaitReason> {
+) -> Result<bool, WaitReason> {
     session.is_paused = match core.pause.current(now) {
-        None => return Ok(None),
+        None => return Ok(false),
         Some((Mode::All, _)) => true,
         Some((Mode::Write, _)) if spec.flags.contains(Flags::EXEC) => {
             let mut queue = session.multi.iter().flat_map(|multi| &multi.queue);
@@ -103,7 +101,7 @@ fn check_paused(
         }
         Some((Mode::Write, _)) => may_replicate(core, spec, args),
     };
-    if session.is_paused { Err(WaitReason::Paused) } else { Ok(Some(KeepExpired::begin())) }
+    if session.is_paused { Err(WaitReason::Paused) } else { Ok(true) }
 }
 
 /// Returns whether Redis would treat the command as one that may be propagated to replicas.

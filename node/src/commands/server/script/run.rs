@@ -38,6 +38,7 @@ struct KeyBuffers {
 }
 
 thread_local! {
+    /// A cache of buffers, which saves each script some allocations.
     static KEY_BUFFERS: Cell<KeyBuffers> = Cell::default();
 }
 

@@ -2,7 +2,6 @@
 //! 8.8.
 
 use crate::commands::test_harness::TestNode;
-use crate::store::keep_expired::KeepExpired;
 use crate::store::{Access, Entry, rebuild};
 use capstan_proto::level::Level;
 
@@ -147,7 +146,8 @@ fn random_fields_of_a_packed_hash_leave_out_the_expired_ones() {
 fn a_replica_and_a_paused_primary_hide_expired_fields_and_keep_them() {
     for is_paused in [false, true] {
         let mut node = with_expired();
-        let (before, _keep) = (node.content(), is_paused.then(KeepExpired::begin));
+        let before = node.content();
+        node.keeps_expired = is_paused;
         if !is_paused {
             node.core.lanes().set_access(|_| Access::Replica);
         }
