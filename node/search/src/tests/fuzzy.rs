@@ -65,8 +65,9 @@ fn check_fuzzy_words_of(letters: &[char]) {
         let (word, signs) = (random_word(), "%".repeat(edits));
         let near =
             words.iter().map(String::as_str).filter(|other| strsim::levenshtein(&word, other) <= edits);
-        let query = format!("{signs}{}{signs}", escaped(&word));
-        assert_eq!(fixture.keys(&query, "LIMIT 0 2000"), Vec::from_iter(near).join(" "), "{query}");
+        let options = format!("LIMIT 0 2000 DIALECT 2 PARAMS 2 word {word}");
+        let found = fixture.keys(&format!("{signs}$word{signs}"), &options);
+        assert_eq!(found, Vec::from_iter(near).join(" "), "{edits} edits of {word:?}");
     }
 }
 
