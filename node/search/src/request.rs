@@ -11,6 +11,7 @@ use crate::text::Language;
 use crate::{Column, JsonForm, Source, limits};
 use std::ops::Range;
 
+/// FT.SEARCH takes WITHPAYLOADS before it consults this list, so only FT.AGGREGATE refuses that option.
 const UNSUPPORTED_OPTIONS: &[&str] =
     &["EXPANDER", "EXPLAINSCORE", "FORMAT", "PAYLOAD", "WITHPAYLOADS", "WITHSCHEMA"];
 

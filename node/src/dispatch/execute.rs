@@ -230,7 +230,8 @@ fn attempt(
     } else {
         lock(&mut ctx, (spec, routed), call, now, wait_policy)?
     };
-    if pause::check(core, ctx.session, (spec, call.args), now.boot)? {
+    let runs_during_pause = pause::check(core, ctx.session, (spec, call.args), now.boot)?;
+    if runs_during_pause {
         ctx.data.keep_expired();
     }
     let locked = ctx.data.locked();

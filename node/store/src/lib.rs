@@ -7,7 +7,6 @@
 
 mod access_table;
 pub mod accounts;
-mod caller;
 pub mod codec;
 pub mod command_stream;
 pub mod compaction;
@@ -23,6 +22,7 @@ mod fairness;
 pub mod field_expiry;
 pub mod frame;
 pub mod hash;
+mod holder;
 pub mod huge_pages;
 pub mod indexing;
 mod key_filter;
@@ -55,11 +55,11 @@ pub use lanes::{Busy, LaneGuard, Lanes, WaitPolicy};
 pub use raw::{Entry, SHORT_MAX};
 pub use written::Written;
 
-use caller::Caller;
 use capstan_base::slot::Slot;
 use capstan_base::time::UnixMs;
 use capstan_node_resp::key::{self, Key};
 use capstan_node_resp::numbers;
+use holder::Holder;
 use waiting::Ready;
 use watch::{Watched, WatchedKey};
 
@@ -72,7 +72,7 @@ pub struct Data<'a> {
     now: UnixMs,
     /// Whether this command's lookups and changes update the keys' LRU and LFU data.
     touches: bool,
-    caller: Caller,
+    holder: Holder,
     /// What the command has written, as far as it is settled.
     written: Written,
     /// Keys that received an element and that blocked clients are waiting for.
@@ -174,7 +174,7 @@ impl<'a> Data<'a> {
             db,
             now,
             touches: true,
-            caller: Caller::default(),
+            holder: Holder::default(),
             written: Written::default(),
             ready: Vec::new(),
             scratch: None,
@@ -188,7 +188,7 @@ impl<'a> Data<'a> {
     }
 
     /// Locks lane `number` if it is free, and makes it the only lane of the command, which must hold none
-    /// yet.
+    /// yet and must not have started.
     #[inline(always)]
     pub fn try_lock(&mut self, number: usize) -> Option<&LaneGuard<'a>> {
         self.locked = Locked::One(self.lanes.try_lock(number)?);
@@ -246,7 +246,7 @@ impl<'a> Data<'a> {
             // Release the previous lane first, so that two visiting commands cannot deadlock.
             self.written.merge(visit.held.take().map(LaneGuard::release).unwrap_or_default());
             match self.lanes.claim(number, visit.wait_policy) {
-                Ok(held) => visit.held.insert(held).set_caller(self.caller),
+                Ok(held) => visit.held.insert(held).set_holder(self.holder),
                 Err(busy) => {
                     visit.busy = Some(busy);
                     return None;

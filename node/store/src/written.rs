@@ -49,8 +49,8 @@ impl Data<'_> {
         self.settle()
     }
 
-    /// Returns the newest batch in which the command has logged an effect so far, or 0. Only a node-wide change is
-    /// logged before the command ends.
+    /// Returns the newest batch in which the command has logged an effect so far, or 0. The effects in a lane that is
+    /// still held are not logged yet.
     #[must_use]
     pub const fn logged_batch(&self) -> u64 {
         self.written.batch

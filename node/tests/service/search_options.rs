@@ -48,6 +48,7 @@ fn a_payload_follows_its_key_and_is_not_highlighted() {
     let reply = run(&mut client, "FT.SEARCH plain hat WITHPAYLOADS NOCONTENT LIMIT 0 1");
     assert_eq!(reply.list()[2..], [Value::Null]);
     assert_eq!(client.ask("FT.INFO index").get("index_definition").get("payload_field").string(), "note");
+    assert!(client.error("FT.CREATE other ON JSON PAYLOAD_FIELD $[ SCHEMA $.text TEXT").contains("$["));
 }
 
 #[test]

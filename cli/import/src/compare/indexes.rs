@@ -133,6 +133,8 @@ impl IndexReport {
                 unchecked.extend(BTreeSet::from_iter(
                     [ours, theirs].into_iter().flat_map(Definition::unknown_options),
                 ));
+                let is_skip_unknown = ours.skips_initial_scan.and(theirs.skips_initial_scan).is_none();
+                unchecked.extend(is_skip_unknown.then(|| search::SKIP_INITIAL_SCAN.into()));
             }
             (Err(why), _) | (_, Err(why)) => {
                 self.unreadable += 1;
@@ -205,7 +207,7 @@ mod tests {
         assert_eq!(
             report.unchecked,
             [
-                "a: EF_RUNTIME of v, EPSILON of v, PHONETIC of title, any aliases that the source does not list"
+                "a: EF_RUNTIME of v, EPSILON of v, PHONETIC of title, SKIPINITIALSCAN, any aliases that the source does not list"
             ]
         );
     }

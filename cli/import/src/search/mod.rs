@@ -18,6 +18,7 @@ pub(crate) use definition::{
 use crate::Result;
 use crate::client::{Client, check_reply, unless_transient};
 use crate::resp::{self, Reply};
+use capstan_proto::level::Level;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The synonyms of an index, as pairs of a group and a term.
@@ -27,6 +28,8 @@ pub(crate) type Synonyms = BTreeSet<(Vec<u8>, Vec<u8>)>;
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Abilities {
     is_capstan: bool,
+    /// The active feature level of a Capstan server.
+    level: Option<Level>,
     lists_aliases: bool,
 }
 
@@ -39,13 +42,22 @@ impl Abilities {
         let probe = unless_transient(probe, "FT.ALIASLIST", &client.label(&node))?;
         Ok(Self {
             is_capstan: resp::field(&info, "capstan_version").is_some(),
+            level: resp::field(&info, "capstan_feature_level")
+                .and_then(|level| level.parse().ok())
+                .map(Level),
             lists_aliases: !is_unknown_command(&probe),
         })
     }
 
-    /// Returns whether this is Capstan 0.5.0, which has neither PHONETIC nor SKIPINITIALSCAN.
-    pub(crate) fn is_capstan_0_5(self) -> bool {
-        self.is_capstan && !self.lists_aliases
+    /// Returns whether this is Capstan below the feature level that has PHONETIC.
+    pub(crate) fn lacks_phonetic(self) -> bool {
+        self.is_capstan && self.level < Some(Level::TENTH)
+    }
+
+    /// Returns whether the server accepts SKIPINITIALSCAN and yet indexes the keys that it already has. Redis would leave
+    /// out the keys that were copied before the index.
+    pub(crate) fn indexes_skipped_keys(self) -> bool {
+        self.level >= Some(Level::TENTH)
     }
 
     /// Returns what it means if FT.INFO lacks an option.

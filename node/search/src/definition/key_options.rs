@@ -114,15 +114,16 @@ impl Definition {
         match &self.key_options.payload_field {
             Some(OptionInput { path: Some(path), .. }) => Source::Path(path.clone(), JsonForm::FirstMatch),
             Some(OptionInput { path: None, .. }) => Source::Key,
+            // A search computes nothing, so the value stays missing.
             None => Source::Computed,
         }
     }
 
-    /// Iterates over all paths that the index reads from a key.
+    /// Iterates over all paths that the definition names.
     pub fn paths(&self) -> impl Iterator<Item = &[u8]> {
-        let KeyOptions { filter, score_field, language_field, payload_field: _ } = &self.key_options;
+        let KeyOptions { filter, score_field, language_field, payload_field } = &self.key_options;
         let values = filter.iter().flat_map(|filter| &filter.inputs).chain(score_field).chain(language_field);
-        let of_options = values.filter_map(|value| value.path.as_deref());
+        let of_options = values.chain(payload_field).filter_map(|value| value.path.as_deref());
         self.fields.iter().map(|field| &field.path[..]).chain(of_options)
     }
 

@@ -22,7 +22,7 @@ pub(super) struct WantedWords {
     other_language: Option<Language>,
     partial: Vec<(Pattern, TextFields)>,
     fuzzy: Vec<FuzzyWord>,
-    /// A bit for each ASCII letter or digit with which no wanted word begins. Such words need no stemming.
+    /// A bit for each ASCII letter or digit with which no wanted word begins. Words with such an initial are skipped.
     unwanted_initials: u128,
 }
 
@@ -39,8 +39,9 @@ impl WantedWords {
     fn find_unwanted_initials(&self, language: Language) -> u128 {
         // The stemmers of other languages may change the first letter.
         let stems_keep_initials = language == Language::ENGLISH && self.other_language.is_none();
-        let has_loose_words = !self.sounds.is_empty() || !self.partial.is_empty() || !self.fuzzy.is_empty();
-        if has_loose_words || !(self.stems.is_empty() || stems_keep_initials) {
+        let matches_any_initial =
+            !self.sounds.is_empty() || !self.partial.is_empty() || !self.fuzzy.is_empty();
+        if matches_any_initial || !(self.stems.is_empty() || stems_keep_initials) {
             return 0;
         }
         let bit = |byte: u8| 1_u128.unbounded_shl(byte.into());

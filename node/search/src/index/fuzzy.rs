@@ -136,7 +136,7 @@ impl Automaton {
 
     /// Returns the end of the run of bytes, from that of `rejection` on, with which no match continues.
     fn last_rejected_byte(&self, rejection: &Rejection<'_>, has_marks: bool) -> u8 {
-        // No edit is left, so a match continues with a byte of the word.
+        // The rejection shows that no edit is left, so a match continues with a byte of the word.
         let is_viable = |byte: &&u8| {
             **byte > rejection.byte && self.dfa.transition(rejection.state, **byte) != SINK_STATE
         };
@@ -146,7 +146,7 @@ impl Automaton {
     }
 }
 
-/// Skips the terms that continue `start` with a byte up to `last_byte`. The cursor is behind such a term.
+/// Skips the terms that continue `start` with a byte up to `last_byte`. The cursor is just after such a term.
 #[inline]
 fn skip(sorted: &mut Cursor<'_, SortedTerm>, terms: &Table<Term>, start: &[u8], last_byte: u8) {
     let mut last_head = SortedTerm::head_of(start, u8::MAX);

@@ -19,12 +19,12 @@ mod several;
 mod starvation;
 
 use super::access_table::AccessTable;
-use super::caller::Caller;
 use super::counters::Counters;
 use super::deferred_cleanup::DeferredCleanup;
 use super::effect::NodeWide;
 use super::fairness::WaiterCount;
 use super::hash::Hasher;
+use super::holder::Holder;
 use super::lane::{DatabaseCount, Lane, LaneStats};
 use super::log::{self, BatchBuffers, OpenBatch, Order};
 use super::observe::Observers;
@@ -197,7 +197,7 @@ impl Drop for LaneGuard<'_> {
     fn drop(&mut self) {
         self.lane.watchers.tracked.release();
         let _ = self.settle();
-        self.lane.set_caller(Caller::default());
+        self.lane.set_holder(Holder::default());
         if self.long_queue.is_some() | self.is_kept.get() {
             self.end_long();
         }

@@ -77,7 +77,7 @@ impl<'a> Data<'a> {
     /// Adds `held` to the lanes that the command holds.
     pub fn add_lane(&mut self, mut held: LaneGuard<'a>) {
         let number = held.number();
-        held.set_caller(self.caller);
+        held.set_holder(self.holder);
         match &mut self.locked {
             Locked::Many(all) => all[number] = Some(held),
             Locked::Visiting(_) => {

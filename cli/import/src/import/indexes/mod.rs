@@ -130,10 +130,12 @@ impl Copier {
         lost.extend(known.is_temporary.then(|| "TEMPORARY".into()));
         wanted.skips_initial_scan = wanted.skips_initial_scan.or(known.skips_initial_scan);
         let mut unknown = wanted.unknown_options();
-        unknown.extend(wanted.skips_initial_scan.is_none().then(|| SKIP_INITIAL_SCAN.into()));
-        if self.indexes.target.is_capstan_0_5() {
-            let skips_initial_scan = wanted.skips_initial_scan.take() == Some(true);
-            lost.extend(skips_initial_scan.then(|| SKIP_INITIAL_SCAN.into()));
+        if self.indexes.target.indexes_skipped_keys() {
+            unknown.extend(wanted.skips_initial_scan.is_none().then(|| SKIP_INITIAL_SCAN.into()));
+        } else if wanted.skips_initial_scan.take() == Some(true) {
+            lost.push(SKIP_INITIAL_SCAN.into());
+        }
+        if self.indexes.target.lacks_phonetic() {
             lost.extend(wanted.remove_phonetic().iter().map(|field| format!("PHONETIC of {field}")));
         }
         self.copy_definition(name, &wanted).await?;

@@ -10,9 +10,9 @@ use crate::config::Key;
 #[inline(never)]
 pub(super) fn run(ctx: &mut Ctx<'_>, spec: &Spec, args: Args<'_>) -> Outcome {
     let (id, within) = (ctx.session.tracking.as_ref().map(|tracking| tracking.id), ctx.within);
-    let outer_id = ctx.data.replace_tracker(id);
+    let outer_id = ctx.data.replace_writer(id);
     let outcome = spec.run.call(ctx, args);
-    ctx.data.replace_tracker(outer_id);
+    ctx.data.replace_writer(outer_id);
     // Skip EVAL_RO and the like. Each command that a script calls passes through here too, so the keys that
     // the script reads are tracked, but not those that it merely declares.
     if spec.flags.contains(Flags::READONLY)

@@ -5,11 +5,11 @@ use crate::{Data, Lane};
 
 /// The properties of a command that change how its lanes behave.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct Caller {
+pub(crate) struct Holder {
     /// Whether lookups report an expired key as missing, but do not delete it.
     pub(crate) keeps_expired: bool,
     /// The tracking client that makes the changes, so that NOLOOP can skip it.
-    pub(crate) tracker: Option<TrackerId>,
+    pub(crate) writer: Option<TrackerId>,
 }
 
 impl Data<'_> {
@@ -17,29 +17,29 @@ impl Data<'_> {
     /// must never call this, because the write would build on the expired value.
     #[cold]
     pub fn keep_expired(&mut self) {
-        self.set_caller(Caller { keeps_expired: true, ..self.caller });
+        self.set_holder(Holder { keeps_expired: true, ..self.holder });
     }
 
-    /// Attributes the following changes to the tracking client `tracker`. Returns the previous one.
-    pub fn replace_tracker(&mut self, tracker: Option<TrackerId>) -> Option<TrackerId> {
-        let previous = self.caller.tracker;
-        if tracker != previous {
-            self.set_caller(Caller { tracker, ..self.caller });
+    /// Attributes the following changes to the tracking client `writer`. Returns the previous one.
+    pub fn replace_writer(&mut self, writer: Option<TrackerId>) -> Option<TrackerId> {
+        let previous = self.holder.writer;
+        if writer != previous {
+            self.set_holder(Holder { writer, ..self.holder });
         }
         previous
     }
 
-    fn set_caller(&mut self, caller: Caller) {
-        self.caller = caller;
-        self.locked.held_mut().for_each(|lane| lane.set_caller(caller));
+    fn set_holder(&mut self, holder: Holder) {
+        self.holder = holder;
+        self.locked.held_mut().for_each(|lane| lane.set_holder(holder));
     }
 }
 
 impl Lane {
     #[inline]
-    pub(crate) const fn set_caller(&mut self, caller: Caller) {
-        self.keeps_expired = caller.keeps_expired;
-        self.watchers.tracked.writer = caller.tracker;
+    pub(crate) const fn set_holder(&mut self, holder: Holder) {
+        self.keeps_expired = holder.keeps_expired;
+        self.watchers.tracked.writer = holder.writer;
     }
 
     /// Runs `change`, which removes expired data. The client that finds the data expired has not changed it, so it gets
