@@ -1,4 +1,4 @@
-//! Checks of the Markdown documents: their links, and the paths, tests and commands that they name.
+//! Checks of the Markdown documents: their links, and the paths and tests that they name.
 
 use super::lex::Source;
 use std::collections::BTreeSet;
@@ -19,7 +19,8 @@ const DIRS: [&str; 11] = [
     ".ci/",
 ];
 
-/// Returns the relative links and the paths in code spans whose targets do not exist.
+/// Returns the relative links and the paths in code spans whose targets do not exist. Leaves the links of the
+/// manual to `.ci/manual`.
 pub(crate) fn dead_links(top: &Path, path: &str, text: &str) -> Vec<String> {
     let mut dead = Vec::new();
     let dir = top.join(path).parent().map(Path::to_owned).unwrap_or_default();
@@ -27,7 +28,7 @@ pub(crate) fn dead_links(top: &Path, path: &str, text: &str) -> Vec<String> {
         for target in line.split("](").skip(1).filter_map(|rest| rest.split(')').next()) {
             let target = target.split('#').next().unwrap_or_default();
             let elsewhere = target.is_empty() || target.contains("://") || target.starts_with("mailto:");
-            if !elsewhere && !dir.join(target).exists() {
+            if !elsewhere && !path.starts_with("docs/") && !dir.join(target).exists() {
                 dead.push(format!("{path}:{}: no such file: {target}", i + 1));
             }
         }
@@ -62,20 +63,6 @@ fn outside_fences(text: &str) -> impl Iterator<Item = (usize, &str)> {
     })
 }
 
-/// Returns the non-empty lines of a document's fenced `sh` blocks.
-pub(crate) fn commands(text: &str) -> Vec<&str> {
-    let mut shell = false;
-    let lines = text.lines().filter(|line| {
-        let fence = line.trim_start().starts_with("```");
-        let inside = shell && !fence;
-        if fence {
-            shell = !shell && line.trim() == "```sh";
-        }
-        inside && !line.trim().is_empty()
-    });
-    lines.collect()
-}
-
 /// Reports each test that a document names and no source defines, or that the document names no test at all.
 /// A code span of four or more words in snake case counts as a test's name.
 pub(crate) fn missing_tests(text: &str, sources: &[Source]) -> Vec<String> {
@@ -98,12 +85,6 @@ fn docs_check_reports_a_missing_test() {
     let sources = [Source::new("a.rs".to_owned(), "//! A.\nfn this_test_is_there() {}\n".to_owned())];
     let text = "`apply` `this_test_is_there` `this_test_is_gone`";
     assert_eq!(missing_tests(text, &sources), ["no test this_test_is_gone"]);
-}
-
-#[test]
-fn commands_are_the_lines_of_sh_blocks_only() {
-    let text = "a\n```sh\nls\n\npwd\n```\nb\n```toml\nx = 1\n```\n```sh\nid\n```\n";
-    assert_eq!(commands(text), ["ls", "pwd", "id"]);
 }
 
 #[test]

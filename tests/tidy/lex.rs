@@ -1,8 +1,6 @@
-//! A minimal Rust lexer for the house rules. It finds which bytes are code, where a function ends, and where
-//! the tests begin.
+//! A minimal Rust lexer for the house rules. It finds which bytes are code, and where the tests begin.
 //!
-//! It replaces comments and literals with spaces, and keeps the line breaks. It matches braces without
-//! parsing, which is enough because braces are balanced in all code that compiles, even in macros.
+//! It replaces comments and literals with spaces, and keeps the line breaks.
 
 /// One source file.
 pub(crate) struct Source {
@@ -29,68 +27,10 @@ impl Source {
         }
         self.text.find("#[cfg(test)]").map_or("", |at| &self.text[at..])
     }
-
-    /// Returns the name and the number of lines of every function with a body.
-    pub(crate) fn functions(&self) -> Vec<(String, usize)> {
-        let bytes = self.code.as_bytes();
-        let mut found = Vec::new();
-        let mut at = 0;
-        while let Some(next) = self.code[at..].find("fn ") {
-            let start = at + next;
-            at = start + 3;
-            if start > 0 && is_word(bytes[start - 1]) {
-                continue;
-            }
-            let name: String =
-                self.code[at..].chars().take_while(|c| c.is_alphanumeric() || *c == '_').collect();
-            let Some(open) = body_of(bytes, at) else { continue };
-            if name.is_empty() {
-                continue;
-            }
-            let close = closing(bytes, open);
-            let lines = bytes[start..=close].iter().filter(|b| **b == b'\n').count() + 1;
-            found.push((name, lines));
-        }
-        found
-    }
 }
 
 fn is_word(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || byte == b'_'
-}
-
-/// Returns the offset of the opening brace of the function whose name is at `at`, or `None` without a body.
-fn body_of(code: &[u8], at: usize) -> Option<usize> {
-    let mut depth = 0;
-    for (i, byte) in code.iter().enumerate().skip(at) {
-        match byte {
-            b'(' | b'[' => depth += 1,
-            b')' | b']' => depth -= 1,
-            b';' if depth == 0 => return None,
-            b'{' if depth == 0 => return Some(i),
-            _ => {}
-        }
-        if depth < 0 {
-            return None;
-        }
-    }
-    None
-}
-
-/// Returns the offset of the brace that closes the one at `open`.
-fn closing(code: &[u8], open: usize) -> usize {
-    let mut depth = 0;
-    for (i, byte) in code.iter().enumerate().skip(open) {
-        match byte {
-            b'{' => depth += 1,
-            b'}' => depth -= 1,
-            _ => {}
-        }
-        if depth == 0 {
-            return i;
-        }
-    }
-    code.len() - 1
 }
 
 /// Returns whether `code` contains `words` (one or two) as whole, consecutive words.
@@ -103,17 +43,6 @@ pub(crate) fn has_words(code: &str, words: &[&str]) -> bool {
         }
     }
     false
-}
-
-/// Returns whether `text` contains `mark` followed by `number` as a whole word, such as `I1` but not `I12`.
-pub(crate) fn has_number(text: &str, mark: char, number: &str) -> bool {
-    text.match_indices(mark).any(|(at, _)| {
-        let rest = &text[at + mark.len_utf8()..];
-        let before = text[..at].chars().next_back();
-        rest.starts_with(number)
-            && !rest[number.len()..].starts_with(|c: char| c.is_ascii_alphanumeric())
-            && !before.is_some_and(|c| c.is_ascii_alphanumeric())
-    })
 }
 
 fn code_of(text: &str) -> String {
@@ -205,18 +134,4 @@ fn comments_and_literals_are_blanked_and_lifetimes_are_kept() {
     assert!(!code.contains("unsafe"), "{code}");
     assert!(code.contains("&'a str") && code.contains("let c"), "{code}");
     assert_eq!(code.lines().count(), text.lines().count());
-}
-
-#[test]
-fn function_length_runs_from_the_name_to_the_closing_brace() {
-    let text =
-        "trait T { fn declared(a: [u8; 4]); }\nfn long<const N: usize>(a: [u8; 2]) -> u8 {\n  '{';\n}\n";
-    let source = Source::new("a.rs".into(), text.into());
-    assert_eq!(source.functions(), [("long".to_owned(), 3)]);
-}
-
-#[test]
-fn a_number_matches_only_as_a_whole_word() {
-    assert!(has_number("kept (I1).", 'I', "1"));
-    assert!(!has_number("kept (I12), HI1", 'I', "1"));
 }

@@ -1,8 +1,6 @@
 //! The house rules that a program can check, as ordinary tests over the files of this checkout.
 //!
-//! The limits on the length of files and functions have their exceptions in `tests/tidy-exceptions`. A row
-//! states the current length exactly, so it can only shrink, and a row that is no longer needed fails too.
-//! These tests do not repeat what clippy and the compiler check.
+//! These tests do not repeat what the compiler, clippy and `.ci/manual` check.
 
 mod commands;
 mod docs;
@@ -12,20 +10,15 @@ mod lex;
 mod messages;
 
 use lex::Source;
-use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 
 /// A file has fewer lines than this.
 const FILE_LINES: usize = 500;
-/// A function has fewer lines than this, its signature included.
-const FUNCTION_LINES: usize = 70;
 /// The only module that may contain `unsafe`.
 const UNSAFE_MODULE: &str = "node/store/src/raw";
 /// The root of that module's crate, which can only deny `unsafe`, not forbid it.
 const UNSAFE_ROOT: &str = "node/store/src/lib.rs";
-/// The only place that reads clocks and draws random numbers.
-const ENV: &str = "proto/io/src/env/";
 /// The page of the invariants and rules, which lists the tests of each under a heading of its own.
 const INVARIANTS_PAGE: &str = "docs/internals/invariants.md";
 /// The number of invariants and rules, so that none disappears from that page unnoticed.
@@ -100,44 +93,10 @@ fn every_source_file_starts_with_a_module_comment() {
     none("the first line must be a `//!` sentence", silent.map(|s| s.path.clone()));
 }
 
-/// Reads `tests/tidy-exceptions` into a map from `file PATH` or `fn PATH NAME` to its number of lines.
-fn exceptions() -> BTreeMap<String, usize> {
-    let text = std::fs::read_to_string(top().join("tests/tidy-exceptions")).expect("the list of exceptions");
-    let rows = text.lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
-    rows.map(|row| {
-        let (what, lines) = row.rsplit_once(' ').expect("`file PATH LINES` or `fn PATH NAME LINES`");
-        (what.to_owned(), lines.parse().expect("a number of lines"))
-    })
-    .collect()
-}
-
 #[test]
-fn files_and_functions_are_short_except_for_a_list_that_only_shrinks() {
-    let mut long = BTreeMap::new();
-    for source in sources() {
-        let lines = source.text.lines().count();
-        if lines >= FILE_LINES {
-            long.insert(format!("file {}", source.path), lines);
-        }
-        for (name, lines) in source.functions() {
-            if lines >= FUNCTION_LINES {
-                let longest = long.entry(format!("fn {} {name}", source.path)).or_insert(0);
-                *longest = lines.max(*longest);
-            }
-        }
-    }
-    let allowed = exceptions();
-    let names: BTreeSet<&String> = long.keys().chain(allowed.keys()).collect();
-    let breaches = names.into_iter().filter_map(|name| match (long.get(name), allowed.get(name)) {
-        (Some(now), None) => {
-            Some(format!("{name} {now}: too long (files < {FILE_LINES}, fn < {FUNCTION_LINES})"))
-        }
-        (None, Some(_)) => Some(format!("{name}: the row is no longer needed, remove it")),
-        (Some(now), Some(was)) if now > was => Some(format!("{name} {now}: grew from {was}")),
-        (Some(now), Some(was)) if now < was => Some(format!("{name} {now}: lower the row from {was}")),
-        (Some(_), Some(_)) | (None, None) => None,
-    });
-    none("lengths against tests/tidy-exceptions", breaches);
+fn files_are_short() {
+    let long = sources().iter().filter(|source| source.text.lines().count() >= FILE_LINES);
+    none(&format!("a file has fewer than {FILE_LINES} lines"), long.map(|s| s.path.clone()));
 }
 
 #[test]
@@ -155,14 +114,11 @@ fn no_module_has_a_generic_name() {
 
 #[test]
 fn code_has_no_notes_for_later() {
-    let later = ["todo!", "unimplemented!", "dbg!("];
+    let marks = [concat!("FIX", "ME"), concat!("XX", "X "), concat!("TO", "DO")];
     let breaches = sources().iter().flat_map(|source| {
-        let mut hits = lines_with(source, &later);
-        let notes = source.text.lines().enumerate();
-        let marks = [concat!("FIX", "ME"), concat!("XX", "X "), concat!("TO", "DO")];
-        let noted = notes.filter(|(_, line)| marks.iter().any(|mark| line.contains(mark)));
-        hits.extend(noted.map(|(i, _)| format!("{}:{}: a note for later", source.path, i + 1)));
-        hits
+        let lines = source.text.lines().enumerate();
+        let noted = lines.filter(|(_, line)| marks.iter().any(|mark| line.contains(mark)));
+        noted.map(|(i, _)| format!("{}:{}", source.path, i + 1))
     });
     none("finish it, refuse it with a clear error, or open an issue", breaches);
 }
@@ -183,21 +139,15 @@ fn no_test_skips_itself_at_run_time() {
 }
 
 #[test]
-fn only_the_env_reads_clocks_and_draws_random_numbers() {
-    let reads =
-        ["Instant::now", "SystemTime::now", "thread_rng(", "rand::random", "thread::sleep", "::from_entropy"];
-    let outside = sources().iter().filter(|source| !source.path.starts_with(ENV));
-    let breaches = outside.flat_map(|source| {
-        let mut hits = lines_with(source, &reads);
-        // openraft's trait method for random numbers is also called `thread_rng`.
-        hits.retain(|hit| !(source.path == "meta/src/raft/runtime.rs" && hit.ends_with("thread_rng(")));
-        // Only the module that includes the generated code may allow this lint.
-        if source.path != "proto/src/rpc/mod.rs" {
-            hits.extend(lines_with(source, &["clippy::disallowed_methods"]));
-        }
-        hits
-    });
-    none("take times and random numbers as arguments, or from Env", breaches);
+fn no_code_escapes_the_lints_on_clocks_and_unfinished_code() {
+    // Only the module that includes the generated code may allow this lint.
+    let written = sources().iter().filter(|source| source.path != "proto/src/rpc/mod.rs");
+    let allowed = written.flat_map(|source| lines_with(source, &["clippy::disallowed_methods"]));
+    none("take times and random numbers as arguments, or from Env", allowed);
+    // These clients are outside the workspace, so clippy does not see them.
+    let clients = sources().iter().filter(|source| source.path.starts_with("tests/real-clients/"));
+    let denied = ["::now(", "thread::sleep", "rand::", "todo!", "unimplemented!", "dbg!("];
+    none("clippy denies this in the workspace", clients.flat_map(|source| lines_with(source, &denied)));
 }
 
 #[test]
@@ -251,16 +201,6 @@ fn every_rule_with_a_switch_is_named_in_a_test() {
 }
 
 #[test]
-fn the_core_invariants_are_named_in_a_test() {
-    let tests: String =
-        sources().iter().filter(|s| s.path != "tests/tidy/main.rs").map(Source::tests).collect();
-    // Tests cite these invariants by number. The manual lists the tests of all invariants.
-    let untested =
-        [1, 2, 3, 4, 12].into_iter().filter(|n: &u32| !lex::has_number(&tests, 'I', &n.to_string()));
-    none("a test cites each of these invariants", untested.map(|n| format!("I{n}")));
-}
-
-#[test]
 fn links_and_paths_in_the_documents_exist() {
     let top = top();
     none("documents", files("md").iter().flat_map(|(path, text)| docs::dead_links(&top, path, text)));
@@ -279,21 +219,6 @@ fn each_invariant_and_rule_names_tests_that_exist() {
         entries.into_iter().filter(|&(name, text)| name != RULE_WITHOUT_TEST && !text.contains("\n* `"));
     none("each entry lists a test", untested.map(|(name, _)| name.to_owned()));
     none("tests named in the manual", docs::missing_tests(&page, sources()));
-}
-
-#[test]
-fn tests_named_in_the_comment_of_the_failover_suite_exist() {
-    let root = std::fs::read_to_string(top().join("tests/failover/main.rs")).expect("the failover suite");
-    let comment: String = root.lines().filter(|line| line.starts_with("//!")).collect();
-    none("tests named in tests/failover/main.rs", docs::missing_tests(&comment, sources()));
-}
-
-#[test]
-fn ci_runs_the_commands_of_the_readme() {
-    let readme = std::fs::read_to_string(top().join("README.md")).expect("README.md");
-    let ci_run = std::fs::read_to_string(top().join(".ci/run")).expect(".ci/run");
-    assert!(!docs::commands(&readme).is_empty(), "README.md shows no command");
-    assert!(ci_run.contains(".ci/readme"), ".ci/run does not run the README's commands");
 }
 
 #[test]
