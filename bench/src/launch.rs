@@ -294,7 +294,7 @@ fn small_collections(
     let running = [kinds[0].start()?, kinds[1].start()?];
     let servers = [&running[0].server, &running[1].server];
     if !memory_only {
-        rows.extend(collections::commands(servers, (keys, args.rounds, args.scale), pipeline, &mut say)?);
+        rows.extend(collections::commands(servers, keys, args.rounds, args.scale, pipeline, &mut say)?);
     }
     finish(args, "collections", servers::configurations(&servers)?, rows)
 }

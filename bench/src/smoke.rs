@@ -22,7 +22,7 @@ pub(crate) fn run(args: &Args, kinds: [&Kind; 2]) -> io::Result<()> {
     let mut rows = ratios::run(both, &ratios::Plan::small_values(1, 200_000, 0.05), &mut say)?;
     rows.extend(ratios::run(both, &ratios::Plan::large_values(1, 0.05), &mut say)?);
     rows.extend(collections::memory(kinds, 20_000, &mut say)?);
-    rows.extend(collections::commands(both, (20_000, 1, 0.05), None, &mut say)?);
+    rows.extend(collections::commands(both, 20_000, 1, 0.05, None, &mut say)?);
     let (keys, growth_rate, quiet) = (200_000, 100_000.0, Duration::from_secs(1));
     let plan = tails::Plan { phases: vec![Phase::Growth, Phase::Flush], keys, growth_rate, rounds: 1, quiet };
     rows.extend(tails::run(&both, &plan, &mut say)?);

@@ -131,7 +131,8 @@ pub(crate) struct Loaded {
 pub(crate) fn set_aside(
     disk: &dyn Disk,
     dir: &Path,
-    (id, store): (u64, StoreToken),
+    id: u64,
+    store: StoreToken,
     members: &[String],
 ) -> io::Result<PathBuf> {
     let aside = dir.join(format!("replaced-{id}-{:.8}", store.to_string()));

@@ -59,7 +59,9 @@ pub(crate) struct Host {
 impl Host {
     pub(crate) fn new(
         env: Env,
-        (address, location, peers): (String, Location, Vec<String>),
+        address: String,
+        location: Location,
+        peers: Vec<String>,
         directory: Directory,
         Loaded { log, machine, identity, former_group }: Loaded,
         links: Links,

@@ -161,8 +161,8 @@ async fn run_until(env: Env, config: MetaConfig, mut stop: Boxed<'_, ()>) -> Res
         };
         match verdict {
             Verdict::Replaced(members) if is_closed => {
-                let (path, member) = (config.dir.clone(), (removal.id, removal.store));
-                let aside = env.on_disk(move |disk| directory::set_aside(disk, &path, member, &members));
+                let (path, id, store) = (config.dir.clone(), removal.id, removal.store);
+                let aside = env.on_disk(move |disk| directory::set_aside(disk, &path, id, store, &members));
                 let aside = aside.await.map_err(dir)?;
                 tracing::warn!(kept_in = %aside.display(), "this server was replaced, and has set its store aside");
                 if removal.was_present {
@@ -244,7 +244,7 @@ async fn serve(
     let address = config.announce.clone().unwrap_or_else(|| config.listen.clone());
     let peers = config.peers.iter().map(ToString::to_string).collect();
     let host =
-        Arc::new(Host::new(env.clone(), (address, config.location.clone(), peers), directory, loaded, links));
+        Arc::new(Host::new(env.clone(), address, config.location.clone(), peers, directory, loaded, links));
     config.monitor.attach(&host);
     let (end_port, port_ends) = tokio::sync::oneshot::channel::<()>();
     let authenticator = Authenticator::new(env, &config.secret, Service::Meta);

@@ -61,17 +61,17 @@ impl DevCluster {
     /// Like [`DevCluster::start`], with `binary` as the `capstan` executable.
     pub fn start_program(binary: PathBuf, shape: Shape, args: &[&str]) -> io::Result<Self> {
         let shards = shape.shards.to_string();
-        Self::start_at(binary, (shape.free_base()?, shape), &[&["--shards", &shards], args].concat())
+        Self::start_at(binary, shape.free_base()?, shape, &[&["--shards", &shards], args].concat())
     }
 
     /// Starts a plain group and waits until it is ready. `shape` must have one shard.
     pub fn start_plain(shape: Shape) -> io::Result<Self> {
         let nodes = (0..shape.nodes()).flat_map(|node| [node, node + SENTINEL_OFFSET]);
         let base = free_ports(&Vec::from_iter(nodes.chain(META_OFFSET..META_OFFSET + shape.meta)))?;
-        Self::start_at(capstan_binary()?, (base, shape), &["--plain"])
+        Self::start_at(capstan_binary()?, base, shape, &["--plain"])
     }
 
-    fn start_at(binary: PathBuf, (base, shape): (u16, Shape), args: &[&str]) -> io::Result<Self> {
+    fn start_at(binary: PathBuf, base: u16, shape: Shape, args: &[&str]) -> io::Result<Self> {
         let (root, Shape { replicas, meta, .. }) = (tempfile::tempdir()?, shape);
         let usual = format!("--port {base} --replicas {replicas} --meta {meta}");
         let args = Vec::from_iter(usual.split(' ').chain(args.iter().copied()).map(str::to_owned));

@@ -125,7 +125,7 @@ impl Load {
         let (stop, acked) = (Arc::new(AtomicBool::new(false)), Arc::<Acked>::default());
         let client = |number| {
             let (seeds, stop, acked) = (seeds.clone(), Arc::clone(&stop), Arc::clone(&acked));
-            runtime.spawn(work(number, (every, patience), seeds, stop, acked))
+            runtime.spawn(work(number, every, patience, seeds, stop, acked))
         };
         let clients = clients.map(client).collect();
         Self { runtime, seeds, stop, acked, clients }
@@ -297,7 +297,8 @@ pub(crate) fn counter(client: u64, key: u64) -> String {
 
 async fn work(
     number: u64,
-    (every, patience): (Duration, Duration),
+    every: Duration,
+    patience: Duration,
     seeds: Vec<String>,
     stop: Arc<AtomicBool>,
     acked: Arc<Acked>,

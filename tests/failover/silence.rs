@@ -69,7 +69,7 @@ fn primary_cut_from_only_one_side_loses_and_delays_no_write() {
         for (name, link) in [("replicas", Link::Peers as fn(u16) -> Link), ("meta", Link::Meta)] {
             // If the machine stalls the side that is left, nobody hears the primary and it is right to wait.
             // A fault shows every time.
-            let held = loads.by_ref().take(3).all(|n| holds_back(&cluster, (name, link), round, n));
+            let held = loads.by_ref().take(3).all(|n| holds_back(&cluster, name, link, round, n));
             assert!(!held, "cut from {name}: replies were held back");
         }
     }
@@ -78,7 +78,7 @@ fn primary_cut_from_only_one_side_loses_and_delays_no_write() {
 
 /// Cuts the primary from one side under the `n`th load, which loses nothing. Says whether replies were held
 /// back.
-fn holds_back(cluster: &Wired, (name, link): (&str, fn(u16) -> Link), round: u32, n: u64) -> bool {
+fn holds_back(cluster: &Wired, name: &str, link: fn(u16) -> Link, round: u32, n: u64) -> bool {
     let before = cluster.shard(1);
     let load = paced(&cluster.clients(), n);
     let begun = now();

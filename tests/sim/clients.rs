@@ -219,14 +219,14 @@ impl Local<'_> {
             };
             if self.connection.is_some() {
                 let last = command.requests.is_empty().then_some(&ran);
-                plain::connection::check_reply(self.stage, self.machine, (&request[0], &reply), last);
+                plain::connection::check_reply(self.stage, self.machine, &request[0], &reply, last);
             }
             if kind == b'-' {
                 self.never_executed(&command);
                 return false;
             }
             if command.requests.is_empty() {
-                self.executed(command, (&ran, &reply), give_up_ms, chance);
+                self.executed(command, &ran, &reply, give_up_ms, chance);
                 return true;
             }
         }
@@ -234,20 +234,14 @@ impl Local<'_> {
     }
 
     /// Checks an executed command, and makes its reply wait.
-    fn executed(
-        &mut self,
-        command: Command,
-        (ran, reply): (&RunSummary, &[u8]),
-        give_up_ms: u64,
-        chance: u64,
-    ) {
+    fn executed(&mut self, command: Command, ran: &RunSummary, reply: &[u8], give_up_ms: u64, chance: u64) {
         let (stage, Command { keys, about, .. }, epoch) = (self.stage, command, ran.tenure.epoch);
         let seen = if about == CommandKind::Read { numbers(reply) } else { Vec::new() };
         for (index, key) in keys.iter().enumerate() {
             let slot = key.slot();
             stage.executed(slot, Served { by: stage.name(self.machine), epoch, at: stage.now.nanos() });
             match about {
-                CommandKind::Write(serial) => stage.wrote(slot, epoch, &key.label(), (serial, ran.batch)),
+                CommandKind::Write(serial) => stage.wrote(slot, epoch, &key.label(), serial, ran.batch),
                 CommandKind::Read => stage.read(slot, epoch, &key.label(), seen[index]),
                 CommandKind::Other => {}
             }

@@ -21,7 +21,7 @@ pub(crate) fn check(stage: &Stage, served_since_ms: u64) {
     {
         let shared = stage.shared.lock();
         let count = stage.setup.layout.shards();
-        found.extend((0..count).filter_map(|place| served(&shared, (place, count), served_since_ms)));
+        found.extend((0..count).filter_map(|place| served(&shared, place, count, served_since_ms)));
         let newest = shared.checks.newest();
         let shards = newest.into_iter().flat_map(|topology| topology.shards.values());
         found.extend(shards.filter_map(|shard| level(&shared, shard).or_else(|| copies(&shared, shard))));
@@ -33,7 +33,7 @@ pub(crate) fn check(stage: &Stage, served_since_ms: u64) {
     found.into_iter().for_each(|what| stage.broken(what));
 }
 
-fn served(shared: &Shared, (place, shards): (usize, usize), since_ms: u64) -> Option<String> {
+fn served(shared: &Shared, place: usize, shards: usize, since_ms: u64) -> Option<String> {
     let bound = |at: usize| (at * usize::from(SLOTS)).div_ceil(shards) as u16;
     let slots = (bound(place)..bound(place + 1)).filter_map(Slot::new);
     let last = slots.filter_map(|slot| shared.checks.last_served(slot)).map(|served| served.at).max();

@@ -178,13 +178,7 @@ impl Ledger {
     }
 
     /// A write was executed.
-    pub(crate) fn wrote(
-        &mut self,
-        shard: ShardId,
-        epoch: ShardEpoch,
-        key: &str,
-        (serial, batch): (u64, u64),
-    ) {
+    pub(crate) fn wrote(&mut self, shard: ShardId, epoch: ShardEpoch, key: &str, serial: u64, batch: u64) {
         if let Some(shard) = self.shards.get_mut(&shard).filter(|shard| shard.epoch == epoch) {
             shard.written.insert(key.to_owned(), Written { serial, batch, acknowledged: false });
         }
@@ -286,7 +280,7 @@ mod tests {
             let mut ledger = Ledger::default();
             assert_eq!(open(&mut ledger, 1, 1, &[]), None);
             for (key, serial, batch) in [("a", 5, 1), ("b", 6, 2)] {
-                ledger.wrote(SHARD, ShardEpoch(1), key, (serial, batch));
+                ledger.wrote(SHARD, ShardEpoch(1), key, serial, batch);
                 let write = Acknowledged { serial, batch, executed_ms: 0, was_sent: false };
                 ledger.acknowledged(SHARD, ShardEpoch(1), key, write);
             }
@@ -321,7 +315,7 @@ mod tests {
     fn a_read_sees_the_last_write_of_its_epoch() {
         let mut ledger = Ledger::default();
         assert_eq!(open(&mut ledger, 1, 1, &[]), None);
-        ledger.wrote(SHARD, ShardEpoch(1), "a", (4, 1));
+        ledger.wrote(SHARD, ShardEpoch(1), "a", 4, 1);
         assert_eq!(ledger.read(SHARD, ShardEpoch(1), "a", 4), None);
         assert!(ledger.read(SHARD, ShardEpoch(1), "a", 3).is_some());
         assert_eq!(ledger.read(SHARD, ShardEpoch(2), "a", 3), None, "another epoch's ledger says nothing");

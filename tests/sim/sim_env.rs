@@ -206,14 +206,15 @@ impl Machine {
     /// Returns the `Env` of a process on this machine. `incarnation` numbers the processes, so that each gets
     /// different random numbers.
     pub(crate) fn env(&self, now: &Now, disk: &MemDisk, incarnation: u64, rules: Rules) -> Env {
-        self.env_with_files(now, (disk, None), incarnation, rules)
+        self.env_with_files(now, disk, None, incarnation, rules)
     }
 
     /// Like `env`, with the large files for a data node's WAL and checkpoints.
     pub(crate) fn env_with_files(
         &self,
         now: &Now,
-        (disk, files): (&MemDisk, Option<MemFiles>),
+        disk: &MemDisk,
+        files: Option<MemFiles>,
         incarnation: u64,
         rules: Rules,
     ) -> Env {

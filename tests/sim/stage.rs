@@ -203,10 +203,10 @@ impl Stage {
     }
 
     /// A write that the ledger knows was executed: its number and its batch.
-    pub(crate) fn wrote(&self, slot: Slot, epoch: ShardEpoch, key: &str, (serial, batch): (u64, u64)) {
+    pub(crate) fn wrote(&self, slot: Slot, epoch: ShardEpoch, key: &str, serial: u64, batch: u64) {
         let mut shared = self.shared.lock();
         if let Some(shard) = shared.owner(slot) {
-            shared.ledger.wrote(shard, epoch, key, (serial, batch));
+            shared.ledger.wrote(shard, epoch, key, serial, batch);
         }
     }
 

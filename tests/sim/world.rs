@@ -132,7 +132,8 @@ pub(crate) fn simulation(seed: u64, step: Duration, latency: Duration) -> Sim<'s
 pub(crate) fn add_meta(
     sim: &mut Sim<'static>,
     stage: &Stage,
-    (meta, of): (usize, usize),
+    meta: usize,
+    of: usize,
     machine: Machine,
     disk: MemDisk,
     rules: Rules,
@@ -216,7 +217,7 @@ impl World {
         };
         for meta in 0..METAS {
             let (machine, disk) = (machine(meta, meta_name(meta)), world.meta_disks[meta].clone());
-            add_meta(&mut world.sim, &world.stage, (meta, METAS), machine, disk, rules);
+            add_meta(&mut world.sim, &world.stage, meta, METAS, machine, disk, rules);
         }
         for node in 0..nodes {
             for (spare, letter) in ['a', 'b'].into_iter().enumerate() {

@@ -65,7 +65,9 @@ pub(crate) fn memory(kinds: [&Kind; 2], count: u64, say: &mut dyn FnMut(String))
 /// CPU of a command on so many collections of each shape, at every pipeline or at one.
 pub(crate) fn commands(
     servers: [&Server; 2],
-    (keys, rounds, scale): (u64, usize, f64),
+    keys: u64,
+    rounds: usize,
+    scale: f64,
     pipeline: Option<usize>,
     say: &mut dyn FnMut(String),
 ) -> io::Result<Vec<Row>> {

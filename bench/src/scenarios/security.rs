@@ -80,7 +80,7 @@ impl Plan<'_> {
             running.push(started);
         }
         let servers: Vec<&Server> = running.iter().map(|running| &running.server).collect();
-        self.cells(("TLS", TLS), &servers, &mut engines, None)
+        self.cells("TLS", TLS, &servers, &mut engines, None)
     }
 
     fn patterns(&self, configurations: &mut Vec<Configuration>) -> io::Result<Vec<Row>> {
@@ -99,13 +99,14 @@ impl Plan<'_> {
         if [login.statuses, foreign.errors] != [CONNECTIONS as u64; 2] {
             return Err(io::Error::other(format!("AUTH gave {login:?}, and a foreign key {foreign:?}")));
         }
-        self.cells(("key patterns", PATTERNS), &[&limited, &default], &mut engines, Some(PATTERNS_BOUND))
+        self.cells("key patterns", PATTERNS, &[&limited, &default], &mut engines, Some(PATTERNS_BOUND))
     }
 
     /// SET and GET at each depth: the first side beside the cheapest other one.
     fn cells(
         &self,
-        (part, topic): (&str, Topic),
+        part: &str,
+        topic: Topic,
         servers: &[&Server],
         engines: &mut [Engine],
         bound: Option<f64>,

@@ -182,7 +182,8 @@ const fn fate(role: Role) -> &'static str {
 pub(super) async fn admit(
     client: &mut Client,
     view: View,
-    (node, role): (NodeId, Role),
+    node: NodeId,
+    role: Role,
     flag: WithKeys,
     options: &AdminOptions,
 ) -> Result<(View, Option<String>), Ended> {

@@ -23,12 +23,12 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Waits until the node reports `cluster_state:ok`. Also returns if the node requires a login or a different
 /// certificate, because its state cannot be checked then.
 pub(crate) async fn cluster_ok(at: SocketAddr, tls: Option<&Connector>) {
-    poll_until((at, tls), CLUSTER_INFO, b"cluster_state:ok").await;
+    poll_until(at, tls, CLUSTER_INFO, b"cluster_state:ok").await;
 }
 
 /// Waits until the Sentinel port at `at` names a primary that is up.
 pub(crate) async fn sentinel_ok(at: SocketAddr, tls: Option<&Connector>) {
-    poll_until((at, tls), INFO_SENTINEL, b",status=ok,").await;
+    poll_until(at, tls, INFO_SENTINEL, b",status=ok,").await;
 }
 
 /// Waits until `nodes` are at the newest feature level, for at most [`LEVEL_TIMEOUT`]. Use it only if all
@@ -37,7 +37,7 @@ pub(crate) async fn newest_level(nodes: &[SocketAddr], tls: Option<&Connector>) 
     let wanted = format!("capstan_feature_level:{}\r\n", Level::NEWEST);
     let all = async {
         for at in nodes {
-            poll_until((*at, tls), INFO_SERVER, wanted.as_bytes()).await;
+            poll_until(*at, tls, INFO_SERVER, wanted.as_bytes()).await;
         }
     };
     if tokio::time::timeout(LEVEL_TIMEOUT, all).await.is_err() {
@@ -46,7 +46,7 @@ pub(crate) async fn newest_level(nodes: &[SocketAddr], tls: Option<&Connector>) 
 }
 
 /// Polls until the reply contains `wanted`, or the node requires a login or a different certificate.
-async fn poll_until((at, tls): (SocketAddr, Option<&Connector>), question: &[u8], wanted: &[u8]) {
+async fn poll_until(at: SocketAddr, tls: Option<&Connector>, question: &[u8], wanted: &[u8]) {
     loop {
         match tokio::time::timeout(REPLY_TIMEOUT, ask(at, tls, question)).await {
             Ok(Ok(answer)) if contains(&answer, wanted) || needs_login(&answer) => return,

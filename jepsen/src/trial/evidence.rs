@@ -74,7 +74,8 @@ pub(super) async fn newest_event(admin: &Admin) -> Result<u64, String> {
 /// Reads every version of the cluster state from event `first` on. `stop_nodes` is called once the data nodes
 /// are needed no more.
 pub(super) async fn of_capstan(
-    (flags, timing): (&Flags, Timing),
+    flags: &Flags,
+    timing: Timing,
     admin: &Admin,
     first: u64,
     stopwatch: Stopwatch,
@@ -96,7 +97,7 @@ pub(super) async fn of_capstan(
             let promotions = same.iter().filter(|event| event.what.contains(&shard.primary));
             let promotion = promotions.min_by_key(|event| event.loss.is_none()).unwrap_or(&same[0]);
             if let Some(start) = loss_begins(promotion, time, timing, &history.faults) {
-                history.windows.extend(windows(shard, promotion.loss.as_ref(), (start, time), stopwatch));
+                history.windows.extend(windows(shard, promotion.loss.as_ref(), start, time, stopwatch));
             }
         }
         history.topologies.push(Topology { index, shards });
@@ -125,12 +126,7 @@ async fn shards_at(admin: &Admin, indexes: &[u64]) -> Result<Vec<Vec<Shard>>, St
 
 /// What an unplanned promotion at `time` may have lost. `start` is the checker's own estimate, which counts
 /// for acknowledged writes only with a release that reports nothing.
-fn windows(
-    shard: &Shard,
-    loss: Option<&Loss>,
-    (start, time): (u64, u64),
-    stopwatch: Stopwatch,
-) -> Vec<Window> {
+fn windows(shard: &Shard, loss: Option<&Loss>, start: u64, time: u64, stopwatch: Stopwatch) -> Vec<Window> {
     let failover = format!("the unplanned failover of shard {} at {}", shard.number, seconds(time));
     // The cluster's times are rounded down to a millisecond, and so is the start of the run.
     let window = |start: u64, end: u64, why: String, unacknowledged_only| Window {
@@ -196,7 +192,7 @@ mod tests {
                 op(11, Outcome::Ok, Action::Members { values: vec![1] }),
                 op(13, Outcome::Ok, Action::Members { values: vec![] }),
             ];
-            let windows = windows(&shard, loss.as_ref(), (9 * SECOND, 12 * SECOND), stopwatch);
+            let windows = windows(&shard, loss.as_ref(), 9 * SECOND, 12 * SECOND, stopwatch);
             let mut history = History { ops, windows, ..History::default() };
             history.run.promise = Promise::Async;
             judge(&history, 100).verdict

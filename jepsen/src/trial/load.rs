@@ -123,7 +123,7 @@ impl Load {
         let mut load = Self { shared, clients };
         if let Some(index) = index {
             // The final reads have the number `flags.clients`.
-            load.start_search(cluster, &index, &options, (flags.clients + 1, workload_interval), &mut rng);
+            load.start_search(cluster, &index, &options, flags.clients + 1, workload_interval, &mut rng);
         }
         load
     }
@@ -134,7 +134,8 @@ impl Load {
         cluster: &Cluster,
         index: &str,
         options: &Options,
-        (first_process, interval): (u32, u64),
+        first_process: u32,
+        interval: u64,
         rng: &mut SmallRng,
     ) {
         let patient = Options { reply_timeout: documents::SEARCH_TIMEOUT, ..options.clone() };

@@ -173,13 +173,14 @@ async fn with_own_cluster(
     history.ops = recorded.ops;
     history.run.incomplete.extend([played, healed, read].into_iter().filter_map(Result::err));
     history.run.incomplete.dedup();
-    gather_evidence((flags, timing), &mut site, &cluster, first_event, stopwatch, &mut history).await;
+    gather_evidence(flags, timing, &mut site, &cluster, first_event, stopwatch, &mut history).await;
     Ok(history)
 }
 
 /// Adds the servers' own records to `history`, from the event with index `first_event` on.
 async fn gather_evidence(
-    (flags, timing): (&Flags, Timing),
+    flags: &Flags,
+    timing: Timing,
     site: &mut Site,
     cluster: &Cluster,
     first_event: u64,
@@ -189,7 +190,7 @@ async fn gather_evidence(
     let Some(admin) = &cluster.admin else { return evidence::of_redis(flags, &site.hosts, history) };
     let stop_nodes = || site.kill(&Vec::from_iter(0..cluster.nodes.len()));
     if let Err(why) =
-        evidence::of_capstan((flags, timing), admin, first_event, stopwatch, history, stop_nodes).await
+        evidence::of_capstan(flags, timing, admin, first_event, stopwatch, history, stop_nodes).await
     {
         let why = format!("the failovers are not known, so losses cannot be judged: {why}");
         history.run.incomplete.push(why);

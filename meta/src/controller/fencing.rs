@@ -74,7 +74,7 @@ impl Controller {
         let judged = self
             .raft
             .leads()
-            .and_then(|leader_id| self.try_fence_under(leader_id, (node, incarnation), reason));
+            .and_then(|leader_id| self.try_fence_under(leader_id, node, incarnation, reason));
         judged.unwrap_or_else(|| wait(RETRY_DELAY, "the meta group has no leader".to_owned()))
     }
 
@@ -87,14 +87,14 @@ impl Controller {
 
     /// Returns the time since this leader received the incarnation's last heartbeat.
     pub(crate) fn heartbeat_age(&self, node: NodeId, incarnation: Incarnation) -> Option<Duration> {
-        self.with_leader(self.raft.leads()?, |leader, now| heartbeat_age(leader, (node, incarnation), now))?
+        self.with_leader(self.raft.leads()?, |leader, now| heartbeat_age(leader, node, incarnation, now))?
     }
 
     /// Returns whether the incarnation has only just replaced one that a request was waiting for, and has
     /// sent no heartbeat yet.
     pub(crate) fn has_just_registered(&self, node: NodeId, incarnation: Incarnation) -> bool {
         let is_new = |leader: &mut LeaderState, now| {
-            heartbeat_age(leader, (node, incarnation), now).is_none()
+            heartbeat_age(leader, node, incarnation, now).is_none()
                 && leader.fences.has_awaited_predecessor(Member { node, incarnation })
         };
         self.raft.leads().and_then(|leader_id| self.with_leader(leader_id, is_new)).unwrap_or(false)
@@ -122,7 +122,8 @@ impl Controller {
     fn try_fence_under(
         &self,
         leader_id: LeaderId,
-        (node, incarnation): (NodeId, Incarnation),
+        node: NodeId,
+        incarnation: Incarnation,
         reason: FenceReason,
     ) -> Option<FenceResult> {
         self.with_leader(leader_id, |leader_state, now| {
@@ -134,7 +135,7 @@ impl Controller {
             }
             let state = self.raft.state();
             leader_state.fences.request(node, incarnation, reason, now);
-            if let Some(result) = wait_for_witnesses(leader_state, state.topology(), (node, reason), now) {
+            if let Some(result) = wait_for_witnesses(leader_state, state.topology(), node, reason, now) {
                 return result;
             }
             let ttl_max = self.ttl_max(&state);
@@ -144,7 +145,7 @@ impl Controller {
                     format!("incarnation {incarnation} may hold a lease for {} ms", left.as_millis()),
                 );
             }
-            let evidence = match heartbeat_age(leader_state, (node, incarnation), now) {
+            let evidence = match heartbeat_age(leader_state, node, incarnation, now) {
                 Some(ago) => {
                     format!(
                         "its last heartbeat came {} ms before, and its lease has expired",
@@ -173,7 +174,8 @@ impl Controller {
     /// stopped its grants. If the command has no effect, the incarnation may get grants again.
     pub(crate) async fn propose_fenced(
         &self,
-        (node, incarnation): (NodeId, Incarnation),
+        node: NodeId,
+        incarnation: Incarnation,
         leader: LeaderId,
         command: Command,
     ) -> Result<Outcome, ProposeError> {
@@ -213,7 +215,8 @@ impl Controller {
 fn wait_for_witnesses(
     leader: &LeaderState,
     topology: &Topology,
-    (node, reason): (NodeId, FenceReason),
+    node: NodeId,
+    reason: FenceReason,
     now: BootInstant,
 ) -> Option<FenceResult> {
     let shard = served_by(topology, topology.nodes.get(&node)?)?;
@@ -234,7 +237,8 @@ fn wait_for_witnesses(
 
 fn heartbeat_age(
     leader: &LeaderState,
-    (node, incarnation): (NodeId, Incarnation),
+    node: NodeId,
+    incarnation: Incarnation,
     now: BootInstant,
 ) -> Option<Duration> {
     let heartbeat = leader.heartbeats.get(&node).filter(|heartbeat| heartbeat.incarnation == incarnation)?;

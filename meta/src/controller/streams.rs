@@ -229,7 +229,7 @@ impl Controller {
                     synced_with,
                     ..reported
                 };
-                wakes_planner = reach.unreachable || is_awaited(leader, (sender.0, shard), &reported);
+                wakes_planner = reach.unreachable || is_awaited(leader, sender.0, shard, &reported);
                 leader.marks.record(&reported, &last);
                 leader.heartbeats.insert(sender.0, reported);
                 leader.reports.entry(sender.0).or_default().last = last;
@@ -269,11 +269,7 @@ async fn read(
 
 /// Returns whether a heartbeat should wake the planner: it differs from the node's previous one in a way that
 /// matters, or a failover of the node's shard is waiting for the members' positions.
-fn is_awaited(
-    leader: &LeaderState,
-    (node, shard): (NodeId, Option<ShardId>),
-    heartbeat: &LastHeartbeat,
-) -> bool {
+fn is_awaited(leader: &LeaderState, node: NodeId, shard: Option<ShardId>, heartbeat: &LastHeartbeat) -> bool {
     shard.is_some_and(|shard| leader.asked.contains_key(&shard))
         || leader.heartbeats.get(&node).is_none_or(|old| differs(old, heartbeat))
 }
@@ -323,8 +319,8 @@ mod tests {
         leader
             .asked
             .insert(SHARD, PositionQuery { old: holder(scene.shard()), at: BootInstant(0), after: 0 });
-        assert!(is_awaited(&leader, (REPLICA, Some(SHARD)), &heartbeat));
-        assert!(!is_awaited(&leader, (REPLICA, Some(ShardId([77; 20]))), &heartbeat));
+        assert!(is_awaited(&leader, REPLICA, Some(SHARD), &heartbeat));
+        assert!(!is_awaited(&leader, REPLICA, Some(ShardId([77; 20])), &heartbeat));
     }
 
     #[test]

@@ -75,7 +75,8 @@ impl UserLeases {
     fn trusting(
         &self,
         topology: &Topology,
-        (version, applied): (Version, BootInstant),
+        version: Version,
+        applied: BootInstant,
         ttl_max: Duration,
         now: BootInstant,
     ) -> BTreeSet<NodeId> {
@@ -150,8 +151,8 @@ impl Controller {
                 return state.topology().nodes.values().map(|node| node.id).collect();
             }
             let (topology, ttl_max) = (state.topology(), self.users_ttl_max(&state));
-            let change = (version, *applied.get_or_insert(now));
-            let mut nodes = leader.users.trusting(topology, change, ttl_max, now);
+            let applied = *applied.get_or_insert(now);
+            let mut nodes = leader.users.trusting(topology, version, applied, ttl_max, now);
             nodes.extend(promised.trusting(&leader.users, topology, version, now));
             if !leader.table.grace_left(ttl_max, now).is_zero() {
                 // For the failure timeout after an election, any node may still use old ACL users that an
@@ -229,7 +230,7 @@ mod tests {
         leases.record(incarnation(1), version(1), ttl, at(8));
         leases.record(incarnation(2), version(1), ttl, at(11));
         leases.record(incarnation(3), version(2), ttl, at(11));
-        let awaited = |now| leases.trusting(&Topology::default(), (version(2), at(10)), ttl, at(now)).len();
+        let awaited = |now| leases.trusting(&Topology::default(), version(2), at(10), ttl, at(now)).len();
         assert_eq!([13, 14, 15, 16].map(awaited), [2, 1, 1, 0]);
     }
 

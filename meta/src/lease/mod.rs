@@ -287,7 +287,7 @@ impl LeaseTable {
         self.tidy(&status_of, now);
         let mut answers = Vec::with_capacity(heartbeats.len());
         for Waiting { heartbeat, received } in heartbeats {
-            let verdict = self.judge(&heartbeat, status_of(heartbeat.node), (received, now), read);
+            let verdict = self.judge(&heartbeat, status_of(heartbeat.node), received, now, read);
             let Heartbeat { stream, sequence, node, .. } = heartbeat;
             answers.push(Answer { stream, sequence, node, verdict });
         }
@@ -316,7 +316,8 @@ impl LeaseTable {
         &mut self,
         heartbeat: &Heartbeat,
         standing: Option<NodeStatus>,
-        (received, now): (BootInstant, BootInstant),
+        received: BootInstant,
+        now: BootInstant,
         read: Read,
     ) -> Verdict {
         let Some(standing) = standing else { return Verdict::Refused(Refusal::Unregistered) };

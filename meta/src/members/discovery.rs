@@ -59,7 +59,7 @@ pub(crate) async fn run(raft: MetaRaft) {
             let origin = origins.get(&row.id.0).filter(|(sender, _)| sender.store == row.node.store);
             let (origin, trace) = (origin.map(|(_, origin)| *origin), traces.remove(&row.id.0));
             let hint = hints.get(&(row.id.0, row.node.address.clone())).cloned();
-            checks.spawn(check(links.clone(), row, (origin, hint), trace.unwrap_or_default()));
+            checks.spawn(check(links.clone(), row, origin, hint, trace.unwrap_or_default()));
         }
         traces.extend(checks.join_all().await);
     }
@@ -89,7 +89,8 @@ async fn ask_others(raft: &MetaRaft, members: &[MemberRow]) -> Detours {
 async fn check(
     links: Links,
     row: MemberRow,
-    (origin, hint): (Option<SocketAddr>, Option<String>),
+    origin: Option<SocketAddr>,
+    hint: Option<String>,
     mut trace: Trace,
 ) -> (u64, Trace) {
     let (id, recorded) = (row.id.0, &row.node.address);

@@ -40,7 +40,7 @@ pub(super) async fn add_caught_up_learner(
             status.seat
         )));
     }
-    let id = invite_learner(raft, wanted, (node, status)).await?;
+    let id = invite_learner(raft, wanted, node, status).await?;
     catch_up(raft, id).await?;
     Ok(id)
 }
@@ -75,7 +75,8 @@ fn is_forgotten_learner(raft: &MetaRaft, status: &v1::ServerStatus) -> bool {
 async fn invite_learner(
     raft: &MetaRaft,
     wanted: Option<u64>,
-    (node, status): (MetaNode, v1::ServerStatus),
+    node: MetaNode,
+    status: v1::ServerStatus,
 ) -> Result<u64, Status> {
     let address = node.address.clone();
     let may_join = || {

@@ -13,7 +13,8 @@ use tonic::Status;
 /// usual. `command` holds the request, and `fresh_id` generates request ids.
 pub(super) async fn shortcut(
     member: &GroupMember,
-    (node, request): (NodeId, &ClusterRequest),
+    node: NodeId,
+    request: &ClusterRequest,
     command: Command,
     fresh_id: impl Fn() -> RequestId,
 ) -> Result<Option<Outcome>, Status> {

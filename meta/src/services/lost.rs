@@ -88,7 +88,8 @@ fn loss(row: &NodeRow, verb: &v1::LostVerb, level: Level) -> (Vec<Operation>, Op
 pub(super) async fn declare(
     member: &GroupMember,
     verb: &v1::LostVerb,
-    (request, fresh): (RequestId, impl Fn() -> RequestId),
+    request: RequestId,
+    fresh: impl Fn() -> RequestId,
     command: impl Fn(RequestId, Option<LeaderId>, Operation) -> Command,
 ) -> Result<v1::ProposeReply, Status> {
     let node = NodeId::from_slice(&verb.node).map_err(|why| Status::invalid_argument(why.to_string()))?;
@@ -126,7 +127,7 @@ pub(super) async fn declare(
         }
         let reason = if verb.powered_off { FenceReason::OperatorStatement } else { FenceReason::Replacement };
         match fence(member, process, reason) {
-            Ok(leader) => controller.propose_fenced((node, row.incarnation), leader, entry(leader)).await,
+            Ok(leader) => controller.propose_fenced(node, row.incarnation, leader, entry(leader)).await,
             Err(refusal) => return Ok(*refusal),
         }
     };
@@ -187,7 +188,7 @@ pub(super) async fn confirm_stopped(
         Err(refusal) => return Ok(*refusal),
     };
     let proposal = command(request, Some(leader), confirm.clone());
-    let outcome = controller.propose_fenced((primary.node, primary.incarnation), leader, proposal).await;
+    let outcome = controller.propose_fenced(primary.node, primary.incarnation, leader, proposal).await;
     let outcome = own_outcome(raft, outcome.map_err(|error| propose_status(&error))?)?;
     if matches!(outcome, Outcome::Done { .. }) {
         controller.log_fence(&confirm);

@@ -150,7 +150,7 @@ impl NodesService {
         };
         let answer = match waited_for {
             Some((incarnation, leader)) => {
-                member.controller.propose_fenced((node, incarnation), leader, command).await
+                member.controller.propose_fenced(node, incarnation, leader, command).await
             }
             None => raft.propose(command).await,
         };

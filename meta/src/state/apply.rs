@@ -124,10 +124,10 @@ impl State {
             Operation::Found { group } => members::found(self, *group),
             Operation::Register(register) => members::register(self, register, command.leader, rules),
             Operation::Dead { node, token } => {
-                members::dead(self, (*node, *token), None, command.leader, rules)
+                members::dead(self, *node, *token, None, command.leader, rules)
             }
             Operation::Exited { node, token, exit } => {
-                members::dead(self, (*node, *token), Some(*exit), command.leader, rules)
+                members::dead(self, *node, *token, Some(*exit), command.leader, rules)
             }
             Operation::Update { node, incarnation, what } => members::update(self, *node, *incarnation, what),
             Operation::Join { node, role } => members::joining::join(self, *node, *role),
@@ -135,20 +135,20 @@ impl State {
             Operation::Replicate { node, shard } => members::joining::replicate(self, *node, *shard),
             Operation::Promote(promote) => failover::promote(self, promote, command.leader, entry.switches),
             Operation::BeginPlanned { shard, candidate, expected_epoch, last_attempt, why } => {
-                planned::begin(self, *shard, *candidate, (*expected_epoch, *last_attempt), why)
+                planned::begin(self, *shard, *candidate, *expected_epoch, *last_attempt, why)
             }
             Operation::BeginForced { shard, candidate, expected_epoch, last_attempt, who, why } => {
                 check_length("operator", who, AUTHOR_MAX)?;
-                planned::begin_forced(self, *shard, *candidate, (*expected_epoch, *last_attempt), (who, why))
+                planned::begin_forced(self, *shard, *candidate, *expected_epoch, *last_attempt, who, why)
             }
             Operation::EndAttempt { shard, attempt, why } => planned::end(self, *shard, *attempt, why),
             Operation::Drain { node, what } => planned::drain(self, *node, *what),
             Operation::Note { shard, node, what, evidence } => {
                 notes::note(self, *shard, *node, *what, evidence)
             }
-            Operation::SetSetting { name, value } => settings::set_setting(self, (name, value), now, rules),
+            Operation::SetSetting { name, value } => settings::set_setting(self, name, value, now, rules),
             Operation::InitSetting { node, name, value } => {
-                settings::init_setting(self, *node, (name, value), now, rules)
+                settings::init_setting(self, *node, name, value, now, rules)
             }
             Operation::Raise { level, evidence } => levels::raise(self, *level, evidence, now),
             Operation::Evict { node, incarnation, why } => members::evict(self, *node, *incarnation, why),
@@ -174,7 +174,7 @@ impl State {
             Operation::AutopilotStep(step) => autopilot::steps::judge(self, step, command, rules),
             Operation::PoweredOff { node, incarnation } => witnesses::powered_off(self, *node, *incarnation),
             Operation::Lost { node, incarnation, powered_off } => {
-                members::lost(self, (*node, *incarnation), *powered_off, command.leader, rules)
+                members::lost(self, *node, *incarnation, *powered_off, command.leader, rules)
             }
             // A batch or a message may not be nested in another.
             Operation::Batch(_) | Operation::Message(_) => {
@@ -201,7 +201,7 @@ impl State {
             }
         }
         let key_move = change.key_move.filter(|_| self.topology.level >= Level::SEVENTH);
-        self.past.note((self.topology.version, version), &replaced, key_move.map(|_| command.at));
+        self.past.note(self.topology.version, version, &replaced, key_move.map(|_| command.at));
         if !rows.is_empty() {
             self.topology.version = version;
         }

@@ -10,7 +10,7 @@ use capstan_proto::topology::Row;
 
 /// Returns the change that sets the internal setting `name` to `value_ms`, or `None` if a client does not
 /// write the record through that setting.
-pub(super) fn record(state: &State, (name, value_ms): (&str, u64), now: UnixMs) -> Option<Change> {
+pub(super) fn record(state: &State, name: &str, value_ms: u64, now: UnixMs) -> Option<Change> {
     let row = |name: &str, ms: u64| Row::Setting {
         name: name.to_owned(),
         value: if ms == 0 { String::new() } else { ms.to_string() },

@@ -90,7 +90,7 @@ pub(super) fn promote(
     Ok(Change::with_event(
         Done::Promoted { epoch, config_epoch },
         rows,
-        promotion_event(shard, candidate, promote, (epoch, state.topology.level)),
+        promotion_event(shard, candidate, promote, epoch, state.topology.level),
     ))
 }
 
@@ -190,7 +190,8 @@ fn promotion_event(
     shard: &ShardRow,
     candidate: &NodeRow,
     promote: &Promote,
-    (epoch, level): (ShardEpoch, Level),
+    epoch: ShardEpoch,
+    level: Level,
 ) -> EventText {
     let (loss, is_lossy, is_data_lost) = match &promote.consent {
         Consent::None => ("", false, false),

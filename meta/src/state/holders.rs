@@ -121,7 +121,8 @@ pub(super) fn set_keeps_wal(row: &NodeRow, shard: ShardId, kept: bool) -> Result
 pub(super) fn missed_writes(
     state: &State,
     row: &NodeRow,
-    (shard, epoch): (ShardId, ShardEpoch),
+    shard: ShardId,
+    epoch: ShardEpoch,
     missed_writes: bool,
 ) -> Result<Change, Rejection> {
     let (node, current) = (row.id, state.shard(shard)?);
@@ -155,7 +156,8 @@ pub(super) fn missed_writes(
 pub(super) fn replica_lag(
     state: &State,
     primary: &NodeRow,
-    (shard, epoch): (ShardId, ShardEpoch),
+    shard: ShardId,
+    epoch: ShardEpoch,
     counter: LagCounter,
 ) -> Result<Change, Rejection> {
     let current = state.shard(shard)?;

@@ -91,7 +91,8 @@ pub(super) fn without(topology: &Topology, shard: &ShardRow, node: NodeId) -> Sa
 pub(super) fn propose(
     state: &State,
     primary: &NodeRow,
-    (id, epoch): (ShardId, ShardEpoch),
+    id: ShardId,
+    epoch: ShardEpoch,
     proposed: &InSyncSet,
 ) -> Result<Change, Rejection> {
     let (topology, shard) = (&state.topology, state.shard(id)?);

@@ -68,7 +68,7 @@ impl Past {
     /// Records the undo step of a command that led from `before` to `now`. `replaced` is the output of
     /// [`replaced_by`] for the command's rows, in order. `time` is given for a step of a key-by-key slot
     /// move.
-    pub(super) fn note(&mut self, (before, now): (Version, Version), replaced: &[Row], time: Option<UnixMs>) {
+    pub(super) fn note(&mut self, before: Version, now: Version, replaced: &[Row], time: Option<UnixMs>) {
         if !replaced.is_empty() {
             let rows = v1::Rows { rows: replaced.iter().rev().map(Into::into).collect() };
             let (rows, time) = (rows.encode_to_vec().into(), time.unwrap_or_default());
@@ -234,7 +234,8 @@ mod tests {
         let (mut past, at) = (Past::default(), |index| Version { generation: 0, index });
         for index in 0..9 {
             past.note(
-                (at(index), at(index + 1)),
+                at(index),
+                at(index + 1),
                 &[Row::Setting { name: "x".repeat(BYTES_MAX / 4), value: String::new() }],
                 None,
             );

@@ -18,20 +18,21 @@ pub(super) fn begin(
     state: &State,
     shard: ShardId,
     candidate: NodeId,
-    seen: (ShardEpoch, AttemptId),
+    expected_epoch: ShardEpoch,
+    last_attempt: AttemptId,
     why: &str,
 ) -> Result<Change, Rejection> {
-    let row = check_can_begin(state, shard, candidate, seen)?;
+    let row = check_can_begin(state, shard, candidate, expected_epoch, last_attempt)?;
     if state.topology.drained.contains(&candidate) {
         return Err(Rejection::NodeDrained { node: candidate });
     }
     if !state.live_node(candidate)?.whole {
         return Err(Rejection::NotWhole { node: candidate, shard });
     }
-    let attempt = seen.1.next();
+    let attempt = last_attempt.next();
     let phase = ShardPhase::Planned { attempt, candidate };
     let what = format!("began planned failover {attempt} of shard {} to node {candidate}", row.number);
-    Ok(begun(row, (attempt, candidate), phase, (Kind::PlannedFailoverBegun, what, why)))
+    Ok(begun(row, attempt, candidate, phase, Kind::PlannedFailoverBegun, what, why))
 }
 
 /// Begins a forced failover (rule `commit-ends-attempt`). The operator consents only to losing the writes
@@ -40,19 +41,21 @@ pub(super) fn begin_forced(
     state: &State,
     shard: ShardId,
     candidate: NodeId,
-    seen: (ShardEpoch, AttemptId),
-    (who, why): (&str, &str),
+    expected_epoch: ShardEpoch,
+    last_attempt: AttemptId,
+    who: &str,
+    why: &str,
 ) -> Result<Change, Rejection> {
-    let row = check_can_begin(state, shard, candidate, seen)?;
+    let row = check_can_begin(state, shard, candidate, expected_epoch, last_attempt)?;
     state.live_node(candidate)?;
-    let attempt = seen.1.next();
+    let attempt = last_attempt.next();
     let who = if who.is_empty() { "an operator" } else { who };
     let phase = ShardPhase::Forced { attempt, candidate, who: who.to_owned() };
     let what = format!(
         "began forced failover {attempt} of shard {} to node {candidate}; {who} consented to the loss",
         row.number
     );
-    Ok(begun(row, (attempt, candidate), phase, (Kind::ForcedFailoverBegun, what, why)))
+    Ok(begun(row, attempt, candidate, phase, Kind::ForcedFailoverBegun, what, why))
 }
 
 /// Returns the shard's row, after checking that its epoch and last attempt are as expected, no attempt is in
@@ -61,7 +64,8 @@ fn check_can_begin(
     state: &State,
     shard: ShardId,
     candidate: NodeId,
-    (expected, seen): (ShardEpoch, AttemptId),
+    expected: ShardEpoch,
+    seen: AttemptId,
 ) -> Result<&ShardRow, Rejection> {
     let row = state.shard(shard)?;
     if row.epoch != expected {
@@ -81,9 +85,12 @@ fn check_can_begin(
 
 fn begun(
     row: &ShardRow,
-    (attempt, candidate): (AttemptId, NodeId),
+    attempt: AttemptId,
+    candidate: NodeId,
     phase: ShardPhase,
-    (kind, what, why): (Kind, String, &str),
+    kind: Kind,
+    what: String,
+    why: &str,
 ) -> Change {
     let subject = Subject::shard(row.id, &[candidate, row.primary]);
     let facts = Facts::in_attempt(kind, attempt);

@@ -34,7 +34,8 @@ pub(crate) fn is_applied_by_nodes(name: &str) -> bool {
 /// Validates a change of a setting. `now` is the latest timestamp of any command so far, including this one.
 pub(super) fn set_setting(
     state: &State,
-    (name, value): (&str, &str),
+    name: &str,
+    value: &str,
     now: UnixMs,
     rules: Rules,
 ) -> Result<Change, Rejection> {
@@ -58,7 +59,7 @@ pub(super) fn set_setting(
         want,
     })?;
     if let Some(change) =
-        accepted.value.parse().ok().and_then(|ms| backups::record(state, (setting.name, ms), now))
+        accepted.value.parse().ok().and_then(|ms| backups::record(state, setting.name, ms, now))
     {
         return Ok(change);
     }
@@ -106,14 +107,15 @@ pub(super) fn set_setting(
 pub(super) fn init_setting(
     state: &State,
     node: NodeId,
-    (name, value): (&str, &str),
+    name: &str,
+    value: &str,
     now: UnixMs,
     rules: Rules,
 ) -> Result<Change, Rejection> {
     if ClusterSetting::find(name).is_some_and(|row| state.topology.settings.contains_key(row.name)) {
         return Ok(Change::nothing(Done::Updated));
     }
-    let mut change = set_setting(state, (name, value), now, rules)?;
+    let mut change = set_setting(state, name, value, now, rules)?;
     if let Some(told) = &mut change.event {
         told.why = match value.is_empty() {
             true => format!("an earlier reset overrides the configuration of node {node}"),

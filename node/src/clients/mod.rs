@@ -146,12 +146,7 @@ impl Client {
 
     /// Records the current session state, so that a client that inspects itself in the middle of a pipeline
     /// sees current values.
-    pub fn note_session(
-        &self,
-        (db, resp, readonly): (u8, Resp, bool),
-        now: BootInstant,
-        command: Option<usize>,
-    ) {
+    pub fn note_session(&self, db: u8, resp: Resp, readonly: bool, now: BootInstant, command: Option<usize>) {
         self.used.store(now.0, Relaxed);
         self.db.store(db, Relaxed);
         self.resp.store(if resp == Resp::Three { 3 } else { 2 }, Relaxed);

@@ -54,7 +54,8 @@ impl Disconnected {
         &mut self,
         replicas: impl Iterator<Item = (NodeId, Option<LastAck>)>,
         last: Position,
-        (now, limit): (BootInstant, Duration),
+        now: BootInstant,
+        limit: Duration,
     ) -> Vec<NodeId> {
         let mut before = std::mem::take(&mut self.replicas);
         if self.last.epoch != last.epoch {
@@ -100,7 +101,7 @@ mod tests {
                 NodeId([1; 20]),
                 has.map(|has| LastAck { at: at(second), batch: has, is_beyond_backlog: batch - has > 1000 }),
             );
-            !seen.update([replica].into_iter(), last, (at(second), Duration::from_secs(5))).is_empty()
+            !seen.update([replica].into_iter(), last, at(second), Duration::from_secs(5)).is_empty()
         };
         assert!(!misses(1, (1, 10), Some(10)));
         assert!(!misses(60, (1, 10), None), "nothing was written");
@@ -126,7 +127,7 @@ mod tests {
                 let ack = (ms > 7000).then(|| LastAck { at, batch: ms - lag_ms, is_beyond_backlog: false });
                 let last = Position { epoch: ShardEpoch(1), batch: BatchNumber(ms) };
                 reported =
-                    records.update([(NodeId([1; 20]), ack)].into_iter(), last, (at, Duration::from_secs(5)));
+                    records.update([(NodeId([1; 20]), ack)].into_iter(), last, at, Duration::from_secs(5));
             }
             !reported.is_empty()
         };

@@ -57,7 +57,7 @@ pub(crate) async fn run(
             None => leader_search::find(&incarnation, nodes, None).await,
         };
         let heard = incarnation.last_leader_reply();
-        let stream = Stream::new((&incarnation, &seen), group, StreamNumber(number), opened);
+        let stream = Stream::new(&incarnation, &seen, group, StreamNumber(number), opened);
         let why = match stream.run(&mut leader).await {
             Ok(opened) => {
                 found = Some(opened);
@@ -94,7 +94,8 @@ struct Stream<'a> {
 
 impl<'a> Stream<'a> {
     fn new(
-        (incarnation, seen): (&'a Arc<IncarnationContext>, &'a watch::Receiver<Arc<Topology>>),
+        incarnation: &'a Arc<IncarnationContext>,
+        seen: &'a watch::Receiver<Arc<Topology>>,
         group: GroupId,
         number: StreamNumber,
         opened: Opened,

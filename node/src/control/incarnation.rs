@@ -121,8 +121,10 @@ impl IncarnationContext {
     #[must_use]
     pub fn new(
         core: Arc<Control>,
-        (node, incarnation): (NodeId, Incarnation),
-        (group, watch_group): (Arc<MetaGroup>, Arc<MetaGroup>),
+        node: NodeId,
+        incarnation: Incarnation,
+        group: Arc<MetaGroup>,
+        watch_group: Arc<MetaGroup>,
         dir: DataDir,
     ) -> Self {
         let addresses = ArcSwap::from_pointee(addresses::announced(&core.engine));

@@ -172,7 +172,8 @@ pub async fn run(core: Arc<Control>, config: ControlConfig) -> Result<(), Contro
     let list = core.engine.config.text(Key::Meta);
     let group = MetaGroup::new(&core.engine.env, &config.secret, &list)?;
     let groups = [group.sibling(), group.sibling(), group].map(Arc::new);
-    let ((dir, identity, known, place), adopted) = open(&core).await?;
+    let (opened, adopted) = open(&core).await?;
+    let Opened { dir, identity, .. } = &opened;
     // Setting this cannot fail, because a data directory has only one control path.
     let _ = config.dir.set(dir.clone());
     // The engine keeps the first node id that it is given. A different id means that a second control path is
@@ -191,7 +192,7 @@ pub async fn run(core: Arc<Control>, config: ControlConfig) -> Result<(), Contro
         biased;
         () = ties.run() => Err(ControlError::TaskStopped("adoptions")),
         ended = load(&core, registered) => ended,
-        ended = run_incarnation(Arc::clone(&core), &config, groups, (dir, identity, known, place), on_registered) => ended,
+        ended = run_incarnation(Arc::clone(&core), &config, groups, opened, on_registered) => ended,
     }
 }
 
@@ -223,7 +224,15 @@ async fn load(core: &Arc<Control>, registered: oneshot::Receiver<Registered>) ->
     Err(error.into())
 }
 
-type Opened = (DataDir, Identity, Topology, ProcessPlace);
+/// The opened data directory, and what was read from it.
+struct Opened {
+    dir: DataDir,
+    identity: Identity,
+    /// The cached cluster state.
+    known: Topology,
+    place: ProcessPlace,
+}
+
 /// This incarnation, and the cluster states that it receives.
 type Registered = (Incarnation, tokio::sync::watch::Receiver<Arc<Topology>>);
 
@@ -232,7 +241,7 @@ async fn run_incarnation(
     core: Arc<Control>,
     config: &ControlConfig,
     [leader, any, admin]: [Arc<MetaGroup>; 3],
-    (dir, mut identity, known, place): Opened,
+    Opened { dir, mut identity, known, place }: Opened,
     on_registered: oneshot::Sender<Registered>,
 ) -> Result<(), ControlError> {
     let node = identity.node;
@@ -252,7 +261,7 @@ async fn run_incarnation(
     let Some(obeyed) = identity.group else { return Err(ControlError::TaskStopped("group")) };
     tracing::info!(incarnation = incarnation.counter, group = %obeyed, "registered with the meta group");
 
-    let mut context = IncarnationContext::new(Arc::clone(&core), (node, incarnation), (leader, any), dir);
+    let mut context = IncarnationContext::new(Arc::clone(&core), node, incarnation, leader, any, dir);
     context.program_started = supervisor.and_then(Supervised::started_at).unwrap_or(core.engine.started());
     context.secret = config.secret.clone();
     let context = Arc::new(context);
@@ -282,7 +291,7 @@ async fn run_incarnation(
             core.engine.stopping.begin();
             Ok(())
         }
-        over = until_incarnation_ends(&context, (obeyed, listed_in), seen) => Err(over),
+        over = until_incarnation_ends(&context, obeyed, listed_in, seen) => Err(over),
         lost = tasks.first_end() => Err(ControlError::TaskStopped(lost)),
     };
     tasks.stop();
@@ -319,7 +328,7 @@ fn start_serving_tasks(
         crate::backup::stamps::run(core.engine.clone(), in_force(), context.duty.subscribe()),
     );
     let retention =
-        crate::persistence::retention::run(core.services.disk.clone(), in_force(), (node, incarnation));
+        crate::persistence::retention::run(core.services.disk.clone(), in_force(), node, incarnation);
     tasks.start("kept log", retention);
     tasks.start("in-sync set", in_sync::run(Arc::clone(context)));
     tasks.start("usage reports", usage::run(Arc::clone(context)));
@@ -354,7 +363,7 @@ async fn open(core: &Arc<Control>) -> Result<(Opened, Option<Adoption>), Control
         // A cached state that this software release could not read completely is shown to clients, but is
         // fetched again in full.
         let known = if complete { known } else { Topology::default() };
-        Ok::<_, DataDirError>(((data_dir, identity, known, place), adopted))
+        Ok::<_, DataDirError>((Opened { dir: data_dir, identity, known, place }, adopted))
     });
     Ok(opened.await.ok_or(ControlError::TaskStopped("disk"))??)
 }
@@ -390,7 +399,8 @@ fn random_token(core: &Control) -> SpawnToken {
 /// and only a new incarnation can register.
 async fn until_incarnation_ends(
     incarnation: &IncarnationContext,
-    (registrar, listed_in): (GroupId, Version),
+    registrar: GroupId,
+    listed_in: Version,
     mut states: tokio::sync::watch::Receiver<Arc<Topology>>,
 ) -> ControlError {
     /// How often a forgotten node looks whether its keys would now survive a restart.

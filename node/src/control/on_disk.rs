@@ -119,7 +119,8 @@ fn disconnected(incarnation: &IncarnationContext, last: Position) -> Vec<Bytes> 
     let found = incarnation.disconnected.lock().update(
         replicas,
         last,
-        (incarnation.core.engine.now(), incarnation.failure_timeout()),
+        incarnation.core.engine.now(),
+        incarnation.failure_timeout(),
     );
     found.iter().map(|node| Bytes::copy_from_slice(&node.0)).collect()
 }

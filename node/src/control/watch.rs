@@ -107,7 +107,7 @@ pub async fn run(
         // The configured addresses were validated at the start.
         let Ok((address, channel)) = incarnation.watch_group.pick() else { return };
         let watching = async {
-            let events = open(&incarnation, (&address, channel), group, from).await?;
+            let events = open(&incarnation, &address, channel, group, from).await?;
             incarnation.watch_group.keep_only(&address);
             Ok::<_, String>(follow_stream(&incarnation, &address, events, group, &mut copy, &states).await)
         };
@@ -170,7 +170,8 @@ fn scatter_if_large(incarnation: &IncarnationContext, copy: &Topology) -> bool {
 
 async fn open(
     incarnation: &IncarnationContext,
-    (address, channel): (&str, Channel),
+    address: &str,
+    channel: Channel,
     group: GroupId,
     from: Option<Version>,
 ) -> Result<Streaming<v1::WatchEvent>, String> {

@@ -173,9 +173,11 @@ pub(super) fn run_command(
 #[inline]
 fn depends_on_lease(
     core: &NodeCore,
-    (spec, call): (&Spec, &Call<'_>),
+    spec: &Spec,
+    call: &Call<'_>,
     locked: &Locked<'_>,
-    (now, leased): (Now, bool),
+    now: Now,
+    leased: bool,
 ) -> Result<bool, Refused> {
     let (flags, holds_lanes) = (spec.flags, !matches!(locked, Locked::Visiting(_)));
     // `leased` was read before the lanes were locked. The command depends on that lease even if it has been
@@ -207,13 +209,13 @@ fn attempt(
         .map_err(|error| acl_check::wait_or_refuse(core, session, call.command, runner.now.boot, error))?;
     let spec = command.spec;
     let leased = core.engine.serving.covers(runner.now.boot);
-    if let Err(error) = refusals::check(core, session, (spec, call), !leased && replica::acts_as_one(core)) {
-        return Err(refusals::routing_error_or(core, session, (spec, call), runner, error));
+    if let Err(error) = refusals::check(core, session, spec, call, !leased && replica::acts_as_one(core)) {
+        return Err(refusals::routing_error_or(core, session, spec, call, runner, error));
     }
     let (wait_policy, now, account) = (runner.wait_policy, &mut runner.now, &mut runner.account);
     if session.multi.is_some() && !spec.flags.contains(Flags::UNQUEUED) {
-        pause::check(core, session, (spec, call.args), now.boot)?;
-        return super::queue::push(core, session, out, call, command, (*now, wait_policy)).map(|()| false);
+        pause::check(core, session, spec, call.args, now.boot)?;
+        return super::queue::push(core, session, out, call, command, *now, wait_policy).map(|()| false);
     }
     let runs_scripts =
         spec.flags.intersects(Flags::SCRIPT.union(Flags::EXEC)) && script::runs_script(session, spec);
@@ -228,9 +230,9 @@ fn attempt(
     {
         locks::may_touch(core, ctx.session, routed, held, key, *now)?
     } else {
-        lock(&mut ctx, (spec, routed), call, now, wait_policy)?
+        lock(&mut ctx, spec, routed, call, now, wait_policy)?
     };
-    let runs_during_pause = pause::check(core, ctx.session, (spec, call.args), now.boot)?;
+    let runs_during_pause = pause::check(core, ctx.session, spec, call.args, now.boot)?;
     if runs_during_pause {
         ctx.data.keep_expired();
     }
@@ -241,9 +243,9 @@ fn attempt(
     if access.is_open() {
         open_slot::may_run(core, ctx.session, Some(spec), locked, call.args.keys(), *now)?;
     }
-    let mut under_lease = depends_on_lease(core, (spec, call), locked, (*now, leased))?;
+    let mut under_lease = depends_on_lease(core, spec, call, locked, *now, leased)?;
     match wait_policy {
-        WaitPolicy::Worker => runner.work += short_work(core, (spec, call), locked, ctx.session.db)?,
+        WaitPolicy::Worker => runner.work += short_work(core, spec, call, locked, ctx.session.db)?,
         WaitPolicy::Blocks => account.restart_timer(now.boot),
     }
     let called = call::call(&mut ctx, account, command, call.args);
@@ -264,7 +266,8 @@ fn attempt(
 #[inline]
 fn short_work(
     core: &NodeCore,
-    (spec, call): (&Spec, &Call<'_>),
+    spec: &Spec,
+    call: &Call<'_>,
     locked: &Locked<'_>,
     db: u8,
 ) -> Result<usize, WaitReason> {
@@ -297,7 +300,8 @@ fn on_sentinel_port(
 #[inline(never)]
 fn lock(
     ctx: &mut Ctx<'_>,
-    (spec, routed): (&'static Spec, &'static Spec),
+    spec: &'static Spec,
+    routed: &'static Spec,
     call: &Call<'_>,
     now: &mut Now,
     wait_policy: WaitPolicy,

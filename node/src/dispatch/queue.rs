@@ -26,9 +26,10 @@ pub(super) fn push(
     out: &mut Reply,
     call: &Call<'_>,
     command: Command,
-    (now, wait_policy): (Now, WaitPolicy),
+    now: Now,
+    wait_policy: WaitPolicy,
 ) -> Result<(), Refused> {
-    route(core, session, (command.spec, call), (now, wait_policy))?;
+    route(core, session, command.spec, call, now, wait_policy)?;
     let most = core.config().size(Key::ClientQueryBufferLimit);
     let args = call.args.to_owned();
     let Some(multi) = &mut session.multi else { return Ok(()) };
@@ -47,10 +48,12 @@ pub(super) fn push(
 pub(super) fn route(
     core: &NodeCore,
     session: &Session,
-    (spec, call): (&'static Spec, &Call<'_>),
-    (mut now, wait_policy): (Now, WaitPolicy),
+    spec: &'static Spec,
+    call: &Call<'_>,
+    mut now: Now,
+    wait_policy: WaitPolicy,
 ) -> Result<(), Refused> {
-    let routed = script::routing_row(core, session, (spec, call.args), now);
+    let routed = script::routing_row(core, session, spec, call.args, now);
     for key in call.keys {
         let held = core.lanes().claim(core.lanes().of(key.slot), wait_policy)?;
         now.renew(core, wait_policy);
@@ -131,7 +134,7 @@ fn check(core: &NodeCore, session: &Session, locked: &Locked<'_>, now: Now) -> R
     }
     let mut is_open = false;
     for (command, args) in &multi.queue {
-        let routed = script::routing_row(core, session, (command.spec, args.args()), now);
+        let routed = script::routing_row(core, session, command.spec, args.args(), now);
         is_open |= locks::may_touch_all(core, session, routed, locked, args.key_positions(), now)?.is_open();
         let flags = command.spec.flags;
         if flags.contains(Flags::WHOLE_NODE) && flags.contains(Flags::WRITE) {

@@ -27,7 +27,8 @@ use crate::{expiry, persistence};
 pub(super) fn check(
     core: &NodeCore,
     session: &Session,
-    (spec, call): (&Spec, &Call<'_>),
+    spec: &Spec,
+    call: &Call<'_>,
     is_replica: bool,
 ) -> Result<(), Error> {
     let does = row_flags(session, spec);
@@ -36,7 +37,7 @@ pub(super) fn check(
     }
     if core.disk.is_troubled() {
         let (writes, runs_while_loading) = (does.contains(Flags::WRITE), does.contains(Flags::LOADING));
-        persistence::refusal(&core.disk, (writes, runs_while_loading), call.keys)?;
+        persistence::refusal(&core.disk, writes, runs_while_loading, call.keys)?;
     }
     if is_replica {
         return check_replica(core, session, spec, call.args);
@@ -84,7 +85,8 @@ fn check_replica(core: &NodeCore, session: &Session, spec: &Spec, args: Args<'_>
 pub(super) fn routing_error_or(
     core: &NodeCore,
     session: &Session,
-    (spec, call): (&'static Spec, &Call<'_>),
+    spec: &'static Spec,
+    call: &Call<'_>,
     runner: &Runner<'_>,
     error: Error,
 ) -> Refused {
@@ -102,7 +104,7 @@ pub(super) fn routing_error_or(
         // If a write passes routing, this node was promoted after the READONLY check, so retry.
         let retry = || Err(Busy { lane: core.lanes().of(key.slot) }.into());
         let is_promoted = || is_read_only && !replica::is_replica(core);
-        queue::route(core, session, (spec, call), (now, wait_policy))
+        queue::route(core, session, spec, call, now, wait_policy)
             .and_then(|()| if is_promoted() { retry() } else { Ok(()) })
     } else if writes && core.engine.view().shard().is_some() && !core.engine.serving.covers(now.boot) {
         match locks::without_lease(core, now, None) {

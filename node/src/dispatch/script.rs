@@ -56,7 +56,8 @@ fn row_for_flags(
 pub(super) fn routing_row(
     core: &NodeCore,
     session: &Session,
-    (spec, args): (&'static Spec, Args<'_>),
+    spec: &'static Spec,
+    args: Args<'_>,
     now: Now,
 ) -> &'static Spec {
     if !spec.flags.contains(Flags::SCRIPT) || core.engine.serving.covers(now.boot) {
@@ -113,7 +114,7 @@ pub(super) fn before<'c>(
         let lanes = || super::queue::lanes(core, session);
         return Ok((gate_in_cluster(core, reach::of_transaction(core, session), lanes, wait_policy)?, spec));
     }
-    let (flags, reach) = reach::of_call(core, (spec, call.args), &mut session.scripts.source_digest);
+    let (flags, reach) = reach::of_call(core, spec, call.args, &mut session.scripts.source_digest);
     let lanes = || LaneSet::of(core, call.keys);
     Ok((gate_in_cluster(core, reach, lanes, wait_policy)?, row_for_flags(core, session, spec, flags)))
 }

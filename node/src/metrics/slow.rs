@@ -171,14 +171,15 @@ impl SlowCommands {
             self.events.lock().entry(event).or_default().add(Sample { at: slow.at, milliseconds });
         }
         let micros = u64::try_from(slow.spent.as_micros()).unwrap_or(u64::MAX);
-        self.log(config, (LogKind::Slow, micros), slow, client);
+        self.log(config, LogKind::Slow, micros, slow, client);
     }
 
     /// Adds a command to the log of `kind`, if `amount` (microseconds or bytes) reaches that log's threshold.
     pub fn log(
         &self,
         config: &Config,
-        (kind, amount): (LogKind, u64),
+        kind: LogKind,
+        amount: u64,
         command: &LoggedCommand<'_>,
         client: impl FnOnce() -> (String, String),
     ) {
@@ -274,7 +275,7 @@ mod tests {
     use crate::commands::table;
     use crate::key::Span;
 
-    fn note(slow: &SlowCommands, config: &Config, words: &[&str], (at, millis): (u64, u64)) {
+    fn note(slow: &SlowCommands, config: &Config, words: &[&str], at: u64, millis: u64) {
         let bytes = words.concat().into_bytes();
         let mut spans = Vec::new();
         for word in words {
@@ -285,7 +286,7 @@ mod tests {
         let command =
             words.get(1).and_then(|sub| table().subcommand(command, sub.as_bytes())).unwrap_or(command);
         let (args, spent) = (Args::new(&bytes, &spans, &[]), Duration::from_millis(millis));
-        let noted = crate::commands::framework::invoke::stopwatch::slow((command.spec, args), 0, spent, at);
+        let noted = crate::commands::framework::invoke::stopwatch::slow(command.spec, args, 0, spent, at);
         slow.note(config, &noted, || ("1.2.3.4:5".into(), "me".into()));
     }
 
@@ -297,24 +298,24 @@ mod tests {
     fn newest_slow_commands_are_kept_with_passwords_redacted() {
         let (slow, config) = (SlowCommands::default(), Config::default());
         set(&config, "slowlog-max-len", "3");
-        note(&slow, &config, &["get", "quick"], (1, 9));
+        note(&slow, &config, &["get", "quick"], 1, 9);
         for i in 0..4 {
-            note(&slow, &config, &["get", &format!("k{i}")], (2, 10));
+            note(&slow, &config, &["get", &format!("k{i}")], 2, 10);
         }
-        note(&slow, &config, &["config", "set", "requirepass", "secret"], (3, 10));
+        note(&slow, &config, &["config", "set", "requirepass", "secret"], 3, 10);
         let entries = slow.newest(LogKind::Slow, 10);
         assert_eq!(entries.iter().map(|entry| entry.id).collect::<Vec<_>>(), [4, 3, 2]);
         assert_eq!(entries[0].args, [&b"config"[..], b"set", b"requirepass", b"(redacted)"]);
         let line = [
             "migrate", "there", "1", "", "0", "5", "auth2", "me", "secret", "auth", "secret", "keys", "auth",
         ];
-        note(&slow, &config, &line, (3, 10));
+        note(&slow, &config, &line, 3, 10);
         let shown = slow.newest(LogKind::Slow, 1)[0].args.join(&b' ');
         let hidden = "auth2 (redacted) (redacted) auth (redacted) keys auth";
         assert_eq!(shown, format!("migrate there 1  0 5 {hidden}").as_bytes());
         let many: Vec<String> = (0..40).map(|i| "x".repeat(100 + i)).collect();
         let words: Vec<&str> = ["del"].into_iter().chain(many.iter().map(String::as_str)).collect();
-        note(&slow, &config, &words, (4, 10));
+        note(&slow, &config, &words, 4, 10);
         let args = &slow.newest(LogKind::Slow, 1)[0].args;
         assert_eq!((args.len(), &args[31][..]), (32, &b"... (10 more arguments)"[..]));
         assert!(args[30].ends_with(b"... (1 more bytes)"));
@@ -325,11 +326,11 @@ mod tests {
     #[test]
     fn latency_event_keeps_the_maximum_of_each_second() {
         let (slow, config) = (SlowCommands::default(), Config::default());
-        note(&slow, &config, &["get", "k"], (1, 900));
+        note(&slow, &config, &["get", "k"], 1, 900);
         assert!(slow.events().is_empty(), "nobody has asked for it");
         set(&config, "latency-monitor-threshold", "5");
-        for sample in [(1, 4), (1, 7), (1, 9), (1, 8), (2, 6)] {
-            note(&slow, &config, &["set", "k", "v"], sample);
+        for (at, millis) in [(1, 4), (1, 7), (1, 9), (1, 8), (2, 6)] {
+            note(&slow, &config, &["set", "k", "v"], at, millis);
         }
         let events = slow.events();
         assert_eq!((events[0].0, events[0].1.worst), ("command", 9));

@@ -135,7 +135,7 @@ impl Search {
             return Err(Failure::Unavailable("CLIENT PAUSE was in force on a primary".into()));
         }
         let replicas = if self.engine.log.lacks_replicas() { Err(Error::NoReplicas) } else { Ok(()) };
-        persistence::refusal(&self.services.disk, (true, false), &[])
+        persistence::refusal(&self.services.disk, true, false, &[])
             .and(replicas)
             .map_err(|error| Failure::Refused(error.to_string()))
     }

@@ -207,7 +207,8 @@ impl Lane {
         databases: usize,
         hasher: Hasher,
         reclaimer: Arc<Reclaimer>,
-        (sum, usage): (Arc<MemorySum>, Arc<Usage>),
+        sum: Arc<MemorySum>,
+        usage: Arc<Usage>,
     ) -> Self {
         let slots = usize::from(capstan_base::slot::SLOTS) / lanes;
         Self {

@@ -223,13 +223,14 @@ pub async fn handshake(
     let mut mine = [0; NONCE_BYTES];
     random.fill(&mut mine);
     mine[..SERVICE_MARKER.len()].copy_from_slice(&SERVICE_MARKER);
-    let exchanged = exchange(stream, (side, service), secret, &mine);
+    let exchanged = exchange(stream, side, service, secret, &mine);
     admission::timeout_while_running(HANDSHAKE_LIMIT, exchanged).await.unwrap_or(Err(AuthError::Slow))
 }
 
 async fn exchange(
     stream: &mut Stream,
-    (side, service): (Side, Service),
+    side: Side,
+    service: Service,
     secret: &Secret,
     mine: &[u8; NONCE_BYTES],
 ) -> Result<(), AuthError> {
@@ -316,7 +317,7 @@ mod tests {
         let (a, b) = tokio::io::duplex(256);
         let run = |stream, side, (service, secret, nonce): End| async move {
             let mut stream: Stream = Box::new(stream);
-            exchange(&mut stream, (side, service), &secret, &nonce).await
+            exchange(&mut stream, side, service, &secret, &nonce).await
         };
         tokio::join!(run(a, Side::Dialer, dialer), run(b, Side::Listener, listener))
     }

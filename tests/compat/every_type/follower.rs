@@ -37,7 +37,8 @@ fn has_caught_up(primary: &Server) -> bool {
 fn write(
     primary: &mut Wire,
     generator: &mut Generator,
-    (groups, is_known): (&[Group], fn(&Command) -> bool),
+    groups: &[Group],
+    is_known: fn(&Command) -> bool,
     count: usize,
 ) {
     for _ in 0..count {
@@ -62,11 +63,11 @@ fn follow(newer: Newer, groups: &[Group], is_known: fn(&Command) -> bool) {
     writer
         .ask(&["FUNCTION", "LOAD", "#!lua name=early\nredis.register_function('a', function() end)"])
         .expect("a reply");
-    write(&mut writer, &mut generator, (groups, is_known), 2000);
+    write(&mut writer, &mut generator, groups, is_known, 2000);
     let (host, port) = (primary.address().ip(), primary.address().port());
     assert_eq!(tell(follower.address(), &format!("REPLICAOF {host} {port}")).expect("a reply"), "+OK");
     until("the follower has loaded the file", || {
-        write(&mut writer, &mut generator, (groups, is_known), 200);
+        write(&mut writer, &mut generator, groups, is_known, 200);
         info(&follower, "replication").contains("master_link_status:up")
     });
     writer
@@ -87,7 +88,7 @@ fn follow(newer: Newer, groups: &[Group], is_known: fn(&Command) -> bool) {
     }
     let groups = [groups, &[DATABASES]].concat();
     for round in 0..random::number("COMPAT_ROUNDS").unwrap_or(4) {
-        write(&mut writer, &mut generator, (&groups, is_known), 2500);
+        write(&mut writer, &mut generator, &groups, is_known, 2500);
         until("the follower catches up", || has_caught_up(&primary));
         let [source, target] = [&primary, &follower].map(|server| server.address().to_string());
         let (code, report, error) = admin::run(&mut capstan(&["compare", &source, &target]));

@@ -112,7 +112,8 @@ impl Committed {
     pub(super) fn apply(
         &self,
         id: Id,
-        (decided, leader): (LeaderId, LeaderId),
+        decided: LeaderId,
+        leader: LeaderId,
         operation: &Operation,
     ) -> Option<Id> {
         let key = (id, codec::encode(0, &(decided, leader, operation)).expect("plain data"));

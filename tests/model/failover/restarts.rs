@@ -86,7 +86,7 @@ impl Restarts {
     }
 
     fn tell(&self, world: &mut World, operation: &Operation) -> Option<()> {
-        world.state = self.committed.apply(world.state, (LEADER, LEADER), operation)?;
+        world.state = self.committed.apply(world.state, LEADER, LEADER, operation)?;
         Some(())
     }
 

@@ -182,7 +182,7 @@ impl Failover {
     /// A command that is committed at once under the newest leader.
     fn tell(&self, world: &mut World, operation: &Operation) -> Option<()> {
         let leader = world.leader().id;
-        world.state = self.committed.apply(world.state, (leader, leader), operation)?;
+        world.state = self.committed.apply(world.state, leader, leader, operation)?;
         Some(())
     }
 
@@ -288,7 +288,7 @@ impl Failover {
         // (Raft); a proposal that was forwarded would stand in the next one's (rule `decision-names-leader`).
         let under = world.leader().id;
         let operation = promote(&proposed);
-        let Some(next) = self.committed.apply(world.state, (proposed.by, under), &operation) else { return };
+        let Some(next) = self.committed.apply(world.state, proposed.by, under, &operation) else { return };
         world.state = next;
         world.loss_reported |= proposed.empty;
         world.planned = proposed.attempt.is_some();
@@ -296,7 +296,7 @@ impl Failover {
 
     fn spawn(&self, world: &mut World, process: usize, copied: bool) {
         let Process { node, incarnation, knows, .. } = world.processes[process];
-        let next = Process::new(node, incarnation.counter + 1, copied, (knows, self.bounds.node));
+        let next = Process::new(node, incarnation.counter + 1, copied, knows, self.bounds.node);
         world.processes.push(next);
     }
 

@@ -154,7 +154,7 @@ pub(super) struct World {
 }
 
 impl Process {
-    pub(super) fn new(node: NodeId, counter: u64, copied: bool, (knows, rules): (Id, Rules)) -> Self {
+    pub(super) fn new(node: NodeId, counter: u64, copied: bool, knows: Id, rules: Rules) -> Self {
         let incarnation = nth_incarnation(node, counter);
         Self {
             node,
@@ -181,7 +181,7 @@ impl Process {
 impl World {
     pub(super) fn start(bounds: &Bounds, committed: &Committed) -> Self {
         let state = committed.first();
-        let process = |node| Process::new(node, 1, false, (state, bounds.node));
+        let process = |node| Process::new(node, 1, false, state, bounds.node);
         let mut world = Self {
             time: 0,
             state,

@@ -113,7 +113,7 @@ impl World {
         self.sim.host(machine.name.clone(), move || {
             let incarnation = incarnations.replace(incarnations.get() + 1);
             let ((small, large), program) = (disk.borrow().clone(), program.borrow().clone());
-            let env = machine.env_with_files(&stage.now, (&small, Some(large)), incarnation, rules);
+            let env = machine.env_with_files(&stage.now, &small, Some(large), incarnation, rules);
             let env = Env { net: routing(env.net), ..env };
             let (stage, name, exits) = (stage.clone(), machine.name.clone(), Rc::clone(&exits));
             async move {

@@ -139,7 +139,8 @@ impl Judge {
     /// A node opens an epoch with these keys. Returns why it may lack acknowledged writes, if it lacks any.
     pub(super) fn opens(
         &mut self,
-        (node, epoch): (NodeId, ShardEpoch),
+        node: NodeId,
+        epoch: ShardEpoch,
         keys: &Keys,
         now_ms: u64,
     ) -> Result<Option<&'static str>, String> {
@@ -201,7 +202,7 @@ mod tests {
             judge.started(node, "a node", log);
             judge.member(node).recorded = true;
         }
-        assert_eq!(judge.opens((PRIMARY, ShardEpoch(1)), &Keys::new(), 0), Ok(None));
+        assert_eq!(judge.opens(PRIMARY, ShardEpoch(1), &Keys::new(), 0), Ok(None));
         judge.member(REPLICA).followed = ShardEpoch(1);
         judge.history.push(ShardEpoch(1), None);
         assert_eq!(judge.has(PRIMARY, &Keys::from([1]), 1_000), Ok(()));
@@ -211,7 +212,7 @@ mod tests {
     }
 
     fn accepts_the_replica(judge: &mut Judge) -> bool {
-        judge.opens((REPLICA, ShardEpoch(2)), &Keys::new(), 9_000).is_ok()
+        judge.opens(REPLICA, ShardEpoch(2), &Keys::new(), 9_000).is_ok()
     }
 
     #[test]

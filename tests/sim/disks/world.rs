@@ -73,7 +73,7 @@ impl World {
             identity: Arc::default(),
             full_sockets: Default::default(),
         };
-        add_meta(&mut sim, &stage, (0, 1), machine(meta_name(0), 0), meta_disk.clone(), rules);
+        add_meta(&mut sim, &stage, 0, 1, machine(meta_name(0), 0), meta_disk.clone(), rules);
         let host = |(node, log): (usize, &Log)| Host {
             machine: machine(format!("n{}", node + 1), node as u64 + 2),
             log: *log,
@@ -86,7 +86,7 @@ impl World {
         hosts
             .iter()
             .enumerate()
-            .for_each(|(node, host)| add_node(&mut sim, &stage, (node, host), setup, rules));
+            .for_each(|(node, host)| add_node(&mut sim, &stage, node, host, setup, rules));
 
         let env = machine("people".into(), 1).env(&stage.now, &MemDisk::default(), 0, rules);
         let (shared, (commands, received)) = (Arc::default(), mpsc::channel(COMMANDS_MAX));
@@ -176,13 +176,7 @@ impl World {
     }
 }
 
-fn add_node(
-    sim: &mut Sim<'static>,
-    stage: &Stage,
-    (node, host): (usize, &Host),
-    setup: &Setup,
-    rules: Rules,
-) {
+fn add_node(sim: &mut Sim<'static>, stage: &Stage, node: usize, host: &Host, setup: &Setup, rules: Rules) {
     let (appendonly, appendfsync) = match host.log {
         Log::Off => ("no", "no"),
         Log::Always => ("yes", "always"),
@@ -211,7 +205,7 @@ fn add_node(
     sim.host(host.machine.name.as_str(), move || {
         let incarnation = incarnations.replace(incarnations.get() + 1);
         let (small, large) = disk.borrow().clone();
-        let env = machine.env_with_files(&stage.now, (&small, Some(large)), incarnation, rules);
+        let env = machine.env_with_files(&stage.now, &small, Some(large), incarnation, rules);
         let (stage, name, settings) = (stage.clone(), machine.name.clone(), settings.clone());
         async move {
             live(&stage, &name, node, &settings, env, incarnation).await;

@@ -39,12 +39,7 @@ pub(crate) fn says_master(core: &NodeCore, session: &mut Session) -> bool {
 
 /// Checks the reply to the request `name`, on a connection on which ROLE has said `master`. `last` is set for
 /// the request of a command that touches the data.
-pub(crate) fn check_reply(
-    stage: &Stage,
-    machine: &str,
-    (name, reply): (&str, &[u8]),
-    last: Option<&RunSummary>,
-) {
+pub(crate) fn check_reply(stage: &Stage, machine: &str, name: &str, reply: &[u8], last: Option<&RunSummary>) {
     let reply = String::from_utf8_lossy(reply);
     if let Some(error) = reply.strip_prefix('-') {
         let code = error.split(' ').next().unwrap_or_default();

@@ -23,7 +23,7 @@ pub(super) fn everysec(run: &mut Run<'_>, only: Option<usize>) -> io::Result<Vec
     for (pipeline, ops, of_none, of_redis) in
         EVERYSEC.into_iter().filter(|it| only.is_none_or(|only| only == it.0))
     {
-        let runs = turns(run, &servers, &plan, (pipeline, ops))?;
+        let runs = turns(run, &servers, &plan, pipeline, ops)?;
         let (cpu, label) =
             (Vec::from_iter(runs.iter().map(|runs| runs.cpu_us.clone())), format!("Pipeline {pipeline}"));
         let overhead = Row::compared(
@@ -47,7 +47,7 @@ pub(super) fn always(run: &mut Run<'_>, only: Option<usize>) -> io::Result<Vec<R
     let servers = run.start_all("always")?;
     let (plan, mut rows) = (loaded(run, &servers)?, Vec::new());
     for (pipeline, ops, faster) in ALWAYS.into_iter().filter(|it| only.is_none_or(|only| only == it.0)) {
-        let runs = turns(run, &servers, &plan, (pipeline, ops))?;
+        let runs = turns(run, &servers, &plan, pipeline, ops)?;
         let times = Vec::from_iter(runs.iter().map(|runs| runs.kops.iter().map(|kops| 1e3 / kops).collect()));
         let row = run.row(format!("always P{pipeline}"), "s for a million SETs", &times, 1.0 / faster);
         let topic = ("time", "Time for a million SETs with appendfsync always, in seconds");
@@ -72,7 +72,8 @@ fn turns(
     run: &Run<'_>,
     servers: &[Running],
     plan: &ratios::Plan,
-    (pipeline, ops): (usize, u64),
+    pipeline: usize,
+    ops: u64,
 ) -> io::Result<Vec<Runs>> {
     let cell = Cell { command: CommandKind::Set, pipeline, ops: run.scaled(ops), bound: None };
     let mut all = Vec::from_iter(servers.iter().map(|_| Runs::default()));

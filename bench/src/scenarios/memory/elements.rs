@@ -181,7 +181,7 @@ pub(super) fn run(plan: &Plan<'_>) -> io::Result<Vec<Row>> {
     let (options, mut rows) = (plan.options, Vec::new());
     let mut measure = |names, (topic, bound), elements, fill: &dyn Fn(&Server) -> io::Result<()>| {
         let per_element = |servers: &[&Server]| Ok([plan.growth(servers, elements, fill)?]);
-        rows.extend(plan.rows([names], (topic, UNIT, bound), || plan.standalone(), per_element)?);
+        rows.extend(plan.rows([names], topic, UNIT, bound, || plan.standalone(), per_element)?);
         io::Result::Ok(())
     };
     // The name and the label of a row.

@@ -97,7 +97,9 @@ impl Plan<'_> {
     fn rows<const N: usize>(
         &self,
         names: [(String, String); N],
-        (topic, unit, bound): (Topic, &'static str, Option<f64>),
+        topic: Topic,
+        unit: &'static str,
+        bound: Option<f64>,
         start: impl Fn() -> io::Result<Vec<Running>>,
         measure: impl Fn(&[&Server]) -> io::Result<[Vec<f64>; N]>,
     ) -> io::Result<Vec<Row>> {
@@ -140,13 +142,9 @@ impl Plan<'_> {
 
     fn empty(&self) -> io::Result<Vec<Row>> {
         let measure = |servers: &[&Server]| Ok([in_mib(&self.at_rest(servers)?)]);
-        let unit = (RESIDENT, "resident MiB", Some(EMPTY_BOUND_MIB));
-        let rows = self.rows(
-            [("empty server".into(), "An empty server".into())],
-            unit,
-            || self.standalone(),
-            measure,
-        )?;
+        let names = [("empty server".into(), "An empty server".into())];
+        let rows =
+            self.rows(names, RESIDENT, "resident MiB", Some(EMPTY_BOUND_MIB), || self.standalone(), measure)?;
         Ok(rows.into_iter().map(|row| Row { result: median(&row.capstan), ..row }).collect())
     }
 
@@ -155,7 +153,9 @@ impl Plan<'_> {
         for &keys in self.cluster_keys {
             rows.extend(self.rows(
                 [(format!("memory at {keys} keys"), format!("{} keys", count(keys)))],
-                (CLUSTER, "bytes a key (16 of key, 32 of value)", Some(CLUSTER_BOUND)),
+                CLUSTER,
+                "bytes a key (16 of key, 32 of value)",
+                Some(CLUSTER_BOUND),
                 || self.kinds.iter().map(Kind::start).collect(),
                 |servers| Ok([self.growth(servers, keys, |server| load(server, "key:", keys, VALUE_BYTES))?]),
             )?);

@@ -48,7 +48,9 @@ pub(super) fn growing_values(plan: &Plan<'_>) -> io::Result<Vec<Row>> {
     let names = ["peak", "final"].map(|when| format!("maxmemory {limit}, growing values: {when}"));
     plan.rows(
         names.map(|name| (name.clone(), name)),
-        (RESIDENT, "resident MiB", Some(1.0)),
+        RESIDENT,
+        "resident MiB",
+        Some(1.0),
         || servers::start_standalone(plan.kinds, &settings),
         measure,
     )
@@ -111,7 +113,7 @@ pub(super) fn deletions(plan: &Plan<'_>) -> io::Result<Vec<Row>> {
             format!("90% of {} keys deleted: {when}", page::count(total)),
         )
     });
-    plan.rows(names, (RESIDENT, "resident MiB", None), || plan.standalone(), measure)
+    plan.rows(names, RESIDENT, "resident MiB", None, || plan.standalone(), measure)
 }
 
 /// Returns each server's resident MiB, after it had time to return memory.

@@ -125,8 +125,14 @@ impl Plan<'_> {
         ];
         let mut rows = Vec::new();
         for (name, command) in cases {
-            let commands = (&[words(&command)][..], 1_000_000_000_000);
-            rows.extend(self.cpu(servers, name, self.quick_load(), commands, 0.7)?);
+            rows.extend(self.cpu(
+                servers,
+                name,
+                self.quick_load(),
+                &[words(&command)],
+                1_000_000_000_000,
+                0.7,
+            )?);
         }
         Ok(rows)
     }
@@ -149,19 +155,19 @@ impl Plan<'_> {
                 command.iter().map(|word| word.replace("PATH", &path)).collect()
             };
             let commands = Vec::from_iter((0..VARIANTS).map(variant));
-            rows.extend(self.cpu(&servers, &named(name), self.quick_load(), (&commands, count), 0.7)?);
+            rows.extend(self.cpu(&servers, &named(name), self.quick_load(), &commands, count, 0.7)?);
         }
         let load =
             Load { connections: size.connections, pipeline: PIPELINE, ops: self.scaled(size.whole_ops) };
         if size.items > 0 {
             let filter = [words(&["JSON.GET", "<key>", "$.items[?(@.warehouse.id==7)].price"])];
-            rows.extend(self.cpu(&servers, &named("JSON.GET with a filter"), load, (&filter, count), 0.7)?);
+            rows.extend(self.cpu(&servers, &named("JSON.GET with a filter"), load, &filter, count, 0.7)?);
         }
         let get = [words(&["JSON.GET", "<key>"])];
-        rows.extend(self.cpu(&servers, &named("JSON.GET"), load, (&get, count), 0.6)?);
+        rows.extend(self.cpu(&servers, &named("JSON.GET"), load, &get, count, 0.6)?);
         let set = |seed| words(&["JSON.SET", "<key>", "$", &order(count + seed, size.items)]);
         let sets = Vec::from_iter((0..load.ops.min(VARIANTS as u64)).map(set));
-        rows.extend(self.cpu(&servers, &named("JSON.SET"), load, (&sets, count), 0.6)?);
+        rows.extend(self.cpu(&servers, &named("JSON.SET"), load, &sets, count, 0.6)?);
         Ok(rows)
     }
 
@@ -171,7 +177,8 @@ impl Plan<'_> {
         servers: &[&Server],
         name: &str,
         load: Load,
-        (commands, keys): (&[Vec<String>], u64),
+        commands: &[Vec<String>],
+        keys: u64,
         bound: f64,
     ) -> io::Result<Option<Row>> {
         if !name.contains(self.only) {

@@ -67,12 +67,12 @@ pub(super) async fn run(
     connection.reader.timeout = connection.reader.timeout.max(READ_TIMEOUT_MIN);
     let label = connection.reader.label.clone();
     let info = check_reply(connection.call(&["INFO", "replication"]).await?, "INFO", &label)?.text();
-    let (stream, offset) = synchronize(shared, (address, &info), &mut connection).await?;
+    let (stream, offset) = synchronize(shared, address, &info, &mut connection).await?;
     shared.backlog.lock().linked.insert(address.to_owned(), stream.clone());
     shared.received.notify_one();
     let Connection { reader, writer } = &mut connection;
     tokio::select! {
-        ended = receive(shared, (reader, route), (&stream, is_capstan(&info)), offset) => Ok(ended?),
+        ended = receive(shared, reader, route, &stream, is_capstan(&info), offset) => Ok(ended?),
         ended = acknowledge(writer) => Ok(ended?),
     }
 }
@@ -95,7 +95,8 @@ async fn position_for(shared: &Shared, info: &str) -> Option<(String, u64)> {
 /// of its next byte.
 async fn synchronize(
     shared: &Shared,
-    (address, info): (&str, &str),
+    address: &str,
+    info: &str,
     connection: &mut Connection,
 ) -> std::result::Result<(Arc<str>, u64), LinkError> {
     let label = connection.reader.label.clone();
@@ -141,7 +142,7 @@ async fn synchronize(
                 None => format!("{label} sends a snapshot"),
             });
             let known = known.map(|(old, _)| old);
-            take_snapshot(shared, address, &mut connection.reader, (id, offset), known).await?;
+            take_snapshot(shared, address, &mut connection.reader, id, offset, known).await?;
             Ok(((*id).into(), offset))
         }
         _ => Err(connection.reader.malformed().into()),
@@ -154,7 +155,8 @@ async fn take_snapshot(
     shared: &Shared,
     address: &str,
     reader: &mut Reader,
-    (id, offset): (&str, u64),
+    id: &str,
+    offset: u64,
     known: Option<String>,
 ) -> Result<()> {
     let path = state::snapshot_path(&shared.options.state, address);
@@ -214,8 +216,10 @@ async fn download(shared: &Shared, reader: &mut Reader, path: &Path) -> Result<O
 
 async fn receive(
     shared: &Shared,
-    (reader, route): (&mut Reader, &Route),
-    (stream, counts_batches): (&Arc<str>, bool),
+    reader: &mut Reader,
+    route: &Route,
+    stream: &Arc<str>,
+    counts_batches: bool,
     mut offset: u64,
 ) -> Result<Infallible> {
     let mut resolver = CommandResolver::new(&shared.options, route);

@@ -13,13 +13,15 @@ use std::time::Duration;
 /// Creates a client for the meta servers given by the flags or the environment, or else for those of the dev
 /// cluster.
 pub(in crate::admin) fn connect(options: &AdminOptions) -> Result<Client, Ended> {
-    connect_as(options, Login::of(options)?)
+    let (env, login) = Login::of(options)?;
+    connect_as(options, env, login)
 }
 
 /// Like [`connect`], for a subcommand that also calls the peer ports of data nodes and therefore needs the
 /// cluster secret.
 pub(in crate::admin) async fn connect_with_secret(options: &AdminOptions) -> Result<Client, Ended> {
-    let mut client = connect_as(options, Login::for_peer_ports(options)?)?;
+    let (env, login) = Login::for_peer_ports(options)?;
+    let mut client = connect_as(options, env, login)?;
     // Without a secret, send a probe: only the servers know whether they require one. Any other error is left
     // to the subcommand's own first request.
     if !client.login.has_secret() {
@@ -35,7 +37,7 @@ pub(in crate::admin) async fn connect_with_secret(options: &AdminOptions) -> Res
     Ok(client)
 }
 
-fn connect_as(options: &AdminOptions, (env, login): (Env, Login)) -> Result<Client, Ended> {
+fn connect_as(options: &AdminOptions, env: Env, login: Login) -> Result<Client, Ended> {
     let given = Vec::from_iter(options.meta.iter().filter(|address| !address.is_empty()).cloned());
     let addresses = if given.is_empty() { dev_addresses() } else { given };
     addresses.iter().try_for_each(|address| host_and_port(address)).map_err(Ended::usage)?;

@@ -36,7 +36,7 @@ pub(super) fn cluster_down(view: &View, service: &Service) -> Option<String> {
         ([], 0) => "some shard has failed".to_owned(),
         ([], 1) => "1 slot has no owner".to_owned(),
         ([], slots) => format!("{slots} slots have no owner"),
-        _ => shards_that(&failed, ("has failed", "have failed")),
+        _ => shards_that(&failed, "has failed", "have failed"),
     };
     (!down.is_empty()).then(|| format!("{who} get CLUSTERDOWN from every shard, because {cause}"))
 }
@@ -48,11 +48,11 @@ pub(super) fn effect(shards: &[&ShardService], refusal: Refusal) -> String {
         Some(Refused::Writes) => "writes",
         Some(Refused::Connections) => "new connections",
     };
-    format!("{} {refused} ({})", shards_that(shards, ("refuses", "refuse")), refusal.error())
+    format!("{} {refused} ({})", shards_that(shards, "refuses", "refuse"), refusal.error())
 }
 
 /// Returns a subject and its verb, such as "shard 1 refuses", "shards 1, 2 refuse" or "5 shards refuse".
-pub(super) fn shards_that(shards: &[&ShardService], (singular, plural): (&str, &str)) -> String {
+pub(super) fn shards_that(shards: &[&ShardService], singular: &str, plural: &str) -> String {
     match shards {
         [shard] => format!("shard {} {singular}", shard.number),
         _ if shards.len() > NAMED_SHARDS_MAX => format!("{} shards {plural}", shards.len()),

@@ -88,10 +88,7 @@ fn describe_doubt(view: &View, service: &Service) -> Option<(Health, String)> {
     };
     let failed = Vec::from_iter(doubtful.iter().copied().filter(|shard| shard.has_failed));
     Some(if !failed.is_empty() {
-        (
-            Health::Bad,
-            format!("{} down or cut off: {question}", refusals::shards_that(&failed, ("is", "are"))),
-        )
+        (Health::Bad, format!("{} down or cut off: {question}", refusals::shards_that(&failed, "is", "are")))
     } else if doubtful.iter().all(|shard| shard.lease == Lease::Awaited) {
         (Health::Unknown, "the meta leader is new, and not all nodes have found it yet".to_owned())
     } else {

@@ -39,7 +39,7 @@ pub(in crate::admin) async fn run(mut client: Client, args: DrainArgs) -> Result
     let view = View::fetch(&mut client).await?;
     let nodes = names::nodes(&view, &args.node).map_err(Ended::refused)?;
     if args.step.dry_run {
-        return Ok(print_result(&view, &nodes, (false, !args.end), json));
+        return Ok(print_result(&view, &nodes, false, !args.end, json));
     }
     let given = args.request.request_id;
     if given.is_some() && nodes.len() > 1 {
@@ -56,7 +56,7 @@ pub(in crate::admin) async fn run(mut client: Client, args: DrainArgs) -> Result
         wait_until_drained(&mut client, &nodes, &args).await?;
     }
     let view = View::fetch(&mut client).await?;
-    Ok(print_result(&view, &nodes, (true, !args.end), json))
+    Ok(print_result(&view, &nodes, true, !args.end, json))
 }
 
 /// Waits until `nodes` may stop, and then prints the [`warnings`] that more waiting would not remove.
@@ -164,7 +164,7 @@ fn primaries<'v>(view: &'v View, nodes: &'v [NodeId]) -> impl Iterator<Item = (N
     nodes.iter().filter_map(|node| view.topology.led_by(*node).map(|shard| (*node, shard)))
 }
 
-fn print_result(view: &View, nodes: &[NodeId], (done, drained): (bool, bool), json: bool) -> Ended {
+fn print_result(view: &View, nodes: &[NodeId], done: bool, drained: bool, json: bool) -> Ended {
     let addresses: Vec<String> = nodes.iter().map(|node| view.address(*node)).collect();
     let leads: Vec<u32> = primaries(view, nodes).map(|(_, shard)| shard.number).collect();
     if json {

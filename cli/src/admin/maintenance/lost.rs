@@ -53,7 +53,7 @@ pub(super) async fn run(args: LostArgs) -> Result<Ended, Ended> {
         };
     }
     let verb = Verb::Lost(v1::LostVerb { node: node.0.to_vec().into(), powered_off: args.powered_off });
-    propose_after_lease(&mut client, &view, (request_id(args.request.request_id), verb), &said, json).await
+    propose_after_lease(&mut client, &view, request_id(args.request.request_id), verb, &said, json).await
 }
 
 pub(super) async fn confirm_stopped(args: ConfirmStoppedArgs) -> Result<Ended, Ended> {
@@ -74,15 +74,16 @@ pub(super) async fn confirm_stopped(args: ConfirmStoppedArgs) -> Result<Ended, E
     if args.step.dry_run {
         return Ok(print_dry_run(&said, json));
     }
-    let request = (request_id(args.request.request_id), Verb::Stopped(statement(shard)));
-    propose_after_lease(&mut client, &view, request, &said, json).await
+    let request = request_id(args.request.request_id);
+    propose_after_lease(&mut client, &view, request, Verb::Stopped(statement(shard)), &said, json).await
 }
 
 /// Proposes `verb`, and repeats that while the meta group waits for a lease to end. Prints `said` on success.
 async fn propose_after_lease(
     client: &mut Client,
     view: &View,
-    (request, verb): (RequestId, Verb),
+    request: RequestId,
+    verb: Verb,
     said: &str,
     json: bool,
 ) -> Result<Ended, Ended> {

@@ -49,7 +49,7 @@ pub(super) async fn run(args: SettingsArgs) -> Result<Ended, Ended> {
             Ok(Ended::Success)
         }
         Some(SettingsCommand::Set { name, value, shard: Some(shard), request_id }) => {
-            let (setting, said) = shard_setting(&View::fetch(&mut client).await?, &shard, (&name, value))
+            let (setting, said) = shard_setting(&View::fetch(&mut client).await?, &shard, &name, value)
                 .map_err(Ended::refused)?;
             if args.step.dry_run {
                 return Ok(change::print_dry_run(&said, args.options.json));
@@ -127,7 +127,8 @@ fn row(view: &View, name: &str, shard: Option<&str>) -> Result<SettingEntry, Str
 fn shard_setting(
     view: &View,
     shard: &str,
-    (name, value): (&str, String),
+    name: &str,
+    value: String,
 ) -> Result<(v1::Setting, String), String> {
     let (name, kept, _) = validate(name, &value, view.topology.level)?;
     if name != WRITE_SAFETY {

@@ -69,14 +69,14 @@ pub(super) async fn run(args: CreateArgs) -> Result<Ended, Ended> {
         plan.notes.iter().for_each(|(_, note)| output::line(note));
     }
     if args.steps.dry_run {
-        return Ok(print_result(&view, &plan, (false, 0), json));
+        return Ok(print_result(&view, &plan, false, 0, json));
     }
     if matches!(first, Step::Propose { .. }) || !free.is_empty() {
         prompt::confirm_on(&mut client, &view, args.steps, "Form this cluster?").await?;
     }
     let steps = form(&mut client, &plan, &args).await?;
     let view = View::fetch(&mut client).await?;
-    Ok(print_result(&view, &plan, (true, steps), json))
+    Ok(print_result(&view, &plan, true, steps, json))
 }
 
 /// Checks that the nodes are plain if a plain group is asked for, and only then.
@@ -105,7 +105,7 @@ async fn form(client: &mut Client, plan: &Formation, args: &CreateArgs) -> Resul
             Step::Propose { verb, summary: said } => {
                 if let Some((_, id, index)) = begun.take().filter(|(last, ..)| *last == verb) {
                     retries += 1;
-                    back_off_after_rollback(client, (id, index), retries, &mut progress).await?;
+                    back_off_after_rollback(client, id, index, retries, &mut progress).await?;
                     continue;
                 }
                 let reply = change::ask(client, None, verb.clone()).await?;
@@ -156,7 +156,8 @@ fn level_wait_reason(view: &View, plan: &Formation, seen_at: &mut Option<Version
 /// before the retry. Fails if an operator cancelled it or it has failed too often.
 async fn back_off_after_rollback(
     client: &mut Client,
-    (id, index): (MigrationId, u64),
+    id: MigrationId,
+    index: u64,
     retries: u64,
     progress: &mut StatusLines,
 ) -> Result<(), Ended> {
@@ -247,7 +248,7 @@ fn show(view: &View, plan: &[PlannedShard]) {
     }
 }
 
-fn print_result(view: &View, plan: &Formation, (done, steps): (bool, usize), json: bool) -> Ended {
+fn print_result(view: &View, plan: &Formation, done: bool, steps: usize, json: bool) -> Ended {
     if json {
         let notes = plan.notes.iter().map(|(_, note)| note.clone()).collect();
         output::json(&Created { done, steps, shards: shards(view, &plan.parts), notes });

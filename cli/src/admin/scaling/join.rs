@@ -18,7 +18,7 @@ pub(super) async fn join(args: JoinArgs) -> Result<Ended, Ended> {
     let role = if args.shard.is_some() { Role::Replica } else { Role::Primary };
     let (view, note) = match admission::unassigned(&view, [node]).is_empty() {
         true => (view, None),
-        false => admission::admit(&mut client, view, (node, role), args.keys, &args.request.options).await?,
+        false => admission::admit(&mut client, view, node, role, args.keys, &args.request.options).await?,
     };
 
     let (shard, said) = match &args.shard {

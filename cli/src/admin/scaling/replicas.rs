@@ -66,7 +66,7 @@ pub(super) async fn add(args: AddNodeArgs) -> Result<Ended, Ended> {
     let role = if args.new_shard { Role::Primary } else { Role::Replica };
     let (view, note) = match admission::unassigned(&view, [node]).is_empty() {
         true => (view, None),
-        false => admission::admit(&mut client, view, (node, role), args.keys, &args.request.options).await?,
+        false => admission::admit(&mut client, view, node, role, args.keys, &args.request.options).await?,
     };
     let Some(row) = view.topology.nodes.get(&node) else { return Err(Ended::refused("the node is gone")) };
     let shard = match (&args.shard, args.new_shard, row.shard) {
@@ -99,8 +99,8 @@ pub(super) async fn replicate(args: ReplicateArgs) -> Result<Ended, Ended> {
     let view = View::fetch(&mut client).await?;
     let node = names::node(&view, &args.node).map_err(Ended::refused)?;
     let shard = names::shard(&view, &args.shard).map_err(Ended::refused)?;
-    let joining = (node, Role::Replica);
-    let (view, note) = admission::admit(&mut client, view, joining, args.keys, &args.request.options).await?;
+    let (view, note) =
+        admission::admit(&mut client, view, node, Role::Replica, args.keys, &args.request.options).await?;
     admission::must_have_copy(&view, shard).map_err(Ended::refused)?;
     let part = new_assignment(&view, node, Some(shard), note);
     if args.steps.dry_run {

@@ -40,7 +40,7 @@ pub(super) async fn run(raft: &MetaRaft, controller: &Controller) {
             tokio::time::sleep(POLL_INTERVAL).await;
             let (lost_at, regained_at) = observe(raft, controller);
             let (Some(leader), Some(until)) = (raft.leads(), regained_at) else { continue };
-            if handled != regained_at && record_gap(raft, controller, leader, (lost_at, until)).await {
+            if handled != regained_at && record_gap(raft, controller, leader, lost_at, until).await {
                 handled = regained_at;
             }
         }
@@ -89,7 +89,8 @@ async fn record_gap(
     raft: &MetaRaft,
     controller: &Controller,
     leader: LeaderId,
-    (lost_at, until): (Option<BootInstant>, BootInstant),
+    lost_at: Option<BootInstant>,
+    until: BootInstant,
 ) -> bool {
     if lost_at.is_some_and(|lost_at| until.since(lost_at) <= OUTAGE_AFTER) {
         return true;

@@ -66,7 +66,7 @@ pub(super) fn use_or_release_held(round: &mut Round<'_>) {
             let is_emptying = round.ending.iter().any(|shard| round.slot_count(shard) > 0);
             if let Some(lent) = held.iter().find(|it| !is_emptying && round.can_move_to(it.node, from)) {
                 let why = format!("{flaw}, and the retiring node stands in while replicas are exchanged");
-                return round.move_replica(lent.node, (lent.shard, from), why);
+                return round.move_replica(lent.node, lent.shard, from, why);
             }
         }
         Some(repair) => return begin(round, repair),
@@ -130,7 +130,7 @@ fn begin(round: &mut Round<'_>, Repair { start, flaw }: Repair<'_>) {
         Start::Add { spare, shard } => round.add_replica(spare, shard, flaw),
         Start::Exchange(Exchange { replica, from, to, .. }) => {
             let why = format!("{flaw}, so shards {} and {} exchange replicas", from.number, to.number);
-            round.move_replica(replica, (from, to), why);
+            round.move_replica(replica, from, to, why);
         }
     }
 }

@@ -273,7 +273,7 @@ impl<'a> Round<'a> {
     }
 
     /// Adds the step that takes `node` out of the shard `from`, and makes it a replica of `to`.
-    pub(super) fn move_replica(&mut self, node: &NodeRow, (from, to): (&ShardRow, &ShardRow), why: String) {
+    pub(super) fn move_replica(&mut self, node: &NodeRow, from: &ShardRow, to: &ShardRow, why: String) {
         self.syncs += 1;
         let what = format!("move {} from shard {} to shard {}", self.address(node), from.number, to.number);
         self.step(Action::AddReplica { node: node.id, shard: to.id }, what, why);

@@ -72,10 +72,10 @@ pub(super) fn plan(round: &mut Round<'_>) {
     match (first_gone(&learners).or(first_gone(&voters).filter(|_| too_many)), first_gone(&voters)) {
         _ if voters.is_empty() => round.wait("the members of the meta group are not known yet".to_owned()),
         (Some((id, why)), _) => push_removal(round, id, why),
-        (None, Some((id, why))) => add(round, &voters, &candidates, &retiring, (Some(id), why)),
+        (None, Some((id, why))) => add(round, &voters, &candidates, &retiring, Some(id), why),
         (None, None) if voters.len() < wanted => {
             let why = format!("the meta group has {} of {wanted} servers", voters.len());
-            add(round, &voters, &candidates, &retiring, (None, why));
+            add(round, &voters, &candidates, &retiring, None, why);
         }
         (None, None) if too_many || voters.iter().any(|server| server.down_for.is_some()) => {
             wait_or_shrink(round, &voters, &retiring, wanted);
@@ -121,7 +121,7 @@ fn replace_retiring(
     let why = format!("the host of meta server {} is retiring", server.id);
     let is_free = |address: &str| voters.iter().all(|voter| voter.address != address);
     if candidates.iter().any(|it| retiring.find(it.address).is_none() && is_free(it.address)) {
-        add(round, voters, candidates, retiring, (Some(server.id), why));
+        add(round, voters, candidates, retiring, Some(server.id), why);
     } else if 2 * leaving.len() >= voters.len() {
         round.obstacle(
             format!("{why}, and the meta group has no quorum without the retiring hosts"),
@@ -148,7 +148,8 @@ fn add(
     voters: &[&ServerFacts],
     candidates: &[Candidate<'_>],
     retiring: &RetiringHosts<'_>,
-    (old, why): (Option<u64>, String),
+    old: Option<u64>,
+    why: String,
 ) {
     let (replaced, others): (Vec<&ServerFacts>, Vec<_>) =
         voters.iter().partition(|server| Some(server.id) == old);

@@ -70,7 +70,7 @@ fn drop_worst<'a>(round: &mut Round<'a>, placement: &Placement<'a>) {
     let wanted = round.topology.wanted_replicas(shard);
     let why = format!("shard {} has {} replicas, and needs {wanted}", shard.number, shard.replicas.len());
     match claim.filter(|_| round.can_trade() && round.syncs < SYNCS_MAX) {
-        Some((_, to)) => round.move_replica(row, (shard, to), why),
+        Some((_, to)) => round.move_replica(row, shard, to, why),
         None => round.remove_node(row, shard, why),
     }
 }

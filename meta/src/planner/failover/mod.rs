@@ -63,19 +63,19 @@ pub fn plan(view: &View<'_>, shard: &ShardRow) -> Option<Decision> {
     let row = view.topology.nodes.get(&best.node)?;
     let all_answered = answers.len() == candidates.len();
     let loss = if member.is_some() {
-        (waited >= answer_timeout(view, (fence, LossRisk::InFlight), all_answered))
+        (waited >= answer_timeout(view, fence, LossRisk::InFlight, all_answered))
             .then_some(in_sync::NOTHING_LOST)?
             .to_owned()
     } else {
-        let judged = candidate_to_judge(view, (shard, fence), &answers, best);
+        let judged = candidate_to_judge(view, shard, fence, &answers, best);
         let judged_row = view.topology.nodes.get(&judged.node)?;
         let stake = if judged_row.whole {
-            loss_risk(view, (shard, fence), (&candidates, &answers), judged_row)
+            loss_risk(view, shard, fence, &candidates, &answers, judged_row)
         } else {
             LossRisk::InFlight
         };
         let wait = disks::wait(view, shard, fence, judged);
-        if waited < answer_timeout(view, (fence, stake), all_answered)
+        if waited < answer_timeout(view, fence, stake, all_answered)
             || wait.as_ref().is_some_and(|wait| waited < wait.limit)
             || replica_validity::is_too_stale(view, shard, judged)
             || in_sync::must_wait(view, shard, best)
@@ -97,8 +97,7 @@ pub fn plan(view: &View<'_>, shard: &ShardRow) -> Option<Decision> {
         attempt: None,
         consent: if row.whole { Consent::None } else { disks::consent(view, shard)? },
         why: format!("{}{loss}", why(fence)),
-        evidence: evidence(view, old, (fence, &candidates), (&answers, waited))
-            + &reached.unwrap_or_default(),
+        evidence: evidence(view, old, fence, &candidates, &answers, waited) + &reached.unwrap_or_default(),
     })))
 }
 
@@ -107,7 +106,8 @@ pub fn plan(view: &View<'_>, shard: &ShardRow) -> Option<Decision> {
 /// be promoted at once.
 fn candidate_to_judge(
     view: &View<'_>,
-    (shard, fence): (&ShardRow, Fence),
+    shard: &ShardRow,
+    fence: Fence,
     answers: &[CandidatePosition],
     best: CandidatePosition,
 ) -> CandidatePosition {
@@ -150,8 +150,10 @@ impl LossRisk {
 
 fn loss_risk(
     view: &View<'_>,
-    (shard, fence): (&ShardRow, Fence),
-    (candidates, answers): (&[&NodeRow], &[CandidatePosition]),
+    shard: &ShardRow,
+    fence: Fence,
+    candidates: &[&NodeRow],
+    answers: &[CandidatePosition],
     best: &NodeRow,
 ) -> LossRisk {
     if !candidates::follows(view, shard, best.id) || lag::has_unbounded_loss(view, shard, best) {
@@ -170,7 +172,7 @@ fn loss_risk(
 }
 
 /// Returns how long to wait for a better candidate to answer.
-fn answer_timeout(view: &View<'_>, (fence, stake): (Fence, LossRisk), all_answered: bool) -> Duration {
+fn answer_timeout(view: &View<'_>, fence: Fence, stake: LossRisk, all_answered: bool) -> Duration {
     match (stake, fence) {
         (LossRisk::InFlight, _) if all_answered => Duration::ZERO,
         (LossRisk::InFlight, _) => STRAGGLER_TIMEOUT,
@@ -276,8 +278,10 @@ const fn why(fence: Fence) -> &'static str {
 fn evidence(
     view: &View<'_>,
     old: LeaseHolder,
-    (fence, candidates): (Fence, &[&NodeRow]),
-    (answers, waited): (&[CandidatePosition], Duration),
+    fence: Fence,
+    candidates: &[&NodeRow],
+    answers: &[CandidatePosition],
+    waited: Duration,
 ) -> String {
     let proof = match (fence, view.topology.nodes.get(&old.node)) {
         (Fence::ProvenDead, Some(row)) if row.incarnation != old.incarnation => {

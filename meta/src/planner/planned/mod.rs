@@ -28,21 +28,20 @@ const MARGIN: Duration = Duration::from_millis(500);
 /// Returns the decision that begins, advances or ends a planned failover of `shard`, if one is due.
 #[must_use]
 pub fn plan(view: &View<'_>, shard: &ShardRow) -> Option<Decision> {
-    match &shard.phase {
+    match shard.phase {
         ShardPhase::Steady => begin(view, shard),
         ShardPhase::Planned { attempt, candidate } => {
             // If the primary has exited, automatic failover promotes the best candidate, which also ends the
             // attempt.
-            let due = (*attempt, *candidate);
-            handed_over(view, shard, due, Consent::None)
-                .or_else(|| (!primary_exited(view, shard)).then(|| end(view, shard, due)).flatten())
+            handed_over(view, shard, attempt, candidate, Consent::None).or_else(|| {
+                (!primary_exited(view, shard)).then(|| end(view, shard, attempt, candidate)).flatten()
+            })
         }
-        ShardPhase::Forced { attempt, candidate, who } => {
-            let due = (*attempt, *candidate);
+        ShardPhase::Forced { attempt, candidate, ref who } => {
             let consent = Consent::Operator { who: who.clone() };
-            handed_over(view, shard, due, consent.clone())
-                .or_else(|| fenced(view, shard, due, consent))
-                .or_else(|| end(view, shard, due))
+            handed_over(view, shard, attempt, candidate, consent.clone())
+                .or_else(|| fenced(view, shard, attempt, candidate, consent))
+                .or_else(|| end(view, shard, attempt, candidate))
                 .or(Some(Decision::StopGranting(holder(shard))))
         }
     }
@@ -114,22 +113,29 @@ pub fn long_command(view: &View<'_>, shard: &ShardRow) -> Option<Duration> {
 fn handed_over(
     view: &View<'_>,
     shard: &ShardRow,
-    due: (AttemptId, NodeId),
+    attempt: AttemptId,
+    candidate: NodeId,
     consent: Consent,
 ) -> Option<Decision> {
     let heartbeat =
         view.heartbeats.get(&shard.primary).filter(|heartbeat| heartbeat.incarnation == shard.incarnation)?;
-    let (_, position) = heartbeat.handed_over.filter(|(attempt, _)| *attempt == due.0)?;
-    if consent == Consent::None && !running_replica(view, shard, due.1)?.whole {
+    let (_, position) = heartbeat.handed_over.filter(|(reported, _)| *reported == attempt)?;
+    if consent == Consent::None && !running_replica(view, shard, candidate)?.whole {
         // The candidate has restarted and is not in sync. Its promotion would always be rejected, so the
         // attempt must be aborted.
         return None;
     }
-    promote(view, shard, due, (Fence::HandedOver, position, consent))
+    promote(view, shard, attempt, candidate, Fence::HandedOver, position, consent)
 }
 
 /// Promotes the candidate of a forced failover once the primary has exited or its lease has expired.
-fn fenced(view: &View<'_>, shard: &ShardRow, due: (AttemptId, NodeId), consent: Consent) -> Option<Decision> {
+fn fenced(
+    view: &View<'_>,
+    shard: &ShardRow,
+    attempt: AttemptId,
+    candidate: NodeId,
+    consent: Consent,
+) -> Option<Decision> {
     let is_over = view.lease_expired.contains(&shard.id) && failover::promises_ended(view, shard);
     let fence = match (primary_exited(view, shard), is_over) {
         (true, _) => Fence::ProvenDead,
@@ -137,15 +143,18 @@ fn fenced(view: &View<'_>, shard: &ShardRow, due: (AttemptId, NodeId), consent: 
         (false, false) => return None,
     };
     let position =
-        candidates::reported_position(view, due.1).map(|standing| standing.position).unwrap_or_default();
-    promote(view, shard, due, (fence, position, consent))
+        candidates::reported_position(view, candidate).map(|standing| standing.position).unwrap_or_default();
+    promote(view, shard, attempt, candidate, fence, position, consent)
 }
 
 fn promote(
     view: &View<'_>,
     shard: &ShardRow,
-    (attempt, candidate): (AttemptId, NodeId),
-    (fence, position, consent): (Fence, Position, Consent),
+    attempt: AttemptId,
+    candidate: NodeId,
+    fence: Fence,
+    position: Position,
+    consent: Consent,
 ) -> Option<Decision> {
     let row = running_replica(view, shard, candidate)?;
     let old = holder(shard);
@@ -171,7 +180,7 @@ fn promote(
 }
 
 /// Aborts the attempt if its candidate has exited or fallen out of sync, or if it has timed out.
-fn end(view: &View<'_>, shard: &ShardRow, (attempt, candidate): (AttemptId, NodeId)) -> Option<Decision> {
+fn end(view: &View<'_>, shard: &ShardRow, attempt: AttemptId, candidate: NodeId) -> Option<Decision> {
     let why = match running_replica(view, shard, candidate) {
         None => "the candidate has exited".to_owned(),
         Some(row)

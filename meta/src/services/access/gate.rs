@@ -103,7 +103,8 @@ impl Guard {
     /// Authenticates the caller, and checks that its role satisfies `need`.
     async fn check(
         self: &Arc<Self>,
-        (need, what): (Requirement, &str),
+        need: Requirement,
+        what: &str,
         shown: &PresentedCredential<'_>,
         from: SocketAddr,
     ) -> Result<Admin, Status> {
@@ -192,8 +193,8 @@ impl Gate {
             let caller = match on_behalf.map(PresentedCredential::OnBehalf) {
                 None => Caller::Secret,
                 Some(shown) => {
-                    let route = table::route(request.uri().path());
-                    Caller::Admin(Arc::new(self.guard.check(route, &shown, from).await?))
+                    let (need, what) = table::route(request.uri().path());
+                    Caller::Admin(Arc::new(self.guard.check(need, what, &shown, from).await?))
                 }
             };
             request.extensions_mut().insert(caller);
@@ -202,10 +203,11 @@ impl Gate {
         };
         let full = || Status::resource_exhausted(format!("a connection may have {CALLS_MAX} calls at once"));
         let place = guest.place_for_call().ok_or_else(full)?;
-        let (route, mut routes) = (table::route(request.uri().path()), self.for_viewers);
-        if route.0 != Requirement::Nothing {
+        let (need, what) = table::route(request.uri().path());
+        let mut routes = self.for_viewers;
+        if need != Requirement::Nothing {
             let shown = PresentedCredential::of(request.headers(), &guest);
-            let admin = self.guard.check(route, &shown, from).await?;
+            let admin = self.guard.check(need, what, &shown, from).await?;
             guest.mark_logged_in();
             match admin.credential.role {
                 Role::Viewer => {}

@@ -300,13 +300,13 @@ impl v1::admin_server::Admin for AdminService {
         let fresh = || self.fresh_request_id();
         if let Some((node, ask @ ClusterRequest::Own { .. })) = &asked {
             let own = command(id, None, Operation::Asked { node: *node, ask: ask.clone() });
-            if let Some(outcome) = assignment::shortcut(member, (*node, ask), own, fresh).await? {
+            if let Some(outcome) = assignment::shortcut(member, *node, ask, own, fresh).await? {
                 return Ok(Response::new(reply(&outcome, false, raft.state().version())));
             }
         }
         let judged = match verb.verb {
             Some(v1::verb::Verb::Lost(verb)) => {
-                return lost::declare(member, &verb, (id, fresh), command).await.map(Response::new);
+                return lost::declare(member, &verb, id, fresh, command).await.map(Response::new);
             }
             Some(v1::verb::Verb::Stopped(verb)) => {
                 return lost::confirm_stopped(member, &verb, id, command).await.map(Response::new);

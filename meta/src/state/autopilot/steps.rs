@@ -120,7 +120,7 @@ pub(in crate::state) fn judge(
             leaving::judge(state, state.node(*node)?, "")?
         }
         Action::HandOver { shard, candidate, epoch, last_attempt } => {
-            planned::begin(state, *shard, *candidate, (*epoch, *last_attempt), "")?
+            planned::begin(state, *shard, *candidate, *epoch, *last_attempt, "")?
         }
         Action::MoveSlots { source, target, slots } => {
             let (target, slots, way) = (Some(*target), slots.clone(), MigrationKind::Copied);

@@ -223,7 +223,8 @@ fn proof_of_end(
 /// affected.
 pub(super) fn dead(
     state: &State,
-    (node, token): (NodeId, SpawnToken),
+    node: NodeId,
+    token: SpawnToken,
     exit: Option<Exit>,
     leader: Option<LeaderId>,
     rules: Rules,
@@ -283,13 +284,14 @@ pub(super) fn dead(
 /// a rejection leaves no part of it behind.
 pub(super) fn lost(
     state: &State,
-    (node, incarnation): (NodeId, Incarnation),
+    node: NodeId,
+    incarnation: Incarnation,
     powered_off: bool,
     leader: Option<LeaderId>,
     rules: Rules,
 ) -> Result<Change, Rejection> {
     leader.ok_or_else(|| Rejection::LeaderUnnamed { what: "declaration of a loss".to_owned() })?;
-    let mut change = dead(state, (node, incarnation.token), None, leader, rules)?;
+    let mut change = dead(state, node, incarnation.token, None, leader, rules)?;
     let row = state.node(node)?;
     if row.incarnation != incarnation {
         let given = incarnation.to_string();
@@ -384,15 +386,15 @@ pub(super) fn update(
             (fresh, Kind::NodeUnreachable, told)
         }
         NodeUpdate::InSync { shard, epoch, set } => {
-            return super::in_sync::propose(state, row, (*shard, *epoch), set);
+            return super::in_sync::propose(state, row, *shard, *epoch, set);
         }
         NodeUpdate::DirBirth { birth_ns } => return Ok(add_birth_time(row, *birth_ns)),
         NodeUpdate::KeptLog { shard, kept } => return holders::set_keeps_wal(row, *shard, *kept),
         NodeUpdate::ReplicaLag { shard, epoch, counter } => {
-            return holders::replica_lag(state, row, (*shard, *epoch), *counter);
+            return holders::replica_lag(state, row, *shard, *epoch, *counter);
         }
         NodeUpdate::MissedWrites { shard, epoch, missed } => {
-            return holders::missed_writes(state, row, (*shard, *epoch), *missed);
+            return holders::missed_writes(state, row, *shard, *epoch, *missed);
         }
     };
     if fresh == *row {

@@ -74,7 +74,7 @@ pub fn load_from(
     config.book.lock().origin = origin::Origin::of(file);
     for entry in &file.entries {
         let place = format!("{}: '{}'", entry.place, entry.written);
-        set(&config, (Source::File, place), &entry.name, &entry.value)?;
+        set(&config, Source::File, place, &entry.name, &entry.value)?;
     }
     let flags: Vec<(String, String)> = flags.into_iter().collect();
     let is_flag = |key| flags.iter().any(|(name, _)| rows::find(name).is_some_and(|row| row.key == key));
@@ -87,11 +87,11 @@ pub fn load_from(
             .find_map(|name| Some((name, variable(&rows::variable(name))?)))
             .filter(|(_, value)| is_ours(value))
         {
-            set(&config, (Source::Environment, rows::variable(name)), name, &value)?;
+            set(&config, Source::Environment, rows::variable(name), name, &value)?;
         }
     }
     for (name, value) in flags {
-        set(&config, (Source::Flag, format!("--{name}")), &name, &value)?;
+        set(&config, Source::Flag, format!("--{name}"), &name, &value)?;
     }
     if file.format != Format::Toml {
         origin::take_defaults(&config, file.format, working_dir);
@@ -106,7 +106,7 @@ pub fn load_from(
     Ok(config)
 }
 
-fn set(config: &Config, (source, place): (Source, String), name: &str, text: &str) -> Result<(), LoadError> {
+fn set(config: &Config, source: Source, place: String, name: &str, text: &str) -> Result<(), LoadError> {
     let Some(row) = rows::find(name) else { return ignore_or_reject(config, place, name, text) };
     if let Kind::Fixed(why) = row.kind {
         let mut book = config.book.lock();

@@ -427,7 +427,7 @@ impl Session<'_> {
         // Use a separate task, which survives a failure of this connection. The meta group can end the pause
         // only after `settle` has confirmed that the slots are no longer served.
         let (core, lanes, slots) = (Arc::clone(self.core), self.lanes.clone(), Arc::clone(&self.slots));
-        let settling = settle(core, (self.primary_role, self.migration.id), lanes, slots, copy);
+        let settling = settle(core, self.primary_role, self.migration.id, lanes, slots, copy);
         let settled = self.core.engine.spawn(settling).await;
         if !settled.unwrap_or(false) {
             return Err(SourceError::Over);
@@ -442,7 +442,8 @@ impl Session<'_> {
 /// still served, because this node's role has just changed.
 async fn settle(
     core: Arc<Migrations>,
-    (primary_role, id): (PrimaryRole, MigrationId),
+    primary_role: PrimaryRole,
+    id: MigrationId,
     lanes: BTreeSet<usize>,
     slots: Arc<SlotSet>,
     copy: u64,

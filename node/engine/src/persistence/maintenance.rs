@@ -319,7 +319,8 @@ async fn monitor_disk(core: &Arc<Persistence>) -> Infallible {
 fn is_due(
     watermarks: &Watermarks,
     last: &Checkpoints,
-    (percentage, size_min): (u64, u64),
+    percentage: u64,
+    size_min: u64,
     now: BootInstant,
 ) -> bool {
     let (rested, took, grown) =
@@ -360,13 +361,11 @@ async fn checkpoints(core: &Arc<Persistence>, dir: &WalDir) {
             check_files().await;
             called = core.engine.now();
         }
-        let limits = (
-            core.engine.config.size(Key::AutoAofRewritePercentage),
-            core.engine.config.size(Key::AutoAofRewriteMinSize),
-        );
+        let percentage = core.engine.config.size(Key::AutoAofRewritePercentage);
+        let size_min = core.engine.config.size(Key::AutoAofRewriteMinSize);
         let last = *core.checkpoints.lock();
         if !core.is_checkpoint_wasted()
-            && is_due(&wal.state.lock().watermarks, &last, limits, core.engine.now())
+            && is_due(&wal.state.lock().watermarks, &last, percentage, size_min, core.engine.now())
         {
             run_checkpoint(core, dir).await;
         } else {

@@ -155,7 +155,8 @@ fn enforce_limits(core: &Persistence, limits: Limits) -> io::Result<()> {
 pub async fn run(
     core: Arc<Persistence>,
     mut in_force: Receiver<Version>,
-    (node, incarnation): (NodeId, Incarnation),
+    node: NodeId,
+    incarnation: Incarnation,
 ) {
     let (mut alarm, mut is_clean, mut has_failed) = (core.engine.log.wal().alarm.subscribe(), false, false);
     loop {

@@ -364,7 +364,8 @@ pub fn rewrite(core: &Persistence) -> Result<(), Error> {
 #[cold]
 pub fn refusal(
     core: &Persistence,
-    (writes, runs_while_loading): (bool, bool),
+    writes: bool,
+    runs_while_loading: bool,
     keys: &[KeyAt],
 ) -> Result<(), Error> {
     if core.is_loading() && !runs_while_loading {

@@ -48,7 +48,10 @@ pub(crate) struct IncomingFullSync {
 impl IncomingFullSync {
     pub(crate) fn new(
         lanes: &Lanes,
-        (copy, from, starts, keys): (u64, Position, Vec<Start>, u64),
+        copy: u64,
+        from: Position,
+        starts: Vec<Start>,
+        keys: u64,
         now: BootInstant,
     ) -> Self {
         let start = |(epoch, first)| EpochStart { epoch: ShardEpoch(epoch), first: BatchNumber(first) };

@@ -181,7 +181,7 @@ impl<'a> Intake<'a> {
                 self.core.engine.report.set_synced_with(None);
                 replaced::before_full_sync(self.core, self.target.shard, (&starts, from)).await?;
                 let now = self.core.engine.now();
-                let copying = IncomingFullSync::new(&self.core.engine.lanes, (copy, from, starts, keys), now);
+                let copying = IncomingFullSync::new(&self.core.engine.lanes, copy, from, starts, keys, now);
                 self.core.with_link(|link| link.copying = Some(copying.progress()));
                 self.state = State::Copying(Box::new(copying));
             }

@@ -73,7 +73,8 @@ pub(super) async fn offer(
     core: &Replication,
     hello: &Hello,
     out: &FollowerOut,
-    (read, inbox): (&mut ReadHalf<Stream>, &mut Inbox),
+    read: &mut ReadHalf<Stream>,
+    inbox: &mut Inbox,
 ) -> Result<Option<Rewind>, SessionError> {
     let Some(fork) = find(core, hello).await else { return Ok(None) };
     out.send(Message::Answer(Answer::Forked(fork)).to_bytes()?).await?;

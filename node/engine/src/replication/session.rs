@@ -75,8 +75,11 @@ pub(crate) enum SessionError {
 /// Serves a replica that has sent its hello, until the connection ends.
 pub(crate) async fn serve(
     core: &Arc<Replication>,
-    (mut read, out, mut inbox): (ReadHalf<Stream>, FollowerOut, Inbox),
-    (hello, from): (Hello, SocketAddr),
+    mut read: ReadHalf<Stream>,
+    out: FollowerOut,
+    mut inbox: Inbox,
+    hello: Hello,
+    from: SocketAddr,
     permit: Result<SemaphorePermit<'_>, Refusal>,
 ) -> SessionError {
     let (view, judged) = admit(core, &hello).await;
@@ -86,7 +89,7 @@ pub(crate) async fn serve(
     };
     let follower = core.engine.log.follow(hello.node, hello.incarnation, out.clone());
     let hold = core.engine.log.hold(Some(hello.node), core.engine.config.output_limits().replica);
-    let rewind = match rewind_primary::offer(core, &hello, &out, (&mut read, &mut inbox)).await {
+    let rewind = match rewind_primary::offer(core, &hello, &out, &mut read, &mut inbox).await {
         Ok(rewind) => rewind,
         Err(error) => return error,
     };

@@ -78,7 +78,7 @@ impl<'a> PieceTaker<'a> {
         let of_hold = under_hold.then_some(mark);
         let level = self.core.lanes.open_batch().level();
         let taken = with_lane(&self.core.lanes, lane, |lane| {
-            take_marked(lane, place, (self.slots.budget(), level), &self.slots, of_hold)
+            take_marked(lane, place, self.slots.budget(), level, &self.slots, of_hold)
         });
         let taken = taken.await?;
         let taken =
@@ -104,7 +104,8 @@ impl<'a> PieceTaker<'a> {
             let taken = take_marked(
                 &mut lane,
                 &mut there,
-                (Budget { long: true, ..which.budget() }, lanes.open_batch().level()),
+                Budget { long: true, ..which.budget() },
+                lanes.open_batch().level(),
                 &which,
                 mark,
             );
@@ -158,11 +159,12 @@ pub(super) async fn write_in_lane<T>(
 fn take_marked(
     lane: &mut Lane,
     place: &mut StreamCursor,
-    budget: (Budget, Level),
+    budget: Budget,
+    level: Level,
     which: &SlotSelection,
     mark: Option<Mark>,
 ) -> Option<SlotPiece> {
-    let taken = slot_stream::next_piece(lane, place, budget, |slot| which.has(slot))?;
+    let taken = slot_stream::next_piece(lane, place, budget, level, |slot| which.has(slot))?;
     if let Some(mark) = mark.filter(|_| !taken.needs_long_budget()) {
         put_mark(lane, mark);
     }

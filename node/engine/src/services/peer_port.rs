@@ -173,7 +173,7 @@ pub(crate) async fn serve(
         }
         (FirstMessage::Target(_), Err(_)) => return source::refuse(&out, moving::Refusal::Full).await.into(),
     };
-    session::serve(&core.replication, (read, out, inbox), (hello, from), permit).await.into()
+    session::serve(&core.replication, read, out, inbox, hello, from, permit).await.into()
 }
 
 /// The first message of a replica or a migration target.

@@ -425,7 +425,7 @@ impl View {
 
     /// Writes the reply to `CLUSTER SHARDS`. It is not cached, because offsets change with every write.
     pub fn shards_reply(&self, own_ip: &str, own_offset: u64, out: &mut Reply) {
-        render::topology::shards(self, (own_ip, own_offset), out);
+        render::topology::shards(self, own_ip, own_offset, out);
     }
 
     /// Returns the text of `CLUSTER NODES`.

@@ -46,7 +46,9 @@ fn operands(call: &Call<'_>) -> Result<(BorrowedBytes, BorrowedBytes, usize)> {
 /// Searches once, and calls `results` to build the return values from the match.
 fn matched(
     call: &Call<'_>,
-    (subject, pattern, from): (&[u8], &[u8], usize),
+    subject: &[u8],
+    pattern: &[u8],
+    from: usize,
     results: impl FnOnce(&Matcher<'_>, (usize, usize)) -> Result<MultiValue>,
 ) -> Result<MultiValue> {
     let anchored = pattern.strip_prefix(b"^");
@@ -66,14 +68,14 @@ fn find(call: &Call<'_>) -> Result<MultiValue> {
         call.run.work(found.unwrap_or(subject.len() - from) / 64)?;
         return Ok(found.map_or_else(no_match, |at| values([from + at + 1, from + at + pattern.len()])));
     }
-    matched(call, (&subject, &pattern, from), |matcher, found| {
+    matched(call, &subject, &pattern, from, |matcher, found| {
         captures(matcher, found, 0, values([found.0 + 1, found.1]))
     })
 }
 
 fn first_match(call: &Call<'_>) -> Result<MultiValue> {
     let (subject, pattern, from) = operands(call)?;
-    matched(call, (&subject, &pattern, from), |matcher, found| captures(matcher, found, 1, MultiValue::new()))
+    matched(call, &subject, &pattern, from, |matcher, found| captures(matcher, found, 1, MultiValue::new()))
 }
 
 /// Runs one step of `gmatch`: `search(subject, pattern, offset)` returns the next offset and the captures, or

@@ -57,12 +57,21 @@ struct OwnedKey {
     key: Box<[u8]>,
 }
 
+/// The client that receives the answer to a wait.
+#[derive(Debug)]
+pub struct Recipient {
+    /// The client's id.
+    pub id: u64,
+    /// The protocol version of the answer.
+    pub resp: Resp,
+    /// The address at which the client reached this node, for redirects.
+    pub own_ip: LocalEndpoint<'static>,
+}
+
 /// A blocked client.
 pub struct Waiter {
-    client: u64,
+    client: Recipient,
     db: u8,
-    resp: Resp,
-    own_ip: LocalEndpoint<'static>,
     keys: Vec<OwnedKey>,
     wanted: Wanted,
     terms: EndConditions,
@@ -83,7 +92,7 @@ struct ReplySlot {
 impl std::fmt::Debug for Waiter {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Waiter")
-            .field("client", &self.client)
+            .field("client", &self.client.id)
             .field("keys", &self.keys)
             .finish_non_exhaustive()
     }
@@ -214,7 +223,7 @@ pub fn release_all(core: &Engine, blocking: &Blocking, why: ReleaseReason) {
         let error = match why {
             ReleaseReason::RoleChanged => Some(role_changed()),
             ReleaseReason::SlotsLeft => {
-                waiter.keys.iter().find_map(|key| redirect(core, key.slot, &waiter.own_ip))
+                waiter.keys.iter().find_map(|key| redirect(core, key.slot, &waiter.client.own_ip))
             }
         };
         if let Some(error) = error {
@@ -245,21 +254,23 @@ fn redirect(core: &Engine, slot: Slot, own_ip: &LocalEndpoint<'_>) -> Option<Err
 
 /// Blocks a client on `keys`, whose lanes must be locked. Must not be called inside a transaction.
 pub fn wait<'k>(
-    node: (&Arc<Lanes>, &Arc<Blocking>),
-    client: (u64, Resp, LocalEndpoint<'static>),
+    lanes: &Arc<Lanes>,
+    blocking: &Arc<Blocking>,
+    client: Recipient,
     data: &mut Data<'_>,
     keys: impl Iterator<Item = Key<'k>>,
     wanted: Wanted,
     timeout: Option<Duration>,
 ) -> DeferredReply {
     let terms = EndConditions { has_timeout: timeout.is_some(), ends_without_key: false };
-    let (place, receiver) = enqueue(node, client, data, keys, wanted, terms);
+    let (place, receiver) = enqueue(lanes, blocking, client, data, keys, wanted, terms);
     DeferredReply::new(OnDisconnect::Cancel, until_served(place, receiver, timeout))
 }
 
 fn enqueue<'k>(
-    (lanes, blocking): (&Arc<Lanes>, &Arc<Blocking>),
-    (client, resp, own_ip): (u64, Resp, LocalEndpoint<'static>),
+    lanes: &Arc<Lanes>,
+    blocking: &Arc<Blocking>,
+    client: Recipient,
     data: &mut Data<'_>,
     keys: impl Iterator<Item = Key<'k>>,
     wanted: Wanted,
@@ -274,8 +285,6 @@ fn enqueue<'k>(
     let waiter = Arc::new(Waiter {
         client,
         db: data.db(),
-        resp,
-        own_ip,
         keys,
         wanted,
         terms,
@@ -285,7 +294,7 @@ fn enqueue<'k>(
     for key in &waiter.keys {
         data.lane(key.slot).waiting.add(waiter.db, &key.key, waiter.clone());
     }
-    blocking.waiting.lock().insert(waiter.client, waiter.clone());
+    blocking.waiting.lock().insert(waiter.client.id, waiter.clone());
     (WaiterGuard { lanes: lanes.clone(), blocking: blocking.clone(), waiter }, receiver)
 }
 
@@ -310,8 +319,8 @@ impl Drop for WaiterGuard {
             );
         }
         let mut waiting = self.blocking.waiting.lock();
-        if waiting.get(&waiter.client).is_some_and(|there| Arc::ptr_eq(there, waiter)) {
-            waiting.remove(&waiter.client);
+        if waiting.get(&waiter.client.id).is_some_and(|there| Arc::ptr_eq(there, waiter)) {
+            waiting.remove(&waiter.client.id);
         }
     }
 }
@@ -346,10 +355,8 @@ mod tests {
     async fn wait_dismissed_during_a_failed_attempt_ends_afterwards() {
         let (sender, receiver) = oneshot::channel();
         let waiter = Waiter {
-            client: 1,
+            client: Recipient { id: 1, resp: Resp::Two, own_ip: LocalEndpoint::default() },
             db: 0,
-            resp: Resp::Two,
-            own_ip: LocalEndpoint::default(),
             keys: Vec::new(),
             wanted: Wanted { kind: Kind::List, target: None, attempt: Box::new(|_, _, _| Ok(false)) },
             terms: EndConditions { has_timeout: false, ends_without_key: false },

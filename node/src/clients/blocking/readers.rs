@@ -6,16 +6,15 @@
 //! reader is then nudged, and checks its keys itself.
 
 use super::serving::PendingAnswer;
-use super::{Blocking, Waiter, Wanted, enqueue, until_served};
+use super::{Blocking, Recipient, Waiter, Wanted, enqueue, until_served};
 use crate::clients::deferred_reply::{Answer, DeferredReply, OnDisconnect};
 use crate::engine::Engine;
 use crate::engine::outbox::ReplyConditions;
 use crate::key::Key;
-use crate::resp::{Error, Reply, Resp};
+use crate::resp::{Error, Reply};
 use crate::store::object::Kind;
 use crate::store::waiting::{self, Ready};
 use crate::store::{Access, Data, Locked};
-use crate::view::LocalEndpoint;
 use crate::view::route::{self, KeyPresence, Refusal};
 use crate::view::slot_pause::PauseAction;
 use capstan_proto::env::BootInstant;
@@ -44,14 +43,15 @@ pub struct Reader {
 /// Blocks a client on the streams `keys`, whose lanes must be locked. Must not be called inside a
 /// transaction.
 pub fn wait<'k>(
-    (engine, blocking): (&Arc<Engine>, &Arc<Blocking>),
-    client: (u64, Resp, LocalEndpoint<'static>),
+    engine: &Arc<Engine>,
+    blocking: &Arc<Blocking>,
+    client: Recipient,
     data: &mut Data<'_>,
     keys: impl Iterator<Item = Key<'k>>,
     Reader { wanted, writes, every, is_paused, timeout }: Reader,
 ) -> DeferredReply {
     let terms = super::EndConditions { has_timeout: timeout.is_some(), ends_without_key: writes };
-    let (place, receiver) = enqueue((&engine.lanes, blocking), client, data, keys, wanted, terms);
+    let (place, receiver) = enqueue(&engine.lanes, blocking, client, data, keys, wanted, terms);
     let looking =
         KeyPoller { engine: Arc::clone(engine), waiter: Arc::clone(&place.waiter), writes, is_paused };
     DeferredReply::new(OnDisconnect::Cancel, async move {
@@ -81,7 +81,7 @@ fn offer(data: &mut Data<'_>, waiter: &Waiter, key: Key<'_>) -> Option<PendingAn
         waiting::Waiter::nudge(waiter);
         return None;
     };
-    let mut out = Reply::over(Vec::new(), waiter.resp);
+    let mut out = Reply::over(Vec::new(), waiter.client.resp);
     let reply = match (waiter.wanted.attempt)(data, &mut out, key) {
         Ok(true) => Ok(out.into_bytes()),
         Err(error) => Err(error),
@@ -178,6 +178,6 @@ impl KeyPoller {
         let view = self.engine.view();
         let refusal = route::decide_open(&view, slot, Access::Migrating, found, false).err()?;
         (self.writes || !matches!(refusal, Refusal::Split))
-            .then(|| refusal.error(&view, slot, &self.waiter.own_ip))
+            .then(|| refusal.error(&view, slot, &self.waiter.client.own_ip))
     }
 }

@@ -62,7 +62,7 @@ fn serve_key(data: &mut Data<'_>, ready: &Ready, served: &mut Vec<PendingAnswer>
         }
         data.lane(key.slot).waiting.remove(ready.db, key.bytes, &*waiter);
         let Some(sender) = waiter.claim() else { continue };
-        let mut out = Reply::over(Vec::new(), waiter.resp);
+        let mut out = Reply::over(Vec::new(), waiter.client.resp);
         match (waiter.wanted.attempt)(data, &mut out, key) {
             Ok(true) => served.push((sender, Ok(out.into_bytes()))),
             Err(error) => served.push((sender, Err(error))),

@@ -94,7 +94,9 @@ pub(crate) struct Target {
 impl Target {
     /// Connects, authenticates and selects the database.
     pub(crate) async fn connect(
-        (engine, targets, clients): (&Engine, &Targets, &Clients),
+        engine: &Engine,
+        targets: &Targets,
+        clients: &Clients,
         to: &Address,
         step_timeout: Duration,
     ) -> Result<Self, Error> {

@@ -80,7 +80,7 @@ pub(super) fn run(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     if is_registering(ctx.core)
         && let Some(core) = ctx.core.me.upgrade()
     {
-        let answer = once_registered(core, (name, judge), args.to_owned());
+        let answer = once_registered(core, name, judge, args.to_owned());
         ctx.session.later =
             Some(DeferredReply::new(OnDisconnect::Continue, async move { to_answer(answer.await) }));
         return Ok(());
@@ -115,7 +115,8 @@ fn is_registering(core: &NodeCore) -> bool {
 /// of an early ADDSLOTS.
 async fn once_registered(
     core: Arc<NodeCore>,
-    (name, judge): (&str, Validator),
+    name: &str,
+    judge: Validator,
     args: OwnedArgs,
 ) -> Result<Done, Error> {
     let began = core.now();

@@ -134,7 +134,7 @@ fn admit_or_refuse(core: &NodeCore, session: &Session, command: Command, args: A
         Some(_) if flags.contains(Flags::NO_MULTI) && session.multi.is_some() => Err(Error::NotInMulti),
         Some((user, denial)) => {
             let context = context(session, Within::Connection);
-            record_denial(core, session.client.as_deref(), (user, denial), (command, args), context);
+            record_denial(core, session.client.as_deref(), user, denial, command, args, context);
             Err(noperm(&denial.text(user, command.spec)))
         }
     }
@@ -212,7 +212,7 @@ fn noperm(text: &str) -> Error {
 #[inline]
 pub(crate) fn permit_queued(ctx: &Ctx<'_>, command: Command, args: Args<'_>) -> Outcome {
     let Some((user, denial)) = denied(ctx.session, command, args) else { return Ok(()) };
-    record_denial(ctx.core, ctx.session.client.as_deref(), (user, denial), (command, args), "multi");
+    record_denial(ctx.core, ctx.session.client.as_deref(), user, denial, command, args, "multi");
     let why = match denial.reason {
         Reason::Command | Reason::Auth | Reason::Certificate => "execute the command or subcommand",
         Reason::Key => "touch the specified keys",
@@ -228,7 +228,7 @@ pub(crate) fn permit_queued(ctx: &Ctx<'_>, command: Command, args: Args<'_>) -> 
 #[inline]
 pub(crate) fn permit_scripted(ctx: &Ctx<'_>, command: Command, args: Args<'_>) -> Outcome {
     let Some((user, denial)) = denied(ctx.session, command, args) else { return Ok(()) };
-    record_denial(ctx.core, ctx.session.client.as_deref(), (user, denial), (command, args), "lua");
+    record_denial(ctx.core, ctx.session.client.as_deref(), user, denial, command, args, "lua");
     Err(Error::err(format!("ACL failure in script: {}", denial.text(user, command.spec))))
 }
 
@@ -312,7 +312,7 @@ fn permit_blocked(
     };
     let (user, command) = user.zip(command).ok_or_else(|| noperm("The user was deleted"))?;
     check(user, command, args).map_err(|denial| {
-        record_denial(core, client, (user, denial), (command, args), "toplevel");
+        record_denial(core, client, user, denial, command, args, "toplevel");
         noperm(&denial.text(user, command.spec))
     })
 }
@@ -335,8 +335,10 @@ pub(crate) fn context(session: &Session, within: Within) -> &'static str {
 fn record_denial(
     core: &NodeCore,
     client: Option<&Client>,
-    (user, denial): (&User, Denial),
-    (command, args): (Command, Args<'_>),
+    user: &User,
+    denial: Denial,
+    command: Command,
+    args: Args<'_>,
     context: &'static str,
 ) {
     let name = command.spec.full_name();

@@ -8,7 +8,7 @@ use super::lookup::CommandTable;
 use super::session::{Session, own_ip};
 use super::{Args, acl_check};
 use crate::clients::blocking::readers::{self, Reader};
-use crate::clients::blocking::{self, ServeFn, Wanted};
+use crate::clients::blocking::{self, Recipient, ServeFn, Wanted};
 use crate::config::Key as Setting;
 use crate::core::NodeCore;
 use crate::key::Key;
@@ -96,10 +96,9 @@ impl<'a> DataCtx<'_, 'a> {
             attempt = client.reply_before_pushes(&self.core.engine, attempt);
         }
         let wanted = Wanted { attempt: self.serve_if_connected(attempt), ..wanted };
-        let id = self.session.client.as_ref().map_or(0, |client| client.id);
-        let (node, client) =
-            ((self.core.lanes(), &self.core.blocking), (id, self.session.resp, own_ip(self.session)));
-        self.session.later = Some(blocking::wait(node, client, self.data, keys, wanted, timeout));
+        let (lanes, blocking) = (self.core.lanes(), &self.core.blocking);
+        self.session.later =
+            Some(blocking::wait(lanes, blocking, self.recipient(), self.data, keys, wanted, timeout));
     }
 
     /// Blocks the client until one of the command's streams can serve it. The caller must have checked that
@@ -116,10 +115,14 @@ impl<'a> DataCtx<'_, 'a> {
             }),
             timeout: wait.timeout,
         };
+        let (engine, blocking) = (&self.core.engine, &self.core.blocking);
+        self.session.later =
+            Some(readers::wait(engine, blocking, self.recipient(), self.data, args.keys(), reader));
+    }
+
+    fn recipient(&self) -> Recipient {
         let id = self.session.client.as_ref().map_or(0, |client| client.id);
-        let node = (&self.core.engine, &self.core.blocking);
-        let client = (id, self.session.resp, own_ip(self.session));
-        self.session.later = Some(readers::wait(node, client, self.data, args.keys(), reader));
+        Recipient { id, resp: self.session.resp, own_ip: own_ip(self.session) }
     }
 
     fn serve_if_connected(&self, attempt: blocking::ServeFn) -> blocking::ServeFn {

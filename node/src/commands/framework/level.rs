@@ -28,7 +28,7 @@ impl DataCtx<'_, '_> {
     /// See [`require`].
     #[inline]
     pub(crate) fn require_level(&self, needed: Level, what: &str) -> Outcome {
-        require(self.core, self.data, self.within, (needed, what))
+        require(self.core, self.data, self.within, needed, what)
     }
 }
 
@@ -45,20 +45,21 @@ pub(crate) fn require(
     core: &NodeCore,
     data: &Data<'_>,
     within: Within,
-    (needed, what): (Level, &str),
+    needed: Level,
+    what: &str,
 ) -> Outcome {
     let level = core.lanes().open_batch().level();
     if level >= needed || is_import(data) {
         return Ok(());
     }
-    Err(level_too_low(core, within, level, (needed, what)))
+    Err(level_too_low(core, within, level, needed, what))
 }
 
 /// Builds the error for [`require`]. A new cluster raises its feature level within seconds, so there the code
 /// is TRYAGAIN, which cluster clients retry. The code is ERR if an upgrade is unfinished, and in a script or a
 /// transaction, which may already have written and must not be retried.
 #[cold]
-fn level_too_low(core: &NodeCore, within: Within, level: Level, (needed, what): (Level, &str)) -> Error {
+fn level_too_low(core: &NodeCore, within: Within, level: Level, needed: Level, what: &str) -> Error {
     let fact = format!("{what} need feature level {needed}, but the cluster is at level {level}");
     if !is_new_cluster(&core.engine.topology(), level) {
         return Error::err(format!("{fact}: finish its upgrade first"));

@@ -102,7 +102,7 @@ pub(crate) fn reset_to_default_user(core: &NodeCore, session: &mut Session) {
     let now = core.now();
     let (trust, table) = (core.acl.trust(now), core.acl.table());
     session.authenticated = core.acl.admits(&table.default, None, session.client.as_deref());
-    switch_user(core, session, &table.default, (trust, Credential::Password(None)), now);
+    switch_user(core, session, &table.default, trust, Credential::Password(None), now);
 }
 
 /// Logs a new connection in as the user that its certificate names, if `tls-auth-clients-user` is `CN`.
@@ -121,7 +121,7 @@ pub(crate) fn log_in_by_certificate(core: &NodeCore, session: &mut Session, tls:
     };
     if let Some(user) = table.get(&name[..]).filter(is_admitted) {
         session.authenticated = true;
-        switch_user(core, session, user, (trust, Credential::Certificate), now);
+        switch_user(core, session, user, trust, Credential::Certificate, now);
     } else {
         let refusal = Refusal::new(Reason::Certificate, "toplevel", b"", &name[..]);
         acl_check::record(core, client.as_deref(), None, refusal);
@@ -132,10 +132,11 @@ fn switch_user(
     core: &NodeCore,
     session: &mut Session,
     user: &Arc<User>,
-    how: (Trust, Credential),
+    trust: Trust,
+    credential: Credential,
     now: BootInstant,
 ) {
-    let unconfirmed = (session.authenticated && how.0 != Trust::Confirmed).then_some(how.1);
+    let unconfirmed = (session.authenticated && trust != Trust::Confirmed).then_some(credential);
     session.login = Login { user: Some(Arc::clone(user)), unconfirmed, ..Login::default() };
     if let Some(client) = &session.client {
         client.rename(|names| {
@@ -175,7 +176,7 @@ pub(crate) fn log_in(ctx: &mut Ctx<'_>, args: Args<'_>, name: &[u8], password: &
     let (trust, table, hash) = (core.acl.trust(now), core.acl.table(), Some(PasswordHash::of(password)));
     if let Some(user) = table.get(name).filter(|user| core.acl.admits(user, hash, client.as_deref())) {
         ctx.session.authenticated = true;
-        switch_user(core, ctx.session, user, (trust, Credential::Password(hash)), now);
+        switch_user(core, ctx.session, user, trust, Credential::Password(hash), now);
         return Ok(true);
     }
     let error = match trust {
@@ -183,15 +184,10 @@ pub(crate) fn log_in(ctx: &mut Ctx<'_>, args: Args<'_>, name: &[u8], password: &
         Trust::Lapsed | Trust::Unknown => acl_check::untrusted(trust),
         Trust::Confirmed | Trust::Assumed | Trust::CutOff => Error::WrongPass,
     };
-    fail(ctx, args, (&table, name), error)
+    fail(ctx, args, &table, name, error)
 }
 
-fn fail(
-    ctx: &mut Ctx<'_>,
-    args: Args<'_>,
-    (table, name): (&Table, &[u8]),
-    error: Error,
-) -> Result<bool, Error> {
+fn fail(ctx: &mut Ctx<'_>, args: Args<'_>, table: &Table, name: &[u8], error: Error) -> Result<bool, Error> {
     let (core, now) = (ctx.core, ctx.core.now());
     let command = ctx.table.command(args.at(0));
     let refusal = Refusal::new(Reason::Auth, acl_check::context(ctx.session, ctx.within), args.at(0), name);

@@ -101,13 +101,13 @@ impl Keyspace for CommandKeys<'_, '_> {
         body: EditBody<'_>,
     ) -> Outcome {
         if if_missing == IfMissing::Create {
-            level::require(self.core, self.data, self.within, (data_type.level, data_type.plural))?;
+            level::require(self.core, self.data, self.within, data_type.level, data_type.plural)?;
         }
         let may_be_followed =
             data_type.module().is_some() && self.core.config().number(Setting::FollowerModules) != 0;
         let without_command =
             if may_be_followed { WithoutCommand::LogValue } else { WithoutCommand::LogChange };
-        self.data.edit_registered(key, data_type, (if_missing, without_command), body)
+        self.data.edit_registered(key, data_type, if_missing, without_command, body)
     }
 
     fn notify(&mut self, event: &'static str, key: Key<'_>) {

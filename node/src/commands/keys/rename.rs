@@ -39,7 +39,7 @@ pub(super) fn renamenx(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 
 fn rename_key(data: &mut Data<'_>, from: Key<'_>, to: Key<'_>) {
     let old_kind = data.notify_replaced(to);
-    data.rename(from, (data.db(), to));
+    data.rename(from, data.db(), to);
     data.notify(Class::GENERIC, "rename_from", from);
     data.notify(Class::GENERIC, "rename_to", to);
     data.notify_overwritten(to, old_kind);
@@ -105,7 +105,7 @@ pub(super) fn move_key(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let moves = has_source && ctx.data.peek(key).is_none();
     ctx.data.set_db(home);
     if moves {
-        ctx.data.rename(key, (there, key));
+        ctx.data.rename(key, there, key);
         ctx.data.notify(Class::GENERIC, "move_from", key);
         ctx.data.set_db(there);
         ctx.data.notify(Class::GENERIC, "move_to", key);

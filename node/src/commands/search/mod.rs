@@ -17,7 +17,7 @@ use tokio::runtime::{Handle, RuntimeFlavor};
 
 /// Fails while the cluster may have nodes that do not know `feature`.
 fn require_level_10(ctx: &Ctx<'_>, feature: &str) -> Outcome {
-    level::require(ctx.core, &ctx.data, ctx.within, (Level::TENTH, feature))
+    level::require(ctx.core, &ctx.data, ctx.within, Level::TENTH, feature)
 }
 
 /// Runs `work`, which may block, for a command that holds lanes and so cannot move to another thread. If this is a

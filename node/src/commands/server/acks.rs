@@ -68,7 +68,8 @@ fn timeout(args: Args<'_>, at: usize) -> Result<Option<Duration>, Error> {
 /// different log.
 async fn acknowledged(
     log: &Log,
-    (epoch, batch): (ShardEpoch, u64),
+    epoch: ShardEpoch,
+    batch: u64,
     replicas: usize,
     limit: Option<Duration>,
 ) -> Result<usize, Error> {
@@ -121,7 +122,7 @@ fn wait(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let log = Arc::clone(&ctx.core.engine.log);
     let mut out = Reply::over(Vec::new(), ctx.session.resp);
     ctx.session.later = Some(DeferredReply::new(OnDisconnect::Cancel, async move {
-        let count = acknowledged(&log, (epoch, batch), replicas, limit).await;
+        let count = acknowledged(&log, epoch, batch, replicas, limit).await;
         Answer::without_data(count.map(|count| {
             out.int(count as i64);
             Some(out.into_bytes())

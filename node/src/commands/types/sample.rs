@@ -32,12 +32,12 @@ impl Count {
 
 /// Returns the storage position (see `Places`) of one random element. The collection must not be empty.
 pub(super) fn place<P: Places>(places: P, random: &mut SplitMix64) -> usize {
-    place_among(places, (places.count(), places.places()), random)
+    place_among(places, places.count(), places.places(), random)
 }
 
 /// Like `place`, with the numbers of elements and of positions, which take a scan to count in a small
 /// collection.
-fn place_among<P: Places>(places: P, (len, total): (usize, usize), random: &mut SplitMix64) -> usize {
+fn place_among<P: Places>(places: P, len: usize, total: usize, random: &mut SplitMix64) -> usize {
     loop {
         let at = random.below(total as u64) as usize;
         // A table is compacted as it empties, so about a third of its positions or more are occupied, and
@@ -103,8 +103,8 @@ fn places<P: Places>(places: P, count: Count, random: &mut SplitMix64) -> Vec<us
         return Vec::new();
     }
     match count {
-        Count::Repeated(count) => (0..count).map(|_| place_among(places, (len, total), random)).collect(),
-        Count::Distinct(1) => vec![place_among(places, (len, total), random)],
+        Count::Repeated(count) => (0..count).map(|_| place_among(places, len, total, random)).collect(),
+        Count::Distinct(1) => vec![place_among(places, len, total, random)],
         Count::Distinct(count) if count >= len => occupied(places).collect(),
         Count::Distinct(count) if count > len / 4 => {
             let mut all: Vec<usize> = occupied(places).collect();
@@ -118,7 +118,7 @@ fn places<P: Places>(places: P, count: Count, random: &mut SplitMix64) -> Vec<us
         Count::Distinct(count) => {
             let (mut seen, mut chosen) = (BTreeSet::new(), Vec::with_capacity(count));
             while chosen.len() < count {
-                let at = place_among(places, (len, total), random);
+                let at = place_among(places, len, total, random);
                 if seen.insert(at) {
                     chosen.push(at);
                 }

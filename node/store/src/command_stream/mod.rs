@@ -142,7 +142,7 @@ impl CommandWriter {
     fn key_change(&mut self, db: u8, key: &[u8], change: KeyChange<'_>) -> Result<(), Untranslatable> {
         match change {
             KeyChange::Put { value, expires } => {
-                collections::replace(&mut self.out, &value.entry((db, key), expires, &self.hasher));
+                collections::replace(&mut self.out, &value.entry(db, key, expires, &self.hasher));
             }
             KeyChange::Preallocate(room)
                 if matches!(room.value_type.kind(), Kind::Stream | Kind::Registered) =>
@@ -150,7 +150,7 @@ impl CommandWriter {
                 room.value_type
                     .descriptor()
                     .map_or(Ok(()), |data_type| self.follower.check_module(data_type))?;
-                self.rebuilding = Some(room.entry((db, key), &self.hasher));
+                self.rebuilding = Some(room.entry(db, key, &self.hasher));
             }
             KeyChange::Rename { to } => self.out.command(&[b"RENAME", key, to]),
             KeyChange::Expire { at: Some(at) } => self.out.command(&[b"PEXPIREAT", key, &decimal(at.0)]),

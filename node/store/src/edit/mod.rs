@@ -69,7 +69,7 @@ impl KeyLookup<'_, '_> {
         let counts_as_before = self.entry().is_some_and(|old| old.expires().is_some() == expires.is_some());
         let (db, key) = (self.data.db, self.key);
         let lane = self.data.lane(key.slot);
-        places::set_at(lane, location(db, key), (self.bucket, false), value, expires);
+        places::set_at(lane, location(db, key), self.bucket, false, value, expires);
         lane.stamp_change(location(db, key));
         if !counts_as_before {
             lane.publish_count(db.into());
@@ -154,7 +154,7 @@ impl<'l> Data<'l> {
     }
 
     /// Moves the value of `from` to the key `to` in database `to_db`.
-    pub fn rename(&mut self, from: Key<'_>, (to_db, to): (u8, Key<'_>)) {
+    pub fn rename(&mut self, from: Key<'_>, to_db: u8, to: Key<'_>) {
         let (from_db, level) = (self.db, self.lanes.open_batch().level());
         self.db = to_db;
         // Expire the old value first if it is due, so that it counts as expired and not as overwritten.

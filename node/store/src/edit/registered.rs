@@ -34,7 +34,8 @@ impl Data<'_> {
         &mut self,
         key: Key<'_>,
         data_type: &'static Descriptor,
-        (if_missing, without_command): (IfMissing, WithoutCommand),
+        if_missing: IfMissing,
+        without_command: WithoutCommand,
         body: EditBody<'_>,
     ) -> Outcome {
         let mut edit = self.edit::<Registered>(key)?;

@@ -243,11 +243,11 @@ pub fn apply(lane: &mut Lane, hash: u64, effect: &Effect<'_>) {
             places::write(lane, location, offset as usize, bytes)
         }
         Change::Key(KeyChange::Put { value, expires }) => {
-            let entry = value.entry((effect.db, effect.key), expires, &lane.hasher);
+            let entry = value.entry(effect.db, effect.key, expires, &lane.hasher);
             places::put(lane, location, entry);
         }
         Change::Key(KeyChange::Preallocate(room)) => {
-            let entry = room.entry((effect.db, effect.key), &lane.hasher);
+            let entry = room.entry(effect.db, effect.key, &lane.hasher);
             places::put(lane, location, entry);
         }
         Change::Key(KeyChange::Rename { to }) => {

@@ -78,7 +78,7 @@ pub(crate) fn entry_mut(lane: &mut Lane, slot: Slot, at: usize) -> Option<&mut E
 #[inline]
 pub(super) fn set(lane: &mut Lane, location: KeyLocation<'_>, value: &[u8], expires: Option<UnixMs>) {
     let found = find(lane, location);
-    set_at(lane, location, (found, true), value, expires);
+    set_at(lane, location, found, true, value, expires);
     lane.stamp_change(location);
 }
 
@@ -88,7 +88,8 @@ pub(super) fn set(lane: &mut Lane, location: KeyLocation<'_>, value: &[u8], expi
 pub(crate) fn set_at(
     lane: &mut Lane,
     location: KeyLocation<'_>,
-    (found, touches): (Option<usize>, bool),
+    found: Option<usize>,
+    touches: bool,
     value: &[u8],
     expires: Option<UnixMs>,
 ) {

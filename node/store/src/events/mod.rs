@@ -233,7 +233,8 @@ impl Data<'_> {
     /// Then raises the event `name` if the key exists, or `del` if it was deleted.
     pub fn notify_store(
         &mut self,
-        (class, name): (Class, &'static str),
+        class: Class,
+        name: &'static str,
         key: Key<'_>,
         store: impl FnOnce(&mut Self),
     ) {

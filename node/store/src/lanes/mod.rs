@@ -249,7 +249,7 @@ impl Lanes {
         let observers = Arc::<Observers>::default();
         let padded = |number| {
             let (hasher, reclaimer, memory) = (hasher.clone(), reclaimer.clone(), memory.clone());
-            let mut lane = Lane::new(number, lanes, databases, hasher, reclaimer, (memory, usage.clone()));
+            let mut lane = Lane::new(number, lanes, databases, hasher, reclaimer, memory, usage.clone());
             lane.watchers = Watchers::new(observers.clone(), lane.hasher().clone());
             PaddedLane::new(lane, open_batch.clone(), access_table.clone())
         };
@@ -284,7 +284,7 @@ impl Lanes {
 
     fn empty_lane(&self, number: usize, memory: Arc<MemorySum>) -> Lane {
         let (hasher, reclaimer) = (self.hasher.clone(), self.reclaimer.clone());
-        Lane::new(number, self.count(), self.databases, hasher, reclaimer, (memory, self.usage.clone()))
+        Lane::new(number, self.count(), self.databases, hasher, reclaimer, memory, self.usage.clone())
     }
 
     /// Returns the number of lanes.

@@ -53,10 +53,10 @@ impl<'a> EncodedCollection<'a> {
 
     /// Builds an entry with this value.
     #[must_use]
-    pub fn entry(self, (db, key): (u8, &[u8]), expires: Option<UnixMs>, hasher: &Hasher) -> Entry {
+    pub fn entry(self, db: u8, key: &[u8], expires: Option<UnixMs>, hasher: &Hasher) -> Entry {
         match self.inside(hasher) {
             Some(inside) => Entry::packed(db, key, self.kind, &inside, expires),
-            None => self.one_by_one((db, key), expires, hasher),
+            None => self.one_by_one(db, key, expires, hasher),
         }
     }
 
@@ -81,7 +81,7 @@ impl<'a> EncodedCollection<'a> {
         }
     }
 
-    fn one_by_one(self, (db, key): (u8, &[u8]), expires: Option<UnixMs>, hasher: &Hasher) -> Entry {
+    fn one_by_one(self, db: u8, key: &[u8], expires: Option<UnixMs>, hasher: &Hasher) -> Entry {
         let mut entry = if self.kind == Kind::Hash && self.elements.len() > 2 * PACKED_FIELDS_MAX {
             Entry::large(db, key, Object::Hash(hash::Large::new(hasher)), expires)
         } else {
@@ -185,7 +185,7 @@ mod tests {
             let Some(whole) = EncodedCollection::new(kind, &bytes) else { continue };
             if let Some(inside) = whole.inside(&hasher) {
                 assert_eq!(
-                    whole.one_by_one((0, b"k"), None, &hasher).inline_value(),
+                    whole.one_by_one(0, b"k", None, &hasher).inline_value(),
                     Some(&*inside),
                     "round {round}"
                 );

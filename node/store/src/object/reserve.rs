@@ -46,9 +46,9 @@ impl Preallocation {
     }
 
     /// Allocates the entry.
-    pub fn entry(self, (db, key): (u8, &[u8]), hasher: &Hasher) -> Entry {
+    pub fn entry(self, db: u8, key: &[u8], hasher: &Hasher) -> Entry {
         if let Some(data_type) = self.value_type.descriptor() {
-            return registered::blank(data_type, (db, key), self.expires);
+            return registered::blank(data_type, db, key, self.expires);
         }
         let object = match self.value_type.kind() {
             Kind::Text | Kind::Registered => return Entry::zeros(db, key, self.size as usize, self.expires),

@@ -59,7 +59,7 @@ pub(crate) fn value(
             Ok(Entry::large(place.db, place.key, stream, None))
         }
         _ => read_value(registered::TYPES, form, input, |data_type| {
-            registered::blank(data_type, (place.db, place.key), None)
+            registered::blank(data_type, place.db, place.key, None)
         }),
     }
 }

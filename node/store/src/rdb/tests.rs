@@ -31,7 +31,7 @@ fn build_entry(kind: Kind, texts: &[Vec<u8>]) -> Entry {
     let (hasher, first) = (hasher(), texts.first().cloned().unwrap_or_default());
     let mut entry = match kind {
         Kind::Text => return Entry::new(0, b"key", &first, None),
-        Kind::Registered => registered::blank(&capstan_type_array::ARRAY, (0, b"key"), None),
+        Kind::Registered => registered::blank(&capstan_type_array::ARRAY, 0, b"key", None),
         Kind::Hash | Kind::List | Kind::Set | Kind::Zset | Kind::Stream => {
             Entry::packed(0, b"key", kind, b"", None)
         }
@@ -312,7 +312,7 @@ fn unsupported_values_are_identified() {
     );
     // An array with an insertion cursor, a string and an integer.
     let array = b"\x02\x01\x00\x00\x03\x01q\x01\x01\x05\0\0\0\0\0\0\0";
-    let mut expected = registered::blank(&capstan_type_array::ARRAY, (0, b"key"), None);
+    let mut expected = registered::blank(&capstan_type_array::ARRAY, 0, b"key", None);
     for (index, text) in [(1, b"5"), (0, b"q")] {
         registered::array_insertion(index, text, &mut Vec::new()).apply(&mut expected);
     }

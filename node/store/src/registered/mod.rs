@@ -23,7 +23,7 @@ pub struct Registered;
 
 /// Creates an entry with a blank value of `data_type`.
 #[must_use]
-pub fn blank(data_type: &Descriptor, (db, key): (u8, &[u8]), expires: Option<UnixMs>) -> Entry {
+pub fn blank(data_type: &Descriptor, db: u8, key: &[u8], expires: Option<UnixMs>) -> Entry {
     Entry::packed(db, key, Kind::Registered, &[data_type.number], expires)
 }
 
@@ -55,7 +55,7 @@ impl Collection for Registered {
     }
 
     fn blank(db: u8, key: &[u8], change: AnyChange<'_>) -> Entry {
-        blank(change.data_type, (db, key), None)
+        blank(change.data_type, db, key, None)
     }
 
     #[inline]
@@ -83,7 +83,7 @@ impl Holder for Entry {
 
     fn set_packed(&mut self, data_type: &'static Descriptor, bytes: &[u8]) {
         if self.object().is_some() {
-            self.replace_with(blank(data_type, (self.db(), self.key()), self.expires()));
+            self.replace_with(blank(data_type, self.db(), self.key(), self.expires()));
         }
         let old_len = self.inline_value().map_or(0, <[u8]>::len);
         self.splice(0, old_len, &[&[data_type.number], bytes]);

@@ -134,7 +134,8 @@ impl SlotPiece {
 pub fn next_piece(
     lane: &Lane,
     place: &mut StreamCursor,
-    (mut left, level): (Budget, Level),
+    mut left: Budget,
+    level: Level,
     wanted: impl Fn(Slot) -> bool,
 ) -> Option<SlotPiece> {
     let mut taken = SlotPiece::default();

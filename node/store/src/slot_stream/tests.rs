@@ -17,7 +17,7 @@ use std::ops::Range;
 
 /// Returns the next piece, with all slots wanted.
 fn take(lanes: &Lanes, lane: &Lane, place: &mut StreamCursor, budget: Budget) -> Option<SlotPiece> {
-    next_piece(lane, place, (budget, lanes.open_batch().level()), |_| true)
+    next_piece(lane, place, budget, lanes.open_batch().level(), |_| true)
 }
 
 /// The contents and expiry of each key, by database and key.
@@ -213,7 +213,7 @@ fn rename(lanes: &Lanes, from: &str, to: &str) {
     let slot = Slot::of_key(from.as_bytes());
     let held = Locked::One(lanes.lock(lanes.of(slot)));
     let [from, to] = [from, to].map(str::as_bytes).map(|bytes| Key { bytes, slot, hash: lanes.hash(bytes) });
-    Data::new(lanes, held, 0, UnixMs(0)).rename(from, (0, to));
+    Data::new(lanes, held, 0, UnixMs(0)).rename(from, 0, to);
 }
 
 #[test]
@@ -398,7 +398,7 @@ fn large_value_is_copied_once_in_small_pieces_while_its_slot_grows() {
     for kind in Kind::ALL {
         let (source, mut place) = (with_large(kind, Level::FOURTH, 5000), StreamCursor::default());
         let (budget, slot) = (Budget { bytes: 2000, steps: 20, ..Budget::STANDARD }, Slot::of_key(LARGE));
-        let mut piece = || next_piece(&source.lock(0), &mut place, (budget, Level::FOURTH), |it| it == slot);
+        let mut piece = || next_piece(&source.lock(0), &mut place, budget, Level::FOURTH, |it| it == slot);
         let mut holds = 0;
         while let Some(taken) = piece() {
             assert!(!taken.stopped_at_restarts && taken.effects.len() < 2 * budget.bytes, "{kind:?}");

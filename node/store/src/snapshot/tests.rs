@@ -71,7 +71,7 @@ fn change_key(lanes: &Lanes, random: &mut SplitMix64, now: u64) {
         6 => data.apply(key, Change::Set(set::Change::Add { member: value })),
         7 => _ = data.edit::<Set>(key).map(|mut edit| edit.apply(set::Change::Add { member: value })),
         8 => _ = data.edit::<Set>(key).map(|mut edit| edit.clear()),
-        9 if data.peek(key).is_some() => data.rename(key, (random.below(3) as u8, other)),
+        9 if data.peek(key).is_some() => data.rename(key, random.below(3) as u8, other),
         10 if key.slot == other.slot => data.apply(key, Change::Key(KeyChange::Rename { to: other.bytes })),
         11 => {
             let fields = [&b"a"[..], b"b"].map(|field| hash::Change::Set { field, value });

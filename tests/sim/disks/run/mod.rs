@@ -418,7 +418,7 @@ impl Run {
             ShardEpoch(0) => "promoted: a restarted member",
             ShardEpoch(_) => "promoted: a replica that lived on",
         });
-        let excuse = judge.opens((id, epoch), &keys(core), self.world.ms)?;
+        let excuse = judge.opens(id, epoch, &keys(core), self.world.ms)?;
         excuse.into_iter().for_each(|excuse| stage.count(&format!("excused: {excuse}")));
         Ok(())
     }

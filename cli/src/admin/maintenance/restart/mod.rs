@@ -186,7 +186,7 @@ impl Restart {
                         let restarting = self.current.as_ref().map(|current| current.name.as_str());
                         self.progress.print(&as_progress(what, restarting));
                     }
-                    turn => self.request_turn(turn, (&view, &members), now).await?,
+                    turn => self.request_turn(turn, &view, &members, now).await?,
                 }
             }
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -229,7 +229,8 @@ impl Restart {
     async fn request_turn(
         &mut self,
         turn: RestartStep,
-        (view, members): (&View, &v1::MembersReply),
+        view: &View,
+        members: &v1::MembersReply,
         now: BootInstant,
     ) -> Result<(), String> {
         let current = self.current.get_or_insert_with(|| CurrentStep::new(turn, view, members, now));

@@ -95,7 +95,7 @@ impl RecoveredState {
                 .any(|(slot, version)| move_of(version) == number && migration.has(slot))
         };
         if has_logged(source.id, |it| it.released) || has_logged(target, |it| it.acquired) {
-            self.apply_move(slots, (source.id, target), number);
+            self.apply_move(slots, source.id, target, number);
             return self.notes.push(format!("{name} had ended, as the logs show"));
         }
         // Below the sixth feature level, logs do not record slot moves. Only a primary that has not restarted
@@ -129,7 +129,7 @@ impl RecoveredState {
         for ((number, shard), slots) in moves {
             for &slot in &slots {
                 let from = self.last.owner(slot).unwrap_or(shard);
-                self.apply_move(&[SlotRange { first: slot, last: slot }], (from, shard), number);
+                self.apply_move(&[SlotRange { first: slot, last: slot }], from, shard, number);
             }
             let (count, to) = (output::counted(slots.len() as u64, "slot"), self.last.shards.get(&shard));
             self.notes.extend(
@@ -139,7 +139,7 @@ impl RecoveredState {
     }
 
     /// Applies a slot move to the state, as the lost group did when it committed the move.
-    fn apply_move(&mut self, slots: &[SlotRange], (from, to): (ShardId, ShardId), number: u32) {
+    fn apply_move(&mut self, slots: &[SlotRange], from: ShardId, to: ShardId, number: u32) {
         let mut rows = self.last.slot_versions.acquire(to, slots, number);
         if from != to {
             rows.extend(SlotVersions::release(from, slots, number));

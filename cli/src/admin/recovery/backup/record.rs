@@ -20,16 +20,16 @@ fn request(name: &str, value: u64) -> Verb {
 
 /// Records that a backup with keys was taken at `taken`.
 pub(super) async fn backup(client: &mut Client, taken: UnixMs) {
-    store_or_warn(client, (LAST_BACKUP, taken.0), "the time of the backup").await;
+    store_or_warn(client, LAST_BACKUP, taken.0, "the time of the backup").await;
 }
 
 /// Records that a backup is expected at every `interval`.
 pub(super) async fn schedule(client: &mut Client, interval: Duration) {
     let interval_ms = u64::try_from(interval.as_millis()).unwrap_or(u64::MAX);
-    store_or_warn(client, (BACKUP_INTERVAL, interval_ms), "the schedule").await;
+    store_or_warn(client, BACKUP_INTERVAL, interval_ms, "the schedule").await;
 }
 
-async fn store_or_warn(client: &mut Client, (name, value): (&str, u64), what: &str) {
+async fn store_or_warn(client: &mut Client, name: &str, value: u64, what: &str) {
     let stored = async {
         let topology = View::fetch(client).await?.topology;
         if topology.level >= Level::EIGHTH && topology.setting_number(name) != value {

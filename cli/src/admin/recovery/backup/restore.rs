@@ -224,7 +224,7 @@ fn plan(manifest: &Manifest, view: &View, args: &RestoreArgs) -> Result<(Vec<Ver
         requests.push(request);
         descriptions.push(words);
     }
-    users::plan(manifest, view, args, (&mut requests, &mut descriptions));
+    users::plan(manifest, view, args, &mut requests, &mut descriptions);
     let safety = Safety::of(manifest, view, args);
     if shape::is_formed(manifest, view) {
         descriptions.extend(safety.check_formed(manifest, view)?);
@@ -236,7 +236,7 @@ fn plan(manifest: &Manifest, view: &View, args: &RestoreArgs) -> Result<(Vec<Ver
     }
     let members = shape::members(manifest, view).map_err(Ended::refused)?;
     descriptions.extend(safety.check_new(manifest, &members)?);
-    let forming = shape::requests(manifest, view, (&members[..], &safety.overrides), change::new_shard_id);
+    let forming = shape::requests(manifest, view, &members, &safety.overrides, change::new_shard_id);
     requests.extend(forming.map_err(Ended::refused)?);
     let flag = WithKeys { with_keys: args.with_keys || args.replace };
     for (shard, nodes) in manifest.shards.iter().zip(members) {

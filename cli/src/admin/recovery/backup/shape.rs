@@ -69,7 +69,8 @@ pub(super) fn joining(manifest: &Manifest, view: &View) -> Vec<NodeId> {
 pub(super) fn requests(
     manifest: &Manifest,
     view: &View,
-    (members, overrides): (&[Vec<NodeId>], &BTreeMap<u32, WriteSafety>),
+    members: &[Vec<NodeId>],
+    overrides: &BTreeMap<u32, WriteSafety>,
     fresh: impl Fn() -> ShardId,
 ) -> Result<Vec<Verb>, &'static str> {
     let shard_of = |node: &NodeId| view.topology.nodes.get(node).and_then(|row| row.shard);

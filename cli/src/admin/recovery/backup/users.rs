@@ -15,7 +15,8 @@ pub(super) fn plan(
     manifest: &Manifest,
     view: &View,
     args: &RestoreArgs,
-    (requests, descriptions): (&mut Vec<Verb>, &mut Vec<String>),
+    requests: &mut Vec<Verb>,
+    descriptions: &mut Vec<String>,
 ) {
     let (stored, present) = (manifest.state().unwrap_or_default().users, &view.topology.users);
     let differing =

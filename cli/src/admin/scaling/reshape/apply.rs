@@ -53,7 +53,7 @@ pub(crate) async fn run(args: ApplyArgs) -> Result<Ended, Ended> {
     plan.rechecks =
         [recheck::settings(&plan, &declared), recheck::pin_changing_defaults(&view, &declared)].concat();
     let idle = format!("the cluster is as {file} says");
-    execute::run((&mut client, &NodeCredentials::default()), &plan, &args.reshape, &idle).await
+    execute::run(&mut client, &NodeCredentials::default(), &plan, &args.reshape, &idle).await
 }
 
 pub(super) fn plan<'v>(

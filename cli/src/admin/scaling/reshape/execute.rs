@@ -55,7 +55,8 @@ enum StepPoll {
 /// Shows `plan`, asks for confirmation and executes it. `idle` explains to the operator what an empty plan
 /// means.
 pub(super) async fn run(
-    (client, primaries): (&mut Client, &NodeCredentials),
+    client: &mut Client,
+    primaries: &NodeCredentials,
     plan: &Plan<'_>,
     args: &ReshapeOptions,
     idle: &str,

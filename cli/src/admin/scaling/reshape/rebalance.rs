@@ -19,7 +19,7 @@ pub(crate) async fn run(mut client: Client, args: RebalanceArgs) -> Result<Ended
     let plan = plan(&view, &args.weight, loads, args.threshold).map_err(Ended::refused)?;
     let idle =
         format!("each shard is within {} % of its share, or as near as whole slots allow", args.threshold);
-    execute::run((&mut client, &primaries), &plan, &args.reshape, &idle).await
+    execute::run(&mut client, &primaries, &plan, &args.reshape, &idle).await
 }
 
 pub(super) fn plan<'v>(

@@ -36,7 +36,7 @@ pub(crate) async fn run(args: RemoveNodeArgs) -> Result<Ended, Ended> {
     let mut plan = plan(&view, &nodes).map_err(Ended::refused)?;
     plan.rechecks = recheck::removals(&view, &nodes);
     let idle = "the named nodes belong to no shard, and can be stopped";
-    execute::run((&mut client, &NodeCredentials::default()), &plan, &args.reshape, idle).await
+    execute::run(&mut client, &NodeCredentials::default(), &plan, &args.reshape, idle).await
 }
 
 pub(super) fn plan<'v>(view: &'v View, nodes: &BTreeSet<NodeId>) -> Result<Plan<'v>, String> {

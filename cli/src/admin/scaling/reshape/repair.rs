@@ -63,7 +63,7 @@ pub(crate) async fn run(args: RepairArgs) -> Result<Ended, Ended> {
     };
     let left = left.filter(|found| !given_up(&found.subject));
     plan.notes.extend(left.map(|found| format!("not repaired: {}", found.line())));
-    execute::run((&mut client, &primaries), &plan, &args.reshape, "found nothing that `repair` can fix").await
+    execute::run(&mut client, &primaries, &plan, &args.reshape, "found nothing that `repair` can fix").await
 }
 
 async fn search(view: &View, primaries: &NodeCredentials) -> Result<KeyCounts, NodeError> {

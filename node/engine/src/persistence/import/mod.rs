@@ -150,7 +150,7 @@ pub(crate) fn read(
         core.frontend.upgrade().ok_or(ImportError::Stopping)?.import(source)?;
         aside.extend(source.is_foreign().then(|| (source.path().to_owned(), "read")));
     }
-    protect_dump(all.last(), chosen, (own, age), log);
+    protect_dump(all.last(), chosen, own, age, log);
     if own == WalContents::Off {
         *core.pending_renames.lock() = std::mem::take(&mut aside);
     }
@@ -173,7 +173,8 @@ pub(super) fn may_have_other_keys(core: &Persistence) -> bool {
 fn protect_dump(
     dump: Option<&Source>,
     chosen: Option<&Source>,
-    (own, age): (WalContents, Option<Age>),
+    own: WalContents,
+    age: Option<Age>,
     log: &Path,
 ) {
     match dump {

@@ -97,7 +97,7 @@ async fn in_order(lanes: &Lanes, body: &[u8]) -> Result<(), ApplyError> {
             Ok(()) => return Ok(()),
             Err(Stop::Busy(busy)) => lanes.turn(busy).await,
             Err(Stop::Room(room)) => {
-                make_room(lanes, (body, &mut at), room, |_, _| true).await?.ok_or(ApplyError::Ended)?;
+                make_room(lanes, body, &mut at, room, |_, _| true).await?.ok_or(ApplyError::Ended)?;
             }
             Err(Stop::Entry(error)) => return Err(error.into()),
         }
@@ -109,14 +109,15 @@ async fn in_order(lanes: &Lanes, body: &[u8]) -> Result<(), ApplyError> {
 /// if it was not applied.
 async fn make_room(
     lanes: &Lanes,
-    (body, at): (&[u8], &mut usize),
+    body: &[u8],
+    at: &mut usize,
     room: Preallocation,
     is_allowed: impl FnOnce(&Lane, Slot) -> bool,
 ) -> Result<Option<u64>, DecodeError> {
     let (effect, after) = codec::decode(body.get(*at..).unwrap_or_default())?;
     let (lane, db, key) = (lanes.of(effect.slot), effect.db, effect.key.to_vec());
     let hasher = with_lane(lanes, lane, |lane| lane.hasher().clone()).await;
-    let Ok(entry) = tokio::task::spawn_blocking(move || room.entry((db, &key), &hasher)).await else {
+    let Ok(entry) = tokio::task::spawn_blocking(move || room.entry(db, &key, &hasher)).await else {
         return Ok(None);
     };
     let applying = write_in_lane(lanes, lane, |lane| {
@@ -190,7 +191,7 @@ fn effects(lanes: &Lanes, body: &[u8], at: &mut usize) -> Result<(), Stop> {
     let mut held = HeldLane::default();
     let mut group = Vec::with_capacity(GROUP_EFFECTS);
     while *at < body.len() {
-        next_group(lanes, body, at, (&mut held, &mut group), |_, _| true)?;
+        next_group(lanes, body, at, &mut held, &mut group, |_, _| true)?;
     }
     Ok(())
 }
@@ -213,7 +214,7 @@ pub(crate) async fn on_primary(
         let once = |lane: &Lane, slot| asked.replace(slot) == Some(slot) || is_allowed(lane, slot);
         let applied = {
             let mut held = HeldLane::default();
-            let applied = next_group(lanes, body, &mut at, (&mut held, &mut group), once);
+            let applied = next_group(lanes, body, &mut at, &mut held, &mut group, once);
             held.release();
             newest = newest.max(held.written.batch);
             applied
@@ -222,7 +223,7 @@ pub(crate) async fn on_primary(
             Ok(true) => {}
             Ok(false) => return Ok(None),
             Err(Stop::Busy(busy)) => lanes.turn(busy).await,
-            Err(Stop::Room(room)) => match make_room(lanes, (body, &mut at), room, &mut is_allowed).await? {
+            Err(Stop::Room(room)) => match make_room(lanes, body, &mut at, room, &mut is_allowed).await? {
                 Some(batch) => newest = newest.max(batch),
                 None => return Ok(None),
             },
@@ -237,7 +238,8 @@ fn next_group<'a, 'l>(
     lanes: &'l Lanes,
     body: &'a [u8],
     at: &mut usize,
-    (held, group): (&mut HeldLane<'l>, &mut Vec<Item<'a>>),
+    held: &mut HeldLane<'l>,
+    group: &mut Vec<Item<'a>>,
     mut is_allowed: impl FnMut(&Lane, Slot) -> bool,
 ) -> Result<bool, Stop> {
     group.clear();

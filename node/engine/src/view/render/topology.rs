@@ -51,11 +51,11 @@ fn zone_field(node: &NodeRow) -> Option<(&'static str, &str)> {
 }
 
 /// Writes `CLUSTER SHARDS`: one map per shard, with its nodes and its slots as a flat list of range bounds.
-/// `own` is this node's address and replication offset.
-pub(crate) fn shards(view: &View, own: (&str, u64), out: &mut Reply) {
+/// `own_ip` and `own_offset` are this node's address and replication offset.
+pub(crate) fn shards(view: &View, own_ip: &str, own_offset: u64, out: &mut Reply) {
     let shards = view.shards();
     if shards.is_empty() {
-        return singleton(view, own, out);
+        return singleton(view, own_ip, own_offset, out);
     }
     out.array(shards.len());
     for shard in shards {
@@ -71,12 +71,12 @@ pub(crate) fn shards(view: &View, own: (&str, u64), out: &mut Reply) {
         let nodes: Vec<_> = members.filter_map(|id| view.node(*id)).collect();
         out.bulk(b"nodes");
         out.array(nodes.len());
-        nodes.into_iter().for_each(|node| shards_node(view, node, own, out));
+        nodes.into_iter().for_each(|node| shards_node(view, node, own_ip, own_offset, out));
     }
 }
 
 /// Writes the reply of a node that has not joined a shard: only itself, with its staged slots.
-fn singleton(view: &View, own: (&str, u64), out: &mut Reply) {
+fn singleton(view: &View, own_ip: &str, own_offset: u64, out: &mut Reply) {
     let Some(me) = view.node(view.me()) else { return out.array(0) };
     out.array(1);
     out.map(2);
@@ -89,10 +89,10 @@ fn singleton(view: &View, own: (&str, u64), out: &mut Reply) {
     }
     out.bulk(b"nodes");
     out.array(1);
-    shards_node(view, me, own, out);
+    shards_node(view, me, own_ip, own_offset, out);
 }
 
-fn shards_node(view: &View, node: &NodeRow, (own_ip, own_offset): (&str, u64), out: &mut Reply) {
+fn shards_node(view: &View, node: &NodeRow, own_ip: &str, own_offset: u64, out: &mut Reply) {
     let hostname = &node.addresses.hostname;
     let is_replica = view.shown_primary_of(node).is_some();
     let health = match (view.shows_failed(node), is_replica && !node.is_recorded_in_sync()) {

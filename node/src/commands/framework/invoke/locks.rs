@@ -173,7 +173,8 @@ pub(crate) fn has_no_moving_keys(lane: &LaneGuard<'_>, now: Now) -> Result<(), R
 pub(crate) fn may_resume(
     core: &NodeCore,
     lane: &LaneGuard<'_>,
-    (slot, before): (Slot, Access),
+    slot: Slot,
+    before: Access,
     now: Now,
 ) -> Result<(), Refused> {
     match lane.slot(slot).access() {

@@ -35,7 +35,7 @@ pub(crate) fn resume<T>(
     let tenure = core.engine.serving.tenure(now.boot);
     for (slot, access) in slots {
         if let Some(lane) = locked.lane(core.lanes().of(*slot)) {
-            locks::may_resume(core, lane, (*slot, *access), now).map_err(|refused| match refused {
+            locks::may_resume(core, lane, *slot, *access, now).map_err(|refused| match refused {
                 Refused::Wait(_) => ResumeError::Retry,
                 Refused::Error(_) => ResumeError::NotServed,
             })?;

@@ -38,7 +38,7 @@ impl Stopwatch {
     ) -> Duration {
         let now = core.now();
         let spent = now.since(self.since);
-        self.note(core, session, spent, (spec, args), 0);
+        self.note(core, session, spent, spec, args, 0);
         self.since = now;
         spent
     }
@@ -77,8 +77,8 @@ impl Stopwatch {
         let mut commands: Vec<_> = commands.filter(|(spec, _)| has_run(spec)).collect();
         commands.pop_if(|_| session.timed_call.is_some());
         let had_more_to_do = commands.iter().find(|(spec, _)| !spec.flags.contains(Flags::FAST));
-        if let Some(command) = had_more_to_do.or(commands.first()) {
-            self.note(core, session, spent, *command, commands.len() - 1);
+        if let Some(&(spec, args)) = had_more_to_do.or(commands.first()) {
+            self.note(core, session, spent, spec, args, commands.len() - 1);
         }
     }
 
@@ -87,11 +87,12 @@ impl Stopwatch {
         core: &NodeCore,
         session: &Session,
         spent: Duration,
-        (spec, args): (&'static Spec, Args<'_>),
+        spec: &'static Spec,
+        args: Args<'_>,
         others: usize,
     ) {
         if self.thresholds.are_met(spent) {
-            let slow = slow((spec, args), others, spent, core.engine.wall_time().0 / 1000);
+            let slow = slow(spec, args, others, spent, core.engine.wall_time().0 / 1000);
             core.slow.note(core.config(), &slow, || client_of(session));
         }
     }
@@ -105,7 +106,8 @@ pub(crate) fn client_of(session: &Session) -> (String, String) {
 /// Builds the record of a command for SLOWLOG and LATENCY. `others` is the number of commands that were timed
 /// together with it, and `at` is in Unix seconds.
 pub(crate) fn slow<'a>(
-    (spec, args): (&Spec, Args<'a>),
+    spec: &Spec,
+    args: Args<'a>,
     others: usize,
     spent: Duration,
     at: u64,
@@ -119,9 +121,9 @@ pub(crate) fn slow<'a>(
 /// log's size threshold. `reply` is the size of the reply in bytes.
 #[cold]
 pub(super) fn note_sizes(ctx: &Ctx<'_>, spec: &Spec, args: Args<'_>, reply: usize) {
-    let command = slow((spec, args), 0, Duration::ZERO, ctx.now.0 / 1000);
+    let command = slow(spec, args, 0, Duration::ZERO, ctx.now.0 / 1000);
     let request: usize = args.from(0).map(<[u8]>::len).sum();
     for (kind, bytes) in [(LogKind::LargeRequest, request), (LogKind::LargeReply, reply)] {
-        ctx.core.slow.log(ctx.core.config(), (kind, bytes as u64), &command, || client_of(ctx.session));
+        ctx.core.slow.log(ctx.core.config(), kind, bytes as u64, &command, || client_of(ctx.session));
     }
 }

@@ -311,7 +311,7 @@ fn store(
         }
     }
     let (key, changes) = (args.key(1), values.iter().map(|value| Change::Push { end: End::Right, value }));
-    ctx.data.notify_store((Class::LIST, "sortstore"), key, |data| data.build::<List>(key, changes));
+    ctx.data.notify_store(Class::LIST, "sortstore", key, |data| data.build::<List>(key, changes));
     ctx.out.count(shown.len() * get.len());
     Ok(())
 }

@@ -312,7 +312,9 @@ fn refresh_own_client(ctx: &Ctx<'_>, client: &Client, args: Args<'_>) {
     let name = ctx.table.command(b"client");
     let command = name.and_then(|container| ctx.table.subcommand(container, args.at(1)));
     client.note_session(
-        (ctx.session.db, ctx.session.resp, ctx.session.readonly),
+        ctx.session.db,
+        ctx.session.resp,
+        ctx.session.readonly,
         ctx.core.now(),
         command.map(|command| command.id),
     );

@@ -79,17 +79,19 @@ pub(super) fn unpause(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
 pub(crate) fn check(
     core: &NodeCore,
     session: &mut Session,
-    (spec, args): (&Spec, Args<'_>),
+    spec: &Spec,
+    args: Args<'_>,
     now: BootInstant,
 ) -> Result<bool, WaitReason> {
-    if core.pause.is_on(now) { check_paused(core, session, (spec, args), now) } else { Ok(false) }
+    if core.pause.is_on(now) { check_paused(core, session, spec, args, now) } else { Ok(false) }
 }
 
 #[cold]
 fn check_paused(
     core: &NodeCore,
     session: &mut Session,
-    (spec, args): (&Spec, Args<'_>),
+    spec: &Spec,
+    args: Args<'_>,
     now: BootInstant,
 ) -> Result<bool, WaitReason> {
     session.is_paused = match core.pause.current(now) {

@@ -28,7 +28,8 @@ pub(crate) const FIRST_RUN_WAIT_MAX: Duration = Duration::from_millis(100);
 /// or several. The script's digest is stored in `digest`, so that it is computed or parsed only once.
 pub(crate) fn of_call(
     core: &NodeCore,
-    (spec, args): (&Spec, Args<'_>),
+    spec: &Spec,
+    args: Args<'_>,
     digest: &mut Option<Sha>,
 ) -> (Option<lua::Flags>, Reach) {
     let (flags, script) = if spec.name.starts_with("evalsha") {
@@ -58,7 +59,7 @@ pub(crate) fn of_call(
 pub(crate) fn of_transaction(core: &NodeCore, session: &Session) -> Reach {
     let queue = session.multi.iter().flat_map(|multi| &multi.queue);
     let scripts = queue.filter(|(command, _)| command.spec.flags.contains(Flags::SCRIPT));
-    let reaches = scripts.map(|(command, args)| of_call(core, (command.spec, args.args()), &mut None).1);
+    let reaches = scripts.map(|(command, args)| of_call(core, command.spec, args.args(), &mut None).1);
     let width = |reach: &Reach| match reach {
         Reach::OneSlot => 0,
         Reach::Unknown => 1,

@@ -313,7 +313,7 @@ fn is_replica(ctx: &Ctx<'_>) -> bool {
 #[inline]
 fn may_write(ctx: &Ctx<'_>, keys: &[KeyAt]) -> Result<(), Error> {
     if ctx.core.disk.is_troubled() {
-        crate::persistence::refusal(&ctx.core.disk, (true, false), keys)?;
+        crate::persistence::refusal(&ctx.core.disk, true, false, keys)?;
     }
     if ctx.core.engine.log.lacks_replicas() {
         return Err(Error::NoReplicas);

@@ -37,7 +37,7 @@ pub(super) fn run(command: Command, ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -
     let changes = members.iter().map(|(member, score)| Change::Set { member, score: *score });
     let event = if command.0 == Form::Options { "geosearchstore" } else { "georadiusstore" };
     let key = args.key(destination);
-    ctx.data.notify_store((Class::ZSET, event), key, |data| data.build::<Zset>(key, changes));
+    ctx.data.notify_store(Class::ZSET, event, key, |data| data.build::<Zset>(key, changes));
     ctx.out.count(members.len());
     Ok(())
 }

@@ -75,7 +75,7 @@ fn move_or_block(
     timeout: Option<Duration>,
 ) -> Outcome {
     let (source, target) = (args.key(0), args.key(1));
-    if move_one(ctx.data, ctx.out, (source, from), (target, to))? {
+    if move_one(ctx.data, ctx.out, source, from, target, to)? {
         return Ok(());
     }
     if !ctx.within.may_wait() {
@@ -84,7 +84,7 @@ fn move_or_block(
     }
     let (slot, hash, bytes): (_, _, Box<[u8]>) = (target.slot, target.hash, target.bytes.into());
     let attempt = Box::new(move |data: &mut Data<'_>, out: &mut Reply, key: Key<'_>| {
-        move_one(data, out, (key, from), (Key { bytes: &bytes, slot, hash }, to))
+        move_one(data, out, key, from, Key { bytes: &bytes, slot, hash }, to)
     });
     let wanted = Wanted { kind: Kind::List, target: Some(slot), attempt };
     ctx.block_on(args, [source].into_iter(), wanted, timeout);

@@ -21,7 +21,7 @@ pub(super) fn rpoplpush(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
 }
 
 fn move_or_null(ctx: &mut DataCtx<'_, '_>, args: Args<'_>, from: End, to: End) -> Outcome {
-    if !move_one(ctx.data, ctx.out, (args.key(0), from), (args.key(1), to))? {
+    if !move_one(ctx.data, ctx.out, args.key(0), from, args.key(1), to)? {
         ctx.out.null();
     }
     Ok(())
@@ -32,8 +32,10 @@ fn move_or_null(ctx: &mut DataCtx<'_, '_>, args: Args<'_>, from: End, to: End) -
 pub(super) fn move_one(
     data: &mut Data<'_>,
     out: &mut Reply,
-    (source, from): (Key<'_>, End),
-    (target, to): (Key<'_>, End),
+    source: Key<'_>,
+    from: End,
+    target: Key<'_>,
+    to: End,
 ) -> Result<bool, Error> {
     let mut list = data.edit::<List>(source)?;
     let Some(element) = list.view().map(|list| list.at_end(from).as_deref().unwrap_or_default().to_vec())

@@ -71,7 +71,7 @@ fn store(ctx: &mut DataCtx<'_, '_>, args: Args<'_>, combine: SetOperation) -> Ou
         SetOperation::Diff => "sdiffstore",
     };
     let (key, changes) = (args.key(0), members.iter().map(|member| Change::Add { member }));
-    ctx.data.notify_store((Class::SET, event), key, |data| data.build::<Set>(key, changes));
+    ctx.data.notify_store(Class::SET, event, key, |data| data.build::<Set>(key, changes));
     ctx.out.count(members.len());
     Ok(())
 }

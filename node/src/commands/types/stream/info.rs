@@ -104,7 +104,7 @@ pub(super) fn stream(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
         out.bulk(b"entries");
         write_records(out, stream.entries.from(Id::MIN).take(count));
         begin_list(out, "groups", stream.groups().len());
-        stream.groups().for_each(|(name, group)| full_group(out, stream, (name, group), count));
+        stream.groups().for_each(|(name, group)| full_group(out, stream, name, group, count));
         return Ok(());
     }
     number(out, "groups", stream.groups().len() as i64);
@@ -134,7 +134,7 @@ fn idempotency(out: &mut Reply, producers: &Producers, now: u64) {
     number(out, "iids-duplicates", settings.duplicates as i64);
 }
 
-fn full_group(out: &mut Reply, stream: &Stream, (name, group): (&[u8], &Group), count: usize) {
+fn full_group(out: &mut Reply, stream: &Stream, name: &[u8], group: &Group, count: usize) {
     let released = group.released().len();
     begin_named(out, 7 + usize::from(released > 0), name);
     progress(out, stream, group);
@@ -151,10 +151,10 @@ fn full_group(out: &mut Reply, stream: &Stream, (name, group): (&[u8], &Group), 
         out.int(pending.delivery.count as i64);
     }
     begin_list(out, "consumers", group.consumers().len());
-    group.consumers().for_each(|consumer| full_consumer(out, group, consumer, count));
+    group.consumers().for_each(|(name, consumer)| full_consumer(out, group, name, consumer, count));
 }
 
-fn full_consumer(out: &mut Reply, group: &Group, (name, consumer): (&[u8], &Consumer), count: usize) {
+fn full_consumer(out: &mut Reply, group: &Group, name: &[u8], consumer: &Consumer, count: usize) {
     begin_named(out, 5, name);
     number(out, "seen-time", consumer.activity.seen as i64);
     number(out, "active-time", consumer.activity.active.map_or(-1, |time| time as i64));

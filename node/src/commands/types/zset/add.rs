@@ -102,7 +102,7 @@ fn add(ctx: &mut DataCtx<'_, '_>, args: Args<'_>, from: usize, options: Options)
     zset.ensure_room(1 + others.len())?;
     let (mut new, mut updated, mut last) = (0, 0, None);
     for (i, score) in std::iter::once(first).chain(others).enumerate() {
-        last = match add_one(&mut zset, (args.at(from + 2 * i + 1), score), options)? {
+        last = match add_one(&mut zset, args.at(from + 2 * i + 1), score, options)? {
             Added::Nothing(score) => score,
             Added::New(score) => {
                 new += 1;
@@ -128,7 +128,8 @@ fn add(ctx: &mut DataCtx<'_, '_>, args: Args<'_>, from: usize, options: Options)
 
 fn add_one(
     zset: &mut Edit<'_, '_, Zset>,
-    (member, given): (&[u8], Score),
+    member: &[u8],
+    given: Score,
     options: Options,
 ) -> Result<Added, Error> {
     if options.is_unconditional() {

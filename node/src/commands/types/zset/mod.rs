@@ -60,5 +60,5 @@ fn element(out: &mut Reply, (member, score): Element<'_>, shown: ReplyFormat) {
 /// Replaces the key's value with `elements`, or deletes the key if `elements` is empty.
 fn replace(data: &mut Data<'_>, key: Key<'_>, event: &'static str, elements: &[(Box<[u8]>, Score)]) {
     let changes = elements.iter().map(|(member, score)| Change::Set { member, score: *score });
-    data.notify_store((Class::ZSET, event), key, |data| data.build::<Zset>(key, changes));
+    data.notify_store(Class::ZSET, event, key, |data| data.build::<Zset>(key, changes));
 }

@@ -61,8 +61,10 @@ impl Fixture {
         let dir = DataDir::open(&core.engine.env, "").expect("no directory");
         let incarnation = Arc::new(IncarnationContext::new(
             core.control.clone(),
-            (node(1), incarnation_of(1)),
-            (group(), group()),
+            node(1),
+            incarnation_of(1),
+            group(),
+            group(),
             dir,
         ));
         let (states, installed) = watch::channel(Arc::new(Topology::default()));

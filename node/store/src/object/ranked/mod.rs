@@ -183,7 +183,8 @@ fn reserve<I>(items: &mut Vec<I>, len: usize, bytes: &mut usize) {
 /// `left_len` items, and returns the right part.
 fn insert_or_split<I>(
     items: &mut Vec<I>,
-    (at, item): (usize, I),
+    at: usize,
+    item: I,
     left_len: usize,
     bytes: &mut usize,
 ) -> Option<Vec<I>> {
@@ -276,7 +277,7 @@ impl<T: Copy> Node<T> {
                     WIDTH_MAX if is_last => WIDTH_MAX,
                     _ => WIDTH_MAX / 2,
                 };
-                insert_or_split(elements, (at, element), left_len, bytes).map(Self::Leaf)
+                insert_or_split(elements, at, element, left_len, bytes).map(Self::Leaf)
             }
             Self::Inner(children) => {
                 let at = last_leading_child(children, is_in_prefix);
@@ -287,7 +288,7 @@ impl<T: Copy> Node<T> {
                 child.renew_first();
                 let right = Child::of(right?)?;
                 child.count -= right.count;
-                insert_or_split(children, (at + 1, right), WIDTH_MAX / 2, bytes).map(Self::Inner)
+                insert_or_split(children, at + 1, right, WIDTH_MAX / 2, bytes).map(Self::Inner)
             }
         }
     }

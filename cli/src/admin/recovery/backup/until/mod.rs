@@ -140,7 +140,7 @@ impl<'a> BackupBuilder<'a> {
         let base_bytes = |log: &Log<'_>| log.file.map_or(0, |(_, data)| data.file.bytes);
         draft.open(sources.iter().map(|(shard, log)| (shard.number, base_bytes(log)))).await?;
         for (place, (shard, log)) in sources.into_iter().enumerate() {
-            let (file, stamp) = (self.write(log, shard, (&mut draft, place)).await?, &log.timeline.stamp);
+            let (file, stamp) = (self.write(log, shard, &mut draft, place).await?, &log.timeline.stamp);
             shard.data = Some(Data {
                 position: stamp.position.to_string(),
                 keys: stamp.keys,
@@ -252,7 +252,8 @@ impl<'a> BackupBuilder<'a> {
         &self,
         log: &Log<'_>,
         shard: &Shard,
-        (draft, place): (&mut Draft, usize),
+        draft: &mut Draft,
+        place: usize,
     ) -> Result<Tally, Ended> {
         let (mut is_included, mut block) = (vec![false; usize::from(SLOTS)], Vec::new());
         shard.slots.iter().flat_map(SlotRange::slots).for_each(|slot| is_included[slot.index()] = true);

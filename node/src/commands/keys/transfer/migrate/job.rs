@@ -233,7 +233,7 @@ impl MigrateJob {
             part.pack(command, replace)
         };
         let (core, order) = (self.core.clone(), (self.order.to.clone(), self.order.timeout));
-        let connect = || Target::connect((&core.engine, &core.targets, &core.clients), &order.0, order.1);
+        let connect = || Target::connect(&core.engine, &core.targets, &core.clients, &order.0, order.1);
         let mut target = match to.take().or_else(|| core.targets.take(&order.0, order.1)) {
             Some(target) => target,
             None => connect().await?,
