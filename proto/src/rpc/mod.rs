@@ -15,7 +15,13 @@ pub mod transport;
 pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
 
 /// Generated from `capstan/v1/*.proto`.
-#[allow(unreachable_pub, clippy::all, clippy::disallowed_methods, clippy::unwrap_used)]
+#[allow(
+    unreachable_pub,
+    clippy::all,
+    clippy::disallowed_methods,
+    clippy::too_many_lines,
+    clippy::unwrap_used
+)]
 pub mod v1 {
     tonic::include_proto!("capstan.v1");
 }
