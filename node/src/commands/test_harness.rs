@@ -106,7 +106,8 @@ impl TestNode {
             Ctx { core, table: table(), session: &mut self.session, out: &mut out, data, now, within };
         let mut account = Account::of_chunk(core, BootInstant(0));
         call(&mut ctx, &mut account, row, Args::new(&bytes, &spans, &keys)).expect("every lane is held");
-        ctx.session.chunk_writes.merge(ctx.data.release());
+        ctx.session.chunk_writes.merge(ctx.data.settle());
+        drop(ctx);
         out.into_bytes()
     }
 

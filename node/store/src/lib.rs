@@ -5,6 +5,7 @@
 //! This crate is internal to Capstan and has no stable API.
 #![deny(unsafe_code)]
 
+mod access;
 mod access_table;
 pub mod accounts;
 pub mod codec;

@@ -85,7 +85,7 @@ fn element_pushed_while_the_blocked_client_disconnects_is_kept() {
     let key = Key { bytes: b"list", slot, hash: lanes.hash(b"list") };
     data.apply(key, Change::List(list::Change::Push { end: End::Left, value: b"a" }));
     assert!(data.has_ready());
-    blocking::serve(&node.core.engine, node.core.engine.serving.tenure(BootInstant(0)), data);
+    let _ = blocking::serve(&node.core.engine, node.core.engine.serving.tenure(BootInstant(0)), data);
     assert_eq!(node.client().ask("LPOP list").string(), "a");
 }
 

@@ -85,7 +85,7 @@ pub(super) struct PhraseFinder {
     /// As in Redis, a phrase without stop words also matches with stop words between its words.
     skips_stop_words: bool,
     /// Finds the phrase as a record stores it.
-    packed: Finder<'static>,
+    packed: Box<Finder<'static>>,
 }
 
 impl PhraseFinder {
@@ -94,7 +94,7 @@ impl PhraseFinder {
         let skips_stop_words = phrase.iter().all(|word| word.term().is_some());
         let mut bytes = Vec::new();
         phrase.iter().for_each(|word| word.push_to(&mut bytes));
-        let packed = Finder::new(&bytes).into_owned();
+        let packed = Box::new(Finder::new(&bytes).into_owned());
         let mut finder = Self { phrase: phrase.to_vec(), overlaps: vec![0], skips_stop_words, packed };
         let mut matched = 0;
         for word in phrase.iter().skip(1) {

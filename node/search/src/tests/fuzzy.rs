@@ -45,7 +45,7 @@ fn terms_of_a_fuzzy_word_score_like_those_of_a_prefix() {
 
 #[test]
 fn skipping_terms_finds_what_testing_each_term_finds() {
-    for letters in ["abzéèя語😀", "1abc", "\01abz"] {
+    for letters in ["abzéèя語😀", "1abc", "1abz\0"] {
         check_fuzzy_words_of(&Vec::from_iter(letters.chars()));
     }
 }
