@@ -8,6 +8,8 @@ use super::flags::Flags;
 use super::site::Host;
 use super::timing::Timing;
 use crate::history::{Fault, History, SECOND, Shard, Topology, Window, name_of, seconds};
+use capstan_proto::event::{self, Facts, Subject};
+use capstan_proto::rpc::v1;
 use capstan_proto::slot::SLOTS;
 use clap::ValueEnum;
 use std::fs;
@@ -30,10 +32,44 @@ const VERSIONS_AT_ONCE: usize = 3;
 struct Event {
     index: u64,
     time_ms: u64,
-    what: String,
-    why: String,
+    /// Missing before release 0.5.0, like the next three fields.
+    kind: Option<String>,
+    attempt: Option<u64>,
+    shard_id: Option<String>,
+    #[serde(default)]
+    node_ids: Vec<String>,
     /// Set only for a promotion, and only since feature level 6.
     loss: Option<Loss>,
+    what: String,
+    why: String,
+    subject: String,
+}
+
+impl Event {
+    /// Fills in the fields that an earlier release has only as sentences.
+    fn complete(&mut self) {
+        if self.kind.is_none() {
+            let (what, why, subject) = (self.what.clone(), self.why.clone(), self.subject.clone());
+            let message = v1::HistoryEvent { what, why, subject, ..Default::default() };
+            let (facts, subject) = (Facts::of(&message), Subject::of(&message));
+            self.kind = Some(facts.kind.name().to_owned());
+            self.attempt = facts.attempt.map(|attempt| attempt.0);
+            self.shard_id = subject.shard.map(|id| id.to_string());
+            self.node_ids = subject.nodes.iter().map(ToString::to_string).collect();
+        }
+    }
+
+    fn is(&self, kind: event::Kind) -> bool {
+        self.kind.as_deref() == Some(kind.name())
+    }
+
+    /// Returns whether this promotion completes an attempt that none of `events` has begun by force.
+    fn is_planned(&self, events: &[Self]) -> bool {
+        let mut forced = events.iter().filter(|event| event.is(event::Kind::ForcedFailoverBegun));
+        self.is(event::Kind::Promoted)
+            && self.attempt.is_some()
+            && !forced.any(|begun| begun.shard_id == self.shard_id && begun.attempt == self.attempt)
+    }
 }
 
 /// The cluster's report of what a promotion may have lost.
@@ -83,8 +119,9 @@ pub(super) async fn of_capstan(
     stop_nodes: impl FnOnce(),
 ) -> Result<(), String> {
     let after = first.saturating_sub(1).to_string();
-    let events: Vec<Event> = admin.json(&["history", "--limit", "10000", "--after", &after]).await?;
+    let mut events: Vec<Event> = admin.json(&["history", "--limit", "10000", "--after", &after]).await?;
     stop_nodes();
+    events.iter_mut().for_each(Event::complete);
     let versions: Vec<&[Event]> = events.chunk_by(|a, b| a.index == b.index).collect();
     let states = shards_at(admin, &Vec::from_iter(versions.iter().map(|same| same[0].index))).await?;
     for (same, shards) in versions.into_iter().zip(states) {
@@ -94,9 +131,13 @@ pub(super) async fn of_capstan(
             shards.iter().filter(|new| before.iter().any(|old| old.id == new.id && old.epoch < new.epoch))
         {
             history.run.failovers += 1;
-            let promotions = same.iter().filter(|event| event.what.contains(&shard.primary));
-            let promotion = promotions.min_by_key(|event| event.loss.is_none()).unwrap_or(&same[0]);
-            if let Some(start) = loss_begins(promotion, time, timing, &history.faults) {
+            let is_promotion = |event: &&Event| {
+                event.is(event::Kind::Promoted) && event.node_ids.first() == Some(&shard.primary)
+            };
+            let promotion = same.iter().find(is_promotion).unwrap_or(&same[0]);
+            if !promotion.is_planned(&events)
+                && let Some(start) = loss_begins(time, timing, &history.faults)
+            {
                 history.windows.extend(windows(shard, promotion.loss.as_ref(), start, time, stopwatch));
             }
         }
@@ -158,14 +199,15 @@ fn windows(shard: &Shard, loss: Option<&Loss>, start: u64, time: u64, stopwatch:
     windows
 }
 
-/// From when on a promotion may have lost writes, by docs/start/guarantees.md; nothing if it may have lost none.
-fn loss_begins(promotion: &Event, time: u64, timing: Timing, faults: &[Fault]) -> Option<u64> {
+/// Returns from when on an unplanned promotion at `time` may have lost writes, by docs/start/guarantees.md, or
+/// `None` if it may have lost none.
+fn loss_begins(time: u64, timing: Timing, faults: &[Fault]) -> Option<u64> {
     // A meta leader that is elected when a fault ends starts its wait for a silent primary only then.
     let silence = timing.silence_max().as_nanos() as u64;
     let is_recent = |fault: &Fault| fault.start <= time && time <= fault.end + silence + ATTRIBUTION_WINDOW;
     let cause = faults.iter().rfind(|fault| !fault.planned && is_recent(fault));
     let is_harmless = |fault: &Fault| Kind::from_str(&fault.name, false).is_ok_and(Kind::loses_nothing);
-    if promotion.why.starts_with("planned failover") || cause.is_some_and(is_harmless) {
+    if cause.is_some_and(is_harmless) {
         return None;
     }
     // Without a fault of ours, the primary fell silent at most that wait earlier.
@@ -178,6 +220,7 @@ mod tests {
     use crate::history::{Action, Op, Outcome, Promise};
     use crate::verdict::{Verdict, judge};
     use capstan_proto::level::Level;
+    use serde_json::json;
 
     #[test]
     fn a_lost_write_must_lie_in_the_range_that_the_cluster_reported() {
@@ -211,9 +254,33 @@ mod tests {
     }
 
     #[test]
-    fn only_an_unplanned_failover_may_lose_writes_and_not_after_every_fault() {
-        let begins = |why: &str, name: &str, at: u64| {
-            let event = Event { index: 1, time_ms: 0, what: String::new(), why: why.to_owned(), loss: None };
+    fn planned_and_forced_failovers_are_told_apart_in_every_release() {
+        let earlier = |what: &str, why: &str| json!({"what": what, "why": why});
+        let current =
+            |kind: event::Kind, attempt: Option<u64>| json!({"kind": kind.name(), "attempt": attempt});
+        let promoted = |why| earlier("promoted node a to primary of shard 1 in epoch 2", why);
+        for (entry, is_planned) in [
+            (promoted("planned failover 1"), true),
+            (promoted("forced failover 2"), false),
+            (promoted("its lease expired"), false),
+            (current(event::Kind::Promoted, Some(1)), true),
+            (current(event::Kind::Promoted, Some(2)), false),
+            (current(event::Kind::Promoted, None), false),
+        ] {
+            let [begun, promotion] = [earlier("began forced failover 2", ""), entry].map(|fields| {
+                let mut entry = json!({"index": 1, "time_ms": 0, "what": "", "why": "", "subject": ""});
+                entry.as_object_mut().unwrap().extend(fields.as_object().unwrap().clone());
+                let mut event: Event = serde_json::from_value(entry).unwrap();
+                event.complete();
+                event
+            });
+            assert_eq!(promotion.is_planned(&[begun]), is_planned, "{}", promotion.why);
+        }
+    }
+
+    #[test]
+    fn an_unplanned_failover_may_lose_writes_but_not_after_every_fault() {
+        let begins = |name: &str, at: u64| {
             let fault = Fault {
                 name: name.to_owned(),
                 start: 10 * SECOND,
@@ -221,13 +288,12 @@ mod tests {
                 planned: false,
                 detail: String::new(),
             };
-            loss_begins(&event, at * SECOND, Timing::of_capstan(Level::SEVENTH, 1000, Some("yes")), &[fault])
+            loss_begins(at * SECOND, Timing::of_capstan(Level::SEVENTH, 1000, Some("yes")), &[fault])
         };
-        assert_eq!(begins("its lease expired", "isolate", 12), Some(9 * SECOND));
-        assert_eq!(begins("planned failover 1", "isolate", 12), None);
-        assert_eq!(begins("it restarted", "kill-all", 12), None);
+        assert_eq!(begins("isolate", 12), Some(9 * SECOND));
+        assert_eq!(begins("kill-all", 12), None);
         // After a reboot of a whole shard, the fence is confirmed only a failure timeout later.
-        assert_eq!(begins("its lease expired", "meta-outage", 25), Some(9 * SECOND));
-        assert_eq!(begins("its lease expired", "isolate", 40), Some(33 * SECOND));
+        assert_eq!(begins("meta-outage", 25), Some(9 * SECOND));
+        assert_eq!(begins("isolate", 40), Some(33 * SECOND));
     }
 }

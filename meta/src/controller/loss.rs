@@ -65,7 +65,7 @@ fn began(state: &State, shard: ShardId, epoch: ShardEpoch) -> Option<UnixMs> {
 }
 
 impl Controller {
-    /// If `operation` is a promotion, prepends an estimate of the lost writes to its evidence.
+    /// If `operation` is a promotion, adds an estimate of the lost writes to its facts and its evidence.
     pub(super) fn with_loss(
         &self,
         leader: &LeaderState,
@@ -91,6 +91,7 @@ impl Controller {
                 promote,
                 &Times { now, candidate_now, marks: &marks, began: &began },
             );
+            promote.observed.get_or_insert_default().loss = Some(loss);
             promote.evidence = format!("{loss}; {}", promote.evidence);
         }
         operation

@@ -6,8 +6,9 @@
 use super::Controller;
 use super::leader_state::LeaderState;
 use crate::planner::{View, candidates, failover, holder, planned as plans};
-use crate::state::{Consent, Fence, Operation, Promote, Rejection};
+use crate::state::{Consent, Fence, Observations, Operation, Promote, Rejection};
 use capstan_proto::env::BootInstant;
+use capstan_proto::event::legacy::KEYS_OF_UNKNOWN_AGE;
 use capstan_proto::ids::{NodeId, ShardId};
 use capstan_proto::topology::ShardRow;
 use std::time::Duration;
@@ -159,6 +160,8 @@ fn forced(view: &View<'_>, shard: &ShardRow, request: &ManualFailover) -> Result
     // can be promoted without waiting for a lease.
     let position = candidates::reported_position(view, candidate).map(|standing| standing.position);
     let position = position.unwrap_or_default();
+    let has_keys_of_unknown_age = crate::planner::restart::has_keys_of_unknown_age(view, candidate, position);
+    let suffix = if has_keys_of_unknown_age { KEYS_OF_UNKNOWN_AGE } else { "" };
     Ok(Operation::Promote(Promote {
         shard: shard.id,
         candidate,
@@ -168,12 +171,9 @@ fn forced(view: &View<'_>, shard: &ShardRow, request: &ManualFailover) -> Result
         fence: Fence::ProvenDead,
         attempt: None,
         consent: Consent::Operator { who: request.who.clone() },
-        why: format!(
-            "requested by {}{}",
-            request.who,
-            crate::planner::restart::unknown_age_suffix(view, candidate, position)
-        ),
+        why: format!("requested by {}{suffix}", request.who),
         evidence: format!("incarnation {incarnation} has registered after {}", holder(shard)),
+        observed: Some(Observations { has_keys_of_unknown_age, ..Observations::default() }),
     }))
 }
 

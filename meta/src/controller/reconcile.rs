@@ -362,7 +362,8 @@ fn is_handled(leader: &LeaderState, node: NodeId, operation: &Operation) -> bool
     leader.handled.get(&node).into_iter().flatten().any(|known| is_same_report(known, operation))
 }
 
-/// Returns whether two commands report the same fact. Two `Operation::Note`s may differ in their evidence.
+/// Returns whether two commands report the same fact. Two `Operation::Note`s may differ in their evidence
+/// and delay.
 fn is_same_report(known: &Operation, operation: &Operation) -> bool {
     match (known, operation) {
         (Operation::Note { shard, node, what, .. }, Operation::Note { shard: s, node: n, what: w, .. }) => {
@@ -387,7 +388,7 @@ fn with_failover_timeline(leader: &LeaderState, operation: Operation) -> Operati
     if crate::maintenance::outages::is_first_command_in_outage(&operation) {
         return operation;
     }
-    let Operation::Note { shard, node, what, evidence } = operation else { return operation };
+    let Operation::Note { shard, node, what, evidence, delay_ms } = operation else { return operation };
     let evidence = match (leader.promotion_times.get(&shard), what, leader.heartbeats.get(&node)) {
         (Some(times), crate::state::NodeEvent::FirstServed { epoch }, Some(heartbeat))
             if times.epoch == epoch =>
@@ -405,11 +406,11 @@ fn with_failover_timeline(leader: &LeaderState, operation: Operation) -> Operati
         }
         _ => evidence,
     };
-    Operation::Note { shard, node, what, evidence }
+    Operation::Note { shard, node, what, evidence, delay_ms }
 }
 
 fn promote(promotion: Promotion) -> Operation {
-    let Promotion { old, candidate, incarnation, position, fence, attempt, consent, why, evidence } =
+    let Promotion { old, candidate, incarnation, position, fence, attempt, consent, why, evidence, observed } =
         promotion;
     Operation::Promote(Promote {
         shard: old.shard,
@@ -422,5 +423,6 @@ fn promote(promotion: Promotion) -> Operation {
         consent,
         why,
         evidence,
+        observed: Some(observed),
     })
 }

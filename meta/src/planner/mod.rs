@@ -246,6 +246,8 @@ pub struct Promotion {
     pub why: String,
     /// The evidence, as recorded in the history.
     pub evidence: String,
+    /// The facts that `why` and `evidence` state. The loss is set only if the planner has ruled it out.
+    pub observed: Observations,
 }
 
 /// An action for the controller to take.
@@ -318,12 +320,17 @@ pub fn next_deadline(view: &View<'_>) -> Option<BootInstant> {
     asked.chain(attempts).chain(moving).filter(|at| *at > view.now).min()
 }
 
+/// Returns the age of the old primary's last heartbeat.
+fn heartbeat_age_ms(view: &View<'_>, old: LeaseHolder) -> Option<u64> {
+    let heartbeat =
+        view.heartbeats.get(&old.node).filter(|heartbeat| heartbeat.incarnation == old.incarnation)?;
+    Some(view.now.since(heartbeat.received).as_millis() as u64)
+}
+
 /// Describes the age of the old primary's last heartbeat, for the history.
 fn last_heartbeat(view: &View<'_>, old: LeaseHolder) -> String {
-    match view.heartbeats.get(&old.node).filter(|heartbeat| heartbeat.incarnation == old.incarnation) {
-        Some(heartbeat) => {
-            format!("last heartbeat {} ms before", view.now.since(heartbeat.received).as_millis())
-        }
+    match heartbeat_age_ms(view, old) {
+        Some(age) => format!("last heartbeat {age} ms before"),
         None => "this leader has had no heartbeat from it".to_owned(),
     }
 }

@@ -6,6 +6,7 @@
 //! compute the time, and leaves the decision to [`super::disks`].
 
 use super::candidates::CandidatePosition;
+use super::loss::Shortfall;
 use super::{View, disks};
 use capstan_proto::settings::VALIDITY_FACTOR;
 use capstan_proto::topology::{ShardRow, Topology};
@@ -32,16 +33,12 @@ pub(super) fn is_too_stale(view: &View<'_>, shard: &ShardRow, best: CandidatePos
         && primary.is_some_and(|row| !disks::is_declared_lost(view.topology, row))
 }
 
-/// Describes for the history what may be lost, if `best` was disconnected for longer than the failure
-/// timeout.
-pub(super) fn loss(view: &View<'_>, shard: &ShardRow, best: CandidatePosition) -> Option<String> {
+/// Returns what `best` lacks, if it was disconnected for longer than the failure timeout.
+pub(super) fn shortfall(view: &View<'_>, shard: &ShardRow, best: CandidatePosition) -> Option<Shortfall> {
     let missed = missed_writes_for(view, shard, best);
-    (missed > view.failure_timeout()).then(|| {
-        format!(
-            "; possible loss of writes after {}: the replica had been disconnected for {} ms",
-            best.position,
-            missed.as_millis()
-        )
+    (missed > view.failure_timeout()).then(|| Shortfall::Larger {
+        after: Some(best.position),
+        why: format!("the replica had been disconnected for {} ms", missed.as_millis()),
     })
 }
 

@@ -111,15 +111,16 @@ fn sync_update(view: &View<'_>, row: &NodeRow, heartbeat: &LastHeartbeat) -> Opt
 fn first_served_note(view: &View<'_>, row: &NodeRow, heartbeat: &LastHeartbeat) -> Option<Operation> {
     let (epoch, ago) = heartbeat.first_served?;
     let shard = view.topology.led_by(row.id).filter(|shard| shard.epoch == epoch)?;
-    let before = (view.now.since(heartbeat.received) + ago).as_millis();
-    let what = NodeEvent::FirstServed { epoch };
-    Some(Operation::Note { shard: shard.id, node: row.id, what, evidence: format!("{before} ms before") })
+    let delay_ms = (view.now.since(heartbeat.received) + ago).as_millis() as u64;
+    let (what, evidence) = (NodeEvent::FirstServed { epoch }, format!("{delay_ms} ms before"));
+    Some(Operation::Note { shard: shard.id, node: row.id, what, evidence, delay_ms: Some(delay_ms) })
 }
 
 fn pause_note(view: &View<'_>, node: NodeId, heartbeat: &LastHeartbeat) -> Option<Operation> {
     let (shard, attempt, hold_us) = heartbeat.client_pause?;
     view.topology.shards.get(&shard)?;
-    Some(Operation::Note { shard, node, what: NodeEvent::Held { attempt, hold_us }, evidence: String::new() })
+    let what = NodeEvent::Held { attempt, hold_us };
+    Some(Operation::Note { shard, node, what, evidence: String::new(), delay_ms: None })
 }
 
 #[cfg(test)]
@@ -193,12 +194,13 @@ mod tests {
         let mut scene = Scene::new(&[]);
         scene.heartbeat(PRIMARY).first_served = Some((ShardEpoch(4), std::time::Duration::from_millis(3)));
         let decisions = scene.plan();
-        let [Decision::UpdateNode { operation: Operation::Note { what, evidence, .. }, .. }] = &decisions[..]
+        let [Decision::UpdateNode { operation: Operation::Note { what, evidence, delay_ms, .. }, .. }] =
+            &decisions[..]
         else {
             panic!("{decisions:?}")
         };
         assert_eq!(*what, NodeEvent::FirstServed { epoch: ShardEpoch(4) });
-        assert_eq!(evidence, "3 ms before");
+        assert_eq!((evidence.as_str(), *delay_ms), ("3 ms before", Some(3)));
         scene.heartbeat(PRIMARY).first_served = Some((ShardEpoch(3), std::time::Duration::ZERO));
         assert_eq!(scene.plan(), []);
     }

@@ -11,8 +11,8 @@
 //! history must not call it empty, so the promotion waits until the member has reported what it has.
 
 use super::candidates::{self, CandidatePosition};
-use super::{Contents, Decision, Promotion, View, disks, holder, last_heartbeat};
-use crate::state::{Consent, Fence, in_sync};
+use super::{Contents, Decision, Promotion, View, disks, heartbeat_age_ms, holder, last_heartbeat};
+use crate::state::{Consent, Fence, Observations, in_sync};
 use capstan_proto::event::legacy::KEYS_OF_UNKNOWN_AGE;
 use capstan_proto::ids::{NodeId, Position};
 use capstan_proto::topology::{NodeRow, ShardRow, Topology};
@@ -47,16 +47,17 @@ pub fn plan(view: &View<'_>, shard: &ShardRow) -> Option<Decision> {
     };
     let heard = last_heartbeat(view, old);
     let dumped = final_dump(view, shard, best.id);
+    let has_keys =
+        has(best).is_none() && dumped.is_none() && has_keys_of_unknown_age(view, best.id, position);
     let loss_clause = match (has(best), dumped) {
         (Some(has), _) => {
             format!(
-                ", and no complete copy is left; loss of writes after {has}, including slots that moved here"
+                ", and no complete copy is left; possible loss of writes after {has}, including slots that moved here"
             )
         }
         (None, Some(_)) => "; its dump had all that was acknowledged".to_owned(),
-        (None, None) => {
-            format!(", and no complete copy is left{}", unknown_age_suffix(view, best.id, position))
-        }
+        (None, None) if has_keys => format!(", and no complete copy is left{KEYS_OF_UNKNOWN_AGE}"),
+        (None, None) => ", and no complete copy is left".to_owned(),
     };
     Some(Decision::Promote(Box::new(Promotion {
         old,
@@ -71,6 +72,12 @@ pub fn plan(view: &View<'_>, shard: &ShardRow) -> Option<Decision> {
             "incarnation {} was primary, incarnation {} is registered; {heard}; no in-sync replica is alive",
             shard.incarnation, node.incarnation
         ),
+        observed: Observations {
+            loss: None,
+            is_lossy: has(best).is_some(),
+            has_keys_of_unknown_age: has_keys,
+            heartbeat_age_ms: heartbeat_age_ms(view, old),
+        },
     })))
 }
 
@@ -83,10 +90,10 @@ pub(super) fn final_dump(view: &View<'_>, shard: &ShardRow, node: NodeId) -> Opt
     heartbeat.position.filter(|at| has_restarted && at.epoch == shard.epoch && Some(*at) >= shard.floor)
 }
 
-/// Returns [`KEYS_OF_UNKNOWN_AGE`] if `node` has keys but no `position`, and otherwise an empty string.
-pub(crate) fn unknown_age_suffix(view: &View<'_>, node: NodeId, position: Position) -> &'static str {
-    let has_keys = view.current_heartbeat(node).is_some_and(|it| it.contents == Contents::Keys);
-    if has_keys && position == Position::default() { KEYS_OF_UNKNOWN_AGE } else { "" }
+/// Returns whether `node` has keys but no `position`.
+pub(crate) fn has_keys_of_unknown_age(view: &View<'_>, node: NodeId, position: Position) -> bool {
+    position == Position::default()
+        && view.current_heartbeat(node).is_some_and(|it| it.contents == Contents::Keys)
 }
 
 fn has_synced_replica(topology: &Topology, shard: &ShardRow) -> bool {
@@ -138,6 +145,7 @@ mod tests {
             (heartbeat.position, heartbeat.contents) = (position, Contents::Keys);
             let promotion = scene.promotion();
             assert_eq!(promotion.position, position.filter(|_| is_complete).unwrap_or_default());
+            assert_eq!(promotion.observed.has_keys_of_unknown_age, !is_complete);
             assert_eq!(promotion.why.ends_with(KEYS_OF_UNKNOWN_AGE), !is_complete, "{}", promotion.why);
         }
     }
@@ -146,8 +154,8 @@ mod tests {
     fn keys_with_a_position_are_not_of_unknown_age() {
         let mut scene = alone(2);
         scene.heartbeat(PRIMARY).contents = Contents::Keys;
-        let suffix = |position| unknown_age_suffix(&scene.view(), PRIMARY, position);
-        assert_eq!([suffix(at(4, 9)), suffix(Position::default())], ["", KEYS_OF_UNKNOWN_AGE]);
+        let is_unknown = |position| has_keys_of_unknown_age(&scene.view(), PRIMARY, position);
+        assert_eq!([is_unknown(at(4, 9)), is_unknown(Position::default())], [false, true]);
     }
 
     #[test]

@@ -179,7 +179,10 @@ impl Scene {
     pub(crate) fn promotion(&self) -> Promotion {
         let mut decisions = self.plan();
         match (decisions.pop(), decisions.len()) {
-            (Some(Decision::Promote(promotion)), 0) => *promotion,
+            (Some(Decision::Promote(promotion)), 0) => {
+                assert_sentences_state_observations(&promotion);
+                *promotion
+            }
             (last, _) => panic!("{decisions:?} and {last:?}"),
         }
     }
@@ -192,4 +195,17 @@ impl Scene {
             (last, _) => panic!("{decisions:?} and {last:?}"),
         }
     }
+}
+
+/// Asserts that a promotion has the same facts below feature level 10, where only its sentences are written.
+fn assert_sentences_state_observations(Promotion { why, evidence, observed, .. }: &Promotion) {
+    use capstan_proto::event::{Kind, legacy};
+    let sentences = legacy::Sentences { what: "", why, evidence, time: capstan_proto::env::UnixMs(0) };
+    let read = legacy::with_observations(Kind::Promoted.into(), sentences);
+    assert_eq!(
+        (read.is_lossy, read.heartbeat_age_ms),
+        (observed.is_lossy, observed.heartbeat_age_ms),
+        "{why}; {evidence}"
+    );
+    assert_eq!(legacy::has_keys_of_unknown_age(why), observed.has_keys_of_unknown_age, "{why}");
 }

@@ -53,6 +53,7 @@ pub(super) fn judge(
                 target: Some(*target),
                 floor: None,
                 evidence: migrations::EMPTIED_EVIDENCE.to_owned(),
+                is_source_dead: Some(false),
             };
             migrations::end(state, migration.id, &outcome, leader, rules)
         }

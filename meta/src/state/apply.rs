@@ -18,7 +18,6 @@ use super::{
 };
 use capstan_proto::codec;
 use capstan_proto::env::UnixMs;
-use capstan_proto::event::legacy;
 use capstan_proto::ids::{LeaderId, Version};
 use capstan_proto::level::Level;
 use capstan_proto::rules::Rule;
@@ -133,7 +132,9 @@ impl State {
             Operation::Join { node, role } => members::joining::join(self, *node, *role),
             Operation::AddSlots { shard, ranges } => slots::add_slots(self, *shard, ranges, planted),
             Operation::Replicate { node, shard } => members::joining::replicate(self, *node, *shard),
-            Operation::Promote(promote) => failover::promote(self, promote, command.leader, entry.switches),
+            Operation::Promote(promote) => {
+                failover::promote(self, promote, command.leader, command.at, entry.switches)
+            }
             Operation::BeginPlanned { shard, candidate, expected_epoch, last_attempt, why } => {
                 planned::begin(self, *shard, *candidate, *expected_epoch, *last_attempt, why)
             }
@@ -143,8 +144,8 @@ impl State {
             }
             Operation::EndAttempt { shard, attempt, why } => planned::end(self, *shard, *attempt, why),
             Operation::Drain { node, what } => planned::drain(self, *node, *what),
-            Operation::Note { shard, node, what, evidence } => {
-                notes::note(self, *shard, *node, *what, evidence)
+            Operation::Note { shard, node, what, evidence, delay_ms } => {
+                notes::note(self, *shard, *node, *what, evidence, *delay_ms)
             }
             Operation::SetSetting { name, value } => settings::set_setting(self, name, value, now, rules),
             Operation::InitSetting { node, name, value } => {
@@ -270,7 +271,7 @@ fn digest_of(operation: &Operation) -> Digest {
 fn event(version: Version, time: UnixMs, who: &str, told: EventText, level: Level) -> Event {
     #[cfg(test)]
     super::tests::events::assert_sentences_match_facts(&told);
-    let event = Event {
+    Event {
         version,
         time,
         who: who.to_owned(),
@@ -279,10 +280,8 @@ fn event(version: Version, time: UnixMs, who: &str, told: EventText, level: Leve
         evidence: clip(&told.evidence, EVIDENCE_MAX),
         subject: told.subject,
         key_move: None,
-        facts: None,
-    };
-    let facts = (level >= Level::NINTH).then(|| legacy::with_observations(told.facts, event.sentences()));
-    Event { facts, ..event }
+        facts: (level >= Level::NINTH).then_some(told.facts),
+    }
 }
 
 /// Drops each row that a later row with the same [`Row::key`] replaces. Rows about slot ranges have no such

@@ -13,11 +13,12 @@ use super::cluster_commands::ClusterRequest;
 use super::layout::LayoutChange;
 use super::message::Message;
 use super::migrations::{MigrationOutcome, MigrationRequest};
+use super::promotion::Promote;
 use super::replicas::ReplicaMove;
 use super::restore::Restore;
 use capstan_proto::env::UnixMs;
 use capstan_proto::ids::{
-    AttemptId, GroupId, Incarnation, LeaderId, NodeId, Position, RequestId, ShardEpoch, ShardId, SpawnToken,
+    AttemptId, GroupId, Incarnation, LeaderId, NodeId, RequestId, ShardEpoch, ShardId, SpawnToken,
 };
 use capstan_proto::level::Level;
 use capstan_proto::library::LibraryChange;
@@ -143,6 +144,10 @@ pub enum Operation {
         what: NodeEvent,
         /// Details added by the leader.
         evidence: String,
+        /// How long before the proposal a first command was served. `None` for a pause, and in a log entry from
+        /// below feature level 10.
+        #[serde(skip)]
+        delay_ms: Option<u64>,
     },
     /// A command encoded as protobuf, which allows new fields. The variants marked `#[serde(skip)]`, and all
     /// future ones, appear in the log only in this form.
@@ -369,66 +374,4 @@ pub enum JoinRole {
     },
     /// The node becomes a replica of an existing shard.
     Replica { shard: ShardId },
-}
-
-/// Makes a member of a shard its primary (rule `validate-promotion`). The command must name its leader,
-/// because it is based on leases and heartbeats (rule `decision-names-leader`).
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Promote {
-    pub shard: ShardId,
-    /// The member to promote: a replica, or the primary itself after a restart.
-    pub candidate: NodeId,
-    /// The candidate's incarnation when it was chosen.
-    pub incarnation: Incarnation,
-    /// The shard epoch on which the decision was based. The promotion begins the next epoch.
-    pub expected_epoch: ShardEpoch,
-    /// The candidate's log position when it was chosen.
-    pub position: Position,
-    /// The proof that the current primary no longer serves (I4).
-    pub fence: Fence,
-    /// The planned failover that this promotion completes, if any (rule `commit-ends-attempt`).
-    pub attempt: Option<AttemptId>,
-    /// The justification, if any, for promoting a candidate that is not in sync, is below the floor, or is
-    /// not in the in-sync set.
-    pub consent: Consent,
-    /// The reason, for the history.
-    pub why: String,
-    /// For the history: the old primary's last heartbeat, how it is known to have stopped serving, and the
-    /// candidates' positions.
-    pub evidence: String,
-}
-
-/// The proof that the old primary will execute no more commands, which every promotion needs (I4).
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Fence {
-    /// The old primary's exit is committed, or a later incarnation of its node has registered (rule
-    /// `death-needs-proof`). `apply` verifies this.
-    ProvenDead,
-    /// The old primary's lease has expired on the meta leader's clock, and the leader no longer renews it
-    /// (rule `stop-granting-first`). `apply` verifies that it cannot be serving on promises either (rule
-    /// `fence-ends-promises`).
-    LeaseOver,
-    /// The primary has confirmed that it paused its clients for the attempt that the command names (rule
-    /// `commit-ends-attempt`). `apply` verifies that the attempt is in progress.
-    HandedOver,
-}
-
-/// A justification for waiving checks on the candidate of a promotion (rule `validate-promotion`). The proof
-/// that the old primary has stopped is never waived (I4).
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Consent {
-    /// No check is waived. The candidate must be in sync, and at or above the floor.
-    None,
-    /// No running member has a complete copy, so the candidate may be promoted even if it is empty. `apply`
-    /// rejects this while any other member is in sync and not proven dead.
-    NoCopyLeft,
-    /// An operator accepts the loss.
-    Operator {
-        /// The operator's name.
-        who: String,
-    },
-    /// The candidate has recovered a complete copy from its disk, which the cluster state cannot know. The
-    /// floor still applies. Written from feature level 5 on. This variant is last so that the others keep
-    /// their encoding.
-    Recovered,
 }

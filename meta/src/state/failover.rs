@@ -6,12 +6,15 @@
 //! command (rule `decision-names-leader`).
 
 use super::change::{Change, EventText};
-use super::command::{Consent, Fence, Promote};
+use super::history::{EVIDENCE_MAX, WHY_MAX, clip};
 use super::injected_bugs::{Bug, Switches};
 use super::outcome::Done;
+use super::promotion::{Consent, Fence, Promote};
 use super::rejection::Rejection;
 use super::{State, holders, in_sync, witnesses};
-use capstan_proto::event::{Facts, Kind, Subject, legacy};
+use capstan_proto::env::UnixMs;
+use capstan_proto::event::legacy::{self, Sentences};
+use capstan_proto::event::{Facts, Kind, Loss, Subject};
 use capstan_proto::holding::Holding;
 use capstan_proto::ids::{LeaderId, NodeId, Position, ShardEpoch};
 use capstan_proto::level::Level;
@@ -20,19 +23,13 @@ use capstan_proto::rules::{Rule, Rules};
 use capstan_proto::topology::{NodeRow, Row, ShardPhase, ShardRow};
 use capstan_proto::witness::WitnessSet;
 
-impl Promote {
-    /// Returns whether the candidate is empty, given that it is not in sync.
-    pub(crate) fn has_no_keys(&self) -> bool {
-        self.position == Position::default() && !legacy::has_keys_of_unknown_age(&self.why)
-    }
-}
-
 /// Validates a promotion and returns its change. These checks run when the command is applied, so they hold
 /// whatever the meta leader decided (rule `validate-promotion`).
 pub(super) fn promote(
     state: &State,
     promote: &Promote,
     leader: Option<LeaderId>,
+    proposed_at: UnixMs,
     switches: Switches,
 ) -> Result<Change, Rejection> {
     if leader.is_none() {
@@ -90,7 +87,7 @@ pub(super) fn promote(
     Ok(Change::with_event(
         Done::Promoted { epoch, config_epoch },
         rows,
-        promotion_event(shard, candidate, promote, epoch, state.topology.level),
+        promotion_event(shard, candidate, promote, epoch, proposed_at, state.topology.level),
     ))
 }
 
@@ -191,6 +188,7 @@ fn promotion_event(
     candidate: &NodeRow,
     promote: &Promote,
     epoch: ShardEpoch,
+    proposed_at: UnixMs,
     level: Level,
 ) -> EventText {
     let (loss, is_lossy, is_data_lost) = match &promote.consent {
@@ -221,21 +219,35 @@ fn promotion_event(
         Fence::HandedOver => "it handed over",
     };
     let (node, number) = (candidate.id, shard.number);
-    EventText {
-        facts: Facts {
-            epoch: Some(epoch),
-            attempt: promote.attempt,
-            is_handover: promote.fence == Fence::HandedOver,
-            is_lossy,
-            is_data_lost,
-            ..Kind::Promoted.into()
+    let what = format!("promoted node {node} to primary of shard {number} in epoch {epoch}{loss}");
+    let evidence = format!(
+        "old primary {} ({}): {fence}; candidate at {}{consent}; {}",
+        shard.primary, shard.incarnation, promote.position, promote.evidence
+    );
+    let facts = Facts {
+        epoch: Some(epoch),
+        attempt: promote.attempt,
+        is_handover: promote.fence == Fence::HandedOver,
+        is_lossy,
+        is_data_lost,
+        ..Kind::Promoted.into()
+    };
+    let facts = match promote.observed {
+        Some(observed) => Facts {
+            loss: Some(observed.loss.unwrap_or(match is_data_lost {
+                true => Loss::All { until: proposed_at },
+                false => Loss::Possible { from: None, until: proposed_at, after: Some(promote.position) },
+            })),
+            is_lossy: is_lossy || observed.is_lossy,
+            heartbeat_age_ms: observed.heartbeat_age_ms,
+            ..facts
         },
-        what: format!("promoted node {node} to primary of shard {number} in epoch {epoch}{loss}"),
-        why: promote.why.clone(),
-        evidence: format!(
-            "old primary {} ({}): {fence}; candidate at {}{consent}; {}",
-            shard.primary, shard.incarnation, promote.position, promote.evidence
-        ),
-        subject: Subject::shard(shard.id, &[node, shard.primary]),
-    }
+        // Earlier releases read the sentences as they are stored, which is after truncation (I1).
+        None => {
+            let (why, evidence) = (&clip(&promote.why, WHY_MAX), &clip(&evidence, EVIDENCE_MAX));
+            legacy::with_observations(facts, Sentences { what: &what, why, evidence, time: proposed_at })
+        }
+    };
+    let subject = Subject::shard(shard.id, &[node, shard.primary]);
+    EventText { facts, what, why: promote.why.clone(), evidence, subject }
 }

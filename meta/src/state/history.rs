@@ -52,11 +52,9 @@ impl Event {
     /// Returns the event's kind and values, at whichever feature level it was written.
     #[must_use]
     pub fn facts(&self) -> Cow<'_, Facts> {
-        self.facts.as_ref().map_or_else(|| Cow::Owned(legacy::classify(self.sentences())), Cow::Borrowed)
-    }
-
-    pub(super) fn sentences(&self) -> Sentences<'_> {
-        Sentences { what: &self.what, why: &self.why, evidence: &self.evidence, time: self.time }
+        let sentences =
+            Sentences { what: &self.what, why: &self.why, evidence: &self.evidence, time: self.time };
+        self.facts.as_ref().map_or_else(|| Cow::Owned(legacy::classify(sentences)), Cow::Borrowed)
     }
 
     /// Returns the event's approximate size in a snapshot.

@@ -7,8 +7,8 @@
 //! must therefore raise the revision, whoever makes it.
 
 use super::change::{Change, EventText};
-use super::command::{Consent, Fence, Promote};
 use super::outcome::Done;
+use super::promotion::{Consent, Fence, Promote};
 use super::rejection::Rejection;
 use super::{State, holders};
 use capstan_proto::event::{Kind, Subject};

@@ -7,10 +7,12 @@
 
 use super::State;
 use super::change::{Change, EventText};
-use super::command::{Command, Consent, Operation, Promote};
+use super::command::{Command, Operation};
 use super::history::BYTES_MAX;
 use super::message::Message;
+use super::migrations::MigrationOutcome;
 use super::outcome::{Done, Outcome};
+use super::promotion::{Consent, Promote};
 use super::rejection::Rejection;
 use capstan_proto::env::UnixMs;
 use capstan_proto::event::{Kind, Subject};
@@ -91,7 +93,23 @@ fn needs_strict_mode(name: &str, value: &str) -> bool {
 }
 
 impl Operation {
-    fn for_log(self, level: Level) -> Result<Self, Rejection> {
+    /// Removes the fields of feature level 10. The command's sentences state the same facts.
+    fn remove_observations(&mut self) {
+        if let Self::Promote(promote) = self {
+            promote.observed = None;
+        } else if let Self::Note { delay_ms, .. } = self {
+            *delay_ms = None;
+        } else if let Self::EndMigration { end: MigrationOutcome::Completed { is_source_dead, .. }, .. } =
+            self
+        {
+            *is_source_dead = None;
+        }
+    }
+
+    fn for_log(mut self, level: Level) -> Result<Self, Rejection> {
+        if level < Level::TENTH {
+            self.remove_observations();
+        }
         match self {
             Self::Batch(commands) => {
                 let written = commands.into_iter().map(|command| command.for_log(level));

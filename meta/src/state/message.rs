@@ -4,8 +4,8 @@
 //! an error when the log is read, whether from a leader or from disk. So a server that is too old stops
 //! applying entries, and never applies a command that it only partly understands (I1).
 
-use super::command::{LeaseOver, NodeUpdate, Operation, Register};
-use super::{cluster_commands, migrations};
+use super::command::{LeaseOver, NodeEvent, NodeUpdate, Operation, Register};
+use super::{cluster_commands, migrations, promotion};
 use capstan_proto::holding::LagCounter;
 use capstan_proto::ids::{Incarnation, NodeId, ShardEpoch, ShardId, SpawnToken};
 use capstan_proto::level::Level;
@@ -113,6 +113,14 @@ impl Message {
                 let (migration, end) = migrations::read_end(end)?;
                 Operation::EndMigration { migration, end }
             }
+            Deed::Promote(promote) => Operation::Promote(promotion::read(promote)?),
+            Deed::FirstCommand(note) => Operation::Note {
+                shard: ShardId::from_slice(&note.shard)?,
+                node: NodeId::from_slice(&note.node)?,
+                what: NodeEvent::FirstServed { epoch: ShardEpoch(note.epoch) },
+                evidence: note.evidence,
+                delay_ms: Some(note.delay_ms),
+            },
         })
     }
 }
@@ -170,7 +178,7 @@ fn read_update(
     })
 }
 
-fn read_incarnation(incarnation: Option<v1::Incarnation>) -> Result<Incarnation, BadMessage> {
+pub(super) fn read_incarnation(incarnation: Option<v1::Incarnation>) -> Result<Incarnation, BadMessage> {
     incarnation.ok_or(BadMessage::Missing("incarnation"))?.try_into()
 }
 
@@ -222,7 +230,16 @@ fn to_protobuf(operation: &Operation) -> Option<(Level, Deed)> {
             (Level::THIRD, Deed::BeginMigration(v1::MigrationBegin { what, why: why.clone() }))
         }
         Operation::EndMigration { migration, end } => {
-            (Level::THIRD, Deed::EndMigration(migrations::write_end(*migration, end)))
+            (end.level(), Deed::EndMigration(migrations::write_end(*migration, end)))
+        }
+        Operation::Promote(promote) => {
+            (Level::TENTH, Deed::Promote(promotion::write(promote, promote.observed?)))
+        }
+        Operation::Note { shard, node, what: NodeEvent::FirstServed { epoch }, evidence, delay_ms } => {
+            let (shard, evidence) = (shard.0.to_vec().into(), evidence.clone());
+            let note =
+                v1::FirstCommand { shard, node: id(node), epoch: epoch.0, delay_ms: (*delay_ms)?, evidence };
+            (Level::TENTH, Deed::FirstCommand(note))
         }
         // These commands use the first release's format.
         Operation::Found { .. }
@@ -230,14 +247,13 @@ fn to_protobuf(operation: &Operation) -> Option<(Level, Deed)> {
         | Operation::Join { .. }
         | Operation::AddSlots { .. }
         | Operation::Replicate { .. }
-        | Operation::Promote(_)
         | Operation::BeginPlanned { .. }
         | Operation::EndAttempt { .. }
         | Operation::SetSetting { .. }
         | Operation::Batch(_)
         | Operation::BeginForced { .. }
         | Operation::Drain { .. }
-        | Operation::Note { .. }
+        | Operation::Note { what: NodeEvent::Held { .. }, .. }
         | Operation::Message(_) => return None,
     })
 }

@@ -11,7 +11,7 @@ use super::change::{Change, EventText};
 use super::key_moves::{Stage, Step};
 use super::outcome::Done;
 use super::rejection::Rejection;
-use capstan_proto::event::{Facts, Kind, Subject};
+use capstan_proto::event::{Facts, Kind, Subject, legacy};
 use capstan_proto::ids::{AttemptId, LeaderId, Position, ShardEpoch, ShardId};
 use capstan_proto::level::Level;
 use capstan_proto::migration::{Mark, Migration, MigrationId, MigrationKind};
@@ -56,12 +56,26 @@ pub enum MigrationOutcome {
         floor: Option<Position>,
         /// The evidence, for the history.
         evidence: String,
+        /// Whether every node of the source was dead, so that the keys are lost. `None` in a log entry from
+        /// below feature level 10, which says this only in `evidence`.
+        is_source_dead: Option<bool>,
     },
     /// The migration was aborted, and the slots keep their owner.
     Aborted {
         /// The reason, for the history.
         why: String,
     },
+}
+
+impl MigrationOutcome {
+    /// Returns the feature level that is needed to read this outcome.
+    pub(super) const fn level(&self) -> Level {
+        if matches!(self, Self::Completed { is_source_dead: Some(_), .. }) {
+            Level::TENTH
+        } else {
+            Level::THIRD
+        }
+    }
 }
 
 /// Validates a new migration, and assigns it the source shard's next attempt number.
@@ -156,7 +170,7 @@ pub(super) fn end(
             evidence: String::new(),
             subject: subject(source, target),
         },
-        MigrationOutcome::Completed { source: given, target: taken, floor, evidence } => {
+        MigrationOutcome::Completed { source: given, target: taken, floor, evidence, is_source_dead } => {
             if leader.is_none() {
                 return Err(Rejection::LeaderUnnamed { what: "migration's end".to_owned() });
             }
@@ -167,8 +181,9 @@ pub(super) fn end(
                 same_epoch(target, *taken)?;
             }
             rows.extend(arrived(state, migration, target, *floor));
+            let is_data_lost = is_source_dead.unwrap_or_else(|| legacy::is_source_dead(evidence));
             EventText {
-                facts: facts(Kind::MigrationCompleted, migration, target),
+                facts: Facts { is_data_lost, ..facts(Kind::MigrationCompleted, migration, target) },
                 what: ended(source, attempt) + &course,
                 why: String::new(),
                 evidence: evidence.clone(),
@@ -296,12 +311,13 @@ pub(super) fn write_end(id: MigrationId, end: &MigrationOutcome) -> v1::Migratio
     use v1::migration_end::End as Wire;
     let end = match end {
         MigrationOutcome::Aborted { why } => Wire::Undone(why.clone()),
-        MigrationOutcome::Completed { source, target, floor, evidence } => {
+        MigrationOutcome::Completed { source, target, floor, evidence, is_source_dead } => {
             Wire::Arrived(v1::MigrationArrival {
                 source_epoch: source.0,
                 target_epoch: target.map(|epoch| epoch.0),
                 floor: floor.as_ref().map(Into::into),
                 evidence: evidence.clone(),
+                is_source_dead: *is_source_dead,
             })
         }
     };
@@ -312,14 +328,19 @@ pub(super) fn read_end(read: v1::MigrationEnd) -> Result<(MigrationId, Migration
     use v1::migration_end::End as Wire;
     let end = match read.end.ok_or(BadMessage::Missing("an end that this version knows"))? {
         Wire::Undone(why) => MigrationOutcome::Aborted { why },
-        Wire::Arrived(v1::MigrationArrival { source_epoch, target_epoch, floor, evidence }) => {
-            MigrationOutcome::Completed {
-                source: ShardEpoch(source_epoch),
-                target: target_epoch.map(ShardEpoch),
-                floor: floor.map(Position::try_from).transpose()?,
-                evidence,
-            }
-        }
+        Wire::Arrived(v1::MigrationArrival {
+            source_epoch,
+            target_epoch,
+            floor,
+            evidence,
+            is_source_dead,
+        }) => MigrationOutcome::Completed {
+            source: ShardEpoch(source_epoch),
+            target: target_epoch.map(ShardEpoch),
+            floor: floor.map(Position::try_from).transpose()?,
+            evidence,
+            is_source_dead,
+        },
     };
     Ok((read.id.ok_or(BadMessage::Missing("migration"))?.try_into()?, end))
 }

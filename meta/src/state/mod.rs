@@ -38,6 +38,7 @@ mod outcome;
 mod past;
 mod plain;
 mod planned;
+mod promotion;
 mod rejection;
 pub(crate) mod replicas;
 mod requests;
@@ -62,10 +63,7 @@ pub use autopilot::{Action, AutopilotChange, AutopilotStep};
 pub use change::LoweredTtl;
 pub(crate) use cluster_commands::read as read_asked;
 pub use cluster_commands::{ClusterRequest, OpenDirection};
-pub use command::{
-    Command, Consent, Draining, Fence, JoinRole, LeaseOver, NodeEvent, NodeUpdate, Operation, Promote,
-    Register,
-};
+pub use command::{Command, Draining, JoinRole, LeaseOver, NodeEvent, NodeUpdate, Operation, Register};
 pub use history::{Event, History};
 pub use injected_bugs::{Bug, Planted, Switches};
 pub use layout::LayoutChange;
@@ -75,6 +73,7 @@ pub use migrations::{MIGRATIONS_MAX, MigrationOutcome, MigrationRequest};
 pub use outage::Outage;
 pub use outcome::{Applied, Done, Outcome};
 pub use past::NotKept;
+pub use promotion::{Consent, Fence, Observations, Promote};
 pub use rejection::Rejection;
 pub use replicas::ReplicaMove;
 pub use requests::REQUESTS_KEPT;

@@ -11,7 +11,7 @@ use super::command::NodeEvent;
 use super::history::Event;
 use super::outcome::Done;
 use super::rejection::Rejection;
-use capstan_proto::event::{Facts, Kind, Subject};
+use capstan_proto::event::{Facts, Kind, Subject, legacy};
 use capstan_proto::ids::{AttemptId, NodeId, ShardEpoch, ShardId};
 use capstan_proto::level::Level;
 use capstan_proto::topology::ShardRow;
@@ -48,6 +48,7 @@ pub(super) fn note(
     node: NodeId,
     what: NodeEvent,
     evidence: &str,
+    delay_ms: Option<u64>,
 ) -> Result<Change, Rejection> {
     let row = state.shard(shard)?;
     state.node(node)?;
@@ -59,8 +60,12 @@ pub(super) fn note(
     if is_noted(state, shard, node, what) {
         return Ok(Change::nothing(Done::Noted));
     }
+    let delay_ms = match what {
+        NodeEvent::FirstServed { .. } => delay_ms.or_else(|| legacy::ms_before(evidence)),
+        NodeEvent::Held { .. } => None,
+    };
     let told = EventText {
-        facts: facts(what),
+        facts: Facts { delay_ms, ..facts(what) },
         what: text(row, node, what),
         why: String::new(),
         evidence: evidence.to_owned(),

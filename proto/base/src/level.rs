@@ -80,7 +80,8 @@ impl Level {
     /// Adds questions of searches on the peer port: to delete the keys of an index that still exists, to read a
     /// batch of a cursor's rows, and those of FT.HYBRID and FT.TAGVALS. The source of a migration announces the size
     /// of its search indexes. An index may have synonyms and further options, and searches have settings.
-    /// Allows suggestion dictionaries.
+    /// Allows suggestion dictionaries. Promotions, first commands and ends of migrations carry the meta leader's
+    /// observations as fields.
     pub const TENTH: Self = Self(10);
     /// The highest level that this build supports.
     pub const NEWEST: Self = Self::TENTH;

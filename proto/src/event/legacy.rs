@@ -4,8 +4,8 @@
 //! or earlier. So a sentence that is reworded needs a new pattern beside its old one. The state machine's
 //! tests check every event that they write against [`classify`].
 //!
-//! The Raft log keeps the commands of earlier releases, in which the meta leader can pass its observations
-//! only as text. [`with_observations`] reads those, at every level.
+//! Below feature level 10, the meta leader can pass its observations to the state machine only as text. The
+//! Raft log keeps such commands, so [`with_observations`] reads them at every level.
 
 use super::{Facts, Kind, Loss, Subject};
 use crate::env::UnixMs;
@@ -168,7 +168,7 @@ pub fn with_observations(mut facts: Facts, event: Sentences<'_>) -> Facts {
             facts.heartbeat_age_ms = heartbeat.and_then(ms_before);
         }
         Kind::FirstCommand => facts.delay_ms = ms_before(evidence),
-        Kind::MigrationCompleted => facts.is_data_lost = evidence.contains(SOURCE_IS_DEAD),
+        Kind::MigrationCompleted => facts.is_data_lost = is_source_dead(evidence),
         _ => {}
     }
     facts
@@ -178,6 +178,12 @@ pub fn with_observations(mut facts: Facts, event: Sentences<'_>) -> Facts {
 #[must_use]
 pub fn has_keys_of_unknown_age(why: &str) -> bool {
     why.ends_with(KEYS_OF_UNKNOWN_AGE)
+}
+
+/// Returns whether the evidence of a completed migration says that its keys are lost.
+#[must_use]
+pub fn is_source_dead(evidence: &str) -> bool {
+    evidence.contains(SOURCE_IS_DEAD)
 }
 
 /// Parses `N ms before`.

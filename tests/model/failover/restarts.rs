@@ -181,6 +181,7 @@ fn promote(promotion: Promotion) -> Operation {
         consent,
         why,
         evidence,
+        observed: None,
     })
 }
 

@@ -424,5 +424,6 @@ fn promote(proposed: &Proposed) -> Operation {
         consent: if proposed.empty { Consent::NoCopyLeft } else { Consent::None },
         why: String::new(),
         evidence: String::new(),
+        observed: None,
     })
 }

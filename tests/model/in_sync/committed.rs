@@ -116,6 +116,7 @@ fn promote(
         consent,
         why: String::new(),
         evidence: String::new(),
+        observed: None,
     })
 }
 

@@ -155,7 +155,13 @@ impl Announced {
             && known.topology().led_by(source.primary).is_some();
         if has_stopped && !(world.has_key && slot == slots()[0]) {
             let (source, target) = (source.epoch, Some(target.epoch));
-            let end = MigrationOutcome::Completed { source, target, floor: None, evidence: String::new() };
+            let end = MigrationOutcome::Completed {
+                source,
+                target,
+                floor: None,
+                evidence: String::new(),
+                is_source_dead: None,
+            };
             self.commit(world, Operation::EndMigration { migration, end });
         }
         Some(())

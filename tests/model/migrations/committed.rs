@@ -45,6 +45,7 @@ pub(super) fn promotion(shard: &ShardRow, candidate: NodeId) -> Operation {
         consent: Consent::None,
         why: String::new(),
         evidence: String::new(),
+        observed: None,
     })
 }
 

@@ -106,8 +106,13 @@ impl Migrations {
             Step::RunPlanner => self.look(world)?,
             Step::Commit => {
                 let (migration, source, target) = world.proposed.take()?;
-                let end =
-                    MigrationOutcome::Completed { source, target, floor: None, evidence: String::new() };
+                let end = MigrationOutcome::Completed {
+                    source,
+                    target,
+                    floor: None,
+                    evidence: String::new(),
+                    is_source_dead: None,
+                };
                 // Refused or not, it is settled.
                 let _ = self.commit(world, Operation::EndMigration { migration, end });
             }

@@ -103,6 +103,7 @@ impl Node {
             consent: Consent::None,
             why: String::new(),
             evidence: String::new(),
+            observed: None,
         })
     }
 }

@@ -13,7 +13,7 @@ use crate::members;
 use crate::raft::MetaRaft;
 use crate::state::{Event, NodeEvent, Operation, Outage};
 use capstan_proto::env::{BootInstant, UnixMs};
-use capstan_proto::event::{Kind, legacy};
+use capstan_proto::event::Kind;
 use capstan_proto::ids::LeaderId;
 use capstan_proto::level::Level;
 use std::time::Duration;
@@ -75,8 +75,7 @@ pub(crate) fn state_age_ms(raft: &MetaRaft, controller: &Controller) -> Option<u
 
 /// Returns whether `operation` records a first command that was served during an outage.
 pub(crate) fn is_first_command_in_outage(operation: &Operation) -> bool {
-    matches!(operation, Operation::Note { what: NodeEvent::FirstServed { .. }, evidence, .. }
-        if legacy::ms_before(evidence) > Some(millis(OUTAGE_AFTER)))
+    matches!(operation, Operation::Note { delay_ms: Some(delay_ms), .. } if *delay_ms > millis(OUTAGE_AFTER))
 }
 
 fn millis(duration: Duration) -> u64 {

@@ -22,6 +22,7 @@
 //! Revisit the unlimited wait if caches with a WAL prefer any copy to waiting. A setting could then bound it.
 
 use super::candidates::{self, CandidatePosition};
+use super::loss::Shortfall;
 use super::{LastHeartbeat, View, lag, replica_validity};
 pub use crate::state::holders::{has_no_copy, holders, is_declared_lost, may_hold_copy};
 use crate::state::{Consent, EPOCH_JUMP, Fence};
@@ -220,17 +221,16 @@ pub(super) fn restart_wait(view: &View<'_>) -> Duration {
     Duration::from_millis(view.topology.setting_number(RESTART_WAIT))
 }
 
-/// Describes for the history what promoting `best` may lose. Returns `None` for an in-sync replica that had
-/// no member to wait for.
-pub(super) fn loss(
+/// Returns what `best` lacks, or `None` for an in-sync replica that had no member to wait for.
+pub(super) fn shortfall(
     view: &View<'_>,
     shard: &ShardRow,
     best: CandidatePosition,
     wait: Option<&Wait<'_>>,
-) -> Option<String> {
+) -> Option<Shortfall> {
     let why = match (of_primary(view, shard, best), wait) {
         (Some(Disk { intact: true, .. }), _) => {
-            return Some("; its disk had all that was acknowledged".to_owned());
+            return Some(Shortfall::NoneOnDisk);
         }
         (_, Some(wait)) => {
             let names: Vec<String> = wait.members.iter().map(|row| row.id.to_string()).collect();
@@ -240,7 +240,7 @@ pub(super) fn loss(
         (Some(_), None) => "the primary's disk may lack the end of its WAL".to_owned(),
         (None, None) => "the primary restarted without a complete WAL".to_owned(),
     };
-    Some(format!("; possible loss of writes after {}: {why}", best.position))
+    Some(Shortfall::Larger { after: Some(best.position), why })
 }
 
 #[cfg(test)]

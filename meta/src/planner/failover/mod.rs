@@ -17,13 +17,15 @@
 //! mode.
 
 use super::candidates::{self, CandidatePosition, HEARTBEAT_STALE_AFTER};
+use super::loss::Shortfall;
 use super::{
-    Decision, PositionQuery, Promotion, View, disks, holder, in_sync, lag, last_heartbeat, memory,
-    replica_validity,
+    Decision, PositionQuery, Promotion, View, disks, heartbeat_age_ms, holder, in_sync, lag, last_heartbeat,
+    memory, replica_validity,
 };
 use crate::lease::LeaseHolder;
-use crate::state::{Consent, Fence};
+use crate::state::{Consent, Fence, Observations};
 use capstan_proto::env::BootInstant;
+use capstan_proto::event::Loss;
 use capstan_proto::ids::NodeId;
 use capstan_proto::rules::Rule;
 use capstan_proto::timing::PRESUMED_RUNNING_MS;
@@ -62,10 +64,9 @@ pub fn plan(view: &View<'_>, shard: &ShardRow) -> Option<Decision> {
     }
     let row = view.topology.nodes.get(&best.node)?;
     let all_answered = answers.len() == candidates.len();
-    let loss = if member.is_some() {
+    let shortfall = if member.is_some() {
         (waited >= answer_timeout(view, fence, LossRisk::InFlight, all_answered))
-            .then_some(in_sync::NOTHING_LOST)?
-            .to_owned()
+            .then_some(Shortfall::NoneAsMember)?
     } else {
         let judged = candidate_to_judge(view, shard, fence, &answers, best);
         let judged_row = view.topology.nodes.get(&judged.node)?;
@@ -82,9 +83,9 @@ pub fn plan(view: &View<'_>, shard: &ShardRow) -> Option<Decision> {
         {
             return None;
         }
-        let loss = disks::loss(view, shard, judged, wait.as_ref())
-            .or_else(|| replica_validity::loss(view, shard, judged));
-        loss.unwrap_or_else(|| stake.history_suffix().to_owned())
+        disks::shortfall(view, shard, judged, wait.as_ref())
+            .or_else(|| replica_validity::shortfall(view, shard, judged))
+            .unwrap_or_else(|| stake.shortfall())
     };
     let reached = disks::primary_progress(view, shard)
         .map(|reached| format!("; the primary had reached {}", reached.last));
@@ -96,8 +97,14 @@ pub fn plan(view: &View<'_>, shard: &ShardRow) -> Option<Decision> {
         fence,
         attempt: None,
         consent: if row.whole { Consent::None } else { disks::consent(view, shard)? },
-        why: format!("{}{loss}", why(fence)),
+        why: format!("{}{shortfall}", why(fence)),
         evidence: evidence(view, old, fence, &candidates, &answers, waited) + &reached.unwrap_or_default(),
+        observed: Observations {
+            loss: (shortfall == Shortfall::NoneAsMember).then_some(Loss::None),
+            is_lossy: matches!(shortfall, Shortfall::Larger { .. }),
+            has_keys_of_unknown_age: false,
+            heartbeat_age_ms: heartbeat_age_ms(view, old),
+        },
     })))
 }
 
@@ -138,13 +145,14 @@ enum LossRisk {
 }
 
 impl LossRisk {
-    const fn history_suffix(self) -> &'static str {
-        match self {
-            Self::InFlight => "",
-            Self::Lagging => "; possible loss: the primary had reported that its replicas lag",
-            Self::UnreachableAhead => "; possible loss: a replica with more data is unreachable",
-            Self::OutdatedCopy => "; possible loss: no replica that had caught up is reachable",
-        }
+    fn shortfall(self) -> Shortfall {
+        let why = match self {
+            Self::InFlight => return Shortfall::InFlight,
+            Self::Lagging => "the primary had reported that its replicas lag",
+            Self::UnreachableAhead => "a replica with more data is unreachable",
+            Self::OutdatedCopy => "no replica that had caught up is reachable",
+        };
+        Shortfall::Larger { after: None, why: why.to_owned() }
     }
 }
 

@@ -13,10 +13,6 @@ use capstan_proto::ids::Position;
 use capstan_proto::rules::{Break, Rule};
 use capstan_proto::topology::{NodeRow, ShardRow};
 
-/// The text appended to a promotion's reason in the history when the new primary is a member of the in-sync
-/// set and has every acknowledged write.
-pub const NOTHING_LOST: &str = "; a member of the in-sync set takes over";
-
 /// Returns whether promotions in `shard` follow the rules of strict mode.
 fn applies(view: &View<'_>, shard: &ShardRow) -> bool {
     view.topology.is_strict(shard) && view.rules.on(Rule::OnlyMembersArePromoted)

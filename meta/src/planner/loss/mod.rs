@@ -2,20 +2,48 @@
 //!
 //! The result is conservative: a loss is ruled out only with proof. The time range at risk begins at an
 //! instant up to which the candidate is known to have every write. It ends when the promotion is proposed,
-//! which is after the old primary has stopped (I4). The result travels as a text clause in the promotion's
-//! evidence, so that every release can store it. No decision of `apply` depends on it.
+//! which is after the old primary has stopped (I4). No decision of `apply` depends on it.
 //!
 //! The start comes from the primary's echoes or its heartbeats, and is usually up to half a second before the
 //! fault. If the candidate has restarted and the meta leader has changed too, it is the failover that began
 //! the candidate's last epoch. No start is known if the candidate lacks slots that were migrated to the
 //! shard.
 
-use super::{View, candidates, disks, in_sync, restart};
+use super::{View, candidates, disks, restart};
 use crate::state::{Consent, Fence, Promote};
 use capstan_proto::env::{BootInstant, UnixMs};
 use capstan_proto::event::Loss;
 use capstan_proto::ids::{Position, ShardEpoch};
 use capstan_proto::topology::ShardRow;
+use std::fmt;
+
+/// Which acknowledged writes the candidate of an automatic failover lacks, as far as the planner knows.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Shortfall {
+    /// None, because the candidate is a member of the in-sync set.
+    NoneAsMember,
+    /// None, because the candidate is the restarted primary and its WAL is intact.
+    NoneOnDisk,
+    /// At most the writes that were in flight when the primary failed.
+    InFlight,
+    /// Possibly more than those, for the reason `why`.
+    Larger { after: Option<Position>, why: String },
+}
+
+/// Formats the clause that ends the reason of a promotion.
+impl fmt::Display for Shortfall {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::NoneAsMember => f.write_str("; a member of the in-sync set takes over"),
+            Self::NoneOnDisk => f.write_str("; its disk had all that was acknowledged"),
+            Self::InFlight => Ok(()),
+            Self::Larger { after: Some(after), why } => {
+                write!(f, "; possible loss of writes after {after}: {why}")
+            }
+            Self::Larger { after: None, why } => write!(f, "; possible loss: {why}"),
+        }
+    }
+}
 
 /// Relates a log position to a time: a log that has reached `position` has every write that was acknowledged
 /// before the time `wall`.
@@ -68,7 +96,7 @@ fn is_lossless(view: &View<'_>, shard: &ShardRow, promote: &Promote) -> bool {
         (Consent::Operator { .. }, _) => false,
         (Consent::None, Fence::HandedOver) => true,
         (Consent::None | Consent::Recovered | Consent::NoCopyLeft, _) => {
-            promote.why.ends_with(in_sync::NOTHING_LOST)
+            promote.observed.is_some_and(|observed| observed.loss == Some(Loss::None))
                 || disks::of_primary(view, shard, best).is_some_and(|disk| disk.intact)
                 || restart::final_dump(view, shard, promote.candidate) == Some(promote.position)
         }

@@ -3,6 +3,7 @@
 use super::super::disks::Disk;
 use super::super::scene::{PRIMARY, REPLICA, SHARD, Scene, at, nth_incarnation};
 use super::*;
+use crate::state::Observations;
 
 /// The leader's wall clock.
 const NOW: u64 = 1_000_000;
@@ -24,6 +25,7 @@ fn scene() -> (Scene, Promote) {
         consent: Consent::None,
         why: String::new(),
         evidence: String::new(),
+        observed: Some(Observations::default()),
     };
     (scene, promote)
 }
@@ -81,7 +83,8 @@ fn a_candidate_that_lacks_migrated_slots_or_a_copy_may_lack_writes_of_any_age() 
 #[test]
 fn only_a_handover_in_sync_member_or_intact_disk_rules_out_loss() {
     let (mut scene, promote) = scene();
-    let member = Promote { why: format!("ended{}", in_sync::NOTHING_LOST), ..promote.clone() };
+    let observed = Some(Observations { loss: Some(Loss::None), ..Observations::default() });
+    let member = Promote { observed, ..promote.clone() };
     assert_eq!(judged(&scene, &member, &[], 0), Loss::None);
     let planned = Promote { fence: Fence::HandedOver, position: at(4, 90), ..promote.clone() };
     assert_eq!(judged(&scene, &planned, &[], 0), Loss::None);

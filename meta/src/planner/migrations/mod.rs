@@ -65,11 +65,13 @@ fn end(view: &View<'_>, migration: &Migration) -> Option<(MigrationOutcome, Opti
     let source = view.topology.shards.get(&migration.id.source)?;
     let target = migration.target.and_then(|target| view.topology.shards.get(&target));
     let slot = migration.slots.first()?.first;
+    let is_source_dead = migration.way == MigrationKind::Left && all_members_dead(view, source);
     let arrived = |floor, evidence: String| {
-        let (source, target) = (source.epoch, target.map(|target| target.epoch));
-        Some((MigrationOutcome::Completed { source, target, floor, evidence }, None))
+        let (source, target, is_source_dead) =
+            (source.epoch, target.map(|target| target.epoch), Some(is_source_dead));
+        Some((MigrationOutcome::Completed { source, target, floor, evidence, is_source_dead }, None))
     };
-    if migration.way == MigrationKind::Left && all_members_dead(view, source) {
+    if is_source_dead {
         return arrived(None, SOURCE_IS_DEAD.to_owned());
     }
     if view.rules.is_broken(Break::MigrationCommittedEarly) && has_reported(view, target, migration.id) {

@@ -11,8 +11,8 @@
 
 use super::candidates::{self, Urgency};
 use super::failover::{self, primary_exited};
-use super::{Decision, LastHeartbeat, Promotion, View, holder, last_heartbeat, witnesses};
-use crate::state::{Consent, Fence, Operation};
+use super::{Decision, LastHeartbeat, Promotion, View, heartbeat_age_ms, holder, last_heartbeat, witnesses};
+use crate::state::{Consent, Fence, Observations, Operation};
 use capstan_proto::copy_state::CopyState;
 use capstan_proto::env::BootInstant;
 use capstan_proto::ids::{AttemptId, NodeId, Position};
@@ -176,6 +176,7 @@ fn promote(
             "{}; waited {waited} ms for the primary to stop serving; {at} {position}",
             last_heartbeat(view, old)
         ),
+        observed: Observations { heartbeat_age_ms: heartbeat_age_ms(view, old), ..Observations::default() },
     })))
 }
 

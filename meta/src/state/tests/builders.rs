@@ -79,6 +79,7 @@ pub(super) fn promotion(state: &State, of: ShardId, candidate: NodeId) -> Promot
         consent: Consent::None,
         why: "its lease was over".into(),
         evidence: "last heartbeat 6.1 s ago".into(),
+        observed: None,
     }
 }
 

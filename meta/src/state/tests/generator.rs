@@ -108,7 +108,13 @@ impl Generator {
                 let floor = Some(Position { epoch: ShardEpoch(1), batch: BatchNumber(3) });
                 let end = match self.rng.gen_ratio(1, 4) {
                     true => MigrationOutcome::Aborted { why: "too slow".into() },
-                    false => MigrationOutcome::Completed { source, target, floor, evidence: "level".into() },
+                    false => MigrationOutcome::Completed {
+                        source,
+                        target,
+                        floor,
+                        evidence: "level".into(),
+                        is_source_dead: None,
+                    },
                 };
                 Operation::EndMigration { migration: migration.id, end }
             }
@@ -342,6 +348,7 @@ impl Generator {
             },
             why: "a drill".into(),
             evidence: String::new(),
+            observed: None,
         })
     }
 
@@ -380,6 +387,7 @@ impl Generator {
             node: row.map_or_else(|| node(1), |row| row.primary),
             what,
             evidence: "x".into(),
+            delay_ms: None,
         }
     }
 

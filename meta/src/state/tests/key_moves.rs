@@ -50,7 +50,7 @@ impl Cluster {
     fn assign(&mut self, number: u16, to: u8) {
         let (migration, epoch) = (self.begin(number, to), self.bench.epoch(1));
         let (source, target, evidence) = (epoch, Some(epoch), String::new());
-        let end = MigrationOutcome::Completed { source, target, floor: None, evidence };
+        let end = MigrationOutcome::Completed { source, target, floor: None, evidence, is_source_dead: None };
         let mut command =
             self.bench.command(Some(super::builders::LEADER), Operation::EndMigration { migration, end });
         command.author = "planner".into();

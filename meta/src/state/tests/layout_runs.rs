@@ -49,7 +49,13 @@ fn nodes_work(bench: &mut Fixture) {
     for (id, migration) in &topology.migrations {
         let epoch = |shard: ShardId| topology.shards[&shard].epoch;
         let (source, target) = (epoch(id.source), migration.target.map(epoch));
-        let end = MigrationOutcome::Completed { source, target, floor: None, evidence: String::new() };
+        let end = MigrationOutcome::Completed {
+            source,
+            target,
+            floor: None,
+            evidence: String::new(),
+            is_source_dead: None,
+        };
         commit(bench, Operation::EndMigration { migration: *id, end });
     }
     for shard in topology.shards.values() {

@@ -37,7 +37,13 @@ fn floor(batch: u64) -> Position {
 /// Returns the command that completes a migration under the current epochs.
 pub(super) fn arrives(bench: &Fixture, attempt: u64) -> Operation {
     let (source, target) = (bench.epoch(1), Some(bench.epoch(2)));
-    let end = MigrationOutcome::Completed { source, target, floor: Some(floor(7)), evidence: "level".into() };
+    let end = MigrationOutcome::Completed {
+        source,
+        target,
+        floor: Some(floor(7)),
+        evidence: "level".into(),
+        is_source_dead: None,
+    };
     Operation::EndMigration { migration: id(attempt), end }
 }
 
@@ -344,7 +350,13 @@ fn migration_rate_and_pause_notes_of_earlier_attempts_need_level_4() {
     let pace = || Operation::SetSetting { name: "migration-rate".into(), value: "1mb".into() };
     assert!(matches!(bench.refused(pace()), Rejection::UnknownSetting { .. }));
     let held = |attempt| NodeEvent::Held { attempt: AttemptId(attempt), hold_us: 7 };
-    let note = |what| Operation::Note { shard: shard(1), node: node(1), what, evidence: String::new() };
+    let note = |what| Operation::Note {
+        shard: shard(1),
+        node: node(1),
+        what,
+        evidence: String::new(),
+        delay_ms: None,
+    };
     bench.done(begins(range(0, 9)));
     bench.done(begins(range(10, 19)));
     bench.done(arrives(&bench, 2));

@@ -148,6 +148,7 @@ fn a_note_is_recorded_once_and_changes_nothing_else() {
         node: node(1),
         what: NodeEvent::FirstServed { epoch: ShardEpoch(epoch) },
         evidence: "3 ms before".into(),
+        delay_ms: None,
     };
     let before = bench.state.topology().clone();
     assert_eq!(bench.done(note(1)), Done::Noted);
@@ -159,7 +160,13 @@ fn a_note_is_recorded_once_and_changes_nothing_else() {
     assert!(bench.state.is_noted(shard(1), node(1), NodeEvent::FirstServed { epoch: ShardEpoch(1) }));
     assert!(matches!(bench.refused(note(2)), Rejection::StaleEpoch { .. }));
     let held = NodeEvent::Held { attempt: AttemptId(4), hold_us: 1234 };
-    bench.done(Operation::Note { shard: shard(1), node: node(1), what: held, evidence: String::new() });
+    bench.done(Operation::Note {
+        shard: shard(1),
+        node: node(1),
+        what: held,
+        evidence: String::new(),
+        delay_ms: None,
+    });
     assert!(last_event(&bench).contains("for 1234 us in attempt 4"));
 }
 
@@ -173,7 +180,13 @@ fn a_note_that_the_history_has_forgotten_is_not_written_again() {
         NodeEvent::FirstServed { epoch: ShardEpoch(1) },
         NodeEvent::Held { attempt: AttemptId(4), hold_us: 1234 },
     ];
-    let note = |what| Operation::Note { shard: shard(1), node: node(1), what, evidence: String::new() };
+    let note = |what| Operation::Note {
+        shard: shard(1),
+        node: node(1),
+        what,
+        evidence: String::new(),
+        delay_ms: None,
+    };
     for what in news {
         bench.done(note(what));
     }

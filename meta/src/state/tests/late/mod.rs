@@ -114,7 +114,7 @@ fn joins(role: JoinRole) -> Operation {
 }
 
 fn notes(what: NodeEvent) -> Operation {
-    Operation::Note { shard: shard(1), node: node(1), what, evidence: "3 ms before".into() }
+    Operation::Note { shard: shard(1), node: node(1), what, evidence: "3 ms before".into(), delay_ms: None }
 }
 
 fn incarnations() -> Vec<Case> {
