@@ -7,12 +7,12 @@
 //! the memory added since the previous one. So lowering `maxmemory` slows no client down, and writers cannot
 //! outrun eviction.
 
-use crate::config::memory::policy;
-use crate::config::{Config, Key};
 use crate::core::NodeCore;
-use crate::engine::{Engine, flush};
-use crate::store::eviction::{Evictor, Order, Policy, Progress, Request};
-use crate::store::usage::{Measure, Usage};
+use capstan_node_engine::config::memory::policy;
+use capstan_node_engine::config::{Config, Key};
+use capstan_node_engine::engine::{Engine, flush};
+use capstan_node_store::eviction::{Evictor, Order, Policy, Progress, Request};
+use capstan_node_store::usage::{Measure, Usage};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;

@@ -11,10 +11,10 @@
 //! `primary-expires-keys`).
 
 use crate::core::NodeCore;
-use crate::engine::flush;
 use crate::eviction;
-use crate::store::Data;
-use crate::store::expiry::Reclaimed;
+use capstan_node_engine::engine::flush;
+use capstan_node_store::Data;
+use capstan_node_store::expiry::Reclaimed;
 use capstan_proto::env::BootInstant;
 use std::sync::Arc;
 use std::time::Duration;

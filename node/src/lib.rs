@@ -25,12 +25,12 @@ pub mod connection;
 pub mod control;
 pub mod core;
 pub mod dispatch;
+mod distributed_search;
 mod eviction;
 mod expiry;
 pub mod metrics;
 mod notifications;
 pub mod pubsub;
-mod search;
 pub mod server;
 
 pub use capstan_node_engine::{

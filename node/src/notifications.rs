@@ -1,14 +1,14 @@
 //! Delivers the events that lanes report: keyspace events to subscribers, and invalidations to tracking
 //! clients. Also contains the task that cleans up the tracking tables.
 
-use crate::config::Key;
 use crate::core::NodeCore;
-use crate::engine::{Engine, flush, output};
 use crate::pubsub::held;
-use crate::store::events::Class;
-use crate::store::observe::{Audience, Event, Listener, TrackerId};
-use crate::store::tracked::Sweep;
-use crate::view::serving::Tenure;
+use capstan_node_engine::config::Key;
+use capstan_node_engine::engine::{Engine, flush, output};
+use capstan_node_engine::view::serving::Tenure;
+use capstan_node_store::events::Class;
+use capstan_node_store::observe::{Audience, Event, Listener, TrackerId};
+use capstan_node_store::tracked::Sweep;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -165,8 +165,9 @@ async fn sweep(core: &NodeCore) -> bool {
     for number in 0..core.lanes().count() {
         let (mut place, mut is_done) = (Sweep::default(), false);
         while !is_done {
-            let step =
-                |mut lane: crate::store::LaneGuard<'_>| lane.watchers.tracked.sweep(&mut place, &is_tracking);
+            let step = |mut lane: capstan_node_store::LaneGuard<'_>| {
+                lane.watchers.tracked.sweep(&mut place, &is_tracking)
+            };
             let done = core.lanes().enter(number).map(step);
             is_complete &= done.is_ok();
             is_done = done.unwrap_or(true);

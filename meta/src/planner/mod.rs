@@ -43,7 +43,7 @@ pub(crate) mod scene;
 pub mod witnesses;
 
 use crate::lease::LeaseHolder;
-use crate::state::{Consent, Fence, MigrationOutcome, Operation, Rejection, WitnessChange};
+use crate::state::{Consent, Fence, MigrationOutcome, Observations, Operation, Rejection, WitnessChange};
 use capstan_proto::copy_state::{CopyReport, CopyState};
 use capstan_proto::env::BootInstant;
 use capstan_proto::holding::LagCounter;

@@ -31,9 +31,6 @@ pub mod scripting;
 pub mod services;
 pub mod view;
 
-use capstan_node_resp::{self as resp, key};
-use capstan_node_store::{self as store, rdb};
-
 /// The Redis version that INFO and HELLO announce, and whose behaviour applies where versions differ
 /// (docs/start/compatibility.md).
 pub const REDIS_VERSION: &str = "7.2.4";

@@ -7,7 +7,7 @@
 use super::lease::Lease;
 use super::table::UserMap;
 use super::{Acl, file};
-use crate::config::{Key, Mode};
+use capstan_node_engine::config::{Key, Mode};
 use capstan_proto::ids::Version;
 use capstan_proto::users::{self, Stage, Users};
 use std::io;

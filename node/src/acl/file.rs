@@ -6,7 +6,7 @@
 use super::selector::RuleFormat;
 use super::table::UserMap;
 use super::user::{RuleError, RuleParser, User, UserError, check_name};
-use crate::resp::inline;
+use capstan_node_resp::inline;
 use std::sync::Arc;
 
 /// Maximum number of bad lines that one error lists.

@@ -1,6 +1,6 @@
 //! A key pattern, preprocessed so that one 64-bit comparison decides most matches.
 
-use crate::resp::glob::{self, Case};
+use capstan_node_resp::glob::{self, Case};
 
 /// The first eight bytes of a key or a pattern, padded with zeros.
 #[derive(Debug, Clone, Copy)]

@@ -19,10 +19,10 @@ pub mod throttle;
 pub mod user;
 
 use crate::clients::{Client, Clients};
-use crate::config::{Key, Mode};
-use crate::engine::Engine;
 use crate::pubsub::{Kind, PubSub};
 use arc_swap::ArcSwap;
+use capstan_node_engine::config::{Key, Mode};
+use capstan_node_engine::engine::Engine;
 use capstan_proto::env::BootInstant;
 use capstan_proto::ids::Version;
 use capstan_proto::users::{Stage, Users};

@@ -3,7 +3,7 @@
 use super::catalog::Catalog;
 use super::key_pattern::{Head, KeyPattern};
 use super::user::{RuleError, check_list_limit};
-use crate::resp::glob::{self, Case};
+use capstan_node_resp::glob::{self, Case};
 
 /// The access that a command needs to a key, or that a pattern grants.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]

@@ -6,7 +6,7 @@
 
 use super::catalog::Catalog;
 use super::user::{PasswordHash, RuleParser, User};
-use crate::config::Mode;
+use capstan_node_engine::config::Mode;
 use capstan_proto::users::{self, BYTES_MAX, Conflict, DEFAULT_USER, Stage, UserChange, Users};
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -5,7 +5,7 @@ use super::file;
 use super::selector::RuleFormat;
 use super::table::Table;
 use super::user::{PasswordHash, RuleParser, User};
-use crate::config::Mode;
+use capstan_node_engine::config::Mode;
 use capstan_proto::users::{RuleText, StoredUser, UserChange, Users};
 use std::sync::{Arc, LazyLock};
 

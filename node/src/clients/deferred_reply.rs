@@ -1,8 +1,8 @@
 //! Deferred replies, which become available after their command's handler has returned.
 
-use crate::engine::Engine;
-use crate::engine::outbox::ReplyConditions;
-use crate::resp::Error;
+use capstan_node_engine::engine::Engine;
+use capstan_node_engine::engine::outbox::ReplyConditions;
+use capstan_node_resp::Error;
 use capstan_proto::env::BoxFuture;
 
 /// The result of a command that had to wait.

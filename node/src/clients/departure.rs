@@ -4,8 +4,8 @@
 //! blocked and subscribed clients would stay with the former primary for ever.
 
 use super::{Client, Clients, blocking};
-use crate::engine::Engine;
-use crate::resp::Error;
+use capstan_node_engine::engine::Engine;
+use capstan_node_resp::Error;
 use std::time::Duration;
 
 /// For how long after a demotion new clients may still take this node for the primary.
@@ -56,7 +56,7 @@ impl LeaseWatch {
         let now = engine.now();
         if engine.serving.covers(now) {
             self.has_served = true;
-        } else if engine.role() != crate::view::role::Role::Primary {
+        } else if engine.role() != capstan_node_engine::view::role::Role::Primary {
             self.has_served = false;
         } else if !engine.serving.is_worth_waiting(now) && std::mem::take(&mut self.has_served) {
             close_after_demotion(engine, clients, "this primary has lost its lease");

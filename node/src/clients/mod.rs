@@ -21,7 +21,7 @@ pub(crate) mod scripts;
 pub(crate) mod sweep;
 pub mod tracking;
 
-use crate::resp::Resp;
+use capstan_node_resp::Resp;
 use capstan_proto::env::BootInstant;
 use endpoints::Endpoints;
 use parking_lot::Mutex;

@@ -6,8 +6,8 @@
 
 use super::Client;
 use super::blocking::ServeFn;
-use crate::engine::Engine;
-use crate::resp::Error;
+use capstan_node_engine::engine::Engine;
+use capstan_node_resp::Error;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use std::sync::Arc;
 

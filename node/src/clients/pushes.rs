@@ -2,9 +2,9 @@
 
 use super::blocking::ServeFn;
 use super::{Client, Socket};
-use crate::engine::Engine;
-use crate::engine::outbox::Outbox;
-use crate::resp::Resp;
+use capstan_node_engine::engine::Engine;
+use capstan_node_engine::engine::outbox::Outbox;
+use capstan_node_resp::Resp;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 

@@ -4,8 +4,8 @@
 //! A short script is never registered. Two scripts that each hold a lane and want the other's would deadlock,
 //! so only the holder of the [`Gate`] may wait for a lane while it holds another.
 
-use crate::resp::args::OwnedArgs;
-use crate::store::{Busy, WaitPolicy};
+use capstan_node_resp::args::OwnedArgs;
+use capstan_node_store::{Busy, WaitPolicy};
 use capstan_proto::env::BootInstant;
 use parking_lot::{Mutex, ReentrantMutex, ReentrantMutexGuard};
 use std::sync::Arc;

@@ -6,8 +6,8 @@
 //! overloaded does not count against a client.
 
 use super::Client;
-use crate::config::{LimitVerdict, OutputLimits};
-use crate::engine::awake::AwakeClock;
+use capstan_node_engine::config::{LimitVerdict, OutputLimits};
+use capstan_node_engine::engine::awake::AwakeClock;
 use capstan_proto::env::BootInstant;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;

@@ -4,9 +4,9 @@
 //! go.
 
 use super::Client;
-use crate::engine::{Engine, output};
-use crate::resp::{Reply, Resp};
-use crate::store::observe::{Audience, TrackerId};
+use capstan_node_engine::engine::{Engine, output};
+use capstan_node_resp::{Reply, Resp};
+use capstan_node_store::observe::{Audience, TrackerId};
 use parking_lot::RwLock;
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};

@@ -10,7 +10,7 @@
 //! | `import` | loads the files of Redis, by running their commands |
 //!
 //! A command gets a context and its arguments. Reads record no effects; writes change data only through
-//! [`crate::store::Data::apply`] and [`crate::store::edit`]. Before the function runs, `dispatch` handles
+//! [`capstan_node_store::Data::apply`] and [`capstan_node_store::edit`]. Before the function runs, `dispatch` handles
 //! arity, key extraction, routing, queueing in MULTI and the memory limit.
 
 pub(crate) mod cluster;

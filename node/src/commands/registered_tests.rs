@@ -3,9 +3,9 @@
 
 use super::Flags;
 use super::test_harness::TestNode;
-use crate::store::registered::TYPES;
 use capstan_node_datatype::command::Command;
 use capstan_node_datatype::{Descriptor, Samples};
+use capstan_node_store::registered::TYPES;
 use capstan_proto::level::Level;
 
 const KEY: &str = "{t}key";

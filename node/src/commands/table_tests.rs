@@ -6,7 +6,7 @@ use super::framework::lookup::Command;
 use super::test_harness::TestNode;
 use super::{Flags, Group};
 use crate::commands::table;
-use crate::store::NodeWide;
+use capstan_node_store::NodeWide;
 use capstan_proto::level::Level;
 
 /// The commands that create the data that every example starts with.

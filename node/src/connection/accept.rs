@@ -6,10 +6,10 @@
 
 use crate::clients::endpoints::Endpoints;
 use crate::clients::{ClientGuard, TooManyClients};
-use crate::config::Key;
 use crate::connection::{self, paused};
 use crate::core::NodeCore;
 use capstan_io::tls::{Session, Tls};
+use capstan_node_engine::config::Key;
 use capstan_proto::auth::AuthError;
 use capstan_proto::rpc::authenticator::Handshakes;
 use std::future::poll_fn;

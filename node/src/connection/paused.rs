@@ -8,10 +8,10 @@
 
 use super::{Connection, End, Read};
 use crate::clients::peer::PeerState;
-use crate::config::Key;
 use crate::core::NodeCore;
-use crate::engine::outbox::PENDING_BYTES_MAX;
-use crate::view::slot_pause::PauseAction;
+use capstan_node_engine::config::Key;
+use capstan_node_engine::engine::outbox::PENDING_BYTES_MAX;
+use capstan_node_engine::view::slot_pause::PauseAction;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 

@@ -2,11 +2,11 @@
 
 use super::{Connection, End};
 use crate::commands::framework::session::sync::{FeedRequest, Protocol, RdbTransfer, random_id};
-use crate::engine::outbox::ReplyConditions;
-use crate::persistence::completeness::CopyError;
-use crate::replication::feed::{self, Feed, FeedError, RdbFile};
-use crate::resp::{Error, Reply};
-use crate::store::command_stream::Follower;
+use capstan_node_engine::engine::outbox::ReplyConditions;
+use capstan_node_engine::persistence::completeness::CopyError;
+use capstan_node_engine::replication::feed::{self, Feed, FeedError, RdbFile};
+use capstan_node_resp::{Error, Reply};
+use capstan_node_store::command_stream::Follower;
 use std::convert::Infallible;
 use std::time::Duration;
 
@@ -257,7 +257,8 @@ impl Connection {
     }
 
     async fn send_part(&mut self, bytes: Vec<u8>) -> Result<(), FeedEnd> {
-        let sent = crate::engine::awake::timeout(FEED_TIMEOUT, self.send_when_drained(bytes)).await;
+        let sent =
+            capstan_node_engine::engine::awake::timeout(FEED_TIMEOUT, self.send_when_drained(bytes)).await;
         Ok(sent.map_err(|_| FeedEnd::TimedOut)??)
     }
 }

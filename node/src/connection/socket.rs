@@ -2,10 +2,10 @@
 
 use super::End;
 use crate::clients::Client;
-use crate::config::LimitVerdict;
 use crate::core::NodeCore;
-use crate::engine::outbox::Outbox;
 use capstan_io::tls;
+use capstan_node_engine::config::LimitVerdict;
+use capstan_node_engine::engine::outbox::Outbox;
 use rustix::net::RecvFlags;
 use std::future::poll_fn;
 use std::io;

@@ -4,7 +4,7 @@
 //! These are plain values, which [`Proposer`](super::propose::Proposer) sends. A standalone node has no meta
 //! group, and keeps its cluster-wide settings locally.
 
-use crate::resp::Error;
+use capstan_node_resp::Error;
 use capstan_proto::ids::{ConfigEpoch, NodeId, ShardId};
 use capstan_proto::library::LibraryChange;
 use capstan_proto::migration::MigrationId;

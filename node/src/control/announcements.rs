@@ -2,8 +2,8 @@
 //! pauses their slots.
 
 use super::incarnation::IncarnationContext;
-use crate::engine::announcements;
-use crate::view::lease::{LeaseSource, PrimaryRole};
+use capstan_node_engine::engine::announcements;
+use capstan_node_engine::view::lease::{LeaseSource, PrimaryRole};
 use capstan_proto::ids::{ShardId, Version};
 use capstan_proto::migration::Migration;
 use capstan_proto::rpc::v1;

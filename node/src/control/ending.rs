@@ -6,9 +6,9 @@
 //! every promise is issued under the lock of [`Ending`], and none is after the end.
 
 use super::Control;
-use crate::engine::offload::Offload;
-use crate::engine::stopping::SHUTDOWN_GRACE;
-use crate::persistence::identity::DataDir;
+use capstan_node_engine::engine::offload::Offload;
+use capstan_node_engine::engine::stopping::SHUTDOWN_GRACE;
+use capstan_node_engine::persistence::identity::DataDir;
 use capstan_proto::env::BootInstant;
 use capstan_proto::ids::{ShardEpoch, SpawnToken};
 use parking_lot::Mutex;

@@ -11,8 +11,8 @@
 //! replicated.
 
 use super::incarnation::IncarnationContext;
-use crate::log::FollowerStatus;
-use crate::replication::status::SessionPhase;
+use capstan_node_engine::log::FollowerStatus;
+use capstan_node_engine::replication::status::SessionPhase;
 use capstan_proto::env::BootInstant;
 use capstan_proto::ids::NodeId;
 use capstan_proto::settings::HOLD_LIMIT;

@@ -10,10 +10,10 @@ use super::incarnation::IncarnationContext;
 use super::leader_search::{self, Opened, RETRY_DELAY};
 use super::on_disk;
 use super::watch_lag::Lag;
-use crate::engine::addresses;
-use crate::view::lease::{Grant, GrantOutcome, LeaseSource, PrimaryRole, StreamNumber};
-use crate::view::report::ImportProgress;
 use bytes::Bytes;
+use capstan_node_engine::engine::addresses;
+use capstan_node_engine::view::lease::{Grant, GrantOutcome, LeaseSource, PrimaryRole, StreamNumber};
+use capstan_node_engine::view::report::ImportProgress;
 use capstan_proto::env::BoxFuture;
 use capstan_proto::ids::{GroupId, NodeId, Position, ShardEpoch, ShardId, Version};
 use capstan_proto::level::Level;
@@ -359,7 +359,7 @@ fn interval(ttl: Duration) -> Duration {
 /// Returns a digest of `requirepass`, keyed by the cluster secret, or 0 if none is set. It lets
 /// `capstan check` compare the nodes' passwords without revealing them.
 fn password_tag(incarnation: &IncarnationContext) -> u32 {
-    let password = incarnation.core.engine.config.text(crate::config::Key::Requirepass);
+    let password = incarnation.core.engine.config.text(capstan_node_engine::config::Key::Requirepass);
     if password.is_empty() { 0 } else { incarnation.secret.tag_of(password.as_bytes()) }
 }
 
@@ -376,7 +376,7 @@ fn status_fields(incarnation: &IncarnationContext, claim: Option<PrimaryRole>) -
         told.first_served.filter(|(epoch, _)| claim.is_some_and(|primary_role| primary_role.epoch == *epoch));
     v1::HeartbeatRequest {
         disk,
-        set_aside: crate::persistence::aside::heartbeat_status(&incarnation.core.services.disk),
+        set_aside: capstan_node_engine::persistence::aside::heartbeat_status(&incarnation.core.services.disk),
         position: position.as_ref().map(Into::into),
         handed_over: told
             .handed_over

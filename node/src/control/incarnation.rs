@@ -2,7 +2,7 @@
 //! group and its data directory.
 //!
 //! This module makes no decisions. It keeps the node's lease consistent with the copy that commands read
-//! ([`Serving`](crate::view::serving::Serving)): both change under one lock, which is never held across an
+//! ([`Serving`](capstan_node_engine::view::serving::Serving)): both change under one lock, which is never held across an
 //! await. Nothing here waits for a lane.
 
 use super::client::MetaGroup;
@@ -13,16 +13,16 @@ use super::topology_cache::WriteTimer;
 use super::users::Stamps;
 use super::witness::Witnessing;
 use crate::control::Control;
-use crate::engine::addresses;
-use crate::engine::offload::Offload;
 use crate::metrics::threads;
-use crate::migration::release::Unrecorded;
-use crate::persistence::identity::DataDir;
-use crate::view::lease::{NodeLease, UsersStamp};
-use crate::view::report::Report;
-use crate::view::role::ShardRole;
-use crate::view::slot_pause::PauseUntil;
 use arc_swap::ArcSwap;
+use capstan_node_engine::engine::addresses;
+use capstan_node_engine::engine::offload::Offload;
+use capstan_node_engine::migration::release::Unrecorded;
+use capstan_node_engine::persistence::identity::DataDir;
+use capstan_node_engine::view::lease::{NodeLease, UsersStamp};
+use capstan_node_engine::view::report::Report;
+use capstan_node_engine::view::role::ShardRole;
+use capstan_node_engine::view::slot_pause::PauseUntil;
 use capstan_proto::env::BootInstant;
 use capstan_proto::ids::{Incarnation, NodeId, ShardEpoch, Version};
 use capstan_proto::in_sync::Member;

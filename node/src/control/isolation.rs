@@ -8,7 +8,7 @@
 use super::incarnation::IncarnationContext;
 use super::outage::Outages;
 use super::settings::Conflicts;
-use crate::log::isolation::ISOLATION_TIMEOUT;
+use capstan_node_engine::log::isolation::ISOLATION_TIMEOUT;
 use capstan_proto::env::BootInstant;
 use std::sync::Arc;
 use std::time::Duration;

@@ -7,7 +7,7 @@
 
 use super::admin::{AdminError, MetaRequest};
 use super::incarnation::IncarnationContext;
-use crate::persistence::libraries;
+use capstan_node_engine::persistence::libraries;
 use capstan_proto::level::Level;
 use capstan_proto::library::{Libraries, Library, LibraryChange, Policy, Scope};
 use std::sync::Arc;

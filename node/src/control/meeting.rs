@@ -182,7 +182,7 @@ fn announcing(topology: &Topology, me: NodeId, ip: IpAddr, port: u16) -> Vec<&No
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::view::samples::{change, cluster, node};
+    use capstan_node_engine::view::samples::{change, cluster, node};
 
     fn found(topology: &Topology, ip: &str, port: u16) -> Option<NodeId> {
         most_recently_seen(&announcing(topology, node(1), ip.parse().expect("an address"), port), &[])

@@ -25,6 +25,7 @@ pub mod client;
 pub(crate) mod contact;
 mod disconnected;
 pub mod ending;
+mod error;
 pub(crate) mod graceful_shutdown;
 pub mod handover;
 pub(crate) mod heartbeat;
@@ -52,27 +53,28 @@ pub mod watch;
 pub(crate) mod watch_lag;
 mod witness;
 
-use super::view::{View, ViewSource};
+pub use error::ControlError;
+
 use crate::clients::Clients;
 use crate::clients::blocking::Blocking;
-use crate::config::Key;
-use crate::engine::group_binding::Adoption;
-use crate::engine::offload::Offload;
 use crate::metrics::busy::Busy;
 use crate::metrics::usage::UsageLog;
-use crate::persistence::identity::{DataDir, DataDirError, Identity};
-use crate::replication::sync_at_start;
-use crate::services::Services;
-use crate::view::notices::Board;
 use adoption::AdoptionHandler;
+use capstan_node_engine::config::Key;
+use capstan_node_engine::engine::group_binding::Adoption;
+use capstan_node_engine::engine::offload::Offload;
+use capstan_node_engine::persistence::identity::{DataDir, DataDirError, Identity};
+use capstan_node_engine::replication::sync_at_start;
+use capstan_node_engine::services::Services;
+use capstan_node_engine::view::notices::Board;
+use capstan_node_engine::view::{View, ViewSource};
 use capstan_proto::auth::Secret;
 use capstan_proto::ids::{GroupId, Incarnation, NodeId, SpawnToken, Version};
 use capstan_proto::topology::{NodeRow, ProcessPlace, Row, Topology};
-use client::{BadList, MetaGroup};
+use client::MetaGroup;
 use incarnation::IncarnationContext;
 use propose::Proposer;
 use register::{RegisterError, Registration};
-use std::io;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 use supervised::{Supervised, WorkerMessage};
@@ -89,58 +91,6 @@ pub struct ControlConfig {
     /// The control path stores the locked data directory here. The caller must drop it last, because
     /// releasing the lock signals that nothing runs in the directory any more (rule `death-needs-proof`).
     pub dir: Arc<OnceLock<DataDir>>,
-}
-
-/// An error that stops the control path, and with it the node.
-#[derive(Debug, thiserror::Error)]
-pub enum ControlError {
-    /// The data directory cannot be used.
-    #[error(transparent)]
-    Dir(#[from] DataDirError),
-    /// The data on disk cannot be loaded.
-    #[error(transparent)]
-    Disk(#[from] crate::log::wal::error::DiskError),
-    /// The list of meta servers is invalid.
-    #[error(transparent)]
-    Meta(#[from] BadList),
-    /// Registration failed.
-    #[error(transparent)]
-    Register(#[from] RegisterError),
-    /// Another process took over this node id.
-    #[error(
-        "node {node} has registered again as incarnation {theirs}: this process (incarnation {ours}) stops serving and exits"
-    )]
-    Replaced {
-        node: NodeId,
-        /// The incarnation of this process.
-        ours: Incarnation,
-        /// The incarnation that has replaced it.
-        theirs: Incarnation,
-    },
-    /// This incarnation was declared lost while it was unreachable.
-    #[error("node {node} was declared lost in incarnation {ours}: it exits, and restarts as a replica")]
-    DeclaredLost {
-        node: NodeId,
-        /// The incarnation of this process.
-        ours: Incarnation,
-    },
-    /// The meta group that adopted this node does not know this incarnation, because it had registered only
-    /// with the previous group.
-    #[error(
-        "the meta group that adopted this node does not know its incarnation {0}: it exits, and registers again after the restart"
-    )]
-    Unknown(Incarnation),
-    /// The meta group removed this node from the cluster state while it was unreachable.
-    #[error(
-        "the meta group has forgotten this node, which had no shard and was unreachable: it exits, and registers again after the restart"
-    )]
-    Forgotten,
-    /// A task of the control path stopped unexpectedly.
-    #[error("an internal task of the control path has stopped: {0}")]
-    TaskStopped(&'static str),
-    /// The control thread or its runtime could not be created.
-    #[error("the control path cannot start: {0}")]
-    Start(#[from] io::Error),
 }
 
 /// Runs the control path on its own thread, so that no command, script or disk I/O delays a heartbeat.
@@ -210,7 +160,7 @@ async fn load(core: &Arc<Control>, registered: oneshot::Receiver<Registered>) ->
     };
     let starting = async {
         let replacement = sync_at_start::fetch(&core.services.replication, first_state).await;
-        crate::persistence::start_with(&core.services.disk, replacement).await
+        capstan_node_engine::persistence::start_with(&core.services.disk, replacement).await
     };
     let started = tokio::select! {
         biased;
@@ -325,10 +275,14 @@ fn start_serving_tasks(
     let in_force = || context.in_force.subscribe();
     tasks.start(
         "stamps",
-        crate::backup::stamps::run(core.engine.clone(), in_force(), context.duty.subscribe()),
+        capstan_node_engine::backup::stamps::run(core.engine.clone(), in_force(), context.duty.subscribe()),
     );
-    let retention =
-        crate::persistence::retention::run(core.services.disk.clone(), in_force(), node, incarnation);
+    let retention = capstan_node_engine::persistence::retention::run(
+        core.services.disk.clone(),
+        in_force(),
+        node,
+        incarnation,
+    );
     tasks.start("kept log", retention);
     tasks.start("in-sync set", in_sync::run(Arc::clone(context)));
     tasks.start("usage reports", usage::run(Arc::clone(context)));
@@ -376,11 +330,11 @@ fn with_own_row(mut known: Topology, core: &Control, id: NodeId) -> Topology {
             id,
             incarnation: Incarnation { counter: 0, token: SpawnToken([0; 16]) },
             place: ProcessPlace::default(),
-            addresses: crate::engine::addresses::announced(&core.engine),
+            addresses: capstan_node_engine::engine::addresses::announced(&core.engine),
             shard: None,
             dead: false,
             whole: false,
-            software: crate::CAPSTAN_VERSION.to_owned(),
+            software: capstan_node_engine::CAPSTAN_VERSION.to_owned(),
             holding: Default::default(),
             reach: Default::default(),
         }));
@@ -476,7 +430,7 @@ impl Tasks {
 #[allow(missing_debug_implementations)]
 pub struct Control {
     /// The data, the log and the view.
-    pub engine: Arc<crate::engine::Engine>,
+    pub engine: Arc<capstan_node_engine::engine::Engine>,
     /// The services below the control path, such as persistence, replication and migrations.
     pub services: Arc<Services>,
     /// Sends clients' requests to the meta group. Set once the node has registered.

@@ -3,8 +3,8 @@
 
 use super::disconnected::LastAck;
 use super::incarnation::IncarnationContext;
-use crate::config::Key;
 use bytes::Bytes;
+use capstan_node_engine::config::Key;
 use capstan_proto::ids::{NodeId, Position};
 use capstan_proto::rpc::v1;
 use capstan_proto::settings::FAILOVER_MAX_LOSS;

@@ -4,7 +4,7 @@
 //! it begins and ends serving on promises. This module only logs.
 
 use super::incarnation::IncarnationContext;
-use crate::view::lease::LeaseSource;
+use capstan_node_engine::view::lease::LeaseSource;
 use capstan_proto::env::BootInstant;
 use capstan_proto::ids::ShardEpoch;
 use std::time::Duration;

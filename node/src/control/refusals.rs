@@ -5,7 +5,7 @@
 
 use super::Control;
 use crate::acl::Trust;
-use crate::config::{Key, Mode};
+use capstan_node_engine::config::{Key, Mode};
 use capstan_proto::refusal::{Refusal, Refusals};
 
 impl Control {

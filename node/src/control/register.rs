@@ -7,12 +7,12 @@
 
 use super::backoff::jittered;
 use super::client::MetaGroup;
-use crate::CAPSTAN_VERSION;
 use crate::control::Control;
-use crate::engine::addresses;
-use crate::engine::offload::Offload;
-use crate::persistence::identity::{DataDir, DataDirError, Identity};
 use bytes::Bytes;
+use capstan_node_engine::CAPSTAN_VERSION;
+use capstan_node_engine::engine::addresses;
+use capstan_node_engine::engine::offload::Offload;
+use capstan_node_engine::persistence::identity::{DataDir, DataDirError, Identity};
 use capstan_proto::env::BootInstant;
 use capstan_proto::ids::{GroupId, Incarnation, NodeId, SpawnToken, Version};
 use capstan_proto::level::Level;

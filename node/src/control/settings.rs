@@ -4,8 +4,8 @@
 //! takes over the node's value. The node warns about the others.
 
 use super::incarnation::IncarnationContext;
-use crate::config::Config;
-use crate::view::lease::PrimaryRole;
+use capstan_node_engine::config::Config;
+use capstan_node_engine::view::lease::PrimaryRole;
 use capstan_proto::env::BootInstant;
 use capstan_proto::ids::ShardEpoch;
 use capstan_proto::level::Level;

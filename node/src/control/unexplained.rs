@@ -8,10 +8,10 @@
 use super::admin::MetaRequest;
 use super::incarnation::IncarnationContext;
 use crate::control::Control;
-use crate::migration::release::{self, is_explained};
-use crate::replication::snapshot::with_lane;
-use crate::store::Lane;
-use crate::view::lease::PrimaryRole;
+use capstan_node_engine::migration::release::{self, is_explained};
+use capstan_node_engine::replication::snapshot::with_lane;
+use capstan_node_engine::view::lease::PrimaryRole;
+use capstan_node_store::Lane;
 use capstan_proto::ids::{ShardId, Version};
 use capstan_proto::level::Level;
 use capstan_proto::rpc::v1::{self, asked::Ask};

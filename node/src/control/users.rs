@@ -10,7 +10,7 @@
 use super::admin::{AdminError, MetaRequest};
 use super::incarnation::IncarnationContext;
 use crate::acl::user::User;
-use crate::view::lease::UsersStamp;
+use capstan_node_engine::view::lease::UsersStamp;
 use capstan_proto::env::BootInstant;
 use capstan_proto::ids::{NodeId, Version};
 use capstan_proto::level::Level;

@@ -1,6 +1,6 @@
 //! The eviction state shared by commands and the background task.
 
-use crate::store::eviction::Evictor;
+use capstan_node_store::eviction::Evictor;
 use capstan_proto::env::BootInstant;
 use parking_lot::Mutex;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};

@@ -10,19 +10,19 @@ use crate::clients::monitors::Monitors;
 use crate::clients::outgoing::Targets;
 use crate::clients::pause::Pause;
 use crate::clients::scripts::RunningScripts;
-use crate::config::Config;
 use crate::control::Control;
-use crate::engine::Engine;
 use crate::metrics::gauges::Gauges;
 use crate::metrics::histogram::Histograms;
 use crate::metrics::sampled::SampledTimes;
 use crate::metrics::slow::SlowCommands;
 use crate::metrics::trace::ServingTrace;
-use crate::migration::Migrations;
-use crate::persistence::Persistence;
-use crate::replication::Replication;
-use crate::resp::Error;
-use crate::store::Lanes;
+use capstan_node_engine::config::Config;
+use capstan_node_engine::engine::Engine;
+use capstan_node_engine::migration::Migrations;
+use capstan_node_engine::persistence::Persistence;
+use capstan_node_engine::replication::Replication;
+use capstan_node_resp::Error;
+use capstan_node_store::Lanes;
 use capstan_proto::env::BootInstant;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock, Weak};
@@ -59,7 +59,7 @@ pub struct NodeCore {
     /// The state of CLIENT PAUSE.
     pub pause: Arc<Pause>,
     /// Runs searches across the shards.
-    pub(crate) search: Arc<crate::search::Search>,
+    pub(crate) search: Arc<crate::distributed_search::Search>,
     /// The clients that have sent MONITOR.
     pub monitors: Arc<Monitors>,
     /// Pub/sub subscriptions.

@@ -3,8 +3,8 @@
 //! A call under a new name gets the command's original name back before anything else reads it. Handlers, ACL
 //! rules, statistics and logs therefore see only original names, and never reveal a new one.
 
-use crate::resp::args::{Args, OwnedArgs};
-use crate::resp::inline;
+use capstan_node_resp::args::{Args, OwnedArgs};
+use capstan_node_resp::inline;
 
 /// The renamed and removed commands of a node.
 #[derive(Debug, Default)]

@@ -12,11 +12,11 @@ use crate::commands::framework::session::Session;
 use crate::commands::{Group, table};
 use crate::core::NodeCore;
 use crate::core::renames::{Renames, Translated};
-use crate::key::{KeyAt, Span};
-use crate::resp::args::Args;
-use crate::resp::parse::{Limits, Parsed, ProtocolError};
-use crate::store::Lanes;
-use crate::store::entries::PrefetchDepth;
+use capstan_node_resp::args::Args;
+use capstan_node_resp::key::{KeyAt, Span};
+use capstan_node_resp::parse::{Limits, Parsed, ProtocolError};
+use capstan_node_store::Lanes;
+use capstan_node_store::entries::PrefetchDepth;
 use capstan_proto::slot::Slot;
 use std::cell::RefCell;
 

@@ -20,10 +20,10 @@ use crate::commands::server::client::pause;
 use crate::commands::{Ctx, Flags, Spec, sentinel, table};
 use crate::core::NodeCore;
 use crate::metrics::trace::TracedChunk;
-use crate::resp::args::OwnedArgs;
-use crate::resp::{Error, Reply};
-use crate::store::moving::KeyTransfer;
-use crate::store::{Access, Data, Locked, WaitPolicy};
+use capstan_node_resp::args::OwnedArgs;
+use capstan_node_resp::{Error, Reply};
+use capstan_node_store::moving::KeyTransfer;
+use capstan_node_store::{Access, Data, Locked, WaitPolicy};
 use std::sync::Arc;
 use tokio::sync::Semaphore;
 

@@ -5,7 +5,7 @@
 //! its own size. A buffer grows with the bytes that have arrived, never with the length that a header
 //! announces (I12).
 
-use crate::resp::parse::Parser;
+use capstan_node_resp::parse::Parser;
 use std::cell::RefCell;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -25,6 +25,7 @@ const BUFFER_HOLDERS_MAX: usize = 64;
 static BUFFER_HOLDERS: AtomicUsize = AtomicUsize::new(0);
 
 thread_local! {
+    /// A cache of empty input buffers, for each thread so that it needs no lock.
     static IDLE: RefCell<Vec<Vec<u8>>> = const { RefCell::new(Vec::new()) };
 }
 

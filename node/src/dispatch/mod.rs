@@ -20,14 +20,14 @@ use crate::commands::framework::invoke::call::Call;
 use crate::commands::framework::invoke::locks::{Now, WaitReason};
 use crate::commands::framework::session::Session;
 use crate::core::NodeCore;
-use crate::engine::outbox::ReplyConditions;
-use crate::engine::output::FLUSH_BYTES;
 use crate::metrics::trace::TracedChunk;
-use crate::resp::parse::{Limits, ProtocolError};
-use crate::resp::{Error, Reply};
-use crate::store::moving::KeyTransfer;
-use crate::store::{Busy, WaitPolicy, Written};
-use crate::view::serving::Tenure;
+use capstan_node_engine::engine::outbox::ReplyConditions;
+use capstan_node_engine::engine::output::FLUSH_BYTES;
+use capstan_node_engine::view::serving::Tenure;
+use capstan_node_resp::parse::{Limits, ProtocolError};
+use capstan_node_resp::{Error, Reply};
+use capstan_node_store::moving::KeyTransfer;
+use capstan_node_store::{Busy, WaitPolicy, Written};
 pub use chunk::Scratch;
 pub use execute::LongCall;
 pub use script::wait_for_lane;
@@ -136,7 +136,7 @@ pub fn run(
     scratch: &mut Scratch,
     ran: &mut RunSummary,
 ) -> NextStep {
-    crate::engine::flush::resume();
+    capstan_node_engine::engine::flush::resume();
     let mut began = None;
     loop {
         if session.client.as_ref().is_some_and(|client| client.is_killed()) {
@@ -180,10 +180,10 @@ pub(crate) fn count_late_error(core: &NodeCore, command: Option<usize>, error: &
 }
 
 fn limits(core: &NodeCore, session: &Session) -> Limits {
-    use crate::config::Key;
+    use capstan_node_engine::config::Key;
     // Cap both limits at `LENGTH_MAX`, because offsets within a command are 32 bits wide, as are the lengths
     // in stored entries and effects.
-    const LENGTH_MAX: u64 = crate::store::raw::LENGTH_MAX as u64;
+    const LENGTH_MAX: u64 = capstan_node_store::raw::LENGTH_MAX as u64;
     Limits {
         bulk_max: core.config().size(Key::ProtoMaxBulkLen).min(LENGTH_MAX) as i64,
         request_max: core.config().size(Key::ClientQueryBufferLimit).min(LENGTH_MAX) as usize,

@@ -14,9 +14,9 @@
 //!
 //! Revisit the prefetch if data sets usually fit into the CPU cache.
 
-use crate::resp::parse::short;
-use crate::store::Lanes;
-use crate::store::entries::PrefetchDepth;
+use capstan_node_resp::parse::short;
+use capstan_node_store::Lanes;
+use capstan_node_store::entries::PrefetchDepth;
 use capstan_proto::slot::Slot;
 use std::cell::RefCell;
 
@@ -43,6 +43,7 @@ struct Announced {
 }
 
 thread_local! {
+    /// A reusable buffer and counters, which only decide what this thread prefetches into its CPU cache.
     static ANNOUNCED: RefCell<Announced> =
         const { RefCell::new(Announced { keys: Vec::new(), last_hash: None, small_prefetches: 0, to_skip: 0 }) };
 }
@@ -110,8 +111,8 @@ fn key_of_single(bytes: &[u8]) -> Option<&[u8]> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::Config;
     use crate::core::NodeCore;
+    use capstan_node_engine::config::Config;
     use capstan_proto::env::Env;
     use proptest::prelude::*;
 

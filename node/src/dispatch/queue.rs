@@ -12,10 +12,10 @@ use crate::commands::framework::session::Session;
 use crate::commands::framework::work;
 use crate::commands::keys::sort_needs_all_lanes;
 use crate::commands::{Flags, Spec};
-use crate::config::Key;
 use crate::core::NodeCore;
-use crate::resp::{Error, Reply};
-use crate::store::{Locked, WaitPolicy};
+use capstan_node_engine::config::Key;
+use capstan_node_resp::{Error, Reply};
+use capstan_node_store::{Locked, WaitPolicy};
 use capstan_proto::slot::Slot;
 
 /// Adds a command that has passed `call::admit` to the open transaction. Whether this node serves its keys is

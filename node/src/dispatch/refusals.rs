@@ -15,11 +15,12 @@ use crate::commands::framework::invoke::{pubsub, replica};
 use crate::commands::framework::session::Session;
 use crate::commands::server::script::declared_flags;
 use crate::commands::{Args, Flags, Spec};
-use crate::config::Mode;
 use crate::core::NodeCore;
-use crate::resp::Error;
-use crate::store::Busy;
-use crate::{expiry, persistence};
+use crate::expiry;
+use capstan_node_engine::config::Mode;
+use capstan_node_engine::persistence;
+use capstan_node_resp::Error;
+use capstan_node_store::Busy;
 
 /// Checks that the state of this node allows a command that has passed `call::admit`. `is_replica` is this
 /// node's role.

@@ -7,12 +7,11 @@ use crate::commands::framework::invoke::locks::{self, LaneSet, Now, Refused, Wai
 use crate::commands::framework::session::Session;
 use crate::commands::server::script::{self, long, reach};
 use crate::commands::{Args, Ctx, Flags, Spec};
-use crate::config::Mode;
 use crate::core::NodeCore;
-use crate::engine::readers::BATCH;
-use crate::store::{Busy, WaitPolicy};
+use capstan_node_engine::config::Mode;
+use capstan_node_engine::engine::readers::BATCH;
 use capstan_node_engine::scripting::Reach;
-use capstan_node_lua as lua;
+use capstan_node_store::{Busy, WaitPolicy};
 use std::time::Duration;
 
 /// While this many long scripts are running, each on its own thread, further scripts wait for a permit like
@@ -39,9 +38,9 @@ fn row_for_flags(
     core: &NodeCore,
     session: &Session,
     spec: &'static Spec,
-    declared: Option<lua::Flags>,
+    declared: Option<capstan_node_lua::Flags>,
 ) -> &'static Spec {
-    if declared.is_some_and(|flags| !flags.contains(lua::Flags::NO_WRITES)) {
+    if declared.is_some_and(|flags| !flags.contains(capstan_node_lua::Flags::NO_WRITES)) {
         &ON_PRIMARY
     } else if session.readonly || !core.engine.is_sharded {
         &ON_REPLICA

@@ -35,7 +35,7 @@ pub(crate) fn physical_memory() -> u64 {
 }
 
 /// Tells `config` how much memory this process may use now, for a `maxmemory` that is a percentage.
-pub(crate) fn refresh_available_memory(config: &crate::config::Config) {
+pub(crate) fn refresh_available_memory(config: &capstan_node_engine::config::Config) {
     if let Some(bytes) = available_memory() {
         config.set_available_memory(bytes);
     }

@@ -1,6 +1,6 @@
 //! Statistics of heap compaction, which INFO reports under Redis' names for active defragmentation.
 
-use crate::store::compaction::Counts;
+use capstan_node_store::compaction::Counts;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 

@@ -5,9 +5,9 @@
 //! counter. The inherited count only decides which counter is replaced next and is not reported, so a
 //! reported figure is never too high.
 
-use crate::key::Key;
-use crate::store::slot_set::SlotSet;
 use arc_swap::ArcSwapOption;
+use capstan_node_resp::key::Key;
+use capstan_node_store::slot_set::SlotSet;
 use capstan_proto::env::{BootInstant, UnixMs};
 use parking_lot::Mutex;
 use std::cmp::Reverse;

@@ -50,7 +50,7 @@ pub(crate) fn resident_heap() -> Option<u64> {
     let statm = std::fs::read_to_string("/proc/self/statm").ok()?;
     let pages = |field| statm.split(' ').nth(field)?.parse::<u64>().ok();
     let (resident, shared) = (pages(1)?, pages(2)?);
-    Some(resident.saturating_sub(shared) * crate::store::raw::small_page_bytes() as u64)
+    Some(resident.saturating_sub(shared) * capstan_node_store::raw::small_page_bytes() as u64)
 }
 
 /// Parses the CPU times in fields 14 to 17 (counted from 1) of `/proc/PID/stat`. Field 2 is the process name

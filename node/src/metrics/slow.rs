@@ -10,8 +10,8 @@
 //!
 //! Timing a command individually costs about 40 ns.
 
-use crate::config::{Config, Key};
-use crate::resp::args::Args;
+use capstan_node_engine::config::{Config, Key};
+use capstan_node_resp::args::Args;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -273,7 +273,7 @@ fn shortened(arg: &[u8]) -> Vec<u8> {
 mod tests {
     use super::*;
     use crate::commands::table;
-    use crate::key::Span;
+    use capstan_node_resp::key::Span;
 
     fn note(slow: &SlowCommands, config: &Config, words: &[&str], at: u64, millis: u64) {
         let bytes = words.concat().into_bytes();

@@ -11,10 +11,10 @@
 //! Each line is passed to the kernel before the replies are, so it survives any exit of the process. That
 //! costs one system call per chunk, or one load without the flag.
 
-use crate::engine::Engine;
-use crate::key::KeyAt;
-use crate::store::Lanes;
-use crate::store::lanes::LANES_MAX;
+use capstan_node_engine::engine::Engine;
+use capstan_node_resp::key::KeyAt;
+use capstan_node_store::Lanes;
+use capstan_node_store::lanes::LANES_MAX;
 use capstan_proto::env::BootInstant;
 use capstan_proto::ids::{ShardEpoch, ShardId};
 use parking_lot::Mutex;

@@ -5,11 +5,11 @@
 //! events, locks each of their lanes once, and then waits for the newest batch. Like replies, events wait
 //! through a short gap in the lease, and are dropped after a long one or a change of epoch.
 
-use crate::engine::{Engine, flush};
-use crate::replication::snapshot::with_lane;
-use crate::store::events::Class;
-use crate::store::observe::Event;
-use crate::view::serving::{ReplyAction, Tenure};
+use capstan_node_engine::engine::{Engine, flush};
+use capstan_node_engine::replication::snapshot::with_lane;
+use capstan_node_engine::view::serving::{ReplyAction, Tenure};
+use capstan_node_store::events::Class;
+use capstan_node_store::observe::Event;
 use capstan_proto::slot::Slot;
 use parking_lot::Mutex;
 use std::collections::BTreeSet;

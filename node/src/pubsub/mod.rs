@@ -32,12 +32,12 @@ mod wire;
 pub use ordering::OpenTransaction;
 
 use crate::clients::Client;
-use crate::config::Mode;
-use crate::engine::awake;
-use crate::engine::output;
-use crate::resp::glob::{self, Case};
-use crate::resp::{Reply, Resp};
-use crate::services::Services;
+use capstan_node_engine::config::Mode;
+use capstan_node_engine::engine::awake;
+use capstan_node_engine::engine::output;
+use capstan_node_engine::services::Services;
+use capstan_node_resp::glob::{self, Case};
+use capstan_node_resp::{Reply, Resp};
 use gate::DeliveryGate;
 use incoming::Incoming;
 use outgoing::Outgoing;

@@ -8,10 +8,10 @@
 //! replication link. Later messages wait behind earlier ones.
 
 use super::gate::DeliveryGate;
-use crate::engine::awake::AwakeClock;
-use crate::engine::workers::LATE_AFTER;
-use crate::engine::{Engine, flush};
-use crate::services::Services;
+use capstan_node_engine::engine::awake::AwakeClock;
+use capstan_node_engine::engine::workers::LATE_AFTER;
+use capstan_node_engine::engine::{Engine, flush};
+use capstan_node_engine::services::Services;
 use capstan_proto::env::BootInstant;
 use capstan_proto::ids::{BatchNumber, Position, ShardEpoch};
 use parking_lot::Mutex;
@@ -180,9 +180,9 @@ async fn wait_for_writes(core: &Services, message: &WaitingMessage, clock: &mut 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::load;
     use crate::core::NodeCore;
-    use crate::view::samples;
+    use capstan_node_engine::config::load;
+    use capstan_node_engine::view::samples;
     use capstan_proto::env::Env;
     use std::sync::Arc;
     use tokio::sync::mpsc;

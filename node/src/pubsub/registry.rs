@@ -2,7 +2,7 @@
 
 use super::Kind;
 use crate::clients::Client;
-use crate::engine::outbox::Outbox;
+use capstan_node_engine::engine::outbox::Outbox;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;

@@ -1,8 +1,8 @@
 //! Decides which shard channels a node serves, and ends the subscriptions to all others.
 
 use super::{Kind, PubSub};
-use crate::resp::{Reply, Resp};
-use crate::view::View;
+use capstan_node_engine::view::View;
+use capstan_node_resp::{Reply, Resp};
 use capstan_proto::migration::Mark;
 use capstan_proto::slot::Slot;
 use std::sync::Arc;

@@ -2,19 +2,19 @@
 
 use crate::commands::Flags;
 use crate::commands::framework::missing;
-use crate::config::{Config, Key};
 use crate::control::Control;
 use crate::core::NodeCore;
 use crate::core::renames::{Listed, Renames};
-use crate::engine::Engine;
-use crate::engine::stats::Stats;
 use crate::metrics::cgroup;
 use crate::metrics::histogram::Histograms;
 use crate::metrics::sampled::SampledTimes;
-use crate::persistence::Frontend;
-use crate::persistence::import::ImportError;
-use crate::persistence::import::sources::Source;
-use crate::services::Services;
+use capstan_node_engine::config::{Config, Key};
+use capstan_node_engine::engine::Engine;
+use capstan_node_engine::engine::stats::Stats;
+use capstan_node_engine::persistence::Frontend;
+use capstan_node_engine::persistence::import::ImportError;
+use capstan_node_engine::persistence::import::sources::Source;
+use capstan_node_engine::services::Services;
 use capstan_proto::env::Env;
 use std::sync::{Arc, OnceLock, Weak};
 use tokio::sync::Semaphore;
@@ -64,7 +64,7 @@ impl NodeCore {
                 me: me.clone(),
                 pubsub,
                 sentinel_channels: crate::pubsub::PubSub::unlinked(control.services.clone()),
-                search: crate::search::Search::new(control.services.clone(), Arc::clone(&pause)),
+                search: crate::distributed_search::Search::new(control.services.clone(), Arc::clone(&pause)),
                 acl: control.acl.clone(),
                 engine,
                 disk: control.services.disk.clone(),

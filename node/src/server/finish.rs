@@ -2,8 +2,8 @@
 
 use crate::commands::server::script::long;
 use crate::core::NodeCore;
-use crate::engine::stopping::SHUTDOWN_GRACE;
-use crate::replication::feed::FeedFacts;
+use capstan_node_engine::engine::stopping::SHUTDOWN_GRACE;
+use capstan_node_engine::replication::feed::FeedFacts;
 use std::time::Duration;
 
 /// How often a stopping node looks whether its followers have caught up.

@@ -4,13 +4,13 @@
 use super::usage::Meter;
 use crate::clients::departure::LeaseWatch;
 use crate::clients::sweep::{self, Reason};
-use crate::config::{Key, Mode, memory};
 use crate::core::NodeCore;
-use crate::engine::awake::AwakeClock;
-use crate::engine::workers::LATE_AFTER;
 use crate::metrics::gauges::{TICK, Totals};
-use crate::store::reclaim::Reclaimer;
-use crate::view::serving::SILENCE_MAX;
+use capstan_node_engine::config::{Key, Mode, memory};
+use capstan_node_engine::engine::awake::AwakeClock;
+use capstan_node_engine::engine::workers::LATE_AFTER;
+use capstan_node_engine::view::serving::SILENCE_MAX;
+use capstan_node_store::reclaim::Reclaimer;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -58,7 +58,7 @@ pub(super) async fn run(core: Arc<NodeCore>) {
         if count.is_multiple_of(SWEEP_TICKS) {
             sweep_clients(&core, &clock);
             core.acl.sweep(core.now());
-            crate::persistence::saving::save_if_due(&core.disk);
+            capstan_node_engine::persistence::saving::save_if_due(&core.disk);
             core.targets.sweep(core.now());
             core.search.sweep(core.now());
         }

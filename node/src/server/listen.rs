@@ -1,7 +1,7 @@
 //! Opens the listening sockets for clients: every address in `bind`, all on the same port. Errors tell the
 //! operator what to do.
 
-use crate::config::{BindPolicy, Config, Key};
+use capstan_node_engine::config::{BindPolicy, Config, Key};
 use socket2::{Domain, Protocol, Socket, Type};
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};

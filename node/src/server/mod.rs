@@ -21,18 +21,18 @@ mod usage;
 pub use readiness::ServiceState;
 
 use crate::commands::server::script::long;
-use crate::config::{Config, Key, Mode};
 use crate::connection::accept;
 use crate::control::supervised::{Supervised, WorkerMessage};
 use crate::control::{self, ControlConfig, ControlError, graceful_shutdown};
 use crate::core::NodeCore;
-use crate::engine::run_batcher;
-use crate::engine::stopping::SHUTDOWN_GRACE;
 use crate::metrics::trace::ServingTrace;
-use crate::persistence::identity::{DataDir, DataDirError};
-use crate::services::peer_port;
 use capstan_io::metrics::{Endpoint, EndpointError};
 use capstan_io::tls::{Tls, TlsError, TlsNet};
+use capstan_node_engine::config::{Config, Key, Mode};
+use capstan_node_engine::engine::run_batcher;
+use capstan_node_engine::engine::stopping::SHUTDOWN_GRACE;
+use capstan_node_engine::persistence::identity::{DataDir, DataDirError};
+use capstan_node_engine::services::peer_port;
 use capstan_proto::auth::Secret;
 use capstan_proto::env::{Env, Listener, RealNet};
 use capstan_proto::ids::NodeId;
@@ -211,7 +211,7 @@ impl Server {
 
     async fn serve_until(self, stop: Boxed<'_, ()>) -> Result<(), NodeError> {
         let core = self.core;
-        crate::store::prefault::start();
+        capstan_node_store::prefault::start();
         let standby = standby::Standby::start(core.engine.clone())
             .map_err(|error| NodeError::Ended(format!("cannot start a thread: {error}")))?;
         let mut tasks = tokio::task::JoinSet::new();
@@ -259,11 +259,11 @@ impl Server {
         drop(standby);
         batcher.abort();
         peers.shutdown().await;
-        let closed = crate::persistence::close(&core.disk).await;
+        let closed = capstan_node_engine::persistence::close(&core.disk).await;
         let saved = save_on_shutdown(&core).await;
         // The graphs are only a cache, so neither the data nor a failover waits for them.
         if !end_incarnation(&core, cluster_dir.get(), closed.is_busy).await
-            || !crate::persistence::vector_graphs::store_at_shutdown(&core.disk).await
+            || !capstan_node_engine::persistence::vector_graphs::store_at_shutdown(&core.disk).await
         {
             // A disk operation or a script may still change something, so the directory stays locked until
             // the process exits.
@@ -342,7 +342,7 @@ async fn save_on_shutdown(core: &NodeCore) -> Result<(), String> {
     };
     tokio::select! {
         biased;
-        saved = crate::persistence::saving::save_on_shutdown(&core.disk) => saved.map_err(|why| why.to_string()),
+        saved = capstan_node_engine::persistence::saving::save_on_shutdown(&core.disk) => saved.map_err(|why| why.to_string()),
         script = stuck => Err(format!(
             "the dump was not saved, because script {script} has written and does not end. The previous dump is unchanged"
         )),
@@ -385,12 +385,12 @@ async fn control(core: Arc<NodeCore>, config: ControlConfig) -> Result<(), Contr
             tokio::select! {
                 biased;
                 () = core.engine.stopping.requested() => return Ok(()),
-                () = crate::persistence::until_owned(&core.disk) => {}
+                () = capstan_node_engine::persistence::until_owned(&core.disk) => {}
             }
             control::run_on_own_thread(core.control.clone(), config).await
         }
         Mode::Emulated => {
-            crate::persistence::start(&core.disk).await?;
+            capstan_node_engine::persistence::start(&core.disk).await?;
             std::future::pending().await
         }
     }
@@ -438,7 +438,10 @@ async fn open_standalone(env: &Env, settings: &Config) -> Result<(DataDir, NodeI
         // again, because it may hold databases that a cluster cannot load.
         let is_standalone = identity.group.is_none()
             || data_dir.cluster_state()?.is_none_or(|saved| saved.topology.shards.is_empty())
-                && crate::persistence::standalone::has_no_shard_wal(&env, std::path::Path::new(&*dir));
+                && capstan_node_engine::persistence::standalone::has_no_shard_wal(
+                    &env,
+                    std::path::Path::new(&*dir),
+                );
         match is_standalone {
             true => Ok((data_dir, identity.node)),
             false => Err(NodeError::OfACluster(dir.as_ref().clone())),

@@ -3,8 +3,8 @@
 //! A standalone node is ready when its data is loaded. A cluster node must also have registered with the meta
 //! group.
 
-use crate::config::{Key, Mode};
 use crate::core::NodeCore;
+use capstan_node_engine::config::{Key, Mode};
 use std::time::Duration;
 
 /// How often the state is checked during startup.
@@ -39,7 +39,7 @@ pub(super) async fn follow(core: &NodeCore, report: impl Fn(ServiceState)) {
             report(state);
         }
         if state == ServiceState::Ready {
-            return tracing::info!(version = crate::CAPSTAN_VERSION, "ready");
+            return tracing::info!(version = capstan_node_engine::CAPSTAN_VERSION, "ready");
         }
         if state == ServiceState::Registering && !warned && now.since(since) >= WARN_AFTER {
             warned = true;

@@ -4,8 +4,8 @@
 //! write down. Under overload that task can wait for seconds. This thread then publishes the batches, sends
 //! their replies, and keeps the links to the replicas alive. Otherwise it only reads a few counters.
 
-use crate::engine::Engine;
-use crate::replication::{ECHO_INTERVAL, send_keepalives};
+use capstan_node_engine::engine::Engine;
+use capstan_node_engine::replication::{ECHO_INTERVAL, send_keepalives};
 use std::io;
 use std::sync::Arc;
 use std::sync::mpsc::{self, RecvTimeoutError};
@@ -45,10 +45,10 @@ fn run(engine: &Engine, stopped: &mpsc::Receiver<()>) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::Config;
     use crate::core::NodeCore;
-    use crate::log::LogWanted;
-    use crate::store::{Change, Effect};
+    use capstan_node_engine::config::Config;
+    use capstan_node_engine::log::LogWanted;
+    use capstan_node_store::{Change, Effect};
     use capstan_proto::env::Env;
     use capstan_proto::ids::ShardEpoch;
     use capstan_proto::slot::Slot;

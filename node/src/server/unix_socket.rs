@@ -1,7 +1,7 @@
 //! Opens the Unix socket of the setting `unixsocket`, and removes its file when the node stops.
 
 use super::listen::ListenError;
-use crate::config::{Config, Key};
+use capstan_node_engine::config::{Config, Key};
 use socket2::{Domain, SockAddr, Socket, Type};
 use std::fs::Permissions;
 use std::io;

@@ -3,12 +3,12 @@
 //!
 //! The measurement adds up to 0.2 s to a replica's lag under load, and up to 0.6 s in an idle shard.
 
-use crate::config::Key;
 use crate::core::NodeCore;
 use crate::metrics::gauges::TICK;
 use crate::metrics::slow::LogKind;
 use crate::metrics::usage::{Reading, slow_command};
-use crate::view::role::Role;
+use capstan_node_engine::config::Key;
+use capstan_node_engine::view::role::Role;
 use capstan_proto::env::BootInstant;
 use capstan_proto::rpc::v1;
 use capstan_proto::slot::Slot;

@@ -3,10 +3,10 @@
 
 use crate::effect::places::{self, Footprint, KeyLocation};
 use crate::events::Class;
-use crate::key::Key;
 use crate::object::{Collection, Done, Hash, Kind, Object, Value, hash};
 use crate::{Change, Effect, Entry, Lane};
 use capstan_base::time::UnixMs;
+use capstan_node_resp::key::Key;
 
 /// Returns the earliest field deadline of `entry`, or `None` unless it is a hash with expiring fields.
 #[inline]

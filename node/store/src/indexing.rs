@@ -4,9 +4,9 @@
 //! many effects on one key reports it once, and the indexes know of a write before its reply is sent. The
 //! effects have their batch number by then, so a search that has seen them can wait for that batch.
 
-use crate::key::Key;
 use crate::{Data, Entry, Lane, Locked, NodeWide, Written};
 use capstan_base::slot::Slot;
+use capstan_node_resp::key::Key;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed, Ordering::SeqCst};
 use std::sync::{Arc, OnceLock, Weak};
 

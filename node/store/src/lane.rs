@@ -27,10 +27,10 @@ use super::snapshot::Captures;
 use super::usage::{Stamper, Usage};
 use super::waiting::Waiting;
 use super::watch::Watchers;
-use crate::key::Key;
 use capstan_base::slot::Slot;
 use capstan_base::slot_version::SlotVersion;
 use capstan_base::time::UnixMs;
+use capstan_node_resp::key::Key;
 use std::sync::Arc;
 
 pub use super::access::Access;

@@ -58,8 +58,7 @@ pub use written::Written;
 
 use capstan_base::slot::Slot;
 use capstan_base::time::UnixMs;
-use capstan_node_resp::key::{self, Key};
-use capstan_node_resp::numbers;
+use capstan_node_resp::key::Key;
 use holder::Holder;
 use waiting::Ready;
 use watch::{Watched, WatchedKey};

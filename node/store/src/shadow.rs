@@ -144,10 +144,10 @@ impl Drop for Shadow {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::key::Key;
     use crate::watch::Watched;
     use crate::{Access, Data, Locked};
     use capstan_base::time::UnixMs;
+    use capstan_node_resp::key::Key;
 
     fn set<'a>(key: &'a [u8], value: &'a [u8]) -> Effect<'a> {
         Effect { slot: Slot::of_key(key), db: 0, key, change: Change::set(value, None) }

@@ -5,9 +5,9 @@
 //! too.
 
 use crate::hash::Hasher;
-use crate::key::Key;
 use crate::observe::{Audience, Observers, TrackerId};
 use capstan_base::slot::Slot;
+use capstan_node_resp::key::Key;
 use hashbrown::HashTable;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;

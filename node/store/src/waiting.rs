@@ -2,9 +2,9 @@
 //! for them.
 
 use super::key_filter::KeyFilter;
-use crate::key::Key;
 use crate::object::Kind;
 use capstan_base::slot::Slot;
+use capstan_node_resp::key::Key;
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 

@@ -11,7 +11,7 @@ pub(crate) use contact::LeaderContact;
 use crate::controller::Controller;
 use crate::members;
 use crate::raft::MetaRaft;
-use crate::state::{Event, NodeEvent, Operation, Outage};
+use crate::state::{Event, Operation, Outage};
 use capstan_proto::env::{BootInstant, UnixMs};
 use capstan_proto::event::Kind;
 use capstan_proto::ids::LeaderId;

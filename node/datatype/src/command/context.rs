@@ -3,9 +3,9 @@
 use super::Outcome;
 use crate::erased::{AnyChange, AnyValue};
 use crate::memory::allocation_size;
-use crate::resp::key::Key;
-use crate::resp::{Error, Reply};
 use crate::{DataType, Descriptor, Done};
+use capstan_node_resp::key::Key;
+use capstan_node_resp::{Error, Reply};
 use std::marker::PhantomData;
 
 /// The context of a command. The fields are separate so that one can be used while another is borrowed.

@@ -5,7 +5,7 @@
 //! reported here, but by the command itself.
 
 use super::Args;
-use crate::numbers::text::parse_int;
+use capstan_node_resp::numbers::text::parse_int;
 use std::ops::Range;
 
 bitflags::bitflags! {

@@ -7,13 +7,13 @@ mod flags;
 pub mod key_specs;
 pub mod work;
 
-pub use crate::resp::args::Args;
 pub use arg::{Arg, ArgKind};
+pub use capstan_node_resp::args::Args;
 pub use context::{AnyEdit, Context, Data, Edit, EditBody, IfMissing, Keyspace, Node};
 pub use flags::Flags;
 pub use key_specs::{KeySpec, KeyUse, Keys};
 
-use crate::resp::Error;
+use capstan_node_resp::Error;
 
 /// The result of a command's function. On success the reply is in `ctx.out`. On failure the caller discards
 /// what the function has written, and writes the error.

@@ -2,7 +2,7 @@
 
 use super::input::{COMPRESSED, EIGHT_BYTES, FOUR_BYTES, INTEGERS};
 use super::lzf;
-use crate::numbers::text::parse_int;
+use capstan_node_resp::numbers::text::parse_int;
 
 /// Maximum length of the decimal text of a 32-bit integer.
 const DIGITS_MAX: usize = 11;

@@ -9,7 +9,7 @@ use super::{Refusal, adoption_report, run_blocking};
 use crate::backup::Backups;
 use crate::engine::group_binding;
 use crate::persistence::retention;
-use crate::store::slot_set::SlotSet;
+use capstan_node_store::slot_set::SlotSet;
 use capstan_proto::env::Stream;
 use capstan_proto::ids::{Position, ShardId};
 use std::convert::Infallible;

@@ -20,10 +20,10 @@
 
 use crate::engine::Engine;
 use crate::log::{Frame, FrameError, Kind};
-use crate::store::effect::KeyChange;
-use crate::store::frame::FRAME_HEADER_BYTES;
-use crate::store::{Change, Effect, codec as effects};
 use crate::view::role::ShardRole;
+use capstan_node_store::effect::KeyChange;
+use capstan_node_store::frame::FRAME_HEADER_BYTES;
+use capstan_node_store::{Change, Effect, codec as effects};
 use capstan_proto::codec;
 use capstan_proto::env::{BootInstant, UnixMs};
 use capstan_proto::ids::{Position, ShardId, Version};

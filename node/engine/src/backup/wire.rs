@@ -5,8 +5,8 @@
 //! of the same blocks. A length is not trusted: the buffer grows only as bytes arrive (I12).
 
 use crate::replication::wire::Message;
-use crate::store::codec as effects;
-use crate::store::frame::{Frame, Head};
+use capstan_node_store::codec as effects;
+use capstan_node_store::frame::{Frame, Head};
 use capstan_proto::auth::{Secret, Service};
 use capstan_proto::codec;
 use capstan_proto::env::{Env, Stream, UnixMs};

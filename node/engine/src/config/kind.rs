@@ -161,7 +161,7 @@ fn one_line(text: &str) -> Result<Value, String> {
 }
 
 pub(super) fn event_classes(text: &str) -> Result<String, String> {
-    let classes = crate::store::events::Class::parse(text).map_err(|error| error.to_string())?;
+    let classes = capstan_node_store::events::Class::parse(text).map_err(|error| error.to_string())?;
     Ok(classes.to_string())
 }
 

@@ -3,7 +3,7 @@
 
 use super::units::Unit;
 use super::{Config, Key};
-use crate::store::eviction::{Order, Policy, Scope};
+use capstan_node_store::eviction::{Order, Policy, Scope};
 
 /// The values of `maxmemory-policy`, in the order of [`POLICIES`]. The last one evicts nothing.
 pub(super) const POLICY_NAMES: &[&str] = &[

@@ -37,8 +37,8 @@ pub use rows::{Key, Mutability, ROWS, Row, Scope};
 
 pub use mode::{Mode, PEER_PORT_OFFSET};
 
-use crate::resp::glob::{self, Case};
 use arc_swap::ArcSwap;
+use capstan_node_resp::glob::{self, Case};
 use capstan_proto::level::Level;
 use capstan_proto::settings::ClusterSetting;
 use parking_lot::Mutex;

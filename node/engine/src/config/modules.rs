@@ -73,7 +73,7 @@ fn stem(path: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::store::registered::TYPES;
+    use capstan_node_store::registered::TYPES;
 
     #[test]
     fn only_a_built_in_module_without_arguments_is_ignored() {

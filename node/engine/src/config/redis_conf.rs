@@ -5,7 +5,7 @@
 
 use super::file::{BOM, Entry, FileError, Place};
 use super::{Key, Row, lists, rows};
-use crate::resp::inline;
+use capstan_node_resp::inline;
 use std::fmt::Write;
 
 /// The directive that includes other files.

@@ -9,7 +9,7 @@ use super::dumps;
 use super::dumps::dump_name;
 use super::kind::{Kind, hostname, version};
 use super::memory::{POLICY_NAMES, bytes_or_percent};
-use crate::store::lanes::LANES_MAX;
+use capstan_node_store::lanes::LANES_MAX;
 use capstan_proto::settings::{CLUSTER_SETTINGS, ClusterSetting};
 use capstan_proto::topology::Location;
 

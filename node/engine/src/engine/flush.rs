@@ -53,7 +53,7 @@ struct Gathered {
 thread_local! {
     /// The outboxes that this worker thread flushes before it parks. The runtime's callback for that takes no argument.
     static GATHERED: RefCell<Gathered> = RefCell::default();
-    /// True while inside [`gathering_pushes`].
+    /// True while inside [`gathering_pushes`]. It describes the thread, which tokio cannot be asked about.
     static GATHERS_PUSHES: Cell<bool> = const { Cell::new(false) };
 }
 

@@ -8,9 +8,9 @@
 //! state is not in the cluster state, so it is lost in a failover.
 
 use crate::engine::Engine;
-use crate::store::Access;
 use crate::view::View;
 use crate::view::slot_pause::PauseUntil;
+use capstan_node_store::Access;
 use capstan_proto::settings::HOLD_LIMIT;
 use capstan_proto::slot::{Slot, SlotRange};
 use parking_lot::Mutex;

@@ -13,7 +13,7 @@
 //! Making readers wait for every batch would keep the threads, but one slow reader would then stop all others,
 //! and a steady stream of batches would starve them.
 
-use crate::store::{Busy, Lanes};
+use capstan_node_store::{Busy, Lanes};
 use capstan_proto::env::BootInstant;
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering::Relaxed, Ordering::SeqCst};
 use std::time::Duration;

@@ -10,11 +10,11 @@
 //! also pauses its own clients of these slots, because they may learn of the new owner before it does.
 
 use crate::engine::Engine;
-use crate::store::{Access, Lane};
 use crate::view::View;
 use crate::view::lease::PrimaryRole;
 use crate::view::report::FailoverPause;
 use crate::view::slot_pause::PauseUntil;
+use capstan_node_store::{Access, Lane};
 use capstan_proto::ids::NodeId;
 use capstan_proto::level::Level;
 use capstan_proto::migration::{Migration, MigrationId, MigrationKind};

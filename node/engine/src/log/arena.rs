@@ -4,8 +4,8 @@
 //! reused, oldest first. The memory kept for reuse is bounded. A frame is contiguous within one segment, and
 //! a long frame gets a larger segment.
 
-use crate::store::frame::FRAME_HEADER_BYTES;
 use bytes::BytesMut;
+use capstan_node_store::frame::FRAME_HEADER_BYTES;
 use std::collections::VecDeque;
 
 /// The minimum size of a segment.

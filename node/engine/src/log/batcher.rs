@@ -10,9 +10,9 @@
 use super::arena::Arena;
 use super::follower::{FollowerState, Pushed};
 use super::{Log, LogWanted, Shared};
-use crate::store::LaneGuard;
-use crate::store::frame::{BODY_MAX, Frame, Kind};
-use crate::store::log::{LaneBits, Part};
+use capstan_node_store::LaneGuard;
+use capstan_node_store::frame::{BODY_MAX, Frame, Kind};
+use capstan_node_store::log::{LaneBits, Part};
 use capstan_proto::ids::{BatchNumber, Position, ShardEpoch};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;

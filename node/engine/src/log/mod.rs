@@ -25,16 +25,16 @@ mod required;
 pub mod ring;
 pub mod wal;
 
-pub use crate::store::frame::{self, Frame, FrameError, Kind};
+pub use capstan_node_store::frame::{self, Frame, FrameError, Kind};
 pub use follower::{Follower, FollowerOut, FollowerStatus};
 pub use isolation::Successors;
 pub use required::MinReplicas;
 pub use ring::{BacklogError, EpochStart, OutOfSequence};
 
 use crate::config::Mode;
-use crate::store::Lanes;
 use batcher::BatcherState;
 pub use batcher::Drained;
+use capstan_node_store::Lanes;
 use capstan_proto::env::Clock;
 use capstan_proto::ids::{BatchNumber, Incarnation, NodeId, Position, ShardEpoch};
 use capstan_proto::rules::Rules;

@@ -7,7 +7,7 @@
 //! epoch. It does no I/O; the caller provides the locking.
 
 use super::holds::Readers;
-use crate::store::frame::Frame;
+use capstan_node_store::frame::Frame;
 use capstan_proto::ids::{BatchNumber, Position, ShardEpoch};
 use capstan_proto::rules::{Rule, Rules};
 use std::collections::VecDeque;
@@ -257,9 +257,9 @@ mod tests {
     }
 
     fn frame(epoch: u64, batch: u64, body: usize) -> Frame {
-        let mut room = BytesMut::zeroed(crate::store::frame::FRAME_HEADER_BYTES);
-        room.resize(crate::store::frame::FRAME_HEADER_BYTES + body, 1);
-        Frame::seal(room, at(epoch, batch), crate::store::frame::Kind::Effects, 0)
+        let mut room = BytesMut::zeroed(capstan_node_store::frame::FRAME_HEADER_BYTES);
+        room.resize(capstan_node_store::frame::FRAME_HEADER_BYTES + body, 1);
+        Frame::seal(room, at(epoch, batch), capstan_node_store::frame::Kind::Effects, 0)
     }
 
     fn numbers(frames: &[Frame]) -> Vec<u64> {

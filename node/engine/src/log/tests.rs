@@ -1,8 +1,8 @@
 //! Tests of the log's invariants: exact batch tags, prefixes, a single history, and monotonic positions.
 
 use super::*;
-use crate::store::log::Order;
-use crate::store::{Change, Effect, NodeWide};
+use capstan_node_store::log::Order;
+use capstan_node_store::{Change, Effect, NodeWide};
 use capstan_proto::env::{RealClock, UnixMs};
 use capstan_proto::rules::Rule;
 use capstan_proto::slot::Slot as HashSlot;

@@ -11,9 +11,9 @@
 //! A sufficiently short round is the last: the remainder is sent while clients are paused. The threshold
 //! grows with the number of rounds, so the migration always finishes.
 
-use crate::key::KeyAt;
-use crate::resp::args::Args;
-use crate::store::slot_set::SlotSet;
+use capstan_node_resp::args::Args;
+use capstan_node_resp::key::KeyAt;
+use capstan_node_store::slot_set::SlotSet;
 use capstan_proto::env::BootInstant;
 use capstan_proto::migration::MigrationId;
 use parking_lot::Mutex;

@@ -10,12 +10,12 @@
 //! one. A swap only renumbers the databases of later effects, until [`Relay::emit_pending_swaps`].
 
 use crate::log::FrameError;
-use crate::store::codec::DecodeError;
-use crate::store::effect::KeyChange;
-use crate::store::frame::{Frame, Kind};
-use crate::store::slot_set::SlotSet;
-use crate::store::slot_stream::SlotPiece;
-use crate::store::{Change, Effect, NodeWide, codec};
+use capstan_node_store::codec::DecodeError;
+use capstan_node_store::effect::KeyChange;
+use capstan_node_store::frame::{Frame, Kind};
+use capstan_node_store::slot_set::SlotSet;
+use capstan_node_store::slot_stream::SlotPiece;
+use capstan_node_store::{Change, Effect, NodeWide, codec};
 use capstan_proto::slot::Slot;
 use std::sync::Arc;
 

@@ -14,8 +14,8 @@
 
 use crate::engine::Engine;
 use crate::replication::snapshot::with_lane;
-use crate::store::{Access, Lane, SlotTable};
 use crate::view::lease::PrimaryRole;
+use capstan_node_store::{Access, Lane, SlotTable};
 use capstan_proto::ids::ShardId;
 use capstan_proto::level::Level;
 use capstan_proto::migration::MigrationKind;

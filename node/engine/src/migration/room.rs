@@ -8,7 +8,7 @@ use crate::engine::Engine;
 use crate::engine::memory::{Incoming, Staging};
 use crate::engine::offload::Offload;
 use crate::replication::snapshot::with_lane;
-use crate::store::slot_set::SlotSet;
+use capstan_node_store::slot_set::SlotSet;
 use capstan_proto::migration::Migration;
 use capstan_proto::search_index::Catalog;
 use std::sync::Arc;

@@ -21,10 +21,10 @@ use crate::replication::snapshot::{PieceTaker, SlotSelection, put_mark, with_lan
 use crate::replication::wire::migration::{MigrationMessage, MigrationRequest, Refusal};
 use crate::replication::wire::{Inbox, Message, Received, WireError};
 use crate::replication::{COPY_WINDOW_BYTES, ECHO_INTERVAL, LINK_TIMEOUT};
-use crate::store::Access;
-use crate::store::slot_set::SlotSet;
-use crate::store::slot_stream::StreamCursor;
 use crate::view::lease::{LeaseSource, PrimaryRole};
+use capstan_node_store::Access;
+use capstan_node_store::slot_set::SlotSet;
+use capstan_node_store::slot_stream::StreamCursor;
 use capstan_proto::env::Stream;
 use capstan_proto::ids::Position;
 use capstan_proto::level::Level;

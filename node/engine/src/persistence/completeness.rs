@@ -7,9 +7,9 @@ use super::dump::NotLoadable;
 use super::transfer::TRANSFERS_MAX;
 use super::{Persistence, aside};
 use crate::config::Mode;
-use crate::resp::Error;
-use crate::store::snapshot::Snapshot;
-use crate::store::{Access, LaneGuard, SlotTable};
+use capstan_node_resp::Error;
+use capstan_node_store::snapshot::Snapshot;
+use capstan_node_store::{Access, LaneGuard, SlotTable};
 use capstan_proto::slot::Slot;
 use std::io;
 

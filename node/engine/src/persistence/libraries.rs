@@ -8,7 +8,7 @@ use super::import::{ImportError, free_name};
 use super::{Persistence, maintenance};
 use crate::config::{Key, Mode};
 use crate::log::wal::error::DiskError;
-use crate::rdb::functions;
+use capstan_node_store::rdb::functions;
 use capstan_proto::library::{self, Conflict, Libraries, LibraryChange, Policy, Scope};
 use parking_lot::Mutex;
 use std::io;

@@ -13,7 +13,7 @@ use crate::log::wal::dir::{Listing, WalDir};
 use crate::log::wal::error::{Damage, DiskError, LAST_RESORT, Safeguard};
 use crate::log::wal::file_check::NeededFiles;
 use crate::log::wal::format::{CheckpointTotals, FileName, Manifest, Promise, SyncMark};
-use crate::store::replay;
+use capstan_node_store::replay;
 use capstan_proto::env::RealFiles;
 use capstan_proto::ids::{BatchNumber, Position, ShardId};
 use std::cell::RefCell;

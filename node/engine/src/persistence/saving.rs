@@ -323,7 +323,7 @@ pub fn info_fields(core: &Persistence) -> Vec<(&'static str, String)> {
     ]
 }
 
-impl From<SaveError> for crate::resp::Error {
+impl From<SaveError> for capstan_node_resp::Error {
     fn from(why: SaveError) -> Self {
         Self::err(why.to_string())
     }

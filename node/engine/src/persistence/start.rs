@@ -16,7 +16,7 @@ use crate::log::wal::error::DiskError;
 use crate::log::wal::format::FileName;
 use crate::log::wal::watermarks::StreamPhase;
 use crate::log::{EpochStart, Frame};
-use crate::store::shadow::Shadow;
+use capstan_node_store::shadow::Shadow;
 use capstan_proto::ids::{BatchNumber, Position, ShardEpoch, ShardId};
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, mpsc};

@@ -11,7 +11,7 @@ use super::dump::{Dump, Format, PIECE_BYTES};
 use super::spill::Spill;
 use crate::engine::Engine;
 use crate::engine::offload::Offload;
-use crate::store::snapshot::SNAPSHOTS_MAX;
+use capstan_node_store::snapshot::SNAPSHOTS_MAX;
 use capstan_proto::ids::Position;
 use capstan_proto::library::Libraries;
 use std::sync::Arc;

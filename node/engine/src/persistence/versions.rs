@@ -8,7 +8,7 @@
 use super::import::sources::{Source, long_aux_field};
 use crate::config::Mode;
 use crate::engine::Engine;
-use crate::store::Lane;
+use capstan_node_store::Lane;
 use capstan_proto::ids::ShardId;
 use capstan_proto::slot::{Slot, SlotRange};
 use capstan_proto::topology::{ShardVersions, SlotVersion};
@@ -74,7 +74,7 @@ pub fn assign(core: &Engine, source: &Source) {
 }
 
 /// Returns the slot versions currently stored in `lanes`. Blocking.
-pub(crate) fn stored(lanes: &crate::store::Lanes) -> ShardVersions {
+pub(crate) fn stored(lanes: &capstan_node_store::Lanes) -> ShardVersions {
     stored_in((0..lanes.count()).map(|lane| lanes.lock(lane)))
 }
 

@@ -11,7 +11,7 @@ use super::COPY_WINDOW_BYTES;
 use super::session::{Session, SessionError};
 use super::snapshot::{PieceTaker, SlotSelection};
 use super::wire::{Answer, Message, Piece, Start};
-use crate::store::slot_stream::{SlotPiece, StreamCursor};
+use capstan_node_store::slot_stream::{SlotPiece, StreamCursor};
 use capstan_proto::env::BootInstant;
 use capstan_proto::ids::Position;
 use std::sync::atomic::Ordering::Relaxed;

@@ -1,7 +1,7 @@
 //! What this node knows about its own copy, for heartbeats and probes.
 
 use super::Replication;
-use crate::store::slot_set::SlotSet;
+use capstan_node_store::slot_set::SlotSet;
 use capstan_proto::copy_state::{CopyReport, CopyState};
 use capstan_proto::rpc::v1;
 use capstan_proto::slot::SlotRange;

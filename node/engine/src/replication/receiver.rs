@@ -19,7 +19,7 @@ use crate::log::wal::Wal;
 use crate::log::{FollowerOut, FrameError, OutOfSequence};
 use crate::persistence::aside;
 use crate::replication::Replication;
-use crate::store::codec::DecodeError;
+use capstan_node_store::codec::DecodeError;
 use capstan_proto::auth::Service;
 use capstan_proto::env::{BootInstant, Stream};
 use capstan_proto::ids::{NodeId, Position, ShardEpoch, ShardId};

@@ -4,9 +4,9 @@
 
 use crate::engine::offload::Offload;
 use crate::engine::{Engine, flush};
-use crate::store::slot_set::SlotSet;
-use crate::store::slot_stream::{self, Budget, SlotPiece, StreamCursor};
-use crate::store::{Lane, Lanes, Written};
+use capstan_node_store::slot_set::SlotSet;
+use capstan_node_store::slot_stream::{self, Budget, SlotPiece, StreamCursor};
+use capstan_node_store::{Lane, Lanes, Written};
 use capstan_proto::env::BootInstant;
 use capstan_proto::level::Level;
 use capstan_proto::rules::Rule;

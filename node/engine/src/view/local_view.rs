@@ -5,7 +5,7 @@
 //! the meta leader immediately that it has done so.
 
 use super::View;
-use crate::store::Access;
+use capstan_node_store::Access;
 use capstan_proto::backups::BACKUP_SETTINGS;
 use capstan_proto::ids::AttemptId;
 use capstan_proto::level::Level;

@@ -27,8 +27,8 @@ pub mod witness;
 pub use capstan_proto::topology::Coverage;
 pub use client_endpoint::LocalEndpoint;
 
-use crate::resp::{Reply, Resp};
-use crate::store::Access;
+use capstan_node_resp::{Reply, Resp};
+use capstan_node_store::Access;
 use capstan_proto::env::UnixMs;
 use capstan_proto::ids::{ConfigEpoch, Incarnation, NodeId, ShardEpoch, ShardId};
 use capstan_proto::migration::{Mark, MigrationKind, Staged};
@@ -326,7 +326,7 @@ impl View {
         self.source == ViewSource::Live && self.topology.allows_reads_when_down(self.shard())
     }
 
-    /// Returns what this node may do with `slot`, for [`crate::store::Lanes::set_access`]. Even a slot of
+    /// Returns what this node may do with `slot`, for [`capstan_node_store::Lanes::set_access`]. Even a slot of
     /// this primary's own shard is not `Mine` while the cluster is down or the shard awaits a promotion.
     /// [`route::decide`] then chooses the error for the client.
     #[must_use]

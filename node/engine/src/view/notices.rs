@@ -7,7 +7,7 @@
 //! end, and some count them, so each start is ended before the next is sent.
 
 use super::{View, ViewSource};
-use crate::resp::Reply;
+use capstan_node_resp::Reply;
 use capstan_proto::migration::{Migration, MigrationKind};
 use capstan_proto::settings::HOLD_LIMIT;
 use capstan_proto::slot::SlotRange;
@@ -195,9 +195,9 @@ fn moved(before: &View, after: &View) -> Moved {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::resp::Resp;
     use crate::view::samples::{arrived, moving};
     use crate::view::samples::{cluster, node, seen_by, slot};
+    use capstan_node_resp::Resp;
     use capstan_proto::ids::AttemptId;
     use capstan_proto::migration::Mark;
     use capstan_proto::topology::{Row, Topology};

@@ -1,7 +1,7 @@
 //! Pauses client commands during a change of role or slot owner. Nothing executes, and commands wait for a
 //! limited time (rule `commit-ends-attempt`).
 //!
-//! A command that finds its slot [`Paused`](crate::store::Access::Paused) under the lane lock returns to its
+//! A command that finds its slot [`Paused`](capstan_node_store::Access::Paused) under the lane lock returns to its
 //! connection, which waits here and then runs the command again. After the time limit, commands fail instead
 //! of waiting, but the pause lasts until its reason ends. One pause can cover the whole node, and any number
 //! can cover specific slots.

@@ -2,14 +2,14 @@
 
 use super::{Waiter, readers};
 use crate::clients::deferred_reply::Answer;
-use crate::engine::Engine;
-use crate::engine::offload::Offload;
-use crate::engine::outbox::ReplyConditions;
-use crate::resp::{Error, Reply};
-use crate::store::object::Kind;
-use crate::store::waiting::Ready;
-use crate::store::{Access, Data, Entry, Locked, Written};
-use crate::view::serving::Tenure;
+use capstan_node_engine::engine::Engine;
+use capstan_node_engine::engine::offload::Offload;
+use capstan_node_engine::engine::outbox::ReplyConditions;
+use capstan_node_engine::view::serving::Tenure;
+use capstan_node_resp::{Error, Reply};
+use capstan_node_store::object::Kind;
+use capstan_node_store::waiting::Ready;
+use capstan_node_store::{Access, Data, Entry, Locked, Written};
 use capstan_proto::slot::Slot;
 use std::sync::Arc;
 use std::time::Duration;

@@ -7,9 +7,9 @@
 mod resolver;
 
 use super::Clients;
-use crate::engine::Engine;
-use crate::resp::{Error, Reply, Resp};
 use capstan_io::tls::{ClusterMode, Connector};
+use capstan_node_engine::engine::Engine;
+use capstan_node_resp::{Error, Reply, Resp};
 use capstan_proto::env::{BootInstant, Stream};
 use capstan_proto::level::Level;
 use capstan_proto::topology::Addresses;

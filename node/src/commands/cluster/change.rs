@@ -12,14 +12,14 @@ use super::super::{Args, Ctx, Outcome};
 use super::{epochs, members, slots};
 use crate::clients::deferred_reply::{Answer, DeferredReply, OnDisconnect};
 use crate::commands::framework::lookup::Command;
-use crate::config::Mode;
 use crate::control::admin::{Done, MetaRequest};
 use crate::control::propose::Proposer;
 use crate::core::NodeCore;
-use crate::engine::gathering::Gathering;
-use crate::resp::args::OwnedArgs;
-use crate::resp::{Error, Reply, Resp};
-use crate::view::{View, ViewSource};
+use capstan_node_engine::config::Mode;
+use capstan_node_engine::engine::gathering::Gathering;
+use capstan_node_engine::view::{View, ViewSource};
+use capstan_node_resp::args::OwnedArgs;
+use capstan_node_resp::{Error, Reply, Resp};
 use capstan_proto::rpc::v1::asked::Ask;
 use std::sync::Arc;
 use std::time::Duration;
@@ -243,9 +243,9 @@ fn swap(
 pub(super) mod tests {
     use super::*;
     use crate::commands::table;
-    use crate::config::Config;
-    use crate::key::Span;
-    use crate::view::samples::seen_by;
+    use capstan_node_engine::config::Config;
+    use capstan_node_engine::view::samples::seen_by;
+    use capstan_node_resp::key::Span;
     use capstan_proto::env::Env;
     use capstan_proto::topology::Topology;
 

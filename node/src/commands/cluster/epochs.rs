@@ -3,7 +3,7 @@
 
 use super::change::{ChangeAction, ChangeRequest};
 use crate::control::admin::Done;
-use crate::resp::Error;
+use capstan_node_resp::Error;
 use capstan_proto::ids::ConfigEpoch;
 use capstan_proto::rpc::v1;
 use capstan_proto::rpc::v1::asked::Ask;
@@ -39,7 +39,7 @@ pub(super) fn bump(request: &ChangeRequest<'_>) -> Result<ChangeAction, Error> {
 #[cfg(test)]
 mod tests {
     use super::super::change::tests::validated;
-    use crate::view::samples::{cluster, node};
+    use capstan_node_engine::view::samples::{cluster, node};
     use capstan_proto::ids::ConfigEpoch;
     use capstan_proto::migration::Staged;
     use capstan_proto::topology::Row;

@@ -5,11 +5,11 @@
 //! until the old primary has stopped serving (I4).
 
 use super::super::{Args, Ctx, Outcome};
-use crate::config::Mode;
 use crate::control::admin::{FailoverKind, MetaRequest};
 use crate::control::propose::Proposer;
-use crate::resp::Error;
-use crate::view::View;
+use capstan_node_engine::config::Mode;
+use capstan_node_engine::view::View;
+use capstan_node_resp::Error;
 use capstan_proto::ids::ShardId;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
@@ -101,7 +101,7 @@ fn validate(view: &View, kind: FailoverKind) -> Result<ShardId, Error> {
 mod tests {
     use super::*;
     use crate::commands::test_harness::TestNode;
-    use crate::view::ViewSource;
+    use capstan_node_engine::view::ViewSource;
     use capstan_proto::env::UnixMs;
     use capstan_proto::ids::NodeId;
     use capstan_proto::topology::{Addresses, Row, Topology};

@@ -5,10 +5,10 @@
 //! repeats them until the slot is empty.
 
 use super::super::{Args, Ctx, Outcome};
-use crate::numbers::text::parse_int;
-use crate::resp::Error;
-use crate::store::events::Class;
-use crate::store::{Change, Effect, Entry, Lane, SlotTable};
+use capstan_node_resp::Error;
+use capstan_node_resp::numbers::text::parse_int;
+use capstan_node_store::events::Class;
+use capstan_node_store::{Change, Effect, Entry, Lane, SlotTable};
 use capstan_proto::env::UnixMs;
 use capstan_proto::slot::Slot;
 use std::cmp::Reverse;

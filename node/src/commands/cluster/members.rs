@@ -5,7 +5,7 @@
 use super::change::{ChangeAction, ChangeRequest};
 use super::{node_by_id, slots};
 use crate::control::admin::{Done, MetaRequest};
-use crate::resp::Error;
+use capstan_node_resp::Error;
 use capstan_proto::ids::NodeId;
 use capstan_proto::rpc::v1;
 use capstan_proto::rpc::v1::asked::Ask;
@@ -136,8 +136,8 @@ mod tests {
     use super::super::change::tests::{on, validated};
     use super::*;
     use crate::commands::test_harness::TestNode;
-    use crate::view::report::SyncedWith;
-    use crate::view::samples::{cluster, node, seen_by, slot};
+    use capstan_node_engine::view::report::SyncedWith;
+    use capstan_node_engine::view::samples::{cluster, node, seen_by, slot};
     use capstan_proto::topology::{Row, SlotRun};
 
     fn immediate_reply(byte: u8, line: &str) -> String {

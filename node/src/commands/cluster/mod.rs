@@ -18,10 +18,10 @@ pub(crate) use rows::ROWS;
 
 use super::{Args, Ctx, Outcome};
 use crate::commands::framework::session::own_ip;
-use crate::resp::Error;
-use crate::view::View;
-use crate::view::render::info::{self, Lease};
-use crate::view::render::nodes;
+use capstan_node_engine::view::View;
+use capstan_node_engine::view::render::info::{self, Lease};
+use capstan_node_engine::view::render::nodes;
+use capstan_node_resp::Error;
 use capstan_proto::ids::{NodeId, ShardId};
 use capstan_proto::slot::Slot;
 use capstan_proto::topology::NodeRow;

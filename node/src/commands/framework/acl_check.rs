@@ -15,9 +15,9 @@ use crate::acl::selector::{Access, Selector};
 use crate::acl::user::User;
 use crate::clients::blocking::ServeFn;
 use crate::clients::{Client, line};
-use crate::config::Key;
 use crate::core::NodeCore;
-use crate::resp::Error;
+use capstan_node_engine::config::Key;
+use capstan_node_resp::Error;
 use capstan_proto::env::BootInstant;
 use std::sync::atomic::Ordering::Relaxed;
 

@@ -2,8 +2,8 @@
 //! explicitly where Redis deviates.
 
 use super::table::{Flags, Group, Spec};
-use crate::store::registered::TYPES;
 use capstan_node_datatype::Descriptor;
+use capstan_node_store::registered::TYPES;
 
 bitflags::bitflags! {
     /// A set of ACL categories.

@@ -5,8 +5,8 @@ use super::invoke::call::Within;
 use super::lookup::CommandTable;
 use super::session::Session;
 use crate::core::NodeCore;
-use crate::resp::{Reply, Resp};
-use crate::store::Data;
+use capstan_node_resp::{Reply, Resp};
+use capstan_node_store::Data;
 use capstan_proto::env::UnixMs;
 
 /// The context of a command handler. The fields are separate so that a value borrowed from `data` can be

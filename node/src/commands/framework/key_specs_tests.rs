@@ -4,7 +4,7 @@ use super::Args;
 use super::table::{KeySpec, KeyUse};
 use crate::commands::framework::Flags;
 use crate::commands::table;
-use crate::key::Span;
+use capstan_node_resp::key::Span;
 
 /// Returns the keys of `line` with their flags, formatted as `key:RO,access`.
 fn uses(line: &str) -> String {

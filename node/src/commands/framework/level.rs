@@ -3,12 +3,12 @@
 
 use super::invoke::call::Within;
 use super::{DataCtx, Outcome};
-use crate::CAPSTAN_VERSION;
 use crate::core::NodeCore;
-use crate::persistence::import::ImportError;
-use crate::persistence::import::sources::Source;
-use crate::resp::Error;
-use crate::store::{Data, rebuild};
+use capstan_node_engine::CAPSTAN_VERSION;
+use capstan_node_engine::persistence::import::ImportError;
+use capstan_node_engine::persistence::import::sources::Source;
+use capstan_node_resp::Error;
+use capstan_node_store::{Data, rebuild};
 use capstan_proto::env::UnixMs;
 use capstan_proto::level::Level;
 use capstan_proto::topology::Topology;

@@ -21,8 +21,8 @@ pub mod session;
 pub(crate) mod table;
 pub(crate) mod work;
 
-pub(crate) use crate::resp::args::Args;
 pub(crate) use capstan_node_datatype::command::{Outcome, key_specs};
+pub(crate) use capstan_node_resp::args::Args;
 pub(crate) use context::Ctx;
 pub(crate) use data_context::{DataCtx, StreamWait};
 pub(crate) use table::{Arg, Flags, Group, Handler, Keys, Spec};

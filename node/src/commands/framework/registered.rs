@@ -4,20 +4,20 @@ use super::invoke::call::Within;
 use super::session::Session;
 use super::table::{Group, Handler, Spec};
 use super::{Args, Ctx, Outcome, level, work};
-use crate::config::Key as Setting;
-use crate::config::memory::policy;
 use crate::core::NodeCore;
-use crate::key::Key;
-use crate::resp::Error;
-use crate::store::edit::WithoutCommand;
-use crate::store::events::Class;
-use crate::store::eviction::Scope;
-use crate::store::object::{Collection, Value, ValueType};
-use crate::store::registered::{Registered, TYPES};
-use crate::store::{self, Entry};
 use capstan_node_datatype::Descriptor;
 use capstan_node_datatype::command::{self, Command, Context, Data, EditBody, IfMissing, Keyspace, Node};
 use capstan_node_datatype::erased::AnyValue;
+use capstan_node_engine::config::Key as Setting;
+use capstan_node_engine::config::memory::policy;
+use capstan_node_resp::Error;
+use capstan_node_resp::key::Key;
+use capstan_node_store::Entry;
+use capstan_node_store::edit::WithoutCommand;
+use capstan_node_store::events::Class;
+use capstan_node_store::eviction::Scope;
+use capstan_node_store::object::{Collection, Value, ValueType};
+use capstan_node_store::registered::{Registered, TYPES};
 
 /// With a `volatile-*` policy it is unknown how much eviction can free. A command may count on `maxmemory`
 /// divided by this.
@@ -78,7 +78,7 @@ fn registered_value(found: Option<&Entry>) -> Result<Option<AnyValue<'_>>, Error
 
 struct CommandKeys<'c, 'a> {
     core: &'a NodeCore,
-    data: &'c mut store::Data<'a>,
+    data: &'c mut capstan_node_store::Data<'a>,
     within: Within,
     /// The type whose command runs.
     data_type: &'static Descriptor,

@@ -1,7 +1,7 @@
 //! Which arguments of a command may be passwords. SLOWLOG, COMMANDLOG and MONITOR hide them.
 
 use super::{Args, Spec};
-use crate::config::{Kind, foreign, rows};
+use capstan_node_engine::config::{Kind, foreign, rows};
 
 /// Returns the indices of the arguments to hide, in ascending order. User names are hidden too, because
 /// people swap them with passwords.

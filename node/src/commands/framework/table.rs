@@ -131,7 +131,7 @@ impl Spec {
 
 /// The default handler, for containers. It never runs, because their arity requires a subcommand.
 fn container_itself(_: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
-    Err(crate::resp::Error::Syntax)
+    Err(capstan_node_resp::Error::Syntax)
 }
 
 /// The group of a command in COMMAND DOCS.

@@ -6,11 +6,11 @@
 
 use super::table::Group;
 use super::{Args, Flags, Spec};
-use crate::key::Key;
-use crate::numbers::text::parse_int;
-use crate::store::object::{self, Collection, Hash, PACKED_FIELDS_MAX};
-use crate::store::{Entry, Lane, Lanes, Locked};
 use capstan_node_datatype::command::work::BYTES_PER_ELEMENT;
+use capstan_node_resp::key::Key;
+use capstan_node_resp::numbers::text::parse_int;
+use capstan_node_store::object::{self, Collection, Hash, PACKED_FIELDS_MAX};
+use capstan_node_store::{Entry, Lane, Lanes, Locked};
 use capstan_proto::slot::Slot;
 
 pub(crate) use capstan_node_datatype::command::work::LARGE;

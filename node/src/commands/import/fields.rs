@@ -4,10 +4,10 @@
 use super::Importer;
 use super::newer::Expiry;
 use crate::commands::{Args, Outcome};
-use crate::resp::Error;
-use crate::store::object::hash::{Change, DEADLINE_MAX};
-use crate::store::object::{Hash, Value};
-use crate::store::{Lane, field_expiry};
+use capstan_node_resp::Error;
+use capstan_node_store::object::hash::{Change, DEADLINE_MAX};
+use capstan_node_store::object::{Hash, Value};
+use capstan_node_store::{Lane, field_expiry};
 use capstan_proto::env::UnixMs;
 use capstan_proto::slot::Slot;
 

@@ -3,9 +3,9 @@
 use super::ImportResult;
 use crate::commands::import;
 use crate::commands::test_harness::TestNode;
-use crate::persistence::dump::{Dump, Format};
-use crate::persistence::import::reading::{Unreadable, Window};
-use crate::persistence::import::sources::Source;
+use capstan_node_engine::persistence::dump::{Dump, Format};
+use capstan_node_engine::persistence::import::reading::{Unreadable, Window};
+use capstan_node_engine::persistence::import::sources::Source;
 
 fn commands(lines: &str) -> Vec<u8> {
     let command = |line: &str| {
@@ -211,13 +211,16 @@ async fn version_1_files_load_with_the_expected_data() {
         std::fs::copy(file.path(), data.join(file.file_name())).unwrap();
     }
     let flags = [("dir", dir.path().to_str().unwrap()), ("appendonly", "yes")];
-    let config =
-        crate::config::load::load(None, |_| None, flags.map(|(name, value)| (name.into(), value.into())));
+    let config = capstan_node_engine::config::load::load(
+        None,
+        |_| None,
+        flags.map(|(name, value)| (name.into(), value.into())),
+    );
     let opened = TestNode {
         core: crate::core::NodeCore::new(told.core.engine.env.clone(), config.unwrap()),
         ..TestNode::new()
     };
-    crate::persistence::start(&opened.core.disk).await.unwrap();
+    capstan_node_engine::persistence::start(&opened.core.disk).await.unwrap();
     assert_eq!(opened.content(), told.content(), "nothing expires on the way (primary-expires-keys)");
-    crate::persistence::close(&opened.core.disk).await;
+    capstan_node_engine::persistence::close(&opened.core.disk).await;
 }

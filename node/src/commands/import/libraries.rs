@@ -4,7 +4,7 @@
 use super::Importer;
 use crate::commands::Args;
 use crate::commands::server::function::parse::{self, Compiler};
-use crate::resp::Error;
+use capstan_node_resp::Error;
 use capstan_proto::library::{LibraryChange, Policy, Scope};
 use std::time::Duration;
 

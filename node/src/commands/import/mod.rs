@@ -31,19 +31,19 @@ use crate::commands::framework::invoke::call::Within;
 use crate::commands::framework::session::Session;
 use crate::commands::{Args, Ctx, Flags, Group, Outcome, Spec, table};
 use crate::core::NodeCore;
-use crate::key::{Key, KeyAt};
-use crate::persistence::import::ImportError as StartError;
-use crate::persistence::import::reading::{Item, Visitor};
-use crate::persistence::import::sources::Source;
-use crate::persistence::versions;
-use crate::rdb::FormatError;
-use crate::rdb::decode::TargetKey;
-use crate::rdb::file::RdbItem;
-use crate::rdb::payload::{self, PayloadError};
-use crate::resp::{Error, Reply, Resp};
-use crate::store::hash::Hasher;
-use crate::store::object::Kind;
-use crate::store::{Change, Data, Effect, Entry, Lane, Locked};
+use capstan_node_engine::persistence::import::ImportError as StartError;
+use capstan_node_engine::persistence::import::reading::{Item, Visitor};
+use capstan_node_engine::persistence::import::sources::Source;
+use capstan_node_engine::persistence::versions;
+use capstan_node_resp::key::{Key, KeyAt};
+use capstan_node_resp::{Error, Reply, Resp};
+use capstan_node_store::hash::Hasher;
+use capstan_node_store::object::Kind;
+use capstan_node_store::rdb::FormatError;
+use capstan_node_store::rdb::decode::TargetKey;
+use capstan_node_store::rdb::file::RdbItem;
+use capstan_node_store::rdb::payload::{self, PayloadError};
+use capstan_node_store::{Change, Data, Effect, Entry, Lane, Locked};
 use capstan_proto::env::UnixMs;
 use capstan_proto::slot::{Slot, SlotRange};
 use std::collections::{BTreeMap, BTreeSet};
@@ -468,14 +468,18 @@ pub(crate) fn load(core: &NodeCore, source: &Source) -> Result<(), StartError> {
     torn.iter().for_each(|torn| tracing::warn!("{torn}"));
     match filled.unknown {
         unknown if unknown.is_empty() => {}
-        unknown if core.config().number(crate::config::Key::LeaveOutUnknown) == 0 => {
+        unknown if core.config().number(capstan_node_engine::config::Key::LeaveOutUnknown) == 0 => {
             return Err(StartError::Unknown(from.to_owned(), format!("{unknown}. {}", unknown.advice())));
         }
         unknown => tracing::warn!("skipped because of leave-out-unknown: {unknown}"),
     }
-    crate::persistence::libraries::imported(&core.disk, &filled.libraries, source)?;
-    crate::persistence::search_indexes::imported(&core.disk, filled.search_indexes.as_deref(), source)
-        .map_err(|why| StartError::Unknown(from.to_owned(), why))?;
+    capstan_node_engine::persistence::libraries::imported(&core.disk, &filled.libraries, source)?;
+    capstan_node_engine::persistence::search_indexes::imported(
+        &core.disk,
+        filled.search_indexes.as_deref(),
+        source,
+    )
+    .map_err(|why| StartError::Unknown(from.to_owned(), why))?;
     let took = core.now().since(began);
     tracing::info!(
         keys = filled.keys,

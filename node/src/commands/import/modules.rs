@@ -6,9 +6,9 @@
 use super::{Importer, NAME_BYTES_MAX, Remedy};
 use crate::commands::framework::table::KeyUse;
 use crate::commands::{Args, Spec};
-use crate::store::object::{Collection, Value};
-use crate::store::registered::Registered;
-use crate::store::{Change, Entry};
+use capstan_node_store::object::{Collection, Value};
+use capstan_node_store::registered::Registered;
+use capstan_node_store::{Change, Entry};
 use capstan_type_json::depends_on_corrections;
 
 /// Valkey's filters have other hash functions. Adding the logged items to a new filter would lose those that Valkey

@@ -4,8 +4,8 @@
 use super::Importer;
 use crate::commands::types::hyperloglog;
 use crate::commands::{Args, Outcome};
-use crate::resp::Error;
-use crate::store::object::{Score, Value, Zset, zset};
+use capstan_node_resp::Error;
+use capstan_node_store::object::{Score, Value, Zset, zset};
 use capstan_proto::env::UnixMs;
 use std::collections::BTreeMap;
 

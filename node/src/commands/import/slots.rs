@@ -3,7 +3,7 @@
 
 use super::Importer;
 use crate::commands::{Args, Outcome};
-use crate::resp::Error;
+use capstan_node_resp::Error;
 use capstan_proto::slot::{Slot, SlotRange};
 
 impl Importer<'_> {

@@ -3,7 +3,7 @@
 
 use super::{ImportResult, fill};
 use crate::commands::test_harness::TestNode;
-use crate::persistence::import::reading::{Unreadable, Window};
+use capstan_node_engine::persistence::import::reading::{Unreadable, Window};
 
 /// Loads `dump`, unless it is empty, followed by the commands in `lines`, which are separated by `;`.
 fn load(dump: &[u8], lines: &str) -> Result<(TestNode, ImportResult), Unreadable> {

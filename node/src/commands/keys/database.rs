@@ -1,9 +1,9 @@
 //! The commands for whole databases: DBSIZE, FLUSHALL, FLUSHDB and SWAPDB.
 
 use crate::commands::{Args, Ctx, Outcome, search};
-use crate::resp::Error;
-use crate::store::NodeWide;
-use crate::store::indexing::INDEXED_DB;
+use capstan_node_resp::Error;
+use capstan_node_store::NodeWide;
+use capstan_node_store::indexing::INDEXED_DB;
 
 /// `DBSIZE`
 pub(super) fn dbsize(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
@@ -15,7 +15,7 @@ pub(super) fn dbsize(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
 /// `FLUSHALL [ASYNC | SYNC]`
 pub(super) fn flushall(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     flush(ctx, args, NodeWide::FlushAll)
-        .inspect(|()| crate::persistence::saving::record_flush(&ctx.core.disk))
+        .inspect(|()| capstan_node_engine::persistence::saving::record_flush(&ctx.core.disk))
 }
 
 /// `FLUSHDB [ASYNC | SYNC]`

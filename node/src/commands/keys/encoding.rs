@@ -6,12 +6,12 @@
 //! reproduce that only if the collection has also outgrown Capstan's packed form. Any other collection is
 //! reported as if it had just been created.
 
-use crate::config::{Config, Key};
-use crate::numbers::text::parse_int;
-use crate::store::object::{
+use capstan_node_engine::config::{Config, Key};
+use capstan_node_resp::numbers::text::parse_int;
+use capstan_node_store::object::{
     PACKED_ELEMENTS_MAX, PACKED_FIELDS_MAX, PACKED_TEXT_MAX, Value, hash, list, set, zset,
 };
-use crate::store::{Entry, SHORT_MAX};
+use capstan_node_store::{Entry, SHORT_MAX};
 
 /// A collection with more elements than this is reported as unpacked regardless of the thresholds, which
 /// bounds the time spent inspecting it.

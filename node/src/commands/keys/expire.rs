@@ -3,9 +3,9 @@
 
 use crate::commands::types::deadline::{ExpiryFormat, TimeBase, Unit};
 use crate::commands::{Args, Ctx, Outcome};
-use crate::resp::Error;
-use crate::store::Change;
-use crate::store::events::Class;
+use capstan_node_resp::Error;
+use capstan_node_store::Change;
+use capstan_node_store::events::Class;
 use capstan_proto::env::UnixMs;
 
 /// `EXPIRE key seconds [NX | XX | GT | LT]`

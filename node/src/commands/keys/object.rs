@@ -2,7 +2,7 @@
 
 use crate::commands::{Args, Ctx, Outcome};
 use crate::eviction::counts_frequency;
-use crate::resp::Error;
+use capstan_node_resp::Error;
 
 /// `OBJECT ENCODING key`
 pub(super) fn encoding(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {

@@ -5,10 +5,10 @@
 
 use crate::commands::framework::registered::check_room_for;
 use crate::commands::{Args, Ctx, Outcome};
-use crate::key::Key;
-use crate::resp::Error;
-use crate::store::events::Class;
-use crate::store::{Data, Entry};
+use capstan_node_resp::Error;
+use capstan_node_resp::key::Key;
+use capstan_node_store::events::Class;
+use capstan_node_store::{Data, Entry};
 
 /// `RENAME key newkey`
 pub(super) fn rename(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {

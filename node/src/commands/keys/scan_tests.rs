@@ -216,7 +216,7 @@ fn lasting_element_is_returned_despite_concurrent_writes() {
 #[test]
 fn scan_and_keys_include_slots_paused_by_a_planned_failover() {
     let (mut node, keys) = filled((0..100).map(|i| i.to_string()));
-    node.core.lanes().set_access(|_| crate::store::Access::Paused);
+    node.core.lanes().set_access(|_| capstan_node_store::Access::Paused);
     assert_eq!(all(iterate(&mut node, "COUNT 10", |_, _| {})), keys);
     assert!(node.run_line("KEYS *").starts_with("*100"));
 }

@@ -1,9 +1,9 @@
 //! The commands that handle each of their keys independently: DEL, UNLINK, EXISTS, TOUCH and TYPE.
 
 use crate::commands::{Args, Ctx, Outcome};
-use crate::store::Change;
-use crate::store::events::Class;
-use crate::store::object::ValueType;
+use capstan_node_store::Change;
+use capstan_node_store::events::Class;
+use capstan_node_store::object::ValueType;
 
 /// `DEL key [key ...]`
 pub(super) fn del(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {

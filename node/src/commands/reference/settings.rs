@@ -1,6 +1,6 @@
 //! Generates docs/reference/configuration.md from the table of settings.
 
-use crate::config::{Mutability, ROWS, Row, Scope};
+use capstan_node_engine::config::{Mutability, ROWS, Row, Scope};
 use capstan_testkit::reference::assert_current;
 
 fn table(wanted: impl Fn(&Row) -> bool) -> String {

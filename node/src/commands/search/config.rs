@@ -2,8 +2,8 @@
 
 use crate::commands::server::config::set_all;
 use crate::commands::{Args, Ctx, Outcome};
-use crate::config::Key;
-use crate::resp::{Error, Resp};
+use capstan_node_engine::config::Key;
+use capstan_node_resp::{Error, Resp};
 
 enum Parameter {
     Setting(Key),
@@ -83,7 +83,7 @@ fn set(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
         Some((name, Parameter::Fixed(value))) => Err(Error::err(format!("{name} is always {value}"))),
         None => Err(Error::err(format!(
             "Invalid option {}: FT.CONFIG can set DEFAULT_DIALECT, MAXSEARCHRESULTS and TIMEOUT",
-            capstan_search::quoted(args.at(2))
+            capstan_search_engine::quoted(args.at(2))
         ))),
     }
 }

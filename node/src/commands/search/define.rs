@@ -7,15 +7,15 @@ use crate::acl::selector::Access;
 use crate::clients::deferred_reply::{Answer, DeferredReply, OnDisconnect};
 use crate::commands::framework::{acl_check, level};
 use crate::commands::{Args, Ctx, Outcome};
-use crate::config::{Key, Mode};
 use crate::control::admin::{AdminError, MetaRequest};
 use crate::control::propose::Proposer;
-use crate::engine::offload::Offload;
-use crate::persistence::search_indexes;
-use crate::resp::Error;
-use crate::search::Caller;
-use crate::store::indexing::INDEXED_DB;
-use capstan_node_indexes::{Command, Schema};
+use crate::distributed_search::Caller;
+use capstan_node_engine::config::{Key, Mode};
+use capstan_node_engine::engine::offload::Offload;
+use capstan_node_engine::persistence::search_indexes;
+use capstan_node_live_indexes::{Command, Schema};
+use capstan_node_resp::Error;
+use capstan_node_store::indexing::INDEXED_DB;
 use capstan_proto::rpc::v1::verb::Verb;
 use capstan_proto::search_index::{self, Catalog, Conflict, IndexChange, IndexRow, ROW_BYTES_MAX};
 use std::sync::Arc;
@@ -193,7 +193,7 @@ pub(super) fn add_synonyms(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     if args.from(2).map(|argument| 1 + argument.len()).sum::<usize>() > ROW_BYTES_MAX {
         return Err(refused(Conflict::RowTooLarge));
     }
-    let words = args.from(first).map(capstan_search::lower_case).collect();
+    let words = args.from(first).map(capstan_search_engine::lower_case).collect();
     commit(ctx, IndexChange::AddSynonyms { index, group: args.at(2).to_vec(), words })
 }
 

@@ -5,9 +5,9 @@ use super::query::{check_member, query_arguments};
 use crate::acl::selector::Access;
 use crate::commands::framework::acl_check;
 use crate::commands::{Args, Ctx, Outcome};
-use crate::resp::Error;
-use capstan_node_indexes::Failure;
-use capstan_search::{Aggregation, Request, Rules};
+use capstan_node_live_indexes::Failure;
+use capstan_node_resp::Error;
+use capstan_search_engine::{Aggregation, Request, Rules};
 use std::collections::BTreeMap;
 
 /// `FT._LIST`. Leaves out the indexes that the user may not read.
@@ -40,7 +40,7 @@ pub(super) fn dump_synonyms(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let row = permitted_row(ctx, args, args.at(1), Access::READ)?;
     // The reply repeats the name of a group for each of its words.
     let bytes = row.synonyms.iter().map(|(group, words)| group.len() * words.len()).sum();
-    capstan_search::limits::RESULT_BYTES.check(bytes).map_err(Failure::from)?;
+    capstan_search_engine::limits::RESULT_BYTES.check(bytes).map_err(Failure::from)?;
     let mut groups_by_word: BTreeMap<&[u8], Vec<&[u8]>> = BTreeMap::new();
     for (group, words) in &row.synonyms {
         words.iter().for_each(|word| groups_by_word.entry(word).or_default().push(group));

@@ -25,7 +25,7 @@ fn require_level_10(ctx: &Ctx<'_>, feature: &str) -> Outcome {
 fn block_holding_lanes<T>(ctx: &mut Ctx<'_>, work: impl FnOnce(&Ctx<'_>) -> T) -> T {
     ctx.data.keep_lanes();
     // This thread may be no worker afterwards, and would then never send the replies that it gathers.
-    crate::engine::flush::suspend();
+    capstan_node_engine::engine::flush::suspend();
     ctx.session.scripts.must_yield = true;
     if Handle::try_current().is_ok_and(|runtime| runtime.runtime_flavor() == RuntimeFlavor::MultiThread) {
         tokio::task::block_in_place(|| work(ctx))

@@ -4,7 +4,7 @@
 //! field about Sentinel's own polling, which does not exist here, has the value of a fresh and healthy link.
 
 use super::group::{Group, Instance};
-use crate::resp::Reply;
+use capstan_node_resp::Reply;
 
 pub(super) fn primary(out: &mut Reply, group: &Group) {
     let counts = [group.replicas.len(), group.other_sentinels.len()].map(|count| count.to_string());

@@ -1,7 +1,7 @@
 //! A plain group as Sentinel clients see it: a named primary, its replicas, and the Sentinel ports.
 
 use crate::core::NodeCore;
-use crate::view::ViewSource;
+use capstan_node_engine::view::ViewSource;
 use capstan_proto::ids::NodeId;
 use capstan_proto::settings::{HOLD_LIMIT, SENTINEL_PRIMARY_NAME};
 use capstan_proto::topology::{EndpointType, NodeRow, Topology};

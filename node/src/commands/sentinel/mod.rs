@@ -23,8 +23,8 @@ use crate::commands::framework::invoke::pubsub;
 use crate::commands::framework::lookup::Command;
 use crate::commands::framework::{acl_check, login};
 use crate::commands::{Args, Ctx, Flags, Outcome, Spec};
-use crate::config::Key;
-use crate::resp::Error;
+use capstan_node_engine::config::Key;
+use capstan_node_resp::Error;
 
 /// Returns whether the Sentinel port runs this command of the client port.
 fn is_shared(spec: &Spec) -> bool {
@@ -117,7 +117,7 @@ fn info(ctx: &mut Ctx<'_>, args: Args<'_>) {
         "# Server\r\nredis_version:{}\r\nredis_mode:sentinel\r\ncapstan_version:{}\r\nrun_id:{}\r\ntcp_port:{}\r\n\
          uptime_in_seconds:{}\r\n",
         engine.config.shown(Key::AnnouncedRedisVersion),
-        crate::CAPSTAN_VERSION,
+        capstan_node_engine::CAPSTAN_VERSION,
         engine.run_id(),
         engine.config.number(Key::SentinelPort),
         engine.now().since(engine.started()).as_secs(),

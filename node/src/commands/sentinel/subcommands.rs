@@ -5,7 +5,7 @@ use super::{check_may_change, current_group, describe};
 use crate::clients::deferred_reply::{Answer, DeferredReply, OnDisconnect};
 use crate::commands::{Args, Ctx, Outcome};
 use crate::control::admin::MetaRequest;
-use crate::resp::Error;
+use capstan_node_resp::Error;
 use capstan_proto::rpc::v1::{FailoverVerb, verb::Verb};
 
 const HELP: &[&str] = &[

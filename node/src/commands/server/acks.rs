@@ -8,10 +8,10 @@ use crate::clients::blocking::role_changed;
 use crate::clients::deferred_reply::{Answer, DeferredReply, OnDisconnect};
 use crate::commands::framework::table::Categories;
 use crate::commands::{Arg, Args, Ctx, Flags, Group, Handler, Outcome, Spec};
-use crate::config::Key;
-use crate::log::Log;
-use crate::resp::{Error, Reply};
-use crate::view::role::Role;
+use capstan_node_engine::config::Key;
+use capstan_node_engine::log::Log;
+use capstan_node_engine::view::role::Role;
+use capstan_node_resp::{Error, Reply};
 use capstan_proto::ids::ShardEpoch;
 use std::sync::Arc;
 use std::time::Duration;
@@ -160,7 +160,7 @@ fn waitaof(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
         write_synced_counts(ctx.out, counts);
         return Ok(());
     };
-    let request = crate::replication::fsync_request(&ctx.core.engine);
+    let request = capstan_node_engine::replication::fsync_request(&ctx.core.engine);
     let replicas = usize::try_from(replicas).unwrap_or(usize::MAX);
     let mut out = Reply::over(Vec::new(), ctx.session.resp);
     ctx.session.later = Some(DeferredReply::new(OnDisconnect::Cancel, async move {
@@ -199,7 +199,7 @@ fn write_synced_counts(out: &mut Reply, counts: [i64; 2]) {
 
 /// `BGREWRITEAOF`
 fn bgrewriteaof(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
-    crate::persistence::rewrite(&ctx.core.disk)?;
+    capstan_node_engine::persistence::rewrite(&ctx.core.disk)?;
     ctx.out.simple("Background append only file rewriting started");
     Ok(())
 }
@@ -208,7 +208,7 @@ fn bgrewriteaof(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
 mod tests {
     use crate::commands::framework::invoke::call::Within;
     use crate::commands::test_harness::TestNode;
-    use crate::log::{EpochStart, Follower, FollowerOut, Log, LogWanted};
+    use capstan_node_engine::log::{EpochStart, Follower, FollowerOut, Log, LogWanted};
     use capstan_proto::ids::{BatchNumber, Incarnation, NodeId, Position, ShardEpoch, SpawnToken};
     use std::sync::Arc;
 

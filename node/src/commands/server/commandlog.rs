@@ -4,7 +4,7 @@ use super::slow;
 use crate::commands::framework::help;
 use crate::commands::{Arg, Args, Ctx, Flags, Group, Handler, Outcome, Spec};
 use crate::metrics::slow::LogKind;
-use crate::resp::Error;
+use capstan_node_resp::Error;
 
 const TYPE: Arg = Arg::one_of(
     "type",

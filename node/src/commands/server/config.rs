@@ -7,9 +7,9 @@
 use crate::clients::deferred_reply::{Answer, DeferredReply, OnDisconnect};
 use crate::commands::framework::help;
 use crate::commands::{Arg, Args, Ctx, Flags, Group, Handler, Outcome, Spec};
-use crate::config::{Change, Key, Mode, Scope, Value};
 use crate::control::admin::MetaRequest;
-use crate::resp::Error;
+use capstan_node_engine::config::{Change, Key, Mode, Scope, Value};
+use capstan_node_resp::Error;
 
 const FLAGS: Flags = Flags::ADMIN.union(Flags::NOSCRIPT).union(Flags::LOADING).union(Flags::STALE);
 
@@ -128,7 +128,7 @@ pub(crate) fn set_all(ctx: &mut Ctx<'_>, pairs: &[(&[u8], &[u8])]) -> Outcome {
             crate::notifications::follow_settings(&ctx.core.engine);
             crate::eviction::follow_settings(&ctx.core.engine);
             ctx.core.eviction.wake.notify_one();
-            crate::persistence::apply_settings(&ctx.core.disk);
+            capstan_node_engine::persistence::apply_settings(&ctx.core.disk);
             ctx.out.ok();
         }
     }
@@ -148,7 +148,9 @@ fn apply(ctx: &Ctx<'_>, changes: Vec<Change>) -> Outcome {
     {
         tls.replace(settings).map_err(|why| {
             let why = format!("Unable to update TLS configuration: {why}");
-            Error::Custom(crate::config::SetError::Refused { name: name.into(), why }.to_string().into())
+            Error::Custom(
+                capstan_node_engine::config::SetError::Refused { name: name.into(), why }.to_string().into(),
+            )
         })?;
     }
     ctx.core.config().apply(changes);
@@ -210,7 +212,7 @@ fn rewrite(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
 
 fn resetstat(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
     ctx.core.engine.scripts.reset_stats();
-    crate::persistence::saving::reset_stats(&ctx.core.disk);
+    capstan_node_engine::persistence::saving::reset_stats(&ctx.core.disk);
     ctx.core.gauges.reset(ctx.core.lanes().memory() as u64);
     ctx.core.lanes().reset_stats();
     ctx.core.eviction.reset_stats();

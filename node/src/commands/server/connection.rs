@@ -4,8 +4,8 @@ use crate::clients::line;
 use crate::commands::framework::login;
 use crate::commands::framework::session::ReplyMode;
 use crate::commands::{Arg, Args, Ctx, Flags, Group, Handler, Outcome, Spec};
-use crate::config::Key;
-use crate::resp::{Error, Resp};
+use capstan_node_engine::config::Key;
+use capstan_node_resp::{Error, Resp};
 
 const ANYTIME: Flags = Flags::NOSCRIPT.union(Flags::LOADING).union(Flags::STALE).union(Flags::FAST);
 

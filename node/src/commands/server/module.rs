@@ -3,9 +3,9 @@
 
 use crate::commands::framework::help;
 use crate::commands::{Arg, Args, Ctx, Flags, Group, Handler, Outcome, Spec};
-use crate::resp::{Error, Reply};
-use crate::store::registered::TYPES;
 use capstan_node_datatype::Module;
+use capstan_node_resp::{Error, Reply};
+use capstan_node_store::registered::TYPES;
 use std::collections::BTreeSet;
 
 const BASE: Spec = Spec {

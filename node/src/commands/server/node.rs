@@ -6,12 +6,13 @@ use super::script::long;
 use crate::clients::deferred_reply::{Answer, DeferredReply, OnDisconnect};
 use crate::commands::framework::table::Categories;
 use crate::commands::{Arg, Args, Ctx, Flags, Group, Handler, Outcome, Spec};
-use crate::engine::stopping::ShutdownMode;
-use crate::persistence::saving::ShutdownSave;
-use crate::replication::facts::ReplicationFacts;
-use crate::resp::Error;
-use crate::view::role::Role;
-use crate::{CAPSTAN_VERSION, REDIS_VERSION};
+use capstan_node_engine::CAPSTAN_VERSION;
+use capstan_node_engine::REDIS_VERSION;
+use capstan_node_engine::engine::stopping::ShutdownMode;
+use capstan_node_engine::persistence::saving::ShutdownSave;
+use capstan_node_engine::replication::facts::ReplicationFacts;
+use capstan_node_engine::view::role::Role;
+use capstan_node_resp::Error;
 
 const BASE: Spec = Spec { group: Group::Server, ..Spec::DEFAULT };
 

@@ -4,12 +4,12 @@
 use crate::commands::cluster::dragonfly::replicaof;
 use crate::commands::session::sync::{FeedRequest, Handshake, Protocol, RdbTransfer, parse_filters};
 use crate::commands::{Arg, Args, Ctx, Flags, Group, Handler, Outcome, Spec};
-use crate::persistence::dump::Format;
-use crate::rdb::Origin;
-use crate::replication::feed::{self, Contents, Dialect, FeedError};
-use crate::resp::Error;
-use crate::store::command_stream::Follower;
-use crate::view::role::Role;
+use capstan_node_engine::persistence::dump::Format;
+use capstan_node_engine::replication::feed::{self, Contents, Dialect, FeedError};
+use capstan_node_engine::view::role::Role;
+use capstan_node_resp::Error;
+use capstan_node_store::command_stream::Follower;
+use capstan_node_store::rdb::Origin;
 use std::net::Ipv4Addr;
 
 const BASE: Spec = Spec {
@@ -141,8 +141,10 @@ fn replconf(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
             }
             // Only Valkey states its version.
             b"version" => {
-                let major =
-                    value.split(|byte| *byte == b'.').next().and_then(crate::numbers::text::parse_int);
+                let major = value
+                    .split(|byte| *byte == b'.')
+                    .next()
+                    .and_then(capstan_node_resp::numbers::text::parse_int);
                 handshake.reads_valkey_format = major.is_some_and(|major| major >= 9);
             }
             b"rdb-only" => handshake.wants_only_file = value != b"0",
@@ -183,7 +185,7 @@ fn accept_feed(ctx: &Ctx<'_>, protocol: Protocol) -> Result<Box<FeedRequest>, Fe
     let progress = replication.feeds.add(address).ok_or(FeedError::TooMany)?;
     let Handshake { reads_valkey_format, is_capstan_import, .. } = handshake;
     let origin = if reads_valkey_format { Origin::Valkey } else { Origin::Redis };
-    let follower = match ctx.core.config().number(crate::config::Key::FollowerModules) != 0 {
+    let follower = match ctx.core.config().number(capstan_node_engine::config::Key::FollowerModules) != 0 {
         _ if is_capstan_import => Follower::CapstanImport,
         true => Follower::WithModules,
         false => Follower::Plain,
@@ -227,10 +229,10 @@ fn sync(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
 #[cfg(test)]
 mod tests {
     use crate::commands::test_harness::TestNode;
-    use crate::config::{Change, Key, Value};
-    use crate::persistence::dump::Dump;
-    use crate::store::registered::TYPES;
     use capstan_node_datatype::{Descriptor, Samples};
+    use capstan_node_engine::config::{Change, Key, Value};
+    use capstan_node_engine::persistence::dump::Dump;
+    use capstan_node_store::registered::TYPES;
 
     /// Sends `lines` to a node that has a value of `data_type`. Returns why the feed's file is not sent, or nothing.
     fn refusal_of_file(data_type: &Descriptor, follower_modules: i64, lines: [&str; 2]) -> String {

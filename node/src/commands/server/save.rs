@@ -4,9 +4,9 @@ use crate::clients::deferred_reply::{Answer, DeferredReply, OnDisconnect};
 use crate::commands::framework::table::Categories;
 use crate::commands::{Arg, Args, Ctx, Flags, Group, Handler, Outcome, Spec};
 use crate::core::NodeCore;
-use crate::engine::stopping::ShutdownMode;
-use crate::persistence::saving::{self, SaveError, SavePermit, ShutdownSave};
-use crate::resp::Error;
+use capstan_node_engine::engine::stopping::ShutdownMode;
+use capstan_node_engine::persistence::saving::{self, SaveError, SavePermit, ShutdownSave};
+use capstan_node_resp::Error;
 use std::sync::Arc;
 
 const BASE: Spec = Spec { group: Group::Server, ..Spec::DEFAULT };

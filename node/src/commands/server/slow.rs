@@ -3,11 +3,11 @@
 use crate::commands::framework::help;
 use crate::commands::framework::lookup::{Command, CommandTable};
 use crate::commands::{Arg, Args, Ctx, Flags, Group, Handler, Outcome, Spec};
-use crate::config::Key;
 use crate::core::NodeCore;
 use crate::metrics::graph::draw;
 use crate::metrics::slow::{Event, LogKind};
-use crate::resp::Error;
+use capstan_node_engine::config::Key;
+use capstan_node_resp::Error;
 use std::sync::atomic::Ordering::Relaxed;
 
 /// The number of entries that SLOWLOG GET returns by default.

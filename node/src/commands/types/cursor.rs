@@ -16,7 +16,7 @@
 //! which is never a bucket in the old format, and sets no bit above 46. Given a cursor in the other format,
 //! either release restarts from an earlier point and skips nothing.
 
-use crate::numbers::text::parse_int;
+use capstan_node_resp::numbers::text::parse_int;
 use capstan_proto::slot::{SLOTS, Slot};
 
 /// How often the scan of a hash table may restart because its entries have moved. At this count the table is

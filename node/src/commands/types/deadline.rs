@@ -4,7 +4,7 @@
 //! Rejects the same values as Redis, in the same order: a non-integer, a non-positive value in a command that
 //! also writes a value, and a deadline that overflows an `i64` of milliseconds.
 
-use crate::resp::Error;
+use capstan_node_resp::Error;
 use capstan_proto::env::UnixMs;
 
 /// The unit of an expiry argument.

@@ -1,6 +1,6 @@
 //! Writes replies for numbers that the command has already formatted.
 
-use crate::resp::{Reply, Resp};
+use capstan_node_resp::{Reply, Resp};
 
 /// Writes the text of a number: a string in RESP2, a double in RESP3.
 pub(super) fn write(out: &mut Reply, text: &[u8]) {

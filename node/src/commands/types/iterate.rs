@@ -8,10 +8,10 @@
 //! collection is returned in one call, so every iteration terminates.
 
 use super::cursor::{COLLECTION_STEPS, Cursor, RESTARTS_MAX, step_length};
-use crate::resp::args::Args;
-use crate::resp::glob::{self, Case};
-use crate::resp::{Error, Reply};
-use crate::store::object::Places;
+use capstan_node_resp::args::Args;
+use capstan_node_resp::glob::{self, Case};
+use capstan_node_resp::{Error, Reply};
+use capstan_node_store::object::Places;
 
 const COUNT_DEFAULT: u64 = 10;
 /// The cap on COUNT, which bounds the work of one call.
@@ -126,10 +126,10 @@ fn walk<P: Places>(places: P, cursor: Cursor, count: u64, mut visit: impl FnMut(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::store::Entry;
-    use crate::store::hash::Hasher;
-    use crate::store::object::set::Change;
-    use crate::store::object::{Collection, Kind, Set, Value};
+    use capstan_node_store::Entry;
+    use capstan_node_store::hash::Hasher;
+    use capstan_node_store::object::set::Change;
+    use capstan_node_store::object::{Collection, Kind, Set, Value};
     use std::collections::BTreeSet;
 
     fn empty() -> Entry {

@@ -1,8 +1,8 @@
 //! Uniform random sampling of a collection's elements. The source of randomness is an argument.
 
-use crate::resp::Error;
-use crate::store::object::Places;
-use crate::store::usage::SplitMix64;
+use capstan_node_resp::Error;
+use capstan_node_store::object::Places;
+use capstan_node_store::usage::SplitMix64;
 use std::collections::BTreeSet;
 
 /// Maximum number of random elements that a negative count may ask for. Such a count allows repeats, so the
@@ -135,10 +135,10 @@ fn occupied<P: Places>(places: P) -> impl Iterator<Item = usize> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::store::Entry;
-    use crate::store::hash::Hasher;
-    use crate::store::object::set::Change;
-    use crate::store::object::{Collection, Kind, Set, Value};
+    use capstan_node_store::Entry;
+    use capstan_node_store::hash::Hasher;
+    use capstan_node_store::object::set::Change;
+    use capstan_node_store::object::{Collection, Kind, Set, Value};
 
     #[test]
     fn sample_has_the_requested_size_and_repeats_only_if_allowed() {

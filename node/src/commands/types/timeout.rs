@@ -1,8 +1,8 @@
 //! Parses the timeout of blocking commands: fractional seconds, with 0 for no timeout.
 
 use crate::commands::Args;
-use crate::numbers::text::parse_float;
-use crate::resp::Error;
+use capstan_node_resp::Error;
+use capstan_node_resp::numbers::text::parse_float;
 use std::time::Duration;
 
 /// Parses argument `i` as a timeout. `None` means no timeout.
@@ -26,7 +26,7 @@ const MILLISECONDS_MAX: f64 = 9_223_370_000_000_000_000.0;
 
 #[test]
 fn timeouts_are_rounded_up_to_milliseconds() {
-    use crate::key::Span;
+    use capstan_node_resp::key::Span;
     let read = |text: &str| {
         let spans = [Span { at: 0, len: text.len() as u32 }];
         read(Args::new(text.as_bytes(), &spans, &[]), 0).map_err(|error| error.to_string())

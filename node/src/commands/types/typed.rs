@@ -1,9 +1,9 @@
 //! Typed views of a looked-up entry. Each function returns `None` for a missing key, and WRONGTYPE for a
 //! value of another type.
 
-use crate::resp::Error;
-use crate::store::Entry;
-use crate::store::object::{Collection, Hash, List, Set, Value, Zset, hash, list, set, zset};
+use capstan_node_resp::Error;
+use capstan_node_store::Entry;
+use capstan_node_store::object::{Collection, Hash, List, Set, Value, Zset, hash, list, set, zset};
 
 /// Returns the entry's value as a string.
 #[inline]

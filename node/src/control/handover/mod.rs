@@ -19,10 +19,10 @@
 pub mod outcome;
 
 use super::incarnation::IncarnationContext;
-use crate::log::Log;
-use crate::view::report::{FailoverPause, HandedOver};
-use crate::view::role::{Attempt, CatchUp, ShardRole};
-use crate::view::slot_pause::{PauseAction, PauseUntil};
+use capstan_node_engine::log::Log;
+use capstan_node_engine::view::report::{FailoverPause, HandedOver};
+use capstan_node_engine::view::role::{Attempt, CatchUp, ShardRole};
+use capstan_node_engine::view::slot_pause::{PauseAction, PauseUntil};
 use capstan_proto::ids::Position;
 use capstan_proto::settings::HOLD_LIMIT;
 use outcome::AttemptOutcome;

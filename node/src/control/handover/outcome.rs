@@ -4,8 +4,8 @@
 //! An attempt ends only when the committed state no longer contains it, so these functions take no time,
 //! response or error as input. This node's role in that state determines what happens to the paused clients.
 
-use crate::view::lease::PrimaryRole;
-use crate::view::role::{Attempt, CatchUp, ShardRole};
+use capstan_node_engine::view::lease::PrimaryRole;
+use capstan_node_engine::view::role::{Attempt, CatchUp, ShardRole};
 
 /// The state of a planned failover attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -48,7 +48,7 @@ pub fn may_release_lease(attempt: Attempt, acked: Option<u64>, last: u64) -> boo
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::log::LogWanted;
+    use capstan_node_engine::log::LogWanted;
     use capstan_proto::ids::{AttemptId, NodeId, ShardEpoch, ShardId};
 
     const CANDIDATE: NodeId = NodeId([2; 20]);

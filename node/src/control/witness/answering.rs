@@ -2,8 +2,8 @@
 
 use super::{States, wire};
 use crate::control::incarnation::IncarnationContext;
-use crate::services::witness_link::AcceptedLink;
-use crate::view::witness::{PROMISE_INTERVAL, WitnessState};
+use capstan_node_engine::services::witness_link::AcceptedLink;
+use capstan_node_engine::view::witness::{PROMISE_INTERVAL, WitnessState};
 use capstan_proto::env::BootInstant;
 use capstan_proto::in_sync::Member;
 use capstan_proto::rules::Rules;

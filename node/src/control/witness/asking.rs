@@ -2,9 +2,9 @@
 
 use super::{States, wire};
 use crate::control::incarnation::IncarnationContext;
-use crate::services::witness_link;
-use crate::view::lease::{PROMISE, PendingPromise, PrimaryRole, UsersStamp};
-use crate::view::witness::{PROMISE_INTERVAL, PromiseRequest, Wanted, WitnessChoice};
+use capstan_node_engine::services::witness_link;
+use capstan_node_engine::view::lease::{PROMISE, PendingPromise, PrimaryRole, UsersStamp};
+use capstan_node_engine::view::witness::{PROMISE_INTERVAL, PromiseRequest, Wanted, WitnessChoice};
 use capstan_proto::env::Stream;
 use capstan_proto::ids::GroupId;
 use capstan_proto::in_sync::Member;

@@ -8,9 +8,9 @@
 //! * Answer: `1 | generation u64 | index u64 | digest [32]` for a promise, with the version of the witness's
 //!   cluster state and the digest of its ACL users. A refusal is all zeros.
 
-use crate::view::lease::{PrimaryRole, UsersStamp};
-use crate::view::witness::PromiseRequest;
 use bytes::{Buf, BufMut};
+use capstan_node_engine::view::lease::{PrimaryRole, UsersStamp};
+use capstan_node_engine::view::witness::PromiseRequest;
 use capstan_proto::ids::{GroupId, Incarnation, NodeId, ShardEpoch, ShardId, SpawnToken, Version};
 use capstan_proto::in_sync::Member;
 

@@ -2,7 +2,7 @@
 //! it.
 
 use super::*;
-use crate::config::load::load;
+use capstan_node_engine::config::load::load;
 
 impl Bench {
     fn with_settings(settings: &[(&str, &str)]) -> Self {

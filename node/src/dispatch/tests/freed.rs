@@ -1,8 +1,8 @@
 //! Tests of a replica whose primary frees a slot before the replica has learned the new owner.
 
 use super::*;
-use crate::store::effect::KeyChange;
-use crate::view::samples::{cluster, seen_by};
+use capstan_node_engine::view::samples::{cluster, seen_by};
+use capstan_node_store::effect::KeyChange;
 
 #[test]
 fn replica_redirects_reads_of_a_freed_slot() {

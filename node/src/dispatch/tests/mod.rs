@@ -2,9 +2,9 @@
 
 use super::*;
 use crate::commands::table;
-use crate::config::Config;
-use crate::store::{Access, Change, Effect};
-use crate::view::slot_pause::PauseUntil;
+use capstan_node_engine::config::Config;
+use capstan_node_engine::view::slot_pause::PauseUntil;
+use capstan_node_store::{Access, Change, Effect};
 use capstan_proto::env::UnixMs;
 use capstan_proto::env::{Clock, Env};
 use capstan_proto::ids::{AttemptId, ShardEpoch};
@@ -217,7 +217,7 @@ fn unauthenticated_client_gets_noauth() {
 fn logged() -> Bench {
     let bench = Bench::new();
     bench.core.engine.log.open_epoch(ShardEpoch(1));
-    bench.core.engine.log.set_wanted(crate::log::LogWanted::Yes);
+    bench.core.engine.log.set_wanted(capstan_node_engine::log::LogWanted::Yes);
     bench
 }
 
@@ -305,8 +305,10 @@ fn command_paused_past_the_limit_gets_tryagain_and_has_no_effect() {
 #[test]
 fn writes_are_refused_while_too_few_replicas_are_there_and_reads_are_not() {
     let mut bench = logged();
-    let required =
-        |replicas| crate::log::MinReplicas { replicas, lag_max: std::time::Duration::from_secs(10) };
+    let required = |replicas| capstan_node_engine::log::MinReplicas {
+        replicas,
+        lag_max: std::time::Duration::from_secs(10),
+    };
     bench.core.engine.log.set_required(required(1));
     let refused = "-NOREPLICAS Not enough good replicas to write.\r\n";
     assert_eq!(bench.say("SET a 1\nGET a\n"), format!("{refused}$-1\r\n"));
@@ -318,11 +320,10 @@ fn writes_are_refused_while_too_few_replicas_are_there_and_reads_are_not() {
 fn a_transaction_that_writes_is_refused_while_too_few_replicas_are_there() {
     let mut bench = logged();
     assert_eq!(bench.say("WATCH a\nMULTI\nSET a 1\n"), "+OK\r\n+OK\r\n+QUEUED\r\n");
-    bench
-        .core
-        .engine
-        .log
-        .set_required(crate::log::MinReplicas { replicas: 1, lag_max: std::time::Duration::from_secs(10) });
+    bench.core.engine.log.set_required(capstan_node_engine::log::MinReplicas {
+        replicas: 1,
+        lag_max: std::time::Duration::from_secs(10),
+    });
     let refused = "-EXECABORT Transaction discarded because of: \
                    NOREPLICAS Not enough good replicas to write.\r\n";
     assert_eq!(bench.say("EXEC\nGET a\n"), format!("{refused}$-1\r\n"));
@@ -349,7 +350,7 @@ fn config_set_takes_a_percentage_of_the_current_memory_limit() {
     let stale_limit = 1000;
     bench.core.config().set_available_memory(stale_limit);
     assert_eq!(bench.say("CONFIG SET maxmemory 50%\n"), "+OK\r\n");
-    assert!(bench.core.config().size(crate::config::Key::Maxmemory) > stale_limit);
+    assert!(bench.core.config().size(capstan_node_engine::config::Key::Maxmemory) > stale_limit);
 }
 
 #[test]
@@ -424,7 +425,7 @@ fn replica_refuses_flush_commands_with_readonly() {
 #[test]
 fn a_node_without_a_shard_can_be_emptied_so_that_it_can_join_one() {
     let flags = [("meta".to_owned(), "127.0.0.1:1".to_owned())];
-    let config = crate::config::load::load(None, |_| None, flags).expect("good settings");
+    let config = capstan_node_engine::config::load::load(None, |_| None, flags).expect("good settings");
     let mut bench = Bench { core: NodeCore::new(Env::real(), config), ..Bench::new() };
     let (slot, change) = (Slot::of_key(b"a"), Change::set(b"left", None));
     let lane = bench.core.lanes().of(slot);

@@ -1,8 +1,8 @@
 //! Tests that commands on open slots are served or redirected as in Redis.
 
 use super::*;
-use crate::log::in_sync::StrictParams;
-use crate::view::samples::{cluster, incarnation, node, seen_by, set, shard};
+use capstan_node_engine::log::in_sync::StrictParams;
+use capstan_node_engine::view::samples::{cluster, incarnation, node, seen_by, set, shard};
 use capstan_proto::migration::{Mark, MigrationId};
 use capstan_proto::slot::SlotRange;
 use capstan_proto::topology::Row;

@@ -4,9 +4,9 @@
 use super::*;
 use crate::commands::framework::invoke::locks::{self, Refused};
 use crate::commands::table;
-use crate::key::KeyAt;
-use crate::store::slot_set::SlotSet;
-use crate::store::{LaneGuard, Locked};
+use capstan_node_resp::key::KeyAt;
+use capstan_node_store::slot_set::SlotSet;
+use capstan_node_store::{LaneGuard, Locked};
 use capstan_proto::ids::ShardId;
 use capstan_proto::migration::MigrationId;
 

@@ -82,7 +82,7 @@ fn work_estimate_depends_on_arguments_and_stored_data() {
     ] {
         assert_eq!(is_long(&mut bench, command), long, "{}", &command[..command.len().min(50)]);
     }
-    let key = crate::key::Key { bytes: b"large", slot, hash: bench.core.lanes().hash(b"large") };
+    let key = capstan_node_resp::key::Key { bytes: b"large", slot, hash: bench.core.lanes().hash(b"large") };
     let unsent_reply =
         bench.core.lanes().lock(bench.core.lanes().of(slot)).find(0, key).unwrap().share_text();
     assert!(unsent_reply.is_some() && is_long(&mut bench, "SETBIT large 1 1"), "a shared string is copied");

@@ -12,9 +12,9 @@ pub(super) use queue::LEASE;
 use super::Traffic;
 use super::ordering::{self, OpenTransaction};
 use super::wire::{self, Record, Records, Scope};
-use crate::engine::awake;
-use crate::services::{Services, pubsub_link};
 use arc_swap::ArcSwap;
+use capstan_node_engine::engine::awake;
+use capstan_node_engine::services::{Services, pubsub_link};
 use capstan_proto::env::{BootInstant, Stream};
 use capstan_proto::ids::NodeId;
 use capstan_proto::level::Level;
@@ -292,9 +292,9 @@ impl Link {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::load;
     use crate::core::NodeCore;
-    use crate::view::samples::{node, node_row};
+    use capstan_node_engine::config::load;
+    use capstan_node_engine::view::samples::{node, node_row};
     use capstan_proto::env::Env;
     use capstan_proto::topology::Row;
     use tokio::net::TcpListener;

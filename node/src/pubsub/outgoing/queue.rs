@@ -8,8 +8,8 @@
 
 use crate::pubsub::ordering::{TransactionEnd, WAIT_MAX};
 use crate::pubsub::wire::{Interest, REQUEST_POSITIONS, Record};
-use crate::resp::glob::{self, Case};
 use bytes::Bytes;
+use capstan_node_resp::glob::{self, Case};
 use capstan_proto::env::BootInstant;
 use capstan_proto::ids::Position;
 use std::collections::{BTreeMap, HashMap, VecDeque};

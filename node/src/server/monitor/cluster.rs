@@ -1,12 +1,12 @@
 //! The node's cluster metrics: slots, its shard, the lease, migrations and replication.
 
-use crate::config::Mode;
 use crate::core::NodeCore;
-use crate::replication::facts::{FollowerFacts, ReplicationFacts};
-use crate::view::moves::{MoveState, Side};
-use crate::view::render::info::{self, Lease};
-use crate::view::render::lease::LeaseFacts;
 use capstan_io::metrics::Page;
+use capstan_node_engine::config::Mode;
+use capstan_node_engine::replication::facts::{FollowerFacts, ReplicationFacts};
+use capstan_node_engine::view::moves::{MoveState, Side};
+use capstan_node_engine::view::render::info::{self, Lease};
+use capstan_node_engine::view::render::lease::LeaseFacts;
 use capstan_proto::refusal::{Refusal, Refusals};
 use std::time::Duration;
 
@@ -33,7 +33,10 @@ pub(super) fn identity(page: &mut Page, core: &NodeCore) {
         "capstan_node_info",
         "Always 1. The shard label is empty if the node is not in a shard",
         ["id", "mode", "shard", "version"],
-        [([id, mode.to_owned(), shard.unwrap_or_default(), crate::CAPSTAN_VERSION.to_owned()], true)],
+        [(
+            [id, mode.to_owned(), shard.unwrap_or_default(), capstan_node_engine::CAPSTAN_VERSION.to_owned()],
+            true,
+        )],
     );
     page.gauge("capstan_feature_level", "The active feature level", core.lanes().open_batch().level().0);
 }

@@ -7,9 +7,9 @@ mod search;
 mod usage;
 
 use crate::commands::server::info::facts::Facts;
-use crate::config::Key;
 use crate::core::NodeCore;
 use capstan_io::metrics::{Endpoint, EndpointError, Page, Reason, Source};
+use capstan_node_engine::config::Key;
 use lag::Timeline;
 use parking_lot::Mutex;
 use std::sync::Arc;

@@ -2,10 +2,10 @@
 //! it follows its primary and could take over.
 
 use crate::acl::Trust;
-use crate::config::Mode;
 use crate::core::NodeCore;
-use crate::view::role::Role;
 use capstan_io::metrics::Reason;
+use capstan_node_engine::config::Mode;
+use capstan_node_engine::view::role::Role;
 use capstan_proto::copy_state::CopyState;
 
 pub(super) fn reasons(core: &NodeCore) -> Vec<Reason> {
@@ -43,7 +43,7 @@ fn loading(core: &NodeCore) -> Option<Reason> {
     if core.disk.is_open() {
         return None;
     }
-    let facts = crate::persistence::info_fields(&core.disk);
+    let facts = capstan_node_engine::persistence::info_fields(&core.disk);
     let percent = facts.iter().find(|(name, _)| *name == "loading_loaded_perc");
     let progress = percent.map(|(_, percent)| format!(" ({percent}%)")).unwrap_or_default();
     Some(Reason::new("loading", format!("the node is loading its data{progress}")))

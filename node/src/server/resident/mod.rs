@@ -7,12 +7,12 @@
 
 mod policy;
 
-use crate::config::Key;
 use crate::core::NodeCore;
 use crate::metrics::process::resident_heap;
-use crate::store::compaction::{Pass, Progress};
-use crate::store::huge_pages::{self, PageSize};
-use crate::store::raw::Heap;
+use capstan_node_engine::config::Key;
+use capstan_node_store::compaction::{Pass, Progress};
+use capstan_node_store::huge_pages::{self, PageSize};
+use capstan_node_store::raw::Heap;
 use policy::{CompactionPolicy, PagePolicy, ReleasePolicy, Sample};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;

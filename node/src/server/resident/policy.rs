@@ -1,7 +1,7 @@
 //! Decides from samples of the resident size when to use huge pages, to return free pages, and to compact the
 //! heap. Pure.
 
-use crate::store::huge_pages::PageSize;
+use capstan_node_store::huge_pages::PageSize;
 use capstan_proto::env::BootInstant;
 use std::time::Duration;
 

@@ -1,9 +1,9 @@
 //! The commands for the effects on hashes, lists, sets and sorted sets.
 
 use super::output::{Output, Words, decimal};
-use crate::numbers::double;
 use crate::object::{End, hash, list, set, zset};
 use crate::{Change, Entry, rebuild};
+use capstan_node_resp::numbers::double;
 
 /// Inserts `ARGV[2]` before index `ARGV[1]`. LINSERT finds its place by value, so the element there is
 /// replaced by the placeholder `ARGV[3]` meanwhile.

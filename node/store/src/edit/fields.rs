@@ -5,9 +5,9 @@ use crate::Data;
 use crate::effect::places::Footprint;
 use crate::events::Class;
 use crate::field_expiry::earliest;
-use crate::key::Key;
 use crate::object::hash::Live;
 use crate::object::{Collection, Hash, Value};
+use capstan_node_resp::key::Key;
 
 impl<'l> Data<'l> {
     /// Starts an edit of a hash. First removes those of the fields in `named` that have expired.

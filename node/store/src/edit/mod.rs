@@ -15,9 +15,9 @@ use super::effect::{Change, Effect, KeyChange};
 use super::object::{self, Collection, Done, Object, TooManyElements, Value, hash};
 use super::raw::Entry;
 use super::{Data, Lane, rebuild};
-use crate::key::Key;
 use capstan_base::level::Level;
 use capstan_base::time::UnixMs;
+use capstan_node_resp::key::Key;
 use std::marker::PhantomData;
 
 /// RENAME logs a value smaller than this in full, as a write and a deletion. A `Rename` effect would be

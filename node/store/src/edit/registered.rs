@@ -2,12 +2,12 @@
 
 use super::{Edit, WrongType};
 use crate::effect::{Change, Effect};
-use crate::key::Key;
 use crate::registered::Registered;
 use crate::{Data, rebuild};
 use capstan_node_datatype::command::{AnyEdit, EditBody, IfMissing, Outcome};
 use capstan_node_datatype::erased::{AnyChange, AnyValue};
 use capstan_node_datatype::{Descriptor, Done};
+use capstan_node_resp::key::Key;
 
 /// What is logged for a change that no command reproduces on a follower.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -2,9 +2,9 @@
 //! channels `S`, `T`, `I` and `V`, and are ordinary events of the class `h` on `K` and `E`.
 
 use super::Class;
-use crate::key::Key;
 use crate::observe::{Event, Observers};
 use crate::{Data, Lane};
+use capstan_node_resp::key::Key;
 
 /// The fields that a command has changed. Their names are kept only if a selected channel shows them.
 #[derive(Debug)]

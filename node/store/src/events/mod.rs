@@ -8,11 +8,11 @@ pub(crate) mod replica;
 
 pub use fields::ChangedFields;
 
-use crate::key::Key;
 use crate::object::ValueType;
 use crate::{Access, Change, Data, Effect, Lane};
 use capstan_base::slot::Slot;
 use capstan_node_datatype::Descriptor;
+use capstan_node_resp::key::Key;
 use std::fmt::{self, Write as _};
 
 bitflags::bitflags! {

@@ -26,9 +26,9 @@ use super::lane::{Lane, SlotTable};
 use super::lanes::Lanes;
 use super::raw::Entry;
 use super::usage::{SplitMix64, UsageSnapshot};
-use crate::key::Key;
 use capstan_base::slot::Slot;
 use capstan_base::time::{BootInstant, UnixMs};
+use capstan_node_resp::key::Key;
 use std::time::Duration;
 use weights::{Probe, Weights};
 

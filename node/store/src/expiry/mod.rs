@@ -13,10 +13,10 @@ pub(crate) use index::DeadlineIndex;
 
 use crate::accounts::Account;
 use crate::effect::places::{self, Footprint, KeyLocation};
-use crate::key::Key;
 use crate::{Data, Entry, Lane, LaneGuard, Lanes, Locked, field_expiry};
 use capstan_base::slot::Slot;
 use capstan_base::time::UnixMs;
+use capstan_node_resp::key::Key;
 
 /// For each expiry time that a command sets, it must do this many steps of removing expired data (a step
 /// scans a few buckets or removes one key). That is twice the work that the expiry will cause, so expired

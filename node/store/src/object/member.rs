@@ -1,7 +1,7 @@
 //! An element of a list, set or sorted set, which may be stored as an integer but is always read as text.
 
-use crate::key::same;
-use crate::numbers::text::parse_int;
+use capstan_node_resp::key::same;
+use capstan_node_resp::numbers::text::parse_int;
 use std::ops::Deref;
 
 /// The length of the longest integer's text, that of `i64::MIN`.

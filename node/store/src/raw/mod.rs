@@ -30,8 +30,8 @@
 
 use super::object::{Kind, Object};
 use super::prefault;
-use crate::key::same;
 use capstan_base::time::UnixMs;
+use capstan_node_resp::key::same;
 use std::alloc::{Layout, alloc, handle_alloc_error};
 use std::ptr::NonNull;
 

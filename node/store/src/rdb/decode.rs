@@ -8,7 +8,6 @@ use super::input::Input;
 use super::listpack::Item;
 use super::{FormatError, Origin, form, intset, listpack, stream, ziplist};
 use crate::hash::Hasher;
-use crate::numbers::double;
 use crate::object::name_filter::NameFilter;
 use crate::object::{
     Collection, Done, End, Hash, List, Object, Score, Set, Value, Zset, hash, list, set, zset,
@@ -16,6 +15,7 @@ use crate::object::{
 use crate::{Entry, registered};
 use capstan_base::time::UnixMs;
 use capstan_node_datatype::rdb::read_value;
+use capstan_node_resp::numbers::double;
 use std::marker::PhantomData;
 
 /// The key for which a value is decoded.

@@ -7,10 +7,10 @@ use super::decode::{ONE_ELEMENT, PACKED};
 use super::listpack::ListpackBuilder;
 use super::{form, intset, output, stream};
 use crate::Entry;
-use crate::numbers::double;
-use crate::numbers::text::parse_int;
 use crate::object::{PACKED_ELEMENTS_MAX, PACKED_TEXT_MAX, Value, hash, list, set, zset};
 use capstan_node_datatype::rdb::{form_of, write_value};
+use capstan_node_resp::numbers::double;
+use capstan_node_resp::numbers::text::parse_int;
 
 /// Maximum size of a set that is written as an intset (Redis' `set-max-intset-entries`).
 const INTSET_ENTRIES_MAX: usize = 512;

@@ -10,7 +10,7 @@
 
 use super::FormatError;
 use super::input::Input;
-use crate::numbers::text::parse_int;
+use capstan_node_resp::numbers::text::parse_int;
 
 const HEADER_BYTES: usize = 6;
 /// The last byte of a listpack.

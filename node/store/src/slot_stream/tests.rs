@@ -3,7 +3,6 @@
 
 use super::*;
 use crate::effect::{Indices, KeyChange, NodeWide};
-use crate::key::Key;
 use crate::lanes::Lanes;
 use crate::object::{End, Score, ValueType, hash, list, set, zset};
 use crate::registered::{array_deletion, array_insertion};
@@ -11,6 +10,7 @@ use crate::shadow::Shadow;
 use crate::{Data, Locked};
 use capstan_base::slot::SLOTS;
 use capstan_base::time::UnixMs;
+use capstan_node_resp::key::Key;
 use proptest::prelude::*;
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;

@@ -16,9 +16,9 @@ use super::{
 };
 use crate::effect::places::{self, KeyLocation};
 use crate::entries::Entries;
-use crate::key::Key;
 use crate::{Entry, Lane, Locked};
 use capstan_base::slot::Slot;
+use capstan_node_resp::key::Key;
 use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;

@@ -2,12 +2,12 @@
 
 use super::*;
 use crate::effect::KeyChange;
-use crate::key::Key;
 use crate::object::{Hash, Set, hash, set};
 use crate::shadow::Shadow;
 use crate::usage::SplitMix64;
 use crate::{Access, Change, Data, Effect, Locked, NodeWide, rebuild};
 use capstan_base::time::UnixMs;
+use capstan_node_resp::key::Key;
 use std::collections::BTreeMap;
 
 /// The changes that build each value, and its expiry, by database and key.

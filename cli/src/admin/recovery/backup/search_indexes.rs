@@ -6,7 +6,7 @@ use super::manifest::Manifest;
 use crate::admin::view::View;
 use crate::args::recovery::RestoreArgs;
 use crate::output::Ended;
-use capstan_node_indexes::Schema;
+use capstan_node_live_indexes::Schema;
 use capstan_proto::level::Level;
 use capstan_proto::rpc::v1::verb::Verb;
 use capstan_proto::search_index::{Catalog, Conflict, IndexChange, IndexRow};

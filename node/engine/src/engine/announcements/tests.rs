@@ -3,9 +3,9 @@
 use super::*;
 use crate::config::Config;
 use crate::engine::stats::Stats;
-use crate::store::Access;
 use crate::view::samples::{cluster, seen_by, shard, slot};
 use crate::view::slot_pause::PauseAction;
+use capstan_node_store::Access;
 use capstan_proto::env::Env;
 use capstan_proto::ids::{AttemptId, ShardEpoch};
 use capstan_proto::migration::MigrationKind;

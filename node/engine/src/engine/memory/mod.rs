@@ -17,9 +17,9 @@
 
 use crate::config::memory::policy;
 use crate::config::{Config, Key};
-use crate::store::accounts::Account;
-use crate::store::eviction::Scope;
-use crate::store::{Lane, Lanes};
+use capstan_node_store::accounts::Account;
+use capstan_node_store::eviction::Scope;
+use capstan_node_store::{Lane, Lanes};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use std::sync::atomic::{AtomicBool, AtomicUsize};

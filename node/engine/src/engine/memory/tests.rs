@@ -1,8 +1,8 @@
 //! What counts against `maxmemory`, and what is admitted.
 
 use super::*;
-use crate::store::shadow::Shadow;
-use crate::store::{Access, Change, Effect};
+use capstan_node_store::shadow::Shadow;
+use capstan_node_store::{Access, Change, Effect};
 use capstan_proto::slot::Slot;
 
 const LIMIT: usize = 8 << 20;

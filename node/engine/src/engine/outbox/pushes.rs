@@ -7,7 +7,7 @@
 
 use super::{Inner, Outbox, OutboxError, ReplyConditions};
 use crate::engine::{Engine, flush, output};
-use crate::resp::{Reply, Resp};
+use capstan_node_resp::{Reply, Resp};
 use parking_lot::Mutex;
 use std::io::IoSlice;
 use std::pin::Pin;

@@ -13,7 +13,7 @@
 
 use super::{Inner, Outbox};
 use crate::engine::Engine;
-use crate::resp::{Reply, Resp};
+use capstan_node_resp::{Reply, Resp};
 use rustix::net::{SendAncillaryBuffer, SendFlags, sendmsg};
 use std::io::{self, IoSlice};
 use std::sync::atomic::Ordering::Relaxed;

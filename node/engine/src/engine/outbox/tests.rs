@@ -4,7 +4,7 @@ use super::*;
 use crate::config::Config;
 use crate::engine::stats::Stats;
 use crate::log::LogWanted;
-use crate::store::{Change, Effect};
+use capstan_node_store::{Change, Effect};
 use capstan_proto::env::{BootInstant, Clock, Env, UnixMs};
 use capstan_proto::ids::ShardEpoch;
 use capstan_proto::rules::Rules;
@@ -157,7 +157,7 @@ async fn replies_of_an_old_epoch_are_not_sent_under_a_new_lease() {
 async fn replies_wait_through_a_short_gap_and_only_an_invalidation_passes_them() {
     let mut scene = Fixture::new(Rules::ALL).await;
     scene.core.serving.set_wait_max(std::time::Duration::from_nanos(1001));
-    scene.outbox.set_resp(crate::resp::Resp::Three);
+    scene.outbox.set_resp(capstan_node_resp::Resp::Three);
     scene.write(b"a", b"1");
     scene.clock.0.store(2000, Relaxed);
     scene.drain();
@@ -391,7 +391,7 @@ async fn a_push_from_a_thread_that_never_parks_is_written() {
 impl Fixture {
     /// Queues a bulk string whose bytes are shared.
     fn answer_shared(&self, value: &[u8], conditions: ReplyConditions) {
-        let mut out = self.outbox.reply_writer(Vec::new(), crate::resp::Resp::Three);
+        let mut out = self.outbox.reply_writer(Vec::new(), capstan_node_resp::Resp::Three);
         out.bulk_or_share(value, || Some(value.to_vec()));
         self.outbox.end_turn(&self.core, out, conditions);
     }
@@ -400,7 +400,7 @@ impl Fixture {
 #[tokio::test]
 async fn shared_values_wait_for_earlier_writes_and_follow_an_urgent_push() {
     let mut scene = Fixture::new(Rules::ALL).await;
-    scene.outbox.set_resp(crate::resp::Resp::Three);
+    scene.outbox.set_resp(capstan_node_resp::Resp::Three);
     scene.write(b"a", b"1");
     scene.answer_shared(b"first", ReplyConditions::default());
     scene.answer_shared(b"next", ReplyConditions::default());

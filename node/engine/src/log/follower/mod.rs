@@ -12,8 +12,8 @@ mod out;
 pub use out::FollowerOut;
 
 use super::{BacklogError, Log};
-use crate::store::frame::Frame;
 use bytes::Bytes;
+use capstan_node_store::frame::Frame;
 use capstan_proto::env::BootInstant;
 use capstan_proto::ids::{BatchNumber, Incarnation, NodeId, Position};
 use std::sync::Arc;

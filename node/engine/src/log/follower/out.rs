@@ -1,7 +1,7 @@
 //! The write half of a peer connection, with a queue for the bytes that its socket has not accepted yet.
 
-use crate::store::frame::Frame;
 use bytes::{Buf, Bytes};
+use capstan_node_store::frame::Frame;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::future::poll_fn;

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::log::tests::{primary, write};
-use crate::store::Lanes;
+use capstan_node_store::Lanes;
 use std::convert::identity;
 use std::time::Duration;
 

@@ -9,7 +9,7 @@ use super::dir::WalDir;
 use super::error::DiskError;
 use super::format::{FILE_HEADER_BYTES, FileName, Manifest};
 use crate::log::Frame;
-use crate::store::frame::FRAME_HEADER_BYTES;
+use capstan_node_store::frame::FRAME_HEADER_BYTES;
 use std::io;
 
 /// The offset and header of a frame.

@@ -147,7 +147,7 @@ impl Syncer {
 mod tests {
     use super::*;
     use crate::log::Frame;
-    use crate::store::NodeWide;
+    use capstan_node_store::NodeWide;
     use capstan_proto::env::MemFiles;
     use capstan_proto::ids::Position;
     use std::path::Path;

@@ -7,11 +7,11 @@ use crate::replication::tests::pair::{
     Contents, CuttableNet, Dice, GROUP, config, contents_of, first_difference, incarnation, node, until,
 };
 use crate::services::{Services, peer_port};
-use crate::store::effect::KeyChange;
-use crate::store::object::{End, hash, list};
-use crate::store::{Access, Change, Effect, Lanes};
 use crate::view::role::{ShardRole, Source};
 use crate::view::{View, ViewSource};
+use capstan_node_store::effect::KeyChange;
+use capstan_node_store::object::{End, hash, list};
+use capstan_node_store::{Access, Change, Effect, Lanes};
 use capstan_proto::auth::Secret;
 use capstan_proto::env::{BootInstant, Env, UnixMs};
 use capstan_proto::ids::{AttemptId, ConfigEpoch, ShardEpoch, ShardId};

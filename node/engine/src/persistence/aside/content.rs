@@ -3,13 +3,13 @@
 
 use super::Loss;
 use super::entries::Reason;
-use crate::key::Key;
 use crate::log::Kind;
 use crate::persistence::Persistence;
 use crate::persistence::dump::{Dump, Format};
-use crate::rdb::file::RdbWriter;
-use crate::store::effect::KeyChange;
-use crate::store::{Change, NodeWide};
+use capstan_node_resp::key::Key;
+use capstan_node_store::effect::KeyChange;
+use capstan_node_store::rdb::file::RdbWriter;
+use capstan_node_store::{Change, NodeWide};
 use capstan_proto::ids::Position;
 use capstan_proto::settings::FAILOVER_MAX_LOSS;
 use std::collections::BTreeSet;

@@ -1,7 +1,7 @@
 //! Parses the manifest of a Redis 7 append-only directory. Each line describes one file with key-value pairs.
 
-use crate::resp::args::Args;
-use crate::resp::inline;
+use capstan_node_resp::args::Args;
+use capstan_node_resp::inline;
 use std::collections::BTreeSet;
 
 /// Returns the names of the data files in load order: the base file, then the incremental files.

@@ -14,7 +14,7 @@ use super::{Persistence, dump, saving};
 use crate::config::Mode;
 use crate::log::wal::error::DiskError;
 use crate::persistence;
-use crate::store::NodeWide;
+use capstan_node_store::NodeWide;
 use reading::Unreadable;
 use sources::{Source, aux_field, error_in};
 use std::io;

@@ -5,14 +5,14 @@
 //! zeros) is skipped and reported, and the caller decides whether that is acceptable. Commands have no
 //! checksum, so only their syntax can be checked.
 
-use crate::key::Span;
-use crate::rdb::file::{RdbFileError, RdbItem, RdbReader};
-use crate::resp::args::Args;
-use crate::resp::args::OwnedArgs;
-use crate::resp::numbers::text::parse_int;
-use crate::resp::parse::{Limits, Parsed, Parser};
-use crate::store::hash::Hasher;
-use crate::store::raw::LENGTH_MAX;
+use capstan_node_resp::args::Args;
+use capstan_node_resp::args::OwnedArgs;
+use capstan_node_resp::key::Span;
+use capstan_node_resp::numbers::text::parse_int;
+use capstan_node_resp::parse::{Limits, Parsed, Parser};
+use capstan_node_store::hash::Hasher;
+use capstan_node_store::raw::LENGTH_MAX;
+use capstan_node_store::rdb::file::{RdbFileError, RdbItem, RdbReader};
 use std::io::{self, Read};
 
 /// Size of one read, unless a value needs more.

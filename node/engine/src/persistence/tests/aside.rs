@@ -52,7 +52,7 @@ fn entries(core: &Services) -> Vec<(Reason, [bool; 2])> {
         let file = core.engine.env.disk.files().expect("files").read(&directory.path(&entry));
         file.and_then(|file| file.read_at(&mut bytes, 0)).expect("it is listed");
         let (body, sum) = bytes.split_last_chunk().expect("a checksum");
-        assert_eq!(crate::rdb::crc64::update(0, body), u64::from_le_bytes(*sum), "{entry:?}");
+        assert_eq!(capstan_node_store::rdb::crc64::update(0, body), u64::from_le_bytes(*sum), "{entry:?}");
         (entry.reason, ["early", "late"].map(|key| body.windows(key.len()).any(|it| it == key.as_bytes())))
     };
     directory.list().expect("a directory").into_iter().map(read).collect()

@@ -11,7 +11,6 @@
 
 use super::super::apply_settings;
 use super::{LEFT_OUT, Machine, RunningCheckpoint, Safeguard, poll};
-use crate::key::Key;
 use crate::log::wal::{Job, file_check};
 use crate::log::{Kind, LogWanted};
 use crate::persistence::high_water_mark;
@@ -19,9 +18,10 @@ use crate::replication::tests::pair::SHARD;
 use crate::replication::tests::stepped::{Link, promote};
 use crate::replication::wire::{Answer, Message, Received};
 use crate::services::Services;
-use crate::store::effect::KeyChange;
-use crate::store::object::{End, list};
-use crate::store::{Change, Effect, NodeWide, codec, rebuild};
+use capstan_node_resp::key::Key;
+use capstan_node_store::effect::KeyChange;
+use capstan_node_store::object::{End, list};
+use capstan_node_store::{Change, Effect, NodeWide, codec, rebuild};
 use capstan_proto::env::{Clock, UnixMs};
 use capstan_proto::ids::{BatchNumber, Position, ShardEpoch};
 use capstan_proto::slot::Slot;

@@ -12,12 +12,12 @@
 pub(crate) mod together;
 
 use super::snapshot::{with_lane, write_in_lane};
-use crate::store::codec::{self, DecodeError};
-use crate::store::effect::{self, KeyChange};
-use crate::store::entries::PrefetchDepth;
-use crate::store::frame::Frame;
-use crate::store::object::Preallocation;
-use crate::store::{Busy, Change, Effect, Lane, LaneGuard, Lanes, Written};
+use capstan_node_store::codec::{self, DecodeError};
+use capstan_node_store::effect::{self, KeyChange};
+use capstan_node_store::entries::PrefetchDepth;
+use capstan_node_store::frame::Frame;
+use capstan_node_store::object::Preallocation;
+use capstan_node_store::{Busy, Change, Effect, Lane, LaneGuard, Lanes, Written};
 use capstan_proto::slot::Slot;
 use std::sync::Arc;
 

@@ -31,9 +31,9 @@ fn effects_are_applied_in_order_whatever_the_lanes() {
         effects(&lanes, &body, &mut at).expect("plain effects");
         assert_eq!((at, keys(&lanes)), (body.len(), 100));
         let slot = Slot::of_key(b"key42");
-        let key = crate::key::Key { bytes: b"key42", slot, hash: lanes.hash(b"key42") };
+        let key = capstan_node_resp::key::Key { bytes: b"key42", slot, hash: lanes.hash(b"key42") };
         let lane = lanes.lock(lanes.of(slot));
-        assert_eq!(lane.find(0, key).map(crate::store::Entry::value), Some(&942u32.to_le_bytes()[..]));
+        assert_eq!(lane.find(0, key).map(capstan_node_store::Entry::value), Some(&942u32.to_le_bytes()[..]));
     }
 }
 

@@ -7,11 +7,11 @@
 
 use super::{ApplyError, GROUP_EFFECTS, Item, read_group};
 use crate::engine::offload::Offload;
-use crate::store::codec::{self, DecodeError};
-use crate::store::effect::KeyChange;
-use crate::store::entries::PrefetchDepth;
-use crate::store::frame::Frame;
-use crate::store::{Change, LaneGuard, Lanes};
+use capstan_node_store::codec::{self, DecodeError};
+use capstan_node_store::effect::KeyChange;
+use capstan_node_store::entries::PrefetchDepth;
+use capstan_node_store::frame::Frame;
+use capstan_node_store::{Change, LaneGuard, Lanes};
 use std::sync::Arc;
 
 /// A body of this size takes about a millisecond to apply, which is too long to hold lanes on a worker thread.

@@ -20,8 +20,8 @@ use crate::log::holds::Hold;
 use crate::persistence::completeness::{self, CopyError, Purpose};
 use crate::persistence::dump::{Dump, Format, NotLoadable};
 use crate::persistence::transfer::Transfer;
-use crate::resp::Error;
-use crate::store::command_stream::Follower;
+use capstan_node_resp::Error;
+use capstan_node_store::command_stream::Follower;
 use capstan_proto::env::BootInstant;
 use capstan_proto::ids::{Position, ShardEpoch, ShardId};
 use std::sync::Arc;
@@ -51,7 +51,7 @@ pub enum FeedError {
     #[error("{0}")]
     NotLoadable(#[from] NotLoadable),
     #[error("{0}")]
-    Untranslatable(#[from] crate::store::command_stream::Untranslatable),
+    Untranslatable(#[from] capstan_node_store::command_stream::Untranslatable),
     #[error("the temporary RDB file for a client without `REPLCONF capa eof` has failed: {0}")]
     TemporaryFile(std::io::Error),
     #[error(

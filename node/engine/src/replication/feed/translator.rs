@@ -5,9 +5,9 @@
 use super::{Dialect, FeedError};
 use crate::log::{Frame, FrameError, Kind};
 use crate::persistence::dump::NotLoadable;
-use crate::rdb::Origin;
-use crate::store::command_stream::{CommandWriter, Follower};
-use crate::store::{Change, Effect, codec};
+use capstan_node_store::command_stream::{CommandWriter, Follower};
+use capstan_node_store::rdb::Origin;
+use capstan_node_store::{Change, Effect, codec};
 use capstan_proto::library::Libraries;
 use std::collections::VecDeque;
 
@@ -122,7 +122,7 @@ mod tests {
     use super::*;
     use crate::persistence::dump::Format;
     use crate::replication::feed::Contents;
-    use crate::store::frame::FRAME_HEADER_BYTES;
+    use capstan_node_store::frame::FRAME_HEADER_BYTES;
     use capstan_proto::ids::{BatchNumber, Position, ShardEpoch};
     use capstan_proto::slot::Slot;
 

@@ -2,7 +2,7 @@
 //! `marker-begins-copy`.
 
 use super::pair::*;
-use crate::store::{Change, NodeWide};
+use capstan_node_store::{Change, NodeWide};
 use capstan_proto::rules::{Rule, Rules};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

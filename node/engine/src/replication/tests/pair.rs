@@ -6,9 +6,9 @@ use crate::config::load::load;
 use crate::engine::run_batcher;
 use crate::log::LogWanted;
 use crate::services::{Services, peer_port};
-use crate::store::object::{End, Kind, hash, list};
-use crate::store::{Change, Effect, Lanes, NodeWide, rebuild};
 use crate::view::{View, ViewSource};
+use capstan_node_store::object::{End, Kind, hash, list};
+use capstan_node_store::{Change, Effect, Lanes, NodeWide, rebuild};
 use capstan_proto::auth::Secret;
 use capstan_proto::env::{BoxFuture, Env, Listener, Net, RealNet, Stream, UnixMs};
 use capstan_proto::ids::{

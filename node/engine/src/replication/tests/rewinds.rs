@@ -3,9 +3,9 @@
 
 use super::pair::*;
 use crate::services::Services;
-use crate::store::effect::KeyChange;
-use crate::store::object::{End, list, stream};
-use crate::store::{Change, NodeWide};
+use capstan_node_store::effect::KeyChange;
+use capstan_node_store::object::{End, list, stream};
+use capstan_node_store::{Change, NodeWide};
 use capstan_proto::level::Level;
 use capstan_proto::rules::{Rule, Rules};
 use std::sync::Arc;

@@ -1,8 +1,8 @@
 //! Splits the bytes received on a peer connection into messages and log frames.
 
 use super::{MAGIC, Message, PREFIX, READ_BYTES, RESERVE_MAX, Side, VERSION, WireError, length_max};
-use crate::store::frame::{FRAME_HEADER_BYTES, Frame, Head};
 use bytes::{Buf, Bytes, BytesMut};
+use capstan_node_store::frame::{FRAME_HEADER_BYTES, Frame, Head};
 use capstan_proto::ids::Position;
 
 /// A decoded frame or message.

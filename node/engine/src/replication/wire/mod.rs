@@ -17,8 +17,8 @@ pub(crate) mod migration;
 pub(crate) use inbox::{Inbox, Received};
 
 use super::scripts::{self, ScriptUpdate};
-use crate::store::frame::FrameError;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use capstan_node_store::frame::FrameError;
 use capstan_proto::codec::{self, CodecError};
 use capstan_proto::ids::{GroupId, Incarnation, NodeId, Position, ShardEpoch, ShardId};
 use capstan_proto::slot::Slot;

@@ -3,7 +3,7 @@
 
 use super::*;
 use crate::log::ring::EPOCHS_MAX;
-use crate::store::frame::{FRAME_HEADER_BYTES, Frame, Kind};
+use capstan_node_store::frame::{FRAME_HEADER_BYTES, Frame, Kind};
 use capstan_proto::ids::{BatchNumber, SpawnToken};
 use proptest::prelude::*;
 

@@ -1,7 +1,7 @@
 //! `CLUSTER SLOTS` and `CLUSTER SHARDS`: arrays and maps, RESP2 and RESP3.
 
-use crate::resp::Reply;
 use crate::view::{LocalEndpoint, View};
+use capstan_node_resp::Reply;
 use capstan_proto::topology::{EndpointType, NodeRow, SlotRun};
 
 /// Writes `CLUSTER SLOTS`: one entry per range of slots, sorted by first slot. An entry has the first and

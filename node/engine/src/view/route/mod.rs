@@ -7,8 +7,8 @@
 //! view, the command and the connection.
 
 use super::{LocalEndpoint, View};
-use crate::resp::Error;
-use crate::store::Access;
+use capstan_node_resp::Error;
+use capstan_node_store::Access;
 use capstan_proto::migration::Mark;
 use capstan_proto::slot::Slot;
 

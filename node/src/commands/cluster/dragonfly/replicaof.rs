@@ -7,12 +7,12 @@
 
 use super::{is_on_admin_port, later, registered, wait_until};
 use crate::commands::{Args, Ctx, Outcome};
-use crate::config::Mode;
 use crate::control::admin::{AdminError, MetaRequest};
 use crate::control::propose::{Proposer, fresh_shard};
 use crate::core::NodeCore;
-use crate::resp::Error;
 use bytes::Bytes;
+use capstan_node_engine::config::Mode;
+use capstan_node_resp::Error;
 use capstan_proto::ids::{NodeId, ShardId};
 use capstan_proto::rpc::v1::{self, asked::Ask, verb::Verb as Wire};
 use capstan_proto::topology::{ShardRow, Topology};

@@ -2,10 +2,10 @@
 
 use super::require_admin_port;
 use crate::commands::{Args, Ctx, Outcome};
-use crate::numbers::text::parse_int;
-use crate::resp::Error;
-use crate::store::events::Class;
-use crate::store::{Change, Effect};
+use capstan_node_resp::Error;
+use capstan_node_resp::numbers::text::parse_int;
+use capstan_node_store::events::Class;
+use capstan_node_store::{Change, Effect};
 use capstan_proto::ids::{NodeId, ShardId};
 use capstan_proto::layout::{LayoutPlan, PlannedMove, Progress};
 use capstan_proto::slot::{SLOTS, Slot, SlotRange};

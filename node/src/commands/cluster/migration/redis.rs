@@ -5,10 +5,10 @@ use super::Field::{Number, Text};
 use super::{begin, cancel, cancellable, error_text, format_ranges, is_replica, later, name, show, show_all};
 use crate::commands::{Args, Ctx, Outcome};
 use crate::control::admin::MetaRequest;
-use crate::engine::Engine;
-use crate::resp::{Error, Reply};
-use crate::view::View;
-use crate::view::moves::{Move, MoveState, Side};
+use capstan_node_engine::engine::Engine;
+use capstan_node_engine::view::View;
+use capstan_node_engine::view::moves::{Move, MoveState, Side};
+use capstan_node_resp::{Error, Reply};
 use capstan_proto::slot::SlotRange;
 
 /// `CLUSTER MIGRATION IMPORT start-slot end-slot [...] | CANCEL <ID id | ALL> | STATUS <ID id | ALL>`

@@ -3,7 +3,7 @@
 use super::super::change::tests::on;
 use super::{redis, valkey};
 use crate::commands::test_harness::TestNode;
-use crate::view::samples::{moving, node, seen_by, unassign};
+use capstan_node_engine::view::samples::{moving, node, seen_by, unassign};
 
 const ARITY: &str = "wrong number of arguments for 'cluster|migration' command";
 

@@ -7,10 +7,10 @@ use super::{begin, cancel, cancellable, error_text, format_ranges, is_replica, l
 use crate::commands::{Args, Ctx, Outcome};
 use crate::control::admin::{AdminError, MetaRequest};
 use crate::control::propose::Proposer;
-use crate::engine::Engine;
-use crate::resp::{Error, Reply};
-use crate::view::View;
-use crate::view::moves::{Cause, Move, MoveState, Side};
+use capstan_node_engine::engine::Engine;
+use capstan_node_engine::view::View;
+use capstan_node_engine::view::moves::{Cause, Move, MoveState, Side};
+use capstan_node_resp::{Error, Reply};
 use capstan_proto::ids::ShardId;
 use capstan_proto::slot::{Slot, SlotRange};
 use std::collections::BTreeSet;

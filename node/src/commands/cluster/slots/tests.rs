@@ -2,9 +2,9 @@
 
 use super::super::change::tests::{on, validated};
 use super::*;
-use crate::config::Config;
 use crate::core::NodeCore;
-use crate::view::samples::{cluster, node, seen_by, slot, unassign};
+use capstan_node_engine::config::Config;
+use capstan_node_engine::view::samples::{cluster, node, seen_by, slot, unassign};
 use capstan_proto::env::Env;
 use capstan_proto::ids::ConfigEpoch;
 use capstan_proto::migration::Staged;

@@ -10,8 +10,8 @@ use crate::commands::framework::lookup::Command;
 use crate::commands::framework::session::Session;
 use crate::commands::framework::{Args, Spec};
 use crate::core::NodeCore;
-use crate::engine::stats::SAMPLE_EVERY;
-use crate::resp::args::OwnedArgs;
+use capstan_node_engine::engine::stats::SAMPLE_EVERY;
+use capstan_node_resp::args::OwnedArgs;
 use capstan_proto::env::{BootInstant, UnixMs};
 use std::sync::atomic::Ordering;
 

@@ -17,10 +17,10 @@ use crate::commands::framework::session::Session;
 use crate::commands::framework::{Ctx, Flags, Group, Spec, acl_check, missing};
 use crate::core::NodeCore;
 use crate::expiry;
-use crate::key::KeyAt;
-use crate::resp::args::Args;
-use crate::resp::{Error, Reply};
-use crate::store::{Busy, Unanswered};
+use capstan_node_resp::args::Args;
+use capstan_node_resp::key::KeyAt;
+use capstan_node_resp::{Error, Reply};
+use capstan_node_store::{Busy, Unanswered};
 use std::sync::atomic::Ordering;
 
 /// A parsed command.

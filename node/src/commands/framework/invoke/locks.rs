@@ -4,15 +4,15 @@
 
 use crate::commands::framework::session::{Session, own_ip};
 use crate::commands::framework::{Flags, Spec};
-use crate::config::Mode;
 use crate::core::NodeCore;
-use crate::key::KeyAt;
-use crate::resp::Error;
-use crate::store::lanes::LANES_MAX;
-use crate::store::moving::KeyTransfer;
-use crate::store::{Access, Busy, LaneGuard, Locked, WaitPolicy};
-use crate::view::route::{Intent, ReadPreference};
-use crate::view::{route, slot_pause};
+use capstan_node_engine::config::Mode;
+use capstan_node_engine::view::route::{Intent, ReadPreference};
+use capstan_node_engine::view::{route, slot_pause};
+use capstan_node_resp::Error;
+use capstan_node_resp::key::KeyAt;
+use capstan_node_store::lanes::LANES_MAX;
+use capstan_node_store::moving::KeyTransfer;
+use capstan_node_store::{Access, Busy, LaneGuard, Locked, WaitPolicy};
 use capstan_proto::env::{BootInstant, UnixMs};
 use capstan_proto::rules::Rule;
 use capstan_proto::slot::Slot;

@@ -8,10 +8,10 @@ use super::locks::{Now, Refused, WaitReason};
 use crate::commands::framework::session::{self, Session};
 use crate::commands::framework::{Flags, Spec};
 use crate::core::NodeCore;
-use crate::key::Key;
-use crate::store::{Access, Busy, Lane, Locked};
-use crate::view::route::{self, KeyPresence, Refusal};
-use crate::view::slot_pause::PauseAction;
+use capstan_node_engine::view::route::{self, KeyPresence, Refusal};
+use capstan_node_engine::view::slot_pause::PauseAction;
+use capstan_node_resp::key::Key;
+use capstan_node_store::{Access, Busy, Lane, Locked};
 
 /// The name of the command that moves keys out of an open slot. It is never redirected, because it must run
 /// on the node that it was sent to.

@@ -5,10 +5,10 @@
 
 use crate::clients::{Clients, departure};
 use crate::commands::framework::session::Session;
-use crate::resp::Error;
-use crate::store::Access;
-use crate::view::View;
-use crate::view::route::Intent;
+use capstan_node_engine::view::View;
+use capstan_node_engine::view::route::Intent;
+use capstan_node_resp::Error;
+use capstan_node_store::Access;
 
 /// Decides whether a command may run on a node that does not serve as the primary.
 pub(super) fn route(view: &View, access: Access, intent: Intent, is_too_stale: bool) -> Result<(), Error> {

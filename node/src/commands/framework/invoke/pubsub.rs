@@ -7,9 +7,9 @@ use crate::commands::framework::session::{Session, own_ip};
 use crate::commands::framework::{Args, Flags, Outcome, Spec};
 use crate::core::NodeCore;
 use crate::pubsub::shards::Relation;
-use crate::resp::Error;
-use crate::view::route::Refusal;
-use crate::view::slot_pause::PauseAction;
+use capstan_node_engine::view::route::Refusal;
+use capstan_node_engine::view::slot_pause::PauseAction;
+use capstan_node_resp::Error;
 use capstan_proto::slot::Slot;
 
 /// The commands allowed in subscriber mode. A RESP2 client can distinguish their replies from messages.

@@ -6,8 +6,8 @@
 
 use super::locks::{self, LaneSet, Now, Refused};
 use crate::core::NodeCore;
-use crate::engine::outbox::ReplyConditions;
-use crate::store::{Access, Data, WaitPolicy};
+use capstan_node_engine::engine::outbox::ReplyConditions;
+use capstan_node_store::{Access, Data, WaitPolicy};
 use capstan_proto::slot::Slot;
 
 /// Why a command cannot resume.

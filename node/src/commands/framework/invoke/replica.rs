@@ -2,11 +2,10 @@
 //! it has no link to its primary (`replica-serve-stale-data no`).
 
 use crate::commands::framework::Flags;
-use crate::config::Key;
 use crate::core::NodeCore;
-use crate::resp::Error;
-use crate::view::role::Role;
-use capstan_node_lua as lua;
+use capstan_node_engine::config::Key;
+use capstan_node_engine::view::role::Role;
+use capstan_node_resp::Error;
 
 /// Returns whether this node is in a shard that another node leads.
 pub(crate) fn is_replica(core: &NodeCore) -> bool {
@@ -41,10 +40,10 @@ pub(crate) fn master_down() -> Error {
 
 /// Returns the flags of a call to a script. As in Redis, the flags that the script has `declared` replace those
 /// of the command's `row`. A script that declares none counts as a read, and fails at its first write.
-pub(crate) fn script_flags(row: Flags, declared: Option<lua::Flags>) -> Flags {
+pub(crate) fn script_flags(row: Flags, declared: Option<capstan_node_lua::Flags>) -> Flags {
     let Some(declared) = declared else { return row };
     let mut flags = row;
-    flags.set(Flags::WRITE, !declared.contains(lua::Flags::NO_WRITES));
-    flags.set(Flags::STALE, declared.contains(lua::Flags::ALLOW_STALE));
+    flags.set(Flags::WRITE, !declared.contains(capstan_node_lua::Flags::NO_WRITES));
+    flags.set(Flags::STALE, declared.contains(capstan_node_lua::Flags::ALLOW_STALE));
     flags
 }

@@ -3,7 +3,7 @@
 use super::call::Within;
 use crate::commands::framework::session::Session;
 use crate::commands::framework::{Args, Ctx, Flags, Outcome, Spec};
-use crate::config::Key;
+use capstan_node_engine::config::Key;
 
 /// Runs a command of a client that has CLIENT TRACKING on. Marks the client as the author of the command's
 /// writes, for NOLOOP, and records the keys that it reads while their lanes are still locked.

@@ -7,11 +7,11 @@ use super::Flags;
 use super::lookup::Command;
 use crate::clients::Client;
 use crate::clients::deferred_reply::DeferredReply;
-use crate::engine::gathering::Gathering;
-use crate::resp::args::OwnedArgs;
-use crate::resp::{Reply, Resp};
-use crate::store::watch::Watched;
-use crate::view::LocalEndpoint;
+use capstan_node_engine::engine::gathering::Gathering;
+use capstan_node_engine::view::LocalEndpoint;
+use capstan_node_resp::args::OwnedArgs;
+use capstan_node_resp::{Reply, Resp};
+use capstan_node_store::watch::Watched;
 use capstan_proto::env::BootInstant;
 use capstan_proto::ids::{BatchNumber, Position, ShardEpoch};
 use notice_subscription::NoticeSubscription;
@@ -38,7 +38,7 @@ pub struct Session {
     /// Set by READONLY: a replica may serve reads.
     pub readonly: bool,
     /// Seeds the choices of SPOP and similar commands. `None` until the first of them.
-    pub random: Option<crate::store::usage::SplitMix64>,
+    pub random: Option<capstan_node_store::usage::SplitMix64>,
     /// Set by ASKING, for the next command only.
     pub asking: bool,
     /// The slot that this connection keeps open on this node while a tool such as `redis-cli --cluster fix`
@@ -77,7 +77,7 @@ pub struct Session {
     /// The deferred reply of the last command. The connection runs no further command until it is ready.
     pub later: Option<DeferredReply>,
     /// What to include in the RDB file that SYNC sends.
-    pub sync_contents: crate::replication::feed::Contents,
+    pub sync_contents: capstan_node_engine::replication::feed::Contents,
     /// The RDB file that SYNC streams after the last reply. Nothing else is sent after it.
     pub rdb_transfer: Option<Box<RdbTransfer>>,
     /// What the client has said with REPLCONF, for PSYNC or SYNC.
@@ -92,7 +92,7 @@ pub struct Session {
     /// The command of the deferred reply, if it is timed when that reply is ready.
     pub timed_call: Option<Box<super::invoke::account::TimedCall>>,
     /// What the commands of the current chunk have written. `dispatch` takes it after the chunk.
-    pub chunk_writes: crate::store::Written,
+    pub chunk_writes: capstan_node_store::Written,
     /// The position of the newest batch that contains a write of this connection. WAIT waits for this
     /// position.
     pub written: Position,

@@ -14,8 +14,8 @@
 use crate::commands::framework::Flags;
 use crate::commands::framework::lookup::Command;
 use crate::core::NodeCore;
-use crate::resp::{Reply, Resp};
-use crate::view::notices::{Board, NoticeCursor};
+use capstan_node_engine::view::notices::{Board, NoticeCursor};
+use capstan_node_resp::{Reply, Resp};
 use capstan_proto::env::{BootInstant, Clock};
 use std::sync::Arc;
 use std::time::Duration;
@@ -143,8 +143,8 @@ impl NoticeSubscription {
 mod tests {
     use super::*;
     use crate::commands::test_harness::TestNode;
-    use crate::view::samples::{arrived, moving};
-    use crate::view::samples::{cluster, seen_by};
+    use capstan_node_engine::view::samples::{arrived, moving};
+    use capstan_node_engine::view::samples::{cluster, seen_by};
 
     fn listening(library: &str) -> (Arc<NodeCore>, NoticeSubscription) {
         let core = Arc::clone(&TestNode::new().core);

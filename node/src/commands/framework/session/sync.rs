@@ -5,11 +5,11 @@
 //! (`persistence/transfer.rs`). Without a replica's handshake, the connection closes after the file.
 
 use crate::core::NodeCore;
-use crate::persistence::completeness::{self, CopyError, Purpose};
-use crate::persistence::dump::{Dump, Format};
-use crate::persistence::transfer::Transfer;
-use crate::replication::feed::{Contents, Dialect, Progress};
-use crate::resp::Error;
+use capstan_node_engine::persistence::completeness::{self, CopyError, Purpose};
+use capstan_node_engine::persistence::dump::{Dump, Format};
+use capstan_node_engine::persistence::transfer::Transfer;
+use capstan_node_engine::replication::feed::{Contents, Dialect, Progress};
+use capstan_node_resp::Error;
 
 /// The length of the random delimiter that precedes and follows an RDB file of unknown length. Clients cannot
 /// guess the delimiter, so they cannot put it into a value.
@@ -124,8 +124,8 @@ impl RdbTransfer {
 #[cfg(test)]
 mod tests {
     use crate::commands::test_harness::TestNode;
-    use crate::rdb::file::{self, RdbItem};
-    use crate::store::hash::Hasher;
+    use capstan_node_store::hash::Hasher;
+    use capstan_node_store::rdb::file::{self, RdbItem};
     use std::collections::BTreeMap;
 
     /// Sends SYNC and returns the file.

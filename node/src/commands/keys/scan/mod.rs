@@ -10,10 +10,10 @@ pub(super) mod slots;
 use crate::commands::framework::invoke::call::Within;
 use crate::commands::types::cursor::{Cursor, RESTARTS_MAX, SLOT_STEPS, step_length};
 use crate::commands::{Args, Ctx, Outcome};
-use crate::resp::glob::{self, Case};
-use crate::resp::{Error, Reply};
-use crate::store::object::ValueType;
-use crate::store::{Access, Entry, Lane, SlotTable};
+use capstan_node_resp::glob::{self, Case};
+use capstan_node_resp::{Error, Reply};
+use capstan_node_store::object::ValueType;
+use capstan_node_store::{Access, Entry, Lane, SlotTable};
 use capstan_proto::env::UnixMs;
 use capstan_proto::slot::{SLOTS, Slot};
 

@@ -11,9 +11,9 @@ use crate::commands::framework::table::{
 };
 use crate::commands::types::cursor::Cursor;
 use crate::commands::{Args, Ctx, Outcome};
-use crate::resp::{Error, Reply};
-use crate::store::Access;
-use crate::view::route::Refusal;
+use capstan_node_engine::view::route::Refusal;
+use capstan_node_resp::{Error, Reply};
+use capstan_node_store::Access;
 use capstan_proto::slot::{SLOTS, Slot};
 use std::sync::LazyLock;
 use xxhash_rust::xxh3::xxh3_64;

@@ -1,8 +1,8 @@
 //! The BY and GET patterns of SORT, which name a string or a hash field for each element.
 
 use crate::commands::Ctx;
-use crate::key::Key;
-use crate::resp::Error;
+use capstan_node_resp::Error;
+use capstan_node_resp::key::Key;
 use capstan_proto::slot::Slot;
 
 /// `prefix*suffix` or `prefix*suffix->field`. The element replaces the first `*`.

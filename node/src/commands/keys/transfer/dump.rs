@@ -1,7 +1,7 @@
 //! DUMP: serializes a value so that Redis 7.0 or later can restore it.
 
 use crate::commands::{Args, Ctx, Outcome};
-use crate::rdb::payload;
+use capstan_node_store::rdb::payload;
 
 /// `DUMP key`
 pub(super) fn dump(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {

@@ -1,4 +1,4 @@
-//! Commands that transfer values between servers in Redis' serialization format ([`crate::rdb`]): DUMP,
+//! Commands that transfer values between servers in Redis' serialization format ([`capstan_node_store::rdb`]): DUMP,
 //! RESTORE and MIGRATE.
 
 mod dump;

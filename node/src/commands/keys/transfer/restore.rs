@@ -3,12 +3,12 @@
 use crate::commands::framework::registered::check_room_for;
 use crate::commands::framework::work::Value;
 use crate::commands::{Args, Ctx, Outcome};
-use crate::rdb::decode::TargetKey;
-use crate::rdb::payload::{self, PayloadError};
-use crate::rdb::{FormatError, form};
-use crate::resp::Error;
-use crate::store::events::Class;
-use crate::store::{Change, Entry, rebuild};
+use capstan_node_resp::Error;
+use capstan_node_store::events::Class;
+use capstan_node_store::rdb::decode::TargetKey;
+use capstan_node_store::rdb::payload::{self, PayloadError};
+use capstan_node_store::rdb::{FormatError, form};
+use capstan_node_store::{Change, Entry, rebuild};
 use capstan_proto::env::UnixMs;
 use std::time::Duration;
 
@@ -127,7 +127,7 @@ pub(super) fn work(args: Args<'_>, _: &Value<'_>) -> usize {
 #[cfg(test)]
 mod tests {
     use crate::commands::test_harness::TestNode;
-    use crate::rdb::crc64;
+    use capstan_node_store::rdb::crc64;
 
     /// Returns the payload that DUMP replies with, without the RESP framing.
     fn dumped(node: &mut TestNode, key: &[u8]) -> Vec<u8> {

@@ -4,7 +4,7 @@ use crate::acl::selector::{RuleFormat, Selector};
 use crate::commands::framework::acl_check::check;
 use crate::commands::framework::categories::Categories;
 use crate::commands::{Args, Ctx, Outcome};
-use crate::resp::{Error, Reply};
+use capstan_node_resp::{Error, Reply};
 
 /// The default and the maximum number of bits for ACL GENPASS.
 const BITS_DEFAULT: i64 = 256;

@@ -2,7 +2,7 @@
 
 use crate::clients::Client;
 use crate::commands::Args;
-use crate::resp::Error;
+use capstan_node_resp::Error;
 use capstan_proto::env::BootInstant;
 use std::time::Duration;
 
@@ -76,7 +76,7 @@ impl Filter {
             let value = args.get(at + 1).ok_or(Error::Syntax)?;
             let text = || Some(String::from_utf8_lossy(value).into_owned());
             if args.is(at, "id") {
-                let id = crate::numbers::text::parse_int(value).filter(|id| *id > 0);
+                let id = capstan_node_resp::numbers::text::parse_int(value).filter(|id| *id > 0);
                 let id = id.ok_or_else(|| Error::err("client-id should be greater than 0"))?;
                 filter.ids = Some(vec![id.unsigned_abs()]);
             } else if args.is(at, "type") {
@@ -91,7 +91,7 @@ impl Filter {
                 }
                 filter.user = text();
             } else if args.is(at, "maxage") {
-                filter.age_min = match crate::numbers::text::parse_int(value) {
+                filter.age_min = match capstan_node_resp::numbers::text::parse_int(value) {
                     Some(seconds @ 1..) => Duration::from_secs(seconds.unsigned_abs()),
                     Some(_) => return Err(Error::err("maxage should be greater than 0")),
                     None => return Err(Error::err("maxage is not an integer or out of range")),

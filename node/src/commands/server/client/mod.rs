@@ -11,7 +11,7 @@ use crate::commands::framework::session::ReplyMode;
 use crate::commands::framework::session::notice_subscription::NoticeSubscription;
 use crate::commands::framework::table::ArgKind;
 use crate::commands::{Arg, Args, Ctx, Flags, Group, Handler, Outcome, Spec};
-use crate::resp::{Error, Resp};
+use capstan_node_resp::{Error, Resp};
 use filter::Filter;
 use std::sync::Arc;
 
@@ -325,7 +325,8 @@ fn list(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
         2 => Filter::default(),
         _ if args.is(2, "type") && args.len() == 4 => Filter::of_type(args.at(3))?,
         _ if args.is(2, "id") && args.len() > 3 => {
-            let ids = args.from(3).map(|id| crate::numbers::text::parse_int(id).filter(|id| *id > 0));
+            let ids =
+                args.from(3).map(|id| capstan_node_resp::numbers::text::parse_int(id).filter(|id| *id > 0));
             let ids: Option<Vec<u64>> = ids.map(|id| id.map(i64::unsigned_abs)).collect();
             Filter::of_ids(ids.ok_or_else(|| Error::err("Invalid client ID"))?)
         }

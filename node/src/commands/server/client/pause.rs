@@ -6,8 +6,8 @@ use crate::commands::framework::invoke::locks::WaitReason;
 use crate::commands::framework::session::Session;
 use crate::commands::{Args, Ctx, Flags, Outcome, Spec};
 use crate::core::NodeCore;
-use crate::resp::Error;
-use crate::store::{Busy, WaitPolicy};
+use capstan_node_resp::Error;
+use capstan_node_store::{Busy, WaitPolicy};
 use capstan_proto::env::BootInstant;
 use std::time::Duration;
 

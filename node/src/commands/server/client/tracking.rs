@@ -5,7 +5,7 @@ use crate::clients::Client;
 use crate::clients::tracking::{Mode, Options};
 use crate::commands::{Arg, Args, Ctx, Handler, Outcome, Spec};
 use crate::core::NodeCore;
-use crate::resp::Error;
+use capstan_node_resp::Error;
 use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
 

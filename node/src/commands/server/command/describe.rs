@@ -8,7 +8,7 @@ use crate::commands::framework::table::{
     Advertised, Arg, ArgKind, Categories, Flags, KeyPositions, KeySpec, KeyUse, Keys, Spec,
 };
 use crate::commands::server::module;
-use crate::resp::Reply;
+use capstan_node_resp::Reply;
 
 /// Writes one entry of COMMAND or COMMAND INFO.
 pub(crate) fn entry(out: &mut Reply, spec: &Spec) {

@@ -6,8 +6,8 @@ use super::module;
 use crate::commands::framework::help;
 use crate::commands::framework::table::{Categories, KeyUse};
 use crate::commands::{Arg, Args, Ctx, Flags, Group, Handler, Outcome, Spec};
-use crate::resp::Error;
-use crate::resp::glob::{self, Case};
+use capstan_node_resp::Error;
+use capstan_node_resp::glob::{self, Case};
 
 const FLAGS: Flags = Flags::LOADING.union(Flags::STALE);
 const NAMES: &[Arg] = &[Arg::string("command-name").optional().multiple()];

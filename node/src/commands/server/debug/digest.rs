@@ -6,11 +6,11 @@
 
 use super::sha1::{Digest, sha1};
 use crate::commands::{Args, Ctx, Outcome};
-use crate::key::Key;
-use crate::numbers::double;
-use crate::store::object::Value;
-use crate::store::object::stream::Id;
-use crate::store::{Entry, Lane};
+use capstan_node_resp::key::Key;
+use capstan_node_resp::numbers::double;
+use capstan_node_store::object::Value;
+use capstan_node_store::object::stream::Id;
+use capstan_node_store::{Entry, Lane};
 use capstan_proto::slot::Slot;
 
 /// Mixed into the digest of a key that has an expiry. The deadline itself is not included.

@@ -5,8 +5,8 @@ mod sha1;
 
 use crate::commands::framework::help;
 use crate::commands::{Arg, Args, Ctx, Flags, Group, Handler, Outcome, Spec};
-use crate::config::Key;
-use crate::resp::Error;
+use capstan_node_engine::config::Key;
+use capstan_node_resp::Error;
 use rustix::process::{Signal, getpid, kill_process};
 
 /// Defaults for the DEBUG rows.

@@ -12,14 +12,14 @@ mod tests;
 pub(crate) use rows::ROWS;
 
 use crate::commands::{Args, Ctx, Outcome};
-use crate::config::{Key, Mode};
 use crate::core::NodeCore;
-use crate::persistence::libraries;
-use crate::rdb::functions;
-use crate::resp::glob::{self, Case};
-use crate::resp::{Error, Reply};
-use crate::view::role::Role;
+use capstan_node_engine::config::{Key, Mode};
+use capstan_node_engine::persistence::libraries;
+use capstan_node_engine::view::role::Role;
 use capstan_node_lua::LOAD_TIME_MAX;
+use capstan_node_resp::glob::{self, Case};
+use capstan_node_resp::{Error, Reply};
+use capstan_node_store::rdb::functions;
 use capstan_proto::library::{Library, LibraryChange, Policy};
 use std::sync::Arc;
 

@@ -4,9 +4,8 @@
 use super::shown;
 use crate::commands::Args;
 use crate::core::NodeCore;
-use crate::rdb::functions::{self, BadPayload};
-use crate::resp::Error;
-use capstan_node_lua as lua;
+use capstan_node_resp::Error;
+use capstan_node_store::rdb::functions::{self, BadPayload};
 use capstan_proto::library::{Conflict, Function, Library, LibraryChange, Policy, STANDALONE_BYTES_MAX};
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,8 +30,8 @@ impl<'a> Compiler<'a> {
         }
         let clock = &self.core.engine.env.clock;
         let deadline = clock.boot().after(self.limit);
-        let compiled = lua::Library::load(code, &mut || clock.boot() >= deadline)?;
-        let function = |function: &lua::FunctionInfo| Function {
+        let compiled = capstan_node_lua::Library::load(code, &mut || clock.boot() >= deadline)?;
+        let function = |function: &capstan_node_lua::FunctionInfo| Function {
             name: function.name.clone(),
             description: function.description.clone(),
             flags: function.flags.names().map(str::to_owned).collect(),

@@ -2,9 +2,9 @@
 
 use crate::commands::import;
 use crate::commands::test_harness::TestNode;
-use crate::persistence::dump::{Dump, Format};
-use crate::persistence::import::reading::Window;
-use crate::rdb::{functions, payload};
+use capstan_node_engine::persistence::dump::{Dump, Format};
+use capstan_node_engine::persistence::import::reading::Window;
+use capstan_node_store::rdb::{functions, payload};
 
 fn source(library: &str, function: &str) -> Vec<u8> {
     format!("#!lua name={library}\nredis.register_function('{function}', function() return 1 end)")

@@ -9,8 +9,8 @@ use crate::commands::framework::invoke::hotkeys::{check_active, reading};
 use crate::commands::{Args, Ctx, Outcome};
 use crate::core::NodeCore;
 use crate::metrics::hotkeys::{COUNT_MAX, Options};
-use crate::resp::Error;
-use crate::store::slot_set::SlotSet;
+use capstan_node_resp::Error;
+use capstan_node_store::slot_set::SlotSet;
 use capstan_proto::slot::{SLOTS, Slot};
 use std::time::Duration;
 

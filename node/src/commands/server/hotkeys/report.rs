@@ -3,8 +3,8 @@
 use super::{check_active, own_slots, reading};
 use crate::commands::{Args, Ctx, Outcome};
 use crate::metrics::hotkeys::{Reading, Scope, Session};
-use crate::resp::Reply;
-use crate::store::slot_set::SlotSet;
+use capstan_node_resp::Reply;
+use capstan_node_store::slot_set::SlotSet;
 use capstan_proto::slot::SlotRange;
 
 /// `HOTKEYS GET`. Replies with null if there is no session.

@@ -1,13 +1,13 @@
 //! A snapshot of all values that INFO reports.
 
 use crate::commands::framework::lookup::{Command, CommandTable};
-use crate::config::{Key, Mode};
 use crate::core::NodeCore;
 use crate::metrics::gauges::Rates;
 use crate::metrics::process::Process;
-use crate::replication::facts::ReplicationFacts;
-use crate::store::lane::{DatabaseCount, LaneStats};
-use crate::view::render::lease::LeaseFacts;
+use capstan_node_engine::config::{Key, Mode};
+use capstan_node_engine::replication::facts::ReplicationFacts;
+use capstan_node_engine::view::render::lease::LeaseFacts;
+use capstan_node_store::lane::{DatabaseCount, LaneStats};
 use capstan_proto::refusal::Refusals;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -134,7 +134,7 @@ pub(crate) struct Facts {
     pub objects_pending: u64,
     /// The number of deleted values that have been freed in the background.
     pub objects_freed: u64,
-    pub search: crate::search::scheduler::Load,
+    pub search: crate::distributed_search::scheduler::Load,
     /// The share of a worker thread that the running compaction may use, or 0.
     pub compaction_percent: u64,
     pub compaction: Vec<(&'static str, u64)>,
@@ -184,7 +184,7 @@ impl Facts {
             }),
             refusals: core.control.refusals(),
             feature_level: core.lanes().open_batch().level().0,
-            worker_threads: crate::persistence::watchdog::workers() as u64,
+            worker_threads: capstan_node_engine::persistence::watchdog::workers() as u64,
             process: Process::now(),
             clients,
             memory,
@@ -198,8 +198,8 @@ impl Facts {
             search: core.search.scheduler.load(),
             compaction_percent: core.gauges.compaction.cpu_percent.load(Relaxed),
             compaction: core.gauges.compaction.info_fields(),
-            disk: crate::persistence::info_fields(&core.disk),
-            dumps: crate::persistence::saving::info_fields(&core.disk),
+            disk: capstan_node_engine::persistence::info_fields(&core.disk),
+            dumps: capstan_node_engine::persistence::saving::info_fields(&core.disk),
             pubsub: core.pubsub.counts(),
             tracking: crate::commands::server::client::tracking::TrackingFacts::collect(core),
             migrate_cached_sockets: core.targets.count() as u64,

@@ -1,9 +1,9 @@
 //! The replication section of INFO.
 
 use super::text::Text;
-use crate::replication::facts::ReplicationFacts;
-use crate::replication::status::CopyProgress;
-use crate::view::role::Role;
+use capstan_node_engine::replication::facts::ReplicationFacts;
+use capstan_node_engine::replication::status::CopyProgress;
+use capstan_node_engine::view::role::Role;
 use std::time::Duration;
 
 /// Appends the section's fields to `text`.
@@ -86,7 +86,7 @@ mod tests {
     use super::*;
     use crate::commands::server::info::facts::Facts;
     use crate::commands::server::info::{Section, text};
-    use crate::replication::facts::FollowerFacts;
+    use capstan_node_engine::replication::facts::FollowerFacts;
 
     fn printed(replication: ReplicationFacts) -> String {
         text::print(&Facts { replication, ..Facts::default() }, &[Section::Replication])

@@ -4,10 +4,10 @@
 use super::Section;
 use super::facts::Facts;
 use super::replication;
-use crate::CAPSTAN_VERSION;
 use crate::commands::server::module;
-use crate::config::memory::human;
 use capstan_node_datatype::Module;
+use capstan_node_engine::CAPSTAN_VERSION;
+use capstan_node_engine::config::memory::human;
 use capstan_proto::env::UnixMs;
 use std::fmt::{Display, Write};
 
@@ -265,7 +265,7 @@ fn keyspace(text: &mut Text, facts: &Facts) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::store::lane::DatabaseCount;
+    use capstan_node_store::lane::DatabaseCount;
 
     #[test]
     fn an_empty_database_has_no_line() {

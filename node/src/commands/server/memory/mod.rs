@@ -5,7 +5,7 @@ mod report;
 use crate::commands::framework::help;
 use crate::commands::framework::table::{KeySpec, KeyUse};
 use crate::commands::{Arg, Args, Ctx, Flags, Group, Handler, Keys, Outcome, Spec};
-use crate::resp::Error;
+use capstan_node_resp::Error;
 
 const BASE: Spec = Spec { group: Group::Server, since: "4.0.0", ..Spec::DEFAULT };
 
@@ -102,7 +102,7 @@ fn usage(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 
 /// `MEMORY PURGE`: makes the background thread return free memory to the OS now, without its usual delay.
 fn purge(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
-    crate::store::raw::Heap::collect_own_pages();
+    capstan_node_store::raw::Heap::collect_own_pages();
     ctx.core.lanes().give_memory_back();
     ctx.out.ok();
     Ok(())

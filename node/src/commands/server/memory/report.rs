@@ -2,7 +2,7 @@
 
 use crate::commands::server::info::facts::Facts;
 use crate::commands::{Args, Ctx, Outcome};
-use crate::config::memory::human;
+use capstan_node_engine::config::memory::human;
 
 /// Minimum bytes in use for DOCTOR to give a diagnosis. Below this, fixed costs outweigh anything that it
 /// could find.

@@ -10,8 +10,8 @@ use crate::commands::framework::invoke::call::Within;
 use crate::commands::framework::invoke::pubsub;
 use crate::commands::{Args, Ctx, Outcome};
 use crate::pubsub::{Kind, OpenTransaction};
-use crate::resp::Error;
-use crate::resp::glob::{self, Case};
+use capstan_node_resp::Error;
+use capstan_node_resp::glob::{self, Case};
 
 /// Maximum bytes after the first `*` of a pub/sub pattern. Matching may compare each of them with each byte
 /// of a channel name, and it runs on a worker thread for every PUBLISH, keyspace event and message from

@@ -6,10 +6,10 @@
 use crate::clients::Client;
 use crate::commands::framework::invoke::call::Within;
 use crate::commands::{Args, Ctx, Outcome};
-use crate::config::{Key, Mode};
-use crate::engine::output;
 use crate::pubsub::{self, Kind};
-use crate::resp::{Error, Reply};
+use capstan_node_engine::config::{Key, Mode};
+use capstan_node_engine::engine::output;
+use capstan_node_resp::{Error, Reply};
 use std::sync::Arc;
 
 /// The limit for one connection to the Sentinel port, which may be anonymous.

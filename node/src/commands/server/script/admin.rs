@@ -3,8 +3,8 @@
 use super::{find, long};
 use crate::clients::scripts::Kind;
 use crate::commands::{Args, Ctx, Outcome};
-use crate::resp::Error;
-use capstan_node_lua::{self as lua, Sha};
+use capstan_node_lua::Sha;
+use capstan_node_resp::Error;
 
 /// `SCRIPT LOAD script`
 pub(super) fn load(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
@@ -28,7 +28,7 @@ pub(super) fn flush(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
         return Err(Error::err("SCRIPT FLUSH only support SYNC|ASYNC option"));
     }
     ctx.core.engine.scripts.flush();
-    lua::flush();
+    capstan_node_lua::flush();
     ctx.out.ok();
     Ok(())
 }

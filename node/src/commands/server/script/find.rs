@@ -6,9 +6,9 @@
 use super::long;
 use crate::commands::{Args, Ctx, Spec};
 use crate::core::NodeCore;
-use crate::resp::Error;
 use capstan_node_engine::scripting::{Origin, Script};
-use capstan_node_lua::{self as lua, Flags, Host, Sha, Tick};
+use capstan_node_lua::{Flags, Host, Sha, Tick};
+use capstan_node_resp::Error;
 use capstan_proto::library::{Function, Libraries, Library};
 use std::cell::RefCell;
 use std::collections::HashMap;
@@ -24,7 +24,7 @@ const THREAD_CACHE_MAX: (usize, usize) = (4096, 16 << 20);
 /// A script's entry in the node's cache, together with its code for the interpreter.
 pub(super) struct FoundScript {
     pub(super) cached: Arc<Script>,
-    pub(super) code: lua::Script,
+    pub(super) code: capstan_node_lua::Script,
 }
 
 #[derive(Default)]
@@ -33,14 +33,15 @@ struct ThreadCache {
     node: Weak<NodeCore>,
     scripts: HashMap<Sha, Rc<FoundScript>, foldhash::fast::RandomState>,
     bytes: usize,
-    libraries: Vec<(Arc<Library>, Rc<lua::Library>)>,
+    libraries: Vec<(Arc<Library>, Rc<capstan_node_lua::Library>)>,
 }
 
 thread_local! {
+    /// A cache of compiled scripts, for each thread so that it needs no lock.
     static REMEMBERED: RefCell<ThreadCache> = RefCell::default();
 }
 
-fn remember(core: &NodeCore, cached: Arc<Script>, code: lua::Script) -> Rc<FoundScript> {
+fn remember(core: &NodeCore, cached: Arc<Script>, code: capstan_node_lua::Script) -> Rc<FoundScript> {
     let script = Rc::new(FoundScript { cached, code });
     REMEMBERED.with_borrow_mut(|all| {
         let is_full = all.scripts.len() >= THREAD_CACHE_MAX.0 || all.bytes >= THREAD_CACHE_MAX.1;
@@ -65,7 +66,7 @@ pub(super) fn by_digest(core: &NodeCore, sha: Sha) -> Option<Rc<FoundScript>> {
     });
     remembered.or_else(|| {
         let cached = core.engine.scripts.get(&sha.0)?;
-        let script = lua::Script::new(&cached.body).ok()?;
+        let script = capstan_node_lua::Script::new(&cached.body).ok()?;
         Some(remember(core, cached, script))
     })
 }
@@ -97,8 +98,8 @@ fn leave_worker_for(ctx: &mut Ctx<'_>, source: &[u8]) {
 }
 
 fn add(core: &NodeCore, source: &[u8], origin: Origin) -> Result<Rc<FoundScript>, Error> {
-    let script = lua::Script::new(source)?;
-    lua::compile(&script)?;
+    let script = capstan_node_lua::Script::new(source)?;
+    capstan_node_lua::compile(&script)?;
     let cached = core.engine.scripts.insert(script.sha().0, source, origin);
     Ok(remember(core, cached.map_err(|full| Error::Custom(full.to_string().into()))?, script))
 }
@@ -109,14 +110,15 @@ pub(super) fn loaded(
     current: &Libraries,
     library: &Arc<Library>,
     host: &mut dyn Host,
-) -> Result<Rc<lua::Library>, Error> {
+) -> Result<Rc<capstan_node_lua::Library>, Error> {
     let remembered = REMEMBERED.with_borrow(|all| {
         all.libraries.iter().find(|(there, _)| Arc::ptr_eq(there, library)).map(|(_, loaded)| loaded.clone())
     });
     if let Some(loaded) = remembered {
         return Ok(loaded);
     }
-    let loaded = Rc::new(lua::Library::load(&library.code, &mut || matches!(host.tick(), Tick::Kill))?);
+    let loaded =
+        Rc::new(capstan_node_lua::Library::load(&library.code, &mut || matches!(host.tick(), Tick::Kill))?);
     REMEMBERED.with_borrow_mut(|all| {
         all.libraries.retain(|(old, _)| current.get(&old.name).is_some_and(|now| Arc::ptr_eq(now, old)));
         all.libraries.push((library.clone(), loaded.clone()));
@@ -147,7 +149,7 @@ pub(crate) fn declared_flags(core: &NodeCore, spec: &Spec, args: Args<'_>) -> Op
             core.engine.libraries.load().function(called).map(|(_, function)| flags_of(function))
         }
         _ if called.starts_with(b"#!") => {
-            lua::Script::new(&called[..=memchr::memchr(b'\n', called)?]).ok()?.flags()
+            capstan_node_lua::Script::new(&called[..=memchr::memchr(b'\n', called)?]).ok()?.flags()
         }
         _ => None,
     }

@@ -1,7 +1,7 @@
 //! The INFO fields for scripts and functions.
 
-use crate::config::memory::human;
 use crate::core::NodeCore;
+use capstan_node_engine::config::memory::human;
 
 /// A snapshot of the statistics of scripts and functions.
 #[derive(Debug, Clone, Copy, Default)]

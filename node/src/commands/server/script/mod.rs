@@ -22,9 +22,8 @@ pub(crate) use rows::{FUNCTION_KILL, FUNCTION_STATS, ROWS};
 use crate::clients::scripts::Kind;
 use crate::commands::session::ScriptState;
 use crate::commands::{Args, Ctx, Outcome};
-use crate::resp::Error;
 use capstan_node_engine::scripting::Reach;
-use capstan_node_lua as lua;
+use capstan_node_resp::Error;
 use run::Run;
 
 /// Whether the command is one of the `_RO` forms.
@@ -48,7 +47,7 @@ fn evalsha(ctx: &mut Ctx<'_>, args: Args<'_>, form: Form) -> Outcome {
         return Err(unknown());
     }
     let keys = key_count(args)?;
-    let sha = ctx.session.scripts.source_digest.take().or_else(|| lua::Sha::parse(args.at(1)));
+    let sha = ctx.session.scripts.source_digest.take().or_else(|| capstan_node_lua::Sha::parse(args.at(1)));
     let script = sha.and_then(|sha| find::by_digest(ctx.core, sha)).ok_or_else(unknown)?;
     run_script(ctx, args, form, &script, keys)
 }
@@ -80,7 +79,7 @@ fn run_script(
     let mut run = Run::begin(ctx, args, Kind::Eval, form, code.flags())?;
     run.progress.sha = Some(code.sha());
     run.slots.script = Some(cached.as_ref());
-    let outcome = run.execute(|run, out| Ok(lua::eval(code, args, keys, run, out)));
+    let outcome = run.execute(|run, out| Ok(capstan_node_lua::eval(code, args, keys, run, out)));
     cached.record_reach(Reach::OneSlot);
     outcome
 }
@@ -97,7 +96,7 @@ fn fcall(ctx: &mut Ctx<'_>, args: Args<'_>, form: Form) -> Outcome {
         let loaded = find::loaded(&libraries, library, run)?;
         let index = loaded.functions().iter().position(|there| there.name == function.name);
         let index = index.ok_or_else(|| Error::err("Function not found"))?;
-        Ok(lua::fcall(&loaded, index, args, keys, run, out))
+        Ok(capstan_node_lua::fcall(&loaded, index, args, keys, run, out))
     })
 }
 

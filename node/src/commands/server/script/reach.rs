@@ -17,7 +17,7 @@ use crate::commands::framework::session::Session;
 use crate::commands::{Args, Flags, Spec};
 use crate::core::NodeCore;
 use capstan_node_engine::scripting::Reach;
-use capstan_node_lua::{self as lua, Sha};
+use capstan_node_lua::Sha;
 use std::time::Duration;
 
 /// A script's first run normally waits for the gate. It goes ahead without the gate once the script that
@@ -31,7 +31,7 @@ pub(crate) fn of_call(
     spec: &Spec,
     args: Args<'_>,
     digest: &mut Option<Sha>,
-) -> (Option<lua::Flags>, Reach) {
+) -> (Option<capstan_node_lua::Flags>, Reach) {
     let (flags, script) = if spec.name.starts_with("evalsha") {
         *digest = Sha::parse(args.at(1));
         let script = digest.and_then(|sha| find::by_digest(core, sha));
@@ -40,7 +40,7 @@ pub(crate) fn of_call(
         (find::declared_flags(core, spec, args), None)
     };
     let script = match (flags, spec.name) {
-        (Some(declared), _) if declared.contains(lua::Flags::ALLOW_CROSS_SLOT_KEYS) => {
+        (Some(declared), _) if declared.contains(capstan_node_lua::Flags::ALLOW_CROSS_SLOT_KEYS) => {
             return (flags, Reach::SeveralSlots);
         }
         (None, "evalsha" | "evalsha_ro") => script,

@@ -13,11 +13,11 @@ use crate::commands::framework::invoke::{plain, replica};
 use crate::commands::framework::lookup::{Command, CommandTable};
 use crate::commands::framework::{acl_check, work};
 use crate::commands::{Args, Ctx, Flags, Outcome, Spec};
-use crate::config::Mode;
-use crate::key::{KeyAt, same};
-use crate::resp::{Error, Reply};
-use crate::view::role::Role;
-use capstan_node_lua::{self as lua, Host, Tick};
+use capstan_node_engine::config::Mode;
+use capstan_node_engine::view::role::Role;
+use capstan_node_lua::{Host, Tick};
+use capstan_node_resp::key::{KeyAt, same};
+use capstan_node_resp::{Error, Reply};
 use capstan_proto::slot::Slot;
 use std::cell::Cell;
 use std::sync::atomic::Ordering;
@@ -68,21 +68,22 @@ impl<'r, 'c> Run<'r, 'c> {
         args: Args<'r>,
         kind: Kind,
         form: Form,
-        declared: Option<lua::Flags>,
+        declared: Option<capstan_node_lua::Flags>,
     ) -> Result<Self, Error> {
         let core = ctx.core;
         let flags = declared.unwrap_or_default();
-        let is_read_only = form == Form::ReadOnly || flags.contains(lua::Flags::NO_WRITES);
-        let is_out_of_memory =
-            !is_read_only && !flags.contains(lua::Flags::ALLOW_OOM) && ctx.session.scripts.is_out_of_memory;
-        if flags.contains(lua::Flags::NO_CLUSTER) && core.engine.is_sharded {
+        let is_read_only = form == Form::ReadOnly || flags.contains(capstan_node_lua::Flags::NO_WRITES);
+        let is_out_of_memory = !is_read_only
+            && !flags.contains(capstan_node_lua::Flags::ALLOW_OOM)
+            && ctx.session.scripts.is_out_of_memory;
+        if flags.contains(capstan_node_lua::Flags::NO_CLUSTER) && core.engine.is_sharded {
             return Err(Error::err("Can not run script on cluster, 'no-cluster' flag is set."));
         }
         let is_stale = replica::refuses_stale_reads(core);
-        if is_stale && !flags.contains(lua::Flags::ALLOW_STALE) {
+        if is_stale && !flags.contains(capstan_node_lua::Flags::ALLOW_STALE) {
             return Err(replica::master_down());
         }
-        if declared.is_some() && !flags.contains(lua::Flags::NO_WRITES) {
+        if declared.is_some() && !flags.contains(capstan_node_lua::Flags::NO_WRITES) {
             if form == Form::ReadOnly {
                 return Err(Error::err("Can not execute a script with write flag using *_ro command."));
             }
@@ -96,7 +97,7 @@ impl<'r, 'c> Run<'r, 'c> {
         }
         let may_cross = !core.engine.is_sharded
             || declared.is_none()
-            || flags.contains(lua::Flags::ALLOW_CROSS_SLOT_KEYS);
+            || flags.contains(capstan_node_lua::Flags::ALLOW_CROSS_SLOT_KEYS);
         let now = core.now();
         Ok(Self {
             slots: Slots::new(args, may_cross),
@@ -116,7 +117,7 @@ impl<'r, 'c> Run<'r, 'c> {
     /// afterwards.
     pub(super) fn execute(
         mut self,
-        interpret: impl FnOnce(&mut Self, &mut Reply) -> Result<lua::Outcome, Error>,
+        interpret: impl FnOnce(&mut Self, &mut Reply) -> Result<capstan_node_lua::Outcome, Error>,
     ) -> Outcome {
         let (db, resp, within) = (self.ctx.session.db, self.ctx.session.resp, self.ctx.within);
         self.ctx.within = Within::Script;
@@ -124,11 +125,11 @@ impl<'r, 'c> Run<'r, 'c> {
         let before = out.len();
         let mut outcome = interpret(&mut self, &mut out);
         self.restore_slot_access();
-        if let (Some(why), Ok(lua::Outcome::Killed)) = (self.progress.killed_because, &outcome) {
+        if let (Some(why), Ok(capstan_node_lua::Outcome::Killed)) = (self.progress.killed_because, &outcome) {
             out.truncate(before);
             outcome = Err(Error::err(why));
         }
-        if matches!(outcome, Ok(lua::Outcome::Failed | lua::Outcome::Killed)) {
+        if matches!(outcome, Ok(capstan_node_lua::Outcome::Failed | capstan_node_lua::Outcome::Killed)) {
             self.count_failure(&out.bytes()[before..]);
         }
         let Self { ctx, account, key_buffers: room, progress, .. } = self;
@@ -224,7 +225,7 @@ impl<'r, 'c> Run<'r, 'c> {
 }
 
 impl Host for Run<'_, '_> {
-    fn call(&mut self, command: &lua::Command, reply: &mut Reply) {
+    fn call(&mut self, command: &capstan_node_lua::Command, reply: &mut Reply) {
         let (core, sent) = (self.ctx.core, command.args());
         let translated = core.renames.translate(sent);
         let found = translated.args(sent).and_then(|args| Some((row_of(self.ctx.table, args)?, args)));
@@ -259,7 +260,7 @@ impl Host for Run<'_, '_> {
         if self.progress.is_killed() { Tick::Kill } else { Tick::Continue }
     }
 
-    fn acl_check(&mut self, command: &lua::Command) -> Option<bool> {
+    fn acl_check(&mut self, command: &capstan_node_lua::Command) -> Option<bool> {
         let translated = self.ctx.core.renames.translate(command.args());
         let args = translated.args(command.args())?;
         row_of(self.ctx.table, args).map(|row| acl_check::may_run(self.ctx.session, row, args))
@@ -313,7 +314,7 @@ fn is_replica(ctx: &Ctx<'_>) -> bool {
 #[inline]
 fn may_write(ctx: &Ctx<'_>, keys: &[KeyAt]) -> Result<(), Error> {
     if ctx.core.disk.is_troubled() {
-        crate::persistence::refusal(&ctx.core.disk, true, false, keys)?;
+        capstan_node_engine::persistence::refusal(&ctx.core.disk, true, false, keys)?;
     }
     if ctx.core.engine.log.lacks_replicas() {
         return Err(Error::NoReplicas);

@@ -12,10 +12,10 @@ use crate::commands::framework::acl_check;
 use crate::commands::framework::invoke::account::Account;
 use crate::commands::framework::invoke::call::{Within, call};
 use crate::commands::{Args, Ctx, Outcome, cluster};
-use crate::config::Key as Setting;
-use crate::resp::Error;
-use crate::resp::args::OwnedArgs;
-use crate::store::watch::WatchedKey;
+use capstan_node_engine::config::Key as Setting;
+use capstan_node_resp::Error;
+use capstan_node_resp::args::OwnedArgs;
+use capstan_node_store::watch::WatchedKey;
 
 /// `MULTI`
 pub(super) fn multi(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {

@@ -3,10 +3,10 @@
 use super::bits::{Combine, combine};
 use crate::commands::types::typed;
 use crate::commands::{Args, DataCtx, Outcome};
-use crate::resp::Error;
-use crate::store::events::Class;
-use crate::store::object::ValueType;
-use crate::store::{Change, SHORT_MAX};
+use capstan_node_resp::Error;
+use capstan_node_store::events::Class;
+use capstan_node_store::object::ValueType;
+use capstan_node_store::{Change, SHORT_MAX};
 
 const OPERATIONS: [(&str, Combine); 8] = [
     ("AND", Combine::And),

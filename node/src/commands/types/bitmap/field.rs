@@ -4,10 +4,10 @@ use super::bits::{Field, Overflow};
 use super::{offset, out_of_range};
 use crate::commands::types::typed;
 use crate::commands::{Args, DataCtx, Outcome};
-use crate::numbers::text::parse_int;
-use crate::resp::Error;
-use crate::store::Change;
-use crate::store::events::Class;
+use capstan_node_resp::Error;
+use capstan_node_resp::numbers::text::parse_int;
+use capstan_node_store::Change;
+use capstan_node_store::events::Class;
 
 /// One GET, SET or INCRBY of a BITFIELD command.
 #[derive(Debug, Clone, Copy)]
@@ -71,7 +71,11 @@ fn run(ctx: &mut DataCtx<'_, '_>, args: Args<'_>, variant: Variant) -> Outcome {
 
 /// Executes one operation and writes its reply. Returns whether the integer changed, or `None` if the
 /// operation did not write (a GET, or an overflow in FAIL mode).
-fn execute(ctx: &mut DataCtx<'_, '_>, key: crate::key::Key<'_>, operation: Operation) -> Option<bool> {
+fn execute(
+    ctx: &mut DataCtx<'_, '_>,
+    key: capstan_node_resp::key::Key<'_>,
+    operation: Operation,
+) -> Option<bool> {
     let Operation { field, offset, action: what } = operation;
     let value = ctx.data.peek(key).map(|entry| entry.value()).unwrap_or_default();
     let old = field.read(value, offset);

@@ -10,8 +10,8 @@ mod single;
 pub(crate) use rows::ROWS;
 
 use crate::commands::{Args, DataCtx};
-use crate::numbers::text::parse_int;
-use crate::resp::Error;
+use capstan_node_resp::Error;
+use capstan_node_resp::numbers::text::parse_int;
 
 /// Parses a bit offset. Rejects one that is negative or beyond the maximum size of a value.
 fn bit_offset(ctx: &DataCtx<'_, '_>, text: &[u8]) -> Result<u64, Error> {

@@ -2,7 +2,7 @@
 
 use super::grid::Point;
 use crate::commands::types::decimal;
-use crate::resp::Reply;
+use capstan_node_resp::Reply;
 
 /// Maximum length of a formatted number: a sign, the digits of a `u64` and a decimal point.
 const TEXT_MAX: usize = 22;

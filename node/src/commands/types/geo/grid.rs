@@ -6,7 +6,7 @@
 //! and order of the cells match Redis, because they determine the order of an unsorted reply and which
 //! members `COUNT n ANY` finds.
 
-use crate::store::object::Score;
+use capstan_node_store::object::Score;
 
 const EARTH_RADIUS_M: f64 = 6_372_797.560_856;
 /// Half the equator in the Mercator projection.

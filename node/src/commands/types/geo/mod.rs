@@ -11,10 +11,10 @@ pub(crate) use rows::ROWS;
 
 use crate::commands::types::typed;
 use crate::commands::{Args, DataCtx, Outcome};
-use crate::resp::Error;
-use crate::store::events::Class;
-use crate::store::object::zset::Change;
-use crate::store::object::{Done, Zset};
+use capstan_node_resp::Error;
+use capstan_node_store::events::Class;
+use capstan_node_store::object::zset::Change;
+use capstan_node_store::object::{Done, Zset};
 
 /// `GEOADD key [NX | XX] [CH] longitude latitude member [longitude latitude member ...]`
 fn geoadd(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {

@@ -2,8 +2,8 @@
 
 use super::grid::{self, Area, LIMITS, Point, Shape};
 use crate::commands::Args;
-use crate::resp::Error;
-use crate::store::object::zset::View;
+use capstan_node_resp::Error;
+use capstan_node_store::object::zset::View;
 use std::ops::Range;
 
 /// How a command specifies its search area.

@@ -6,10 +6,10 @@ use super::query::{self, Command, Form, Order, Output};
 use crate::commands::framework::work::{LARGE, Value};
 use crate::commands::types::typed;
 use crate::commands::{Args, DataCtx, Outcome};
-use crate::resp::Reply;
-use crate::store::events::Class;
-use crate::store::object::zset::{Change, View};
-use crate::store::object::{Member, Score, Zset};
+use capstan_node_resp::Reply;
+use capstan_node_store::events::Class;
+use capstan_node_store::object::zset::{Change, View};
+use capstan_node_store::object::{Member, Score, Zset};
 
 /// A member inside the area.
 #[derive(Debug, Clone, Copy)]

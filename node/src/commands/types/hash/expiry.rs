@@ -5,9 +5,9 @@
 use super::field_args::{self, Expiry, Options, Unit, within};
 use crate::commands::types::typed;
 use crate::commands::{Args, DataCtx, Outcome};
-use crate::resp::Error;
-use crate::store::object::Done;
-use crate::store::object::hash::Change;
+use capstan_node_resp::Error;
+use capstan_node_store::object::Done;
+use capstan_node_store::object::hash::Change;
 use capstan_proto::level::Level;
 
 /// The reply code for a field that does not exist. The following constants are the other per-field reply

@@ -2,7 +2,7 @@
 //! 8.8.
 
 use crate::commands::test_harness::TestNode;
-use crate::store::{Access, Entry, rebuild};
+use capstan_node_store::{Access, Entry, rebuild};
 use capstan_proto::level::Level;
 
 /// Runs lines of the form `command => reply`, and checks each reply. Replies are written as plain words,

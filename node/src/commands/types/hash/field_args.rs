@@ -1,8 +1,8 @@
 //! Parses the arguments of the commands that take `FIELDS numfields ...`, with the error texts of Redis 8.8.
 
 use crate::commands::{Args, DataCtx};
-use crate::resp::Error;
-use crate::store::object::hash::DEADLINE_MAX;
+use capstan_node_resp::Error;
+use capstan_node_store::object::hash::DEADLINE_MAX;
 use capstan_proto::env::UnixMs;
 use std::ops::Range;
 

@@ -2,9 +2,9 @@
 
 use crate::commands::types::{iterate, sample};
 use crate::commands::{Args, DataCtx, Outcome};
-use crate::resp::{Error, Resp};
-use crate::store::object::Places;
-use crate::store::object::hash::Live;
+use capstan_node_resp::{Error, Resp};
+use capstan_node_store::object::Places;
+use capstan_node_store::object::hash::Live;
 use std::iter::empty;
 
 /// Presents a hash as numbered storage positions (see `Places`), for sampling and scanning. The position of

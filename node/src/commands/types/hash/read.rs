@@ -1,7 +1,7 @@
 //! Reading fields: HGET, HMGET, HGETALL, HKEYS, HVALS, HLEN, HEXISTS, HSTRLEN.
 
 use crate::commands::{Args, DataCtx, Outcome};
-use crate::store::object::hash::Live;
+use capstan_node_store::object::hash::Live;
 use std::iter::empty;
 
 /// `HGET key field`

@@ -2,11 +2,11 @@
 //! logged as the new value, together with the field's existing deadline.
 
 use crate::commands::{Args, DataCtx, Outcome};
-use crate::numbers::extended::{self, Read};
-use crate::numbers::text::parse_int;
-use crate::resp::Error;
-use crate::store::object::Done;
-use crate::store::object::hash::Change;
+use capstan_node_resp::Error;
+use capstan_node_resp::numbers::extended::{self, Read};
+use capstan_node_resp::numbers::text::parse_int;
+use capstan_node_store::object::Done;
+use capstan_node_store::object::hash::Change;
 use std::iter::once;
 
 /// `HSET key field value [field value ...]`

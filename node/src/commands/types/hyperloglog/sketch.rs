@@ -8,7 +8,7 @@
 //!   is `1vvvvvll`. The length `l` and the value `v` are stored minus one.
 
 use super::estimate::{Histogram, REGISTERS, Register, estimate};
-use crate::resp::Error;
+use capstan_node_resp::Error;
 
 const HEADER: usize = 16;
 const ENCODING_AT: usize = 4;

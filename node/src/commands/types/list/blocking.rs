@@ -6,10 +6,10 @@ use super::{end, notify_pop};
 use crate::clients::blocking::Wanted;
 use crate::commands::types::timeout;
 use crate::commands::{Args, DataCtx, Outcome};
-use crate::key::Key;
-use crate::resp::{Error, Reply};
-use crate::store::Data;
-use crate::store::object::{End, Kind, List};
+use capstan_node_resp::key::Key;
+use capstan_node_resp::{Error, Reply};
+use capstan_node_store::Data;
+use capstan_node_store::object::{End, Kind, List};
 use std::time::Duration;
 
 /// `BLPOP key [key ...] timeout`

@@ -2,12 +2,12 @@
 
 use super::{end, notify_pop, notify_push};
 use crate::commands::{Args, DataCtx, Outcome};
-use crate::key::Key;
-use crate::resp::{Error, Reply};
-use crate::store::Data;
-use crate::store::edit::Edit;
-use crate::store::object::list::{Change, View};
-use crate::store::object::{End, List};
+use capstan_node_resp::key::Key;
+use capstan_node_resp::{Error, Reply};
+use capstan_node_store::Data;
+use capstan_node_store::edit::Edit;
+use capstan_node_store::object::list::{Change, View};
+use capstan_node_store::object::{End, List};
 
 /// What a push does if the key does not exist.
 #[derive(Clone, Copy, PartialEq, Eq)]

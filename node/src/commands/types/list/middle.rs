@@ -3,11 +3,11 @@
 use super::ends::{checked_len, remove_from_end};
 use super::read::{resolve_index, resolve_range};
 use crate::commands::{Args, DataCtx, Outcome};
-use crate::resp::Error;
-use crate::store::effect::Indices;
-use crate::store::events::Class;
-use crate::store::object::list::{Change, View};
-use crate::store::object::{End, List};
+use capstan_node_resp::Error;
+use capstan_node_store::effect::Indices;
+use capstan_node_store::events::Class;
+use capstan_node_store::object::list::{Change, View};
+use capstan_node_store::object::{End, List};
 
 /// `LSET key index element`
 pub(super) fn lset(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {

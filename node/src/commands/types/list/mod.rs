@@ -16,11 +16,11 @@ pub(super) use read::{inside_range, resolve_range};
 pub(crate) use rows::ROWS;
 
 use crate::commands::Args;
-use crate::key::Key;
-use crate::resp::Error;
-use crate::store::Data;
-use crate::store::events::Class;
-use crate::store::object::End;
+use capstan_node_resp::Error;
+use capstan_node_resp::key::Key;
+use capstan_node_store::Data;
+use capstan_node_store::events::Class;
+use capstan_node_store::object::End;
 
 /// Raises the keyspace event for a push.
 #[inline]

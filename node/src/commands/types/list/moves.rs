@@ -3,11 +3,11 @@
 use super::ends::checked_len;
 use super::{end, notify_pop, notify_push};
 use crate::commands::{Args, DataCtx, Outcome};
-use crate::key::Key;
-use crate::resp::{Error, Reply};
-use crate::store::Data;
-use crate::store::object::list::{Change, View};
-use crate::store::object::{End, List};
+use capstan_node_resp::key::Key;
+use capstan_node_resp::{Error, Reply};
+use capstan_node_store::Data;
+use capstan_node_store::object::list::{Change, View};
+use capstan_node_store::object::{End, List};
 
 /// `LMOVE source destination LEFT | RIGHT LEFT | RIGHT`
 pub(super) fn lmove(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {

@@ -2,7 +2,7 @@
 
 use crate::commands::types::typed;
 use crate::commands::{Args, DataCtx, Outcome};
-use crate::resp::Error;
+use capstan_node_resp::Error;
 
 struct Options {
     /// RANK: the first match to return, counted from 1. A negative rank searches from the tail.

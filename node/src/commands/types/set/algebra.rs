@@ -5,12 +5,12 @@
 
 use crate::commands::types::typed;
 use crate::commands::{Args, DataCtx, Outcome};
-use crate::key::Key;
-use crate::resp::Error;
-use crate::store::Data;
-use crate::store::events::Class;
-use crate::store::object::set::{Change, View};
-use crate::store::object::{Places, Set, ensure_room};
+use capstan_node_resp::Error;
+use capstan_node_resp::key::Key;
+use capstan_node_store::Data;
+use capstan_node_store::events::Class;
+use capstan_node_store::object::set::{Change, View};
+use capstan_node_store::object::{Places, Set, ensure_room};
 use std::collections::HashSet;
 
 /// The number of storage positions of a large set that an intersection scans at a time.

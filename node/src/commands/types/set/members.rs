@@ -2,9 +2,9 @@
 
 use crate::commands::types::typed;
 use crate::commands::{Args, DataCtx, Outcome};
-use crate::store::events::Class;
-use crate::store::object::set::Change;
-use crate::store::object::{Done, Set, ensure_room};
+use capstan_node_store::events::Class;
+use capstan_node_store::object::set::Change;
+use capstan_node_store::object::{Done, Set, ensure_room};
 
 /// `SADD key member [member ...]`
 pub(super) fn sadd(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {

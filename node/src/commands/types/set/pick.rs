@@ -2,11 +2,11 @@
 
 use crate::commands::types::{iterate, sample, typed};
 use crate::commands::{Args, DataCtx, Outcome};
-use crate::key::Key;
-use crate::resp::Error;
-use crate::store::events::Class;
-use crate::store::object::set::Change;
-use crate::store::object::{Places, Set};
+use capstan_node_resp::Error;
+use capstan_node_resp::key::Key;
+use capstan_node_store::events::Class;
+use capstan_node_store::object::set::Change;
+use capstan_node_store::object::{Places, Set};
 
 /// `SPOP key [count]`. The effects name the randomly chosen members, so that replicas remove the same ones.
 pub(super) fn spop(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {

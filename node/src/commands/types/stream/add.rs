@@ -4,10 +4,10 @@ use super::idempotent::{self, Token};
 use super::trim::Trimming;
 use super::{ids, write_id};
 use crate::commands::{Args, DataCtx, Outcome};
-use crate::resp::Error;
-use crate::store::events::Class;
-use crate::store::object::Stream;
-use crate::store::object::stream::{Change, Counters, Fields, Id};
+use capstan_node_resp::Error;
+use capstan_node_store::events::Class;
+use capstan_node_store::object::Stream;
+use capstan_node_store::object::stream::{Change, Counters, Fields, Id};
 use capstan_proto::level::Level;
 use std::cell::Cell;
 

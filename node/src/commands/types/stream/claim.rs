@@ -7,10 +7,10 @@ use super::{
 };
 use crate::commands::framework::work::Value;
 use crate::commands::{Args, DataCtx, Outcome};
-use crate::resp::{Error, Reply};
-use crate::store::events::Class;
-use crate::store::object::Stream;
-use crate::store::object::stream::{Change, Delivery, Id, Progress};
+use capstan_node_resp::{Error, Reply};
+use capstan_node_store::events::Class;
+use capstan_node_store::object::Stream;
+use capstan_node_store::object::stream::{Change, Delivery, Id, Progress};
 
 /// XAUTOCLAIM examines up to COUNT times this many pending entries.
 const ATTEMPTS_PER_ENTRY: usize = 10;

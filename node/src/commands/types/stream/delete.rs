@@ -2,10 +2,10 @@
 
 use super::{Edit, ids, with_group};
 use crate::commands::{Args, DataCtx, Outcome};
-use crate::resp::Error;
-use crate::store::events::Class;
-use crate::store::object::stream::{Change, Counters, Id, RawId};
-use crate::store::object::{Done, Stream};
+use capstan_node_resp::Error;
+use capstan_node_store::events::Class;
+use capstan_node_store::object::stream::{Change, Counters, Id, RawId};
+use capstan_node_store::object::{Done, Stream};
 use std::ops::Range;
 
 /// The reply code of XDELEX and XACKDEL for an ID that was not found. The following constants are their other

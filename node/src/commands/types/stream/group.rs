@@ -3,10 +3,10 @@
 use super::{Edit, ids, name_at, no_group, subcommand_syntax, typed, with_group};
 use crate::commands::framework::work::Value;
 use crate::commands::{Args, DataCtx, Outcome};
-use crate::resp::Error;
-use crate::store::events::Class;
-use crate::store::object::stream::{Activity, Change, Counters, Group, Progress};
-use crate::store::object::{Done, Stream};
+use capstan_node_resp::Error;
+use capstan_node_store::events::Class;
+use capstan_node_store::object::stream::{Activity, Change, Counters, Group, Progress};
+use capstan_node_store::object::{Done, Stream};
 use capstan_proto::level::Level;
 
 fn no_key() -> Error {

@@ -4,9 +4,9 @@
 
 use super::{Edit, ids, name_at};
 use crate::commands::{Args, DataCtx, Outcome};
-use crate::resp::Error;
-use crate::store::object::Stream;
-use crate::store::object::stream::{Change, Id, Idempotency};
+use capstan_node_resp::Error;
+use capstan_node_store::object::Stream;
+use capstan_node_store::object::stream::{Change, Id, Idempotency};
 use std::borrow::Cow;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128_with_seed};
 

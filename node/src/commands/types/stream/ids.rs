@@ -1,8 +1,8 @@
 //! Parsing of entry IDs in command arguments.
 
 use crate::commands::Args;
-use crate::resp::Error;
-use crate::store::object::stream::{Id, RawId};
+use capstan_node_resp::Error;
+use capstan_node_store::object::stream::{Id, RawId};
 use std::ops::Range;
 
 /// Maximum length of an ID in bytes. Redis rejects longer ones, even if the excess is leading zeros.

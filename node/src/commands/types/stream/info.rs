@@ -6,9 +6,9 @@
 use super::{limit, no_group, subcommand_syntax, typed, write_id, write_record, write_records};
 use crate::commands::framework::work::Value;
 use crate::commands::{Args, DataCtx, Outcome};
-use crate::resp::{Error, Reply};
-use crate::store::object::Stream;
-use crate::store::object::stream::{Consumer, Group, Id, Producers};
+use capstan_node_resp::{Error, Reply};
+use capstan_node_store::object::Stream;
+use capstan_node_store::object::stream::{Consumer, Group, Id, Producers};
 
 /// The default number of items that XINFO STREAM FULL shows from the stream and from each pending list.
 const COUNT_DEFAULT: usize = 10;

@@ -23,11 +23,11 @@ pub(crate) use group_rows::ROWS as GROUP_ROWS;
 pub(crate) use rows::ROWS;
 
 use crate::commands::{Args, Group as Family, Spec};
-use crate::resp::{Error, Reply};
-use crate::store::Entry;
-use crate::store::edit;
-use crate::store::object::stream::{Group, Id, NAME_MAX, Record};
-use crate::store::object::{Collection, Stream, Value};
+use capstan_node_resp::{Error, Reply};
+use capstan_node_store::Entry;
+use capstan_node_store::edit;
+use capstan_node_store::object::stream::{Group, Id, NAME_MAX, Record};
+use capstan_node_store::object::{Collection, Stream, Value};
 
 const BASE: Spec = Spec { group: Family::Stream, since: "5.0.0", ..Spec::DEFAULT };
 

@@ -3,9 +3,9 @@
 use super::{DELIVERIES_MAX, ids, no_key_or_group, typed, with_group, write_id};
 use crate::commands::framework::work::Value;
 use crate::commands::{Args, DataCtx, Outcome};
-use crate::resp::{Error, Reply};
-use crate::store::object::Stream;
-use crate::store::object::stream::{Change, Delivery, Group, Id, Pending, RawId};
+use capstan_node_resp::{Error, Reply};
+use capstan_node_store::object::Stream;
+use capstan_node_store::object::stream::{Change, Delivery, Group, Id, Pending, RawId};
 
 /// `XACK key group id [id ...]`
 pub(super) fn xack(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {

@@ -3,7 +3,7 @@
 use super::{ids, typed, write_records};
 use crate::commands::framework::work::Value;
 use crate::commands::{Args, DataCtx, Outcome};
-use crate::resp::Error;
+use capstan_node_resp::Error;
 
 /// `XLEN key`
 pub(super) fn xlen(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {

@@ -4,12 +4,12 @@ use super::group::ConsumerRef;
 use super::read::{Options, ReadOptions, begin_reply, begin_stream, reply};
 use super::{Edit, ids, next_delivery_count, no_key_or_group, typed, with_group, write_id, write_record};
 use crate::commands::{Args, DataCtx, Outcome};
-use crate::key::Key;
-use crate::resp::{Error, Reply};
-use crate::store::Data;
-use crate::store::events::Class;
-use crate::store::object::Stream;
-use crate::store::object::stream::{Change, Delivery, Group, Id, RawId, Record};
+use capstan_node_resp::key::Key;
+use capstan_node_resp::{Error, Reply};
+use capstan_node_store::Data;
+use capstan_node_store::events::Class;
+use capstan_node_store::object::Stream;
+use capstan_node_store::object::stream::{Change, Delivery, Group, Id, RawId, Record};
 
 fn no_group(key: Key<'_>, member: ConsumerRef<'_>) -> Error {
     no_key_or_group(key.bytes, member.group, " in XREADGROUP with GROUP option")

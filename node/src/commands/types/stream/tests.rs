@@ -3,7 +3,7 @@
 
 use crate::commands::import;
 use crate::commands::test_harness::TestNode;
-use crate::persistence::import::reading::Window;
+use capstan_node_engine::persistence::import::reading::Window;
 
 /// The stream examples for `table_tests.rs`.
 pub(crate) const EXAMPLES: &[(&str, &[&str])] = &[
@@ -197,12 +197,12 @@ fn encoded(words: &[&str]) -> String {
 
 #[test]
 fn no_stream_is_created_below_feature_level_6() {
-    use crate::config::{Config, Key, Value};
+    use capstan_node_engine::config::{Config, Key, Value};
     let dumped = prepared().run(&[b"DUMP", b"s"]);
     let payload =
         &dumped[dumped.iter().position(|byte| *byte == b'\n').expect("a length") + 1..dumped.len() - 2];
     let config = Config::default();
-    config.apply(vec![crate::config::Change {
+    config.apply(vec![capstan_node_engine::config::Change {
         key: Key::Meta,
         value: Value::Text("127.0.0.1:1".into()),
         raised_from: None,

@@ -4,10 +4,10 @@ use super::delete::{References, is_referenced, remove_pending};
 use super::{Edit, ids};
 use crate::commands::framework::work::Value;
 use crate::commands::{Args, DataCtx, Outcome};
-use crate::resp::Error;
-use crate::store::events::Class;
-use crate::store::object::Stream;
-use crate::store::object::stream::{Change, Id, Keep, NODE_ENTRIES_MAX, RawId};
+use capstan_node_resp::Error;
+use capstan_node_store::events::Class;
+use capstan_node_store::object::Stream;
+use capstan_node_store::object::stream::{Change, Id, Keep, NODE_ENTRIES_MAX, RawId};
 
 /// The default LIMIT: the maximum number of entries that one approximate trim removes.
 const LIMIT_DEFAULT: usize = 100 * NODE_ENTRIES_MAX;

@@ -2,9 +2,9 @@
 
 use crate::commands::types::typed;
 use crate::commands::{Args, DataCtx, Outcome};
-use crate::resp::Error;
-use crate::store::Change;
-use crate::store::events::Class;
+use capstan_node_resp::Error;
+use capstan_node_store::Change;
+use capstan_node_store::events::Class;
 use xxhash_rust::xxh3::xxh3_64;
 
 const DIGEST_DIGITS: usize = 16;

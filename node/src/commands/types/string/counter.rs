@@ -2,11 +2,11 @@
 //! expiry.
 
 use crate::commands::{Args, DataCtx, Outcome};
-use crate::key::Key;
-use crate::numbers::extended::{self, Extended, Read};
-use crate::numbers::text::parse_int;
-use crate::resp::Error;
-use crate::store::events::Class;
+use capstan_node_resp::Error;
+use capstan_node_resp::key::Key;
+use capstan_node_resp::numbers::extended::{self, Extended, Read};
+use capstan_node_resp::numbers::text::parse_int;
+use capstan_node_store::events::Class;
 
 /// `INCR key`
 pub(super) fn incr(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {

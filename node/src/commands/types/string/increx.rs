@@ -6,12 +6,12 @@
 use super::options::{Expiry, Options, expiry_word};
 use crate::commands::types::{decimal, typed};
 use crate::commands::{Args, DataCtx, Outcome};
-use crate::key::Key;
-use crate::numbers::extended::{self, Extended, Read};
-use crate::numbers::text::parse_int;
-use crate::resp::Error;
-use crate::store::events::Class;
-use crate::store::{Change, Entry};
+use capstan_node_resp::Error;
+use capstan_node_resp::key::Key;
+use capstan_node_resp::numbers::extended::{self, Extended, Read};
+use capstan_node_resp::numbers::text::parse_int;
+use capstan_node_store::events::Class;
+use capstan_node_store::{Change, Entry};
 use capstan_proto::env::UnixMs;
 use std::cmp::Ordering;
 

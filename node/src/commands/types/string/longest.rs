@@ -3,7 +3,7 @@
 use super::lcs as table;
 use crate::commands::types::typed;
 use crate::commands::{Args, DataCtx, Outcome};
-use crate::resp::Error;
+use capstan_node_resp::Error;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 struct Options {
@@ -41,7 +41,7 @@ impl Options {
 
 /// `LCS key1 key2 [LEN] [IDX] [MINMATCHLEN n] [WITHMATCHLEN]`
 pub(super) fn lcs(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
-    let value = |entry: Option<&crate::store::Entry>| match typed::text(entry) {
+    let value = |entry: Option<&capstan_node_store::Entry>| match typed::text(entry) {
         Ok(text) => Ok(text.unwrap_or_default().to_vec()),
         Err(_) => Err(Error::err("The specified keys must contain string values")),
     };

@@ -1,4 +1,4 @@
-//! String commands. Each reads through [`crate::store::Data`], and changes data only through effects that
+//! String commands. Each reads through [`capstan_node_store::Data`], and changes data only through effects that
 //! contain the result: INCR logs the new value, not the increment.
 
 mod compare;

@@ -4,7 +4,7 @@
 use super::compare::Comparison;
 use crate::commands::Args;
 use crate::commands::types::deadline::{ExpiryFormat, TimeBase, Unit};
-use crate::resp::Error;
+use capstan_node_resp::Error;
 use capstan_proto::env::UnixMs;
 
 /// The command whose options are parsed, which determines the options that are accepted.

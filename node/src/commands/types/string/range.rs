@@ -3,9 +3,9 @@
 
 use crate::commands::types::typed;
 use crate::commands::{Args, DataCtx, Outcome};
-use crate::resp::Error;
-use crate::store::Change;
-use crate::store::events::Class;
+use capstan_node_resp::Error;
+use capstan_node_store::Change;
+use capstan_node_store::events::Class;
 
 /// `APPEND key value`
 pub(super) fn append(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {

@@ -4,11 +4,11 @@ use super::options::{Condition, Expiry, Options, OptionsOf};
 use crate::commands::types::deadline::{ExpiryFormat, TimeBase, Unit};
 use crate::commands::types::typed;
 use crate::commands::{Args, DataCtx, Outcome};
-use crate::key::Key;
-use crate::resp::Error;
-use crate::store::events::Class;
-use crate::store::object::ValueType;
-use crate::store::{Change, Data};
+use capstan_node_resp::Error;
+use capstan_node_resp::key::Key;
+use capstan_node_store::events::Class;
+use capstan_node_store::object::ValueType;
+use capstan_node_store::{Change, Data};
 use capstan_proto::env::UnixMs;
 
 /// `SET key value [NX | XX | IFEQ v | IFNE v | IFDEQ d | IFDNE d] [GET] [EX s | PX ms | EXAT s | PXAT ms |

@@ -2,11 +2,11 @@
 
 use super::score;
 use crate::commands::{Args, DataCtx, Outcome};
-use crate::resp::Error;
-use crate::store::edit::Edit;
-use crate::store::events::Class;
-use crate::store::object::zset::Change;
-use crate::store::object::{Done, Score, Zset};
+use capstan_node_resp::Error;
+use capstan_node_store::edit::Edit;
+use capstan_node_store::events::Class;
+use capstan_node_store::object::zset::Change;
+use capstan_node_store::object::{Done, Score, Zset};
 
 /// The flags of ZADD: NX, XX, GT, LT, CH and INCR.
 #[derive(Debug, Clone, Copy, Default)]

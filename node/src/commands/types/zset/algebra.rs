@@ -3,11 +3,11 @@
 
 use super::{ReplyFormat, begin, element, replace};
 use crate::commands::{Args, DataCtx, Outcome};
-use crate::key::Key;
-use crate::numbers::text::{parse_float, parse_int};
-use crate::resp::Error;
-use crate::store::object::{Kind, Member, Score, Value, ensure_room};
-use crate::store::{Data, Entry};
+use capstan_node_resp::Error;
+use capstan_node_resp::key::Key;
+use capstan_node_resp::numbers::text::{parse_float, parse_int};
+use capstan_node_store::object::{Kind, Member, Score, Value, ensure_room};
+use capstan_node_store::{Data, Entry};
 use std::collections::HashMap;
 
 /// The set operation.

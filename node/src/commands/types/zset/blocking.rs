@@ -5,10 +5,10 @@ use super::remove::remove_ranks;
 use crate::clients::blocking::Wanted;
 use crate::commands::types::timeout;
 use crate::commands::{Args, DataCtx, Outcome};
-use crate::key::Key;
-use crate::resp::{Error, Reply};
-use crate::store::Data;
-use crate::store::object::{Kind, Zset};
+use capstan_node_resp::key::Key;
+use capstan_node_resp::{Error, Reply};
+use capstan_node_store::Data;
+use capstan_node_store::object::{Kind, Zset};
 
 /// `BZPOPMIN key [key ...] timeout`
 pub(super) fn bzpopmin(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {

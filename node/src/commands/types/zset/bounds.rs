@@ -1,9 +1,9 @@
 //! Score ranges and lexicographic ranges: parsing, and conversion to ranks.
 
-use crate::numbers::text::parse_float;
-use crate::resp::Error;
-use crate::store::object::Score;
-use crate::store::object::zset::View;
+use capstan_node_resp::Error;
+use capstan_node_resp::numbers::text::parse_float;
+use capstan_node_store::object::Score;
+use capstan_node_store::object::zset::View;
 
 /// A range of scores.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -110,10 +110,10 @@ fn lex_bound(text: &[u8]) -> Option<Lex<'_>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::store::Entry;
-    use crate::store::hash::Hasher;
-    use crate::store::object::zset::Change;
-    use crate::store::object::{Collection, Kind, Value, Zset};
+    use capstan_node_store::Entry;
+    use capstan_node_store::hash::Hasher;
+    use capstan_node_store::object::zset::Change;
+    use capstan_node_store::object::{Collection, Kind, Value, Zset};
 
     #[test]
     fn score_bounds_are_parsed_like_strtod() {

@@ -18,13 +18,13 @@ pub(crate) use blocking_rows::ROWS as BLOCKING_ROWS;
 pub(crate) use range_rows::ROWS as RANGE_ROWS;
 pub(crate) use rows::ROWS;
 
-use crate::key::Key;
-use crate::numbers::text::parse_float;
-use crate::resp::{Error, Reply, Resp};
-use crate::store::Data;
-use crate::store::events::Class;
-use crate::store::object::zset::{Change, Element};
-use crate::store::object::{Score, Zset};
+use capstan_node_resp::key::Key;
+use capstan_node_resp::numbers::text::parse_float;
+use capstan_node_resp::{Error, Reply, Resp};
+use capstan_node_store::Data;
+use capstan_node_store::events::Class;
+use capstan_node_store::object::zset::{Change, Element};
+use capstan_node_store::object::{Score, Zset};
 
 /// Parses a score argument.
 fn score(text: &[u8]) -> Result<Score, Error> {

@@ -3,9 +3,9 @@
 use super::{ReplyFormat, begin, element};
 use crate::commands::types::{iterate, sample, typed};
 use crate::commands::{Args, DataCtx, Outcome};
-use crate::numbers::double;
-use crate::resp::Error;
-use crate::store::object::Places;
+use capstan_node_resp::Error;
+use capstan_node_resp::numbers::double;
+use capstan_node_store::object::Places;
 
 /// `ZRANDMEMBER key [count [WITHSCORES]]`
 pub(super) fn zrandmember(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {

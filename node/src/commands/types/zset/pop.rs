@@ -3,13 +3,13 @@
 use super::remove::remove_ranks;
 use crate::commands::types::list::mpop_count;
 use crate::commands::{Args, DataCtx, Outcome};
-use crate::key::Key;
-use crate::resp::{Error, Reply, Resp};
-use crate::store::Data;
-use crate::store::edit::Edit;
-use crate::store::events::Class;
-use crate::store::object::Zset;
-use crate::store::object::zset::{Change, Element, View};
+use capstan_node_resp::key::Key;
+use capstan_node_resp::{Error, Reply, Resp};
+use capstan_node_store::Data;
+use capstan_node_store::edit::Edit;
+use capstan_node_store::events::Class;
+use capstan_node_store::object::Zset;
+use capstan_node_store::object::zset::{Change, Element, View};
 
 /// An end of a sorted set.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -6,9 +6,9 @@ use crate::commands::framework::work::Value;
 use crate::commands::types::list::resolve_range;
 use crate::commands::types::typed;
 use crate::commands::{Args, DataCtx, Outcome};
-use crate::resp::Error;
-use crate::store::object::Score;
-use crate::store::object::zset::View;
+use capstan_node_resp::Error;
+use capstan_node_store::object::Score;
+use capstan_node_store::object::zset::View;
 
 /// The kind of a range's bounds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -3,7 +3,7 @@
 use super::bounds::{ByLex, ByScore};
 use crate::commands::types::typed;
 use crate::commands::{Args, DataCtx, Outcome};
-use crate::resp::Error;
+use capstan_node_resp::Error;
 
 /// `ZCARD key`
 pub(super) fn zcard(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {

@@ -5,11 +5,11 @@ use crate::commands::framework::work::Value;
 use crate::commands::types::list::resolve_range;
 use crate::commands::types::typed;
 use crate::commands::{Args, DataCtx, Outcome};
-use crate::key::Key;
-use crate::store::edit::Edit;
-use crate::store::events::Class;
-use crate::store::object::zset::{Change, View};
-use crate::store::object::{Done, Zset};
+use capstan_node_resp::key::Key;
+use capstan_node_store::edit::Edit;
+use capstan_node_store::events::Class;
+use capstan_node_store::object::zset::{Change, View};
+use capstan_node_store::object::{Done, Zset};
 
 /// `ZREM key member [member ...]`
 pub(super) fn zrem(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {

@@ -2,8 +2,8 @@
 //! `reply-under-lease`).
 
 use super::*;
-use crate::engine::flush;
-use crate::engine::outbox::ReplyConditions;
+use capstan_node_engine::engine::flush;
+use capstan_node_engine::engine::outbox::ReplyConditions;
 use std::future::{poll_fn, ready};
 use std::pin::pin;
 use tokio::io::AsyncReadExt;
@@ -37,7 +37,7 @@ async fn reply_of_a_slow_worker(stall: Stall) -> String {
     let conditions = ReplyConditions { batch: 0, under_lease: true, tenure: core.engine.serving.tenure(now) };
     let reply = run_command(&core, &format!("INCR {KEY}\n")).expect("served").into_bytes();
     let written = || {
-        let mut out = crate::resp::Reply::default();
+        let mut out = capstan_node_resp::Reply::default();
         out.raw(&reply);
         out
     };

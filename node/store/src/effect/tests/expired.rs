@@ -1,11 +1,11 @@
 //! Expired keys: a primary removes them, a replica only hides them, and WATCH and the statistics notice.
 
-use crate::key::Key;
 use crate::watch::Watched;
 use crate::{Access, Change, Data, Entry, Lanes, Locked};
 use capstan_base::level::Level;
 use capstan_base::slot::Slot;
 use capstan_base::time::UnixMs;
+use capstan_node_resp::key::Key;
 
 /// Returns lanes with a key that is about to expire, in a slot with the given `access`.
 fn expired(access: Access) -> (Lanes, Key<'static>) {

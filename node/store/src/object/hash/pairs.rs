@@ -3,10 +3,10 @@
 //! A hash of at least [`COUNTED_MIN`] fields starts with the byte [`COUNTED`] and a two-byte field count. A
 //! smaller hash is counted quickly, and three more bytes could push it into the next size class.
 
-use crate::key::same;
 use crate::object::packed::{Head, Packed};
 use crate::object::{Done, PACKED_FIELDS_MAX, PACKED_TEXT_MAX};
 use crate::raw::Entry;
+use capstan_node_resp::key::same;
 
 /// The fewest fields of a hash that stores their number.
 const COUNTED_MIN: usize = 32;

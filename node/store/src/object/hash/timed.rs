@@ -9,11 +9,11 @@
 //! background expiry need it.
 
 use super::{Field, Pairs};
-use crate::key::same;
 use crate::object::packed::{self, Head, Packed};
 use crate::object::{Done, PACKED_FIELDS_MAX, PACKED_TEXT_MAX};
 use crate::raw::Entry;
 use capstan_base::time::UnixMs;
+use capstan_node_resp::key::same;
 
 /// The values of this form's first byte: `SOME` if a field currently has a deadline, otherwise `NONE`.
 const SOME: u8 = 0xff;

@@ -8,9 +8,9 @@ use super::table::Table;
 use super::{Collection, Done, Kind, Member, Object, PACKED_ELEMENTS_MAX, PACKED_TEXT_MAX, Places, Value};
 use crate::effect;
 use crate::hash::Hasher;
-use crate::key::same;
-use crate::numbers::text::parse_int;
 use crate::raw::Entry;
+use capstan_node_resp::key::same;
+use capstan_node_resp::numbers::text::parse_int;
 use integers::Integers;
 
 mod integers;

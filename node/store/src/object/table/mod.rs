@@ -33,7 +33,7 @@ use super::Places;
 use super::blocks::Relocatable;
 use crate::compaction::Relocator;
 use crate::hash::Hasher;
-use crate::key::same;
+use capstan_node_resp::key::same;
 use index::Index;
 use page::CELLS;
 

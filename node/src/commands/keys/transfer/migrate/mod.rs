@@ -2,7 +2,7 @@
 //!
 //! The keys' lanes are locked while the keys are read, and again while they are deleted, but never while
 //! waiting for the target. In between, reads proceed, and writes to the keys wait for at most the command's
-//! timeout ([`crate::store::moving`]). These cases can arise:
+//! timeout ([`capstan_node_store::moving`]). These cases can arise:
 //!
 //! * A key is changed anyway (by a writer whose wait timed out, by FLUSHALL or SWAPDB, or by a blocked BLMOVE
 //!   that pushes to it). The key stays, and the client gets an error that the target has the old value.
@@ -28,8 +28,8 @@ mod tests;
 use crate::clients::deferred_reply::{DeferredReply, OnDisconnect};
 use crate::clients::outgoing::Address;
 use crate::commands::{Args, Ctx, Outcome};
-use crate::key::Key;
-use crate::resp::Error;
+use capstan_node_resp::Error;
+use capstan_node_resp::key::Key;
 use job::MigrateJob;
 use std::ops::Range;
 use std::sync::Arc;

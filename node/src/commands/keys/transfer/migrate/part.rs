@@ -1,7 +1,7 @@
 //! A part of a MIGRATE: the keys that are sent to the target in one round trip, encoded as RESTORE commands.
 
-use crate::rdb::payload;
-use crate::resp::{Reply, Resp};
+use capstan_node_resp::{Reply, Resp};
+use capstan_node_store::rdb::payload;
 
 /// No more keys are added to a `Part` once it has this many bytes. A single value may be larger, but is held
 /// in memory only once.

@@ -5,10 +5,10 @@ use super::cursors::{Cursors, Read};
 use super::scheduler::Origin;
 use super::threads::Thread;
 use super::{Caller, Search};
-use crate::resp::{Reply, Resp};
-use capstan_node_indexes::{Answer, Command, Failure, Outcome, Pace, Plan, Query, Schema};
+use capstan_node_live_indexes::{Answer, Command, Failure, Outcome, Pace, Plan, Query, Schema};
+use capstan_node_resp::{Reply, Resp};
 use capstan_proto::search_index::Arguments;
-use capstan_search::{Aggregation, Batch, Collector, Error, Table, limits};
+use capstan_search_engine::{Aggregation, Batch, Collector, Error, Table, limits};
 use std::sync::Arc;
 
 /// The size at which batches aim. Each one visits all remaining matches, so they should be few.

@@ -6,9 +6,9 @@
 //!
 //! The questions of other nodes have turns of their own. They wait for no further node, so nodes cannot deadlock.
 
-use crate::config::memory::search_limit;
-use crate::engine::Engine;
-use capstan_node_indexes::{Failure, Meter};
+use capstan_node_engine::config::memory::search_limit;
+use capstan_node_engine::engine::Engine;
+use capstan_node_live_indexes::{Failure, Meter};
 use capstan_proto::env::BootInstant;
 use parking_lot::Mutex;
 use std::cell::Cell;
@@ -278,8 +278,8 @@ impl Meter for Piece<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::Config;
-    use crate::engine::stats::Stats;
+    use capstan_node_engine::config::Config;
+    use capstan_node_engine::engine::stats::Stats;
     use capstan_proto::env::Env;
     use std::time::Duration;
 

@@ -4,14 +4,16 @@
 //! that is written once it is gone stays. Below feature level 10, the index is dropped first.
 
 use super::Search;
-use crate::key::Key;
-use crate::persistence;
-use crate::resp::Error;
-use crate::store::events::Class;
-use crate::store::indexing::INDEXED_DB;
-use crate::store::slot_set::SlotSet;
-use crate::store::{Change, Data, Locked};
-use capstan_node_indexes::{Answer, Command, Failure, Outcome, Pace, Part, Query, Role, Schema, SlotScan};
+use capstan_node_engine::persistence;
+use capstan_node_live_indexes::{
+    Answer, Command, Failure, Outcome, Pace, Part, Query, Role, Schema, SlotScan,
+};
+use capstan_node_resp::Error;
+use capstan_node_resp::key::Key;
+use capstan_node_store::events::Class;
+use capstan_node_store::indexing::INDEXED_DB;
+use capstan_node_store::slot_set::SlotSet;
+use capstan_node_store::{Change, Data, Locked};
 use capstan_proto::env::BootInstant;
 use capstan_proto::search_index::IndexRow;
 use capstan_proto::slot::Slot;

@@ -2,11 +2,11 @@
 
 use super::scheduler::Origin;
 use super::{Caller, SORTING_COST, Search};
-use crate::resp::Reply;
-use capstan_node_indexes::{Answer, Command, Failure, Outcome, Pace, Query, Schema};
+use capstan_node_live_indexes::{Answer, Command, Failure, Outcome, Pace, Query, Schema};
+use capstan_node_resp::Reply;
 use capstan_proto::env::BootInstant;
 use capstan_proto::search_index::Arguments;
-use capstan_search::{Hits, Page, Side, limits};
+use capstan_search_engine::{Hits, Page, Side, limits};
 use std::sync::Arc;
 
 /// One of the two searches, with the answers that cover its slots.

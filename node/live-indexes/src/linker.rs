@@ -78,7 +78,7 @@ impl LinkQueue {
         self.build_goal.store(0, Relaxed);
     }
 
-    pub(crate) fn refresh(&self, index: &capstan_search::Index) {
+    pub(crate) fn refresh(&self, index: &capstan_search_engine::Index) {
         self.vectors.store(index.pending_vectors(), Relaxed);
         self.has_work.store(index.has_graph_work(), Relaxed);
     }

@@ -3,7 +3,7 @@
 use crate::schema::slices;
 use crate::{Failure, Pace, Schema};
 use capstan_proto::search_index::Arguments;
-use capstan_search::{Aggregation, Batch, Hybrid, Request, Rules, Side};
+use capstan_search_engine::{Aggregation, Batch, Hybrid, Request, Rules, Side};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::time::Duration;

@@ -5,9 +5,9 @@
 
 use super::Search;
 use super::scheduler::Job;
-use crate::engine::outbox::ReplyConditions;
-use crate::view::serving::ReplyAction;
-use capstan_node_indexes::{Answer, Failure, Pace, Part, Plan, Query, Role};
+use capstan_node_engine::engine::outbox::ReplyConditions;
+use capstan_node_engine::view::serving::ReplyAction;
+use capstan_node_live_indexes::{Answer, Failure, Pace, Part, Plan, Query, Role};
 use capstan_proto::env::BootInstant;
 use capstan_proto::migration::Mark;
 use std::sync::Arc;

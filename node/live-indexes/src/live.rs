@@ -20,7 +20,7 @@ use capstan_node_store::{Entry, Lanes};
 use capstan_proto::env::UnixMs;
 use capstan_proto::search_index::IndexRow;
 use capstan_proto::slot::Slot;
-use capstan_search::{Document, Error, Index};
+use capstan_search_engine::{Document, Error, Index};
 use parking_lot::{Mutex, RwLock, RwLockWriteGuard};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::SeqCst};

@@ -1,6 +1,6 @@
 //! How long a search may work and wait on its thread, and why it may have no result.
 
-use capstan_search::Error;
+use capstan_search_engine::Error;
 use serde::{Deserialize, Serialize};
 use std::cell::Cell;
 use std::time::Duration;

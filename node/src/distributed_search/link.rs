@@ -6,9 +6,9 @@
 use super::Search;
 use super::forward::CursorRequest;
 use super::scheduler::{Job, LONG_TURNS_MAX, Origin, WAITING_MAX};
-use crate::services::search_link::{self, Searcher};
 use bytes::BytesMut;
-use capstan_node_indexes::{Answer, Command, Failure, Pace, Part, Query, Role, Schema};
+use capstan_node_engine::services::search_link::{self, Searcher};
+use capstan_node_live_indexes::{Answer, Command, Failure, Pace, Part, Query, Role, Schema};
 use capstan_proto::codec::{self, CodecError};
 use capstan_proto::env::{BootInstant, BoxFuture, Stream};
 use capstan_proto::ids::NodeId;
@@ -40,7 +40,7 @@ const PREFIX_BYTES: usize = size_of::<u32>();
 /// A response and its decoded answer together take about this many times the size of the response.
 const DECODED_SIZE_FACTOR: usize = 3;
 
-const _: () = assert!(capstan_search::limits::RESULT_BYTES.max < codec::DECODE_LIMIT);
+const _: () = assert!(capstan_search_engine::limits::RESULT_BYTES.max < codec::DECODE_LIMIT);
 
 #[derive(Serialize, Deserialize)]
 struct Question {
@@ -259,7 +259,7 @@ impl Search {
         let (query, part) = (&self.parse(schema, Arc::new(command), deadline).await?, &part);
         let attempt = |job| async move {
             let answer = self.answer(query, part.clone(), &job).await?;
-            let bytes = capstan_search::limits::RESULT_BYTES.check(answer.memory_bytes(query))?;
+            let bytes = capstan_search_engine::limits::RESULT_BYTES.check(answer.memory_bytes(query))?;
             let result = Ok::<_, Failure>(answer);
             let encode = move |pace: &Pace<'_>| {
                 pace.count_bytes(bytes)?;

@@ -13,7 +13,7 @@ use capstan_node_store::slot_set::SlotSet;
 use capstan_node_store::{Entry, Locked};
 use capstan_proto::env::BootInstant;
 use capstan_proto::slot::{SLOTS, Slot};
-use capstan_search::limits::DOCUMENT_BYTES;
+use capstan_search_engine::limits::DOCUMENT_BYTES;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 

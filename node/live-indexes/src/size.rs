@@ -10,7 +10,7 @@ use capstan_node_store::slot_set::SlotSet;
 use capstan_node_store::{Change, Effect, Entry};
 use capstan_proto::search_index::Catalog;
 use capstan_proto::slot::Slot;
-use capstan_search::{Definition, Index};
+use capstan_search_engine::{Definition, Index};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 

@@ -17,16 +17,16 @@ mod shard;
 mod threads;
 
 use crate::clients::pause::Pause;
-use crate::config::Key;
-use crate::engine::Engine;
 use crate::metrics::sampled::SampledTimes;
-use crate::resp::{Reply, Resp};
-use crate::services::Services;
 use capstan_io::metrics::Buckets;
-use capstan_node_indexes::{Answer, Command, Failure, Info, Outcome, Pace, Plan, Query, Schema};
+use capstan_node_engine::config::Key;
+use capstan_node_engine::engine::Engine;
+use capstan_node_engine::services::Services;
+use capstan_node_live_indexes::{Answer, Command, Failure, Info, Outcome, Pace, Plan, Query, Schema};
+use capstan_node_resp::{Reply, Resp};
 use capstan_proto::env::BootInstant;
 use capstan_proto::level::Level;
-use capstan_search::{Collector, Hits};
+use capstan_search_engine::{Collector, Hits};
 use cursors::Cursors;
 use scheduler::{Origin, Scheduler};
 use std::sync::{Arc, Weak};
@@ -199,7 +199,7 @@ impl Search {
         caller: &Caller,
         pace: &Pace<'_>,
     ) -> Result<Vec<u8>, Failure> {
-        let bytes = capstan_search::limits::RESULT_BYTES
+        let bytes = capstan_search_engine::limits::RESULT_BYTES
             .check(answers.iter().map(|answer| answer.memory_bytes(query)).sum())?;
         match &query.plan {
             Plan::Aggregate(aggregation) if aggregation.computes_after_merging() => pace.require_thread()?,

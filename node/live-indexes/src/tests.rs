@@ -8,7 +8,7 @@ use capstan_node_store::accounts::Account;
 use capstan_node_store::slot_set::SlotSet;
 use capstan_proto::env::UnixMs;
 use capstan_proto::slot::Slot;
-use capstan_search::{Document, Scope};
+use capstan_search_engine::{Document, Scope};
 use std::sync::Arc;
 
 fn schema(parts: &[&str]) -> Arc<Schema> {

@@ -5,8 +5,8 @@
 use super::Search;
 use super::cursors::{self, Read};
 use super::threads::Thread;
-use crate::resp::{Reply, Resp};
-use capstan_node_indexes::{Failure, Pace, Query};
+use capstan_node_live_indexes::{Failure, Pace, Query};
+use capstan_node_resp::{Reply, Resp};
 use capstan_proto::env::BootInstant;
 use capstan_proto::ids::NodeId;
 use serde::{Deserialize, Serialize};

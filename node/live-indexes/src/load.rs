@@ -6,7 +6,7 @@ use crate::entry::Contents;
 use crate::{Answer, Failure, Outcome, Phase, Plan, Role};
 use capstan_node_store::{Entry, Lane};
 use capstan_proto::slot::Slot;
-use capstan_search::{Collector, Error, Hit, Hits, Request, Source, Value, limits};
+use capstan_search_engine::{Collector, Error, Hit, Hits, Request, Source, Value, limits};
 use std::collections::BTreeSet;
 
 /// Finding a key takes about as long as copying this number of bytes.

@@ -1,6 +1,6 @@
 //! Finds the indexes that cover a key, with one lookup for each length of a prefix.
 
-use capstan_search::Definition;
+use capstan_search_engine::Definition;
 use foldhash::fast::RandomState;
 use std::collections::HashMap;
 

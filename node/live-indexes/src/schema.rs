@@ -4,8 +4,8 @@ use crate::entry::Contents;
 use capstan_node_store::Entry;
 use capstan_node_store::slot_set::SlotSet;
 use capstan_proto::search_index::{Arguments, IndexRow, SynonymGroups};
-use capstan_search::definition::{KeyType, Synonyms};
-use capstan_search::{Definition, Error};
+use capstan_search_engine::definition::{KeyType, Synonyms};
+use capstan_search_engine::{Definition, Error};
 use std::sync::Arc;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 

@@ -1,7 +1,7 @@
 //! The changes that wait for an index while searches hold it.
 
 use capstan_proto::env::UnixMs;
-use capstan_search::{Definition, Document};
+use capstan_search_engine::{Definition, Document};
 use foldhash::fast::RandomState;
 use std::collections::{HashMap, VecDeque};
 use std::hash::BuildHasher;

@@ -2,7 +2,7 @@
 
 use super::Search;
 use super::scheduler::{Job, long_turns};
-use capstan_node_indexes::{Failure, Pace};
+use capstan_node_live_indexes::{Failure, Pace};
 use capstan_proto::env::BootInstant;
 use parking_lot::Mutex;
 use std::sync::Arc;

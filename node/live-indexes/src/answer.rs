@@ -8,7 +8,7 @@ use capstan_node_store::{Access, Locked};
 use capstan_proto::env::UnixMs;
 use capstan_proto::ids::ShardId;
 use capstan_proto::slot::Slot;
-use capstan_search::{Hits, Index, Reduced, Request, Scope, Statistics};
+use capstan_search_engine::{Hits, Index, Reduced, Request, Scope, Statistics};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 

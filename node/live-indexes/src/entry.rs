@@ -4,8 +4,8 @@ use capstan_node_store::Entry;
 use capstan_node_store::object::{self, Collection, Hash, hash};
 use capstan_node_store::registered::Registered;
 use capstan_proto::env::UnixMs;
-use capstan_search::definition::KeyType;
-use capstan_search::{
+use capstan_search_engine::definition::KeyType;
+use capstan_search_engine::{
     Definition, Document, EXACT_INTEGER_MAX, Error, Fields, JsonForm, JsonValue, Source, Value, limits,
     quoted,
 };

@@ -5,15 +5,15 @@
 
 use super::scheduler::Job;
 use super::{Caller, Search};
-use crate::config::Mode;
-use crate::store::slot_set::SlotSet;
-use capstan_node_indexes::{Answer, Command, Failure, Outcome, Part, Phase, Plan, Query, Role};
+use capstan_node_engine::config::Mode;
+use capstan_node_live_indexes::{Answer, Command, Failure, Outcome, Part, Phase, Plan, Query, Role};
+use capstan_node_store::slot_set::SlotSet;
 use capstan_proto::ids::ShardId;
 use capstan_proto::migration::Mark;
 use capstan_proto::rules::Break;
 use capstan_proto::slot::SlotRange;
 use capstan_proto::topology::Topology;
-use capstan_search::{Request, Statistics, limits};
+use capstan_search_engine::{Request, Statistics, limits};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
