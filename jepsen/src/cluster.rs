@@ -6,9 +6,10 @@
 
 use crate::connection::{CallError, Connection, Options};
 use crate::resp::Value;
-use crate::slots::{Redirect, parse_slots};
+use crate::slots::{Redirect, is_refusal, parse_slots};
 use capstan_proto::slot::Slot;
 use std::collections::HashMap;
+use std::ops::Range;
 
 /// Maximum number of attempts for a call that is redirected or refused.
 pub const ATTEMPTS_MAX: usize = 64;
@@ -99,58 +100,76 @@ impl ClusterClient {
         Err(last)
     }
 
-    /// Sends a command to whoever serves the key, following redirects.
+    /// Sends a command to the primary of `key`. Follows redirects, and retries after a refusal or a failure to
+    /// connect.
     pub async fn call<A: AsRef<[u8]>>(&mut self, key: &[u8], args: &[A]) -> Result<Value, CallError> {
-        let slot = Slot::of_key(key);
-        let mut last = CallError::NotSent { to: "the cluster".into(), why: "no node serves the slot".into() };
-        let mut sent_on: Option<String> = None;
-        for _attempt in 0..ATTEMPTS_MAX {
-            let Some(address) = sent_on.clone().or_else(|| self.owner(key).map(str::to_owned)) else {
+        let (commands, mut attempts) = ([Vec::from_iter(args)], 0..ATTEMPTS_MAX);
+        loop {
+            if self.owner(key).is_none() {
                 self.refresh().await?;
-                if self.owner(key).is_none() {
-                    tokio::time::sleep(self.options.pause).await;
-                }
-                continue;
-            };
-            // Whoever a command is sent on to may send it back: the slot was closed meanwhile.
-            let answered = match sent_on.take() {
-                Some(_) => self.ask(&address, args).await,
-                None => self.call_at(&address, args).await,
-            };
-            match answered {
-                Err(error) if error.may_have_happened() => return Err(error),
-                Err(error) => {
-                    last = error;
-                    tokio::time::sleep(self.options.pause).await;
-                    let _ = self.refresh().await;
-                }
-                Ok(reply) => {
-                    let Some(text) = reply.error() else { return Ok(reply) };
-                    match Redirect::parse(&text, &address) {
-                        Some(Redirect::Moved { to, .. }) => {
-                            self.set_owner(slot, &to);
-                        }
-                        Some(Redirect::Ask { to, .. }) => {
-                            sent_on = Some(to);
-                        }
-                        None if is_refusal(&text) => {
-                            self.refusals += 1;
-                            last = CallError::NotSent { to: address, why: text };
-                            tokio::time::sleep(self.options.pause).await;
-                            let _ = self.refresh().await;
-                        }
-                        None => return Ok(reply),
-                    }
-                }
             }
+            let error = match self.follow(key, &commands, &mut attempts).await {
+                Ok((reply, node)) => {
+                    let Some(why) = reply.error().filter(|error| is_refusal(error)) else { return Ok(reply) };
+                    self.refusals += 1;
+                    CallError::NotSent { to: node, why }
+                }
+                Err(error) => error,
+            };
+            if error.may_have_happened() || attempts.is_empty() {
+                return Err(error);
+            }
+            tokio::time::sleep(self.options.pause).await;
+            let _ = self.refresh().await;
         }
-        Err(last)
     }
 
-    /// Sends a command to one node, redirects and all.
-    pub async fn call_at<A: AsRef<[u8]>>(&mut self, address: &str, args: &[A]) -> Result<Value, CallError> {
+    /// Sends a [request](Connection::request) to the primary of `key`. Follows redirects, but does not retry.
+    pub async fn request<A: AsRef<[u8]>>(
+        &mut self,
+        key: &[u8],
+        commands: &[Vec<A>],
+    ) -> Result<Value, CallError> {
+        Ok(self.follow(key, commands, &mut (0..ATTEMPTS_MAX)).await?.0)
+    }
+
+    /// Returns the first reply that is no redirect, and the node that gave it. Each node takes one of `attempts`.
+    async fn follow<A: AsRef<[u8]>>(
+        &mut self,
+        key: &[u8],
+        commands: &[Vec<A>],
+        attempts: &mut Range<usize>,
+    ) -> Result<(Value, String), CallError> {
+        let not_sent = |why: &str| CallError::NotSent { to: "the cluster".into(), why: why.into() };
+        let mut importing: Option<String> = None;
+        for _attempt in attempts {
+            let asking = importing.is_some().then(|| vec![&b"ASKING"[..]]);
+            let address = importing.take().or_else(|| self.owner(key).map(str::to_owned));
+            let address = address.ok_or_else(|| not_sent("no node serves the slot"))?;
+            let commands = commands.iter().map(|args| args.iter().map(AsRef::as_ref).collect());
+            let commands = Vec::from_iter(asking.into_iter().chain(commands));
+            let reply = self.request_at(&address, &commands).await?;
+            match reply.error().and_then(|error| Redirect::parse(&error, &address)) {
+                Some(Redirect::Moved { to, .. }) => self.set_owner(Slot::of_key(key), &to),
+                Some(Redirect::Ask { to, .. }) => importing = Some(to),
+                None => return Ok((reply, address)),
+            }
+        }
+        Err(not_sent("too many redirects"))
+    }
+
+    /// Sends a command to one node, and follows no redirect.
+    pub async fn call_at(&mut self, address: &str, args: &[&str]) -> Result<Value, CallError> {
+        self.request_at(address, &[args.to_vec()]).await
+    }
+
+    async fn request_at<A: AsRef<[u8]>>(
+        &mut self,
+        address: &str,
+        commands: &[Vec<A>],
+    ) -> Result<Value, CallError> {
         let mut connection = self.take(address).await?;
-        let reply = connection.call(args).await?;
+        let reply = connection.request(commands).await?;
         self.connections.insert(address.to_owned(), connection);
         Ok(reply)
     }
@@ -172,14 +191,6 @@ impl ClusterClient {
         (replies, error)
     }
 
-    async fn ask<A: AsRef<[u8]>>(&mut self, address: &str, args: &[A]) -> Result<Value, CallError> {
-        let mut connection = self.take(address).await?;
-        let args = args.iter().map(|arg| arg.as_ref().to_vec()).collect();
-        let mut replies = connection.pipeline(&[vec![b"ASKING".to_vec()], args]).await?;
-        self.connections.insert(address.to_owned(), connection);
-        replies.pop().ok_or_else(|| CallError::Unknown { to: address.to_owned(), why: "no reply".into() })
-    }
-
     /// A connection leaves the pool while it is used, so that a failed one is simply not put back.
     async fn take(&mut self, address: &str) -> Result<Connection, CallError> {
         if let Some(mut connection) = self.connections.remove(address)
@@ -197,10 +208,4 @@ impl ClusterClient {
         });
         u16::try_from(at).ok()
     }
-}
-
-/// An error after which the same command may be sent again without doubt: it left no effect.
-#[must_use]
-pub fn is_refusal(error: &str) -> bool {
-    ["TRYAGAIN", "CLUSTERDOWN", "LOADING", "MASTERDOWN"].iter().any(|prefix| error.starts_with(prefix))
 }

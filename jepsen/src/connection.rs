@@ -4,6 +4,7 @@
 //! been executed.
 
 use crate::resp::{Decoder, Value, encode_command};
+use crate::slots::is_refusal;
 use capstan_io::tls::Connector;
 use capstan_proto::env::Stream;
 use std::io;
@@ -76,11 +77,18 @@ impl CallError {
     }
 }
 
-/// A connection to one server. It must be dropped after an error.
+/// A connection to one server. It stays usable after a timeout, as in a multiplexing client, and must be
+/// dropped after any other error.
 pub struct Connection {
     reader: ReadHalf<Stream>,
     writer: WriteHalf<Stream>,
     decoder: Decoder,
+    /// Encoded commands, of which the first `written` bytes have been sent.
+    outgoing: Vec<u8>,
+    written: usize,
+    /// Number of outstanding replies, including those that no call waits for any more.
+    owed: usize,
+    timeouts: usize,
     reply_timeout: Duration,
     address: String,
 }
@@ -88,6 +96,16 @@ pub struct Connection {
 impl Connection {
     /// Connects and authenticates, if the options have a password.
     pub async fn open(address: &str, options: &Options) -> Result<Self, CallError> {
+        let mut connection = Self::open_without_waiting(address, options).await?;
+        let (replies, error) = connection.exchange(connection.owed).await;
+        let refused =
+            |why| CallError::NotSent { to: address.to_owned(), why: format!("AUTH refused: {why}") };
+        error.or(replies.iter().find_map(Value::error).map(refused)).map_or(Ok(connection), Err)
+    }
+
+    /// Connects, and sends AUTH together with the first call, so that even a stopped server can be sent
+    /// commands. If AUTH is refused, so are the commands.
+    pub async fn open_without_waiting(address: &str, options: &Options) -> Result<Self, CallError> {
         let failed = |why: String| CallError::NotSent { to: address.to_owned(), why };
         let connected = tokio::time::timeout(options.connect_timeout, options.dial(address)).await;
         let stream = match connected {
@@ -96,15 +114,27 @@ impl Connection {
             Ok(Ok(stream)) => stream,
         };
         let (reader, writer) = tokio::io::split(stream);
-        let Options { reply_timeout, .. } = *options;
-        let mut connection =
-            Self { reader, writer, decoder: Decoder::default(), reply_timeout, address: address.to_owned() };
-        if let Some((user, password)) = &options.auth
-            && let Some(error) = connection.call(&["AUTH", user, password]).await?.error()
-        {
-            return Err(failed(format!("AUTH refused: {error}")));
+        let mut connection = Self {
+            reader,
+            writer,
+            decoder: Decoder::default(),
+            outgoing: Vec::new(),
+            written: 0,
+            owed: 0,
+            timeouts: 0,
+            reply_timeout: options.reply_timeout,
+            address: address.to_owned(),
+        };
+        if let Some((user, password)) = &options.auth {
+            connection.queue(&["AUTH", user, password]);
         }
         Ok(connection)
+    }
+
+    /// Returns how many of the latest calls in a row have timed out.
+    #[must_use]
+    pub fn timeouts(&self) -> usize {
+        self.timeouts
     }
 
     /// Whether the server is known to have hung up: what would be sent now cannot be done, and need not be
@@ -124,8 +154,21 @@ impl Connection {
 
     /// Sends a command and waits for its reply.
     pub async fn call<A: AsRef<[u8]>>(&mut self, args: &[A]) -> Result<Value, CallError> {
-        let mut replies = self.pipeline(&[Vec::from_iter(args)]).await?;
-        replies.pop().ok_or_else(|| self.unknown("no reply"))
+        self.request(&[Vec::from_iter(args)]).await
+    }
+
+    /// Sends commands, such as those of a transaction, and returns the reply to the last one. In place of
+    /// EXECABORT it returns the redirect or refusal that aborted the transaction.
+    pub async fn request<A: AsRef<[u8]>>(&mut self, commands: &[Vec<A>]) -> Result<Value, CallError> {
+        let mut replies = self.pipeline(commands).await?;
+        let last = replies.pop().ok_or_else(|| self.unknown("no reply"))?;
+        if !last.error().is_some_and(|error| error.starts_with("EXECABORT")) {
+            return Ok(last);
+        }
+        let is_cause = |error: String| {
+            is_refusal(&error) || ["MOVED", "ASK", "READONLY"].iter().any(|code| error.starts_with(code))
+        };
+        Ok(replies.into_iter().find(|reply| reply.error().is_some_and(is_cause)).unwrap_or(last))
     }
 
     /// Sends many commands at once and waits for all replies, in order.
@@ -140,13 +183,23 @@ impl Connection {
         &mut self,
         commands: &[Vec<A>],
     ) -> (Vec<Value>, Option<CallError>) {
-        let mut bytes = Vec::with_capacity(64 * commands.len());
-        commands.iter().for_each(|args| encode_command(args, &mut bytes));
-        let mut values = Vec::with_capacity(commands.len().min(4096));
+        self.outgoing.drain(..std::mem::take(&mut self.written));
+        commands.iter().for_each(|args| self.queue(args));
+        self.exchange(commands.len()).await
+    }
+
+    fn queue<A: AsRef<[u8]>>(&mut self, args: &[A]) {
+        encode_command(args, &mut self.outgoing);
+        self.owed += 1;
+    }
+
+    /// Sends the queued commands, and returns the replies to the last `wanted` of them.
+    async fn exchange(&mut self, wanted: usize) -> (Vec<Value>, Option<CallError>) {
+        let mut values = Vec::with_capacity(wanted.min(4096));
         let wait = self.reply_timeout;
-        let error = match tokio::time::timeout(wait, self.write_and_read(&bytes, commands.len(), &mut values))
-            .await
-        {
+        let done = tokio::time::timeout(wait, self.write_and_read(wanted, &mut values)).await;
+        self.timeouts = if done.is_err() { self.timeouts + 1 } else { 0 };
+        let error = match done {
             Ok(done) => done.err().map(|error| error.to_string()),
             Err(_late) => Some(format!("no reply within {wait:?}")),
         };
@@ -159,27 +212,24 @@ impl Connection {
 
     /// Writes and reads at the same time, so that a pipeline larger than the sockets' buffers cannot get
     /// stuck.
-    async fn write_and_read(
-        &mut self,
-        mut bytes: &[u8],
-        replies: usize,
-        values: &mut Vec<Value>,
-    ) -> io::Result<()> {
-        while values.len() < replies {
+    async fn write_and_read(&mut self, wanted: usize, values: &mut Vec<Value>) -> io::Result<()> {
+        while self.owed > 0 {
             if let Some(value) = self.decoder.decode().map_err(io::Error::other)? {
                 // A push answers no command.
                 if !matches!(value, Value::Push(_)) {
-                    values.push(value);
+                    values.extend((self.owed <= wanted).then_some(value));
+                    self.owed -= 1;
                 }
                 continue;
             }
+            let bytes = &self.outgoing[self.written..];
             tokio::select! {
                 read = self.reader.read_buf(self.decoder.buffer()) => {
                     if read? == 0 {
                         return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the server closed the connection"));
                     }
                 }
-                written = self.writer.write(bytes), if !bytes.is_empty() => bytes = &bytes[written?..],
+                written = self.writer.write(bytes), if !bytes.is_empty() => self.written += written?,
             }
         }
         Ok(())
@@ -222,6 +272,37 @@ mod tests {
         let (replies, error) = connection.pipeline_as_far(&[vec!["A"], vec!["B"], vec!["C"]]).await;
         assert_eq!(replies, [Value::Integer(1), Value::Integer(2)]);
         assert!(error.unwrap().may_have_happened());
+    }
+
+    #[tokio::test]
+    async fn a_late_reply_is_not_taken_for_that_of_the_next_call() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        let auth = Some(("user".to_owned(), "password".to_owned()));
+        let options = Options { reply_timeout: Duration::from_millis(20), auth, ..Options::default() };
+        let mut connection = Connection::open_without_waiting(&address, &options).await.unwrap();
+        assert!(connection.call(&["INCR", "k"]).await.unwrap_err().may_have_happened());
+        assert_eq!(connection.timeouts(), 1);
+        let (mut server, _) = listener.accept().await.unwrap();
+        server.write_all(b"+OK\r\n:1\r\n:2\r\n").await.unwrap();
+        connection.reply_timeout = Duration::from_secs(60);
+        assert_eq!(connection.call(&["INCR", "k"]).await.unwrap(), Value::Integer(2));
+        assert_eq!(connection.timeouts(), 0);
+    }
+
+    #[tokio::test]
+    async fn a_redirect_is_the_reply_only_of_an_aborted_transaction() {
+        let cases: [(&[u8], _); 3] = [
+            (b"+OK\r\n-MOVED 1 h:1\r\n-EXECABORT\r\n", Some("MOVED 1 h:1")),
+            (b"+OK\r\n-ERR syntax\r\n-EXECABORT\r\n", Some("EXECABORT")),
+            (b"+OK\r\n-MOVED 1 h:1\r\n*0\r\n", None),
+        ];
+        for (answer, error) in cases {
+            let mut connection =
+                Connection::open(&server(answer, false).await, &Options::default()).await.unwrap();
+            let reply = connection.request(&[vec!["MULTI"], vec!["A"], vec!["EXEC"]]).await.unwrap();
+            assert_eq!(reply.error().as_deref(), error);
+        }
     }
 
     #[tokio::test]

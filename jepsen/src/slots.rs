@@ -1,4 +1,4 @@
-//! Parses `CLUSTER SLOTS` replies and redirects. Pure.
+//! Parses `CLUSTER SLOTS` replies, redirects and refusals. Pure.
 
 use crate::resp::Value;
 
@@ -25,6 +25,8 @@ impl Redirect {
     pub fn parse(error: &str, answered_by: &str) -> Option<Self> {
         let mut words = error.split_ascii_whitespace();
         let (kind, slot, to) = (words.next()?, words.next()?.parse().ok()?, words.next()?);
+        // More words come from a script, which may have written before it failed.
+        words.next().is_none().then_some(())?;
         let to = match to.strip_prefix(':') {
             Some(port) => format!("{}:{port}", answered_by.rsplit_once(':')?.0),
             None => to.to_owned(),
@@ -35,6 +37,12 @@ impl Redirect {
             _other_error => None,
         }
     }
+}
+
+/// Returns whether an error reply says that the command had no effect, and may succeed later.
+#[must_use]
+pub fn is_refusal(error: &str) -> bool {
+    ["TRYAGAIN", "CLUSTERDOWN", "LOADING", "MASTERDOWN"].iter().any(|prefix| error.starts_with(prefix))
 }
 
 /// One range of `CLUSTER SLOTS` and the primary that serves it.
@@ -80,6 +88,7 @@ mod tests {
         assert_eq!(ask, Some(Redirect::Ask { slot: 7, to: "10.0.0.9:7001".into() }));
         assert_eq!(Redirect::parse("ERR MOVED is no such thing", "h:1"), None);
         assert_eq!(Redirect::parse("MOVED x y", "h:1"), None);
+        assert_eq!(Redirect::parse("MOVED 1 h:2 script: 12ab, on @user_script:1.", "h:1"), None);
     }
 
     #[test]

@@ -6,10 +6,10 @@
 use super::ledger::Ledger;
 use super::shards::Shard;
 use super::timeline::Timeline;
-use capstan_jepsen::cluster::{ClusterClient, is_refusal};
+use capstan_jepsen::cluster::ClusterClient;
 use capstan_jepsen::connection::{CallError, Options};
 use capstan_jepsen::resp::Value;
-use capstan_jepsen::slots::Redirect;
+use capstan_jepsen::slots::{Redirect, is_refusal};
 use capstan_proto::env::{BootInstant, Clock, Random, RealClock, RealRandom};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};

@@ -32,7 +32,7 @@ pub(crate) enum Hosts {
 pub(crate) enum Clients {
     /// One third cluster clients, two thirds naive ones
     Both,
-    /// The cluster client of the `redis` crate; with --plain, a client that asks Sentinel
+    /// A client that keeps a slot map and follows redirects; with --plain, a client that asks Sentinel
     Cluster,
     /// A client that stays with one node and follows no redirect
     Naive,

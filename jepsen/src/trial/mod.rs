@@ -11,7 +11,6 @@ mod load;
 mod moves;
 mod nemesis;
 pub(crate) mod redis_cluster;
-mod secure;
 mod sentinel;
 mod sequences;
 mod site;
