@@ -1,59 +1,29 @@
 """The servers under test: a standalone node, and a cluster of two shards whose slots can be given to other nodes in three ways."""
 
 import json
-import os
 import pathlib
-import signal
-import subprocess
-import types
 from typing import Any
 
-import resp
-import servers
-from capstan import Capstan, port_of
-from servers import Trouble
+from launcher import capstan, resp
+from launcher.capstan import Shape, port_of
+from launcher.servers import tell
 
 LIMIT_S = 90
 
 
 def ask(port: int, *words: str) -> Any:
-    with resp.Connection(port, LIMIT_S) as connection:
-        return connection.ask(*words)
+    return resp.ask(port, *words, limit_s=LIMIT_S)
 
 
-class Standalone:
+class Standalone(capstan.Standalone):
     mode = "standalone"
 
-    def __init__(self, binary: str, folder: pathlib.Path, taken: list[int]) -> None:
-        self.binary, self.folder = binary, folder
-        self.process: subprocess.Popen[bytes] | None = None
-        self.port = servers.free_base([0])
-        while self.port in taken:
-            self.port = servers.free_base([0])
-        self.data = [self.port]
 
-    def start(self) -> None:
-        command = [self.binary, "node", "--port", str(self.port), "--bind", "127.0.0.1"]
-        with open(self.folder / "standalone.log", "wb") as log:
-            self.process = subprocess.Popen(command, cwd=self.folder, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
-        servers.wait_for("the standalone node answers", LIMIT_S, self.answers)
-
-    def answers(self) -> bool:
-        try:
-            return ask(self.port, "DBSIZE") == 0
-        except (OSError, resp.Failure):
-            return False
-
-    def stop(self) -> None:
-        if self.process:
-            servers.end(self.process, "the standalone node")
-
-
-class Cluster(Capstan):
+class Cluster(capstan.Dev):
     mode = "cluster"
 
     def __init__(self, binary: str, folder: pathlib.Path) -> None:
-        super().__init__(binary, folder, types.SimpleNamespace(shards=2, replicas=1, meta=1))
+        super().__init__(binary, folder, Shape(shards=2, replicas=1, meta=1))
         self.port = self.base
 
     def start(self) -> None:
@@ -64,11 +34,7 @@ class Cluster(Capstan):
 
     def order(self, *words: str) -> str:
         """Runs a subcommand of `capstan` against this cluster, and returns its output."""
-        command = [self.binary, *words, "--meta", f"127.0.0.1:{self.meta[0]}", "--secret-file", self.folder / "secret"]
-        done = subprocess.run([*command, "--timeout", str(LIMIT_S)], capture_output=True, text=True, timeout=2 * LIMIT_S)
-        if done.returncode != 0:
-            raise Trouble(f"`capstan {' '.join(words)}` failed: {done.stdout}{done.stderr}")
-        return done.stdout
+        return self.run(*words, "--timeout", LIMIT_S, limit_s=2 * LIMIT_S)
 
     def primaries(self) -> dict[int, int]:
         """The shard of each primary, by port."""
@@ -93,13 +59,10 @@ class Cluster(Capstan):
         """Returns once the cluster is healthy, and every node names another owner for every slot."""
 
         def changed() -> bool:
-            try:
-                views = [self.owners(set(before), port) for port in self.data]
-            except (OSError, resp.Failure):
-                return False
+            views = [self.owners(set(before), port) for port in self.data]
             return all(view.get(slot, old) != old for view in views for slot, old in before.items()) and not self.unwell()
 
-        servers.wait_for(f"every slot has left its node: {before}", LIMIT_S, changed, self.alive)
+        self.wait_for(f"every slot has left its node: {before}", LIMIT_S, lambda: resp.holds(changed))
 
     def fail_over(self, owners: dict[int, int]) -> None:
         shards = self.primaries()
@@ -128,4 +91,4 @@ class Cluster(Capstan):
             self.await_replica(port)
             workers.append(int(ask(port, "INFO", "server").split(b"process_id:")[1].split()[0]))
         for worker in workers:
-            os.kill(worker, signal.SIGKILL)
+            tell(worker, "KILL")

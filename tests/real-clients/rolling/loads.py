@@ -23,39 +23,15 @@ Versions stand where the other checks of real clients have them: redis-py/, iore
 """
 
 import os
-import shutil
 import subprocess
+
+from launcher.harness import fresh, need, quietly
+from launcher.servers import Trouble, wait_for
 
 NAMES = ["redis-py", "ioredis", "go-redis"]
 # How long a client may take to connect, and to finish after its input closed: longer than any retry by default.
 READY_LIMIT_S = 30
 END_LIMIT_S = 60
-
-
-class Trouble(Exception):
-    """Something that must be there is not, or does not work."""
-
-
-def need(*tools):
-    missing = [tool for tool in tools if shutil.which(tool) is None]
-    if missing:
-        raise Trouble(f"{', '.join(missing)} is missing")
-
-
-def quietly(command, log, **more):
-    """Runs what is quiet when it works and tells all when it does not."""
-    with open(log, "wb") as out:
-        done = subprocess.run(command, stdin=subprocess.DEVNULL, stdout=out, stderr=subprocess.STDOUT, **more)
-    if done.returncode != 0:
-        raise Trouble(f"`{' '.join(map(str, command))}` failed: {log.read_text(errors='replace')[-2000:]}")
-
-
-def fresh(work, *sources):
-    """A folder where things may be written, with copies of these files."""
-    shutil.rmtree(work, ignore_errors=True)
-    work.mkdir(parents=True)
-    for source in sources:
-        shutil.copy(source, work)
 
 
 def install_redis_py(here, work):
@@ -103,7 +79,7 @@ class Load:
                 [*map(str, command), self.record], stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=log, start_new_session=True
             )
 
-    def await_ready(self, wait):
+    def await_ready(self):
         os.set_blocking(self.process.stdout.fileno(), False)
         said = b""
 
@@ -112,7 +88,7 @@ class Load:
             said += self.process.stdout.read() or b""
             return said.endswith(b"\n") or self.process.poll() is not None
 
-        wait(f"{self.name} connects", READY_LIMIT_S, ready)
+        wait_for(f"{self.name} connects", READY_LIMIT_S, ready)
         if not said.startswith(b"ready "):
             raise Trouble(f"{self.name} did not start: {self.log.read_text(errors='replace')[-2000:]}")
         self.version = said.decode().split()[1]

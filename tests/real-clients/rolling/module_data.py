@@ -10,8 +10,8 @@ import struct
 from collections.abc import Iterator
 from unittest.mock import ANY
 
-import resp
-from servers import Trouble
+from launcher import resp
+from launcher.servers import Trouble
 
 # The feature level of these types and of search.
 MODULES_LEVEL = 9

@@ -14,8 +14,7 @@ import pathlib
 from collections.abc import Iterator
 
 import loads
-import servers
-from harness import Tally, say
+from launcher.harness import Tally, fresh, need, quietly, say
 
 HERE = pathlib.Path(__file__).resolve().parent
 Commands = dict[str, list[str | pathlib.Path]]
@@ -23,14 +22,14 @@ Commands = dict[str, list[str | pathlib.Path]]
 
 def install(work: pathlib.Path) -> Commands:
     """Installs the programs below `work`, with the versions of the other checks, and returns the command of each."""
-    loads.need("node", "npm", "go")
+    need("node", "npm", "go")
     python = loads.install_redis_py(HERE, work)[:-1]
     go, manifest = work / "go-redis-modules", HERE.parent / "go-redis"
-    loads.fresh(go, manifest / "go.mod", manifest / "go.sum", manifest / "modules/main.go")
-    loads.quietly(["go", "build", "-o", "load", "."], work / "go-redis-modules.log", cwd=go)
+    fresh(go, manifest / "go.mod", manifest / "go.sum", manifest / "modules/main.go")
+    quietly(["go", "build", "-o", "load", "."], work / "go-redis-modules.log", cwd=go)
     node, manifest = work / "node-redis-modules", HERE.parent / "node-redis"
-    loads.fresh(node, manifest / "package.json", manifest / "package-lock.json", manifest / "modules.mjs")
-    loads.quietly(["npm", "ci", "--no-audit", "--no-fund"], work / "node-redis-modules.log", cwd=node)
+    fresh(node, manifest / "package.json", manifest / "package-lock.json", manifest / "modules.mjs")
+    quietly(["npm", "ci", "--no-audit", "--no-fund"], work / "node-redis-modules.log", cwd=node)
     return {
         "redis-py-modules": [*python, HERE.parent / "redis-py/modules.py"],
         "go-redis-modules": [go / "load"],
@@ -47,7 +46,7 @@ def working(commands: Commands, address: str, out: pathlib.Path, tally: Tally) -
             running.append(loads.Load(name, [*command, address], out))
             stack.callback(running[-1].kill)
         for load in running:
-            load.await_ready(servers.wait_for)
+            load.await_ready()
         yield
         for load in running:
             load.close()

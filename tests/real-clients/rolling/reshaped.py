@@ -3,20 +3,16 @@ machine is drained, it shrinks to two, and every process is upgraded. Only the o
 
 The machines are three loopback addresses. Clients are started with the addresses of the first six nodes, and four of those
 are removed: what a node says after it was removed is part of what is tried. The upgrade puts another file in the place of
-the program, and the kernel is asked afterwards which file each process runs; that the releases differ is by_hand.py's matter.
+the program, and the kernel is asked afterwards which file each process runs; that the releases differ is upgrade.py's matter.
 """
 
-import copy
 import os
 import pathlib
-import secrets
 import shutil
-import subprocess
 import time
 
-import servers
-from by_hand import ByHand
-from capstan import Trouble
+from launcher.capstan import ByHand, Shape
+from launcher.servers import Trouble
 from module_data import MODULES_LEVEL
 
 MACHINES = ["127.0.0.1", "127.0.0.2", "127.0.0.3"]
@@ -27,44 +23,29 @@ REMOVED_S = 3
 
 
 class Reshaped(ByHand):
-    title = "capstan, reshaped"
-
     def __init__(self, binary, folder, shape):
-        largest = copy.copy(shape)
-        largest.shards, largest.replicas = 5, 1
-        super().__init__(folder / "capstan", folder, largest)
-        self.release = binary
-        self.data, self.spare = self.data[:6], self.data[6:]
+        super().__init__(str(folder / "capstan"), folder, Shape(5, 1, shape.meta))
+        self.release, self.spare = binary, self.data[6:]
 
     def host(self, port):
         return MACHINES[0 if port in self.meta else (port - self.base) % len(MACHINES)]
 
     def install(self):
         """By renaming, as a package does it."""
-        os.rename(shutil.copy(self.release, self.folder / "next"), self.binary)
+        os.rename(shutil.copy(self.release, self.logs / "next"), self.binary)
 
     def start(self):
-        self.logs.mkdir(parents=True)
-        (self.folder / "secret").write_text(secrets.token_hex(32))
         self.install()
-        for port in [*self.meta, *self.data, *self.spare]:
-            self.spawn(port, self.binary)
-        count = len(self.data + self.spare)
-        servers.wait_for("all data nodes are registered", 60, lambda: len(self.verb("nodes") or []) == count, self.alive)
+        self.start_all(self.binary)
+        self.data = self.data[:6]
         self.must("create", "--replicas", "1", *map(self.address, self.data))
-        servers.wait_for("JSON and filters can be stored", 60, lambda: self.level() >= MODULES_LEVEL, self.alive)
+        self.wait_for("JSON and filters can be stored", 60, lambda: self.level() >= MODULES_LEVEL)
 
     def must(self, *words):
         """What the verbs print is kept beside the logs."""
-        more = ["--yes", "--meta", ",".join(map(self.address, self.meta)), "--secret-file", self.folder / "secret"]
         with open(self.logs / "operator.log", "a", encoding="utf-8") as log:
-            print("$ capstan", *words, file=log, flush=True)
-            try:
-                done = subprocess.run([self.binary, *words, *more], stdout=log, stderr=subprocess.PIPE, text=True, timeout=STEP_LIMIT_S)
-            except subprocess.TimeoutExpired as late:
-                raise Trouble(f"`capstan {words[0]}` did not end within {STEP_LIMIT_S} s") from late
-        if done.returncode != 0:
-            raise Trouble(f"`capstan {' '.join(words)}` ended with {done.returncode}: {done.stderr}")
+            print("$ capstan", *words, file=log)
+            log.write(self.run(*words, "--yes", limit_s=STEP_LIMIT_S))
 
     def handovers(self):
         """The first changes, in which slots migrate and primaries fail over, but no process exits."""
@@ -108,7 +89,7 @@ class Reshaped(ByHand):
         time.sleep(REMOVED_S)
         for port in [port for port in self.data if self.address(port) in leaving]:
             self.data.remove(port)
-            servers.end(self.processes.pop(port), f"the process of port {port}")
+            self.end(port, "TERM")
 
     def upgrade(self):
         self.install()

@@ -4,8 +4,7 @@ import abc
 import contextlib
 import time
 
-import resp
-import servers
+from launcher import resp, servers
 
 LIMIT_S = 90
 # Longer than a failover takes on either kind of group. A client without a timeout waits until the node continues.
@@ -28,7 +27,7 @@ class Group(abc.ABC):
         """Returns whether the group could fail over now."""
 
     @abc.abstractmethod
-    def processes(self, port: int) -> list[int]:
+    def pids_of(self, port: int) -> list[int]:
         """Returns the process ids of a node. The last process holds the data."""
 
     @abc.abstractmethod
@@ -50,21 +49,14 @@ class Group(abc.ABC):
         )
 
     def await_health(self) -> None:
-        def is_healthy() -> bool:
-            with contextlib.suppress(OSError, resp.Failure):
-                return self.is_healthy()
-            return False
-
-        servers.wait_for("the group is healthy", LIMIT_S, is_healthy)
+        servers.wait_for("the group is healthy", LIMIT_S, lambda: resp.holds(self.is_healthy))
 
     def await_successor(self, old: int) -> None:
         # The Sentinel port of a Capstan node shares the node's fate.
         others = [sentinel for port, sentinel in zip(self.data, self.sentinels, strict=True) if port != old]
 
         def has_successor() -> bool:
-            with contextlib.suppress(OSError, resp.Failure):
-                return old not in self.named_primaries(others)
-            return False
+            return resp.holds(lambda: old not in self.named_primaries(others))
 
         servers.wait_for(f"the Sentinels name a successor of {old}", LIMIT_S, has_successor)
 
@@ -75,14 +67,14 @@ class Group(abc.ABC):
 
     def crash(self) -> None:
         old = self.primary()
-        servers.tell(self.processes(old)[-1], "KILL")
+        servers.tell(self.pids_of(old)[-1], "KILL")
         self.await_successor(old)
         self.revive(old)
 
     def freeze(self) -> None:
         old, end = self.primary(), time.monotonic() + FREEZE_S
         with contextlib.ExitStack() as frozen:
-            for pid in self.processes(old):
+            for pid in self.pids_of(old):
                 servers.tell(pid, "STOP")
                 frozen.callback(servers.tell, pid, "CONT")
             self.await_successor(old)

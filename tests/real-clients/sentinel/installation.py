@@ -7,8 +7,7 @@ import pathlib
 import sys
 import xml.etree.ElementTree
 
-from harness import TARGET
-from loads import fresh, need, quietly
+from launcher.harness import TARGET, fresh, need, quietly
 
 HERE = pathlib.Path(__file__).resolve().parent
 WORK = TARGET / "real-clients" / "sentinel"

@@ -5,12 +5,10 @@ import os
 import pathlib
 import re
 import shutil
-import subprocess
 from collections.abc import Iterator
 
-import servers
-from harness import TOP
-from servers import Trouble
+from launcher.harness import TOP
+from launcher.servers import Servers, Trouble, free_base
 
 CONFIGURATION = TOP / "packaging/haproxy/haproxy.cfg"
 READY_LIMIT_S = 30
@@ -38,17 +36,11 @@ def configuration(port: int, nodes: list[tuple[int, int]]) -> str:
 @contextlib.contextmanager
 def running(nodes: list[tuple[int, int]], out: pathlib.Path) -> Iterator[int]:
     """Yields HAProxy's port once all nodes but one are marked down. Until its first check, a node counts as up."""
-    port, file, log = servers.free_base([0]), out / "haproxy.cfg", out / "haproxy-server.log"
+    port, file, proxy = free_base(), out / "haproxy.cfg", Servers(out)
     file.write_text(configuration(port, nodes))
-    with open(log, "wb") as output:
-        process = subprocess.Popen([binary(), "-db", "-f", file], stdin=subprocess.DEVNULL, stdout=output, stderr=output)
-
-    def alive() -> None:
-        if process.poll() is not None:
-            raise Trouble(f"haproxy ended with {process.returncode}: {log.read_text()}")
-
+    proxy.spawn("haproxy-server", binary(), "-db", "-f", file)
     try:
-        servers.wait_for("HAProxy finds the primary", READY_LIMIT_S, lambda: log.read_text().count(" is DOWN") >= len(nodes) - 1, alive)
+        proxy.wait_for("HAProxy finds the primary", READY_LIMIT_S, lambda: proxy.log("haproxy-server").count(" is DOWN") >= len(nodes) - 1)
         yield port
     finally:
-        servers.end(process, "haproxy")
+        proxy.stop()

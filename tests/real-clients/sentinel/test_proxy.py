@@ -10,7 +10,7 @@ import threading
 import unittest
 
 import proxy
-import servers
+from launcher import servers
 
 LIMIT_S = 20
 

@@ -18,9 +18,8 @@ import signal
 import subprocess
 
 import ledger
-import resp
-import servers
 from installation import Command
+from launcher import resp, servers
 from loads import Load
 
 PAUSE_MS = 20

@@ -1,75 +1,64 @@
-"""Debian's redis-server as a cluster of as many primaries and replicas, for comparison: its defaults, SIGTERM, started again at once.
+"""Redis servers at their defaults, for comparison.
 
 Redis' own save points stay, so a server that is told to end writes its data to disk and has it when it is back.
 """
 
+import pathlib
 import subprocess
+from collections.abc import Callable
 
-import resp
-import servers
-from servers import Trouble
+from . import resp
+from .capstan import Shape
+from .servers import PEER_PORTS, READY_LIMIT_S, Servers, Trouble, free_base
 
-BUS_PORTS = 10_000
-READY_LIMIT_S = 60
 # What the benchmarks of failover use, too.
 NODE_TIMEOUT_MS = 5000
+CLUSTER_SETTINGS = ["cluster-enabled yes", f"cluster-node-timeout {NODE_TIMEOUT_MS}"]
 
 
-class Redis:
-    title = "redis"
-    meta = []
+class RedisServers(Servers):
+    def __init__(self, binary: str, folder: pathlib.Path) -> None:
+        super().__init__(folder)
+        self.binary = binary
 
-    def __init__(self, binary, folder, shape):
-        self.binary, self.shape, self.folder = binary, shape, folder / "cluster"
-        count = shape.shards * (1 + shape.replicas)
-        self.base = servers.free_base([*range(count), *range(BUS_PORTS, BUS_PORTS + count)])
+    def start_server(self, port: int, settings: list[str], *flags: str) -> None:
+        """Starts a server with `settings` as the lines of its configuration file."""
+        folder = self.logs / str(port)
+        folder.mkdir(exist_ok=True)
+        (folder / "conf").write_text("\n".join([f"port {port}", "bind 127.0.0.1", *settings, ""]))
+        self.spawn(port, self.binary, "./conf", *flags, cwd=folder)
+
+
+class RedisCluster(RedisServers):
+    """A Redis Cluster with the interface of `capstan.Dev`."""
+
+    meta: list[int] = []
+
+    def __init__(self, binary: str, folder: pathlib.Path, shape: Shape) -> None:
+        super().__init__(binary, folder)
+        self.shape, count = shape, shape.shards * (1 + shape.replicas)
+        self.base = free_base([*range(count), *range(PEER_PORTS, PEER_PORTS + count)])
         self.data = [self.base + at for at in range(count)]
-        self.processes = {}
 
-    def host(self, _port):
+    def host(self, port: int) -> str:
         return "127.0.0.1"
 
-    def version(self):
+    def version(self) -> str:
         said = subprocess.run([self.binary, "--version"], capture_output=True, text=True, check=True).stdout
         return "redis-server " + said.split("v=")[1].split()[0]
 
-    def start(self):
+    def start(self) -> None:
         for port in self.data:
-            (self.folder / str(port)).mkdir(parents=True)
-            self.spawn(port)
-        servers.wait_for("all answer", READY_LIMIT_S, lambda: all(self.answers(port) for port in self.data), self.alive)
+            self.start_server(port, CLUSTER_SETTINGS)
+        self.wait_for("all answer", READY_LIMIT_S, lambda: all(resp.holds(resp.ask, port, "PING") for port in self.data))
         nodes = [f"127.0.0.1:{port}" for port in self.data]
         words = ["--cluster-replicas", str(self.shape.replicas), "--cluster-yes"]
         done = subprocess.run(["redis-cli", "--cluster", "create", *nodes, *words], capture_output=True, text=True)
         if done.returncode != 0:
             raise Trouble(f"redis-cli --cluster create: {done.stdout[-2000:]}{done.stderr}")
-        servers.wait_for("the cluster is whole", READY_LIMIT_S, lambda: not self.unwell(), self.alive)
+        self.wait_for("the cluster is whole", READY_LIMIT_S, lambda: not self.unwell())
 
-    def spawn(self, port):
-        folder = self.folder / str(port)
-        words = ["--port", port, "--bind", "127.0.0.1", "--dir", folder, "--cluster-enabled", "yes"]
-        words += ["--cluster-node-timeout", NODE_TIMEOUT_MS, "--logfile", folder / "log"]
-        self.processes[port] = subprocess.Popen([self.binary, *map(str, words)], stdin=subprocess.DEVNULL, start_new_session=True)
-
-    def answers(self, port):
-        try:
-            return resp.ask(port, "PING") == "PONG"
-        except (OSError, resp.Failure):
-            return False
-
-    def alive(self):
-        for port, process in self.processes.items():
-            if process.poll() is not None:
-                raise Trouble(f"redis-server {port} ended with {process.returncode}")
-
-    def stop(self):
-        for process in self.processes.values():
-            if process.poll() is None:
-                process.terminate()
-        for port, process in self.processes.items():
-            servers.end(process, f"redis-server {port}")
-
-    def unwell(self):
+    def unwell(self) -> list[str]:
         primaries = 0
         for port in self.data:
             try:
@@ -86,12 +75,12 @@ class Redis:
                 return [f"{port} has no link to its primary"]
         return [] if primaries == self.shape.shards else [f"{primaries} primaries"]
 
-    def parts(self):
+    def parts(self) -> dict[int, str]:
         lines = resp.ask(self.data[0], "CLUSTER", "NODES").decode().splitlines()
         rows = [line.split() for line in lines]
         return {int(row[1].split("@")[0].rsplit(":", 1)[1]): "primary" if "master" in row[2] else "replica" for row in rows}
 
-    def shard_of(self, port):
+    def shard_of(self, port: int) -> str | None:
         """The name of its primary, or its own."""
         for line in resp.ask(port, "CLUSTER", "NODES").decode().splitlines():
             row = line.split()
@@ -99,13 +88,11 @@ class Redis:
                 return row[0] if row[3] == "-" else row[3]
         return None
 
-    def restart(self, port, how, limit_s, moment):
+    def restart(self, port: int, how: str, limit_s: float, moment: Callable[[str], None]) -> None:
         """Ends the process of this port, starts it again at once, and returns once all is whole."""
-        process = self.processes[port]
         moment("told to end")
-        servers.tell(process.pid, how)
-        servers.wait_for(f"{port} ends", limit_s, lambda: process.poll() is not None)
-        self.spawn(port)
+        self.end(port, how, limit_s)
+        self.start_server(port, CLUSTER_SETTINGS)
         moment("new process")
-        servers.wait_for("all is whole", limit_s, lambda: not self.unwell(), self.alive)
+        self.wait_for("all is whole", limit_s, lambda: not self.unwell())
         moment("whole")
