@@ -1,6 +1,6 @@
 //! Tests that an isolated primary withholds write replies (rule `isolation-withholds-replies`). They measure
 //! the loss when it is cut off from all servers while clients still reach it, and check that a cut from only
-//! its replicas or only the meta group costs nothing. `tests/cuts` repeats both, and compares with Redis.
+//! its replicas or only the meta group costs nothing. `tests/repeat cuts` repeats both, and compares with Redis.
 
 use crate::cluster::{ClusterAdmin, SHORT_LEASE_MS, now};
 use crate::faults::rounds;
