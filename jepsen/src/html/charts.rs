@@ -1,20 +1,15 @@
 //! The report's SVG charts: throughput, latency and errors over time, and the operations of a counterexample.
 
 use super::escape;
+use super::plot::{Label, Line, Plot};
 use crate::check::Anomaly;
 use crate::history::{History, Outcome, SECOND};
 
-const LEFT: f64 = 60.0;
-const WIDTH: f64 = 920.0;
-const TOP: f64 = 42.0;
-const HEIGHT: f64 = 120.0;
 const BUCKETS_MAX: u64 = 300;
 const BLUE: &str = "#1f63b5";
 const ORANGE: &str = "#c96a00";
 const GREY: &str = "#5d6775";
-
-/// A name, a colour, and a value for each bucket that has one.
-type Series = (&'static str, &'static str, Vec<Option<f64>>);
+const RED: &str = "#c22f21";
 
 pub(super) fn over_time(history: &History) -> String {
     let ends = history.ops.iter().map(|op| op.end).chain(history.faults.iter().map(|fault| fault.end));
@@ -36,75 +31,22 @@ pub(super) fn over_time(history: &History) -> String {
     let percentile = |percent: usize| {
         latencies.iter().map(|all| Some(*all.get(all.len() * percent / 100)? as f64 / 1e6)).collect()
     };
-    let span = bucket * count as u64;
-    let errors = [("failed", GREY, rate(Outcome::Failed)), ("unknown", ORANGE, rate(Outcome::Unknown))];
-    let latency = [("median", BLUE, percentile(50)), ("99th percentile", ORANGE, percentile(99))];
-    chart("Throughput, operations per second", &[("ok", BLUE, rate(Outcome::Ok))], history, span)
-        + &chart("Latency of ok operations, ms", &latency, history, span)
-        + &chart("Errors per second", &errors, history, span)
-}
-
-/// The least of 1, 2 or 5 times a power of ten that is not below a number.
-fn round_up(number: f64) -> f64 {
-    let power = 10_f64.powf(number.max(1.0).log10().floor());
-    [1.0, 2.0, 5.0]
-        .into_iter()
-        .map(|factor| factor * power)
-        .find(|round| *round >= number)
-        .unwrap_or(10.0 * power)
-}
-
-fn chart(title: &str, series: &[Series], history: &History, span: u64) -> String {
-    let x = |time: f64| LEFT + WIDTH * time / span as f64;
-    let most =
-        round_up(series.iter().flat_map(|(_, _, values)| values.iter().flatten()).fold(0.0, |a, b| b.max(a)));
-    let y = |value: f64| TOP + HEIGHT * (1.0 - value / most);
-    let mut svg = format!(
-        r#"<svg viewBox="0 0 1000 190" role="img"><text x="{LEFT}" y="18" font-weight="bold">{title}</text>"#
-    );
-    for (number, fault) in (1..).zip(&history.faults) {
-        let (from, to) = (x(fault.start as f64), x(fault.end as f64));
-        let (colour, width, name) =
-            (if fault.planned { BLUE } else { "#c22f21" }, (to - from).max(2.0), escape(&fault.name));
-        let label_y = if fault.planned { TOP + 12.0 } else { TOP - 4.0 };
-        svg += &format!(
-            r#"<rect x="{from:.1}" y="{TOP}" width="{width:.1}" height="{HEIGHT}" fill="{colour}" opacity=".14"><title>{name}</title></rect>"#
-        );
-        let fits = !fault.planned && width > 7.0 * (fault.name.len() + 3) as f64;
-        svg += &format!(
-            r#"<text x="{from:.1}" y="{label_y}">{number} {}</text>"#,
-            if fits { &name } else { "" }
-        );
-    }
-    for value in [0.0, most / 2.0, most] {
-        let (at, left) = (y(value), LEFT - 6.0);
-        svg += &format!(
-            r##"<path d="M{LEFT} {at}h{WIDTH}" stroke="#d5dae1"/><text x="{left}" y="{at}" dy="4" text-anchor="end">{value}</text>"##
-        );
-    }
-    let step = round_up(span as f64 / SECOND as f64 / 12.0) as u64;
-    for second in (0..=span / SECOND).step_by(step as usize) {
-        svg += &format!(
-            r#"<text x="{:.1}" y="180" text-anchor="middle">{second} s</text>"#,
-            x((second * SECOND) as f64)
-        );
-    }
-    for (place, (name, colour, values)) in series.iter().enumerate() {
-        let (mut path, mut has_previous) = (String::new(), false);
-        for (at, value) in values.iter().enumerate() {
-            if let Some(value) = value {
-                let across = LEFT + WIDTH * (at as f64 + 0.5) / values.len() as f64;
-                path += &format!("{}{across:.1} {:.1}h0", if has_previous { 'L' } else { 'M' }, y(*value));
-            }
-            has_previous = value.is_some();
+    let seconds = |time: u64| time as f64 / SECOND as f64;
+    let chart = |title, lines: &[Line]| {
+        let mut plot = Plot::over_time(title, seconds(bucket * count as u64), lines);
+        for fault in &history.faults {
+            let (colour, label) = if fault.planned { (BLUE, Label::Inside) } else { (RED, Label::Above) };
+            plot.band(seconds(fault.start), seconds(fault.end), colour, &fault.name, label);
         }
-        let legend = 740 + 110 * place;
-        svg += &format!(
-            r#"<path d="{path}M{legend} 14h18" fill="none" stroke="{colour}" stroke-width="1.6" stroke-linecap="round"/>"#
-        );
-        svg += &format!(r#"<text x="{legend}" dx="24" y="18">{name}</text>"#);
-    }
-    svg + "</svg>\n"
+        plot.svg()
+    };
+    let line = |name: &str, colour, values| Line { name: name.to_owned(), colour, values };
+    let errors =
+        [line("failed", GREY, rate(Outcome::Failed)), line("unknown", ORANGE, rate(Outcome::Unknown))];
+    let latency = [line("median", BLUE, percentile(50)), line("99th percentile", ORANGE, percentile(99))];
+    chart("Throughput, operations per second", &[line("ok", BLUE, rate(Outcome::Ok))])
+        + &chart("Latency of ok operations, ms", &latency)
+        + &chart("Errors per second", &errors)
 }
 
 /// A bar for each operation. Starts and ends are evenly spaced in their order, which is all that matters for
@@ -118,7 +60,7 @@ pub(super) fn operations(anomaly: &Anomaly<'_>) -> String {
     for (at, op) in anomaly.ops.iter().enumerate() {
         let (from, top) = (x(op.start), 38 * at + 22);
         let is_culprit = anomaly.culprit.is_some_and(|culprit| std::ptr::eq(culprit, *op));
-        let colour = if is_culprit { "#c22f21" } else { BLUE };
+        let colour = if is_culprit { RED } else { BLUE };
         // An unknown operation stays open to the end.
         let (to, opacity) = if op.outcome == Outcome::Unknown { (980, 0.35) } else { (x(op.end), 1.0) };
         let text = op.to_string();

@@ -2,6 +2,7 @@
 //! through [`escape`].
 
 mod charts;
+pub(crate) mod plot;
 
 use crate::history::{printable, seconds};
 use crate::verdict::{Group, Judgement, Verdict, client_of};

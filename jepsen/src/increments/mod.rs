@@ -8,11 +8,11 @@ mod kill;
 mod ledger;
 pub(crate) mod load;
 pub(crate) mod marks;
-mod plots;
 mod report;
 mod shards;
 mod timeline;
 
+use crate::html::plot::{Label, Line, Plot};
 use crate::{Increments, Kills, facts};
 use capstan_jepsen::cluster::ClusterClient;
 use capstan_proto::env::{BootInstant, Clock, Random, RealClock, RealRandom};
@@ -168,15 +168,9 @@ impl<'a> Run<'a> {
             }
             raw.flush()?;
             write_acknowledgements(shared, kills, file("acknowledgements.csv")?)?;
-            let bars: Vec<(usize, f64)> =
-                summary.outages.iter().map(|outage| (outage.shard, outage.longest_silence_ms)).collect();
-            let title = "Longest time without an acknowledged operation on the shard's keys, from SIGKILL";
-            std::fs::write(
-                self.out.join("silences.svg"),
-                plots::bars(title, &bars, summary.median_silence_ms)?,
-            )?;
+            std::fs::write(self.out.join("silences.svg"), plot_silences(summary))?;
         }
-        std::fs::write(self.out.join("rates.svg"), rates(shared, kills, end)?)?;
+        std::fs::write(self.out.join("rates.svg"), plot_rates(shared, kills, end))?;
         std::fs::write(self.out.join("report.txt"), self.lines.join("\n") + "\n")
     }
 }
@@ -195,16 +189,37 @@ fn write_acknowledgements(shared: &Shared, kills: &[Kill], mut file: impl Write)
     file.flush()
 }
 
-fn rates(shared: &Shared, kills: &[Kill], end: BootInstant) -> io::Result<String> {
-    let per_second = 1000.0 / SPAN_MS as f64;
-    let shard = |shard| {
+fn colour(shard: usize) -> &'static str {
+    let all = ["#3366aa", "#cc6633", "#339966", "#993366", "#777733", "#336677"];
+    all[shard % all.len()]
+}
+
+fn plot_silences(summary: &Summary<'_>) -> String {
+    let bars = summary.outages.iter().map(|outage| (colour(outage.shard), outage.longest_silence_ms));
+    let title = "Longest time without an acknowledged operation on the shard's keys after each SIGKILL, ms";
+    let mut plot = Plot::bars(title, &Vec::from_iter(bars));
+    if let Some(median) = summary.median_silence_ms {
+        plot.level(median, &format!("median {median:.1} ms"));
+    }
+    plot.svg()
+}
+
+fn plot_rates(shared: &Shared, kills: &[Kill], end: BootInstant) -> String {
+    let bucket_seconds = SPAN_MS as f64 / 1000.0;
+    let line = |shard| {
         let counts = shared.timeline(shard).counts(shared.begun(), end, SPAN_MS);
-        counts.into_iter().map(|count| f64::from(count) * per_second).collect()
+        let values = counts.into_iter().map(|count| Some(f64::from(count) / bucket_seconds)).collect();
+        Line { name: format!("shard {shard}"), colour: colour(shard), values }
     };
-    let shards: Vec<Vec<f64>> = (0..shared.shards.len()).map(shard).collect();
-    let marks: Vec<(usize, f64)> =
-        kills.iter().map(|kill| (kill.shard, kill.at.since(shared.begun()).as_secs_f64())).collect();
-    plots::rates("Acknowledged operations per second, by shard", &shards, SPAN_MS as f64 / 1000.0, &marks)
+    let lines = Vec::from_iter((0..shared.shards.len()).map(line));
+    let buckets = lines.iter().map(|line| line.values.len()).fold(1, usize::max);
+    let title = "Acknowledged operations per second";
+    let mut plot = Plot::over_time(title, buckets as f64 * bucket_seconds, &lines);
+    for kill in kills {
+        let at = kill.at.since(shared.begun()).as_secs_f64();
+        plot.band(at, at, colour(kill.shard), &kill.node, Label::Above);
+    }
+    plot.svg()
 }
 
 /// Reads every key, once nobody writes any more.
