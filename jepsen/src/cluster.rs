@@ -49,10 +49,10 @@ impl ClusterClient {
         self.refusals
     }
 
-    /// The primary that the map names for a key.
+    /// Returns the primary that the map names for a slot.
     #[must_use]
-    pub fn owner(&self, key: &[u8]) -> Option<&str> {
-        let at = self.owners[Slot::of_key(key).index()]?;
+    pub fn owner(&self, slot: Slot) -> Option<&str> {
+        let at = self.owners[slot.index()]?;
         self.nodes.get(usize::from(at)).map(String::as_str)
     }
 
@@ -62,7 +62,7 @@ impl ClusterClient {
         &self.nodes
     }
 
-    /// Says that a slot is served somewhere, true or not: a test forces a redirect so.
+    /// Records that `address` serves `slot`.
     pub fn set_owner(&mut self, slot: Slot, address: &str) {
         let at = self.node_index(address);
         self.owners[slot.index()] = at;
@@ -103,12 +103,13 @@ impl ClusterClient {
     /// Sends a command to the primary of `key`. Follows redirects, and retries after a refusal or a failure to
     /// connect.
     pub async fn call<A: AsRef<[u8]>>(&mut self, key: &[u8], args: &[A]) -> Result<Value, CallError> {
+        let slot = Slot::of_key(key);
         let (commands, mut attempts) = ([Vec::from_iter(args)], 0..ATTEMPTS_MAX);
         loop {
-            if self.owner(key).is_none() {
+            if self.owner(slot).is_none() {
                 self.refresh().await?;
             }
-            let error = match self.follow(key, &commands, &mut attempts).await {
+            let error = match self.follow(slot, &commands, &mut attempts).await {
                 Ok((reply, node)) => {
                     let Some(why) = reply.error().filter(|error| is_refusal(error)) else { return Ok(reply) };
                     self.refusals += 1;
@@ -130,13 +131,13 @@ impl ClusterClient {
         key: &[u8],
         commands: &[Vec<A>],
     ) -> Result<Value, CallError> {
-        Ok(self.follow(key, commands, &mut (0..ATTEMPTS_MAX)).await?.0)
+        Ok(self.follow(Slot::of_key(key), commands, &mut (0..ATTEMPTS_MAX)).await?.0)
     }
 
     /// Returns the first reply that is no redirect, and the node that gave it. Each node takes one of `attempts`.
     async fn follow<A: AsRef<[u8]>>(
         &mut self,
-        key: &[u8],
+        slot: Slot,
         commands: &[Vec<A>],
         attempts: &mut Range<usize>,
     ) -> Result<(Value, String), CallError> {
@@ -144,13 +145,13 @@ impl ClusterClient {
         let mut importing: Option<String> = None;
         for _attempt in attempts {
             let asking = importing.is_some().then(|| vec![&b"ASKING"[..]]);
-            let address = importing.take().or_else(|| self.owner(key).map(str::to_owned));
+            let address = importing.take().or_else(|| self.owner(slot).map(str::to_owned));
             let address = address.ok_or_else(|| not_sent("no node serves the slot"))?;
             let commands = commands.iter().map(|args| args.iter().map(AsRef::as_ref).collect());
             let commands = Vec::from_iter(asking.into_iter().chain(commands));
             let reply = self.request_at(&address, &commands).await?;
             match reply.error().and_then(|error| Redirect::parse(&error, &address)) {
-                Some(Redirect::Moved { to, .. }) => self.set_owner(Slot::of_key(key), &to),
+                Some(Redirect::Moved { to, .. }) => self.set_owner(slot, &to),
                 Some(Redirect::Ask { to, .. }) => importing = Some(to),
                 None => return Ok((reply, address)),
             }

@@ -38,21 +38,34 @@ impl fmt::Display for Tally {
     }
 }
 
-/// The range of values that a key may have.
-#[derive(Debug, Clone, Copy)]
-struct Expected {
-    least: u64,
-    /// Number of increments that got no reply and have not been observed since.
-    unknown: u64,
+/// The increments of one key, which bound the value that it may have.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Account {
+    /// Increments that were acknowledged, or seen by a read.
+    pub acknowledged: u64,
+    /// Increments that got no reply and have not been seen since.
+    pub unknown: u64,
 }
 
-impl Expected {
-    /// Takes in what the key holds.
+impl Account {
+    /// Returns how many acknowledged increments are certainly missing from `value`.
+    #[must_use]
+    pub const fn lost(self, value: u64) -> u64 {
+        self.acknowledged.saturating_sub(value)
+    }
+
+    /// Returns how many increments in `value` were never sent.
+    #[must_use]
+    pub const fn surplus(self, value: u64) -> u64 {
+        value.saturating_sub(self.acknowledged).saturating_sub(self.unknown)
+    }
+
+    /// Adds any error of `value` to `tally`, and makes `value` the new baseline.
     const fn see(&mut self, value: u64, tally: &mut Tally) {
-        let more = value.saturating_sub(self.least);
-        tally.lost = tally.lost.saturating_add(self.least.saturating_sub(value));
-        tally.surplus = tally.surplus.saturating_add(more.saturating_sub(self.unknown));
-        *self = Self { least: value, unknown: self.unknown.saturating_sub(more) };
+        tally.lost = tally.lost.saturating_add(self.lost(value));
+        tally.surplus = tally.surplus.saturating_add(self.surplus(value));
+        let unknown = self.unknown.saturating_sub(value.saturating_sub(self.acknowledged));
+        *self = Self { acknowledged: value, unknown };
     }
 }
 
@@ -60,7 +73,7 @@ impl Expected {
 pub struct Counter {
     client: ClusterClient,
     /// Each key with its expected value, which is `None` until the first read sets it.
-    keys: Vec<(String, Option<Expected>)>,
+    keys: Vec<(String, Option<Account>)>,
     next: usize,
     tally: Tally,
 }
@@ -86,7 +99,7 @@ impl Counter {
         match self.ask("INCR", at).await {
             Ok(value) => {
                 self.tally.writes += 1;
-                expected.least = expected.least.saturating_add(1);
+                expected.acknowledged = expected.acknowledged.saturating_add(1);
                 expected.see(value, &mut self.tally);
             }
             Err(FailureKind::Unknown) => expected.unknown += 1,
@@ -106,10 +119,10 @@ impl Counter {
         Ok(())
     }
 
-    async fn read(&mut self, at: usize) -> Option<Expected> {
+    async fn read(&mut self, at: usize) -> Option<Account> {
         let value = self.ask("GET", at).await.ok()?;
         self.tally.reads += 1;
-        let expected = self.keys[at].1.get_or_insert(Expected { least: value, unknown: 0 });
+        let expected = self.keys[at].1.get_or_insert(Account { acknowledged: value, unknown: 0 });
         expected.see(value, &mut self.tally);
         Some(*expected)
     }
@@ -153,7 +166,7 @@ mod tests {
         for (values, lost, surplus) in
             [([5, 5], 0, 0), ([5, 7], 0, 0), ([3, 3], 2, 0), ([7, 8], 0, 1), ([6, 5], 1, 0)]
         {
-            let (mut expected, mut tally) = (Expected { least: 5, unknown: 2 }, Tally::default());
+            let (mut expected, mut tally) = (Account { acknowledged: 5, unknown: 2 }, Tally::default());
             values.into_iter().for_each(|value| expected.see(value, &mut tally));
             assert_eq!((tally.lost, tally.surplus), (lost, surplus), "{values:?}");
         }

@@ -3,7 +3,6 @@
 use capstan_jepsen::cluster::ClusterClient;
 use capstan_jepsen::connection::{CallError, Connection, Options};
 use capstan_jepsen::resp::{Value, info_field};
-use capstan_jepsen::slots::{Range, parse_slots};
 use serde::Serialize;
 
 /// A server's description in the report.
@@ -27,37 +26,13 @@ pub(crate) fn following(info: &str) -> Option<usize> {
     Some(replicas.count())
 }
 
-/// Who serves what, by the first node that answers.
-pub(crate) async fn slots(nodes: &[String], options: &Options) -> Result<Vec<Range>, CallError> {
-    let mut last = CallError::NotSent { to: "the cluster".into(), why: "no address was given".into() };
-    for node in nodes {
-        match call(node, options, &["CLUSTER", "SLOTS"]).await {
-            Ok(reply) => match parse_slots(&reply, node) {
-                Some(ranges) if !ranges.is_empty() => return Ok(ranges),
-                Some(_) | None => {
-                    let why = format!("CLUSTER SLOTS returned {reply:?}");
-                    last = CallError::NotSent { to: node.clone(), why };
-                }
-            },
-            Err(error) => last = error,
-        }
-    }
-    Err(last)
-}
-
 /// Sends one command to one node, on a connection of its own.
 pub(crate) async fn call(node: &str, options: &Options, args: &[&str]) -> Result<Value, CallError> {
     Connection::open(node, options).await?.call(args).await
 }
 
-/// The same for a reply that is a text.
-pub(crate) async fn text(node: &str, options: &Options, args: &[&str]) -> Result<String, CallError> {
-    Ok(call(node, options, args).await?.text().unwrap_or_default())
-}
-
-/// What every primary says of itself.
-pub(crate) async fn servers(nodes: &[String], options: &Options) -> Result<Vec<Server>, CallError> {
-    let mut client = ClusterClient::connect(nodes, options.clone()).await?;
+/// Asks every primary that `client` knows to describe itself.
+pub(crate) async fn servers(client: &mut ClusterClient) -> Result<Vec<Server>, CallError> {
     let mut servers = Vec::new();
     for address in client.nodes().to_vec() {
         let info = client.call_at(&address, &["INFO", "server"]).await?.text().unwrap_or_default();

@@ -30,7 +30,7 @@ mod trial;
 mod verdict;
 
 use clap::{Parser, Subcommand};
-use increments::{load, marks};
+use increments::{Increments, Kills, marks};
 use std::path::PathBuf;
 use std::process::ExitCode;
 use trial::redis_cluster;
@@ -68,55 +68,6 @@ enum Counting {
     },
     /// Run a Redis Cluster to compare with, until Ctrl-C
     RedisCluster(redis_cluster::Flags),
-}
-
-#[derive(clap::Args)]
-struct Increments {
-    #[command(flatten)]
-    load: load::Flags,
-    /// Duration of the run
-    #[arg(long, default_value_t = 10)]
-    seconds: u64,
-    /// File with one fault per line: nanoseconds of CLOCK_BOOTTIME and a label; read at the end
-    #[arg(long)]
-    marks: Option<PathBuf>,
-    /// Time after a mark in which an outage is attributed to it
-    #[arg(long, value_name = "SECONDS", default_value_t = 15)]
-    window: u64,
-    /// Directory for reports, plots and raw data
-    #[arg(long)]
-    out: PathBuf,
-}
-
-#[derive(clap::Args)]
-struct Kills {
-    #[command(flatten)]
-    load: load::Flags,
-    /// File with PORT PID on each line, kept current by `capstan dev` or `redis-cluster`
-    #[arg(long)]
-    pids: PathBuf,
-    /// The shards whose primaries are killed in turn, counted from 0 in the order of their slots; all of them
-    /// by default
-    #[arg(long, value_delimiter = ',')]
-    shards: Vec<usize>,
-    /// Number of kills
-    #[arg(long, default_value_t = 30)]
-    kills: usize,
-    /// Minimum time between two kills
-    #[arg(long, value_name = "SECONDS", default_value_t = 5)]
-    every: u64,
-    /// Fail if a shard has no serving primary with a replica in sync for this long
-    #[arg(long, value_name = "SECONDS", default_value_t = 90)]
-    ready_within: u64,
-    /// Kill primaries that have no replica; the times are then those of a restart
-    #[arg(long)]
-    without_replicas: bool,
-    /// Time after a kill in which an outage is attributed to it
-    #[arg(long, value_name = "SECONDS", default_value_t = 30)]
-    window: u64,
-    /// Directory for reports, plots and raw data
-    #[arg(long)]
-    out: PathBuf,
 }
 
 fn main() -> ExitCode {

@@ -1,9 +1,8 @@
 //! The fault of the `kills` subcommand: sends SIGKILL to one primary after another. Each kill waits until the
 //! shard has an online replica again.
 
-use super::load::Shared;
+use super::load::{self, Shared};
 use crate::facts;
-use capstan_jepsen::connection::Options;
 use capstan_proto::env::{BootInstant, Clock, RealClock};
 use rustix::process::{Pid, Signal, kill_process};
 use std::path::{Path, PathBuf};
@@ -13,29 +12,35 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// A shard counts as serving if it has acknowledged a command within this time.
 const SERVING_WINDOW: Duration = Duration::from_millis(200);
 
-/// Whether a primary is killed only while it has a replica.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Replicas {
-    /// The primary must have an online replica.
-    Needed,
-    /// No replica is required, so the data is lost with the primary.
-    None,
-}
-
-/// Which primaries to kill, and when.
-pub(crate) struct Plan {
-    pub(crate) nodes: Vec<String>,
-    pub(crate) options: Options,
-    /// A file with one `PORT PID` line per process, rewritten whenever a process starts.
-    pub(crate) pids: PathBuf,
-    /// The shards whose primaries are killed in turn.
-    pub(crate) shards: Vec<usize>,
-    pub(crate) kills: usize,
-    /// Minimum time between two kills.
-    pub(crate) every: Duration,
-    /// The run fails if a shard has not recovered within this time.
-    pub(crate) ready_within: Duration,
-    pub(crate) replicas: Replicas,
+#[derive(clap::Args)]
+pub(crate) struct Kills {
+    #[command(flatten)]
+    pub(super) load: load::Flags,
+    /// File with PORT PID on each line, kept current by `capstan dev` or `redis-cluster`
+    #[arg(long)]
+    pids: PathBuf,
+    /// The shards whose primaries are killed in turn, counted from 0 in the order of their slots; all of them
+    /// by default
+    #[arg(long, value_delimiter = ',')]
+    shards: Vec<usize>,
+    /// Number of kills
+    #[arg(long, default_value_t = 30)]
+    kills: usize,
+    /// Minimum time between two kills
+    #[arg(long, value_name = "SECONDS", default_value_t = 5)]
+    every: u64,
+    /// Fail if a shard has no serving primary with a replica in sync for this long
+    #[arg(long, value_name = "SECONDS", default_value_t = 90)]
+    ready_within: u64,
+    /// Kill primaries that have no replica; the times are then those of a restart
+    #[arg(long)]
+    without_replicas: bool,
+    /// Time after a kill in which an outage is attributed to it
+    #[arg(long, value_name = "SECONDS", default_value_t = 30)]
+    pub(super) window: u64,
+    /// Directory for reports, plots and raw data
+    #[arg(long)]
+    pub(super) out: PathBuf,
 }
 
 /// The record of one kill.
@@ -47,14 +52,31 @@ pub(crate) struct Kill {
     pub(crate) pid: u32,
 }
 
-impl Plan {
-    /// Kills, one after the other; `told` hears of each at once.
-    pub(crate) async fn run(&self, shared: &Shared, mut told: impl FnMut(Kill)) -> Result<(), String> {
-        for &shard in self.shards.iter().cycle().take(self.kills) {
-            told(self.kill(shard, self.await_healthy(shared, shard).await?)?);
-            tokio::time::sleep(self.every).await;
+impl Kills {
+    /// Returns the shards whose primaries are killed in turn, in a cluster of `count` shards.
+    pub(super) fn victims(&self, count: usize) -> Result<Vec<usize>, String> {
+        if let Some(shard) = self.shards.iter().find(|shard| **shard >= count) {
+            return Err(format!(
+                "shard {shard} does not exist: the cluster has {count} shards, numbered from 0"
+            ));
         }
-        for &shard in self.shards.iter().filter(|_| self.kills > 0) {
+        Ok(if self.shards.is_empty() { (0..count).collect() } else { self.shards.clone() })
+    }
+
+    /// Kills the primaries of `shards` in turn, and appends each kill to `done`.
+    pub(super) async fn run(
+        &self,
+        shared: &Shared,
+        shards: &[usize],
+        done: &mut Vec<Kill>,
+    ) -> Result<(), String> {
+        for &shard in shards.iter().cycle().take(self.kills) {
+            let kill = self.kill(shard, self.await_healthy(shared, shard).await?)?;
+            println!("SIGKILL to {} (process {}), primary of shard {shard}", kill.node, kill.pid);
+            done.push(kill);
+            tokio::time::sleep(Duration::from_secs(self.every)).await;
+        }
+        for &shard in shards.iter().filter(|_| self.kills > 0) {
             self.await_healthy(shared, shard).await?;
         }
         Ok(())
@@ -62,38 +84,34 @@ impl Plan {
 
     /// Waits until a shard is served and has a replica in sync, and returns its primary.
     async fn await_healthy(&self, shared: &Shared, shard: usize) -> Result<String, String> {
-        let begun = RealClock.boot();
+        let (begun, limit) = (RealClock.boot(), Duration::from_secs(self.ready_within));
         loop {
             let why = match self.look(shared, shard).await {
                 Ok(primary) => return Ok(primary),
                 Err(why) => why,
             };
-            if RealClock.boot().since(begun) > self.ready_within {
-                return Err(format!("shard {shard} has not recovered after {:?}: {why}", self.ready_within));
+            if RealClock.boot().since(begun) > limit {
+                return Err(format!("shard {shard} has not recovered after {limit:?}: {why}"));
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
     async fn look(&self, shared: &Shared, shard: usize) -> Result<String, String> {
-        let ranges = facts::slots(&self.nodes, &self.options).await.map_err(|error| error.to_string())?;
-        let (first, _) = shared.shards[shard].runs[0];
-        let range = ranges.into_iter().find(|range| (range.from..=range.to).contains(&first));
-        let primary = range.ok_or("no node serves its first slot")?.primary;
-        let silent = RealClock.boot().since(shared.timeline(shard).last());
+        let last = shared.ledger().timelines[shard].last().map(|(at, node)| (at, node.to_owned()));
+        let (at, primary) = last.ok_or("nothing was acknowledged")?;
+        let silent = RealClock.boot().since(at);
         if silent > SERVING_WINDOW {
             return Err(format!("nothing was acknowledged for {silent:?}"));
         }
-        if self.replicas == Replicas::Needed {
-            let info = facts::text(&primary, &self.options, &["INFO", "replication"]).await;
-            let info = info.map_err(|error| error.to_string())?;
-            match facts::following(&info) {
-                Some(1..) => {}
-                Some(0) => return Err(format!("{primary} has no replica in sync")),
-                None => return Err(format!("{primary} reports that it is not a primary")),
-            }
+        // Even without replicas the node must answer: its last acknowledgement may be older than the last kill.
+        let info = facts::call(&primary, &self.load.options(), &["INFO", "replication"]).await;
+        let info = info.map_err(|error| error.to_string())?.text().unwrap_or_default();
+        match facts::following(&info) {
+            Some(0) if !self.without_replicas => Err(format!("{primary} has no replica in sync")),
+            Some(_) => Ok(primary),
+            None => Err(format!("{primary} reports that it is not a primary")),
         }
-        Ok(primary)
     }
 
     fn kill(&self, shard: usize, node: String) -> Result<Kill, String> {

@@ -1,87 +1,62 @@
-//! Counts the acknowledged and unknown increments of each key, and compares them with the key's final value.
+//! Everything that the clients of the increment workload record: the outcomes by kind, by key and over time.
+//! Pure.
 
+use super::shards::Shard;
+use super::timeline::Timeline;
+use capstan_jepsen::counter::Account;
+use capstan_proto::env::BootInstant;
 use serde::Serialize;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-/// The counts of one key.
-#[derive(Debug)]
-struct Row {
-    name: String,
-    acknowledged: AtomicU64,
-    unknown: AtomicU64,
-}
-
-/// The counts of all keys. Clients update them concurrently.
-#[derive(Debug)]
-pub(crate) struct Ledger {
-    rows: Vec<Row>,
-}
-
-/// The result of checking one key's final value.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub(crate) struct Verdict {
-    pub(crate) key: String,
-    /// Increments that were acknowledged.
+/// The number of commands with each outcome.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
+pub(crate) struct Counts {
     pub(crate) acknowledged: u64,
-    /// Increments that may or may not have happened.
+    /// Commands that were sent but got no reply.
     pub(crate) unknown: u64,
-    /// The value read at the end of the run.
-    pub(crate) value: u64,
-    /// Acknowledged increments that are certainly missing.
-    pub(crate) lost: u64,
-    /// Increments beyond all that were acknowledged or unknown.
-    pub(crate) surplus: u64,
+    /// Commands refused with CLUSTERDOWN, TRYAGAIN or a similar error.
+    pub(crate) refused: u64,
+    /// Commands answered with MOVED.
+    pub(crate) redirected: u64,
+    /// Commands that were not sent because connecting failed.
+    pub(crate) not_sent: u64,
+    /// Unexpected errors.
+    pub(crate) other_errors: u64,
+}
+
+pub(crate) struct Ledger {
+    pub(crate) begun: BootInstant,
+    pub(crate) counts: Counts,
+    /// The increments of each key, by the key's number.
+    pub(crate) accounts: Vec<Account>,
+    /// The acknowledgements of each shard.
+    pub(crate) timelines: Vec<Timeline>,
+    pub(crate) first_unexpected: Option<String>,
 }
 
 impl Ledger {
-    pub(crate) fn new(names: Vec<String>) -> Self {
-        let row = |name| Row { name, acknowledged: AtomicU64::new(0), unknown: AtomicU64::new(0) };
-        Self { rows: names.into_iter().map(row).collect() }
-    }
-
-    pub(crate) fn len(&self) -> usize {
-        self.rows.len()
-    }
-
-    pub(crate) fn name(&self, key: usize) -> &str {
-        &self.rows[key].name
-    }
-
-    pub(crate) fn acknowledge(&self, key: usize) {
-        self.rows[key].acknowledged.fetch_add(1, Relaxed);
-    }
-
-    pub(crate) fn leave_unknown(&self, key: usize) {
-        self.rows[key].unknown.fetch_add(1, Relaxed);
-    }
-
-    /// What has become of a key that holds this value when nobody writes any more.
-    pub(crate) fn judge(&self, key: usize, value: u64) -> Verdict {
-        let row = &self.rows[key];
-        let (acknowledged, unknown) = (row.acknowledged.load(Relaxed), row.unknown.load(Relaxed));
-        Verdict {
-            key: row.name.clone(),
-            acknowledged,
-            unknown,
-            value,
-            lost: acknowledged.saturating_sub(value),
-            surplus: value.saturating_sub(acknowledged + unknown),
+    pub(crate) fn new(shards: &[Shard], begun: BootInstant) -> Self {
+        Self {
+            begun,
+            counts: Counts::default(),
+            accounts: vec![Account::default(); shards.iter().map(|shard| shard.keys.len()).sum()],
+            timelines: shards.iter().map(|_| Timeline::new(begun)).collect(),
+            first_unexpected: None,
         }
     }
-}
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+    pub(crate) fn acknowledge(&mut self, shard: usize, key: usize, node: &str, at: BootInstant) {
+        self.counts.acknowledged += 1;
+        self.accounts[key].acknowledged += 1;
+        self.timelines[shard].note(at, node);
+    }
 
-    #[test]
-    fn missing_increments_are_lost_and_extra_ones_are_surplus() {
-        let ledger = Ledger::new(vec!["a".into()]);
-        (0..5).for_each(|_| ledger.acknowledge(0));
-        (0..2).for_each(|_| ledger.leave_unknown(0));
-        for (value, lost, surplus) in [(5, 0, 0), (7, 0, 0), (3, 2, 0), (8, 0, 1), (0, 5, 0)] {
-            let verdict = ledger.judge(0, value);
-            assert_eq!((verdict.lost, verdict.surplus), (lost, surplus), "{value}");
-        }
+    pub(crate) fn leave_unknown(&mut self, key: usize) {
+        self.counts.unknown += 1;
+        self.accounts[key].unknown += 1;
+    }
+
+    pub(crate) fn note_unexpected(&mut self, error: String) {
+        self.counts.other_errors += 1;
+        self.first_unexpected.get_or_insert(error);
     }
 }

@@ -5,12 +5,12 @@
 
 use super::ledger::Ledger;
 use super::shards::Shard;
-use super::timeline::Timeline;
 use capstan_jepsen::cluster::ClusterClient;
 use capstan_jepsen::connection::{CallError, Options};
 use capstan_jepsen::resp::Value;
 use capstan_jepsen::slots::{Redirect, is_refusal};
 use capstan_proto::env::{BootInstant, Clock, Random, RealClock, RealRandom};
+use capstan_proto::slot::Slot;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use serde::Serialize;
@@ -59,31 +59,21 @@ impl Flags {
     }
 }
 
-/// The number of commands with each outcome.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
-pub(crate) struct Counts {
-    pub(crate) acknowledged: u64,
-    /// Commands that were sent but got no reply.
-    pub(crate) unknown: u64,
-    /// Commands refused with CLUSTERDOWN, TRYAGAIN or a similar error.
-    pub(crate) refused: u64,
-    /// Commands answered with MOVED.
-    pub(crate) redirected: u64,
-    /// Commands that were not sent because connecting failed.
-    pub(crate) not_sent: u64,
-    /// Unexpected errors.
-    pub(crate) other_errors: u64,
-}
-
 /// State shared by all clients.
 pub(crate) struct Shared {
     pub(crate) shards: Vec<Shard>,
-    pub(crate) ledger: Ledger,
-    timelines: Vec<Mutex<Timeline>>,
-    counts: Mutex<Counts>,
-    first_unexpected: Mutex<Option<String>>,
-    end: AtomicBool,
-    begun: BootInstant,
+    /// The name of each key, by the key's number.
+    pub(crate) keys: Vec<String>,
+    flags: Flags,
+    ledger: Mutex<Ledger>,
+    is_over: AtomicBool,
+}
+
+impl Shared {
+    pub(crate) fn ledger(&self) -> MutexGuard<'_, Ledger> {
+        // A client that panics is reported when the load ends.
+        self.ledger.lock().unwrap_or_else(PoisonError::into_inner)
+    }
 }
 
 /// A running load.
@@ -92,46 +82,18 @@ pub(crate) struct Load {
     workers: Vec<JoinHandle<()>>,
 }
 
-impl Shared {
-    /// The acknowledgements of a shard.
-    pub(crate) fn timeline(&self, shard: usize) -> MutexGuard<'_, Timeline> {
-        // It is whole after every call, whoever panicked.
-        self.timelines[shard].lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    pub(crate) fn counts(&self) -> MutexGuard<'_, Counts> {
-        self.counts.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// The first error that no client expects.
-    pub(crate) fn strange(&self) -> Option<String> {
-        self.first_unexpected.lock().unwrap_or_else(PoisonError::into_inner).clone()
-    }
-
-    pub(crate) fn begun(&self) -> BootInstant {
-        self.begun
-    }
-
-    fn note_strange(&self, error: String) {
-        self.counts().other_errors += 1;
-        self.first_unexpected.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert(error);
-    }
-}
-
 impl Load {
     /// Starts the clients.
-    pub(crate) fn start(flags: &Flags, shards: Vec<Shard>, ledger: Ledger) -> Self {
+    pub(crate) fn start(flags: &Flags, shards: Vec<Shard>, keys: Vec<String>) -> Self {
         let begun = RealClock.boot();
-        let timelines = shards.iter().map(|_| Mutex::new(Timeline::new(begun))).collect();
-        let (counts, strange, end) = (Mutex::default(), Mutex::default(), AtomicBool::new(false));
+        let ledger = Mutex::new(Ledger::new(&shards, begun));
         let shared =
-            Arc::new(Shared { shards, ledger, timelines, counts, first_unexpected: strange, end, begun });
+            Arc::new(Shared { shards, keys, flags: flags.clone(), ledger, is_over: AtomicBool::new(false) });
         let count = flags.clients * shared.shards.len();
         let one = |number: usize| {
             let worker = Worker {
                 shared: Arc::clone(&shared),
                 shard: number % shared.shards.len(),
-                flags: flags.clone(),
                 pace: Pace::new(flags, count, begun),
                 rng: SmallRng::seed_from_u64(RealRandom.u64()),
             };
@@ -143,10 +105,10 @@ impl Load {
 
     /// Ends the clients and waits for them.
     pub(crate) async fn end(self) -> Arc<Shared> {
-        self.shared.end.store(true, Relaxed);
+        self.shared.is_over.store(true, Relaxed);
         for worker in self.workers {
             if let Err(error) = worker.await {
-                self.shared.note_strange(format!("a client failed: {error}"));
+                self.shared.ledger().note_unexpected(format!("a client failed: {error}"));
             }
         }
         self.shared
@@ -196,7 +158,6 @@ fn spread(every: u64) -> Duration {
 struct Worker {
     shared: Arc<Shared>,
     shard: usize,
-    flags: Flags,
     pace: Pace,
     rng: SmallRng,
 }
@@ -213,16 +174,16 @@ enum Next {
 
 impl Worker {
     fn ends(&self) -> bool {
-        self.shared.end.load(Relaxed)
+        self.shared.is_over.load(Relaxed)
     }
 
     async fn pause(&self) {
-        tokio::time::sleep(Duration::from_millis(self.flags.pause)).await;
+        tokio::time::sleep(Duration::from_millis(self.shared.flags.pause)).await;
     }
 
     async fn run(mut self) {
         let mut client = loop {
-            match ClusterClient::connect(&self.flags.nodes, self.flags.options()).await {
+            match ClusterClient::connect(&self.shared.flags.nodes, self.shared.flags.options()).await {
                 Ok(client) => break client,
                 Err(_) if self.ends() => return,
                 Err(_) => self.pause().await,
@@ -245,72 +206,55 @@ impl Worker {
     }
 
     async fn send(&mut self, client: &mut ClusterClient, count: usize) -> Next {
-        let shared = Arc::clone(&self.shared);
-        let of_shard = &shared.shards[self.shard].keys;
-        let keys: Vec<usize> = (0..count).map(|_| of_shard[self.rng.gen_range(0..of_shard.len())]).collect();
-        let Some(node) = client.owner(shared.ledger.name(keys[0]).as_bytes()).map(str::to_owned) else {
+        let (names, shard) = (&self.shared.keys, &self.shared.shards[self.shard]);
+        let keys = Vec::from_iter((0..count).map(|_| shard.keys[self.rng.gen_range(0..shard.keys.len())]));
+        let Some(node) = client.owner(Slot::of_key(names[keys[0]].as_bytes())).map(str::to_owned) else {
             return Next::WaitAndRefresh;
         };
-        let commands: Vec<Vec<&str>> =
-            keys.iter().map(|key| vec!["INCR", shared.ledger.name(*key)]).collect();
+        let commands = Vec::from_iter(keys.iter().map(|key| vec!["INCR", names[*key].as_str()]));
         let (replies, error) = client.pipeline_at(&node, &commands).await;
-        self.note_acknowledged(&keys, &replies, &node);
-        let mut next = Next::Continue;
-        for reply in &replies {
-            next = match self.judge(client, reply, &node) {
-                Next::Continue => next,
-                other => other,
-            };
+        let mut ledger = self.shared.ledger();
+        // The clock is read with the lock held, so that instants are noted in their order.
+        let (now, mut next, mut moved_to) = (RealClock.boot(), Next::Continue, None);
+        for (key, reply) in keys.iter().zip(&replies) {
+            match reply.error() {
+                None if matches!(reply, Value::Integer(_)) => {
+                    ledger.acknowledge(self.shard, *key, &node, now)
+                }
+                None => ledger.note_unexpected(format!("{node} answered INCR with {reply:?}")),
+                Some(error) => match Redirect::parse(&error, &node) {
+                    Some(Redirect::Moved { to, .. }) => {
+                        ledger.counts.redirected += 1;
+                        moved_to = Some(to);
+                    }
+                    None if is_refusal(&error) => {
+                        ledger.counts.refused += 1;
+                        next = Next::WaitAndRefresh;
+                    }
+                    Some(Redirect::Ask { .. }) | None => {
+                        ledger.note_unexpected(format!("{node}: {error}"));
+                        next = Next::WaitAndRefresh;
+                    }
+                },
+            }
         }
-        let Some(error) = error else { return next };
-        let rest = &keys[replies.len()..];
+        let unanswered = &keys[replies.len()..];
         match error {
-            CallError::NotSent { .. } => {
-                self.shared.counts().not_sent += rest.len() as u64;
-                Next::WaitAndRefresh
+            None => {}
+            Some(CallError::NotSent { .. }) => {
+                ledger.counts.not_sent += unanswered.len() as u64;
+                next = Next::WaitAndRefresh;
             }
-            CallError::Unknown { .. } => {
-                self.shared.counts().unknown += rest.len() as u64;
-                rest.iter().for_each(|key| shared.ledger.leave_unknown(*key));
-                Next::Refresh
-            }
-        }
-    }
-
-    fn note_acknowledged(&self, keys: &[usize], replies: &[Value], node: &str) {
-        let done = keys.iter().zip(replies).filter(|(_, reply)| matches!(reply, Value::Integer(_)));
-        let count = done.inspect(|(key, _)| self.shared.ledger.acknowledge(**key)).count();
-        if count > 0 {
-            self.shared.counts().acknowledged += count as u64;
-            // The clock is read with the lock held, so that instants are noted in their order.
-            let mut timeline = self.shared.timeline(self.shard);
-            timeline.note(RealClock.boot(), count as u32, node);
-        }
-    }
-
-    /// What a reply says about who is to be asked next.
-    fn judge(&self, client: &mut ClusterClient, reply: &Value, node: &str) -> Next {
-        let Some(error) = reply.error() else {
-            if !matches!(reply, Value::Integer(_)) {
-                self.shared.note_strange(format!("{node} answered INCR with {reply:?}"));
-            }
-            return Next::Continue;
-        };
-        match Redirect::parse(&error, node) {
-            Some(Redirect::Moved { to, .. }) => {
-                self.shared.counts().redirected += 1;
-                self.shared.shards[self.shard].slots().for_each(|slot| client.set_owner(slot, &to));
-                Next::Continue
-            }
-            None if is_refusal(&error) => {
-                self.shared.counts().refused += 1;
-                Next::WaitAndRefresh
-            }
-            Some(Redirect::Ask { .. }) | None => {
-                self.shared.note_strange(format!("{node}: {error}"));
-                Next::WaitAndRefresh
+            Some(CallError::Unknown { .. }) => {
+                unanswered.iter().for_each(|key| ledger.leave_unknown(*key));
+                next = Next::Refresh;
             }
         }
+        drop(ledger);
+        if let Some(to) = moved_to {
+            shard.slots.iter().for_each(|slot| client.set_owner(*slot, &to));
+        }
+        next
     }
 }
 

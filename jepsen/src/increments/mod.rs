@@ -1,28 +1,32 @@
 //! The two workloads from start to end: who serves what, the load, the faults, the last reads, the files of
 //! the report.
 //!
-//! These workloads measure the length of an outage to the millisecond. They pipeline tens of thousands of
-//! increments a second and keep only counts, whereas [`crate::trial`] records every operation in a history.
+//! These workloads measure the length of an outage to the millisecond. They share the client and the plotter
+//! with [`crate::trial`], but not its load loop. That loop has one operation in flight per client and keeps
+//! each in a history. At tens of thousands of increments a second, a history would grow by megabytes a second,
+//! and a client that waits for a dead shard would show as a silence of the others.
 
 mod kill;
 mod ledger;
-pub(crate) mod load;
+mod load;
 pub(crate) mod marks;
 mod report;
 mod shards;
 mod timeline;
 
+use crate::facts;
 use crate::html::plot::{Label, Line, Plot};
-use crate::{Increments, Kills, facts};
 use capstan_jepsen::cluster::ClusterClient;
+use capstan_jepsen::counter::Account;
 use capstan_proto::env::{BootInstant, Clock, Random, RealClock, RealRandom};
-use kill::{Kill, Plan, Replicas};
-use ledger::{Ledger, Verdict};
-use load::{Flags, Load, Shared};
+use kill::Kill;
+pub(crate) use kill::Kills;
+use ledger::{Counts, Ledger};
+use load::{Flags, Load};
 use report::{Outage, Totals};
 use serde::Serialize;
 use std::io::{self, BufWriter, Write};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// How long the load runs before the first fault.
@@ -35,6 +39,24 @@ const RAW_BEFORE: Duration = Duration::from_millis(500);
 const RAW_AFTER: Duration = Duration::from_secs(10);
 /// Bucket width of the plot of the rate over time.
 const SPAN_MS: usize = 200;
+
+#[derive(clap::Args)]
+pub(crate) struct Increments {
+    #[command(flatten)]
+    load: load::Flags,
+    /// Duration of the run
+    #[arg(long, default_value_t = 10)]
+    seconds: u64,
+    /// File with one fault per line: nanoseconds of CLOCK_BOOTTIME and a label; read at the end
+    #[arg(long)]
+    marks: Option<PathBuf>,
+    /// Time after a mark in which an outage is attributed to it
+    #[arg(long, value_name = "SECONDS", default_value_t = 15)]
+    window: u64,
+    /// Directory for reports, plots and raw data
+    #[arg(long)]
+    out: PathBuf,
+}
 
 fn now() -> BootInstant {
     RealClock.boot()
@@ -54,7 +76,7 @@ struct Summary<'a> {
     flags: &'a Flags,
     servers: &'a [facts::Server],
     seconds: f64,
-    counts: load::Counts,
+    counts: Counts,
     totals: Totals,
     /// Each shard's longest time without an acknowledgement during the run, in milliseconds.
     longest_silences: Vec<f64>,
@@ -67,15 +89,23 @@ impl<'a> Run<'a> {
     /// Looks at the cluster and starts the load.
     async fn begin(flags: &'a Flags, out: &'a Path) -> Result<(Self, Load), String> {
         std::fs::create_dir_all(out).map_err(|why| format!("{}: {why}", out.display()))?;
-        let options = flags.options();
-        let ranges = facts::slots(&flags.nodes, &options).await.map_err(|error| error.to_string())?;
-        let servers = facts::servers(&flags.nodes, &options).await.map_err(|error| error.to_string())?;
-        let mut shards = shards::of(&ranges);
-        let name = format!("{:08x}", RealRandom.u64() as u32);
-        let ledger = Ledger::new(shards::name_keys(&mut shards, &name, flags.keys));
+        let mut client =
+            ClusterClient::connect(&flags.nodes, flags.options()).await.map_err(|why| why.to_string())?;
+        // A seed that has just started may know no slot yet. Each refresh asks the next seed.
+        for _seed in 1..flags.nodes.len() {
+            if client.nodes().is_empty() {
+                let _ = client.refresh().await;
+            }
+        }
+        let mut shards = shards::of(|slot| client.owner(slot));
+        if shards.is_empty() {
+            return Err(format!("no slot is served in the cluster of {}", flags.nodes.join(", ")));
+        }
+        let servers = facts::servers(&mut client).await.map_err(|why| why.to_string())?;
+        let keys = shards::name_keys(&mut shards, &format!("{:08x}", RealRandom.u64() as u32), flags.keys);
         let mut run = Self { flags, out, servers, lines: Vec::new() };
-        run.introduce(shards.len(), ledger.len());
-        Ok((run, Load::start(flags, shards, ledger)))
+        run.introduce(shards.len(), keys.len());
+        Ok((run, Load::start(flags, shards, keys)))
     }
 
     fn say(&mut self, line: impl Into<String>) {
@@ -111,20 +141,21 @@ impl<'a> Run<'a> {
     async fn finish(&mut self, load: Load, kills: &[Kill], window: Duration) -> Result<(), String> {
         let end = now();
         let shared = load.end().await;
-        let seconds = end.since(shared.begun()).as_secs_f64();
-        let verdicts = read_all(self.flags, &shared).await?;
-        let (counts, totals) = (*shared.counts(), report::totals(&verdicts));
-        let outages = report::outages(&shared, kills, end, window);
+        let values = read_all(self.flags, &shared.keys).await?;
+        let ledger = shared.ledger();
+        let seconds = end.since(ledger.begun).as_secs_f64();
+        let (counts, totals) = (ledger.counts, report::totals(&ledger.accounts, &values));
+        let outages = report::outages(&ledger, kills, end, window);
         if !outages.is_empty() {
             report::table(&outages).into_iter().for_each(|line| self.say(line));
             self.say(report::summary_of(&outages));
         }
         report::counts(&counts, &totals, seconds).into_iter().for_each(|line| self.say(line));
-        let longest_silences = report::silences(&shared, shared.begun(), end);
+        let longest_silences = report::silences(&ledger, ledger.begun, end);
         for (shard, ms) in longest_silences.iter().enumerate() {
             self.say(format!("shard {shard}: longest silence of the whole run {ms:.1} ms"));
         }
-        if let Some(error) = shared.strange() {
+        if let Some(error) = &ledger.first_unexpected {
             self.say(format!("first unexpected error: {error}"));
         }
         let silences: Vec<f64> = outages.iter().map(|outage| outage.longest_silence_ms).collect();
@@ -139,15 +170,16 @@ impl<'a> Run<'a> {
             worst_silences_ms: report::worst(&silences, 2),
             outages: &outages,
         };
-        self.write(&shared, &summary, &verdicts, kills, end)
+        self.write(&ledger, &summary, &shared.keys, &values, kills, end)
             .map_err(|why| format!("{}: {why}", self.out.display()))
     }
 
     fn write(
         &self,
-        shared: &Shared,
+        ledger: &Ledger,
         summary: &Summary<'_>,
-        verdicts: &[Verdict],
+        names: &[String],
+        values: &[u64],
         kills: &[Kill],
         end: BootInstant,
     ) -> io::Result<()> {
@@ -155,8 +187,9 @@ impl<'a> Run<'a> {
         serde_json::to_writer_pretty(file("summary.json")?, summary)?;
         let mut keys = file("keys.csv")?;
         writeln!(keys, "key,acknowledged,unknown,value,lost,surplus")?;
-        for row in verdicts {
-            let Verdict { key, acknowledged, unknown, value, lost, surplus } = row;
+        for ((key, account), &value) in names.iter().zip(&ledger.accounts).zip(values) {
+            let Account { acknowledged, unknown } = account;
+            let (lost, surplus) = (account.lost(value), account.surplus(value));
             writeln!(keys, "{key},{acknowledged},{unknown},{value},{lost},{surplus}")?;
         }
         keys.flush()?;
@@ -167,21 +200,21 @@ impl<'a> Run<'a> {
                 writeln!(raw)?;
             }
             raw.flush()?;
-            write_acknowledgements(shared, kills, file("acknowledgements.csv")?)?;
+            write_acknowledgements(ledger, kills, file("acknowledgements.csv")?)?;
             std::fs::write(self.out.join("silences.svg"), plot_silences(summary))?;
         }
-        std::fs::write(self.out.join("rates.svg"), plot_rates(shared, kills, end))?;
+        std::fs::write(self.out.join("rates.svg"), plot_rates(ledger, kills, end))?;
         std::fs::write(self.out.join("report.txt"), self.lines.join("\n") + "\n")
     }
 }
 
 /// The acknowledgements of a killed primary's shard, in each millisecond around the kill.
-fn write_acknowledgements(shared: &Shared, kills: &[Kill], mut file: impl Write) -> io::Result<()> {
+fn write_acknowledgements(ledger: &Ledger, kills: &[Kill], mut file: impl Write) -> io::Result<()> {
     writeln!(file, "kill,shard,ms_from_kill,acknowledged")?;
     for (number, kill) in kills.iter().enumerate() {
-        let from = BootInstant(kill.at.0.saturating_sub(RAW_BEFORE.as_nanos() as u64)).max(shared.begun());
+        let from = BootInstant(kill.at.0.saturating_sub(RAW_BEFORE.as_nanos() as u64)).max(ledger.begun);
         let before = kill.at.since(from).as_millis() as i64;
-        let counts = shared.timeline(kill.shard).counts(from, kill.at.after(RAW_AFTER), 1);
+        let counts = ledger.timelines[kill.shard].counts(from, kill.at.after(RAW_AFTER), 1);
         for (ms, count) in counts.iter().enumerate().filter(|(_, count)| **count > 0) {
             writeln!(file, "{},{},{},{count}", number + 1, kill.shard, ms as i64 - before)?;
         }
@@ -204,32 +237,31 @@ fn plot_silences(summary: &Summary<'_>) -> String {
     plot.svg()
 }
 
-fn plot_rates(shared: &Shared, kills: &[Kill], end: BootInstant) -> String {
+fn plot_rates(ledger: &Ledger, kills: &[Kill], end: BootInstant) -> String {
     let bucket_seconds = SPAN_MS as f64 / 1000.0;
-    let line = |shard| {
-        let counts = shared.timeline(shard).counts(shared.begun(), end, SPAN_MS);
+    let line = |shard: usize| {
+        let counts = ledger.timelines[shard].counts(ledger.begun, end, SPAN_MS);
         let values = counts.into_iter().map(|count| Some(f64::from(count) / bucket_seconds)).collect();
         Line { name: format!("shard {shard}"), colour: colour(shard), values }
     };
-    let lines = Vec::from_iter((0..shared.shards.len()).map(line));
+    let lines = Vec::from_iter((0..ledger.timelines.len()).map(line));
     let buckets = lines.iter().map(|line| line.values.len()).fold(1, usize::max);
     let title = "Acknowledged operations per second";
     let mut plot = Plot::over_time(title, buckets as f64 * bucket_seconds, &lines);
     for kill in kills {
-        let at = kill.at.since(shared.begun()).as_secs_f64();
+        let at = kill.at.since(ledger.begun).as_secs_f64();
         plot.band(at, at, colour(kill.shard), &kill.node, Label::Above);
     }
     plot.svg()
 }
 
 /// Reads every key, once nobody writes any more.
-async fn read_all(flags: &Flags, shared: &Shared) -> Result<Vec<Verdict>, String> {
+async fn read_all(flags: &Flags, keys: &[String]) -> Result<Vec<u64>, String> {
     let deadline = now().after(FINAL_READ_TIMEOUT);
     let mut client =
         ClusterClient::connect(&flags.nodes, flags.options()).await.map_err(|e| e.to_string())?;
-    let mut verdicts = Vec::with_capacity(shared.ledger.len());
-    for key in 0..shared.ledger.len() {
-        let name = shared.ledger.name(key);
+    let mut values = Vec::with_capacity(keys.len());
+    for name in keys {
         let value = loop {
             match client.call(name.as_bytes(), &["GET", name]).await {
                 // A read may be asked for again, whatever became of the last one.
@@ -245,9 +277,9 @@ async fn read_all(flags: &Flags, shared: &Shared) -> Result<Vec<Verdict>, String
                 },
             }
         };
-        verdicts.push(shared.ledger.judge(key, value));
+        values.push(value);
     }
-    Ok(verdicts)
+    Ok(values)
 }
 
 /// `capstan-jepsen increments`
@@ -258,9 +290,9 @@ pub(crate) async fn increments(args: Increments) -> Result<(), String> {
     if let Some(path) = &args.marks {
         let text = std::fs::read_to_string(path).map_err(|why| format!("{}: {why}", path.display()))?;
         let found = marks::read(&text).map_err(|why| format!("{}: {why}", path.display()))?;
-        let end = now();
-        for mark in found.iter().filter(|mark| mark.at >= load.shared.begun()) {
-            let silences = report::silences(&load.shared, mark.at, mark.at.after(window).min(end));
+        let (end, begun) = (now(), load.shared.ledger().begun);
+        for mark in found.iter().filter(|mark| mark.at >= begun) {
+            let silences = report::silences(&load.shared.ledger(), mark.at, mark.at.after(window).min(end));
             let silences: Vec<String> = silences.iter().map(|ms| format!("{ms:.1}")).collect();
             let label = &mark.label;
             run.say(format!(
@@ -276,33 +308,10 @@ pub(crate) async fn increments(args: Increments) -> Result<(), String> {
 /// `capstan-jepsen kills`
 pub(crate) async fn kills(args: Kills) -> Result<(), String> {
     let (mut run, load) = Run::begin(&args.load, &args.out).await?;
-    let count = load.shared.shards.len();
-    let chosen = if args.shards.is_empty() { (0..count).collect() } else { args.shards.clone() };
-    if let Some(shard) = chosen.iter().find(|shard| **shard >= count) {
-        return Err(format!("shard {shard} does not exist: the cluster has {count} shards, numbered from 0"));
-    }
+    let victims = args.victims(load.shared.shards.len())?;
     tokio::time::sleep(WARM_UP).await;
-    let plan = Plan {
-        nodes: run
-            .servers
-            .iter()
-            .map(|server| server.address.clone())
-            .chain(args.load.nodes.clone())
-            .collect(),
-        options: args.load.options(),
-        pids: args.pids.clone(),
-        shards: chosen,
-        kills: args.kills,
-        every: Duration::from_secs(args.every),
-        ready_within: Duration::from_secs(args.ready_within),
-        replicas: if args.without_replicas { Replicas::None } else { Replicas::Needed },
-    };
     let mut killed = Vec::new();
-    let told = |kill: Kill| {
-        println!("SIGKILL to {} (process {}), primary of shard {}", kill.node, kill.pid, kill.shard);
-        killed.push(kill);
-    };
-    let ended = plan.run(&load.shared, told).await;
+    let ended = args.run(&load.shared, &victims, &mut killed).await;
     // What was seen until then is written down, however it ended.
     run.finish(load, &killed, Duration::from_secs(args.window)).await?;
     ended

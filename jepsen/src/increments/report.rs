@@ -1,8 +1,8 @@
 //! Computes a run's results from raw timestamps and counts. Pure: the caller writes the files.
 
 use super::kill::Kill;
-use super::ledger::Verdict;
-use super::load::{Counts, Shared};
+use super::ledger::{Counts, Ledger};
+use capstan_jepsen::counter::Account;
 use capstan_proto::env::BootInstant;
 use serde::Serialize;
 use std::time::Duration;
@@ -44,11 +44,11 @@ fn ms(duration: Duration) -> f64 {
 
 /// What the clients of its shard noticed of each kill, until the next one of the same shard, at most for
 /// `window`.
-pub(crate) fn outages(shared: &Shared, kills: &[Kill], end: BootInstant, window: Duration) -> Vec<Outage> {
+pub(crate) fn outages(ledger: &Ledger, kills: &[Kill], end: BootInstant, window: Duration) -> Vec<Outage> {
     let outage = |(number, kill): (usize, &Kill)| {
         let next = kills[number + 1..].iter().find(|next| next.shard == kill.shard);
         let until = next.map_or(end, |next| next.at).min(kill.at.after(window));
-        let timeline = shared.timeline(kill.shard);
+        let timeline = &ledger.timelines[kill.shard];
         let served = timeline.first_by_another(&kill.node, kill.at).filter(|(at, _)| *at < until);
         Outage {
             number: number + 1,
@@ -84,22 +84,24 @@ pub(crate) fn worst(values: &[f64], count: usize) -> Vec<f64> {
     sorted
 }
 
-pub(crate) fn totals(verdicts: &[Verdict]) -> Totals {
-    let mut totals = Totals { keys: verdicts.len(), ..Totals::default() };
-    for verdict in verdicts {
-        totals.acknowledged += verdict.acknowledged;
-        totals.unknown += verdict.unknown;
-        totals.lost += verdict.lost;
-        totals.keys_with_loss += usize::from(verdict.lost > 0);
-        totals.most_lost = totals.most_lost.max(verdict.lost);
-        totals.surplus += verdict.surplus;
+/// Compares each key's account with its final value.
+pub(crate) fn totals(accounts: &[Account], values: &[u64]) -> Totals {
+    let mut totals = Totals { keys: accounts.len(), ..Totals::default() };
+    for (account, &value) in accounts.iter().zip(values) {
+        let lost = account.lost(value);
+        totals.acknowledged += account.acknowledged;
+        totals.unknown += account.unknown;
+        totals.lost += lost;
+        totals.keys_with_loss += usize::from(lost > 0);
+        totals.most_lost = totals.most_lost.max(lost);
+        totals.surplus += account.surplus(value);
     }
     totals
 }
 
-/// `shard 0: longest silence 12 ms`, for whole runs and around marks.
-pub(crate) fn silences(shared: &Shared, from: BootInstant, to: BootInstant) -> Vec<f64> {
-    (0..shared.shards.len()).map(|shard| ms(shared.timeline(shard).longest_silence(from, to))).collect()
+/// Returns each shard's longest silence between two instants, in milliseconds.
+pub(crate) fn silences(ledger: &Ledger, from: BootInstant, to: BootInstant) -> Vec<f64> {
+    ledger.timelines.iter().map(|timeline| ms(timeline.longest_silence(from, to))).collect()
 }
 
 /// The lines that a person reads of a table of kills.
@@ -165,15 +167,7 @@ mod tests {
 
     #[test]
     fn losses_are_added_up_over_the_keys() {
-        let verdict = |lost, surplus| Verdict {
-            key: "k".into(),
-            acknowledged: 10,
-            unknown: 1,
-            value: 10 - lost,
-            lost,
-            surplus,
-        };
-        let totals = totals(&[verdict(0, 0), verdict(3, 0), verdict(2, 1)]);
+        let totals = totals(&[Account { acknowledged: 10, unknown: 1 }; 5], &[10, 11, 7, 8, 12]);
         assert_eq!((totals.lost, totals.keys_with_loss, totals.most_lost, totals.surplus), (5, 2, 3, 1));
     }
 }

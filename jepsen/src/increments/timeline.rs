@@ -25,8 +25,8 @@ impl Timeline {
         Self { begun, last: begun, silences: Vec::new(), per_ms: Vec::new(), answered_by: Vec::new() }
     }
 
-    /// So many operations were acknowledged at this instant.
-    pub(crate) fn note(&mut self, at: BootInstant, count: u32, node: &str) {
+    /// Records that `node` has acknowledged an operation.
+    pub(crate) fn note(&mut self, at: BootInstant, node: &str) {
         if at.since(self.last) >= SILENCE_MIN {
             self.silences.push((self.last, at));
         }
@@ -35,7 +35,7 @@ impl Timeline {
         if self.per_ms.len() <= ms {
             self.per_ms.resize(ms + 1, 0);
         }
-        self.per_ms[ms] += count;
+        self.per_ms[ms] += 1;
         if self.answered_by.last().is_none_or(|(_, last)| last != node) {
             self.answered_by.push((at, node.to_owned()));
         }
@@ -45,9 +45,9 @@ impl Timeline {
         at.since(self.begun).as_millis() as usize
     }
 
-    /// The newest acknowledgement.
-    pub(crate) fn last(&self) -> BootInstant {
-        self.last
+    /// Returns the time of the newest acknowledgement, and the node that sent it.
+    pub(crate) fn last(&self) -> Option<(BootInstant, &str)> {
+        self.answered_by.last().map(|(_, node)| (self.last, node.as_str()))
     }
 
     /// The longest time without an acknowledgement between two instants: the clock starts at the first of
@@ -94,7 +94,7 @@ mod tests {
     fn longest_silence_is_clipped_to_the_window() {
         let mut timeline = Timeline::new(at(1000));
         for t in [1001, 1002, 1100, 1101, 1300] {
-            timeline.note(at(t), 1, "h:1");
+            timeline.note(at(t), "h:1");
         }
         assert_eq!(timeline.longest_silence(at(1000), at(1200)), ms(99), "cut off at the end of the window");
         assert_eq!(timeline.longest_silence(at(1000), at(1101)), ms(98));
@@ -105,9 +105,10 @@ mod tests {
     #[test]
     fn acknowledgements_are_counted_by_millisecond_and_node() {
         let mut timeline = Timeline::new(at(1000));
-        timeline.note(at(1001), 3, "h:1");
-        timeline.note(at(1005), 2, "h:1");
-        timeline.note(at(1009), 4, "h:2");
+        for (t, count, node) in [(1001, 3, "h:1"), (1005, 2, "h:1"), (1009, 4, "h:2")] {
+            (0..count).for_each(|_| timeline.note(at(t), node));
+        }
+        assert_eq!(timeline.last(), Some((at(1009), "h:2")));
         assert_eq!(timeline.counts(at(1000), at(1010), 5), [3, 6]);
         assert_eq!(timeline.counts(at(1008), at(1012), 1), [0, 4, 0, 0]);
         assert_eq!(timeline.first_by_another("h:1", at(1002)), Some((at(1009), "h:2")));
