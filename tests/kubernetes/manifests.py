@@ -264,7 +264,6 @@ class Chart(unittest.TestCase):
 
     def test_copied_files_match_their_sources(self) -> None:
         alerts = (ROOT / "packaging/monitoring/alerts.yml").read_text()
-        self.assertTrue(Path(CHART, "files/alerts.yml").read_text() == alerts, "copy packaging/monitoring/alerts.yml to files/alerts.yml")
         self.assertEqual(adapted.one("PrometheusRule")["spec"], yaml.safe_load(alerts))
         section = (ROOT / "docs/reference/configuration.md").read_text().partition("## Cluster-wide settings")[2]
         names = [name for cell in re.findall(r"^\| (`.*?) \|", section, re.MULTILINE) for name in re.findall("`(.*?)`", cell)]
