@@ -1,7 +1,9 @@
 //! Runs `capstan` subcommands against a meta group, each as a separate process.
 
 use crate::deadline::OutputInTime;
+use crate::process::stdout_of;
 use serde_json::Value;
+use std::io;
 use std::path::PathBuf;
 use std::process::{Command, Output, Stdio};
 
@@ -38,6 +40,11 @@ impl Admin {
     #[must_use]
     pub fn run(&self, args: &[&str]) -> (i32, String, String) {
         run(&mut self.command(args))
+    }
+
+    /// Runs a subcommand, and returns its standard output. A failure carries what it printed.
+    pub fn try_run(&self, args: &[&str]) -> io::Result<String> {
+        stdout_of(format!("capstan {}", args.join(" ")), self.command(args).output_in_time())
     }
 
     /// Runs a subcommand with `--json` and returns its output. The test fails unless it succeeds.

@@ -76,8 +76,7 @@ impl DevCluster {
         let usual = format!("--port {base} --replicas {replicas} --meta {meta}");
         let args = Vec::from_iter(usual.split(' ').chain(args.iter().copied()).map(str::to_owned));
         let process = spawn(&binary, root.path(), &args)?;
-        let meta = Vec::from_iter((0..meta).map(|at| local(base + META_OFFSET + at).to_string())).join(",");
-        let admin = Admin { binary, meta, secret: Some(root.path().join("cluster/secret")) };
+        let admin = admin(binary, base, meta, &root.path().join("cluster"));
         let mut cluster = Self { process, admin, base, shape, args, root };
         cluster.process.await_output("ready after")?;
         Ok(cluster)
@@ -192,6 +191,13 @@ impl Drop for DevCluster {
         show_logs_on_failure(self.root.path());
         show_logs_on_failure(&self.dir().join("logs"));
     }
+}
+
+/// Returns the [`Admin`] of the cluster that `capstan dev --port BASE --meta META --dir DIR` starts.
+#[must_use]
+pub fn admin(binary: PathBuf, base: u16, meta: u16, dir: &Path) -> Admin {
+    let meta = Vec::from_iter((0..meta).map(|at| local(base + META_OFFSET + at).to_string())).join(",");
+    Admin { binary, meta, secret: Some(dir.join("secret")) }
 }
 
 fn spawn(binary: &Path, root: &Path, args: &[String]) -> io::Result<Process> {

@@ -1,5 +1,6 @@
 //! The library of the integration tests: ports, processes, clusters, a fault proxy and blocking RESP clients.
 //!
+//! The checker and the benchmarks start their servers with it too, through the functions that return errors.
 //! It depends on neither the data node nor the meta server, so the tests of every crate can use it.
 //!
 //! This crate is internal to Capstan and has no stable API.
@@ -15,6 +16,7 @@ pub mod newer;
 pub mod ports;
 pub mod process;
 pub mod proxy;
+pub mod redis_cluster;
 pub mod reference;
 pub mod source;
 pub mod talk;

@@ -28,11 +28,7 @@ impl Newer {
     #[must_use]
     pub fn installed(self, kind: &str) -> Option<PathBuf> {
         let (name, variable) = self.name_and_variable();
-        let set = |variable| std::env::var_os(variable).filter(|path| !path.is_empty()).map(PathBuf::from);
-        let target = set("CARGO_TARGET_DIR")
-            .unwrap_or_else(|| Path::new(env!("CARGO_MANIFEST_DIR")).join("../target"));
-        let directory = set(variable).unwrap_or_else(|| target.join("newer").join(name).join("bin"));
-        Some(directory.join(format!("{name}-{kind}"))).filter(|program| program.is_file())
+        Some(directory(name, variable).join(format!("{name}-{kind}"))).filter(|program| program.is_file())
     }
 
     const fn name_and_variable(self) -> (&'static str, &'static str) {
@@ -41,4 +37,13 @@ impl Newer {
             Self::Valkey => ("valkey", "VALKEY_BIN"),
         }
     }
+}
+
+/// Returns the directory with the programs of `name`: the value of `variable`, or where `.ci/setup` installs them.
+#[must_use]
+pub fn directory(name: &str, variable: &str) -> PathBuf {
+    let set = |variable| std::env::var_os(variable).filter(|path| !path.is_empty()).map(PathBuf::from);
+    let target =
+        set("CARGO_TARGET_DIR").unwrap_or_else(|| Path::new(env!("CARGO_MANIFEST_DIR")).join("../target"));
+    set(variable).unwrap_or_else(|| target.join("newer").join(name).join("bin"))
 }

@@ -1,5 +1,5 @@
-//! Child processes that are stopped on drop, and standalone servers: a Capstan node, or a redis-server to
-//! compare with.
+//! Child processes that are stopped on drop, commands that run to their end, and servers in temporary
+//! directories.
 
 use crate::deadline::WaitInTime;
 use crate::ports::local;
@@ -7,11 +7,12 @@ use crate::wait::{LIMIT, try_until, until};
 use crate::wire::Wire;
 use rustix::process::{Pid, Signal, kill_process};
 use std::ffi::OsStr;
+use std::fmt::Display;
 use std::fs::File;
 use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::{Child, Command, ExitStatus, Output, Stdio};
 use std::time::Duration;
 
 pub use crate::ports::{free_port, free_ports};
@@ -21,8 +22,11 @@ pub use crate::wait::wait_until;
 pub const IGNORE_DISK_STALLS: [(&str, &str); 1] = [("CAPSTAN_DISK_PATIENCE", "0")];
 /// How long a dropped process may take to stop before it is killed.
 const STOP_TIMEOUT: Duration = Duration::from_secs(20);
+/// How much of the end of a failed command's standard output its error shows.
+const SHOWN_OUTPUT_BYTES: usize = 1000;
 
 /// A child process.
+#[derive(Debug)]
 pub struct Process {
     /// The underlying child, exposed for access to its pipes.
     pub child: Child,
@@ -112,6 +116,23 @@ impl Drop for Process {
     }
 }
 
+/// Runs a command to its end, without a deadline. A failure carries what the command printed.
+pub fn run(command: &mut Command) -> io::Result<()> {
+    let output = command.output();
+    stdout_of(command.get_program().display(), output).map(drop)
+}
+
+/// Returns the standard output of the command `name` if it has succeeded, or else an error with what it printed.
+pub fn stdout_of(name: impl Display, output: io::Result<Output>) -> io::Result<String> {
+    let Output { status, stdout, stderr } =
+        output.map_err(|why| io::Error::new(why.kind(), format!("cannot run {name}: {why}")))?;
+    if status.success() {
+        return Ok(String::from_utf8_lossy(&stdout).into_owned());
+    }
+    let printed = [&stdout[stdout.len().saturating_sub(SHOWN_OUTPUT_BYTES)..], &stderr].concat();
+    Err(io::Error::other(format!("{name} failed ({status}): {}", String::from_utf8_lossy(&printed).trim())))
+}
+
 /// Sends a signal to a process.
 pub fn try_signal(pid: u32, signal: Signal) -> io::Result<()> {
     let process = i32::try_from(pid).ok().and_then(Pid::from_raw);
@@ -122,6 +143,15 @@ pub fn try_signal(pid: u32, signal: Signal) -> io::Result<()> {
 #[track_caller]
 pub fn signal(pid: u32, signal: Signal) {
     try_signal(pid, signal).expect("a process of this test");
+}
+
+/// Sends SIGTERM, and waits until the process has exited or `limit` elapses.
+pub fn terminate(pid: u32, limit: Duration) -> io::Result<()> {
+    try_signal(pid, Signal::TERM)?;
+    match wait_until(limit, || !alive(pid)) {
+        true => Ok(()),
+        false => Err(io::Error::other(format!("process {pid} did not stop within {limit:?}"))),
+    }
 }
 
 /// Sends SIGSTOP, and waits until all threads of the process have stopped. The process keeps running for a
@@ -149,14 +179,19 @@ pub fn alive(pid: u32) -> bool {
     state(format!("/proc/{pid}/stat")).is_some_and(|state| !matches!(state, 'Z' | 'X'))
 }
 
-/// Returns the ids of a process and its descendants, parents first.
+/// Returns the ids of the children of a process.
 #[must_use]
-pub fn process_tree(pid: u32) -> Vec<u32> {
+pub fn children(pid: u32) -> Vec<u32> {
     let threads = std::fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
     let children: String =
         threads.filter_map(|thread| std::fs::read_to_string(thread.path().join("children")).ok()).collect();
-    let children = children.split_ascii_whitespace().filter_map(|child| child.parse().ok());
-    std::iter::once(pid).chain(children.flat_map(process_tree)).collect()
+    children.split_ascii_whitespace().filter_map(|child| child.parse().ok()).collect()
+}
+
+/// Returns the ids of a process and its descendants, parents first.
+#[must_use]
+pub fn process_tree(pid: u32) -> Vec<u32> {
+    std::iter::once(pid).chain(children(pid).into_iter().flat_map(process_tree)).collect()
 }
 
 /// Returns the path of the `capstan` binary: `CAPSTAN_BIN` if set, else the one beside the test executable.
@@ -199,26 +234,63 @@ pub fn utility(name: &str) -> Command {
     command
 }
 
-/// A standalone server on loopback, in a temporary directory.
+/// A server on loopback, in a temporary directory.
 pub struct Server {
-    process: Process,
+    /// Declared before `dir`, so that the process stops before its directory is removed.
+    pub process: Process,
+    command: Command,
     address: SocketAddr,
     dir: tempfile::TempDir,
 }
 
 impl Server {
+    /// Starts a server that will listen on `port`, and does not wait for it. `command` gets its working directory.
+    pub fn spawn(port: u16, command: impl FnOnce(&Path) -> Command) -> io::Result<Self> {
+        let dir = tempfile::tempdir()?;
+        let mut command = command(dir.path());
+        let process = Process::logged(command.current_dir(&dir), dir.path().join("output"))?;
+        Ok(Self { process, command, address: local(port), dir })
+    }
+
     /// Starts `program` with arguments made from the port and the directory, and waits until it answers PING.
     pub fn start(program: &Path, args: impl Fn(u16, &Path) -> Vec<String>) -> io::Result<Self> {
-        let (dir, address) = (tempfile::tempdir()?, local(free_port()?));
-        let mut command = Command::new(program);
-        command.args(args(address.port(), dir.path())).current_dir(&dir).envs(IGNORE_DISK_STALLS);
-        let mut process = Process::logged(&mut command, dir.path().join("stdout.log"))?;
+        let port = free_port()?;
+        let mut server = Self::spawn(port, |dir| {
+            let mut command = Command::new(program);
+            command.args(args(port, dir)).envs(IGNORE_DISK_STALLS);
+            command
+        })?;
         let is_ready = |reply: Vec<u8>| reply == b"+PONG\r\n" || reply.starts_with(b"-NOAUTH");
-        process.await_ready(LIMIT, |_| match is_ready(Wire::connect(address)?.ask(&["PING"])?) {
+        let address = server.address;
+        server.process.await_ready(LIMIT, |_| match is_ready(Wire::connect(address)?.ask(&["PING"])?) {
             true => Ok(()),
             false => Err(io::Error::other(format!("no PONG from {address}"))),
         })?;
-        Ok(Self { process, address, dir })
+        Ok(server)
+    }
+
+    /// Like [`Process::await_ready`], with the command line in the error.
+    pub fn await_ready<T>(
+        &mut self,
+        limit: Duration,
+        mut attempt: impl FnMut() -> io::Result<T>,
+    ) -> io::Result<T> {
+        let ready = self.process.await_ready(limit, |_| attempt());
+        ready.map_err(|why| io::Error::other(format!("`{}`: {why}", self.line())))
+    }
+
+    /// Waits for an exit that the caller has caused, and starts the same command in the same directory.
+    pub fn start_again(&mut self) -> io::Result<()> {
+        self.process.child.wait()?;
+        self.process.child = self.command.spawn()?;
+        Ok(())
+    }
+
+    /// Returns the command line.
+    #[must_use]
+    pub fn line(&self) -> String {
+        let words = std::iter::once(self.command.get_program()).chain(self.command.get_args());
+        Vec::from_iter(words.map(OsStr::to_string_lossy)).join(" ")
     }
 
     /// Returns the address on which the server listens.

@@ -1,10 +1,10 @@
 //! The source of an import: a Redis Cluster, keys of every type, and clients that keep writing to them.
 
 use crate::process::{Server, redis_server};
-use crate::wait::{LIMIT, try_until};
+use crate::redis_cluster::{form, shard_of};
 use crate::wire::{Wire, tell};
 use capstan_proto::env::{BootInstant, Clock, RealClock};
-use capstan_proto::slot::{SLOTS, Slot};
+use capstan_proto::slot::Slot;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use std::collections::HashMap;
@@ -15,6 +15,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
+
+pub use crate::redis_cluster::await_reply;
 
 /// Key `k:N` has the kind `N % KINDS`.
 const KINDS: u64 = 10;
@@ -32,18 +34,6 @@ pub struct RedisCluster {
     pub replicas: Vec<Server>,
 }
 
-/// Repeats a command until its reply contains a text.
-pub fn await_reply(server: SocketAddr, line: &str, wanted: &str) -> io::Result<()> {
-    try_until(LIMIT, &format!("no {wanted} in the reply of {server} to {line}"), || {
-        let reply = tell(server, line)?;
-        if reply.contains(wanted) { Ok(()) } else { Err(io::Error::other(reply)) }
-    })
-}
-
-fn shard_of(slot: Slot, shards: usize) -> usize {
-    slot.index() * shards / usize::from(SLOTS)
-}
-
 impl RedisCluster {
     /// Starts it, and waits until every node serves or follows.
     pub fn start(program: &Path, shards: usize, has_replicas: bool, settings: &[&str]) -> io::Result<Self> {
@@ -53,29 +43,7 @@ impl RedisCluster {
         let cluster =
             Self { primaries: start(shards)?, replicas: start(if has_replicas { shards } else { 0 })? };
         let nodes = Vec::from_iter(cluster.primaries.iter().chain(&cluster.replicas).map(Server::address));
-        for (index, node) in nodes.iter().enumerate() {
-            await_reply(*node, &format!("CLUSTER SET-CONFIG-EPOCH {}", index + 1), "+OK")?;
-            let mut own = Slot::all().filter(|slot| shard_of(*slot, shards) == index).map(Slot::number);
-            if let Some((first, last)) = own.next().zip(own.last()) {
-                await_reply(*node, &format!("CLUSTER ADDSLOTSRANGE {first} {last}"), "+OK")?;
-            }
-            for other in &nodes[..index] {
-                await_reply(*node, &format!("CLUSTER MEET 127.0.0.1 {}", other.port()), "+OK")?;
-            }
-        }
-        for (replica, primary) in cluster.replicas.iter().zip(&cluster.primaries) {
-            let id = tell(primary.address(), "CLUSTER MYID")?;
-            await_reply(replica.address(), &format!("CLUSTER REPLICATE {id}"), "+OK")?;
-        }
-        for node in &nodes {
-            await_reply(*node, "CLUSTER INFO", "cluster_state:ok")?;
-            for (replica, primary) in cluster.replicas.iter().zip(&cluster.primaries) {
-                let id = tell(primary.address(), "CLUSTER MYID")?;
-                await_reply(*node, "CLUSTER NODES", &format!("slave {id}"))?;
-                await_reply(replica.address(), "INFO replication", "master_link_status:up")?;
-            }
-        }
-        Ok(cluster)
+        form(&nodes, shards).map(|()| cluster)
     }
 
     /// The addresses of the first primaries.
