@@ -161,19 +161,20 @@ fn measure(args: &Args, kinds: [&Kind; 2], scenario: Scenario) -> io::Result<boo
 }
 
 fn capstan(args: &Args, named: Option<&PathBuf>) -> io::Result<Kind> {
-    let binary = match named {
-        Some(path) => path.clone(),
-        None => capstan_testkit::process::capstan_binary()?,
-    };
-    let binary = std::fs::canonicalize(binary)?;
+    let binary = capstan_program(named)?;
     Ok(match args.emulated {
         true => Kind::CapstanEmulated { binary },
         false => Kind::CapstanCluster { binary, meta: args.meta.unwrap_or(3) },
     })
 }
 
-fn own_binary(args: &Args) -> io::Result<PathBuf> {
-    std::fs::canonicalize(args.capstan.clone().map_or_else(capstan_testkit::process::capstan_binary, Ok)?)
+/// Returns the absolute path of `named`, or else of the default `capstan` binary.
+fn capstan_program(named: Option<&PathBuf>) -> io::Result<PathBuf> {
+    std::fs::canonicalize(named.cloned().map_or_else(capstan_testkit::process::capstan_binary, Ok)?)
+}
+
+pub(crate) fn own_binary(args: &Args) -> io::Result<PathBuf> {
+    capstan_program(args.capstan.as_ref())
 }
 
 pub(crate) fn many_nodes(args: &Args, plan: thousand::Plan) -> io::Result<bool> {
@@ -221,21 +222,13 @@ fn held_lane(args: &Args, kind: &Kind, seconds: f64, rate: f64) -> io::Result<bo
 }
 
 fn live_import(args: &Args, plan: import::Plan) -> io::Result<bool> {
-    let binary = args.capstan.clone().map_or_else(capstan_testkit::process::capstan_binary, Ok)?;
     let redis = Kind::redis_binary(args.redis.clone())?;
-    let rows = import::run(
-        &std::fs::canonicalize(binary)?,
-        &std::path::absolute(redis)?,
-        plan,
-        args.rounds,
-        &mut say,
-    )?;
+    let rows = import::run(&own_binary(args)?, &std::path::absolute(redis)?, plan, args.rounds, &mut say)?;
     finish(args, "import", Vec::new(), rows)
 }
 
 fn failover_times(args: &Args) -> io::Result<bool> {
-    let binary = args.capstan.clone().map_or_else(capstan_testkit::process::capstan_binary, Ok)?;
-    let rows = failovers::run(&std::fs::canonicalize(binary)?, args.rounds, &args.only, &mut say)?;
+    let rows = failovers::run(&own_binary(args)?, args.rounds, &args.only, &mut say)?;
     finish(args, "failovers", Vec::new(), rows)
 }
 
@@ -339,7 +332,7 @@ fn for_applications(args: &Args, kinds: [&Kind; 2]) -> io::Result<bool> {
 fn secured(args: &Args, kinds: [&Kind; 2]) -> io::Result<bool> {
     let valkey = valkey(args);
     let kinds: Vec<&Kind> = kinds.into_iter().chain(&valkey).collect();
-    let binary = args.capstan.clone().map_or_else(capstan_testkit::process::capstan_binary, Ok)?;
+    let binary = own_binary(args)?;
     let plan = security::Plan { kinds: &kinds, binary: &binary, rounds: args.rounds, scale: args.scale };
     let (servers, rows) = plan.run(&args.only)?;
     finish(args, "security", servers, rows)

@@ -17,7 +17,6 @@ mod paced;
 mod page;
 mod pairs;
 mod proc;
-mod process;
 mod replies;
 mod report;
 mod sample_log;

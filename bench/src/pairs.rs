@@ -2,14 +2,12 @@
 //! with `capstan dev --replicas 1`.
 
 use crate::admin::Admin;
-use crate::process::{Process, kill_9};
-use crate::servers::{Configuration, Kind, POLL_TIMEOUT, READY_TIMEOUT, Server, serves};
-use capstan_testkit::dev::META_OFFSET;
+use crate::servers::{Configuration, Kind, POLL_TIMEOUT, READY_TIMEOUT, Running, Server, serves};
+use capstan_testkit::dev;
 use capstan_testkit::ports::local;
 use capstan_testkit::wait::try_until;
 use std::io;
 use std::net::SocketAddr;
-use std::path::Path;
 use std::time::Duration;
 
 /// Timeout for a replica to catch up with its primary.
@@ -22,63 +20,48 @@ pub(crate) struct Pair {
     /// The primary, which serves all slots.
     pub(crate) primary: Server,
     pub(crate) replica: Server,
-    keeper: Keeper,
-    _dir: tempfile::TempDir,
-}
-
-/// What restarts a killed process.
-enum Keeper {
-    /// `capstan dev` restarts it.
-    Dev(Process, capstan_testkit::admin::Admin),
-    /// The benchmark restarts it. Holds the primary's and the replica's process.
-    Bench([Process; 2]),
+    /// `capstan dev`, which restarts a killed node, or else the primary and the replica of Redis.
+    running: Vec<Running>,
+    /// Capstan's command line, or `None` for Redis.
+    cli: Option<capstan_testkit::admin::Admin>,
 }
 
 impl Pair {
     /// Starts one and waits until the replica follows.
     pub(crate) fn start(kind: &Kind) -> io::Result<Self> {
-        let dir = tempfile::tempdir()?;
-        let (addresses, lines, mut keeper) = match kind {
+        let (mut running, second, cli) = match kind {
             Kind::CapstanEmulated { .. } => {
                 return Err(io::Error::other("a node alone has no replica: leave --emulated away"));
             }
             Kind::CapstanCluster { binary, meta } => {
-                let port = kind.free_base()?;
-                let process = Process::start(kind.command(port, dir.path(), 1), dir.path())?;
-                let line = process.line();
-                let meta =
-                    Vec::from_iter((0..*meta).map(|at| local(port + META_OFFSET + at).to_string())).join(",");
-                let secret = Some(dir.path().join("dev/secret"));
-                let admin = capstan_testkit::admin::Admin { binary: binary.clone(), meta, secret };
-                ([port, port + 1].map(local), [line.clone(), line], Keeper::Dev(process, admin))
+                let started = kind.launch(|port, dir| kind.command(port, dir, 1))?;
+                let port = started.server.address.port();
+                let cli = dev::admin(binary.clone(), port, *meta, &started.process.dir().join("dev"));
+                (vec![started], local(port + 1), Some(cli))
             }
             Kind::Redis { .. } => {
-                let (addresses, processes) = redis(kind, dir.path())?;
-                (addresses, [processes[0].line(), processes[1].line()], Keeper::Bench(processes))
+                let running = kind.start_redis_cluster(2, 1)?;
+                let second = running[1].server.address;
+                (running, second, None)
             }
         };
-        let (Keeper::Dev(process, _) | Keeper::Bench([process, _])) = &mut keeper;
-        let first_leads = process.await_ready(READY_TIMEOUT, || standing(addresses))?;
-        let server = |at: usize| -> io::Result<Server> {
-            let (address, command) = (addresses[at], lines[at].clone());
-            Ok(Server { name: kind.name(), address, pid: Admin::connect(address)?.pid()?, command })
-        };
-        let (primary, replica) = (server(usize::from(!first_leads))?, server(usize::from(first_leads))?);
+        let first = running[0].server.clone();
+        let first_leads =
+            running[0].process.await_ready(READY_TIMEOUT, || standing([first.address, second]))?;
+        let second = kind.server_at(second, &running[running.len() - 1].server.command)?;
+        let (primary, replica) = if first_leads { (first, second) } else { (second, first) };
         primary.admin()?.ok(&["FLUSHALL"])?;
-        let pair = Self { primary, replica, keeper, _dir: dir };
+        let pair = Self { primary, replica, running, cli };
         pair.level()?;
         Ok(pair)
     }
 
     /// Changes a setting of Capstan's cluster.
     pub(crate) fn set(&self, name: &str, value: &str) -> io::Result<()> {
-        let Keeper::Dev(_, admin) = &self.keeper else {
+        let Some(cli) = &self.cli else {
             return Err(io::Error::other(format!("{} has no setting {name}", self.primary.name)));
         };
-        match admin.run(&["settings", "set", name, value]) {
-            (0, ..) => Ok(()),
-            (_, _, why) => Err(io::Error::other(format!("capstan settings set {name} {value}: {why}"))),
-        }
+        cli.try_run(&["settings", "set", name, value]).map(drop)
     }
 
     /// Waits until the replica has applied everything that the primary has now.
@@ -96,7 +79,7 @@ impl Pair {
 
     /// Waits until the replica of a killed primary has taken in all it could get and serves in its place.
     pub(crate) fn take_over(&self) -> io::Result<()> {
-        if let Keeper::Bench(_) = self.keeper {
+        if self.cli.is_none() {
             // Redis' replica alone has no majority: it is told to, once it saw the end of the stream.
             let mut replica = self.replica.admin()?;
             try_until(
@@ -120,11 +103,11 @@ impl Pair {
 
     /// kill -9 of the replica; it comes back empty, and has to be copied to.
     pub(crate) fn kill_replica(&mut self) -> io::Result<()> {
-        kill_9(self.replica.pid)?;
-        if let Keeper::Bench([_, replica]) = &mut self.keeper {
+        self.replica.kill()?;
+        if let [_, replica] = &mut self.running[..] {
             // What the last copy left on the disk would let it go on from there.
-            let _ = std::fs::remove_file(replica.dir.join("dump.rdb"));
-            replica.start_again()?;
+            let _ = std::fs::remove_file(replica.process.dir().join("dump.rdb"));
+            replica.process.start_again()?;
         }
         Ok(())
     }
@@ -161,32 +144,4 @@ fn standing(addresses: [SocketAddr; 2]) -> io::Result<bool> {
     }
     serves(leader)?;
     Ok(is[0].primary)
-}
-
-/// Two servers of Redis: the first has all slots, the second is told to follow it.
-fn redis(kind: &Kind, dir: &Path) -> io::Result<([SocketAddr; 2], [Process; 2])> {
-    let start = |name: &str| -> io::Result<(SocketAddr, Process)> {
-        let (port, dir) = (kind.free_base()?, dir.join(name));
-        std::fs::create_dir(&dir)?;
-        Ok((local(port), Process::start(kind.command(port, &dir, 0), &dir)?))
-    };
-    let (first, mut primary) = start("primary")?;
-    let mut admin = primary.await_ready(READY_TIMEOUT, || {
-        let mut admin = Admin::patient(first, POLL_TIMEOUT)?;
-        admin.ok(&["CLUSTER", "ADDSLOTSRANGE", "0", "16383"])?;
-        Ok(admin)
-    })?;
-    let id = admin.text(&["CLUSTER", "MYID"])?;
-    let (second, mut replica) = start("replica")?;
-    let port = first.port().to_string();
-    let mut met = false;
-    replica.await_ready(READY_TIMEOUT, || {
-        let mut admin = Admin::patient(second, POLL_TIMEOUT)?;
-        if !met {
-            admin.ok(&["CLUSTER", "MEET", "127.0.0.1", &port])?;
-            met = true;
-        }
-        admin.ok(&["CLUSTER", "REPLICATE", &id])
-    })?;
-    Ok(([first, second], [primary, replica]))
 }

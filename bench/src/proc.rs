@@ -1,5 +1,6 @@
 //! Reads process and machine statistics from the kernel.
 
+use capstan_testkit::process::children;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::io;
@@ -63,9 +64,7 @@ fn first_number(text: &str) -> io::Result<u64> {
 /// Returns the CPU time of a process in steps of about 10 ms. Unlike [`Cpu`], it includes threads that have ended.
 pub(crate) fn lifetime_cpu_seconds(pid: u32) -> io::Result<f64> {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat"))?;
-    let user_and_system = stat.rsplit(')').next().unwrap_or_default().split_whitespace().skip(11).take(2);
-    let ticks = user_and_system.map(str::parse::<f64>).sum::<Result<f64, _>>().map_err(io::Error::other)?;
-    Ok(ticks / rustix::param::clock_ticks_per_second() as f64)
+    Ok(ticks(&stat)? as f64 / rustix::param::clock_ticks_per_second() as f64)
 }
 
 /// Resident bytes of a process, exact (`VmRSS` of `status` lags behind by some pages a thread).
@@ -85,7 +84,7 @@ pub(crate) fn peak_resident_bytes(pid: u32) -> io::Result<u64> {
 /// Resident bytes of a process and of the copies of itself that it forked: what they share is counted once.
 pub(crate) fn family_bytes(pid: u32) -> io::Result<u64> {
     let mut bytes = resident_bytes(pid)?;
-    for child in children(pid)? {
+    for child in children(pid) {
         // It may have ended since.
         let text = std::fs::read_to_string(format!("/proc/{child}/smaps_rollup")).unwrap_or_default();
         let alone = ["Private_Clean:", "Private_Dirty:"];
@@ -97,15 +96,6 @@ pub(crate) fn family_bytes(pid: u32) -> io::Result<u64> {
 fn rollup_bytes(text: &str, name: &str) -> Option<u64> {
     let line = text.lines().find_map(|line| line.strip_prefix(name))?;
     first_number(line).ok().map(|kib| kib * 1024)
-}
-
-fn children(pid: u32) -> io::Result<Vec<u32>> {
-    let mut all = Vec::new();
-    for task in std::fs::read_dir(format!("/proc/{pid}/task"))? {
-        let text = std::fs::read_to_string(task?.path().join("children")).unwrap_or_default();
-        all.extend(text.split_ascii_whitespace().filter_map(|word| word.parse::<u32>().ok()));
-    }
-    Ok(all)
 }
 
 /// The load of this machine over the last minute.
@@ -178,7 +168,7 @@ mod tests {
     fn memory_of_a_process_family_includes_its_children() {
         let me = std::process::id();
         let mut child = std::process::Command::new("/bin/sleep").arg("60").spawn().unwrap();
-        assert!(children(me).unwrap().contains(&child.id()));
+        assert!(children(me).contains(&child.id()));
         assert!(capstan_testkit::process::wait_until(std::time::Duration::from_secs(10), || {
             family_bytes(me).unwrap() > resident_bytes(me).unwrap()
         }));

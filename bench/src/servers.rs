@@ -2,16 +2,17 @@
 
 use crate::admin::Admin;
 use crate::engine::now;
-use crate::process::{Process, kill_9};
 use capstan_testkit::dev::Shape;
 use capstan_testkit::newer::Newer;
-use capstan_testkit::ports::local;
-use capstan_testkit::process::{free_port, on_path};
+use capstan_testkit::process::{self, free_port, on_path, terminate, try_signal};
+use capstan_testkit::redis_cluster;
 use capstan_testkit::wire::{Value, info_field};
+use rustix::process::Signal;
 use serde::{Deserialize, Serialize};
 use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::time::Duration;
 
 /// Timeout for a server to start serving its slots.
@@ -62,19 +63,36 @@ pub(crate) struct Server {
     pub(crate) command: String,
 }
 
-/// A server that serves all slots, without a replica.
+/// A server that was started, and is stopped on drop.
 pub(crate) struct Running {
     pub(crate) server: Server,
-    // Declared before the directory, so that the process stops before the directory is removed.
-    process: Process,
-    _dir: tempfile::TempDir,
+    pub(crate) process: process::Server,
+}
+
+/// Starts a server that will listen on `port`, and does not wait for it. `line` gets its new directory.
+pub(crate) fn spawn(port: u16, line: impl FnOnce(&Path) -> Vec<String>) -> io::Result<process::Server> {
+    let mut server = process::Server::spawn(port, |dir| {
+        let words = line(dir);
+        let mut command = Command::new(&words[0]);
+        // One worker and no WAL, as the Redis beside it, unless the command says otherwise.
+        command.args(&words[1..]).envs([("CAPSTAN_WORKER_THREADS", "1"), ("CAPSTAN_APPENDONLY", "no")]);
+        command
+    })?;
+    // With SIGTERM, `capstan dev` stops its children in order.
+    server.process.stop_with = Signal::TERM;
+    Ok(server)
+}
+
+/// Returns the command line of `program` with `arguments`. Two spaces enclose an empty argument.
+pub(crate) fn words(program: &Path, arguments: &str) -> Vec<String> {
+    [&*program.to_string_lossy()].into_iter().chain(arguments.split(' ')).map(str::to_owned).collect()
 }
 
 impl Running {
     /// Starts the [empty server](crate::floor), as another process of this program.
     pub(crate) fn floor() -> io::Result<Self> {
-        let program = std::env::current_exe()?.display().to_string();
-        Self::start("floor", |port, _| vec![program, "floor".into(), port.to_string()])
+        let program = std::env::current_exe()?;
+        Self::start("floor", |port, _| words(&program, &format!("floor {port}")))
     }
 
     /// Starts a standalone peer from a command line, in which `{port}` stands for its port.
@@ -93,28 +111,25 @@ impl Running {
     /// Starts a server that is one process, and waits until it takes writes. `command` gets a free port and a
     /// new directory.
     fn start(name: &'static str, command: impl FnOnce(u16, &Path) -> Vec<String>) -> io::Result<Self> {
-        let (dir, port) = (tempfile::tempdir()?, free_port()?);
-        let mut process = Process::start(command(port, dir.path()), dir.path())?;
-        let address = local(port);
+        let port = free_port()?;
+        let mut process = spawn(port, |dir| command(port, dir))?;
+        let address = process.address();
         process.await_ready(READY_TIMEOUT, || Admin::patient(address, POLL_TIMEOUT)?.ok(&["FLUSHALL"]))?;
         let server = Server { name, address, pid: process.pid(), command: process.line() };
-        Ok(Self { server, process, _dir: dir })
+        Ok(Self { server, process })
     }
 
     /// kill -9 of a server that is one process; says how long its next start takes until it has as many keys.
     pub(crate) fn kill_and_start(&mut self, limit: Duration) -> io::Result<Duration> {
         let before = self.server.admin()?.keys()?;
-        kill_9(self.server.pid)?;
+        self.server.kill()?;
         self.start_again(before, limit)
     }
 
     /// Like [`Self::kill_and_start`], with SIGTERM.
     pub(crate) fn stop_and_start(&mut self, limit: Duration) -> io::Result<Duration> {
-        let (before, pid) = (self.server.admin()?.keys()?, self.server.pid);
-        capstan_testkit::process::try_signal(pid, rustix::process::Signal::TERM)?;
-        capstan_testkit::wait::try_until(limit, "the server does not stop", || {
-            if capstan_testkit::process::alive(pid) { Err(io::Error::other("it still runs")) } else { Ok(()) }
-        })?;
+        let before = self.server.admin()?.keys()?;
+        terminate(self.server.pid, limit)?;
         self.start_again(before, limit)
     }
 
@@ -177,39 +192,56 @@ impl Kind {
     /// The command line; `capstan dev` brings the replicas with it, Redis' are servers of their own.
     pub(crate) fn command(&self, port: u16, dir: &Path, replicas: u16) -> Vec<String> {
         let dir = dir.display();
-        let line = match self {
-            Self::CapstanCluster { binary, meta } => {
-                format!(
-                    "{} dev --port {port} --dir {dir}/dev --shards 1 --replicas {replicas} --meta {meta}",
-                    binary.display()
-                )
-            }
+        match self {
+            Self::CapstanCluster { binary, meta } => words(
+                binary,
+                &format!("dev --port {port} --dir {dir}/dev --shards 1 --replicas {replicas} --meta {meta}"),
+            ),
             Self::CapstanEmulated { binary } => {
-                format!("{} node --port {port} --dir {dir}/node --save=", binary.display())
+                words(binary, &format!("node --port {port} --dir {dir}/node --save="))
             }
             // Redis would wait five seconds for more replicas before it copies to the first one.
-            Self::Redis { binary } => format!(
-                "{} --port {port} --bind 127.0.0.1 --dir {dir} --cluster-enabled yes --appendonly no --repl-diskless-sync-delay 0 --save  --daemonize no",
-                binary.display()
+            Self::Redis { binary } => words(
+                binary,
+                &format!(
+                    "--port {port} --bind 127.0.0.1 --dir {dir} --cluster-enabled yes --appendonly no \
+                     --repl-diskless-sync-delay 0 --save  --daemonize no"
+                ),
             ),
-        };
-        // An empty word is an argument too: `--save ""`.
-        line.split(' ').map(str::to_owned).collect()
+        }
     }
 
-    /// A port from which on every port that it listens on is free.
-    pub(crate) fn free_base(&self) -> io::Result<u16> {
-        match self {
-            Self::CapstanCluster { meta, .. } => Shape { shards: 1, replicas: 1, meta: *meta }.free_base(),
-            Self::CapstanEmulated { .. } | Self::Redis { .. } => free_port(),
-        }
+    /// Starts the command that `line` makes of a free port and a new directory, and waits until the port answers.
+    pub(crate) fn launch(&self, line: impl FnOnce(u16, &Path) -> Vec<String>) -> io::Result<Running> {
+        let port = match self {
+            Self::CapstanCluster { meta, .. } => Shape { shards: 1, replicas: 1, meta: *meta }.free_base()?,
+            Self::CapstanEmulated { .. } | Self::Redis { .. } => free_port()?,
+        };
+        let mut process = spawn(port, |dir| line(port, dir))?;
+        let (address, command) = (process.address(), process.line());
+        let server = process.await_ready(READY_TIMEOUT, || self.server_at(address, &command))?;
+        Ok(Running { server, process })
+    }
+
+    /// Returns the server of this kind that answers at `address`, and that `command` has started.
+    pub(crate) fn server_at(&self, address: SocketAddr, command: &str) -> io::Result<Server> {
+        let pid = Admin::connect(address)?.pid()?;
+        Ok(Server { name: self.name(), address, pid, command: command.to_owned() })
+    }
+
+    /// Starts a cluster of `nodes` servers of Redis or Valkey. The first `shards` of them are the primaries.
+    pub(crate) fn start_redis_cluster(&self, nodes: usize, shards: usize) -> io::Result<Vec<Running>> {
+        let start = |_| self.launch(|port, dir| self.command(port, dir, 0));
+        let running = (0..nodes).map(start).collect::<io::Result<Vec<_>>>()?;
+        redis_cluster::form(&Vec::from_iter(running.iter().map(|it| it.server.address)), shards)?;
+        Ok(running)
     }
 
     /// Starts it as a standalone server without snapshots, and with its defaults except for `settings`.
     pub(crate) fn start_standalone(&self, settings: &[(&str, &str)]) -> io::Result<Running> {
         Running::start(self.name(), |port, dir| {
             let mut command: Vec<String> = match self {
-                // `Process` asks for one worker, which is not the default.
+                // `spawn` asks for one worker, which is not the default.
                 Self::CapstanCluster { binary, .. } | Self::CapstanEmulated { binary } => {
                     ["env", "-u", "CAPSTAN_WORKER_THREADS", &binary.to_string_lossy(), "node"]
                         .map(String::from)
@@ -231,33 +263,25 @@ impl Kind {
 
     /// The same with settings that both kinds of servers know.
     pub(crate) fn start_with(&self, settings: &[(&str, &str)]) -> io::Result<Running> {
-        let dir = tempfile::tempdir()?;
-        let port = self.free_base()?;
-        let mut command = self.command(port, dir.path(), 0);
-        if let Self::Redis { .. } = self {
-            command.extend(settings.iter().flat_map(|(name, value)| flag(name, value)));
-        } else if !settings.is_empty() {
-            // The nodes of `capstan dev` have its environment.
-            let variables = settings
-                .iter()
-                .map(|(name, value)| format!("CAPSTAN_{}={value}", name.to_uppercase().replace('-', "_")));
-            command.splice(..0, ["env".to_owned()].into_iter().chain(variables));
-        }
-        let mut process = Process::start(command, dir.path())?;
-        let address = SocketAddr::from(([127, 0, 0, 1], port));
-        let mut assigned = matches!(self, Self::CapstanCluster { .. } | Self::CapstanEmulated { .. });
-        process.await_ready(READY_TIMEOUT, || {
-            let mut admin = Admin::patient(address, POLL_TIMEOUT)?;
-            if !assigned {
-                admin.ok(&["CLUSTER", "ADDSLOTSRANGE", "0", "16383"])?;
-                assigned = true;
+        let mut running = self.launch(|port, dir| {
+            let mut command = self.command(port, dir, 0);
+            if let Self::Redis { .. } = self {
+                command.extend(settings.iter().flat_map(|(name, value)| flag(name, value)));
+            } else if !settings.is_empty() {
+                // The nodes of `capstan dev` have its environment.
+                let variables = settings.iter().map(|(name, value)| {
+                    format!("CAPSTAN_{}={value}", name.to_uppercase().replace('-', "_"))
+                });
+                command.splice(..0, ["env".to_owned()].into_iter().chain(variables));
             }
-            serves(&mut admin)
+            command
         })?;
-        let mut admin = Admin::connect(address)?;
-        admin.ok(&["FLUSHALL"])?;
-        let server = Server { name: self.name(), address, pid: admin.pid()?, command: process.line() };
-        Ok(Running { server, process, _dir: dir })
+        let address = running.server.address;
+        if let Self::Redis { .. } = self {
+            redis_cluster::form(&[address], 1)?;
+        }
+        running.process.await_ready(READY_TIMEOUT, || serves(&mut Admin::patient(address, POLL_TIMEOUT)?))?;
+        running.server.admin()?.ok(&["FLUSHALL"]).map(|()| running)
     }
 }
 
@@ -316,6 +340,11 @@ impl Server {
     /// A connection for questions.
     pub(crate) fn admin(&self) -> io::Result<Admin> {
         Admin::connect(self.address)
+    }
+
+    /// Sends SIGKILL to the process that serves clients.
+    pub(crate) fn kill(&self) -> io::Result<()> {
+        try_signal(self.pid, Signal::KILL)
     }
 
     /// What it says about itself.

@@ -8,7 +8,6 @@ use super::{CONNECTIONS, VALUE_BYTES, present};
 use crate::commands::{CommandKind, Commands, Keys};
 use crate::engine::{Engine, now};
 use crate::pairs::Pair;
-use crate::process::kill_9;
 use crate::report::{Better, Row};
 use crate::servers::{Kind, Server};
 use crate::stats::median;
@@ -162,7 +161,7 @@ fn load_and_kill(server: &Server, pipeline: usize, after: Duration) -> io::Resul
     let (mut killed, mut open) = (false, CONNECTIONS);
     while open > 0 {
         if !killed && now() >= kill_at {
-            kill_9(server.pid)?;
+            server.kill()?;
             killed = true;
         }
         let ready = engine.wait(Some(if killed { CLOSE_TIMEOUT } else { Duration::from_millis(1) }))?;

@@ -9,7 +9,7 @@ use crate::proc::Cpu;
 use crate::report::{Row, Topic};
 use crate::servers::{Configuration, Kind, Server};
 use capstan_testkit::ports::local;
-use capstan_testkit::process::free_port;
+use capstan_testkit::process::{free_port, run};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use rustls::{ClientConfig, RootCertStore};
@@ -137,10 +137,7 @@ impl Plan<'_> {
 
 /// Makes certificates in a new directory, and the settings of a client that trusts them.
 fn certificates(binary: &Path, dir: &Path) -> io::Result<Arc<ClientConfig>> {
-    let made = Command::new(binary).arg("certs").arg(dir).output()?;
-    if !made.status.success() {
-        return Err(io::Error::other(format!("capstan certs: {}", String::from_utf8_lossy(&made.stderr))));
-    }
+    run(Command::new(binary).arg("certs").arg(dir))?;
     let mut roots = RootCertStore::empty();
     let ca = CertificateDer::from_pem_file(dir.join("ca.crt")).map_err(io::Error::other)?;
     roots.add(ca).map_err(io::Error::other)?;

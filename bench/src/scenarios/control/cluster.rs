@@ -1,11 +1,10 @@
 //! The tutorial's cluster, of Capstan, Redis or Valkey: three shards with one replica each.
 
 use crate::admin::Admin;
-use crate::process::Process;
-use crate::servers::{Configuration, Kind, POLL_TIMEOUT, READY_TIMEOUT, Server};
+use crate::servers::{Configuration, Kind, POLL_TIMEOUT, READY_TIMEOUT, Running};
 use capstan_proto::slot::Slot;
 use capstan_testkit::dev::{DevCluster, Shape};
-use capstan_testkit::ports::local;
+use capstan_testkit::process::run;
 use capstan_testkit::wait::try_until;
 use capstan_testkit::wire::Value;
 use std::io;
@@ -53,41 +52,30 @@ pub(super) struct Cluster {
     pub(super) primaries: Vec<Primary>,
     pub(super) configuration: Configuration,
     _capstan: Option<DevCluster>,
-    _redis: Vec<(Process, tempfile::TempDir)>,
+    _redis: Vec<Running>,
 }
 
 impl Cluster {
     /// Starts Capstan with its default settings, or Redis or Valkey without persistence.
     pub(super) fn start(kind: &Kind) -> io::Result<Self> {
-        let (mut capstan, mut redis, mut nodes) = (None, Vec::new(), Vec::new());
-        let command = match kind {
+        let (mut capstan, mut redis) = (None, Vec::new());
+        let (nodes, command) = match kind {
             Kind::CapstanCluster { binary, meta } => {
                 let shape = Shape { shards: SHARDS, replicas: 1, meta: *meta };
-                nodes = capstan.insert(DevCluster::start_program(binary.clone(), shape, &[])?).nodes();
-                format!("{} dev --meta {meta}", binary.display())
+                let cluster = capstan.insert(DevCluster::start_program(binary.clone(), shape, &[])?);
+                (cluster.nodes(), format!("{} dev --meta {meta}", binary.display()))
             }
-            Kind::Redis { binary } => {
-                for _ in 0..2 * SHARDS {
-                    let (dir, port) = (tempfile::tempdir()?, kind.free_base()?);
-                    let mut process = Process::start(kind.command(port, dir.path(), 0), dir.path())?;
-                    process
-                        .await_ready(READY_TIMEOUT, || Admin::patient(local(port), POLL_TIMEOUT)?.pid())?;
-                    nodes.push(local(port));
-                    redis.push((process, dir));
-                }
-                let addresses = Vec::from_iter(nodes.iter().map(ToString::to_string)).join(" ");
-                let cli = binary.with_file_name(format!("{}-cli", kind.name()));
-                cluster_tool(&cli, &format!("create {addresses} --cluster-replicas 1"))?;
-                redis[0].0.line()
+            Kind::Redis { .. } => {
+                redis = kind.start_redis_cluster((2 * SHARDS).into(), SHARDS.into())?;
+                (redis.iter().map(|it| it.server.address).collect(), redis[0].process.line())
             }
             Kind::CapstanEmulated { .. } => return Err(io::Error::other("a standalone node has no cluster")),
         };
         for node in &nodes {
             try_until(READY_TIMEOUT, "a complete cluster", || check_ready(*node))?;
         }
-        let mut admin = Admin::connect(nodes[0])?;
-        let server = Server { name: kind.name(), address: nodes[0], pid: admin.pid()?, command };
-        let (primaries, configuration) = (Primary::all(&mut admin)?, server.configuration()?);
+        let server = kind.server_at(nodes[0], &command)?;
+        let (primaries, configuration) = (Primary::all(&mut server.admin()?)?, server.configuration()?);
         Ok(Self { primaries, configuration, _capstan: capstan, _redis: redis })
     }
 }
@@ -107,13 +95,5 @@ fn check_ready(node: SocketAddr) -> io::Result<()> {
 
 /// Runs `CLI --cluster LINE` without questions. A failure carries the end of the tool's output.
 pub(super) fn cluster_tool(cli: &Path, line: &str) -> io::Result<()> {
-    let output = Command::new(cli).arg("--cluster").args(line.split(' ')).arg("--cluster-yes").output();
-    let output = output.map_err(|why| io::Error::other(format!("cannot run {}: {why}", cli.display())))?;
-    let printed = [&output.stdout[output.stdout.len().saturating_sub(1000)..], &output.stderr].concat();
-    match output.status.success() {
-        true => Ok(()),
-        false => {
-            Err(io::Error::other(format!("--cluster {line} failed: {}", String::from_utf8_lossy(&printed))))
-        }
-    }
+    run(Command::new(cli).arg("--cluster").args(line.split(' ')).arg("--cluster-yes"))
 }

@@ -1,13 +1,13 @@
 //! Three etcd members with default settings and six watchers of one key, used through etcd's HTTP gateway.
 
-use crate::process::Process;
-use crate::servers::{Configuration, READY_TIMEOUT};
+use crate::servers::{Configuration, READY_TIMEOUT, spawn, words};
+use capstan_testkit::newer;
 use capstan_testkit::ports::{PEER_OFFSET, free_port, local};
-use capstan_testkit::process::on_path;
+use capstan_testkit::process::{Server, on_path};
 use capstan_testkit::wait::try_until;
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
@@ -26,15 +26,12 @@ pub(super) struct Etcd {
     puts: usize,
     /// The number of puts that the watchers have received, in total.
     watched: Arc<AtomicUsize>,
-    _members: Vec<(Process, tempfile::TempDir)>,
+    _members: Vec<Server>,
 }
 
 /// Returns `ETCD_BIN/etcd`, or the etcd that `.ci/setup bench` installs, or the one on the PATH.
 fn binary() -> io::Result<PathBuf> {
-    let set = |variable| std::env::var_os(variable).filter(|path| !path.is_empty()).map(PathBuf::from);
-    let target =
-        set("CARGO_TARGET_DIR").unwrap_or_else(|| Path::new(env!("CARGO_MANIFEST_DIR")).join("../target"));
-    let installed = set("ETCD_BIN").unwrap_or_else(|| target.join("newer/etcd/bin")).join("etcd");
+    let installed = newer::directory("etcd", "ETCD_BIN").join("etcd");
     let found = std::fs::canonicalize(installed).ok().or_else(|| on_path("etcd"));
     found.ok_or_else(|| io::Error::other("etcd is not installed: run `.ci/setup bench`, or set ETCD_BIN"))
 }
@@ -47,22 +44,20 @@ impl Etcd {
         let all = Vec::from_iter(ports.iter().map(|port| format!("{port}={}", peer(port)))).join(",");
         let mut members = Vec::new();
         for port in &ports {
-            let (dir, client, peer) = (tempfile::tempdir()?, format!("http://{}", local(*port)), peer(port));
+            let (client, peer) = (format!("http://{}", local(*port)), peer(port));
             let flags = format!(
                 "--name {port} --data-dir data --initial-cluster {all} \
                  --listen-client-urls {client} --advertise-client-urls {client} \
                  --listen-peer-urls {peer} --initial-advertise-peer-urls {peer}"
             );
-            let command =
-                [binary.display().to_string()].into_iter().chain(flags.split(' ').map(str::to_owned));
-            members.push((Process::start(command.collect(), dir.path())?, dir));
+            members.push(spawn(*port, |_| words(&binary, &flags))?);
         }
-        let (leader, version) = members[0].0.await_ready(READY_TIMEOUT, || find_leader(&ports))?;
+        let (leader, version) = members[0].await_ready(READY_TIMEOUT, || find_leader(&ports))?;
         let watched = Arc::new(AtomicUsize::new(0));
         for port in ports.iter().cycle().take(WATCHERS) {
             Gateway::connect(*port)?.watch(Arc::clone(&watched))?;
         }
-        let (name, command) = ("etcd".to_owned(), members[0].0.line());
+        let (name, command) = ("etcd".to_owned(), members[0].line());
         let configuration = Configuration { name, version, profile: None, command, settings: Vec::new() };
         Ok(Self { configuration, leader, puts: 0, watched, _members: members })
     }

@@ -11,6 +11,7 @@ use crate::launch::say;
 use crate::report::Row;
 use crate::servers::{POLL_TIMEOUT, READY_TIMEOUT};
 use capstan_jepsen::hosts::{self, TestBed};
+use capstan_testkit::process::stdout_of;
 use capstan_testkit::wait::try_until;
 use std::io;
 use std::net::SocketAddr;
@@ -136,7 +137,7 @@ fn start_cluster(bed: &mut TestBed, binary: &Path) -> io::Result<Vec<Primary>> {
 
 /// Returns a host whose meta server has the role `lost`.
 fn choose_host(binary: &Path, lost: Lost) -> io::Result<&'static str> {
-    let shown: serde_json::Value = serde_json::from_slice(&capstan(binary, &["meta", "members", "--json"])?)?;
+    let shown: serde_json::Value = serde_json::from_str(&capstan(binary, &["meta", "members", "--json"])?)?;
     let members = shown["members"].as_array().into_iter().flatten();
     let mut wanted = members.filter(|member| (member["id"] == shown["leader"]) == (lost == Lost::Leader));
     let name = wanted.next().and_then(|member| member["address"].as_str()?.split(':').next());
@@ -145,12 +146,8 @@ fn choose_host(binary: &Path, lost: Lost) -> io::Result<&'static str> {
 }
 
 /// Runs a subcommand, and returns its output if it succeeds.
-fn capstan(binary: &Path, args: &[&str]) -> io::Result<Vec<u8>> {
-    let output = Command::new(binary).args(args).env("CAPSTAN_META", META).output()?;
-    match output.status.success() {
-        true => Ok(output.stdout),
-        false => Err(io::Error::other(String::from_utf8_lossy(&[output.stdout, output.stderr].concat()))),
-    }
+fn capstan(binary: &Path, args: &[&str]) -> io::Result<String> {
+    stdout_of("capstan", Command::new(binary).args(args).env("CAPSTAN_META", META).output())
 }
 
 /// Returns the address of one data node on each host.

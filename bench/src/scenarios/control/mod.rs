@@ -7,10 +7,9 @@ mod lost_host;
 mod reshard;
 
 use crate::args::Args;
-use crate::launch::{finish, valkey};
+use crate::launch::{finish, own_binary, valkey};
 use crate::report::Row;
 use crate::servers::{Configuration, Kind};
-use capstan_testkit::process::capstan_binary;
 use std::io;
 
 /// A part of the `control` scenario.
@@ -29,7 +28,7 @@ type Measured = (Vec<Configuration>, Vec<Row>);
 
 /// Runs `part` and prints its report. Returns whether every target is reached.
 pub(crate) fn run(args: &Args, part: Part) -> io::Result<bool> {
-    let binary = std::fs::canonicalize(args.capstan.clone().map_or_else(capstan_binary, Ok)?)?;
+    let binary = own_binary(args)?;
     let capstan = Kind::CapstanCluster { binary: binary.clone(), meta: args.meta.unwrap_or(3) };
     let (name, (servers, rows)) = match part {
         Part::Commits => ("control-commits", commits::run(&capstan, args.rounds, args.scale)?),

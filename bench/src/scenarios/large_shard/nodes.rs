@@ -1,16 +1,14 @@
 //! A primary and a replica with a WAL or AOF, which the benchmark itself stops and starts.
 
-use crate::admin::Admin;
 use crate::engine::pause;
 use crate::proc::family_bytes;
-use crate::process::Process;
-use crate::servers::{Kind, READY_TIMEOUT, Server, serves};
+use crate::servers::{Kind, READY_TIMEOUT, Running, Server, serves, spawn, words};
 use capstan_testkit::admin::Admin as Cli;
 use capstan_testkit::ports::local;
-use capstan_testkit::process::{alive, free_port, try_signal};
+use capstan_testkit::process::{self, free_port, terminate};
+use capstan_testkit::redis_cluster;
 use capstan_testkit::wait::try_until;
 use capstan_testkit::wire::info_field;
-use rustix::process::Signal;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -36,10 +34,6 @@ fn until(what: &str, mut condition: impl FnMut() -> io::Result<bool>) -> io::Res
     })
 }
 
-fn words(binary: &Path, arguments: &str) -> Vec<String> {
-    [&*binary.to_string_lossy()].into_iter().chain(arguments.split(' ')).map(str::to_owned).collect()
-}
-
 /// Returns the size of the files below `dir`, which may change meanwhile.
 fn dir_bytes(dir: &Path) -> u64 {
     let size = |entry: std::fs::DirEntry| match entry.metadata() {
@@ -51,30 +45,25 @@ fn dir_bytes(dir: &Path) -> u64 {
 
 pub(super) struct Node {
     pub(super) server: Server,
-    process: Mutex<Process>,
+    process: Mutex<process::Server>,
     dir: PathBuf,
 }
 
 impl Node {
-    fn start(kind: &Kind, cli: Option<&Cli>, dir: PathBuf) -> io::Result<Self> {
-        std::fs::create_dir(&dir)?;
-        let port = free_port()?;
+    fn start(kind: &Kind, cli: Option<&Cli>) -> io::Result<Self> {
         let peer_settings =
             PEER_SETTINGS.into_iter().flat_map(|(name, value)| [name.to_owned(), value.to_owned()]);
-        let command = match cli {
+        let Running { server, process } = kind.launch(|port, dir| match cli {
             Some(cli) => words(
                 &cli.binary,
                 &format!("node --port {port} --dir node --appendonly yes --meta {}", cli.meta),
             ),
-            None => kind.command(port, &dir, 0).into_iter().chain(peer_settings).collect(),
-        };
-        let (mut process, address) = (Process::start(command, &dir)?, local(port));
-        let pid = process.await_ready(READY_TIMEOUT, || Admin::connect(address)?.pid())?;
-        let server = Server { name: kind.name(), address, pid, command: process.line() };
-        Ok(Self { server, process: Mutex::new(process), dir })
+            None => kind.command(port, dir, 0).into_iter().chain(peer_settings).collect(),
+        })?;
+        Ok(Self { server, dir: process.dir().to_owned(), process: Mutex::new(process) })
     }
 
-    fn process(&self) -> MutexGuard<'_, Process> {
+    fn process(&self) -> MutexGuard<'_, process::Server> {
         self.process.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -88,8 +77,7 @@ impl Node {
         // Redis ignores SIGTERM while it writes its first AOF.
         self.until_on_disk()?;
         let pid = self.process().pid();
-        try_signal(pid, Signal::TERM)?;
-        until("the node does not stop", || Ok(!alive(pid)))
+        terminate(pid, STEP_TIMEOUT)
     }
 
     /// Starts the stopped node, and waits until it has loaded its files.
@@ -134,39 +122,30 @@ pub(super) struct Shard {
     /// The first primary, and its replica.
     pub(super) nodes: [Node; 2],
     /// Capstan's command line, and its meta server.
-    meta: Option<(Cli, Process)>,
-    _dir: tempfile::TempDir,
+    meta: Option<(Cli, process::Server)>,
 }
 
 impl Shard {
     pub(super) fn start(kind: &Kind) -> io::Result<Self> {
-        let (dir, port) = (tempfile::tempdir()?, free_port()?);
+        let port = free_port()?;
         let meta = match kind {
             Kind::CapstanCluster { binary, .. } | Kind::CapstanEmulated { binary } => Some((
                 Cli { binary: binary.clone(), meta: local(port).to_string(), secret: None },
-                Process::start(words(binary, &format!("meta --port {port} --dir meta")), dir.path())?,
+                spawn(port, |_| words(binary, &format!("meta --port {port} --dir meta")))?,
             )),
             Kind::Redis { .. } => None,
         };
-        let start = |name| Node::start(kind, meta.as_ref().map(|(cli, _)| cli), dir.path().join(name));
-        let (primary, replica) = (start("first")?, start("second")?);
-        let tell = |node: &Node, command: &[&str]| {
-            try_until(READY_TIMEOUT, command[1], || node.server.admin()?.ok(command))
-        };
-        tell(&primary, &["CLUSTER", "ADDSLOTSRANGE", "0", "16383"])?;
-        tell(&replica, &["CLUSTER", "MEET", "127.0.0.1", &primary.server.address.port().to_string()])?;
-        tell(&replica, &["CLUSTER", "REPLICATE", &primary.server.admin()?.text(&["CLUSTER", "MYID"])?])?;
+        let cli = meta.as_ref().map(|(cli, _)| cli);
+        let (primary, replica) = (Node::start(kind, cli)?, Node::start(kind, cli)?);
+        redis_cluster::form(&[primary.server.address, replica.server.address], 1)?;
         try_until(READY_TIMEOUT, "the primary does not serve", || serves(&mut primary.server.admin()?))?;
         replica.until_in_sync(&primary)?;
-        Ok(Self { nodes: [primary, replica], meta, _dir: dir })
+        Ok(Self { nodes: [primary, replica], meta })
     }
 
     /// Writes a backup into the directory of `primary`, with `capstan backup create` or BGSAVE.
     pub(super) fn back_up(&self, primary: &Node) -> io::Result<()> {
         let Some((cli, _)) = &self.meta else { return crate::scenarios::disk::save(&primary.server) };
-        match cli.run(&["backup", "create", &primary.dir.join("backup").to_string_lossy()]) {
-            (0, ..) => Ok(()),
-            (_, _, why) => Err(io::Error::other(format!("capstan backup create: {why}"))),
-        }
+        cli.try_run(&["backup", "create", &primary.dir.join("backup").to_string_lossy()]).map(drop)
     }
 }

@@ -2,14 +2,13 @@
 
 use super::{MOVING_SLOTS, Plan};
 use crate::admin::Admin;
-use crate::process::Process;
-use crate::servers::{Kind, POLL_TIMEOUT, READY_TIMEOUT, Server};
+use crate::servers::{Kind, READY_TIMEOUT, Running, Server};
 use capstan_testkit::dev::{DevCluster, Shape};
+use capstan_testkit::process::run;
 use capstan_testkit::wait::try_until;
 use std::io;
-use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::process::{Command, Output, Stdio};
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
 /// Two running shards.
@@ -23,17 +22,7 @@ pub(super) struct Shards {
 
 enum Backend {
     Capstan(DevCluster),
-    Redis { cli: PathBuf, _servers: Vec<(Process, tempfile::TempDir)> },
-}
-
-fn server(kind: &Kind, address: SocketAddr, command: String) -> io::Result<Server> {
-    Ok(Server { name: kind.name(), address, pid: Admin::patient(address, POLL_TIMEOUT)?.pid()?, command })
-}
-
-/// What a program has printed, if it has ended well.
-fn printed(output: Output) -> io::Result<Vec<u8>> {
-    let failed = || format!("{}: {}", output.status, String::from_utf8_lossy(&output.stderr));
-    if output.status.success() { Ok(output.stdout) } else { Err(io::Error::other(failed())) }
+    Redis { cli: PathBuf, _servers: Vec<Running> },
 }
 
 impl Shards {
@@ -55,37 +44,19 @@ impl Shards {
                 }
                 // Known from the feature level on that is to be measured.
                 try_until(READY_TIMEOUT, "the feature level", || {
-                    printed(cluster.verb(&["settings", "set", "migration-rate", "0"])?)
+                    cluster.admin.try_run(&["settings", "set", "migration-rate", "0"])
                 })?;
                 let line = format!("{} dev --shards 2 --replicas {replicas} --meta {meta}", binary.display());
-                let [first, second] = [0, 1].map(|at| server(kind, cluster.nodes()[at], line.clone()));
+                let [first, second] = [0, 1].map(|at| kind.server_at(cluster.nodes()[at], &line));
                 Ok(Self { servers: [first?, second?], owner: 0, backend: Backend::Capstan(cluster) })
             }
-            Kind::Redis { binary } => Self::redis(kind, binary.with_file_name("redis-cli")),
+            Kind::Redis { binary } => {
+                let (running, cli) = (kind.start_redis_cluster(2, 2)?, binary.with_file_name("redis-cli"));
+                let servers = [0, 1].map(|at| running[at].server.clone());
+                Ok(Self { servers, owner: 0, backend: Backend::Redis { cli, _servers: running } })
+            }
             Kind::CapstanEmulated { .. } => Err(io::Error::other("a node alone moves no slots")),
         }
-    }
-
-    fn redis(kind: &Kind, cli: PathBuf) -> io::Result<Self> {
-        let mut running = Vec::new();
-        let [first, second] = [["0", "8191"], ["8192", "16383"]].map(|[first, last]| {
-            let (dir, port) = (tempfile::tempdir()?, kind.free_base()?);
-            let mut process = Process::start(kind.command(port, dir.path(), 0), dir.path())?;
-            let line = process.line();
-            let server = process
-                .await_ready(READY_TIMEOUT, || server(kind, ([127, 0, 0, 1], port).into(), line.clone()))?;
-            running.push((process, dir));
-            server.admin()?.ok(&["CLUSTER", "ADDSLOTSRANGE", first, last]).map(|()| server)
-        });
-        let servers = [first?, second?];
-        servers[0].admin()?.ok(&["CLUSTER", "MEET", "127.0.0.1", &servers[1].address.port().to_string()])?;
-        for server in &servers {
-            try_until(READY_TIMEOUT, "a cluster of two", || {
-                let state = server.admin()?.text(&["CLUSTER", "INFO"])?;
-                if state.contains("cluster_state:ok") { Ok(()) } else { Err(io::Error::other(state)) }
-            })?;
-        }
-        Ok(Self { servers, owner: 0, backend: Backend::Redis { cli, _servers: running } })
     }
 
     /// Moves them to the other shard. Says how long their clients were held, where there is such a thing.
@@ -96,8 +67,8 @@ impl Shards {
             Backend::Capstan(cluster) => {
                 let ([from, to], slots) =
                     (sides.map(|side| (side + 1).to_string()), format!("0-{}", MOVING_SLOTS - 1));
-                let moved = printed(cluster.verb(&["move-slots", &from, &to, &slots, "--json"])?)?;
-                let moved: serde_json::Value = serde_json::from_slice(&moved)?;
+                let moved = cluster.admin.try_run(&["move-slots", &from, &to, &slots, "--json"])?;
+                let moved: serde_json::Value = serde_json::from_str(&moved)?;
                 // One that was undone has held clients, too.
                 match moved["hold_us"].as_u64().filter(|_| moved["tries"] == 1) {
                     Some(hold) => Ok(Some(Duration::from_micros(hold))),
@@ -106,17 +77,12 @@ impl Shards {
             }
             Backend::Redis { cli, .. } => {
                 let [from, to] = sides.map(|side| self.servers[side].admin()?.text(&["CLUSTER", "MYID"]));
-                let mut reshard = Command::new(cli);
-                reshard.args(["--cluster", "reshard", &self.servers[0].address.to_string(), "--cluster-yes"]);
-                reshard.args([
-                    "--cluster-from",
-                    &from?,
-                    "--cluster-to",
-                    &to?,
-                    "--cluster-slots",
-                    &MOVING_SLOTS.to_string(),
-                ]);
-                printed(reshard.stdout(Stdio::null()).output()?).map(|_| None)
+                let (node, from, to) = (self.servers[0].address, from?, to?);
+                let line = format!(
+                    "--cluster reshard {node} --cluster-yes --cluster-from {from} --cluster-to {to} \
+                     --cluster-slots {MOVING_SLOTS}"
+                );
+                run(Command::new(cli).args(line.split(' ')).stdout(Stdio::null())).map(|()| None)
             }
         }
     }

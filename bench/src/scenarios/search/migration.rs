@@ -1,7 +1,6 @@
 //! The CPU of a tag query while indexed keys migrate to its node, against the CPU before the migration.
 
 use super::{Plan, agreed_total, command, create_index, reported};
-use crate::admin::Admin;
 use crate::commands::{Commands, Keys};
 use crate::proc::Cpu;
 use crate::report::{Better, Row};
@@ -28,15 +27,8 @@ impl Plan<'_> {
         }
         let cluster =
             DevCluster::start_program(binary.clone(), Shape { shards: 2, replicas: 0, meta: *meta }, &[])?;
-        let server = |shard: usize| -> io::Result<Server> {
-            let address = cluster.nodes()[shard];
-            Ok(Server {
-                name: "capstan",
-                address,
-                pid: Admin::connect(address)?.pid()?,
-                command: String::new(),
-            })
-        };
+        let server = |shard: usize| self.capstan.server_at(cluster.nodes()[shard], "");
+        let run = |line: &str| cluster.admin.try_run(&Vec::from_iter(line.split(' ')));
         let (source, target) = (server(0)?, server(1)?);
         create_index(&target)?;
         store(&source, "b", SOURCE_DOCUMENTS, &"x".repeat(1000))?;
@@ -44,13 +36,13 @@ impl Plan<'_> {
         let before = self.query_cpu(&source, &target)?;
 
         let terms = indexed_terms(&target)?;
-        run(&cluster, &format!("settings set migration-rate {MIGRATION_RATE}"))?;
-        run(&cluster, "move-slots 1 2 0-7999 --no-wait")?;
+        run(&format!("settings set migration-rate {MIGRATION_RATE}"))?;
+        run("move-slots 1 2 0-7999 --no-wait")?;
         try_until(READY_TIMEOUT, "the migration does not start", || {
             if indexed_terms(&target)? > terms { Ok(()) } else { Err(io::Error::other("no key has arrived")) }
         })?;
         let during = self.query_cpu(&source, &target)?;
-        if !run(&cluster, "migrations")?.contains("copying") {
+        if !run("migrations")?.contains("copying") {
             return Err(io::Error::other("the migration ended before the queries: use fewer --rounds"));
         }
         let (unit, columns) = ("us of server CPU an operation", ["during", "before"]);
@@ -96,13 +88,4 @@ fn indexed_terms(server: &Server) -> io::Result<i64> {
     let mut pairs = info.items().unwrap_or_default().chunks_exact(2);
     let terms = pairs.find(|pair| pair[0].text().as_deref() == Some("num_terms"));
     terms.and_then(|pair| pair[1].integer()).ok_or_else(|| io::Error::other(format!("FT.INFO says {info:?}")))
-}
-
-/// Runs a subcommand that must succeed, and returns its output.
-fn run(cluster: &DevCluster, line: &str) -> io::Result<String> {
-    let output = cluster.verb(&Vec::from_iter(line.split(' ')))?;
-    if !output.status.success() {
-        return Err(io::Error::other(format!("capstan {line}: {}", String::from_utf8_lossy(&output.stderr))));
-    }
-    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }

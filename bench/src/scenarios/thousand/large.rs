@@ -49,8 +49,7 @@ impl Plan {
 
 pub(crate) fn run(binary: &Path, plan: Plan, say: &mut dyn FnMut(String)) -> io::Result<Vec<Row>> {
     RealNet::raise_descriptors()?;
-    let dir = tempfile::tempdir()?;
-    let metas = Metas::start(binary, dir.path())?;
+    let metas = Metas::start(binary)?;
     let fleet = Fleet::form(&metas, plan.nodes)?;
     let replica = Bytes::copy_from_slice(&fleet.ids[fleet.ids.len() - 1].0);
     wait_until(SETTLE_TIME, || false);

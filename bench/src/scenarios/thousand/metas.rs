@@ -1,7 +1,6 @@
 //! Three real meta servers, and the requests that an operator and the nodes' supervisors send to them.
 
-use crate::process::Process;
-use crate::servers::READY_TIMEOUT;
+use crate::servers::{READY_TIMEOUT, spawn, words};
 use capstan_node::control::client::MetaGroup;
 use capstan_proto::auth::Secret;
 use capstan_proto::env::{Env, Random, RealRandom};
@@ -13,7 +12,7 @@ use capstan_proto::rpc::v1::verb::Verb;
 use capstan_proto::rpc::{transport, v1};
 use capstan_proto::topology::{Row, Topology};
 use capstan_testkit::ports::local;
-use capstan_testkit::process::{free_port, try_signal};
+use capstan_testkit::process::{Server, free_port, try_signal};
 use capstan_testkit::wait::try_until;
 use std::io::{self, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -33,7 +32,7 @@ pub(super) struct Metas {
     pub(super) consoles: Vec<SocketAddr>,
     /// The address of each server's metrics.
     metrics: Vec<SocketAddr>,
-    processes: Vec<Process>,
+    processes: Vec<Server>,
     group: MetaGroup,
     runtime: Runtime,
 }
@@ -61,20 +60,18 @@ impl LeaderInfo {
 
 impl Metas {
     /// Starts the servers, and waits until the group is at the newest feature level.
-    pub(super) fn start(binary: &Path, dir: &Path) -> io::Result<Self> {
+    pub(super) fn start(binary: &Path) -> io::Result<Self> {
         let ports = (0..SERVERS).map(|_| free_port()).collect::<io::Result<Vec<u16>>>()?;
         let addresses: Vec<String> = ports.iter().map(|port| format!("127.0.0.1:{port}")).collect();
         let peers: Vec<String> = (1..).zip(&addresses).map(|(id, at)| format!("{id}@{at}")).collect();
         let free_addresses = || (0..SERVERS).map(|_| free_port().map(local)).collect::<io::Result<Vec<_>>>();
         let (consoles, metrics) = (free_addresses()?, free_addresses()?);
         let start = |(id, port): (u64, u16)| {
-            let own = dir.join(format!("meta-{id}"));
-            std::fs::create_dir(&own)?;
             let [console, metrics] = [&consoles, &metrics].map(|addresses| addresses[id as usize - 1].port());
             let ports = format!("--port {port} --console-port {console} --metrics-port {metrics}");
-            let words = format!("meta --id {id} {ports} --dir data --peers {}", peers.join(","));
-            let program = std::iter::once(binary.display().to_string());
-            Process::start(program.chain(words.split(' ').map(str::to_owned)).collect(), &own)
+            spawn(port, |_| {
+                words(binary, &format!("meta --id {id} {ports} --dir data --peers {}", peers.join(",")))
+            })
         };
         let processes = (1..).zip(ports).map(start).collect::<io::Result<_>>()?;
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;

@@ -72,7 +72,7 @@ struct Cluster {
 pub(crate) fn run(binary: &Path, plan: Plan, say: &mut dyn FnMut(String)) -> io::Result<Vec<Row>> {
     RealNet::raise_descriptors()?;
     let (dir, began) = (tempfile::tempdir()?, RealClock.boot());
-    let metas = Metas::start(binary, dir.path())?;
+    let metas = Metas::start(binary)?;
     let (list, port, count) = (metas.list.clone(), free_port()?, plan.nodes / 4);
     let net = 1 + (RealRandom.u64() % 250) as u8;
     let crowd = |at: u8| {

@@ -34,8 +34,7 @@ pub(crate) struct Plan {
 
 pub(crate) fn run(binary: &Path, plan: Plan) -> io::Result<Vec<Row>> {
     RealNet::raise_descriptors()?;
-    let dir = tempfile::tempdir()?;
-    let metas = Metas::start(binary, dir.path())?;
+    let metas = Metas::start(binary)?;
     std::thread::scope(|scope| {
         let measuring = scope.spawn(|| measure(&metas, plan));
         while plan.percent < 100 && !measuring.is_finished() {
