@@ -9,6 +9,7 @@
 //! This needs user namespaces (`unshare -r`), util-linux and iproute2. [`unavailable`] reports what is
 //! missing.
 
+use capstan_testkit::process::{Process, run};
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::fs::{self, File};
@@ -99,7 +100,7 @@ struct Host {
     holder: Child,
     /// The name of the bridge's end of the host's veth pair.
     port: String,
-    started: Vec<Child>,
+    started: Vec<Process>,
 }
 
 impl TestBed {
@@ -153,9 +154,7 @@ impl TestBed {
         self.disconnect(name)?;
         let Host { mut holder, started, .. } = self.running.remove(name).ok_or_else(|| not_running(name))?;
         drop(holder.stdin.take());
-        for mut child in started {
-            child.kill().and_then(|()| child.wait())?;
-        }
+        drop(started);
         holder.wait().map(drop)
     }
 
@@ -196,9 +195,9 @@ impl TestBed {
     /// Starts a [`Self::command`] in the background. Its output is appended to the file `log` in the host's
     /// directory.
     pub fn start(&mut self, name: &str, command: &mut Command, log: &str) -> io::Result<()> {
-        let log = File::options().create(true).append(true).open(self.dir(name).join(log))?;
+        let log = self.dir(name).join(log);
         let host = self.running.get_mut(name).ok_or_else(|| not_running(name))?;
-        host.started.push(command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).spawn()?);
+        host.started.push(Process::logged(command, log)?);
         Ok(())
     }
 
@@ -209,14 +208,4 @@ impl TestBed {
 
 fn not_running(name: &str) -> io::Error {
     io::Error::other(format!("host {name} is not running"))
-}
-
-/// Runs a command to its end. A failure carries what the command printed.
-fn run(command: &mut Command) -> io::Result<()> {
-    let output = command.output()?;
-    let (program, said) = (command.get_program().display(), String::from_utf8_lossy(&output.stderr));
-    match output.status.success() {
-        true => Ok(()),
-        false => Err(io::Error::other(format!("{program} failed: {}", said.trim()))),
-    }
 }

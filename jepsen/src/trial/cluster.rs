@@ -1,10 +1,10 @@
 //! An operator's view of a running cluster: slot owners, health, and planned changes.
 
-use super::site::BUS_OFFSET;
 use crate::facts;
 use crate::history::Shard;
 use capstan_jepsen::connection::{Connection, Options};
 use capstan_jepsen::resp::{Value, info_field};
+use capstan_testkit::redis_cluster;
 use std::path::PathBuf;
 use std::process::Stdio;
 use std::time::Duration;
@@ -298,16 +298,21 @@ impl Cluster {
                 // Newer versions tell each other, and then refuse.
                 let _ = self.call(other, &["CLUSTER", "FORGET", id]).await;
             }
-            self.meet(address, &owner.primary.address).await?;
+            let (host, port) = owner.primary.address.rsplit_once(':').ok_or("a node has no port")?;
+            self.call(address, &["CLUSTER", "MEET", host, port]).await?;
             eventually(async || self.call(address, &["CLUSTER", "REPLICATE", &owner.primary.id]).await)
                 .await?;
         }
         Ok(format!("{address} left the cluster and joined it again"))
     }
 
-    pub(super) async fn meet(&self, node: &str, other: &str) -> Result<Value, String> {
-        let (host, port) = other.rsplit_once(':').ok_or("a node has no port")?;
-        let bus = port.parse::<u16>().map_err(|why| why.to_string())? + BUS_OFFSET;
-        self.call(node, &["CLUSTER", "MEET", host, port, &bus.to_string()]).await
+    /// Makes a cluster of new Redis or Valkey servers. The first `shards` nodes become the primaries.
+    pub(super) async fn form_redis(&self) -> Result<(), String> {
+        let nodes: Result<Vec<_>, _> = self.nodes.iter().map(|node| node.parse()).collect();
+        let (nodes, shards) = (nodes.map_err(|why| format!("a node has no IP address: {why}"))?, self.shards);
+        let (done, formed) = tokio::sync::oneshot::channel();
+        // Not `spawn_blocking`, for which an interrupted run would wait before it exits.
+        std::thread::spawn(move || done.send(redis_cluster::form(&nodes, shards)));
+        formed.await.map_err(|why| why.to_string())?.map_err(|why| why.to_string())
     }
 }

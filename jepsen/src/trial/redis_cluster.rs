@@ -3,7 +3,6 @@
 
 use super::cluster::{Cluster, eventually};
 use super::site::{Host, Site};
-use super::target::form_redis;
 use super::workload::words;
 use capstan_jepsen::connection::Options;
 use capstan_proto::env::{Clock, RealClock};
@@ -111,7 +110,7 @@ async fn form(cluster: &Cluster) -> Result<(), String> {
         is_formed |= known.lines().count() > 1;
     }
     if !is_formed {
-        form_redis(cluster).await?;
+        cluster.form_redis().await?;
     }
     eventually(async || cluster.health().await).await.map(drop)
 }

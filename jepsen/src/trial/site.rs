@@ -6,21 +6,21 @@
 
 use capstan_jepsen::hosts::{self, TestBed};
 use capstan_proto::env::{Random, RealRandom};
-use capstan_testkit::ports::local;
-use capstan_testkit::process::process_tree;
+use capstan_testkit::ports::{PEER_OFFSET, local};
+use capstan_testkit::process::{Process, process_tree, stdout_of, try_signal};
 use capstan_testkit::proxy::{Cuts, Front, Link, relay};
-use rustix::process::{Pid, Signal, kill_process};
-use std::fs::{self, File};
+use capstan_testkit::wait::wait_until;
+use rustix::process::Signal;
+use std::fs;
 use std::io::{self, Write};
 use std::net::{Ipv4Addr, TcpListener};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Output, Stdio};
+use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The offset from a node's client port to its peer port.
-pub(super) const BUS_OFFSET: u16 = 10_000;
+pub(super) use capstan_testkit::process::run;
 
 pub(super) struct Host {
     pub(super) name: String,
@@ -34,7 +34,7 @@ pub(super) struct Host {
     pub(super) dir: PathBuf,
     pub(super) arguments: Vec<String>,
     pub(super) env: Vec<(String, String)>,
-    child: Option<Child>,
+    process: Option<Process>,
     is_booted: bool,
 }
 
@@ -50,14 +50,14 @@ impl Host {
             dir,
             arguments: Vec::new(),
             env: Vec::new(),
-            child: None,
+            process: None,
             is_booted: false,
         }
     }
 
     /// Returns the id of the host's first process, if it runs.
     pub(super) fn pid(&self) -> Option<u32> {
-        self.child.as_ref().map(Child::id)
+        self.process.as_ref().map(Process::pid)
     }
 
     pub(super) fn address(&self) -> String {
@@ -87,15 +87,8 @@ pub(super) struct Site {
 }
 
 fn send(pids: &[u32], signal: Signal) {
-    for pid in pids.iter().filter_map(|pid| Pid::from_raw(i32::try_from(*pid).ok()?)) {
-        // It may have ended already.
-        let _ = kill_process(pid, signal);
-    }
-}
-
-/// Runs a command to its end. A failure carries what it printed.
-pub(super) fn run(command: &mut Command) -> io::Result<()> {
-    succeeded(&command.stdin(Stdio::null()).output()?)
+    // A process may have ended already.
+    pids.iter().for_each(|pid| _ = try_signal(*pid, signal));
 }
 
 /// The input must fit into a pipe.
@@ -105,22 +98,13 @@ fn start_with_input(command: &mut Command, input: &str) -> io::Result<Child> {
     Ok(child)
 }
 
-fn succeeded(output: &Output) -> io::Result<()> {
-    let said = String::from_utf8_lossy(&output.stderr);
-    if output.status.success() {
-        Ok(())
-    } else {
-        Err(io::Error::other(format!("a command failed: {}", said.trim())))
-    }
-}
-
-/// The first of `count` ports that are free, like those [`BUS_OFFSET`] above them.
+/// The first of `count` ports that are free, like those [`PEER_OFFSET`] above them.
 fn free_ports(wanted: Option<u16>, count: u16) -> io::Result<u16> {
     let is_free = |port| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok();
     // Below the ports that Linux gives to outgoing connections.
     let mut tries = (0..100).map(|_| wanted.unwrap_or_else(|| 10_000 + (RealRandom.u64() % 9000) as u16));
     let found =
-        tries.find(|first| (*first..first + count).all(|port| is_free(port) && is_free(port + BUS_OFFSET)));
+        tries.find(|first| (*first..first + count).all(|port| is_free(port) && is_free(port + PEER_OFFSET)));
     found.ok_or_else(|| {
         io::Error::other(format!("{count} ports in a row are not free; choose others with --port"))
     })
@@ -155,7 +139,7 @@ impl Site {
                 None => Host::new(name, hosts::address(11 + at as u8), first, first, dir),
                 Some(proxy) => {
                     let port = first + 2 * at as u16;
-                    for announced in [port, port + BUS_OFFSET] {
+                    for announced in [port, port + PEER_OFFSET] {
                         relay(proxy, Front::Server(at as u16), local(announced), local(announced + 1))?;
                     }
                     Host::new(name, Ipv4Addr::LOCALHOST, port + 1, port, dir)
@@ -181,7 +165,7 @@ impl Site {
     /// Starts a host's server, unless it runs.
     pub(super) fn start(&mut self, at: usize) -> io::Result<()> {
         let host = &mut self.hosts[at];
-        if host.child.is_some() {
+        if host.process.is_some() {
             return Ok(());
         }
         let mut command = match &mut self.network {
@@ -204,19 +188,15 @@ impl Site {
         let (inherited, preload): (Vec<_>, Vec<_>) =
             host.env.iter().cloned().partition(|(name, _)| name != "LD_PRELOAD");
         command.envs(inherited).args(preload.iter().map(|(name, value)| format!("{name}={value}")));
-        let log = File::options().create(true).append(true).open(host.dir.join("log"))?;
-        command
-            .arg(&self.program)
-            .args(&host.arguments)
-            .stdin(Stdio::null())
-            .stdout(log.try_clone()?)
-            .stderr(log);
-        let child = host
-            .child
-            .insert(command.spawn().map_err(|why| io::Error::other(format!("util-linux is needed: {why}")))?);
+        let process = Process::logged(command.arg(&self.program).args(&host.arguments), host.dir.join("log"));
+        let process = process.map_err(|why| match why.kind() {
+            io::ErrorKind::NotFound => io::Error::other(format!("util-linux is needed: {why}")),
+            _ => why,
+        })?;
         if let Network::Loopback(proxy) = &self.network {
-            proxy.name(child.id(), at as u16);
+            proxy.name(process.pid(), at as u16);
         }
+        host.process = Some(process);
         Ok(())
     }
 
@@ -228,8 +208,8 @@ impl Site {
     /// Returns the exit status of a host's server if it has exited by itself. The host then counts as
     /// stopped.
     pub(super) fn reap(&mut self, at: usize) -> Option<ExitStatus> {
-        let status = self.hosts[at].child.as_mut()?.try_wait().ok()??;
-        self.hosts[at].child = None;
+        let status = self.hosts[at].process.as_mut()?.child.try_wait().ok()??;
+        self.hosts[at].process = None;
         self.forget(&[at]);
         Some(status)
     }
@@ -241,7 +221,7 @@ impl Site {
     }
 
     fn processes(&self, at: usize) -> Vec<u32> {
-        self.hosts[at].child.iter().flat_map(|child| process_tree(child.id())).collect()
+        self.hosts[at].pid().map(process_tree).unwrap_or_default()
     }
 
     pub(super) fn signal(&self, at: usize, signal: Signal) {
@@ -262,18 +242,14 @@ impl Site {
         let pids: Vec<u32> = hosts.iter().flat_map(|at| self.processes(*at)).collect();
         send(&pids, Signal::STOP);
         send(&pids, Signal::KILL);
-        for mut child in hosts.iter().filter_map(|at| self.hosts[*at].child.take()) {
-            let _ = child.wait();
-        }
+        hosts.iter().for_each(|at| self.hosts[*at].process = None);
         // A worker is no child of ours. It has let go of its files when only a zombie without threads is
         // left.
         let is_alive = |pid: &u32| {
             let status = fs::read_to_string(format!("/proc/{pid}/status"));
             status.is_ok_and(|status| !(status.contains("State:\tZ") && status.contains("Threads:\t1\n")))
         };
-        for _ in (0..1000).take_while(|_| pids.iter().any(is_alive)) {
-            std::thread::park_timeout(Duration::from_millis(10));
-        }
+        wait_until(Duration::from_secs(10), || !pids.iter().any(is_alive));
         self.forget(hosts);
     }
 
@@ -329,7 +305,9 @@ impl Site {
                     }
                 }
                 // All hosts at once, so that the steps of a fault keep their timing on a busy machine.
-                changing.into_iter().try_for_each(|child| succeeded(&child.wait_with_output()?))?;
+                changing
+                    .into_iter()
+                    .try_for_each(|child| stdout_of("ip", child.wait_with_output()).map(drop))?;
             }
         }
         self.cuts = pairs;

@@ -4,7 +4,7 @@ use super::cluster::{Admin, Cluster, eventually, parse_nodes};
 use super::faults::{Capabilities, Choice, Kind};
 use super::flags::{Flags, Product};
 use super::sentinel::{self, SENTINELS};
-use super::site::{self, BUS_OFFSET, Host, Site};
+use super::site::{Host, Site};
 use super::timing::Timing;
 use super::workload::{tags, words};
 use capstan_io::tls::{ClientOptions, Connector};
@@ -14,11 +14,13 @@ use capstan_jepsen::resp::info_field;
 use capstan_proto::env::{Random, RealRandom};
 use capstan_proto::level::Level;
 use capstan_proto::settings::{NODE_TIMEOUT, SERVE_WITHOUT_META};
-use capstan_proto::slot::SLOTS;
+use capstan_testkit::ports::PEER_OFFSET;
+use capstan_testkit::process::{on_path, run};
 use std::fs;
 use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 const META_SERVERS: usize = 3;
 /// The environment variable that enables disk fault injection in a debug build of Capstan. `DISK_FAULT_FILE`
@@ -38,13 +40,13 @@ pub(super) fn program(flags: &Flags) -> Result<PathBuf, String> {
         Product::Redis => "redis-server".into(),
         Product::Valkey => "valkey-server".into(),
     });
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    let beside = std::env::current_exe().ok().and_then(|own| Some(own.parent()?.to_owned()));
-    let dirs: Vec<PathBuf> = match name.components().count() {
-        1 => beside.into_iter().chain(std::env::split_paths(&path)).collect(),
-        _ => vec![PathBuf::new()],
+    let found = match name.components().count() {
+        1 => {
+            let beside = std::env::current_exe().ok().map(|own| own.with_file_name(&name));
+            beside.filter(|file| file.is_file()).or_else(|| on_path(&name))
+        }
+        _ => Some(name.clone()).filter(|file| file.is_file()),
     };
-    let found = dirs.into_iter().map(|dir| dir.join(&name)).find(|file| file.is_file());
     found
         .and_then(|file| std::path::absolute(file).ok())
         .ok_or(format!("{} was not found; name the server with --program", name.display()))
@@ -60,10 +62,7 @@ fn faketime() -> Option<String> {
 fn runs_under_faketime(program: &Path) -> bool {
     let Some(library) = faketime() else { return false };
     let script = r#"mount -t tmpfs tmpfs /dev/shm && exec timeout -s KILL 5 env LD_PRELOAD="$0" FAKETIME=+0 "$1" --version"#;
-    site::run(
-        std::process::Command::new("unshare").args(["--mount", "sh", "-c", script, &library]).arg(program),
-    )
-    .is_ok()
+    run(Command::new("unshare").args(["--mount", "sh", "-c", script, &library]).arg(program)).is_ok()
 }
 
 pub(super) fn means(flags: &Flags, program: &Path, dir: &Path) -> Capabilities {
@@ -72,8 +71,7 @@ pub(super) fn means(flags: &Flags, program: &Path, dir: &Path) -> Capabilities {
     // libfaketime leaves files in /dev/shm, so each host needs its own, which would hide a directory there.
     let can_hide_files = hosts::is_isolated() && !dir.starts_with("/dev/shm");
     let is_capstan = flags.target == Product::Capstan;
-    let knows_disk_faults =
-        || site::run(std::process::Command::new("grep").args(["-qF", DISK_FAULTS]).arg(program)).is_ok();
+    let knows_disk_faults = || run(Command::new("grep").args(["-qF", DISK_FAULTS]).arg(program)).is_ok();
     Capabilities {
         is_capstan,
         is_plain: flags.plain,
@@ -264,7 +262,7 @@ fn node_arguments(flags: &Flags, node: &Host, shared: &[String]) -> Vec<String> 
         ("dir", node.data().display().to_string()),
         ("cluster-announce-ip", node.ip.to_string()),
         ("cluster-announce-port", node.port.to_string()),
-        ("cluster-announce-bus-port", (node.port + BUS_OFFSET).to_string()),
+        ("cluster-announce-bus-port", (node.port + PEER_OFFSET).to_string()),
         ("appendonly", "yes".to_owned()),
     ];
     let mut given = flags.node_setting.clone();
@@ -306,11 +304,9 @@ fn prepare_faults(node: &mut Host, means: Capabilities, kinds: &[Kind]) -> io::R
     if needs_disk && means.has_disk_faults {
         node.env.push((DISK_FAULTS.to_owned(), DISK_FAULT_FILE.to_owned()));
     } else if needs_disk && means.has_namespaces {
-        site::run(
-            std::process::Command::new("mount")
-                .args(["-t", "tmpfs", "-o", &format!("size={DISK_SIZE}"), "tmpfs"])
-                .arg(node.data()),
-        )?;
+        run(Command::new("mount")
+            .args(["-t", "tmpfs", "-o", &format!("size={DISK_SIZE}"), "tmpfs"])
+            .arg(node.data()))?;
     }
     if let Some(library) = faketime().filter(|_| kinds.contains(&Kind::Clock)) {
         let file = node.dir.join(CLOCK_FILE);
@@ -342,7 +338,7 @@ pub(super) async fn form(flags: &Flags, site: &mut Site, cluster: &Cluster) -> R
         Some(admin) => form_capstan(flags, admin, cluster).await?,
         // The configuration files have formed the group.
         None if flags.plain => Timing::of_redis(flags),
-        None => form_redis(cluster).await.map(|()| Timing::of_redis(flags))?,
+        None => cluster.form_redis().await.map(|()| Timing::of_redis(flags))?,
     };
     eventually(async || cluster.health().await).await.map(|_| timing)
 }
@@ -379,46 +375,4 @@ async fn form_capstan(flags: &Flags, admin: &Admin, cluster: &Cluster) -> Result
     let lease_ms = value(NODE_TIMEOUT).and_then(|text| text.parse().ok());
     let lease_ms = lease_ms.ok_or(format!("`capstan settings` shows no {NODE_TIMEOUT}"))?;
     Ok(Timing::of_capstan(level, lease_ms, value(SERVE_WITHOUT_META)))
-}
-
-/// Makes a cluster of new Redis or Valkey servers. The first `cluster.shards` nodes become the primaries.
-pub(super) async fn form_redis(cluster: &Cluster) -> Result<(), String> {
-    let (primaries, replicas) = cluster.nodes.split_at(cluster.shards);
-    for (at, node) in cluster.nodes.iter().enumerate() {
-        cluster.call(node, &["CLUSTER", "SET-CONFIG-EPOCH", &(at + 1).to_string()]).await?;
-    }
-    for (at, node) in primaries.iter().enumerate() {
-        let (first, last) = slots_of(at, cluster.shards);
-        cluster.call(node, &["CLUSTER", "ADDSLOTSRANGE", &first.to_string(), &last.to_string()]).await?;
-    }
-    for node in cluster.nodes.iter().skip(1) {
-        cluster.meet(node, &cluster.nodes[0]).await?;
-    }
-    for (replica, primary) in replicas.iter().zip(primaries.iter().cycle()) {
-        let id = cluster.text(primary, &["CLUSTER", "MYID"]).await?;
-        eventually(async || cluster.call(replica, &["CLUSTER", "REPLICATE", &id]).await).await?;
-    }
-    Ok(())
-}
-
-/// The slots of one of the shards.
-fn slots_of(shard: usize, shards: usize) -> (usize, usize) {
-    let slots = usize::from(SLOTS);
-    (slots * shard / shards, slots * (shard + 1) / shards - 1)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn shards_cover_every_slot_exactly_once() {
-        let mut next = 0;
-        for shard in 0..3 {
-            let (first, last) = slots_of(shard, 3);
-            assert_eq!(first, next);
-            next = last + 1;
-        }
-        assert_eq!(next, 16384);
-    }
 }
