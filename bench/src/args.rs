@@ -168,7 +168,7 @@ pub(crate) enum Scenario {
     Moves(moves::Plan),
     /// `capstan import` compared with `redis-cli --cluster import`, and the pause of its cutover.
     Import(import::Plan),
-    /// The control plane: a committed change, a key-by-key reshard, and a lost host.
+    /// The control plane: a committed change, a key-by-key reshard, an atomic slot migration, and a lost host.
     Control { part: control::Part },
     /// Writes Markdown tables and SVG charts into `--out`, from the JSON files of earlier runs.
     Draw {

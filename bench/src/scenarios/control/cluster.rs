@@ -51,7 +51,8 @@ impl Primary {
 pub(super) struct Cluster {
     pub(super) primaries: Vec<Primary>,
     pub(super) configuration: Configuration,
-    _capstan: Option<DevCluster>,
+    pub(super) nodes: Vec<SocketAddr>,
+    pub(super) capstan: Option<DevCluster>,
     _redis: Vec<Running>,
 }
 
@@ -76,7 +77,7 @@ impl Cluster {
         }
         let server = kind.server_at(nodes[0], &command)?;
         let (primaries, configuration) = (Primary::all(&mut server.admin()?)?, server.configuration()?);
-        Ok(Self { primaries, configuration, _capstan: capstan, _redis: redis })
+        Ok(Self { primaries, configuration, nodes, capstan, _redis: redis })
     }
 }
 

@@ -1,5 +1,6 @@
-//! The control plane: how long a committed change, a reshard and the replacement of a lost host take.
+//! The control plane: how long a committed change, a slot migration and the replacement of a lost host take.
 
+mod atomic_move;
 mod cluster;
 mod commits;
 mod etcd;
@@ -19,6 +20,8 @@ pub(crate) enum Part {
     Commits,
     /// The time of `redis-cli --cluster reshard` for 1,000 slots, compared with Redis and Valkey.
     Reshard,
+    /// The time of an atomic migration of a million keys, compared with those of Redis and Valkey.
+    AtomicMove,
     /// How long slots are silent after their primary's host is lost, with a lease of 1,000 ms (Capstan only).
     LostHost,
 }
@@ -30,11 +33,14 @@ type Measured = (Vec<Configuration>, Vec<Row>);
 pub(crate) fn run(args: &Args, part: Part) -> io::Result<bool> {
     let binary = own_binary(args)?;
     let capstan = Kind::CapstanCluster { binary: binary.clone(), meta: args.meta.unwrap_or(3) };
+    let peers = || {
+        Kind::redis(args.redis.clone()).map(|redis| Vec::from_iter([redis].into_iter().chain(valkey(args))))
+    };
     let (name, (servers, rows)) = match part {
         Part::Commits => ("control-commits", commits::run(&capstan, args.rounds, args.scale)?),
-        Part::Reshard => {
-            let peers = Vec::from_iter([Kind::redis(args.redis.clone())?].into_iter().chain(valkey(args)));
-            ("control-reshard", reshard::run(&capstan, &peers, args.rounds, args.scale)?)
+        Part::Reshard => ("control-reshard", reshard::run(&capstan, &peers()?, args.rounds, args.scale)?),
+        Part::AtomicMove => {
+            ("control-atomic-move", atomic_move::run(&capstan, &peers()?, args.rounds, args.scale)?)
         }
         Part::LostHost if !capstan_jepsen::hosts::is_isolated() => return lost_host::run_again_isolated(),
         Part::LostHost => ("control-lost-host", (Vec::new(), lost_host::run(&binary, args.rounds)?)),
