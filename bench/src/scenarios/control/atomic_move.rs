@@ -14,7 +14,6 @@ use crate::servers::{Kind, READY_TIMEOUT};
 use crate::stats::paired_ratio;
 use capstan_proto::slot::Slot;
 use capstan_testkit::wait::try_until;
-use capstan_testkit::wire::Value;
 use std::io;
 
 /// The slots from 0 to this one move. The first shard keeps some, so that Redis leaves it a primary.
@@ -94,12 +93,18 @@ fn begin_move(cluster: &Cluster, from: usize) -> io::Result<()> {
         let (from, to, slots) = ((1 + from).to_string(), (2 - from).to_string(), format!("0-{last}"));
         return capstan.admin.try_run(&["move-slots", &from, &to, &slots, "--no-wait"]).map(drop);
     }
-    let of_redis = Admin::connect(target.address)?.call(&["CLUSTER", "MIGRATION", "IMPORT", "0", &last])?;
-    let of_valkey = ["CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", "0", &last, "NODE", &target.id];
-    match of_redis {
-        Value::Error(_) => Admin::connect(source.address)?.ok(&of_valkey),
-        _ => Ok(()),
+    if cluster.configuration.name == "valkey" {
+        return Admin::connect(source.address)?.ok(&[
+            "CLUSTER",
+            "MIGRATESLOTS",
+            "SLOTSRANGE",
+            "0",
+            &last,
+            "NODE",
+            &target.id,
+        ]);
     }
+    Admin::connect(target.address)?.text(&["CLUSTER", "MIGRATION", "IMPORT", "0", &last]).map(drop)
 }
 
 /// Waits until the first two shards have `expected` keys, and every copy agrees. The next move then competes with
