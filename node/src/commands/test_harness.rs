@@ -31,6 +31,8 @@ pub(crate) struct TestNode {
     pub(crate) within: Within,
     /// Whether commands run as they do while writes are paused.
     pub(crate) keeps_expired: bool,
+    /// What the commands so far have written, as if they were one chunk.
+    pub(crate) written: capstan_node_store::Written,
 }
 
 impl TestNode {
@@ -47,6 +49,7 @@ impl TestNode {
         Self {
             core,
             session: Session::default(),
+            written: Default::default(),
             now: UnixMs(1_700_000_000_000),
             within: Within::Connection,
             keeps_expired: false,
@@ -102,11 +105,19 @@ impl TestNode {
             data.keep_expired();
         }
         let (core, now, within) = (&*self.core, self.now, self.within);
-        let mut ctx =
-            Ctx { core, table: table(), session: &mut self.session, out: &mut out, data, now, within };
+        let mut ctx = Ctx {
+            core,
+            table: table(),
+            session: &mut self.session,
+            out: &mut out,
+            data,
+            now,
+            within,
+            earlier_batch: self.written.batch,
+        };
         let mut account = Account::of_chunk(core, BootInstant(0));
         call(&mut ctx, &mut account, row, Args::new(&bytes, &spans, &keys)).expect("every lane is held");
-        ctx.session.chunk_writes.merge(ctx.data.settle());
+        self.written.merge(ctx.data.settle());
         drop(ctx);
         out.into_bytes()
     }

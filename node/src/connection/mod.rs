@@ -17,7 +17,7 @@ use crate::clients::{Activity, ClientGuard, departure};
 use crate::commands::framework::session::Session;
 use crate::core::NodeCore;
 use crate::dispatch::input::Input;
-use crate::dispatch::{self, LongCall, NextStep, RunSummary, Scratch, prefetch};
+use crate::dispatch::{self, LongCall, NextStep, Postponed, RunSummary, Scratch, prefetch};
 use capstan_node_engine::config::Key;
 use capstan_node_engine::engine::outbox::{Outbox, OutboxError, PENDING_BYTES_MAX, ReplyConditions};
 use capstan_node_engine::engine::{flush, output};
@@ -374,8 +374,8 @@ impl Connection {
             match ran {
                 Ok(_) if self.session.closing => return Err(End::Closed),
                 Ok(_) => return self.await_deferred_reply().await,
-                Err(Some(transfer)) => transfer.wait(clock).await,
-                Err(None) => self.wait_while_paused().await?,
+                Err(Postponed::KeyIsMoving(transfer)) => transfer.wait(clock).await,
+                Err(Postponed::Paused) => self.wait_while_paused().await?,
             }
         }
     }

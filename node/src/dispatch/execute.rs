@@ -23,7 +23,7 @@ use crate::metrics::trace::TracedChunk;
 use capstan_node_resp::args::OwnedArgs;
 use capstan_node_resp::{Error, Reply};
 use capstan_node_store::moving::KeyTransfer;
-use capstan_node_store::{Access, Data, Locked, WaitPolicy};
+use capstan_node_store::{Access, Data, Locked, WaitPolicy, Written};
 use std::sync::Arc;
 use tokio::sync::Semaphore;
 
@@ -32,6 +32,15 @@ use tokio::sync::Semaphore;
 pub struct LongCall {
     command: Option<Command>,
     args: OwnedArgs,
+}
+
+/// Why a [`LongCall`] has not run, and must be retried.
+#[derive(Debug)]
+pub enum Postponed {
+    /// This transfer of MIGRATE is moving one of its keys.
+    KeyIsMoving(Arc<KeyTransfer>),
+    /// Clients are paused, or the node waits for its lease.
+    Paused,
 }
 
 impl Call<'_> {
@@ -57,16 +66,12 @@ impl LongCall {
     }
 
     /// Runs the command on a thread that may block.
-    ///
-    /// An error means that the command did not run and must be retried: `Err(Some(_))` has the MIGRATE
-    /// transfer that is moving one of its keys, and `Err(None)` means that it is paused or waits for the
-    /// lease.
     pub fn run(
         &self,
         core: &NodeCore,
         session: &mut Session,
         out: &mut Reply,
-    ) -> Result<RunSummary, Option<Arc<KeyTransfer>>> {
+    ) -> Result<RunSummary, Postponed> {
         let call = Call { command: self.command, args: self.args.args(), keys: self.args.key_positions() };
         let now = Now::read(core);
         crate::commands::framework::login::refresh(core, session, now.boot);
@@ -74,15 +79,13 @@ impl LongCall {
         let _running = self.command.map(|command| core.control.busy.begin(command.spec.name, now.boot));
         let touched = TracedChunk::begin(&core.engine, core.trace.get(), now.boot);
         let account = Account::of_each(core, now.boot);
-        let mut runner = Runner { wait_policy: WaitPolicy::Blocks, now, account, work: 0 };
-        let outcome = run_command(core, session, out, &call, &mut runner);
-        let mut written = std::mem::take(&mut session.chunk_writes);
-        ran.under_lease = match outcome {
+        let mut runner = Runner::new(WaitPolicy::Blocks, now, account);
+        ran.under_lease = match run_command(core, session, out, &call, &mut runner) {
             Ok(under_lease) => under_lease,
-            Err(WaitReason::Moving(transfer)) => return Err(Some(transfer)),
+            Err(WaitReason::Moving(transfer)) => return Err(Postponed::KeyIsMoving(transfer)),
             // On a thread that may block, `Long` does not occur, and `Busy` never stands for a locked lane.
             Err(WaitReason::Paused | WaitReason::Lease | WaitReason::Busy(_) | WaitReason::Long) => {
-                return Err(None);
+                return Err(Postponed::Paused);
             }
         };
         runner.account.close();
@@ -91,10 +94,7 @@ impl LongCall {
             touched.add(core.lanes(), call.keys);
             touched.end();
         }
-        if core.engine.log.wal().is_on() || core.engine.log.in_sync().is_strict() {
-            super::set_log_wait(core, session, [call].into_iter(), &mut written, &mut ran);
-        }
-        ran.add_writes(core, session, written);
+        ran.add_writes(core, session, [call].into_iter(), runner.written);
         Ok(ran)
     }
 }
@@ -110,10 +110,21 @@ pub(super) struct Runner<'c> {
     pub(super) account: Account<'c>,
     /// The estimated work of the commands so far, in elements.
     pub(super) work: usize,
+    /// What the commands so far have written.
+    pub(super) written: Written,
+}
+
+impl<'c> Runner<'c> {
+    #[inline]
+    pub(super) fn new(wait_policy: WaitPolicy, now: Now, account: Account<'c>) -> Self {
+        Self { wait_policy, now, account, work: 0, written: Written::default() }
+    }
 }
 
 /// Runs, queues or refuses one command, and writes its reply. Handles CLIENT REPLY SKIP and ASKING, which
-/// apply to one command. Returns whether the command accessed data under the lease.
+/// apply to one command. Adds what the command has written to `runner.written`, also if it must run again.
+///
+/// Returns whether the command accessed data under the lease.
 #[inline(always)]
 pub(super) fn run_command(
     core: &NodeCore,
@@ -187,13 +198,14 @@ fn depends_on_lease(
     if !core.engine.log.in_sync().is_strict() {
         return Ok(reveals_data(Flags::WHOLE_NODE) && is_covered());
     }
-    let tells = reveals_data(Flags::WHOLE_NODE.union(Flags::READONLY));
-    match tells && is_covered() {
-        false if tells && call.keys.is_empty() => Err(locks::without_lease(core, now, None)),
+    let needs_lease = reveals_data(Flags::WHOLE_NODE.union(Flags::READONLY));
+    match needs_lease && is_covered() {
+        false if needs_lease && call.keys.is_empty() => Err(locks::without_lease(core, now, None)),
         under_lease => Ok(under_lease),
     }
 }
 
+/// Checks and runs one command, and returns whether it accessed data under the lease.
 #[inline(always)]
 fn attempt(
     core: &NodeCore,
@@ -224,7 +236,8 @@ fn attempt(
     // The context is built first and the lane is locked into it, because moving a lock's guard is costly.
     let (table, data) =
         (table(), Data::new(core.lanes(), Locked::nothing(wait_policy), session.db, now.wall));
-    let mut ctx = Ctx { core, table, session, out, data, now: now.wall, within: Within::Connection };
+    let (within, earlier_batch) = (Within::Connection, runner.written.batch);
+    let mut ctx = Ctx { core, table, session, out, data, now: now.wall, within, earlier_batch };
     let access = if let ([key], WaitPolicy::Worker) = (call.keys, wait_policy)
         && let Some(held) = ctx.data.try_lock(core.lanes().of(key.slot))
     {
@@ -257,7 +270,7 @@ fn attempt(
     } else {
         ctx.data.settle()
     };
-    ctx.session.chunk_writes.merge(written);
+    runner.written.merge(written);
     called?;
     Ok(under_lease)
 }
@@ -290,7 +303,8 @@ fn on_sentinel_port(
 ) -> Result<bool, Refused> {
     let now = runner.now.wall;
     let data = Data::new(core.lanes(), Locked::nothing(runner.wait_policy), 0, now);
-    let mut ctx = Ctx { core, table: table(), session, out, data, now, within: Within::Connection };
+    let mut ctx =
+        Ctx { core, table: table(), session, out, data, now, within: Within::Connection, earlier_batch: 0 };
     sentinel::run(&mut ctx, &mut runner.account, call)?;
     Ok(false)
 }

@@ -29,7 +29,7 @@ use capstan_node_resp::{Error, Reply};
 use capstan_node_store::moving::KeyTransfer;
 use capstan_node_store::{Busy, WaitPolicy, Written};
 pub use chunk::Scratch;
-pub use execute::LongCall;
+pub use execute::{LongCall, Postponed};
 pub use script::wait_for_lane;
 
 use capstan_proto::env::BootInstant;
@@ -112,12 +112,45 @@ impl RunSummary {
         ReplyConditions { batch: self.batch, under_lease: self.under_lease, tenure: self.tenure }
     }
 
-    /// Makes the replies wait for the batch of `written`, and the client's next command for its vectors. Lets the
-    /// messages go that have waited for those writes.
+    /// Returns the batch that the replies must wait for, on a node with a WAL or in strict mode. `flags` are those of
+    /// the commands, which have logged effects up to `written_batch`.
+    ///
+    /// A write waits for the newest batch even if it changed nothing, because another client may just have made
+    /// the same change. It does not if the disk has failed, because it was refused. A read does not wait, even if
+    /// it expired a key, so `min-in-sync` applies only to writers.
+    fn batch_to_await(&self, core: &NodeCore, flags: Flags, written_batch: u64) -> u64 {
+        if !flags.contains(Flags::WRITE) {
+            return if flags.contains(Flags::ADMIN) { written_batch } else { 0 };
+        }
+        if self.under_lease && !core.disk.has_disk_failed() && !core.engine.log.in_sync().refuses_writes() {
+            return written_batch.max(core.lanes().open_batch().newest());
+        }
+        written_batch
+    }
+
+    /// Makes the replies to `calls` wait for what those have `written`, and the client's next command for its vectors.
+    /// Delays a writer while the disk is far behind. Releases the pub/sub messages that were held for these writes.
     #[inline]
-    fn add_writes(&mut self, core: &NodeCore, session: &mut Session, written: Written) {
+    fn add_writes<'a>(
+        &mut self,
+        core: &NodeCore,
+        session: &mut Session,
+        calls: impl Iterator<Item = Call<'a>>,
+        written: Written,
+    ) {
+        let mut batch = written.batch;
+        if core.engine.log.wal().is_on() || core.engine.log.in_sync().is_strict() {
+            let of_nested_commands = std::mem::take(&mut session.executed);
+            let flags = calls
+                .filter_map(|call| Some(call.command?.spec.flags))
+                .fold(of_nested_commands, Flags::union);
+            if flags.contains(Flags::WRITE) {
+                self.reply_delay = self.reply_delay.max(core.disk.throttle_delay());
+            }
+            batch = self.batch_to_await(core, flags, batch);
+        }
         session.publishing = None;
-        self.batch = self.batch.max(written.batch);
+        self.batch = self.batch.max(batch);
         session.note_written(self.tenure.epoch, self.batch);
         if written.linking_nanos > 0 {
             let debt = Duration::from_nanos(written.linking_nanos);
@@ -237,7 +270,7 @@ fn run_chunk(
     ran.at = now.boot;
     let mut touched = TracedChunk::begin(&core.engine, core.trace.get(), now.boot);
     let account = Account::of_chunk(core, now.boot);
-    let mut runner = Runner { wait_policy: WaitPolicy::Worker, now, account, work: 0 };
+    let mut runner = Runner::new(WaitPolicy::Worker, now, account);
     chunk.prefetch(core.lanes());
     let (mut done, mut step) = (0, None);
     for call in chunk.calls() {
@@ -266,7 +299,7 @@ fn run_chunk(
         }
         done += 1;
         session.take_pushes(out);
-        let must_yield = runner.work > CHUNK_WORK_MAX || session.chunk_writes.linking_nanos > 0;
+        let must_yield = runner.work > CHUNK_WORK_MAX || runner.written.linking_nanos > 0;
         step = pending_step(session, out).or(must_yield.then_some(NextStep::Yield));
         if step.is_some() {
             break;
@@ -285,41 +318,9 @@ fn run_chunk(
         chunk.calls().take(taken).filter(|call| call.command.is_some_and(|it| may_write(it.spec.flags)));
     let delay = core.migrations.pressure.delay_for(writes.map(|call| (call.keys, call.args)), now.boot);
     ran.reply_delay = ran.reply_delay.max(delay);
-    let mut written = std::mem::take(&mut session.chunk_writes);
-    if core.engine.log.wal().is_on() || core.engine.log.in_sync().is_strict() {
-        set_log_wait(core, session, chunk.calls().take(taken), &mut written, ran);
-    }
-    ran.add_writes(core, session, written);
+    ran.add_writes(core, session, chunk.calls().take(taken), runner.written);
     core.engine.stats.processed.fetch_add(taken as u64, Ordering::Relaxed);
     (taken, step)
-}
-
-/// Decides whether the replies to `calls` must wait until the log is on disk or replicated.
-///
-/// A write waits for the newest batch even if it changed nothing, because another client may just have made
-/// the same change. It does not if the disk has failed, because it was refused. A read does not wait, even if
-/// it expired a key, so `min-in-sync` applies only to writers. Writers are also delayed while the disk is far
-/// behind.
-fn set_log_wait<'a>(
-    core: &NodeCore,
-    session: &mut Session,
-    calls: impl Iterator<Item = Call<'a>>,
-    written: &mut Written,
-    ran: &mut RunSummary,
-) {
-    let mut admin = false;
-    let mut flags = calls
-        .filter_map(|call| Some(call.command?.spec.flags))
-        .chain([std::mem::take(&mut session.executed)])
-        .inspect(|flags| admin |= flags.contains(Flags::ADMIN));
-    if flags.any(|flags| flags.contains(Flags::WRITE)) {
-        ran.reply_delay = ran.reply_delay.max(core.disk.throttle_delay());
-        if ran.under_lease && !core.disk.has_disk_failed() && !core.engine.log.in_sync().refuses_writes() {
-            ran.batch = ran.batch.max(core.lanes().open_batch().newest());
-        }
-    } else if !admin {
-        written.batch = 0;
-    }
 }
 
 const fn may_write(flags: Flags) -> bool {

@@ -28,13 +28,16 @@ pub struct Ctx<'a> {
     pub now: UnixMs,
     /// Where the command comes from: directly from the connection, a transaction or a script.
     pub within: Within,
+    /// The newest batch that the earlier commands of this chunk have written to, or 0. `session.written` includes
+    /// it only after the chunk.
+    pub earlier_batch: u64,
 }
 
 impl<'a> Ctx<'a> {
     /// Borrows the part of this context that a data-type command may use.
     #[inline(always)]
     pub(crate) fn narrow(&mut self) -> DataCtx<'_, 'a> {
-        let Self { core, table, session, out, data, now, within } = self;
+        let Self { core, table, session, out, data, now, within, .. } = self;
         DataCtx { out, data, now: *now, within: *within, core, table, session }
     }
 

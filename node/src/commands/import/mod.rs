@@ -159,7 +159,7 @@ pub(super) fn fill<T, E>(
     let session = &mut Session { is_import: true, ..Session::default() };
     let (out, now) = (&mut Reply::over(Vec::new(), Resp::Two), UnixMs(0));
     let data = Data::new(core.lanes(), Locked::Many(core.lanes().lock_several(|_| true)), 0, now);
-    let ctx = Ctx { core, table: table(), session, out, data, now, within: Within::Exec };
+    let ctx = Ctx { core, table: table(), session, out, data, now, within: Within::Exec, earlier_batch: 0 };
     let mut importer = Importer {
         ctx,
         db: 0,

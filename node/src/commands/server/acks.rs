@@ -93,7 +93,7 @@ async fn acknowledged(
 /// in an earlier epoch and lost in a failover, so that no replica will ever have it.
 fn last_written(ctx: &Ctx<'_>) -> Option<u64> {
     let written = ctx.session.written;
-    match ctx.session.chunk_writes.batch.max(ctx.data.logged_batch()) {
+    match ctx.earlier_batch.max(ctx.data.logged_batch()) {
         0 => ctx.core.engine.log.holds(written).then_some(written.batch.0),
         now => Some(now),
     }
@@ -277,7 +277,7 @@ mod tests {
     fn write(node: &mut TestNode, epoch: u64) -> Position {
         assert_eq!(node.run_line("SET a 1"), "+OK\\r\\n");
         node.core.engine.log.drain();
-        let batch = std::mem::take(&mut node.session.chunk_writes).batch;
+        let batch = std::mem::take(&mut node.written).batch;
         node.session.note_written(ShardEpoch(epoch), batch);
         node.session.written
     }

@@ -91,8 +91,6 @@ pub struct Session {
     pub throttled_until: Option<BootInstant>,
     /// The command of the deferred reply, if it is timed when that reply is ready.
     pub timed_call: Option<Box<super::invoke::account::TimedCall>>,
-    /// What the commands of the current chunk have written. `dispatch` takes it after the chunk.
-    pub chunk_writes: capstan_node_store::Written,
     /// The position of the newest batch that contains a write of this connection. WAIT waits for this
     /// position.
     pub written: Position,
