@@ -3,11 +3,11 @@
 
 use super::Controller;
 use super::leader_state::{LeaderState, PlanningSnapshot};
-use crate::planner::LastHeartbeat;
 use crate::planner::loss::{self, TimeMark, Times};
-use crate::state::{Operation, State};
+use crate::planner::{LastHeartbeat, Promotion};
+use crate::state::{Observations, Promote, State};
 use capstan_proto::env::{BootInstant, UnixMs};
-use capstan_proto::event::Kind;
+use capstan_proto::event::{Kind, Loss};
 use capstan_proto::ids::{ShardEpoch, ShardId};
 use capstan_proto::rpc::v1;
 use capstan_proto::topology::Topology;
@@ -65,36 +65,58 @@ fn began(state: &State, shard: ShardId, epoch: ShardEpoch) -> Option<UnixMs> {
 }
 
 impl Controller {
-    /// If `operation` is a promotion, adds an estimate of the lost writes to its facts and its evidence.
-    pub(super) fn with_loss(
+    /// Returns the command for `promotion`, with an estimate of the writes that it may lose.
+    pub(super) fn promote_with_loss(
         &self,
         leader: &LeaderState,
-        moment: &PlanningSnapshot<'_>,
-        mut operation: Operation,
-    ) -> Operation {
-        let (view, now) = (leader.view(moment), self.env.clock.wall());
-        if let Operation::Promote(promote) = &mut operation
-            && let Some(shard) = view.topology.shards.get(&promote.shard)
-        {
-            let beat = leader.reports.get(&promote.candidate).map(|report| &report.last);
-            let last = view.current_heartbeat(promote.candidate).zip(beat);
-            let mut marks = leader.marks.0.get(&shard.id).cloned().unwrap_or_default();
-            marks.extend(last.and_then(|(heartbeat, beat)| mark(heartbeat, beat)));
-            let candidate_now = last.and_then(|(heartbeat, beat)| {
-                let since = view.now.since(heartbeat.received).as_millis() as u64;
-                Some(UnixMs(beat.health.as_ref()?.wall_ms.saturating_add(since)))
-            });
-            let began = |epoch| began(moment.state, shard.id, epoch);
-            let loss = loss::assess(
-                &view,
-                shard,
-                promote,
-                &Times { now, candidate_now, marks: &marks, began: &began },
-            );
-            promote.observed.get_or_insert_default().loss = Some(loss);
-            promote.evidence = format!("{loss}; {}", promote.evidence);
+        snapshot: &PlanningSnapshot<'_>,
+        promotion: Promotion,
+    ) -> Promote {
+        let loss = self.assess_loss(leader, snapshot, &promotion);
+        let Promotion {
+            old, candidate, incarnation, position, fence, attempt, consent, why, evidence, ..
+        } = promotion;
+        Promote {
+            shard: old.shard,
+            candidate,
+            incarnation,
+            expected_epoch: old.epoch,
+            position,
+            fence,
+            attempt,
+            consent,
+            why,
+            evidence: match loss {
+                Some(loss) => format!("{loss}; {evidence}"),
+                None => evidence,
+            },
+            observed: Some(Observations { loss, ..promotion.observed }),
         }
-        operation
+    }
+
+    fn assess_loss(
+        &self,
+        leader: &LeaderState,
+        snapshot: &PlanningSnapshot<'_>,
+        promotion: &Promotion,
+    ) -> Option<Loss> {
+        let (view, now) = (leader.view(snapshot), self.env.clock.wall());
+        let shard = view.topology.shards.get(&promotion.old.shard)?;
+        let beat = leader.reports.get(&promotion.candidate).map(|report| &report.last);
+        let last = view.current_heartbeat(promotion.candidate).zip(beat);
+        let mut marks = leader.marks.0.get(&shard.id).cloned().unwrap_or_default();
+        marks.extend(last.and_then(|(heartbeat, beat)| mark(heartbeat, beat)));
+        let candidate_now = last.and_then(|(heartbeat, beat)| {
+            let since = view.now.since(heartbeat.received).as_millis() as u64;
+            Some(UnixMs(beat.health.as_ref()?.wall_ms.saturating_add(since)))
+        });
+        let began = |epoch| began(snapshot.state, shard.id, epoch);
+        Some(loss::assess(
+            &view,
+            shard,
+            promotion,
+            &Times { now, candidate_now, marks: &marks, began: &began },
+        ))
     }
 }
 

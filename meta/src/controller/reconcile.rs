@@ -12,8 +12,8 @@ use super::backoffs::Situation;
 use super::leader_state::{LeaderState, Pending, PlanningSnapshot, PromotionTimes};
 use super::{Controller, pace};
 use crate::lease::LeaseHolder;
-use crate::planner::{self, Decision, PositionQuery, Promotion};
-use crate::state::{Command, Done, Fence, MigrationOutcome, Operation, Outcome, Promote, WitnessChange};
+use crate::planner::{self, Decision, PositionQuery};
+use crate::state::{Command, Done, Fence, MigrationOutcome, Operation, Outcome, WitnessChange};
 use capstan_proto::env::BootInstant;
 use capstan_proto::ids::{LeaderId, NodeId, RequestId, ShardId};
 use capstan_proto::migration::MigrationId;
@@ -169,8 +169,8 @@ impl Controller {
             Decision::Promote(promotion) => {
                 if stop_granting(leader, promotion.old, promotion.fence, snapshot) {
                     let old = promotion.old;
-                    let command =
-                        self.command(leader_id, self.with_loss(leader, snapshot, promote(*promotion)));
+                    let promote = self.promote_with_loss(leader, snapshot, *promotion);
+                    let command = self.command(leader_id, Operation::Promote(promote));
                     let pending = Pending { command, old, situation: situation(old.shard) };
                     leader.pending.insert(old.shard, pending);
                     leader.proposed.insert(old.shard, now);
@@ -407,22 +407,4 @@ fn with_failover_timeline(leader: &LeaderState, operation: Operation) -> Operati
         _ => evidence,
     };
     Operation::Note { shard, node, what, evidence, delay_ms }
-}
-
-fn promote(promotion: Promotion) -> Operation {
-    let Promotion { old, candidate, incarnation, position, fence, attempt, consent, why, evidence, observed } =
-        promotion;
-    Operation::Promote(Promote {
-        shard: old.shard,
-        candidate,
-        incarnation,
-        expected_epoch: old.epoch,
-        position,
-        fence,
-        attempt,
-        consent,
-        why,
-        evidence,
-        observed: Some(observed),
-    })
 }

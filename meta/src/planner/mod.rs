@@ -246,8 +246,10 @@ pub struct Promotion {
     pub why: String,
     /// The evidence, as recorded in the history.
     pub evidence: String,
-    /// The facts that `why` and `evidence` state. The loss is set only if the planner has ruled it out.
+    /// The facts that `why` and `evidence` state, except for the loss, which `loss::assess` determines.
     pub observed: Observations,
+    /// Whether the candidate is in the in-sync set of a strict shard, and so has every acknowledged write.
+    pub is_in_sync_member: bool,
 }
 
 /// An action for the controller to take.

@@ -36,7 +36,7 @@ pub(super) fn is_too_stale(view: &View<'_>, shard: &ShardRow, best: CandidatePos
 /// Returns what `best` lacks, if it was disconnected for longer than the failure timeout.
 pub(super) fn shortfall(view: &View<'_>, shard: &ShardRow, best: CandidatePosition) -> Option<Shortfall> {
     let missed = missed_writes_for(view, shard, best);
-    (missed > view.failure_timeout()).then(|| Shortfall::Larger {
+    (missed > view.failure_timeout()).then(|| Shortfall::BeyondInFlight {
         after: Some(best.position),
         why: format!("the replica had been disconnected for {} ms", missed.as_millis()),
     })

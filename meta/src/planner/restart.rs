@@ -78,6 +78,7 @@ pub fn plan(view: &View<'_>, shard: &ShardRow) -> Option<Decision> {
             has_keys_of_unknown_age: has_keys,
             heartbeat_age_ms: heartbeat_age_ms(view, old),
         },
+        is_in_sync_member: false,
     })))
 }
 

@@ -183,6 +183,30 @@ fn validate_copy(
     }
 }
 
+/// What a promoted node holds, as far as the cluster state shows it. The leader's observations can add a doubt.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Contents {
+    InSync,
+    FromDisk,
+    /// The node may lack more than the writes that were in flight.
+    Doubtful,
+    Empty,
+}
+
+impl Contents {
+    fn of(candidate: &NodeRow, promote: &Promote, level: Level) -> Self {
+        match &promote.consent {
+            Consent::None => Self::InSync,
+            // Older releases call every such candidate empty, and all servers must record the same text (I1).
+            _ if !candidate.whole && promote.position == Position::default() => {
+                if promote.has_no_keys() || level < Level::NINTH { Self::Empty } else { Self::Doubtful }
+            }
+            Consent::Recovered | Consent::NoCopyLeft if !candidate.whole => Self::FromDisk,
+            Consent::Recovered | Consent::NoCopyLeft | Consent::Operator { .. } => Self::Doubtful,
+        }
+    }
+}
+
 fn promotion_event(
     shard: &ShardRow,
     candidate: &NodeRow,
@@ -191,22 +215,14 @@ fn promotion_event(
     proposed_at: UnixMs,
     level: Level,
 ) -> EventText {
-    let (loss, is_lossy, is_data_lost) = match &promote.consent {
-        Consent::None => ("", false, false),
-        // Older releases call every such candidate empty, and all servers must record the same text (I1).
-        _ if !candidate.whole && promote.position == Position::default() => {
-            if promote.has_no_keys() || level < Level::NINTH {
-                (", empty: data lost", true, true)
-            } else {
-                (", possible loss", true, false)
-            }
-        }
-        Consent::Recovered | Consent::NoCopyLeft if !candidate.whole => {
-            (", with what it had on disk", false, false)
-        }
-        Consent::Recovered | Consent::NoCopyLeft | Consent::Operator { .. } => {
-            (", possible loss", true, false)
-        }
+    let contents = Contents::of(candidate, promote, level);
+    let (is_lossy, is_data_lost) =
+        (matches!(contents, Contents::Doubtful | Contents::Empty), contents == Contents::Empty);
+    let loss = match contents {
+        Contents::InSync => "",
+        Contents::FromDisk => ", with what it had on disk",
+        Contents::Doubtful => ", possible loss",
+        Contents::Empty => ", empty: data lost",
     };
     let consent = match &promote.consent {
         Consent::None | Consent::Recovered => String::new(),

@@ -232,6 +232,7 @@ fn to_protobuf(operation: &Operation) -> Option<(Level, Deed)> {
         Operation::EndMigration { migration, end } => {
             (end.level(), Deed::EndMigration(migrations::write_end(*migration, end)))
         }
+        // Without their observations, these two commands use the first release's format.
         Operation::Promote(promote) => {
             (Level::TENTH, Deed::Promote(promotion::write(promote, promote.observed?)))
         }

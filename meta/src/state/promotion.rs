@@ -52,7 +52,7 @@ pub struct Observations {
 
 impl Promote {
     /// Returns whether the candidate is empty, given that it is not in sync.
-    pub(crate) fn has_no_keys(&self) -> bool {
+    pub(super) fn has_no_keys(&self) -> bool {
         let has_keys = match self.observed {
             Some(observed) => observed.has_keys_of_unknown_age,
             None => legacy::has_keys_of_unknown_age(&self.why),

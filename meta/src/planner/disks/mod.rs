@@ -240,7 +240,7 @@ pub(super) fn shortfall(
         (Some(_), None) => "the primary's disk may lack the end of its WAL".to_owned(),
         (None, None) => "the primary restarted without a complete WAL".to_owned(),
     };
-    Some(Shortfall::Larger { after: Some(best.position), why })
+    Some(Shortfall::BeyondInFlight { after: Some(best.position), why })
 }
 
 #[cfg(test)]

@@ -25,7 +25,6 @@ use super::{
 use crate::lease::LeaseHolder;
 use crate::state::{Consent, Fence, Observations};
 use capstan_proto::env::BootInstant;
-use capstan_proto::event::Loss;
 use capstan_proto::ids::NodeId;
 use capstan_proto::rules::Rule;
 use capstan_proto::timing::PRESUMED_RUNNING_MS;
@@ -66,17 +65,17 @@ pub fn plan(view: &View<'_>, shard: &ShardRow) -> Option<Decision> {
     let all_answered = answers.len() == candidates.len();
     let shortfall = if member.is_some() {
         (waited >= answer_timeout(view, fence, LossRisk::InFlight, all_answered))
-            .then_some(Shortfall::NoneAsMember)?
+            .then_some(Shortfall::NoneAsInSyncMember)?
     } else {
         let judged = candidate_to_judge(view, shard, fence, &answers, best);
         let judged_row = view.topology.nodes.get(&judged.node)?;
-        let stake = if judged_row.whole {
+        let risk = if judged_row.whole {
             loss_risk(view, shard, fence, &candidates, &answers, judged_row)
         } else {
             LossRisk::InFlight
         };
         let wait = disks::wait(view, shard, fence, judged);
-        if waited < answer_timeout(view, fence, stake, all_answered)
+        if waited < answer_timeout(view, fence, risk, all_answered)
             || wait.as_ref().is_some_and(|wait| waited < wait.limit)
             || replica_validity::is_too_stale(view, shard, judged)
             || in_sync::must_wait(view, shard, best)
@@ -85,7 +84,7 @@ pub fn plan(view: &View<'_>, shard: &ShardRow) -> Option<Decision> {
         }
         disks::shortfall(view, shard, judged, wait.as_ref())
             .or_else(|| replica_validity::shortfall(view, shard, judged))
-            .unwrap_or_else(|| stake.shortfall())
+            .unwrap_or_else(|| risk.shortfall())
     };
     let reached = disks::primary_progress(view, shard)
         .map(|reached| format!("; the primary had reached {}", reached.last));
@@ -100,11 +99,12 @@ pub fn plan(view: &View<'_>, shard: &ShardRow) -> Option<Decision> {
         why: format!("{}{shortfall}", why(fence)),
         evidence: evidence(view, old, fence, &candidates, &answers, waited) + &reached.unwrap_or_default(),
         observed: Observations {
-            loss: (shortfall == Shortfall::NoneAsMember).then_some(Loss::None),
-            is_lossy: matches!(shortfall, Shortfall::Larger { .. }),
+            loss: None,
+            is_lossy: matches!(shortfall, Shortfall::BeyondInFlight { .. }),
             has_keys_of_unknown_age: false,
             heartbeat_age_ms: heartbeat_age_ms(view, old),
         },
+        is_in_sync_member: member.is_some(),
     })))
 }
 
@@ -152,7 +152,7 @@ impl LossRisk {
             Self::UnreachableAhead => "a replica with more data is unreachable",
             Self::OutdatedCopy => "no replica that had caught up is reachable",
         };
-        Shortfall::Larger { after: None, why: why.to_owned() }
+        Shortfall::BeyondInFlight { after: None, why: why.to_owned() }
     }
 }
 
@@ -180,8 +180,8 @@ fn loss_risk(
 }
 
 /// Returns how long to wait for a better candidate to answer.
-fn answer_timeout(view: &View<'_>, fence: Fence, stake: LossRisk, all_answered: bool) -> Duration {
-    match (stake, fence) {
+fn answer_timeout(view: &View<'_>, fence: Fence, risk: LossRisk, all_answered: bool) -> Duration {
+    match (risk, fence) {
         (LossRisk::InFlight, _) if all_answered => Duration::ZERO,
         (LossRisk::InFlight, _) => STRAGGLER_TIMEOUT,
         // Every candidate has answered and the old primary is dead, so waiting cannot bring a node with more

@@ -9,8 +9,8 @@
 //! the candidate's last epoch. No start is known if the candidate lacks slots that were migrated to the
 //! shard.
 
-use super::{View, candidates, disks, restart};
-use crate::state::{Consent, Fence, Promote};
+use super::{Promotion, View, candidates, disks, restart};
+use crate::state::{Consent, Fence};
 use capstan_proto::env::{BootInstant, UnixMs};
 use capstan_proto::event::Loss;
 use capstan_proto::ids::{Position, ShardEpoch};
@@ -21,26 +21,26 @@ use std::fmt;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Shortfall {
     /// None, because the candidate is a member of the in-sync set.
-    NoneAsMember,
+    NoneAsInSyncMember,
     /// None, because the candidate is the restarted primary and its WAL is intact.
     NoneOnDisk,
     /// At most the writes that were in flight when the primary failed.
     InFlight,
     /// Possibly more than those, for the reason `why`.
-    Larger { after: Option<Position>, why: String },
+    BeyondInFlight { after: Option<Position>, why: String },
 }
 
 /// Formats the clause that ends the reason of a promotion.
 impl fmt::Display for Shortfall {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::NoneAsMember => f.write_str("; a member of the in-sync set takes over"),
+            Self::NoneAsInSyncMember => f.write_str("; a member of the in-sync set takes over"),
             Self::NoneOnDisk => f.write_str("; its disk had all that was acknowledged"),
             Self::InFlight => Ok(()),
-            Self::Larger { after: Some(after), why } => {
+            Self::BeyondInFlight { after: Some(after), why } => {
                 write!(f, "; possible loss of writes after {after}: {why}")
             }
-            Self::Larger { after: None, why } => write!(f, "; possible loss: {why}"),
+            Self::BeyondInFlight { after: None, why } => write!(f, "; possible loss: {why}"),
         }
     }
 }
@@ -68,17 +68,18 @@ pub(crate) struct Times<'a> {
     pub(crate) began: &'a dyn Fn(ShardEpoch) -> Option<UnixMs>,
 }
 
-/// Returns the writes that `promote` may lose. Where two wall clocks disagree, uses the one that makes the
+/// Returns the writes that `promotion` may lose. Where two wall clocks disagree, uses the one that makes the
 /// range wider.
-pub(crate) fn assess(view: &View<'_>, shard: &ShardRow, promote: &Promote, times: &Times<'_>) -> Loss {
-    if is_lossless(view, shard, promote) {
+pub(crate) fn assess(view: &View<'_>, shard: &ShardRow, promotion: &Promotion, times: &Times<'_>) -> Loss {
+    if is_lossless(view, shard, promotion) {
         return Loss::None;
     }
     let until = times.candidate_now.map_or(times.now, |theirs| theirs.max(times.now));
-    if promote.consent == Consent::NoCopyLeft && promote.has_no_keys() {
+    let is_empty = promotion.position == Position::default() && !promotion.observed.has_keys_of_unknown_age;
+    if promotion.consent == Consent::NoCopyLeft && is_empty {
         return Loss::All { until };
     }
-    let after = candidate_position(view, shard, promote);
+    let after = candidate_position(view, shard, promotion);
     // A candidate below the floor lacks migrated slots, whose keys may have been written at any time (rule
     // `target-has-all-data`).
     let from = after.filter(|after| Some(*after) >= shard.floor).and_then(|after| {
@@ -90,23 +91,23 @@ pub(crate) fn assess(view: &View<'_>, shard: &ShardRow, promote: &Promote, times
 }
 
 /// Returns whether the candidate provably has every acknowledged write.
-fn is_lossless(view: &View<'_>, shard: &ShardRow, promote: &Promote) -> bool {
-    let best = candidates::CandidatePosition { node: promote.candidate, position: promote.position };
-    match (&promote.consent, promote.fence) {
+fn is_lossless(view: &View<'_>, shard: &ShardRow, promotion: &Promotion) -> bool {
+    let best = candidates::CandidatePosition { node: promotion.candidate, position: promotion.position };
+    match (&promotion.consent, promotion.fence) {
         (Consent::Operator { .. }, _) => false,
         (Consent::None, Fence::HandedOver) => true,
         (Consent::None | Consent::Recovered | Consent::NoCopyLeft, _) => {
-            promote.observed.is_some_and(|observed| observed.loss == Some(Loss::None))
+            promotion.is_in_sync_member
                 || disks::of_primary(view, shard, best).is_some_and(|disk| disk.intact)
-                || restart::final_dump(view, shard, promote.candidate) == Some(promote.position)
+                || restart::final_dump(view, shard, promotion.candidate) == Some(promotion.position)
         }
     }
 }
 
-/// Returns the position that the candidate itself reports for this shard. `promote.position` is not used,
+/// Returns the position that the candidate itself reports for this shard. `promotion.position` is not used,
 /// because in a forced handover it is the old primary's position.
-fn candidate_position(view: &View<'_>, shard: &ShardRow, promote: &Promote) -> Option<Position> {
-    let row = view.topology.nodes.get(&promote.candidate)?;
+fn candidate_position(view: &View<'_>, shard: &ShardRow, promotion: &Promotion) -> Option<Position> {
+    let row = view.topology.nodes.get(&promotion.candidate)?;
     if row.whole { view.current_heartbeat(row.id)?.position } else { disks::recovered(view, shard, row) }
 }
 

@@ -11,28 +11,28 @@ const NOW: u64 = 1_000_000;
 const BEGAN: u64 = 5000;
 
 /// A scene in which the replica has reached batch 80.
-fn scene() -> (Scene, Promote) {
+fn scene() -> (Scene, Promotion) {
     let mut scene = Scene::new(&[REPLICA]);
     scene.heartbeat(REPLICA).position = Some(at(4, 80));
-    let promote = Promote {
-        shard: SHARD,
+    let promote = Promotion {
+        old: crate::planner::holder(&scene.topology.shards[&SHARD]),
         candidate: REPLICA,
         incarnation: nth_incarnation(1),
-        expected_epoch: ShardEpoch(4),
         position: at(4, 80),
         fence: Fence::ProvenDead,
         attempt: None,
         consent: Consent::None,
         why: String::new(),
         evidence: String::new(),
-        observed: Some(Observations::default()),
+        observed: Observations::default(),
+        is_in_sync_member: false,
     };
     (scene, promote)
 }
 
 /// Assesses the promotion. Each of `marks` is a batch and its age in milliseconds. The nodes' clocks are
 /// `ahead` milliseconds ahead of the leader's.
-fn judged(scene: &Scene, promote: &Promote, marks: &[(u64, u64)], ahead: i64) -> Loss {
+fn judged(scene: &Scene, promote: &Promotion, marks: &[(u64, u64)], ahead: i64) -> Loss {
     let theirs = NOW.saturating_add_signed(ahead);
     let mark = |&(batch, age): &(u64, u64)| TimeMark {
         position: at(4, batch),
@@ -76,23 +76,22 @@ fn a_candidate_that_lacks_migrated_slots_or_a_copy_may_lack_writes_of_any_age() 
     scene.node(REPLICA).whole = false;
     let unknown = Loss::Possible { from: None, until: UnixMs(NOW), after: None };
     assert_eq!(judged(&scene, &promote, &[(80, 400)], 0), unknown);
-    let empty = Promote { consent: Consent::NoCopyLeft, position: Position::default(), ..promote };
+    let empty = Promotion { consent: Consent::NoCopyLeft, position: Position::default(), ..promote };
     assert_eq!(judged(&scene, &empty, &[], 0), Loss::All { until: UnixMs(NOW) });
 }
 
 #[test]
 fn only_a_handover_in_sync_member_or_intact_disk_rules_out_loss() {
     let (mut scene, promote) = scene();
-    let observed = Some(Observations { loss: Some(Loss::None), ..Observations::default() });
-    let member = Promote { observed, ..promote.clone() };
+    let member = Promotion { is_in_sync_member: true, ..promote.clone() };
     assert_eq!(judged(&scene, &member, &[], 0), Loss::None);
-    let planned = Promote { fence: Fence::HandedOver, position: at(4, 90), ..promote.clone() };
+    let planned = Promotion { fence: Fence::HandedOver, position: at(4, 90), ..promote.clone() };
     assert_eq!(judged(&scene, &planned, &[], 0), Loss::None);
-    let forced = Promote { consent: Consent::Operator { who: "ada".into() }, ..planned };
+    let forced = Promotion { consent: Consent::Operator { who: "ada".into() }, ..planned };
     assert_eq!(judged(&scene, &forced, &[(90, 1)], 0), between(Some(BEGAN), NOW));
 
     (scene.node(PRIMARY).incarnation, scene.node(PRIMARY).whole) = (nth_incarnation(2), false);
-    let restarted = Promote { candidate: PRIMARY, consent: Consent::Recovered, ..promote };
+    let restarted = Promotion { candidate: PRIMARY, consent: Consent::Recovered, ..promote };
     for (intact, loss) in [(true, Loss::None), (false, between(Some(BEGAN), NOW))] {
         let heartbeat = scene.heartbeat(PRIMARY);
         heartbeat.position = Some(at(4, 80));
