@@ -98,9 +98,14 @@ impl Connection {
     pub async fn open(address: &str, options: &Options) -> Result<Self, CallError> {
         let mut connection = Self::open_without_waiting(address, options).await?;
         let (replies, error) = connection.exchange(connection.owed).await;
-        let refused =
-            |why| CallError::NotSent { to: address.to_owned(), why: format!("AUTH refused: {why}") };
-        error.or(replies.iter().find_map(Value::error).map(refused)).map_or(Ok(connection), Err)
+        let why = match (error, replies.iter().find_map(Value::error)) {
+            (Some(CallError::NotSent { why, .. } | CallError::Unknown { why, .. }), _) => {
+                format!("AUTH failed: {why}")
+            }
+            (None, Some(error)) => format!("AUTH refused: {error}"),
+            (None, None) => return Ok(connection),
+        };
+        Err(CallError::NotSent { to: address.to_owned(), why })
     }
 
     /// Connects, and sends AUTH together with the first call, so that even a stopped server can be sent

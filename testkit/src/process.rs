@@ -244,7 +244,8 @@ pub struct Server {
 }
 
 impl Server {
-    /// Starts a server that will listen on `port`, and does not wait for it. `command` gets its working directory.
+    /// Starts a server that will listen on `port`, and does not wait for it. `command` receives the new
+    /// directory in which the server runs.
     pub fn spawn(port: u16, command: impl FnOnce(&Path) -> Command) -> io::Result<Self> {
         let dir = tempfile::tempdir()?;
         let mut command = command(dir.path());

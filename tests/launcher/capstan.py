@@ -1,7 +1,7 @@
 """Capstan servers: a standalone node, a cluster of `capstan dev`, and a cluster whose processes are started one by one.
 
-Whole is what `capstan status --json` and `capstan nodes --json` say, and every data node beside them: a new life of the
-process is registered, every primary has its lease, every replica holds a complete copy, every meta server answers.
+A cluster is healthy when a restarted process has registered again, every primary has its lease, every replica holds a complete
+copy, and every meta server answers. `capstan status --json`, `capstan nodes --json` and every data node must agree on that.
 """
 
 import json

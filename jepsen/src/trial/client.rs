@@ -160,7 +160,9 @@ impl Client {
             }
             Kind::Naive { link, .. } => {
                 let reply = link.as_mut().ok_or_else(closed)?.request(&commands).await;
-                link.take_if(|link| reply.is_err() && !(1..TIMEOUTS_MAX).contains(&link.timeouts()));
+                link.take_if(|link| {
+                    reply.is_err() && (link.timeouts() == 0 || link.timeouts() >= TIMEOUTS_MAX)
+                });
                 reply
             }
         };

@@ -113,12 +113,17 @@ impl Search {
         job: &Arc<Job>,
     ) -> Result<Vec<Answer>, Failure> {
         let (mut uncovered, mut answers) = (query.schema.slots.clone(), Vec::new());
-        let (mut pause, mut bytes, mut obstacle) = (RETRY_PAUSE_MIN, 0, Failure::slots_moving());
+        let (mut pause, mut bytes, mut last_failure) = (RETRY_PAUSE_MIN, 0, Failure::slots_moving());
         loop {
             let mut round = JoinSet::new();
             for (shard, slots, role) in self.questions(&uncovered, caller)? {
                 let part = Part { slots, role, phase: phase.clone() };
-                round.spawn(Arc::clone(self).ask_holders(shard, Arc::clone(query), part, Arc::clone(job)));
+                round.spawn(Arc::clone(self).ask_owner_and_target(
+                    shard,
+                    Arc::clone(query),
+                    part,
+                    Arc::clone(job),
+                ));
             }
             while let Some(joined) = round.join_next().await {
                 match joined.unwrap_or(Err(Failure::Stopped)) {
@@ -129,16 +134,16 @@ impl Search {
                         answers.extend(more);
                         pause = RETRY_PAUSE_MIN;
                     }
-                    Err(failure @ Failure::Unavailable(_)) => obstacle = failure,
+                    Err(failure @ Failure::Unavailable(_)) => last_failure = failure,
                     Err(failure) => return Err(failure),
                 }
             }
             if uncovered.is_empty() {
                 return Ok(answers);
             }
-            // Leave time for a last round, so that the error names the real obstacle.
+            // Leave time for a last round, so that the error names the real cause.
             if self.engine.now().after(2 * pause) >= job.deadline {
-                return Err(obstacle);
+                return Err(last_failure);
             }
             tokio::time::sleep(pause).await;
             pause = RETRY_PAUSE_MAX.min(2 * pause);
@@ -162,7 +167,7 @@ impl Search {
     ///
     /// MIGRATE creates a key on the target before it deletes it on the source. So a key that the source no longer
     /// has is found on the target afterwards.
-    async fn ask_holders(
+    async fn ask_owner_and_target(
         self: Arc<Self>,
         shard: Option<ShardId>,
         query: Arc<Query>,

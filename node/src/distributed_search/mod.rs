@@ -114,9 +114,9 @@ impl Search {
         began: BootInstant,
     ) -> Result<Vec<u8>, Failure> {
         let timed = match command {
-            Command::Search(_) => Some(0),
-            Command::Aggregate(_) | Command::OldAggregate(_) => Some(1),
-            Command::Hybrid(..) => Some(2),
+            Command::Search(_) => Some("ft.search"),
+            Command::Aggregate(_) | Command::OldAggregate(_) => Some("ft.aggregate"),
+            Command::Hybrid(..) => Some("ft.hybrid"),
             Command::Info
             | Command::TagValues(_)
             | Command::Delete
@@ -133,7 +133,7 @@ impl Search {
                 None => break reply,
             }
         };
-        if let Some(position) = timed {
+        if let Some(position) = TIMED_COMMANDS.iter().position(|name| Some(*name) == timed) {
             self.durations.record(position, self.engine.now().since(began).as_nanos() as u64, 1);
         }
         reply

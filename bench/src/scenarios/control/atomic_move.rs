@@ -28,8 +28,9 @@ pub(super) fn run(capstan: &Kind, peers: &[Kind], rounds: usize, scale: f64) -> 
     let names = (0_u64..).map(|number| format!("key:{number}"));
     let moving = names.filter(|key| Slot::of_key(key.as_bytes()).number() <= LAST_SLOT);
     let keys = Vec::from_iter(moving.take(scaled(KEYS, scale) as usize));
-    let clusters = [capstan].into_iter().chain(peers).map(Cluster::start).collect::<io::Result<Vec<_>>>()?;
-    clusters.iter().try_for_each(|cluster| prepare(cluster, &keys))?;
+    let mut clusters =
+        [capstan].into_iter().chain(peers).map(Cluster::start).collect::<io::Result<Vec<_>>>()?;
+    clusters.iter_mut().try_for_each(|cluster| prepare(cluster, &keys))?;
     let mut seconds = vec![Vec::new(); clusters.len()];
     for round in 0..rounds {
         for (cluster, seconds) in clusters.iter().zip(&mut seconds) {
@@ -57,13 +58,13 @@ pub(super) fn run(capstan: &Kind, peers: &[Kind], rounds: usize, scale: f64) -> 
     Ok((servers, peers.iter().zip(&seconds[1..]).map(row).collect()))
 }
 
-/// Turns off persistence and the peers' delay before a snapshot, and writes `keys` to the first shard.
-fn prepare(cluster: &Cluster, keys: &[String]) -> io::Result<()> {
-    let setting =
-        if cluster.capstan.is_some() { ["appendonly", "no"] } else { ["repl-diskless-sync-delay", "0"] };
+/// Turns off Capstan's WAL, and writes `keys` to the first shard.
+fn prepare(cluster: &mut Cluster, keys: &[String]) -> io::Result<()> {
     for node in &cluster.nodes {
-        Admin::connect(*node)?.ok(&["CONFIG", "SET", setting[0], setting[1]])?;
+        Admin::connect(*node)?.ok(&["CONFIG", "SET", "appendonly", "no"])?;
     }
+    let reported = cluster.configuration.settings.iter_mut().filter(|(name, _)| name == "appendonly");
+    reported.for_each(|(_, value)| "no".clone_into(value));
     let (mut admin, value) = (Admin::connect(cluster.primaries[0].address)?, "v".repeat(VALUE_BYTES));
     for chunk in keys.chunks(CHUNK) {
         admin.pipeline(&Vec::from_iter(chunk.iter().map(|key| ["SET", key, &value])))?;

@@ -7,12 +7,14 @@ use super::{CHANGE_INTERVAL, LEADER_CORES_MAX, row, seconds};
 use crate::proc::Cpu;
 use crate::report::{Row, short};
 use crate::scenarios::console::OpenPage;
+use crate::servers::READY_TIMEOUT;
 use crate::stats::median;
 use bytes::Bytes;
 use capstan_proto::env::{Clock, RealClock, RealNet};
 use capstan_proto::rpc::v1::{self, autopilot_change::Switch, verb::Verb};
 use capstan_proto::timing::{LEASE_TTL_DEFAULT_MS, heartbeat_every_ms};
 use capstan_testkit::process::wait_until;
+use capstan_testkit::wait::try_until;
 use std::io;
 use std::path::Path;
 use std::time::Duration;
@@ -120,15 +122,20 @@ fn planning_rounds(metas: &Metas, plan: Plan, shards: u32) -> io::Result<Vec<Row
     for (name, wanted) in [("at rest", shards), ("halving the shards", shards / 2)] {
         change(Switch::Pause, wanted)?;
         let (leader, mut took_ms) = (metas.led()?, Vec::new());
+        // A round that ends early, for example because nodes are down, would not show the real cost.
+        try_until(READY_TIMEOUT, &format!("autopilot's plan, {name}"), || {
+            let has_shape = leader.metric("capstan_meta_autopilot_has_shape")?;
+            let obstacles = leader.metric("capstan_meta_autopilot_obstacles")?;
+            match has_shape == f64::from(wanted == shards) && obstacles == 0.0 {
+                true => Ok(()),
+                false => {
+                    Err(io::Error::other(format!("has_shape is {has_shape}, with {obstacles} obstacles")))
+                }
+            }
+        })?;
         for _ in 0..plan.rest {
             wait_until(ROUND_SAMPLE_INTERVAL, || false);
             took_ms.push(1e3 * leader.metric("capstan_meta_autopilot_round_seconds")?);
-        }
-        // A round that ends early, for example because nodes are down, would not show the real cost.
-        if leader.metric("capstan_meta_autopilot_has_shape")? != f64::from(wanted == shards)
-            || leader.metric("capstan_meta_autopilot_obstacles")? != 0.0
-        {
-            return Err(io::Error::other(format!("autopilot has not made the expected plan, {name}")));
         }
         let slowest_ms = took_ms.iter().copied().fold(0.0, f64::max);
         let bound_ms = heartbeat_every_ms(LEASE_TTL_DEFAULT_MS) as f64 / 10.0;
