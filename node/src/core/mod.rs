@@ -121,10 +121,4 @@ impl NodeCore {
         self.engine.stats.errors.fetch_add(1, Ordering::Relaxed);
         self.gauges.note_error(error);
     }
-
-    /// Returns whether clients must authenticate.
-    #[must_use]
-    pub fn needs_password(&self) -> bool {
-        !self.acl.table().default.accepts(None)
-    }
 }

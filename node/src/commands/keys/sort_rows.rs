@@ -9,6 +9,14 @@ use crate::commands::framework::table::{
 const LISTS_AND_SETS: Categories =
     Categories::LIST.union(Categories::SET).union(Categories::SORTED_SET).union(Categories::DANGEROUS);
 
+const BY: Arg = Arg::new("pattern", ArgKind::Pattern).with_token("BY").optional();
+const LIMIT: Arg = Arg::block("offset_count", &[Arg::integer("offset"), Arg::integer("count")])
+    .with_token("LIMIT")
+    .optional();
+const GET: Arg = Arg::new("pattern", ArgKind::Pattern).with_token("GET").optional().multiple_with_token();
+const ORDER: Arg = Arg::one_of("order", &[Arg::word("asc", "ASC"), Arg::word("desc", "DESC")]).optional();
+const ALPHA: Arg = Arg::word("sorting", "ALPHA").optional();
+
 pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "sort",
@@ -25,13 +33,11 @@ pub(crate) static ROWS: &[Spec] = &[
         summary: "Sorts a list or set by its elements or by other keys, and can store the result",
         args: &[
             Arg::key("key"),
-            Arg::new("pattern", ArgKind::Pattern).with_token("BY").optional(),
-            Arg::block("offset_count", &[Arg::integer("offset"), Arg::integer("count")])
-                .with_token("LIMIT")
-                .optional(),
-            Arg::new("pattern", ArgKind::Pattern).with_token("GET").optional().multiple_with_token(),
-            Arg::one_of("order", &[Arg::word("asc", "ASC"), Arg::word("desc", "DESC")]).optional(),
-            Arg::word("sorting", "ALPHA").optional(),
+            BY,
+            LIMIT,
+            GET,
+            ORDER,
+            ALPHA,
             Arg::key("destination").with_token("STORE").optional(),
         ],
         run: Handler::Node(sort::sort),
@@ -47,16 +53,7 @@ pub(crate) static ROWS: &[Spec] = &[
         complexity: "O(n*log(n)), n = elements of the value",
         categories: Some(LISTS_AND_SETS),
         summary: "SORT without STORE, so that replicas can serve it",
-        args: &[
-            Arg::key("key"),
-            Arg::new("pattern", ArgKind::Pattern).with_token("BY").optional(),
-            Arg::block("offset_count", &[Arg::integer("offset"), Arg::integer("count")])
-                .with_token("LIMIT")
-                .optional(),
-            Arg::new("pattern", ArgKind::Pattern).with_token("GET").optional().multiple_with_token(),
-            Arg::one_of("order", &[Arg::word("asc", "ASC"), Arg::word("desc", "DESC")]).optional(),
-            Arg::word("sorting", "ALPHA").optional(),
-        ],
+        args: &[Arg::key("key"), BY, LIMIT, GET, ORDER, ALPHA],
         run: Handler::Node(sort::sort_ro),
         ..Spec::DEFAULT
     },

@@ -2,6 +2,8 @@
 
 use crate::commands::framework::table::{Arg, Flags, Group, Handler, KeySpec, KeyUse, Keys, Spec};
 
+const ROW: Spec = Spec { group: Group::Transactions, ..Spec::DEFAULT };
+
 pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "discard",
@@ -12,12 +14,11 @@ pub(crate) static ROWS: &[Spec] = &[
             .union(Flags::FAST)
             .union(Flags::ALLOW_BUSY)
             .union(Flags::UNQUEUED),
-        group: Group::Transactions,
         since: "2.0.0",
         complexity: "O(n), n = commands queued",
         summary: "Discards the commands queued since MULTI",
         run: Handler::Node(super::discard),
-        ..Spec::DEFAULT
+        ..ROW
     },
     Spec {
         name: "exec",
@@ -28,12 +29,11 @@ pub(crate) static ROWS: &[Spec] = &[
             .union(Flags::SKIP_SLOWLOG)
             .union(Flags::UNQUEUED)
             .union(Flags::EXEC),
-        group: Group::Transactions,
         since: "1.2.0",
         complexity: "That of the commands",
         summary: "Runs the commands queued since MULTI atomically, unless a watched key changed",
         run: Handler::Node(super::exec),
-        ..Spec::DEFAULT
+        ..ROW
     },
     Spec {
         name: "multi",
@@ -44,11 +44,10 @@ pub(crate) static ROWS: &[Spec] = &[
             .union(Flags::FAST)
             .union(Flags::ALLOW_BUSY)
             .union(Flags::UNQUEUED),
-        group: Group::Transactions,
         since: "1.2.0",
         summary: "Queues the commands that follow, until EXEC runs them together",
         run: Handler::Node(super::multi),
-        ..Spec::DEFAULT
+        ..ROW
     },
     Spec {
         name: "unwatch",
@@ -58,11 +57,10 @@ pub(crate) static ROWS: &[Spec] = &[
             .union(Flags::STALE)
             .union(Flags::FAST)
             .union(Flags::ALLOW_BUSY),
-        group: Group::Transactions,
         since: "2.2.0",
         summary: "Stops watching all keys that this connection watches",
         run: Handler::Node(super::unwatch),
-        ..Spec::DEFAULT
+        ..ROW
     },
     Spec {
         name: "watch",
@@ -74,12 +72,11 @@ pub(crate) static ROWS: &[Spec] = &[
             .union(Flags::ALLOW_BUSY)
             .union(Flags::UNQUEUED),
         keys: Keys::of(&[KeySpec::from(1, KeyUse::INSPECTS)]),
-        group: Group::Transactions,
         since: "2.2.0",
         complexity: "O(n), n = keys given",
         summary: "Watches keys, so that the next EXEC aborts if any of them changes",
         args: &[Arg::key("key").multiple()],
         run: Handler::Node(super::watch),
-        ..Spec::DEFAULT
+        ..ROW
     },
 ];

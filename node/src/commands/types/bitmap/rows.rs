@@ -5,13 +5,14 @@ use crate::commands::Args;
 use crate::commands::framework::table::{Arg, Flags, Group, Handler, KeySpec, KeyUse, Keys, Spec};
 use crate::commands::framework::work;
 
+const ROW: Spec = Spec { group: Group::Bitmap, ..Spec::DEFAULT };
+
 pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "bitcount",
         arity: -2,
         flags: Flags::READONLY,
         keys: Keys::READS,
-        group: Group::Bitmap,
         since: "2.6.0",
         complexity: "O(n), n = bytes looked at",
         summary: "Counts the bits set to 1 in a string or a range of it",
@@ -32,14 +33,13 @@ pub(crate) static ROWS: &[Spec] = &[
         history: &[("7.0.0", "BYTE and BIT")],
         work: Some(work::all),
         run: Handler::Data(single::bitcount),
-        ..Spec::DEFAULT
+        ..ROW
     },
     Spec {
         name: "bitfield",
         arity: -2,
         flags: Flags::WRITE.union(Flags::DENYOOM),
         keys: Keys::of(&[KeySpec::at(1, KeyUse::READS_AND_CHANGES).exactly(use_by_bitfield)]),
-        group: Group::Bitmap,
         since: "3.2.0",
         complexity: "O(n), n = operations",
         summary: "Reads and writes integers of any width inside a string",
@@ -95,14 +95,13 @@ pub(crate) static ROWS: &[Spec] = &[
         ],
         work: Some(work::at_bits),
         run: Handler::Data(field::bitfield),
-        ..Spec::DEFAULT
+        ..ROW
     },
     Spec {
         name: "bitfield_ro",
         arity: -2,
         flags: Flags::READONLY.union(Flags::FAST),
         keys: Keys::READS,
-        group: Group::Bitmap,
         since: "6.0.0",
         complexity: "O(n), n = operations",
         summary: "Reads integers of any width inside a string",
@@ -114,28 +113,26 @@ pub(crate) static ROWS: &[Spec] = &[
                 .multiple_with_token(),
         ],
         run: Handler::Data(field::bitfield_ro),
-        ..Spec::DEFAULT
+        ..ROW
     },
     Spec {
         name: "bitop",
         arity: -4,
         flags: Flags::WRITE.union(Flags::DENYOOM),
         keys: Keys::of(&[KeySpec::at(2, KeyUse::REPLACES), KeySpec::from(3, KeyUse::READS)]),
-        group: Group::Bitmap,
         since: "2.6.0",
         complexity: "O(n), n = bytes of all strings",
         summary: "Applies a bitwise operation to strings and stores the result in a key",
         args: &[Arg::string("operation"), Arg::key("destkey"), Arg::key("key").multiple()],
         work: Some(work::all),
         run: Handler::Data(combined::bitop),
-        ..Spec::DEFAULT
+        ..ROW
     },
     Spec {
         name: "bitpos",
         arity: -3,
         flags: Flags::READONLY,
         keys: Keys::READS,
-        group: Group::Bitmap,
         since: "2.8.7",
         complexity: "O(n), n = bytes looked at",
         summary: "Returns the position of the first 1 or 0 bit in a string",
@@ -163,32 +160,30 @@ pub(crate) static ROWS: &[Spec] = &[
         history: &[("7.0.0", "BYTE and BIT")],
         work: Some(work::all),
         run: Handler::Data(single::bitpos),
-        ..Spec::DEFAULT
+        ..ROW
     },
     Spec {
         name: "getbit",
         arity: 3,
         flags: Flags::READONLY.union(Flags::FAST),
         keys: Keys::READS,
-        group: Group::Bitmap,
         since: "2.2.0",
         summary: "Reads one bit of a string",
         args: &[Arg::key("key"), Arg::integer("offset")],
         run: Handler::Data(single::getbit),
-        ..Spec::DEFAULT
+        ..ROW
     },
     Spec {
         name: "setbit",
         arity: 4,
         flags: Flags::WRITE.union(Flags::DENYOOM),
         keys: Keys::READS_AND_CHANGES,
-        group: Group::Bitmap,
         since: "2.2.0",
         summary: "Sets one bit of a string, growing it as needed, and returns the previous bit",
         args: &[Arg::key("key"), Arg::integer("offset"), Arg::integer("value")],
         work: Some(work::at_bit),
         run: Handler::Data(single::setbit),
-        ..Spec::DEFAULT
+        ..ROW
     },
 ];
 

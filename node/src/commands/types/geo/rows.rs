@@ -8,6 +8,8 @@ use crate::commands::framework::table::{
 };
 use std::ops::Range;
 
+const ROW: Spec = Spec { group: Group::Geo, ..Spec::DEFAULT };
+
 const BY_POINT: Command = Command(Form::AroundPoint, Stores::IfAsked);
 const BY_POINT_RO: Command = Command(Form::AroundPoint, Stores::Never);
 const BY_MEMBER: Command = Command(Form::AroundMember, Stores::IfAsked);
@@ -66,7 +68,6 @@ pub(crate) static ROWS: &[Spec] = &[
         arity: -5,
         flags: Flags::WRITE.union(Flags::DENYOOM),
         keys: Keys::CHANGES,
-        group: Group::Geo,
         since: "3.2.0",
         complexity: "O(m*log(n)), n = members, m = members given",
         summary: "Adds members with their positions to a sorted set",
@@ -79,45 +80,42 @@ pub(crate) static ROWS: &[Spec] = &[
             Arg::block("data", &[LONGITUDE, LATITUDE, MEMBER]).multiple(),
         ],
         run: Handler::Data(geoadd),
-        ..Spec::DEFAULT
+        ..ROW
     },
     Spec {
         name: "geodist",
         arity: -4,
         flags: Flags::READONLY,
         keys: Keys::READS,
-        group: Group::Geo,
         since: "3.2.0",
         summary: "Returns the distance between two members",
         args: &[Arg::key("key"), Arg::string("member1"), Arg::string("member2"), UNIT.optional()],
         run: Handler::Data(geodist),
-        ..Spec::DEFAULT
+        ..ROW
     },
     Spec {
         name: "geohash",
         arity: -2,
         flags: Flags::READONLY,
         keys: Keys::READS,
-        group: Group::Geo,
         since: "3.2.0",
         complexity: "O(n), n = members given",
         summary: "Returns the positions of members as geohash strings",
         args: &[Arg::key("key"), MEMBER.multiple()],
         run: Handler::Data(geohash),
-        ..Spec::DEFAULT
+        ..ROW
     },
     Spec {
         name: "geopos",
         arity: -2,
         flags: Flags::READONLY,
         keys: Keys::READS,
-        group: Group::Geo,
         since: "3.2.0",
         complexity: "O(n), n = members given",
         summary: "Returns the longitude and latitude of members",
         args: &[Arg::key("key"), MEMBER.multiple()],
         run: Handler::Data(geopos),
-        ..Spec::DEFAULT
+        ..ROW
     },
     Spec {
         name: "georadius",
@@ -129,7 +127,6 @@ pub(crate) static ROWS: &[Spec] = &[
             destination(Advertised::After("STORE", 6), |args| BY_POINT.key_after(args, "STORE")),
             destination(Advertised::After("STOREDIST", 6), |args| BY_POINT.key_after(args, "STOREDIST")),
         ]),
-        group: Group::Geo,
         since: "3.2.0",
         complexity: SEARCH_COST,
         summary: "Finds the members around a point, and can store them",
@@ -149,7 +146,7 @@ pub(crate) static ROWS: &[Spec] = &[
         ],
         work: Some(|args, value| search::work(BY_POINT, args, value)),
         run: Handler::Data(|ctx, args| search::run(BY_POINT, ctx, args)),
-        ..Spec::DEFAULT
+        ..ROW
     },
     Spec {
         name: "georadius_ro",
@@ -157,7 +154,6 @@ pub(crate) static ROWS: &[Spec] = &[
         arity: -6,
         flags: Flags::READONLY,
         keys: Keys::READS,
-        group: Group::Geo,
         since: "3.2.10",
         complexity: SEARCH_COST,
         summary: "GEORADIUS without STORE, so that replicas can serve it",
@@ -175,7 +171,7 @@ pub(crate) static ROWS: &[Spec] = &[
         ],
         work: Some(|args, value| search::work(BY_POINT_RO, args, value)),
         run: Handler::Data(|ctx, args| search::run(BY_POINT_RO, ctx, args)),
-        ..Spec::DEFAULT
+        ..ROW
     },
     Spec {
         name: "georadiusbymember",
@@ -187,7 +183,6 @@ pub(crate) static ROWS: &[Spec] = &[
             destination(Advertised::After("STORE", 5), |args| BY_MEMBER.key_after(args, "STORE")),
             destination(Advertised::After("STOREDIST", 5), |args| BY_MEMBER.key_after(args, "STOREDIST")),
         ]),
-        group: Group::Geo,
         since: "3.2.0",
         complexity: SEARCH_COST,
         summary: "Finds the members around a member, and can store them",
@@ -206,7 +201,7 @@ pub(crate) static ROWS: &[Spec] = &[
         ],
         work: Some(|args, value| search::work(BY_MEMBER, args, value)),
         run: Handler::Data(|ctx, args| search::run(BY_MEMBER, ctx, args)),
-        ..Spec::DEFAULT
+        ..ROW
     },
     Spec {
         name: "georadiusbymember_ro",
@@ -214,35 +209,32 @@ pub(crate) static ROWS: &[Spec] = &[
         arity: -5,
         flags: Flags::READONLY,
         keys: Keys::READS,
-        group: Group::Geo,
         since: "3.2.10",
         complexity: SEARCH_COST,
         summary: "GEORADIUSBYMEMBER without STORE, so that replicas can serve it",
         args: &[Arg::key("key"), MEMBER, RADIUS, UNIT, WITHCOORD, WITHDIST, WITHHASH, COUNT, ORDER],
         work: Some(|args, value| search::work(BY_MEMBER_RO, args, value)),
         run: Handler::Data(|ctx, args| search::run(BY_MEMBER_RO, ctx, args)),
-        ..Spec::DEFAULT
+        ..ROW
     },
     Spec {
         name: "geosearch",
         arity: -7,
         flags: Flags::READONLY,
         keys: Keys::READS,
-        group: Group::Geo,
         since: "6.2.0",
         complexity: SEARCH_COST,
         summary: "Finds the members in a circle, a box or a polygon",
         args: &[Arg::key("key"), FROM, BY, ORDER, COUNT, WITHCOORD, WITHDIST, WITHHASH],
         work: Some(|args, value| search::work(SEARCH, args, value)),
         run: Handler::Data(|ctx, args| search::run(SEARCH, ctx, args)),
-        ..Spec::DEFAULT
+        ..ROW
     },
     Spec {
         name: "geosearchstore",
         arity: -8,
         flags: Flags::WRITE.union(Flags::DENYOOM),
         keys: Keys::of(&[KeySpec::at(1, KeyUse::REPLACES), KeySpec::at(2, KeyUse::READS)]),
-        group: Group::Geo,
         since: "6.2.0",
         complexity: SEARCH_COST,
         summary: "Stores the members in a circle, a box or a polygon in another key",
@@ -257,6 +249,6 @@ pub(crate) static ROWS: &[Spec] = &[
         ],
         work: Some(|args, value| search::work(SEARCH_STORE, args, value)),
         run: Handler::Data(|ctx, args| search::run(SEARCH_STORE, ctx, args)),
-        ..Spec::DEFAULT
+        ..ROW
     },
 ];

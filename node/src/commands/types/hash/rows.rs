@@ -4,51 +4,49 @@ use super::{pick, read, write};
 use crate::commands::framework::table::{Arg, ArgKind, Flags, Group, Handler, Keys, Spec};
 use crate::commands::framework::work;
 
+const ROW: Spec = Spec { group: Group::Hash, ..Spec::DEFAULT };
+
 pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "hdel",
         arity: -3,
         flags: Flags::WRITE.union(Flags::FAST),
         keys: Keys::DROPS,
-        group: Group::Hash,
         since: "2.0.0",
         complexity: "O(n), n = fields given",
         summary: "Removes fields from a hash",
         args: &[Arg::key("key"), Arg::string("field").multiple()],
         history: &[("2.4.0", "several fields")],
         run: Handler::Data(write::hdel),
-        ..Spec::DEFAULT
+        ..ROW
     },
     Spec {
         name: "hexists",
         arity: 3,
         flags: Flags::READONLY.union(Flags::FAST),
         keys: Keys::INSPECTS,
-        group: Group::Hash,
         since: "2.0.0",
         summary: "Checks whether a hash contains a field",
         args: &[Arg::key("key"), Arg::string("field")],
         run: Handler::Data(read::hexists),
-        ..Spec::DEFAULT
+        ..ROW
     },
     Spec {
         name: "hget",
         arity: 3,
         flags: Flags::READONLY.union(Flags::FAST),
         keys: Keys::READS,
-        group: Group::Hash,
         since: "2.0.0",
         summary: "Reads one field of a hash",
         args: &[Arg::key("key"), Arg::string("field")],
         run: Handler::Data(read::hget),
-        ..Spec::DEFAULT
+        ..ROW
     },
     Spec {
         name: "hgetall",
         arity: 2,
         flags: Flags::READONLY,
         keys: Keys::READS,
-        group: Group::Hash,
         since: "2.0.0",
         complexity: "O(n), n = fields of the hash",
         summary: "Reads all fields and values of a hash",
@@ -56,38 +54,35 @@ pub(crate) static ROWS: &[Spec] = &[
         tips: &["nondeterministic_output_order"],
         work: Some(work::all),
         run: Handler::Data(read::hgetall),
-        ..Spec::DEFAULT
+        ..ROW
     },
     Spec {
         name: "hincrby",
         arity: 4,
         flags: Flags::WRITE.union(Flags::DENYOOM).union(Flags::FAST),
         keys: Keys::READS_AND_CHANGES,
-        group: Group::Hash,
         since: "2.0.0",
         summary: "Adds an integer to a hash field; a missing field counts as 0",
         args: &[Arg::key("key"), Arg::string("field"), Arg::integer("increment")],
         run: Handler::Data(write::hincrby),
-        ..Spec::DEFAULT
+        ..ROW
     },
     Spec {
         name: "hincrbyfloat",
         arity: 4,
         flags: Flags::WRITE.union(Flags::DENYOOM).union(Flags::FAST),
         keys: Keys::READS_AND_CHANGES,
-        group: Group::Hash,
         since: "2.6.0",
         summary: "Adds a floating-point number to a hash field; a missing field counts as 0",
         args: &[Arg::key("key"), Arg::string("field"), Arg::new("increment", ArgKind::Double)],
         run: Handler::Data(write::hincrbyfloat),
-        ..Spec::DEFAULT
+        ..ROW
     },
     Spec {
         name: "hkeys",
         arity: 2,
         flags: Flags::READONLY,
         keys: Keys::READS,
-        group: Group::Hash,
         since: "2.0.0",
         complexity: "O(n), n = fields of the hash",
         summary: "Lists the field names of a hash",
@@ -95,32 +90,30 @@ pub(crate) static ROWS: &[Spec] = &[
         tips: &["nondeterministic_output_order"],
         work: Some(work::all),
         run: Handler::Data(read::hkeys),
-        ..Spec::DEFAULT
+        ..ROW
     },
     Spec {
         name: "hlen",
         arity: 2,
         flags: Flags::READONLY.union(Flags::FAST),
         keys: Keys::INSPECTS,
-        group: Group::Hash,
         since: "2.0.0",
         summary: "Counts the fields of a hash",
         args: &[Arg::key("key")],
         run: Handler::Data(read::hlen),
-        ..Spec::DEFAULT
+        ..ROW
     },
     Spec {
         name: "hmget",
         arity: -3,
         flags: Flags::READONLY.union(Flags::FAST),
         keys: Keys::READS,
-        group: Group::Hash,
         since: "2.0.0",
         complexity: "O(n), n = fields given",
         summary: "Reads several fields of a hash",
         args: &[Arg::key("key"), Arg::string("field").multiple()],
         run: Handler::Data(read::hmget),
-        ..Spec::DEFAULT
+        ..ROW
     },
     Spec {
         name: "hmset",
@@ -128,7 +121,6 @@ pub(crate) static ROWS: &[Spec] = &[
         arity: -4,
         flags: Flags::WRITE.union(Flags::DENYOOM).union(Flags::FAST),
         keys: Keys::CHANGES,
-        group: Group::Hash,
         since: "2.0.0",
         complexity: "O(n), n = fields given",
         summary: "Older form of HSET; returns OK instead of a count",
@@ -137,14 +129,13 @@ pub(crate) static ROWS: &[Spec] = &[
             Arg::block("field_value", &[Arg::string("field"), Arg::string("value")]).multiple(),
         ],
         run: Handler::Data(write::hmset),
-        ..Spec::DEFAULT
+        ..ROW
     },
     Spec {
         name: "hrandfield",
         arity: -2,
         flags: Flags::READONLY,
         keys: Keys::READS,
-        group: Group::Hash,
         since: "6.2.0",
         complexity: "O(n), n = fields returned",
         summary: "Returns random fields of a hash",
@@ -156,14 +147,13 @@ pub(crate) static ROWS: &[Spec] = &[
         tips: &["nondeterministic_output"],
         work: Some(work::counted),
         run: Handler::Data(pick::hrandfield),
-        ..Spec::DEFAULT
+        ..ROW
     },
     Spec {
         name: "hscan",
         arity: -3,
         flags: Flags::READONLY,
         keys: Keys::READS,
-        group: Group::Hash,
         since: "2.8.0",
         complexity: "O(1) a step, O(n) in all, n = fields of the hash",
         summary: "Scans the fields of a hash incrementally with a cursor",
@@ -176,14 +166,13 @@ pub(crate) static ROWS: &[Spec] = &[
         ],
         tips: &["nondeterministic_output"],
         run: Handler::Data(pick::hscan),
-        ..Spec::DEFAULT
+        ..ROW
     },
     Spec {
         name: "hset",
         arity: -4,
         flags: Flags::WRITE.union(Flags::DENYOOM).union(Flags::FAST),
         keys: Keys::CHANGES,
-        group: Group::Hash,
         since: "2.0.0",
         complexity: "O(n), n = fields given",
         summary: "Writes fields of a hash",
@@ -193,38 +182,35 @@ pub(crate) static ROWS: &[Spec] = &[
         ],
         history: &[("4.0.0", "several fields")],
         run: Handler::Data(write::hset),
-        ..Spec::DEFAULT
+        ..ROW
     },
     Spec {
         name: "hsetnx",
         arity: 4,
         flags: Flags::WRITE.union(Flags::DENYOOM).union(Flags::FAST),
         keys: Keys::ADDS,
-        group: Group::Hash,
         since: "2.0.0",
         summary: "Writes a field of a hash unless the field already exists",
         args: &[Arg::key("key"), Arg::string("field"), Arg::string("value")],
         run: Handler::Data(write::hsetnx),
-        ..Spec::DEFAULT
+        ..ROW
     },
     Spec {
         name: "hstrlen",
         arity: 3,
         flags: Flags::READONLY.union(Flags::FAST),
         keys: Keys::INSPECTS,
-        group: Group::Hash,
         since: "3.2.0",
         summary: "Returns the length of a hash field's value in bytes",
         args: &[Arg::key("key"), Arg::string("field")],
         run: Handler::Data(read::hstrlen),
-        ..Spec::DEFAULT
+        ..ROW
     },
     Spec {
         name: "hvals",
         arity: 2,
         flags: Flags::READONLY,
         keys: Keys::READS,
-        group: Group::Hash,
         since: "2.0.0",
         complexity: "O(n), n = fields of the hash",
         summary: "Lists the values of a hash without their fields",
@@ -232,6 +218,6 @@ pub(crate) static ROWS: &[Spec] = &[
         tips: &["nondeterministic_output_order"],
         work: Some(work::all),
         run: Handler::Data(read::hvals),
-        ..Spec::DEFAULT
+        ..ROW
     },
 ];

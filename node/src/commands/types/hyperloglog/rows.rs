@@ -5,69 +5,66 @@ use crate::commands::Args;
 use crate::commands::framework::table::{Arg, Flags, Group, Handler, KeySpec, KeyUse, Keys, Spec};
 use crate::commands::framework::work::Value;
 
+const ROW: Spec = Spec { group: Group::Hyperloglog, ..Spec::DEFAULT };
+
 pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "pfadd",
         arity: -2,
         flags: Flags::WRITE.union(Flags::DENYOOM).union(Flags::FAST),
         keys: Keys::ADDS,
-        group: Group::Hyperloglog,
         since: "2.8.9",
         complexity: "O(n), n = elements given",
         summary: "Adds elements to a HyperLogLog",
         args: &[Arg::key("key"), Arg::string("element").optional().multiple()],
         work: Some(work_of_add),
         run: Handler::Data(pfadd),
-        ..Spec::DEFAULT
+        ..ROW
     },
     Spec {
         name: "pfcount",
         arity: -2,
         flags: Flags::READONLY,
         keys: Keys::of(&[KeySpec::from(1, KeyUse::READS)]),
-        group: Group::Hyperloglog,
         since: "2.8.9",
         complexity: "O(n), n = keys given",
         summary: "Estimates how many distinct elements were added to one or more HyperLogLogs",
         args: &[Arg::key("key").multiple()],
         work: Some(work_of_merge),
         run: Handler::Data(pfcount),
-        ..Spec::DEFAULT
+        ..ROW
     },
     Spec {
         name: "pfdebug",
         arity: 3,
         flags: Flags::WRITE.union(Flags::DENYOOM).union(Flags::ADMIN).union(Flags::SYSTEM),
         keys: Keys::of(&[KeySpec::at(2, KeyUse::CONVERTS)]),
-        group: Group::Hyperloglog,
         since: "2.8.9",
         summary: "Shows the registers or the encoding of a HyperLogLog, or makes it dense",
         args: &[Arg::string("subcommand"), Arg::key("key")],
         run: Handler::Data(pfdebug),
-        ..Spec::DEFAULT
+        ..ROW
     },
     Spec {
         name: "pfmerge",
         arity: -2,
         flags: Flags::WRITE.union(Flags::DENYOOM),
         keys: Keys::of(&[KeySpec::at(1, KeyUse::MERGES), KeySpec::from(2, KeyUse::READS)]),
-        group: Group::Hyperloglog,
         since: "2.8.9",
         complexity: "O(n), n = keys given",
         summary: "Merges HyperLogLogs into the first one",
         args: &[Arg::key("destkey"), Arg::key("sourcekey").multiple()],
         work: Some(work_of_merge),
         run: Handler::Data(pfmerge),
-        ..Spec::DEFAULT
+        ..ROW
     },
     Spec {
         name: "pfselftest",
         flags: Flags::ADMIN.union(Flags::SYSTEM).union(Flags::LONG),
-        group: Group::Hyperloglog,
         since: "2.8.9",
         summary: "Checks the encodings and the estimator of HyperLogLog",
         run: Handler::Data(pfselftest),
-        ..Spec::DEFAULT
+        ..ROW
     },
 ];
 

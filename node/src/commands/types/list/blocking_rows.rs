@@ -4,13 +4,14 @@ use super::blocking;
 use crate::commands::framework::table::{Arg, ArgKind, Flags, Group, Handler, KeySpec, KeyUse, Keys, Spec};
 use crate::commands::framework::work;
 
+const ROW: Spec = Spec { group: Group::List, ..Spec::DEFAULT };
+
 pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "blmove",
         arity: 6,
         flags: Flags::WRITE.union(Flags::DENYOOM).union(Flags::BLOCKING),
         keys: Keys::of(&[KeySpec::at(1, KeyUse::TAKES), KeySpec::at(2, KeyUse::ADDS)]),
-        group: Group::List,
         since: "6.2.0",
         summary: "Blocking form of LMOVE: waits for an element",
         args: &[
@@ -21,14 +22,13 @@ pub(crate) static ROWS: &[Spec] = &[
             Arg::new("timeout", ArgKind::Double),
         ],
         run: Handler::Data(blocking::blmove),
-        ..Spec::DEFAULT
+        ..ROW
     },
     Spec {
         name: "blmpop",
         arity: -5,
         flags: Flags::WRITE.union(Flags::BLOCKING),
         keys: Keys::of(&[KeySpec::counted(2, KeyUse::TAKES)]),
-        group: Group::List,
         since: "7.0.0",
         complexity: "O(k+n), k = keys given, n = elements returned",
         summary: "Blocking form of LMPOP: waits for an element",
@@ -41,35 +41,33 @@ pub(crate) static ROWS: &[Spec] = &[
         ],
         work: Some(work::counted_last),
         run: Handler::Data(blocking::blmpop),
-        ..Spec::DEFAULT
+        ..ROW
     },
     Spec {
         name: "blpop",
         arity: -3,
         flags: Flags::WRITE.union(Flags::BLOCKING),
         keys: Keys::of(&[KeySpec::run(1, -2, 1, KeyUse::TAKES)]),
-        group: Group::List,
         since: "2.0.0",
         complexity: "O(k), k = keys given",
         summary: "Pops the head of the first non-empty list, blocking while all are empty",
         args: &[Arg::key("key").multiple(), Arg::new("timeout", ArgKind::Double)],
         history: &[("6.0.0", "fractions of a second")],
         run: Handler::Data(blocking::blpop),
-        ..Spec::DEFAULT
+        ..ROW
     },
     Spec {
         name: "brpop",
         arity: -3,
         flags: Flags::WRITE.union(Flags::BLOCKING),
         keys: Keys::of(&[KeySpec::run(1, -2, 1, KeyUse::TAKES)]),
-        group: Group::List,
         since: "2.0.0",
         complexity: "O(k), k = keys given",
         summary: "Pops the tail of the first non-empty list, blocking while all are empty",
         args: &[Arg::key("key").multiple(), Arg::new("timeout", ArgKind::Double)],
         history: &[("6.0.0", "fractions of a second")],
         run: Handler::Data(blocking::brpop),
-        ..Spec::DEFAULT
+        ..ROW
     },
     Spec {
         name: "brpoplpush",
@@ -77,12 +75,11 @@ pub(crate) static ROWS: &[Spec] = &[
         arity: 4,
         flags: Flags::WRITE.union(Flags::DENYOOM).union(Flags::BLOCKING),
         keys: Keys::of(&[KeySpec::at(1, KeyUse::TAKES), KeySpec::at(2, KeyUse::ADDS)]),
-        group: Group::List,
         since: "2.2.0",
         summary: "Blocking form of RPOPLPUSH: waits for an element",
         args: &[Arg::key("source"), Arg::key("destination"), Arg::new("timeout", ArgKind::Double)],
         history: &[("6.0.0", "fractions of a second")],
         run: Handler::Data(blocking::brpoplpush),
-        ..Spec::DEFAULT
+        ..ROW
     },
 ];

@@ -4,78 +4,74 @@ use super::{algebra, members, pick};
 use crate::commands::framework::table::{Arg, ArgKind, Flags, Group, Handler, KeySpec, KeyUse, Keys, Spec};
 use crate::commands::framework::work;
 
+const ROW: Spec = Spec { group: Group::Set, ..Spec::DEFAULT };
+
 pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "sadd",
         arity: -3,
         flags: Flags::WRITE.union(Flags::DENYOOM).union(Flags::FAST),
         keys: Keys::ADDS,
-        group: Group::Set,
         complexity: "O(n), n = members given",
         summary: "Adds members to a set",
         args: &[Arg::key("key"), Arg::string("member").multiple()],
         history: &[("2.4.0", "several members")],
         run: Handler::Data(members::sadd),
-        ..Spec::DEFAULT
+        ..ROW
     },
     Spec {
         name: "scard",
         arity: 2,
         flags: Flags::READONLY.union(Flags::FAST),
         keys: Keys::INSPECTS,
-        group: Group::Set,
         summary: "Counts the members of a set",
         args: &[Arg::key("key")],
         run: Handler::Data(members::scard),
-        ..Spec::DEFAULT
+        ..ROW
     },
     Spec {
         name: "sdiff",
         arity: -2,
         flags: Flags::READONLY,
         keys: Keys::of(&[KeySpec::from(1, KeyUse::READS)]),
-        group: Group::Set,
         complexity: "O(n), n = members of all sets",
         summary: "Lists the members of the first set that are in none of the others",
         args: &[Arg::key("key").multiple()],
         tips: &["nondeterministic_output_order"],
         work: Some(work::all),
         run: Handler::Data(algebra::sdiff),
-        ..Spec::DEFAULT
+        ..ROW
     },
     Spec {
         name: "sdiffstore",
         arity: -3,
         flags: Flags::WRITE.union(Flags::DENYOOM),
         keys: Keys::of(&[KeySpec::at(1, KeyUse::REPLACES), KeySpec::from(2, KeyUse::READS)]),
-        group: Group::Set,
         complexity: "O(n), n = members of all sets",
         summary: "Like SDIFF, but stores the result in a key",
         args: &[Arg::key("destination"), Arg::key("key").multiple()],
         work: Some(work::all),
         run: Handler::Data(algebra::sdiffstore),
-        ..Spec::DEFAULT
+        ..ROW
     },
     Spec {
         name: "sinter",
         arity: -2,
         flags: Flags::READONLY,
         keys: Keys::of(&[KeySpec::from(1, KeyUse::READS)]),
-        group: Group::Set,
         complexity: "O(n*k), n = members of the smallest set, k = sets",
         summary: "Lists the members common to all given sets",
         args: &[Arg::key("key").multiple()],
         tips: &["nondeterministic_output_order"],
         work: Some(work::all),
         run: Handler::Data(algebra::sinter),
-        ..Spec::DEFAULT
+        ..ROW
     },
     Spec {
         name: "sintercard",
         arity: -3,
         flags: Flags::READONLY,
         keys: Keys::of(&[KeySpec::counted(1, KeyUse::READS)]),
-        group: Group::Set,
         since: "7.0.0",
         complexity: "O(n*k), n = members of the smallest set, k = sets",
         summary: "Counts the members common to all given sets, up to a limit",
@@ -86,76 +82,70 @@ pub(crate) static ROWS: &[Spec] = &[
         ],
         work: Some(work::all),
         run: Handler::Data(algebra::sintercard),
-        ..Spec::DEFAULT
+        ..ROW
     },
     Spec {
         name: "sinterstore",
         arity: -3,
         flags: Flags::WRITE.union(Flags::DENYOOM),
         keys: Keys::of(&[KeySpec::at(1, KeyUse::CHANGES), KeySpec::from(2, KeyUse::READS)]),
-        group: Group::Set,
         complexity: "O(n*k), n = members of the smallest set, k = sets",
         summary: "Like SINTER, but stores the result in a key",
         args: &[Arg::key("destination"), Arg::key("key").multiple()],
         work: Some(work::all),
         run: Handler::Data(algebra::sinterstore),
-        ..Spec::DEFAULT
+        ..ROW
     },
     Spec {
         name: "sismember",
         arity: 3,
         flags: Flags::READONLY.union(Flags::FAST),
         keys: Keys::INSPECTS,
-        group: Group::Set,
         summary: "Checks whether a set contains a member",
         args: &[Arg::key("key"), Arg::string("member")],
         run: Handler::Data(members::sismember),
-        ..Spec::DEFAULT
+        ..ROW
     },
     Spec {
         name: "smembers",
         arity: 2,
         flags: Flags::READONLY,
         keys: Keys::READS,
-        group: Group::Set,
         complexity: "O(n), n = members of the set",
         summary: "Lists all members of a set",
         args: &[Arg::key("key")],
         tips: &["nondeterministic_output_order"],
         work: Some(work::all),
         run: Handler::Data(members::smembers),
-        ..Spec::DEFAULT
+        ..ROW
     },
     Spec {
         name: "smismember",
         arity: -3,
         flags: Flags::READONLY.union(Flags::FAST),
         keys: Keys::READS,
-        group: Group::Set,
         since: "6.2.0",
         complexity: "O(n), n = members given",
         summary: "Checks whether a set contains each of several members",
         args: &[Arg::key("key"), Arg::string("member").multiple()],
         run: Handler::Data(members::smismember),
-        ..Spec::DEFAULT
+        ..ROW
     },
     Spec {
         name: "smove",
         arity: 4,
         flags: Flags::WRITE.union(Flags::FAST),
         keys: Keys::of(&[KeySpec::at(1, KeyUse::TAKES), KeySpec::at(2, KeyUse::ADDS)]),
-        group: Group::Set,
         summary: "Moves a member between two sets",
         args: &[Arg::key("source"), Arg::key("destination"), Arg::string("member")],
         run: Handler::Data(members::smove),
-        ..Spec::DEFAULT
+        ..ROW
     },
     Spec {
         name: "spop",
         arity: -2,
         flags: Flags::WRITE.union(Flags::FAST),
         keys: Keys::TAKES,
-        group: Group::Set,
         complexity: "O(n), n = members returned",
         summary: "Removes and returns random members of a set",
         args: &[Arg::key("key"), Arg::integer("count").since("3.2.0").optional()],
@@ -163,14 +153,13 @@ pub(crate) static ROWS: &[Spec] = &[
         history: &[("3.2.0", "count")],
         work: Some(work::counted),
         run: Handler::Data(pick::spop),
-        ..Spec::DEFAULT
+        ..ROW
     },
     Spec {
         name: "srandmember",
         arity: -2,
         flags: Flags::READONLY,
         keys: Keys::READS,
-        group: Group::Set,
         complexity: "O(n), n = members returned",
         summary: "Returns random members of a set without removing them",
         args: &[Arg::key("key"), Arg::integer("count").since("2.6.0").optional()],
@@ -178,27 +167,25 @@ pub(crate) static ROWS: &[Spec] = &[
         history: &[("2.6.0", "count")],
         work: Some(work::counted),
         run: Handler::Data(pick::srandmember),
-        ..Spec::DEFAULT
+        ..ROW
     },
     Spec {
         name: "srem",
         arity: -3,
         flags: Flags::WRITE.union(Flags::FAST),
         keys: Keys::DROPS,
-        group: Group::Set,
         complexity: "O(n), n = members given",
         summary: "Removes members from a set",
         args: &[Arg::key("key"), Arg::string("member").multiple()],
         history: &[("2.4.0", "several members")],
         run: Handler::Data(members::srem),
-        ..Spec::DEFAULT
+        ..ROW
     },
     Spec {
         name: "sscan",
         arity: -3,
         flags: Flags::READONLY,
         keys: Keys::READS,
-        group: Group::Set,
         since: "2.8.0",
         complexity: "O(1) a step, O(n) in all, n = members of the set",
         summary: "Scans the members of a set incrementally with a cursor",
@@ -210,33 +197,31 @@ pub(crate) static ROWS: &[Spec] = &[
         ],
         tips: &["nondeterministic_output"],
         run: Handler::Data(pick::sscan),
-        ..Spec::DEFAULT
+        ..ROW
     },
     Spec {
         name: "sunion",
         arity: -2,
         flags: Flags::READONLY,
         keys: Keys::of(&[KeySpec::from(1, KeyUse::READS)]),
-        group: Group::Set,
         complexity: "O(n), n = members of all sets",
         summary: "Lists the members that are in any of the given sets",
         args: &[Arg::key("key").multiple()],
         tips: &["nondeterministic_output_order"],
         work: Some(work::all),
         run: Handler::Data(algebra::sunion),
-        ..Spec::DEFAULT
+        ..ROW
     },
     Spec {
         name: "sunionstore",
         arity: -3,
         flags: Flags::WRITE.union(Flags::DENYOOM),
         keys: Keys::of(&[KeySpec::at(1, KeyUse::REPLACES), KeySpec::from(2, KeyUse::READS)]),
-        group: Group::Set,
         complexity: "O(n), n = members of all sets",
         summary: "Like SUNION, but stores the result in a key",
         args: &[Arg::key("destination"), Arg::key("key").multiple()],
         work: Some(work::all),
         run: Handler::Data(algebra::sunionstore),
-        ..Spec::DEFAULT
+        ..ROW
     },
 ];

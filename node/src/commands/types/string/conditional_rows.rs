@@ -8,6 +8,8 @@ use crate::commands::framework::table::{
 };
 use crate::commands::framework::work::{self, Value};
 
+const ROW: Spec = Spec { group: Group::String, ..Spec::DEFAULT };
+
 pub(super) const IFEQ: Arg = Arg::string("ifeq-value").with_token("IFEQ");
 pub(super) const IFNE: Arg = Arg::string("ifne-value").with_token("IFNE");
 pub(super) const IFDEQ: Arg = Arg::string("ifdeq-digest").with_token("IFDEQ");
@@ -23,48 +25,44 @@ pub(crate) static ROWS: &[Spec] = &[
         arity: -2,
         flags: Flags::WRITE.union(Flags::FAST),
         keys: Keys::of(&[KeySpec::at(1, KeyUse::DROPS).exactly(use_by_delex)]),
-        group: Group::String,
         since: "8.4.0",
         complexity: "O(n), n = bytes compared",
         summary: "Deletes a key, or a string only if its value or digest meets a condition",
         args: &[Arg::key("key"), Arg::one_of("condition", &[IFEQ, IFNE, IFDEQ, IFDNE]).optional()],
         work: Some(delex_work),
         run: Handler::Data(compare::delex),
-        ..Spec::DEFAULT
+        ..ROW
     },
     Spec {
         name: "delifeq",
         arity: 3,
         flags: Flags::WRITE.union(Flags::FAST),
         keys: Keys::of(&[KeySpec::at(1, KeyUse::REMOVES)]),
-        group: Group::String,
         since: "9.0.0",
         complexity: "O(n), n = bytes compared",
         summary: "Deletes a string if it equals the given value",
         args: &[Arg::key("key"), Arg::string("value")],
         run: Handler::Data(compare::delifeq),
-        ..Spec::DEFAULT
+        ..ROW
     },
     Spec {
         name: "digest",
         arity: 2,
         flags: Flags::READONLY.union(Flags::FAST),
         keys: Keys::READS,
-        group: Group::String,
         since: "8.4.0",
         complexity: "O(n), n = bytes of the string",
         summary: "Returns the XXH3 hash of a string, for IFDEQ and IFDNE",
         args: &[Arg::key("key")],
         work: Some(work::all),
         run: Handler::Data(compare::digest),
-        ..Spec::DEFAULT
+        ..ROW
     },
     Spec {
         name: "increx",
         arity: -2,
         flags: Flags::WRITE.union(Flags::DENYOOM).union(Flags::FAST),
         keys: Keys::READS_AND_CHANGES,
-        group: Group::String,
         since: "8.8.0",
         summary: "Adds to a number within bounds, and can set its expiry",
         args: &[
@@ -84,14 +82,13 @@ pub(crate) static ROWS: &[Spec] = &[
             Arg::word("enx", "ENX").optional(),
         ],
         run: Handler::Data(increx::increx),
-        ..Spec::DEFAULT
+        ..ROW
     },
     Spec {
         name: "msetex",
         arity: -4,
         flags: Flags::WRITE.union(Flags::DENYOOM),
         keys: Keys::of(&[KeySpec::new(KeyPositions::Pairs { count: 1 }, KeyUse::REPLACES)]),
-        group: Group::String,
         since: "8.4.0",
         complexity: "O(n), n = keys given",
         summary: "Writes several strings atomically with one expiry",
@@ -103,7 +100,7 @@ pub(crate) static ROWS: &[Spec] = &[
         ],
         tips: &["request_policy:multi_shard", "response_policy:all_succeeded"],
         run: Handler::Data(write::msetex),
-        ..Spec::DEFAULT
+        ..ROW
     },
 ];
 

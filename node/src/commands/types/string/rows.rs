@@ -7,72 +7,68 @@ use crate::commands::Args;
 use crate::commands::framework::table::{Arg, ArgKind, Flags, Group, Handler, KeySpec, KeyUse, Keys, Spec};
 use crate::commands::framework::work;
 
+const ROW: Spec = Spec { group: Group::String, ..Spec::DEFAULT };
+
 pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "append",
         arity: 3,
         flags: Flags::WRITE.union(Flags::DENYOOM).union(Flags::FAST),
         keys: Keys::ADDS,
-        group: Group::String,
         since: "2.0.0",
         complexity: "O(n), n = bytes added",
         summary: "Adds text to the end of a string",
         args: &[Arg::key("key"), Arg::string("value")],
         work: Some(work::appended),
         run: Handler::Data(range::append),
-        ..Spec::DEFAULT
+        ..ROW
     },
     Spec {
         name: "decr",
         arity: 2,
         flags: Flags::WRITE.union(Flags::DENYOOM).union(Flags::FAST),
         keys: Keys::READS_AND_CHANGES,
-        group: Group::String,
         summary: "Subtracts one from an integer; a missing key counts as 0",
         args: &[Arg::key("key")],
         run: Handler::Data(counter::decr),
-        ..Spec::DEFAULT
+        ..ROW
     },
     Spec {
         name: "decrby",
         arity: 3,
         flags: Flags::WRITE.union(Flags::DENYOOM).union(Flags::FAST),
         keys: Keys::READS_AND_CHANGES,
-        group: Group::String,
         summary: "Subtracts a given amount from an integer; a missing key counts as 0",
         args: &[Arg::key("key"), Arg::integer("decrement")],
         run: Handler::Data(counter::decrby),
-        ..Spec::DEFAULT
+        ..ROW
     },
     Spec {
         name: "get",
         arity: 2,
         flags: Flags::READONLY.union(Flags::FAST),
         keys: Keys::READS,
-        group: Group::String,
         summary: "Reads a string",
         args: &[Arg::key("key")],
         run: Handler::Data(read::get),
-        ..Spec::DEFAULT
+        ..ROW
     },
     Spec {
         name: "getdel",
         arity: 2,
         flags: Flags::WRITE.union(Flags::FAST),
         keys: Keys::TAKES,
-        group: Group::String,
         since: "6.2.0",
         summary: "Reads a string and deletes it",
         args: &[Arg::key("key")],
         run: Handler::Data(write::getdel),
-        ..Spec::DEFAULT
+        ..ROW
     },
     Spec {
         name: "getex",
         arity: -2,
         flags: Flags::WRITE.union(Flags::FAST),
         keys: Keys::READS_AND_CHANGES,
-        group: Group::String,
         since: "6.2.0",
         summary: "Reads a string and changes when it expires",
         args: &[
@@ -90,20 +86,19 @@ pub(crate) static ROWS: &[Spec] = &[
             .optional(),
         ],
         run: Handler::Data(write::getex),
-        ..Spec::DEFAULT
+        ..ROW
     },
     Spec {
         name: "getrange",
         arity: 4,
         flags: Flags::READONLY,
         keys: Keys::READS,
-        group: Group::String,
         since: "2.4.0",
         complexity: "O(n), n = bytes returned",
         summary: "Reads the bytes between two offsets; -1 is the last",
         args: &[Arg::key("key"), Arg::integer("start"), Arg::integer("end")],
         run: Handler::Data(read::getrange),
-        ..Spec::DEFAULT
+        ..ROW
     },
     Spec {
         name: "getset",
@@ -111,52 +106,47 @@ pub(crate) static ROWS: &[Spec] = &[
         arity: 3,
         flags: Flags::WRITE.union(Flags::DENYOOM).union(Flags::FAST),
         keys: Keys::READS_AND_CHANGES,
-        group: Group::String,
         summary: "Older form of SET with GET",
         args: &[Arg::key("key"), Arg::string("value")],
         run: Handler::Data(write::getset),
-        ..Spec::DEFAULT
+        ..ROW
     },
     Spec {
         name: "incr",
         arity: 2,
         flags: Flags::WRITE.union(Flags::DENYOOM).union(Flags::FAST),
         keys: Keys::READS_AND_CHANGES,
-        group: Group::String,
         summary: "Adds one to an integer; a missing key counts as 0",
         args: &[Arg::key("key")],
         run: Handler::Data(counter::incr),
-        ..Spec::DEFAULT
+        ..ROW
     },
     Spec {
         name: "incrby",
         arity: 3,
         flags: Flags::WRITE.union(Flags::DENYOOM).union(Flags::FAST),
         keys: Keys::READS_AND_CHANGES,
-        group: Group::String,
         summary: "Adds a given amount to an integer; a missing key counts as 0",
         args: &[Arg::key("key"), Arg::integer("increment")],
         run: Handler::Data(counter::incrby),
-        ..Spec::DEFAULT
+        ..ROW
     },
     Spec {
         name: "incrbyfloat",
         arity: 3,
         flags: Flags::WRITE.union(Flags::DENYOOM).union(Flags::FAST),
         keys: Keys::READS_AND_CHANGES,
-        group: Group::String,
         since: "2.6.0",
         summary: "Adds a floating-point amount to a number; a missing key counts as 0",
         args: &[Arg::key("key"), Arg::new("increment", ArgKind::Double)],
         run: Handler::Data(counter::incrbyfloat),
-        ..Spec::DEFAULT
+        ..ROW
     },
     Spec {
         name: "lcs",
         arity: -3,
         flags: Flags::READONLY.union(Flags::LONG),
         keys: Keys::of(&[KeySpec::run(1, 2, 1, KeyUse::READS)]),
-        group: Group::String,
         since: "7.0.0",
         complexity: "O(n*m), n and m = bytes of the two strings",
         summary: "Computes the longest common subsequence of two strings",
@@ -169,49 +159,46 @@ pub(crate) static ROWS: &[Spec] = &[
             Arg::word("withmatchlen", "WITHMATCHLEN").optional(),
         ],
         run: Handler::Data(longest::lcs),
-        ..Spec::DEFAULT
+        ..ROW
     },
     Spec {
         name: "mget",
         arity: -2,
         flags: Flags::READONLY.union(Flags::FAST),
         keys: Keys::of(&[KeySpec::from(1, KeyUse::READS)]),
-        group: Group::String,
         complexity: "O(n), n = keys given",
         summary: "Reads several strings at once",
         args: &[Arg::key("key").multiple()],
         tips: &["request_policy:multi_shard"],
         work: Some(work::all),
         run: Handler::Data(read::mget),
-        ..Spec::DEFAULT
+        ..ROW
     },
     Spec {
         name: "mset",
         arity: -3,
         flags: Flags::WRITE.union(Flags::DENYOOM),
         keys: Keys::of(&[KeySpec::run(1, -1, 2, KeyUse::REPLACES)]),
-        group: Group::String,
         since: "1.0.1",
         complexity: "O(n), n = keys given",
         summary: "Writes several strings at once",
         args: &[Arg::block("key_value", &[Arg::key("key"), Arg::string("value")]).multiple()],
         tips: &["request_policy:multi_shard", "response_policy:all_succeeded"],
         run: Handler::Data(write::mset),
-        ..Spec::DEFAULT
+        ..ROW
     },
     Spec {
         name: "msetnx",
         arity: -3,
         flags: Flags::WRITE.union(Flags::DENYOOM),
         keys: Keys::of(&[KeySpec::run(1, -1, 2, KeyUse::CREATES)]),
-        group: Group::String,
         since: "1.0.1",
         complexity: "O(n), n = keys given",
         summary: "Writes several strings, or none if any of the keys exists",
         args: &[Arg::block("key_value", &[Arg::key("key"), Arg::string("value")]).multiple()],
         tips: &["request_policy:multi_shard", "response_policy:agg_min"],
         run: Handler::Data(write::msetnx),
-        ..Spec::DEFAULT
+        ..ROW
     },
     Spec {
         name: "psetex",
@@ -219,19 +206,17 @@ pub(crate) static ROWS: &[Spec] = &[
         arity: 4,
         flags: Flags::WRITE.union(Flags::DENYOOM),
         keys: Keys::REPLACES,
-        group: Group::String,
         since: "2.6.0",
         summary: "Older form of SET with PX",
         args: &[Arg::key("key"), Arg::integer("milliseconds"), Arg::string("value")],
         run: Handler::Data(write::psetex),
-        ..Spec::DEFAULT
+        ..ROW
     },
     Spec {
         name: "set",
         arity: -3,
         flags: Flags::WRITE.union(Flags::DENYOOM),
         keys: Keys::of(&[KeySpec::at(1, KeyUse::READS_AND_CHANGES).exactly(use_by_set)]),
-        group: Group::String,
         summary: "Writes a string, replacing a value of any type, with optional conditions",
         args: &[
             Arg::key("key"),
@@ -269,7 +254,7 @@ pub(crate) static ROWS: &[Spec] = &[
             ("7.0.0", "NX together with GET"),
         ],
         run: Handler::Data(write::set),
-        ..Spec::DEFAULT
+        ..ROW
     },
     Spec {
         name: "setex",
@@ -277,12 +262,11 @@ pub(crate) static ROWS: &[Spec] = &[
         arity: 4,
         flags: Flags::WRITE.union(Flags::DENYOOM),
         keys: Keys::REPLACES,
-        group: Group::String,
         since: "2.0.0",
         summary: "Older form of SET with EX",
         args: &[Arg::key("key"), Arg::integer("seconds"), Arg::string("value")],
         run: Handler::Data(write::setex),
-        ..Spec::DEFAULT
+        ..ROW
     },
     Spec {
         name: "setnx",
@@ -290,37 +274,34 @@ pub(crate) static ROWS: &[Spec] = &[
         arity: 3,
         flags: Flags::WRITE.union(Flags::DENYOOM).union(Flags::FAST),
         keys: Keys::CREATES,
-        group: Group::String,
         summary: "Older form of SET with NX",
         args: &[Arg::key("key"), Arg::string("value")],
         run: Handler::Data(write::setnx),
-        ..Spec::DEFAULT
+        ..ROW
     },
     Spec {
         name: "setrange",
         arity: 4,
         flags: Flags::WRITE.union(Flags::DENYOOM),
         keys: Keys::CHANGES,
-        group: Group::String,
         since: "2.2.0",
         complexity: "O(n), n = bytes given",
         summary: "Overwrites a string starting at an offset, padding with zero bytes if needed",
         args: &[Arg::key("key"), Arg::integer("offset"), Arg::string("value")],
         work: Some(work::from_byte),
         run: Handler::Data(range::setrange),
-        ..Spec::DEFAULT
+        ..ROW
     },
     Spec {
         name: "strlen",
         arity: 2,
         flags: Flags::READONLY.union(Flags::FAST),
         keys: Keys::INSPECTS,
-        group: Group::String,
         since: "2.2.0",
         summary: "Returns the length of a string in bytes",
         args: &[Arg::key("key")],
         run: Handler::Data(read::strlen),
-        ..Spec::DEFAULT
+        ..ROW
     },
     Spec {
         name: "substr",
@@ -328,12 +309,11 @@ pub(crate) static ROWS: &[Spec] = &[
         arity: 4,
         flags: Flags::READONLY,
         keys: Keys::READS,
-        group: Group::String,
         complexity: "O(n), n = bytes returned",
         summary: "Older name of GETRANGE",
         args: &[Arg::key("key"), Arg::integer("start"), Arg::integer("end")],
         run: Handler::Data(read::getrange),
-        ..Spec::DEFAULT
+        ..ROW
     },
 ];
 

@@ -4,70 +4,63 @@ use super::{algebra, range};
 use crate::commands::framework::table::{Arg, ArgKind, Flags, Group, Handler, KeySpec, KeyUse, Keys, Spec};
 use crate::commands::framework::work;
 
+const ROW: Spec = Spec { group: Group::SortedSet, ..Spec::DEFAULT };
+
+const LIMIT: Arg = Arg::block("offset_count", &[Arg::integer("offset"), Arg::integer("count")])
+    .with_token("LIMIT")
+    .optional();
+const WITHSCORES: Arg = Arg::word("withscores", "WITHSCORES").optional();
+const WEIGHTS: Arg = Arg::integer("weight").with_token("WEIGHTS").optional().multiple();
+const AGGREGATE: Arg =
+    Arg::one_of("aggregate", &[Arg::word("sum", "SUM"), Arg::word("min", "MIN"), Arg::word("max", "MAX")])
+        .with_token("AGGREGATE")
+        .optional();
+
 pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "zdiff",
         arity: -3,
         flags: Flags::READONLY,
         keys: Keys::of(&[KeySpec::counted(1, KeyUse::READS)]),
-        group: Group::SortedSet,
         since: "6.2.0",
         complexity: "O(n*log(n)), n = members of all sets",
         summary: "Lists the members of the first sorted set that are in none of the others",
-        args: &[
-            Arg::integer("numkeys"),
-            Arg::key("key").multiple(),
-            Arg::word("withscores", "WITHSCORES").optional(),
-        ],
+        args: &[Arg::integer("numkeys"), Arg::key("key").multiple(), WITHSCORES],
         work: Some(work::all),
         run: Handler::Data(algebra::zdiff),
-        ..Spec::DEFAULT
+        ..ROW
     },
     Spec {
         name: "zdiffstore",
         arity: -4,
         flags: Flags::WRITE.union(Flags::DENYOOM),
         keys: Keys::of(&[KeySpec::at(1, KeyUse::REPLACES), KeySpec::counted(2, KeyUse::READS)]),
-        group: Group::SortedSet,
         since: "6.2.0",
         complexity: "O(n*log(n)), n = members of all sets",
         summary: "Like ZDIFF, but stores the result in a key",
         args: &[Arg::key("destination"), Arg::integer("numkeys"), Arg::key("key").multiple()],
         work: Some(work::all),
         run: Handler::Data(algebra::zdiffstore),
-        ..Spec::DEFAULT
+        ..ROW
     },
     Spec {
         name: "zinter",
         arity: -3,
         flags: Flags::READONLY,
         keys: Keys::of(&[KeySpec::counted(1, KeyUse::READS)]),
-        group: Group::SortedSet,
         since: "6.2.0",
         complexity: "O(n*k+m*log(m)), n = members of the smallest set, k = sets, m = members of the result",
         summary: "Lists the members common to all given sorted sets, with scores combined",
-        args: &[
-            Arg::integer("numkeys"),
-            Arg::key("key").multiple(),
-            Arg::integer("weight").with_token("WEIGHTS").optional().multiple(),
-            Arg::one_of(
-                "aggregate",
-                &[Arg::word("sum", "SUM"), Arg::word("min", "MIN"), Arg::word("max", "MAX")],
-            )
-            .with_token("AGGREGATE")
-            .optional(),
-            Arg::word("withscores", "WITHSCORES").optional(),
-        ],
+        args: &[Arg::integer("numkeys"), Arg::key("key").multiple(), WEIGHTS, AGGREGATE, WITHSCORES],
         work: Some(work::all),
         run: Handler::Data(algebra::zinter),
-        ..Spec::DEFAULT
+        ..ROW
     },
     Spec {
         name: "zintercard",
         arity: -3,
         flags: Flags::READONLY,
         keys: Keys::of(&[KeySpec::counted(1, KeyUse::READS)]),
-        group: Group::SortedSet,
         since: "7.0.0",
         complexity: "O(n*k), n = members of the smallest set, k = sets",
         summary: "Counts the members common to all given sorted sets, up to a limit",
@@ -78,14 +71,13 @@ pub(crate) static ROWS: &[Spec] = &[
         ],
         work: Some(work::all),
         run: Handler::Data(algebra::zintercard),
-        ..Spec::DEFAULT
+        ..ROW
     },
     Spec {
         name: "zinterstore",
         arity: -4,
         flags: Flags::WRITE.union(Flags::DENYOOM),
         keys: Keys::of(&[KeySpec::at(1, KeyUse::REPLACES), KeySpec::counted(2, KeyUse::READS)]),
-        group: Group::SortedSet,
         since: "2.0.0",
         complexity: "O(n*k+m*log(m)), n = members of the smallest set, k = sets, m = members of the result",
         summary: "Like ZINTER, but stores the result in a key",
@@ -93,24 +85,18 @@ pub(crate) static ROWS: &[Spec] = &[
             Arg::key("destination"),
             Arg::integer("numkeys"),
             Arg::key("key").multiple(),
-            Arg::integer("weight").with_token("WEIGHTS").optional().multiple(),
-            Arg::one_of(
-                "aggregate",
-                &[Arg::word("sum", "SUM"), Arg::word("min", "MIN"), Arg::word("max", "MAX")],
-            )
-            .with_token("AGGREGATE")
-            .optional(),
+            WEIGHTS,
+            AGGREGATE,
         ],
         work: Some(work::all),
         run: Handler::Data(algebra::zinterstore),
-        ..Spec::DEFAULT
+        ..ROW
     },
     Spec {
         name: "zrange",
         arity: -4,
         flags: Flags::READONLY,
         keys: Keys::READS,
-        group: Group::SortedSet,
         since: "1.2.0",
         complexity: "O(log(n)+m), n = members of the set, m = members returned",
         summary: "Lists members in a rank, score or lexicographic range, in either direction",
@@ -126,12 +112,12 @@ pub(crate) static ROWS: &[Spec] = &[
                 .with_token("LIMIT")
                 .since("6.2.0")
                 .optional(),
-            Arg::word("withscores", "WITHSCORES").optional(),
+            WITHSCORES,
         ],
         history: &[("6.2.0", "REV, BYSCORE, BYLEX and LIMIT")],
         work: Some(|args, value| range::ZRANGE.work(args, value)),
         run: Handler::Data(range::zrange),
-        ..Spec::DEFAULT
+        ..ROW
     },
     Spec {
         name: "zrangebylex",
@@ -139,21 +125,13 @@ pub(crate) static ROWS: &[Spec] = &[
         arity: -4,
         flags: Flags::READONLY,
         keys: Keys::READS,
-        group: Group::SortedSet,
         since: "2.8.9",
         complexity: "O(log(n)+m), n = members of the set, m = members returned",
         summary: "Older form of ZRANGE with BYLEX",
-        args: &[
-            Arg::key("key"),
-            Arg::string("min"),
-            Arg::string("max"),
-            Arg::block("offset_count", &[Arg::integer("offset"), Arg::integer("count")])
-                .with_token("LIMIT")
-                .optional(),
-        ],
+        args: &[Arg::key("key"), Arg::string("min"), Arg::string("max"), LIMIT],
         work: Some(|args, value| range::ZRANGEBYLEX.work(args, value)),
         run: Handler::Data(range::zrangebylex),
-        ..Spec::DEFAULT
+        ..ROW
     },
     Spec {
         name: "zrangebyscore",
@@ -161,7 +139,6 @@ pub(crate) static ROWS: &[Spec] = &[
         arity: -4,
         flags: Flags::READONLY,
         keys: Keys::READS,
-        group: Group::SortedSet,
         since: "1.0.5",
         complexity: "O(log(n)+m), n = members of the set, m = members returned",
         summary: "Older form of ZRANGE with BYSCORE",
@@ -170,21 +147,18 @@ pub(crate) static ROWS: &[Spec] = &[
             Arg::new("min", ArgKind::Double),
             Arg::new("max", ArgKind::Double),
             Arg::word("withscores", "WITHSCORES").since("2.0.0").optional(),
-            Arg::block("offset_count", &[Arg::integer("offset"), Arg::integer("count")])
-                .with_token("LIMIT")
-                .optional(),
+            LIMIT,
         ],
         history: &[("2.0.0", "WITHSCORES")],
         work: Some(|args, value| range::ZRANGEBYSCORE.work(args, value)),
         run: Handler::Data(range::zrangebyscore),
-        ..Spec::DEFAULT
+        ..ROW
     },
     Spec {
         name: "zrangestore",
         arity: -5,
         flags: Flags::WRITE.union(Flags::DENYOOM),
         keys: Keys::of(&[KeySpec::at(1, KeyUse::REPLACES), KeySpec::at(2, KeyUse::READS)]),
-        group: Group::SortedSet,
         since: "6.2.0",
         complexity: "O(log(n)+m*log(m)), n = members of the set, m = members stored",
         summary: "Like ZRANGE, but stores the result in a key",
@@ -195,13 +169,11 @@ pub(crate) static ROWS: &[Spec] = &[
             Arg::string("max"),
             Arg::one_of("sortby", &[Arg::word("byscore", "BYSCORE"), Arg::word("bylex", "BYLEX")]).optional(),
             Arg::word("rev", "REV").optional(),
-            Arg::block("offset_count", &[Arg::integer("offset"), Arg::integer("count")])
-                .with_token("LIMIT")
-                .optional(),
+            LIMIT,
         ],
         work: Some(|args, value| range::ZRANGESTORE.work(args, value)),
         run: Handler::Data(range::zrangestore),
-        ..Spec::DEFAULT
+        ..ROW
     },
     Spec {
         name: "zrevrange",
@@ -209,19 +181,13 @@ pub(crate) static ROWS: &[Spec] = &[
         arity: -4,
         flags: Flags::READONLY,
         keys: Keys::READS,
-        group: Group::SortedSet,
         since: "1.2.0",
         complexity: "O(log(n)+m), n = members of the set, m = members returned",
         summary: "Older form of ZRANGE with REV",
-        args: &[
-            Arg::key("key"),
-            Arg::integer("start"),
-            Arg::integer("stop"),
-            Arg::word("withscores", "WITHSCORES").optional(),
-        ],
+        args: &[Arg::key("key"), Arg::integer("start"), Arg::integer("stop"), WITHSCORES],
         work: Some(|args, value| range::ZREVRANGE.work(args, value)),
         run: Handler::Data(range::zrevrange),
-        ..Spec::DEFAULT
+        ..ROW
     },
     Spec {
         name: "zrevrangebylex",
@@ -229,21 +195,13 @@ pub(crate) static ROWS: &[Spec] = &[
         arity: -4,
         flags: Flags::READONLY,
         keys: Keys::READS,
-        group: Group::SortedSet,
         since: "2.8.9",
         complexity: "O(log(n)+m), n = members of the set, m = members returned",
         summary: "Older form of ZRANGE with BYLEX and REV",
-        args: &[
-            Arg::key("key"),
-            Arg::string("max"),
-            Arg::string("min"),
-            Arg::block("offset_count", &[Arg::integer("offset"), Arg::integer("count")])
-                .with_token("LIMIT")
-                .optional(),
-        ],
+        args: &[Arg::key("key"), Arg::string("max"), Arg::string("min"), LIMIT],
         work: Some(|args, value| range::ZREVRANGEBYLEX.work(args, value)),
         run: Handler::Data(range::zrevrangebylex),
-        ..Spec::DEFAULT
+        ..ROW
     },
     Spec {
         name: "zrevrangebyscore",
@@ -251,7 +209,6 @@ pub(crate) static ROWS: &[Spec] = &[
         arity: -4,
         flags: Flags::READONLY,
         keys: Keys::READS,
-        group: Group::SortedSet,
         since: "2.2.0",
         complexity: "O(log(n)+m), n = members of the set, m = members returned",
         summary: "Older form of ZRANGE with BYSCORE and REV",
@@ -259,47 +216,32 @@ pub(crate) static ROWS: &[Spec] = &[
             Arg::key("key"),
             Arg::new("max", ArgKind::Double),
             Arg::new("min", ArgKind::Double),
-            Arg::word("withscores", "WITHSCORES").optional(),
-            Arg::block("offset_count", &[Arg::integer("offset"), Arg::integer("count")])
-                .with_token("LIMIT")
-                .optional(),
+            WITHSCORES,
+            LIMIT,
         ],
         history: &[("2.1.6", "bounds that leave out their own score")],
         work: Some(|args, value| range::ZREVRANGEBYSCORE.work(args, value)),
         run: Handler::Data(range::zrevrangebyscore),
-        ..Spec::DEFAULT
+        ..ROW
     },
     Spec {
         name: "zunion",
         arity: -3,
         flags: Flags::READONLY,
         keys: Keys::of(&[KeySpec::counted(1, KeyUse::READS)]),
-        group: Group::SortedSet,
         since: "6.2.0",
         complexity: "O(n+m*log(m)), n = members of all sets, m = members of the result",
         summary: "Lists the members that are in any of the given sorted sets, with scores combined",
-        args: &[
-            Arg::integer("numkeys"),
-            Arg::key("key").multiple(),
-            Arg::integer("weight").with_token("WEIGHTS").optional().multiple(),
-            Arg::one_of(
-                "aggregate",
-                &[Arg::word("sum", "SUM"), Arg::word("min", "MIN"), Arg::word("max", "MAX")],
-            )
-            .with_token("AGGREGATE")
-            .optional(),
-            Arg::word("withscores", "WITHSCORES").optional(),
-        ],
+        args: &[Arg::integer("numkeys"), Arg::key("key").multiple(), WEIGHTS, AGGREGATE, WITHSCORES],
         work: Some(work::all),
         run: Handler::Data(algebra::zunion),
-        ..Spec::DEFAULT
+        ..ROW
     },
     Spec {
         name: "zunionstore",
         arity: -4,
         flags: Flags::WRITE.union(Flags::DENYOOM),
         keys: Keys::of(&[KeySpec::at(1, KeyUse::REPLACES), KeySpec::counted(2, KeyUse::READS)]),
-        group: Group::SortedSet,
         since: "2.0.0",
         complexity: "O(n+m*log(m)), n = members of all sets, m = members of the result",
         summary: "Like ZUNION, but stores the result in a key",
@@ -307,16 +249,11 @@ pub(crate) static ROWS: &[Spec] = &[
             Arg::key("destination"),
             Arg::integer("numkeys"),
             Arg::key("key").multiple(),
-            Arg::integer("weight").with_token("WEIGHTS").optional().multiple(),
-            Arg::one_of(
-                "aggregate",
-                &[Arg::word("sum", "SUM"), Arg::word("min", "MIN"), Arg::word("max", "MAX")],
-            )
-            .with_token("AGGREGATE")
-            .optional(),
+            WEIGHTS,
+            AGGREGATE,
         ],
         work: Some(work::all),
         run: Handler::Data(algebra::zunionstore),
-        ..Spec::DEFAULT
+        ..ROW
     },
 ];

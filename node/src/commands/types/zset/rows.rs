@@ -5,13 +5,14 @@ use crate::commands::framework::table::{Arg, ArgKind, Flags, Group, Handler, Key
 use crate::commands::framework::work;
 use crate::commands::types::list;
 
+const ROW: Spec = Spec { group: Group::SortedSet, ..Spec::DEFAULT };
+
 pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "zadd",
         arity: -4,
         flags: Flags::WRITE.union(Flags::DENYOOM).union(Flags::FAST),
         keys: Keys::CHANGES,
-        group: Group::SortedSet,
         since: "1.2.0",
         complexity: "O(m*log(n)), m = members given, n = members of the set",
         summary: "Adds members with scores to a sorted set, or updates their scores",
@@ -30,65 +31,60 @@ pub(crate) static ROWS: &[Spec] = &[
         ],
         history: &[("2.4.0", "several members"), ("3.0.2", "XX, NX, CH and INCR"), ("6.2.0", "GT and LT")],
         run: Handler::Data(add::zadd),
-        ..Spec::DEFAULT
+        ..ROW
     },
     Spec {
         name: "zcard",
         arity: 2,
         flags: Flags::READONLY.union(Flags::FAST),
         keys: Keys::INSPECTS,
-        group: Group::SortedSet,
         since: "1.2.0",
         summary: "Counts the members of a sorted set",
         args: &[Arg::key("key")],
         run: Handler::Data(read::zcard),
-        ..Spec::DEFAULT
+        ..ROW
     },
     Spec {
         name: "zcount",
         arity: 4,
         flags: Flags::READONLY.union(Flags::FAST),
         keys: Keys::READS,
-        group: Group::SortedSet,
         since: "2.0.0",
         complexity: "O(log(n)), n = members of the set",
         summary: "Counts the members between two scores",
         args: &[Arg::key("key"), Arg::new("min", ArgKind::Double), Arg::new("max", ArgKind::Double)],
         run: Handler::Data(read::zcount),
-        ..Spec::DEFAULT
+        ..ROW
     },
     Spec {
         name: "zincrby",
         arity: 4,
         flags: Flags::WRITE.union(Flags::DENYOOM).union(Flags::FAST),
         keys: Keys::READS_AND_CHANGES,
-        group: Group::SortedSet,
         since: "1.2.0",
         complexity: "O(log(n)), n = members of the set",
         summary: "Adds to a member's score; a missing member counts as 0",
         args: &[Arg::key("key"), Arg::integer("increment"), Arg::string("member")],
         run: Handler::Data(add::zincrby),
-        ..Spec::DEFAULT
+        ..ROW
     },
     Spec {
         name: "zlexcount",
         arity: 4,
         flags: Flags::READONLY.union(Flags::FAST),
         keys: Keys::READS,
-        group: Group::SortedSet,
         since: "2.8.9",
         complexity: "O(log(n)), n = members of the set",
         summary: "Counts the members in a lexicographic range",
         args: &[Arg::key("key"), Arg::string("min"), Arg::string("max")],
         run: Handler::Data(read::zlexcount),
-        ..Spec::DEFAULT
+        ..ROW
     },
     Spec {
         name: "zmpop",
         arity: -4,
         flags: Flags::WRITE,
         keys: Keys::of(&[KeySpec::counted(1, KeyUse::TAKES)]),
-        group: Group::SortedSet,
         since: "7.0.0",
         complexity: "O(k+m*log(n)), k = keys given, m = members returned, n = members of the set",
         summary: "Pops the lowest- or highest-scored members of the first non-empty sorted set",
@@ -100,55 +96,51 @@ pub(crate) static ROWS: &[Spec] = &[
         ],
         work: Some(work::counted_last),
         run: Handler::Data(pop::zmpop),
-        ..Spec::DEFAULT
+        ..ROW
     },
     Spec {
         name: "zmscore",
         arity: -3,
         flags: Flags::READONLY.union(Flags::FAST),
         keys: Keys::READS,
-        group: Group::SortedSet,
         since: "6.2.0",
         complexity: "O(n), n = members given",
         summary: "Reads the scores of several members",
         args: &[Arg::key("key"), Arg::string("member").multiple()],
         run: Handler::Data(read::zmscore),
-        ..Spec::DEFAULT
+        ..ROW
     },
     Spec {
         name: "zpopmax",
         arity: -2,
         flags: Flags::WRITE.union(Flags::FAST),
         keys: Keys::TAKES,
-        group: Group::SortedSet,
         since: "5.0.0",
         complexity: "O(m*log(n)), m = members returned, n = members of the set",
         summary: "Pops the members with the highest scores",
         args: &[Arg::key("key"), Arg::integer("count").optional()],
         work: Some(work::counted),
         run: Handler::Data(pop::zpopmax),
-        ..Spec::DEFAULT
+        ..ROW
     },
     Spec {
         name: "zpopmin",
         arity: -2,
         flags: Flags::WRITE.union(Flags::FAST),
         keys: Keys::TAKES,
-        group: Group::SortedSet,
         since: "5.0.0",
         complexity: "O(m*log(n)), m = members returned, n = members of the set",
         summary: "Pops the members with the lowest scores",
         args: &[Arg::key("key"), Arg::integer("count").optional()],
         work: Some(work::counted),
         run: Handler::Data(pop::zpopmin),
-        ..Spec::DEFAULT
+        ..ROW
     },
     Spec {
         name: "zrandmember",
         arity: -2,
         flags: Flags::READONLY,
         keys: Keys::READS,
-        group: Group::SortedSet,
         since: "6.2.0",
         complexity: "O(n), n = members returned",
         summary: "Returns random members of a sorted set",
@@ -160,14 +152,13 @@ pub(crate) static ROWS: &[Spec] = &[
         tips: &["nondeterministic_output"],
         work: Some(work::counted),
         run: Handler::Data(pick::zrandmember),
-        ..Spec::DEFAULT
+        ..ROW
     },
     Spec {
         name: "zrank",
         arity: -3,
         flags: Flags::READONLY.union(Flags::FAST),
         keys: Keys::READS,
-        group: Group::SortedSet,
         since: "2.0.0",
         complexity: "O(log(n)), n = members of the set",
         summary: "Returns a member's rank, counting from 0 at the lowest score",
@@ -178,70 +169,65 @@ pub(crate) static ROWS: &[Spec] = &[
         ],
         history: &[("7.2.0", "WITHSCORE")],
         run: Handler::Data(read::zrank),
-        ..Spec::DEFAULT
+        ..ROW
     },
     Spec {
         name: "zrem",
         arity: -3,
         flags: Flags::WRITE.union(Flags::FAST),
         keys: Keys::DROPS,
-        group: Group::SortedSet,
         since: "1.2.0",
         complexity: "O(m*log(n)), m = members given, n = members of the set",
         summary: "Removes members from a sorted set",
         args: &[Arg::key("key"), Arg::string("member").multiple()],
         history: &[("2.4.0", "several members")],
         run: Handler::Data(remove::zrem),
-        ..Spec::DEFAULT
+        ..ROW
     },
     Spec {
         name: "zremrangebylex",
         arity: 4,
         flags: Flags::WRITE,
         keys: Keys::DROPS,
-        group: Group::SortedSet,
         since: "2.8.9",
         complexity: "O(log(n)+m), n = members of the set, m = members removed",
         summary: "Removes the members in a lexicographic range",
         args: &[Arg::key("key"), Arg::string("min"), Arg::string("max")],
         work: Some(remove::zremrangebylex_work),
         run: Handler::Data(remove::zremrangebylex),
-        ..Spec::DEFAULT
+        ..ROW
     },
     Spec {
         name: "zremrangebyrank",
         arity: 4,
         flags: Flags::WRITE,
         keys: Keys::DROPS,
-        group: Group::SortedSet,
         since: "2.0.0",
         complexity: "O(log(n)+m), n = members of the set, m = members removed",
         summary: "Removes the members between two ranks",
         args: &[Arg::key("key"), Arg::integer("start"), Arg::integer("stop")],
         work: Some(list::inside_range),
         run: Handler::Data(remove::zremrangebyrank),
-        ..Spec::DEFAULT
+        ..ROW
     },
     Spec {
         name: "zremrangebyscore",
         arity: 4,
         flags: Flags::WRITE,
         keys: Keys::DROPS,
-        group: Group::SortedSet,
         since: "1.2.0",
         complexity: "O(log(n)+m), n = members of the set, m = members removed",
         summary: "Removes the members between two scores",
         args: &[Arg::key("key"), Arg::new("min", ArgKind::Double), Arg::new("max", ArgKind::Double)],
         work: Some(remove::zremrangebyscore_work),
         run: Handler::Data(remove::zremrangebyscore),
-        ..Spec::DEFAULT
+        ..ROW
     },
     Spec {
         name: "zrevrank",
         arity: -3,
         flags: Flags::READONLY.union(Flags::FAST),
         keys: Keys::READS,
-        group: Group::SortedSet,
         since: "2.0.0",
         complexity: "O(log(n)), n = members of the set",
         summary: "Returns a member's rank, counting from 0 at the highest score",
@@ -252,14 +238,13 @@ pub(crate) static ROWS: &[Spec] = &[
         ],
         history: &[("7.2.0", "WITHSCORE")],
         run: Handler::Data(read::zrevrank),
-        ..Spec::DEFAULT
+        ..ROW
     },
     Spec {
         name: "zscan",
         arity: -3,
         flags: Flags::READONLY,
         keys: Keys::READS,
-        group: Group::SortedSet,
         since: "2.8.0",
         complexity: "O(1) a step, O(n) in all, n = members of the set",
         summary: "Scans the members of a sorted set incrementally with a cursor",
@@ -271,18 +256,17 @@ pub(crate) static ROWS: &[Spec] = &[
         ],
         tips: &["nondeterministic_output"],
         run: Handler::Data(pick::zscan),
-        ..Spec::DEFAULT
+        ..ROW
     },
     Spec {
         name: "zscore",
         arity: 3,
         flags: Flags::READONLY.union(Flags::FAST),
         keys: Keys::READS,
-        group: Group::SortedSet,
         since: "1.2.0",
         summary: "Reads the score of a member",
         args: &[Arg::key("key"), Arg::string("member")],
         run: Handler::Data(read::zscore),
-        ..Spec::DEFAULT
+        ..ROW
     },
 ];
