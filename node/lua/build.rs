@@ -19,7 +19,7 @@ struct Patch {
     new: &'static str,
 }
 
-const PATCHES: [Patch; 5] = [
+const PATCHES: [Patch; 15] = [
     // Hash every byte of a string. Lua samples at most 31 bytes, so interning many long, similar strings
     // takes quadratic time.
     Patch { file: "lstring.c", old: "size_t step = (l>>5)+1;", new: "size_t step = 1;" },
@@ -42,6 +42,33 @@ const PATCHES: [Patch; 5] = [
     // Allow `[[` inside a long string or comment, as Redis 8 does. Lua 5.1 refuses it as a remnant of
     // nesting.
     Patch { file: "luaconf.h", old: "#define LUA_COMPAT_LSTR\t\t1", new: "" },
+    // The remaining patches give the same numbers on every CPU: see `src/portable.h`.
+    Patch { file: "luaconf.h", old: "((i)=(lua_Integer)(d))", new: "((i)=portable_long(d))" },
+    Patch {
+        file: "lstrlib.c",
+        old: "(int)luaL_checknumber(L, arg)",
+        new: "portable_int(luaL_checknumber(L, arg))",
+    },
+    Patch {
+        file: "lstrlib.c",
+        old: "(LUA_INTFRM_T)luaL_checknumber(L, arg)",
+        new: "portable_long(luaL_checknumber(L, arg))",
+    },
+    Patch {
+        file: "lstrlib.c",
+        old: "(unsigned LUA_INTFRM_T)luaL_checknumber(L, arg)",
+        new: "portable_unsigned(luaL_checknumber(L, arg))",
+    },
+    Patch { file: "luaconf.h", old: "((a)+(b))", new: "portable_nan((a)+(b), a, b)" },
+    Patch { file: "luaconf.h", old: "((a)-(b))", new: "portable_nan((a)-(b), a, b)" },
+    Patch { file: "luaconf.h", old: "((a)*(b))", new: "portable_nan((a)*(b), a, b)" },
+    Patch { file: "luaconf.h", old: "\t((a)/(b))", new: "\tportable_nan((a)/(b), a, b)" },
+    Patch {
+        file: "luaconf.h",
+        old: "((a) - floor((a)/(b))*(b))",
+        new: "portable_nan((a) - floor((a)/(b))*(b), a, b)",
+    },
+    Patch { file: "luaconf.h", old: "(pow(a,b))", new: "portable_nan(pow(a,b), a, b)" },
 ];
 
 /// The argument with which this program runs itself to compile the unchanged Lua.
@@ -73,6 +100,9 @@ fn main() -> Result<()> {
         .define("LUA_USE_POSIX", None)
         // Lua computes with indices that scripts supply, and assumes that signed integers wrap.
         .flag("-fwrapv")
+        // The defaults of x86-64. On Arm, `char` is unsigned, and `%` would round once instead of twice.
+        .flag("-fsigned-char")
+        .flag("-ffp-contract=off")
         .warnings(false)
         // mlua calls Lua but comes later on the linker's command line, where GNU ld would not look back.
         .link_lib_modifier("+whole-archive")
@@ -85,6 +115,7 @@ fn main() -> Result<()> {
 fn join_sources(directory: &Path) -> Result<PathBuf> {
     // The macro makes Lua's internal functions static. `stdio.h` must precede Lua's own macro `getline`.
     let mut text = String::from("#define luaall_c\n#include <stdio.h>\n");
+    text += include_str!("src/portable.h");
     for source in files_in(directory)?.iter().filter(|path| has_extension(path, "c")) {
         text += &format!("#include \"{}\"\n", source.file_name().unwrap_or_default().display());
     }

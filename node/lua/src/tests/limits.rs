@@ -24,6 +24,23 @@ fn numbers_are_converted_to_arguments_as_in_redis() {
     }
 }
 
+/// C leaves these results to the CPU. The expected values are those of x86-64.
+#[test]
+fn numbers_are_the_same_on_every_cpu() {
+    let mut bench = Harness::new();
+    for (code, text) in [
+        ("('%d %d %d'):format(2^63, 0/0, -1.5)", "-9223372036854775808 -9223372036854775808 -1"),
+        ("('%x %x %x'):format(-1, 2^63 + 2048, 2^64)", "ffffffffffffffff 8000000000000800 0"),
+        ("('[%c%c]'):format(65, 2^31)", "[A]"),
+        ("('abc'):sub(2^63)", "abc"),
+        ("table.concat({0/0, 1 % 0, 1/0 - 1/0, 1/0 + -1/0, 1/0 * 0}, ' ')", "-nan -nan -nan -nan -nan"),
+        ("table.concat({(-1)^0.5, -(0/0), tonumber('nan') + 1}, ' ')", "-nan nan nan"),
+        ("tostring(1 % 0.1)", "0"),
+    ] {
+        bench.check(&[(&format!("return {code}"), &format!("${} {text}", text.len()))]);
+    }
+}
+
 #[test]
 fn functions_take_and_return_as_many_values_as_in_redis() {
     let mut bench = Harness::new();
