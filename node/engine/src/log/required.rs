@@ -9,7 +9,8 @@ use super::follower::FollowerStatus;
 use crate::config::{Config, Key};
 use capstan_proto::env::BootInstant;
 use parking_lot::Mutex;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use std::time::Duration;
 
 /// The values of `min-replicas-to-write` and `min-replicas-max-lag`.
@@ -56,7 +57,8 @@ impl Log {
     pub fn set_required(&self, required: MinReplicas) {
         let replicas = if required.is_off() { 0 } else { required.replicas };
         self.required.lag_max_ms.store(required.lag_max.as_millis() as u64, Relaxed);
-        self.required.replicas.store(replicas, Relaxed);
+        // Publishes `lag_max_ms`.
+        self.required.replicas.store(replicas, Release);
     }
 
     /// Returns whether there are too few replicas to accept writes, by `min-replicas-to-write` or by
@@ -64,7 +66,7 @@ impl Log {
     #[inline]
     #[must_use]
     pub fn lacks_replicas(&self) -> bool {
-        let replicas = self.required.replicas.load(Relaxed);
+        let replicas = self.required.replicas.load(Acquire);
         replicas != 0 && self.lacks(replicas) || self.in_sync.refuses_writes()
     }
 

@@ -333,7 +333,8 @@ fn inline_limit(long_scripts: usize, workers: usize) -> Duration {
 fn is_promoted(ctx: &Ctx<'_>) -> bool {
     let mut slots = ctx.data.locked().all().flat_map(|lane| lane.slots());
     let copied = slots.find(|(_, table)| table.access() == Access::Replica);
-    ctx.core.control.promoting.load(Ordering::Relaxed)
+    // The end of a promotion publishes the new view.
+    ctx.core.control.promoting.load(Ordering::Acquire)
         || copied.is_some_and(|(slot, _)| ctx.core.engine.view().access(slot).is_served())
 }
 
