@@ -14,6 +14,9 @@
 //! the kernel limits their number. If only whole huge pages were returned, one block that cannot move would
 //! keep 2 MiB.
 //!
+//! They stay off under an Arm kernel with pages of 16 or 64 KiB. Its huge pages have 32 or 512 MiB, which one
+//! fault would clear and make resident.
+//!
 //! Revisit the switch if mimalloc can choose the page size for each arena.
 
 use super::prefault;
@@ -28,6 +31,8 @@ pub use super::raw::pages::PageSize;
 const EARLY_REGIONS: usize = 128;
 /// A region with at least this many resident bytes is worth a huge page.
 const DENSE_BYTES_MIN: usize = HUGE_PAGE_BYTES / 8 * 7;
+/// The size of a small page in the kernels whose huge pages have [`HUGE_PAGE_BYTES`].
+const USUAL_PAGE_BYTES: usize = 4096;
 const SYSTEM_SETTING: &str = "/sys/kernel/mm/transparent_hugepage/enabled";
 
 /// Whether this module has taken over the process's switch.
@@ -87,7 +92,8 @@ impl DenseRegion {
 #[must_use]
 pub fn use_pages(size: PageSize) -> Vec<DenseRegion> {
     static FIRST_HUGE_PAGES: Once = Once::new();
-    let size = if *IS_FORBIDDEN { PageSize::Small } else { size };
+    let may_be_huge = !*IS_FORBIDDEN && pages::small_page_bytes() == USUAL_PAGE_BYTES;
+    let size = if may_be_huge { size } else { PageSize::Small };
     let mut dense = Vec::new();
     prefault::set_page_size(size);
     if IS_MANAGED.load(Relaxed) {
