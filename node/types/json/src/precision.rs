@@ -59,7 +59,8 @@ impl Precision {
     /// Returns the value of this type that is nearest to `number`.
     fn nearest(self, number: f64) -> f64 {
         match self {
-            Self::Fp16 => f16::from_f64(number).to_f64(),
+            // `f16::from_f64` rounds through `f32` on x86-64, but directly on Arm.
+            Self::Fp16 => f16::from_f32(number as f32).to_f64(),
             Self::Bf16 => bf16::from_f64(number).to_f64(),
             Self::Fp32 => (number as f32).into(),
             Self::Fp64 => number,
@@ -136,4 +137,10 @@ impl Precision {
         }
         Some(())
     }
+}
+
+#[test]
+fn fp16_is_rounded_through_fp32_on_every_cpu() {
+    let halfway = 1.0 + 1.0 / 2048.0;
+    assert_eq!(Precision::Fp16.nearest(halfway + 1e-9).to_bits(), 1f64.to_bits());
 }
