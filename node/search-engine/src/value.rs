@@ -187,14 +187,19 @@ impl Value {
     }
 }
 
+/// Turns -0 into 0, and every NaN into one that sorts first. The sign of a computed NaN depends on the CPU.
+#[inline]
+pub(crate) fn canonical(number: f64) -> f64 {
+    if number.is_nan() { f64::NAN.copysign(-1.0) } else { number + 0.0 }
+}
+
 impl Ord for Value {
     fn cmp(&self, other: &Self) -> Ordering {
         match (self, other) {
-            // The addition turns -0 into 0.
-            (Self::Number(left), Self::Number(right)) => (left + 0.0).total_cmp(&(right + 0.0)),
+            (Self::Number(left), Self::Number(right)) => canonical(*left).total_cmp(&canonical(*right)),
             (Self::Integer(left), Self::Integer(right)) => left.cmp(right),
             (Self::Integer(left), Self::Number(right)) => {
-                (*left as f64).total_cmp(right).then_with(|| left.cmp(&(*right as i128)))
+                (*left as f64).total_cmp(&canonical(*right)).then_with(|| left.cmp(&(*right as i128)))
             }
             (Self::Number(_), Self::Integer(_)) => other.cmp(self).reverse(),
             (Self::Text(left), Self::Text(right)) => left.cmp(right),
@@ -227,7 +232,7 @@ impl Eq for Value {}
 impl Hash for Value {
     fn hash<H: Hasher>(&self, state: &mut H) {
         match self {
-            Self::Number(number) => (number + 0.0).to_bits().hash(state),
+            Self::Number(number) => canonical(*number).to_bits().hash(state),
             Self::Integer(integer) => (*integer as f64).to_bits().hash(state),
             Self::Text(text) => state.write(text),
             Self::List(elements) => elements.hash(state),
@@ -253,4 +258,11 @@ pub(crate) fn rounded_text(number: f64) -> String {
         -4..12 => scientific.parse().unwrap_or(number).to_string(),
         exponent => format!("{}e{exponent:+03}", digits.trim_end_matches('0').trim_end_matches('.')),
     }
+}
+
+#[test]
+fn nan_of_either_sign_is_one_value_that_sorts_first() {
+    let [positive, negative] = [1.0, -1.0].map(|sign| Value::Number(f64::NAN.copysign(sign)));
+    assert_eq!(positive, negative);
+    assert!(positive < Value::Number(f64::NEG_INFINITY) && positive < Value::Integer(i128::MIN));
 }

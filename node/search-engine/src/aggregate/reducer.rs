@@ -3,6 +3,7 @@
 use super::expression::FindCell;
 use super::{SortKey, TIE_CELL};
 use crate::arguments::{Arguments, unknown};
+use crate::value::canonical;
 use crate::{Error, Value, limits};
 use foldhash::quality::FixedState;
 use serde::{Deserialize, Serialize};
@@ -137,7 +138,7 @@ impl Reducer {
                     .for_each(|value| self.combine(summary, Summary { count: 1.0, value, squares: 0.0 }));
             }
             (State::Numbers(numbers), _) => {
-                numbers.extend(value.to_number());
+                numbers.extend(value.to_number().map(canonical));
                 return size_of::<f64>();
             }
             (State::Values(_), _) if !value.exists() => {}
