@@ -137,6 +137,44 @@ pub struct LastHeartbeat {
 }
 
 impl LastHeartbeat {
+    /// Returns a heartbeat that reports nothing, for a test or a model to fill in.
+    #[must_use]
+    pub fn blank(incarnation: Incarnation, received: BootInstant) -> Self {
+        Self {
+            incarnation,
+            received,
+            number: 0,
+            addresses: Addresses::default(),
+            dir_birth_ns: None,
+            contents: Contents::default(),
+            memory: memory::Memory::default(),
+            claim: None,
+            position: None,
+            handed_over: None,
+            synced_with: None,
+            wants_handover: false,
+            busy: Duration::ZERO,
+            link_down: Duration::ZERO,
+            handover_can_wait: false,
+            is_far_behind: false,
+            is_building_indexes: false,
+            has_paused_index: false,
+            first_served: None,
+            client_pause: None,
+            stopped_serving: Vec::new(),
+            broken_links: Vec::new(),
+            imports: Vec::new(),
+            disk: None,
+            outrun_by: Vec::new(),
+            disconnected: Vec::new(),
+            in_sync: None,
+            witness_proposal: None,
+            lag_counter: LagCounter::default(),
+            witnessed: Vec::new(),
+            reached: None,
+        }
+    }
+
     pub(crate) fn copy_report(&self) -> CopyReport {
         CopyReport {
             is_loading: self.disk.is_some_and(|disk| disk.loading),

@@ -105,37 +105,12 @@ impl Scene {
         let follows = row.whole && leads.is_none();
         let shard = &self.topology.shards[&SHARD];
         let heartbeat = LastHeartbeat {
-            incarnation: row.incarnation,
-            received: self.now,
             number: self.beats,
             addresses: row.addresses.clone(),
-            dir_birth_ns: None,
-            contents: Default::default(),
-            memory: Default::default(),
             claim: leads.map(|shard| (shard.id, shard.epoch)),
-            position: None,
-            handed_over: None,
             synced_with: follows.then_some((shard.id, shard.epoch)),
-            wants_handover: false,
-            busy: Duration::ZERO,
-            link_down: Duration::ZERO,
-            handover_can_wait: false,
-            is_far_behind: false,
-            is_building_indexes: false,
-            has_paused_index: false,
-            first_served: None,
-            client_pause: None,
-            stopped_serving: Vec::new(),
-            broken_links: Vec::new(),
-            imports: Vec::new(),
-            disk: None,
-            outrun_by: Vec::new(),
-            disconnected: Vec::new(),
-            in_sync: None,
-            witness_proposal: None,
-            lag_counter: Default::default(),
-            witnessed: Vec::new(),
             reached: self.heartbeats.get(&id).and_then(|heartbeat| heartbeat.reached),
+            ..LastHeartbeat::blank(row.incarnation, self.now)
         };
         self.heartbeats.insert(id, heartbeat);
         self.heartbeats.get_mut(&id).expect("just put in")

@@ -14,7 +14,6 @@ use capstan_proto::ids::{Incarnation, LeaderId, Position};
 use capstan_proto::rules::Rule;
 use capstan_proto::topology::{Addresses, Topology};
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 impl Leader {
     /// What `controller/leader_state.rs` does before each look.
@@ -365,39 +364,8 @@ impl Failover {
 
 /// Returns a heartbeat that only shows that `incarnation` is running.
 pub(crate) fn nothing_new(incarnation: Incarnation, received: BootInstant) -> LastHeartbeat {
-    LastHeartbeat {
-        incarnation,
-        received,
-        number: 0,
-        addresses: Addresses { ip: "127.0.0.1".into(), port: 7000, ..Addresses::default() },
-        dir_birth_ns: None,
-        contents: Default::default(),
-        memory: Default::default(),
-        claim: None,
-        position: None,
-        handed_over: None,
-        synced_with: None,
-        wants_handover: false,
-        busy: Duration::ZERO,
-        link_down: Duration::ZERO,
-        handover_can_wait: false,
-        is_far_behind: false,
-        is_building_indexes: false,
-        has_paused_index: false,
-        first_served: None,
-        client_pause: None,
-        stopped_serving: Vec::new(),
-        broken_links: Vec::new(),
-        imports: Vec::new(),
-        disk: None,
-        outrun_by: Vec::new(),
-        disconnected: Vec::new(),
-        in_sync: None,
-        witness_proposal: None,
-        lag_counter: Default::default(),
-        witnessed: Vec::new(),
-        reached: None,
-    }
+    let addresses = Addresses { ip: "127.0.0.1".into(), port: 7000, ..Addresses::default() };
+    LastHeartbeat { addresses, ..LastHeartbeat::blank(incarnation, received) }
 }
 
 fn proposed(by: LeaderId, promotion: &Promotion) -> Proposed {

@@ -8,7 +8,6 @@ use capstan_proto::ids::{BatchNumber, NodeId, Position, ShardEpoch};
 use capstan_proto::migration::{Migration, MigrationId};
 use capstan_proto::rules::Rules;
 use capstan_proto::topology::{Addresses, ShardRow, Topology};
-use std::time::Duration;
 
 #[derive(Debug, Clone)]
 pub(super) struct Bounds {
@@ -101,37 +100,12 @@ impl Process {
             complete_at: import.complete.then_some(at),
         };
         LastHeartbeat {
-            disk: None,
-            outrun_by: Vec::new(),
-            disconnected: Vec::new(),
-            in_sync: None,
-            witness_proposal: None,
-            lag_counter: Default::default(),
-            witnessed: Vec::new(),
-            reached: None,
-            incarnation: incarnation(self.node),
-            received: BootInstant(0),
-            number: 0,
             addresses: Addresses { port: 7000, ..Addresses::default() },
-            dir_birth_ns: None,
-            contents: Default::default(),
-            memory: Default::default(),
             claim,
             position: Some(at),
-            handed_over: None,
-            synced_with: None,
-            wants_handover: false,
-            busy: Duration::ZERO,
-            link_down: Duration::ZERO,
-            handover_can_wait: false,
-            is_far_behind: false,
-            is_building_indexes: false,
-            has_paused_index: false,
-            first_served: None,
-            client_pause: None,
             stopped_serving: self.stopped_for.map(|id| (id, 0)).into_iter().collect(),
-            broken_links: Vec::new(),
             imports: self.import.map(taken).into_iter().collect(),
+            ..LastHeartbeat::blank(incarnation(self.node), BootInstant(0))
         }
     }
 
