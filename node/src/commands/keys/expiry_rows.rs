@@ -3,6 +3,13 @@
 use super::expire;
 use crate::commands::framework::table::{Arg, ArgKind, Flags, Handler, Keys, Spec};
 
+const CONDITION: Arg = Arg::one_of(
+    "condition",
+    &[Arg::word("nx", "NX"), Arg::word("xx", "XX"), Arg::word("gt", "GT"), Arg::word("lt", "LT")],
+)
+.since("7.0.0")
+.optional();
+
 pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "expire",
@@ -10,16 +17,7 @@ pub(crate) static ROWS: &[Spec] = &[
         flags: Flags::WRITE.union(Flags::FAST),
         keys: Keys::CHANGES,
         summary: "Sets a key's time to live in seconds",
-        args: &[
-            Arg::key("key"),
-            Arg::integer("seconds"),
-            Arg::one_of(
-                "condition",
-                &[Arg::word("nx", "NX"), Arg::word("xx", "XX"), Arg::word("gt", "GT"), Arg::word("lt", "LT")],
-            )
-            .since("7.0.0")
-            .optional(),
-        ],
+        args: &[Arg::key("key"), Arg::integer("seconds"), CONDITION],
         history: &[("7.0.0", "NX, XX, GT and LT")],
         run: Handler::Node(expire::expire),
         ..Spec::DEFAULT
@@ -31,16 +29,7 @@ pub(crate) static ROWS: &[Spec] = &[
         keys: Keys::CHANGES,
         since: "1.2.0",
         summary: "Sets a key's expiry to a Unix time in seconds",
-        args: &[
-            Arg::key("key"),
-            Arg::new("unix-time-seconds", ArgKind::UnixTime),
-            Arg::one_of(
-                "condition",
-                &[Arg::word("nx", "NX"), Arg::word("xx", "XX"), Arg::word("gt", "GT"), Arg::word("lt", "LT")],
-            )
-            .since("7.0.0")
-            .optional(),
-        ],
+        args: &[Arg::key("key"), Arg::new("unix-time-seconds", ArgKind::UnixTime), CONDITION],
         history: &[("7.0.0", "NX, XX, GT and LT")],
         run: Handler::Node(expire::expireat),
         ..Spec::DEFAULT
@@ -74,16 +63,7 @@ pub(crate) static ROWS: &[Spec] = &[
         keys: Keys::CHANGES,
         since: "2.6.0",
         summary: "Sets a key's time to live in milliseconds",
-        args: &[
-            Arg::key("key"),
-            Arg::integer("milliseconds"),
-            Arg::one_of(
-                "condition",
-                &[Arg::word("nx", "NX"), Arg::word("xx", "XX"), Arg::word("gt", "GT"), Arg::word("lt", "LT")],
-            )
-            .since("7.0.0")
-            .optional(),
-        ],
+        args: &[Arg::key("key"), Arg::integer("milliseconds"), CONDITION],
         history: &[("7.0.0", "NX, XX, GT and LT")],
         run: Handler::Node(expire::pexpire),
         ..Spec::DEFAULT
@@ -95,16 +75,7 @@ pub(crate) static ROWS: &[Spec] = &[
         keys: Keys::CHANGES,
         since: "2.6.0",
         summary: "Sets a key's expiry to a Unix time in milliseconds",
-        args: &[
-            Arg::key("key"),
-            Arg::new("unix-time-milliseconds", ArgKind::UnixTime),
-            Arg::one_of(
-                "condition",
-                &[Arg::word("nx", "NX"), Arg::word("xx", "XX"), Arg::word("gt", "GT"), Arg::word("lt", "LT")],
-            )
-            .since("7.0.0")
-            .optional(),
-        ],
+        args: &[Arg::key("key"), Arg::new("unix-time-milliseconds", ArgKind::UnixTime), CONDITION],
         history: &[("7.0.0", "NX, XX, GT and LT")],
         run: Handler::Node(expire::pexpireat),
         ..Spec::DEFAULT
