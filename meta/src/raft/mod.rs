@@ -69,10 +69,6 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use types::Metrics;
 use wire::{Addressing, MemberIdentity};
 
-/// The log filter directive that silences openraft, which logs every unreachable peer at every heartbeat.
-/// This crate logs the important events itself.
-pub const LOG_DIRECTIVE: &str = "openraft=off";
-
 /// How long a linearizable read waits for a quorum's confirmation.
 const READ_TIMEOUT: Duration = Duration::from_secs(1);
 /// A snapshot is taken early when the Raft log exceeds this many bytes.

@@ -1,8 +1,8 @@
 //! Connections to the other meta servers: one reconnecting channel per server, with a timeout on every call.
 //!
 //! This module makes no Raft decisions. It logs once when a server becomes unreachable and once when it is
-//! reachable again. openraft's own log line for every failed heartbeat is disabled
-//! ([`super::LOG_DIRECTIVE`]).
+//! reachable again. openraft's own log line for every failed heartbeat is disabled by the server's
+//! default log filter.
 
 mod bulk;
 mod commit_notices;

@@ -9,7 +9,6 @@ use capstan_proto::ids::NodeId;
 use capstan_proto::topology::Topology;
 use parking_lot::MutexGuard;
 use std::sync::Arc;
-use std::time::Duration;
 
 impl Engine {
     /// Reads the monotonic clock, which leases and timeouts use.
@@ -27,11 +26,6 @@ impl Engine {
     /// Returns when this incarnation started.
     pub fn started(&self) -> BootInstant {
         self.started
-    }
-
-    /// Returns the time since this incarnation started.
-    pub fn uptime(&self) -> Duration {
-        self.now().since(self.started)
     }
 
     /// Returns the random id of this incarnation: `run_id` in INFO.

@@ -70,15 +70,6 @@ impl OwnedValue {
         bytes
     }
 
-    /// Returns a payload for RESTORE.
-    #[must_use]
-    pub fn to_payload(&self) -> Vec<u8> {
-        let mut bytes = self.to_rdb();
-        bytes.extend_from_slice(&10u16.to_le_bytes());
-        bytes.extend_from_slice(&rdb::crc64::update(0, &bytes).to_le_bytes());
-        bytes
-    }
-
     #[must_use]
     pub fn borrowed(&self) -> AnyValue<'_> {
         AnyValue { data_type: self.data_type, stored: self.stored() }
