@@ -1,8 +1,7 @@
 //! Reads a node's keys and values, for comparison.
 
 use capstan_node::core::NodeCore;
-use capstan_node::store::object::Kind;
-use capstan_node::store::{Entry, SlotTable, rebuild};
+use capstan_node::store::{Entry, SlotTable, comparable};
 use capstan_proto::slot::{Slot, SlotRange};
 use std::collections::BTreeMap;
 
@@ -48,11 +47,7 @@ pub(crate) fn of(core: &NodeCore, slots: SlotRange) -> BTreeMap<String, String> 
 
 fn add(table: &SlotTable, found: &mut BTreeMap<String, String>) {
     for entry in table.entries() {
-        let mut changes = Vec::new();
-        rebuild::all(entry, |change| changes.push(format!("{change:?}")));
-        if entry.kind() != Kind::List {
-            changes.sort();
-        }
+        let changes = comparable::changes(entry);
         found.insert(Key::of(entry).label(), format!("{changes:?} until {:?}", entry.expires()));
     }
 }

@@ -11,17 +11,12 @@ use capstan_node_engine::config::{Change, Config, Key, Value, load::load};
 use capstan_node_resp::args::Args;
 use capstan_node_resp::key::{KeyAt, Span};
 use capstan_node_resp::{Reply, Resp};
-use capstan_node_store::object::Kind;
-use capstan_node_store::{Access, Data, Effect, Locked, codec, rebuild};
+use capstan_node_store::comparable::{Contents, contents_of};
+use capstan_node_store::{Access, Data, Effect, Locked, codec};
 use capstan_proto::env::{BootInstant, Env, UnixMs};
 use capstan_proto::level::Level;
 use capstan_proto::slot::Slot;
-use std::collections::BTreeMap;
 use std::sync::Arc;
-
-/// A node's data, for comparisons. Maps each database and key to the changes that build its value (in a fixed
-/// order) and its expiry.
-pub(crate) type Content = BTreeMap<(u8, Vec<u8>), (Vec<String>, Option<UnixMs>)>;
 
 /// A node with one session.
 pub(crate) struct TestNode {
@@ -141,19 +136,10 @@ impl TestNode {
     }
 
     /// Returns all of the node's data.
-    pub(crate) fn content(&self) -> Content {
-        let mut content = Content::new();
-        for number in 0..self.core.lanes().count() {
-            let lane = self.core.lanes().lock(number);
-            for entry in lane.slots().flat_map(|(_, slot)| slot.entries()) {
-                let mut changes = Vec::new();
-                rebuild::all(entry, |change| changes.push(format!("{change:?}")));
-                if entry.kind() != Kind::List {
-                    changes.sort();
-                }
-                assert!(!changes.is_empty(), "{entry:?}: an empty collection is left over");
-                content.insert((entry.db(), entry.key().to_vec()), (changes, entry.expires()));
-            }
+    pub(crate) fn content(&self) -> Contents {
+        let content = contents_of(self.core.lanes());
+        for ((_, key), (changes, _)) in &content {
+            assert!(!changes.is_empty(), "{}: an empty collection is left over", key.escape_ascii());
         }
         content
     }

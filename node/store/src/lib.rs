@@ -11,6 +11,7 @@ pub mod accounts;
 pub mod codec;
 pub mod command_stream;
 pub mod compaction;
+pub mod comparable;
 pub(crate) mod counters;
 pub mod deferred_cleanup;
 pub mod edit;

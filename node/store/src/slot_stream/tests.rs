@@ -2,6 +2,7 @@
 //! after their markers must equal the source.
 
 use super::*;
+use crate::comparable::contents_of;
 use crate::effect::{Indices, KeyChange, NodeWide};
 use crate::lanes::Lanes;
 use crate::object::{End, Score, ValueType, hash, list, set, zset};
@@ -12,32 +13,12 @@ use capstan_base::slot::SLOTS;
 use capstan_base::time::UnixMs;
 use capstan_node_resp::key::Key;
 use proptest::prelude::*;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::ops::Range;
 
 /// Returns the next piece, with all slots wanted.
 fn take(lanes: &Lanes, lane: &Lane, place: &mut StreamCursor, budget: Budget) -> Option<SlotPiece> {
     next_piece(lane, place, budget, lanes.open_batch().level(), |_| true)
-}
-
-/// The contents and expiry of each key, by database and key.
-type Contents = BTreeMap<(u8, Vec<u8>), (Vec<String>, Option<UnixMs>)>;
-
-fn contents(lanes: &Lanes) -> Contents {
-    let mut found = Contents::new();
-    for number in 0..lanes.count() {
-        let lane = lanes.lock(number);
-        for entry in lane.slots().flat_map(|(_, table)| table.entries()) {
-            let place = (entry.db(), entry.key().to_vec());
-            let mut changes = Vec::new();
-            rebuild::all(entry, |change| changes.push(format!("{change:?}")));
-            if entry.kind() != Kind::List {
-                changes.sort();
-            }
-            found.insert(place, (changes, entry.expires()));
-        }
-    }
-    found
 }
 
 fn apply(lanes: &Lanes, key: &[u8], change: Change<'_>) {
@@ -178,7 +159,7 @@ fn check_copies_under_writes(cases: u32) {
         source.open_batch().raise_level(Level(3 + writes.len() as u32 % 3));
         apply(&target, b"of old", Change::set(b"gone afterwards", None));
         copy(&source, &target, one_by_one(writes.into_iter().cycle()), Marking::UnderTheLock);
-        prop_assert_eq!(contents(&source), contents(&target));
+        prop_assert_eq!(contents_of(&source), contents_of(&target));
     });
 }
 
@@ -203,7 +184,7 @@ fn markers_that_come_after_the_copy_lose_writes() {
             ((drawn % 150) as u16, (drawn >> 16) as u8, (drawn >> 24) as usize % 300)
         });
         copy(&source, &target, one_by_one(writes), Marking::Later);
-        contents(&source) != contents(&target)
+        contents_of(&source) != contents_of(&target)
     });
     assert!(differs, "without marker-begins-copy a copy is still right: the test above tests nothing");
 }
@@ -240,7 +221,7 @@ fn repeatedly_renamed_value_is_not_lost_and_does_not_stall_the_copy() {
         );
         let again = begun - usize::from(SLOTS);
         assert!(again <= again_most, "{len} {level:?}: slots began {again} times again");
-        assert!(contents(&source) == contents(&target), "{len} {level:?}: the copy differs");
+        assert!(contents_of(&source) == contents_of(&target), "{len} {level:?}: the copy differs");
     }
 }
 
@@ -277,7 +258,7 @@ fn copy_misses_no_key_when_a_table_resizes_between_pieces() {
             }
         };
         copy(&source, &target, between, Marking::UnderTheLock);
-        assert!(contents(&source) == contents(&target), "changed after hold {at}");
+        assert!(contents_of(&source) == contents_of(&target), "changed after hold {at}");
     }
 }
 
@@ -378,7 +359,7 @@ fn check_copies_of_large_values(seeds: u64) {
             }
         };
         copy(&source, &target, between, Marking::UnderTheLock);
-        assert!(contents(&source) == contents(&target), "{kind:?} differs with seed {seed}");
+        assert!(contents_of(&source) == contents_of(&target), "{kind:?} differs with seed {seed}");
     }
 }
 
@@ -449,7 +430,7 @@ fn a_large_value_whose_database_is_swapped_between_two_parts_is_copied_whole() {
             }
         }
         shadow.swap_into(&target, || ());
-        assert!(contents(&source) == contents(&target), "{kind:?} differs");
+        assert!(contents_of(&source) == contents_of(&target), "{kind:?} differs");
     }
 }
 
@@ -478,7 +459,7 @@ fn large_list_is_copied_exactly_despite_insertions_and_removals() {
             }
         };
         copy(&source, &target, between, Marking::UnderTheLock);
-        assert!(contents(&source) == contents(&target), "it differs with seed {seed}");
+        assert!(contents_of(&source) == contents_of(&target), "it differs with seed {seed}");
     }
 }
 
@@ -492,5 +473,5 @@ fn copy_of_a_fast_growing_string_ends() {
         apply(lanes, LARGE, Change::write(2000 + holds * 400, &[holds as u8; 400]));
     };
     copy(&source, &target, append, Marking::UnderTheLock);
-    assert!(contents(&source) == contents(&target));
+    assert!(contents_of(&source) == contents_of(&target));
 }

@@ -4,11 +4,12 @@ use super::super::{Imports, release};
 use crate::engine::{run_batcher, slot_handoff};
 use crate::replication::Receiver;
 use crate::replication::tests::pair::{
-    Contents, CuttableNet, Dice, GROUP, config, contents_of, first_difference, incarnation, node, until,
+    CuttableNet, Dice, GROUP, config, first_difference, incarnation, node, until,
 };
 use crate::services::{Services, peer_port};
 use crate::view::role::{ShardRole, Source};
 use crate::view::{View, ViewSource};
+use capstan_node_store::comparable::{Contents, contents_of};
 use capstan_node_store::effect::KeyChange;
 use capstan_node_store::object::{End, hash, list};
 use capstan_node_store::{Access, Change, Effect, Lanes};

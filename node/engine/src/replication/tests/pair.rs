@@ -7,8 +7,9 @@ use crate::engine::run_batcher;
 use crate::log::LogWanted;
 use crate::services::{Services, peer_port};
 use crate::view::{View, ViewSource};
-use capstan_node_store::object::{End, Kind, hash, list};
-use capstan_node_store::{Change, Effect, Lanes, NodeWide, rebuild};
+use capstan_node_store::comparable::{Contents, contents_of};
+use capstan_node_store::object::{End, hash, list};
+use capstan_node_store::{Change, Effect, NodeWide};
 use capstan_proto::auth::Secret;
 use capstan_proto::env::{BoxFuture, Env, Listener, Net, RealNet, Stream, UnixMs};
 use capstan_proto::ids::{
@@ -19,7 +20,6 @@ use capstan_proto::slot::{SLOTS, Slot};
 use capstan_proto::topology::{
     Addresses, EndpointType, NodeRow, ProcessPlace, Row, ShardPhase, ShardRow, SlotRun, Topology,
 };
-use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -272,30 +272,9 @@ pub(crate) async fn until(what: &str, mut condition: impl FnMut() -> bool) {
     assert!(limit.await.is_ok(), "not within a minute: {what}");
 }
 
-/// For each database and key: the effects that rebuild its value, and its expiry.
-pub(crate) type Contents = BTreeMap<(u8, Vec<u8>), (Vec<String>, Option<UnixMs>)>;
-
 /// Returns every key with its value and expiry.
 pub(crate) fn contents(core: &Services) -> Contents {
     contents_of(&core.engine.lanes)
-}
-
-/// Like `contents`, for lanes without a node.
-pub(crate) fn contents_of(lanes: &Lanes) -> Contents {
-    let mut found = Contents::new();
-    for number in 0..lanes.count() {
-        let lane = lanes.lock(number);
-        for entry in lane.slots().flat_map(|(_, table)| table.entries()) {
-            let place = (entry.db(), entry.key().to_vec());
-            let mut changes = Vec::new();
-            rebuild::all(entry, |change| changes.push(format!("{change:?}")));
-            if entry.kind() != Kind::List {
-                changes.sort();
-            }
-            found.insert(place, (changes, entry.expires()));
-        }
-    }
-    found
 }
 
 /// Compares all keys, and reports only the first difference.
