@@ -10,6 +10,14 @@ pub(crate) fn sum(outcomes: &[Outcome], of: impl Fn(&str) -> bool) -> u64 {
     counts.filter(|(name, _)| of(name)).map(|(_, count)| count).sum()
 }
 
+/// Asserts that each of `names` was counted in some seed.
+#[track_caller]
+pub(crate) fn assert_covered<'a>(outcomes: &[Outcome], names: impl IntoIterator<Item = &'a str>) {
+    for name in names {
+        assert!(sum(outcomes, |counted| counted == name) > 0, "no seed had '{name}'");
+    }
+}
+
 /// A row for each name: the sum, the seeds that have any, and how many a seed has at least, in the middle, at
 /// most.
 pub(crate) fn of(outcomes: &[Outcome]) -> String {

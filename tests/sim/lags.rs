@@ -111,13 +111,11 @@ fn one_seed() {
 #[ignore = "slow"]
 fn every_seed_loses_no_more_than_is_guaranteed_while_replicas_lag() {
     let count = seeds::number("CAPSTAN_SIM_LAGS").unwrap_or(SEEDS);
-    let outcomes = LAGS.many(1..=count, seeds::rule_off(), |_| false);
-    println!("{} seeds\n{}", outcomes.len(), histogram::of(&outcomes));
-    LAGS.assert_sound(&outcomes);
-    assert_eq!(outcomes.len() as u64, count);
-    for name in ["promotion: the lease was over", "client: gave up", "client: retried"] {
-        assert!(histogram::sum(&outcomes, |counted| counted == name) > 0, "no seed had '{name}'");
-    }
+    let outcomes = LAGS.sweep(count, seeds::rule_off());
+    histogram::assert_covered(
+        &outcomes,
+        ["promotion: the lease was over", "client: gave up", "client: retried"],
+    );
 }
 
 #[test]

@@ -122,10 +122,7 @@ fn one_seed() {
 #[ignore = "slow"]
 fn every_seed_keeps_one_server_loses_nothing_that_is_held_and_heals() {
     let count = seeds::number("CAPSTAN_SIM_SEEDS").unwrap_or(SEEDS);
-    let outcomes = FAILOVERS.many(1..=count, None, |_| false);
-    println!("{} seeds\n{}", outcomes.len(), histogram::of(&outcomes));
-    FAILOVERS.assert_sound(&outcomes);
-    assert_eq!(outcomes.len() as u64, count);
+    let outcomes = FAILOVERS.sweep(count, None);
     if outcomes.len() < ENOUGH_SEEDS {
         return;
     }

@@ -78,15 +78,10 @@ fn one_seed() {
 #[ignore = "slow"]
 fn every_seed_serves_undisturbed_shards_through_an_outage_and_keeps_one_server() {
     let count = seeds::number("CAPSTAN_SIM_OUTAGES").unwrap_or(SEEDS);
-    let outcomes = OUTAGES.many(1..=count, seeds::rule_off(), |_| false);
-    println!("{} seeds\n{}", outcomes.len(), histogram::of(&outcomes));
-    OUTAGES.assert_sound(&outcomes);
-    assert_eq!(outcomes.len() as u64, count);
+    let outcomes = OUTAGES.sweep(count, seeds::rule_off());
     let served = histogram::sum(&outcomes, |name| name == SERVED_THROUGHOUT);
     assert!(served >= count / 4, "only {served} shards were undisturbed in {count} seeds");
-    for name in COVERED.into_iter().filter(|_| count >= ENOUGH_SEEDS) {
-        assert!(histogram::sum(&outcomes, |counted| counted == name) > 0, "no seed had '{name}'");
-    }
+    histogram::assert_covered(&outcomes, COVERED.into_iter().filter(|_| count >= ENOUGH_SEEDS));
 }
 
 #[test]

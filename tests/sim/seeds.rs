@@ -1,5 +1,6 @@
 //! Runs each seed in its own process, with as many in parallel as there are cores.
 
+use crate::histogram;
 use crate::stage::Outcome;
 use capstan_proto::rules::{Rule, Rules};
 use capstan_tests::deadline::OutputInTime;
@@ -96,6 +97,15 @@ impl Scenario {
         });
         let mut outcomes = outcomes.into_inner().expect("no panic holds it");
         outcomes.sort_by_key(|outcome| outcome.seed);
+        outcomes
+    }
+
+    /// Runs the seeds 1 to `count`, prints their histogram, and asserts that all ran and everything held.
+    pub(crate) fn sweep(self, count: u64, without: Option<Rule>) -> Vec<Outcome> {
+        let outcomes = self.many(1..=count, without, |_| false);
+        println!("{} seeds\n{}", outcomes.len(), histogram::of(&outcomes));
+        self.assert_sound(&outcomes);
+        assert_eq!(outcomes.len() as u64, count);
         outcomes
     }
 

@@ -61,11 +61,6 @@ fn primary_whose_shard_was_removed_in_its_absence_becomes_a_spare() {
 #[ignore = "slow"]
 fn every_seed_keeps_every_acknowledged_write_and_reaches_the_wanted_shape() {
     let count = seeds::number("CAPSTAN_SIM_AUTOPILOT").unwrap_or(SEEDS);
-    let outcomes = AUTOPILOT.many(1..=count, None, |_| false);
-    println!("{}", histogram::of(&outcomes));
-    AUTOPILOT.assert_sound(&outcomes);
-    assert_eq!(outcomes.len() as u64, count);
-    for name in COVERED.into_iter().filter(|_| count >= ENOUGH_SEEDS) {
-        assert!(histogram::sum(&outcomes, |counted| counted == name) > 0, "no seed had '{name}'");
-    }
+    let outcomes = AUTOPILOT.sweep(count, None);
+    histogram::assert_covered(&outcomes, COVERED.into_iter().filter(|_| count >= ENOUGH_SEEDS));
 }

@@ -6,7 +6,6 @@
 
 use super::plan::Plan;
 use super::run;
-use crate::histogram;
 use crate::seeds::{self, Scenario};
 
 const CATCH_UP: Scenario = Scenario("disks::catch_up::one_seed");
@@ -25,8 +24,5 @@ fn one_seed() {
 #[ignore = "slow"]
 fn every_seed_makes_the_returning_member_equal_and_needs_a_full_sync_only_without_the_wal() {
     let count = seeds::number("CAPSTAN_SIM_CATCH_UP").unwrap_or(SEEDS);
-    let outcomes = CATCH_UP.many(1..=count, seeds::rule_off(), |_| false);
-    println!("{}", histogram::of(&outcomes));
-    CATCH_UP.assert_sound(&outcomes);
-    assert_eq!(outcomes.len() as u64, count);
+    CATCH_UP.sweep(count, seeds::rule_off());
 }

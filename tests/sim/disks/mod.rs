@@ -69,13 +69,8 @@ fn a_few_seeds_keep_acknowledged_writes_through_restarts() {
 #[ignore = "slow"]
 fn every_seed_keeps_acknowledged_writes_through_restarts_in_any_order() {
     let count = seeds::number("CAPSTAN_SIM_DISKS").unwrap_or(SEEDS);
-    let outcomes = DISKS.many(1..=count, seeds::rule_off(), |_| false);
-    println!("{}", histogram::of(&outcomes));
-    DISKS.assert_sound(&outcomes);
-    assert_eq!(outcomes.len() as u64, count);
-    for name in COVERED.into_iter().filter(|_| count >= ENOUGH_SEEDS) {
-        assert!(histogram::sum(&outcomes, |counted| counted == name) > 0, "no seed had '{name}'");
-    }
+    let outcomes = DISKS.sweep(count, seeds::rule_off());
+    histogram::assert_covered(&outcomes, COVERED.into_iter().filter(|_| count >= ENOUGH_SEEDS));
 }
 
 /// In these seeds a replica is forgotten and added again between two of its heartbeats.

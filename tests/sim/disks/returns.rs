@@ -65,13 +65,8 @@ fn one_seed_without_statements() {
 #[ignore = "slow"]
 fn every_seed_is_served_again_from_copies_and_other_machines_without_giving_up_a_disk() {
     let count = seeds::number("CAPSTAN_SIM_RETURNS").unwrap_or(SEEDS);
-    let outcomes = RETURNS.many(1..=count, seeds::rule_off(), |_| false);
-    println!("{}", histogram::of(&outcomes));
-    RETURNS.assert_sound(&outcomes);
-    assert_eq!(outcomes.len() as u64, count);
-    for name in COVERED.into_iter().filter(|_| count >= ENOUGH_SEEDS) {
-        assert!(histogram::sum(&outcomes, |counted| counted == name) > 0, "no seed had '{name}'");
-    }
+    let outcomes = RETURNS.sweep(count, seeds::rule_off());
+    histogram::assert_covered(&outcomes, COVERED.into_iter().filter(|_| count >= ENOUGH_SEEDS));
 }
 
 /// Asserts that the shard stays down in `planted` when all its nodes stop in this way and return as copies,

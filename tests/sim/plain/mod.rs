@@ -86,15 +86,13 @@ fn one_seed() {
 #[ignore = "slow"]
 fn every_seed_keeps_one_primary_splits_no_transaction_and_ends_with_equal_copies() {
     let count = seeds::number("CAPSTAN_SIM_PLAIN").unwrap_or(SEEDS);
-    let outcomes = PLAIN.many(1..=count, seeds::rule_off(), |_| false);
-    println!("{} seeds\n{}", outcomes.len(), histogram::of(&outcomes));
-    PLAIN.assert_sound(&outcomes);
-    assert_eq!(outcomes.len() as u64, count);
+    let outcomes = PLAIN.sweep(count, seeds::rule_off());
     let commands = commands::NAMES.map(|name| format!("executed: {name}"));
     let rare = COVERED.into_iter().filter(|_| count >= ENOUGH_SEEDS);
-    for name in commands.iter().map(String::as_str).chain(ALWAYS_COVERED).chain(rare) {
-        assert!(histogram::sum(&outcomes, |counted| counted == name) > 0, "no seed had '{name}'");
-    }
+    histogram::assert_covered(
+        &outcomes,
+        commands.iter().map(String::as_str).chain(ALWAYS_COVERED).chain(rare),
+    );
 }
 
 /// Returns strict seeds whose primary falls silent just as its replicas begin to lag, so that it is replaced

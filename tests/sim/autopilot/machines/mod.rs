@@ -65,11 +65,6 @@ fn operator_who_ignores_ready_loses_the_quorum_or_a_shard() {
 #[ignore = "slow"]
 fn every_seed_survives_an_impatient_operator_and_ends_without_a_weak_spot() {
     let count = seeds::number("CAPSTAN_SIM_MACHINES").unwrap_or(SEEDS);
-    let outcomes = MACHINES.many(1..=count, None, |_| false);
-    println!("{}", histogram::of(&outcomes));
-    MACHINES.assert_sound(&outcomes);
-    assert_eq!(outcomes.len() as u64, count);
-    for name in COVERED.into_iter().filter(|_| count >= ENOUGH_SEEDS) {
-        assert!(histogram::sum(&outcomes, |counted| counted == name) > 0, "no seed had '{name}'");
-    }
+    let outcomes = MACHINES.sweep(count, None);
+    histogram::assert_covered(&outcomes, COVERED.into_iter().filter(|_| count >= ENOUGH_SEEDS));
 }
