@@ -6,6 +6,7 @@
 //! `planner::witnesses`.
 
 use super::change::{Change, EventText};
+use super::members::check_incarnation;
 use super::outcome::Done;
 use super::rejection::Rejection;
 use super::{DIR_LOST, State};
@@ -217,10 +218,7 @@ pub(super) fn powered_off(
     incarnation: Incarnation,
 ) -> Result<Change, Rejection> {
     let row = state.node(node)?;
-    if row.incarnation != incarnation {
-        let given = incarnation.to_string();
-        return Err(Rejection::StaleIncarnation { node, given, current: row.incarnation });
-    }
+    check_incarnation(row, incarnation)?;
     let mut rows = Vec::new();
     mark(&state.topology, &mut rows, WitnessStatus::Exited, |it| is_covered_by_power_off(row, it));
     let what = format!("stated that the host of node {node} is powered off");

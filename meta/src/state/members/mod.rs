@@ -292,11 +292,7 @@ pub(super) fn lost(
 ) -> Result<Change, Rejection> {
     leader.ok_or_else(|| Rejection::LeaderUnnamed { what: "declaration of a loss".to_owned() })?;
     let mut change = dead(state, node, incarnation.token, None, leader, rules)?;
-    let row = state.node(node)?;
-    if row.incarnation != incarnation {
-        let given = incarnation.to_string();
-        return Err(Rejection::StaleIncarnation { node, given, current: row.incarnation });
-    }
+    check_incarnation(state.node(node)?, incarnation)?;
     change.rows.push(Row::Drain { node, on: true });
     if powered_off {
         let statement = witnesses::powered_off(state, node, incarnation)?;
@@ -307,6 +303,14 @@ pub(super) fn lost(
         }
     }
     Ok(change)
+}
+
+/// Rejects a command that names another incarnation of the node than its current one.
+pub(super) fn check_incarnation(row: &NodeRow, given: Incarnation) -> Result<(), Rejection> {
+    if row.incarnation == given {
+        return Ok(());
+    }
+    Err(Rejection::StaleIncarnation { node: row.id, given: given.to_string(), current: row.incarnation })
 }
 
 /// Removes a node from the cluster state, provided that it has no shard and is still in `incarnation`. The
@@ -321,10 +325,7 @@ pub(super) fn evict(
     if let Some(shard) = row.shard {
         return Err(Rejection::AlreadyMember { node, shard });
     }
-    if row.incarnation != incarnation {
-        let given = incarnation.to_string();
-        return Err(Rejection::StaleIncarnation { node, given, current: row.incarnation });
-    }
+    check_incarnation(row, incarnation)?;
     if witnesses::is_needed(&state.topology, node) {
         let text =
             format!("node {node} is still a witness of a shard: wait until that shard's primary drops it");
@@ -346,11 +347,7 @@ pub(super) fn update(
     incarnation: Incarnation,
     what: &NodeUpdate,
 ) -> Result<Change, Rejection> {
-    let row = state.node(node)?;
-    if row.incarnation != incarnation {
-        let given = incarnation.to_string();
-        return Err(Rejection::StaleIncarnation { node, given, current: row.incarnation });
-    }
+    check_incarnation(state.node(node)?, incarnation)?;
     let row = state.live_node(node)?;
     let (fresh, kind, told) = match what {
         NodeUpdate::Addresses(addresses) => {
