@@ -44,8 +44,7 @@ fn fill(core: &crate::services::Services, keys: u32) {
 #[ignore = "slow"]
 async fn full_sync_of_200_000_keys_under_load_matches_the_primary() {
     let mut shard = Shard::start(1, BACKLOG, Rules::ALL).await;
-    let receiver = shard.nodes[1].receiver.take().expect("it follows");
-    receiver.stop_and_join().await;
+    shard.stop_following(2).await;
     fill(shard.core(1), 200_000);
     // Forget the sync that began while the primary was empty, so that the replica has no position.
     shard.core(2).engine.log.start_over(Default::default(), Vec::new());
@@ -70,8 +69,7 @@ async fn some_copy_differs(rules: Rules, tries: u32) -> bool {
     let mut rng = Dice::cast();
     for _ in 0..tries {
         let mut shard = Shard::start(1, BACKLOG, rules).await;
-        let receiver = shard.nodes[1].receiver.take().expect("it follows");
-        receiver.stop_and_join().await;
+        shard.stop_following(2).await;
         fill(shard.core(1), 3000);
         shard.core(2).engine.log.start_over(Default::default(), Vec::new());
         let stop = Arc::new(AtomicBool::new(false));
@@ -111,8 +109,7 @@ async fn an_interrupted_copy_starts_over_and_the_old_data_answers_meanwhile() {
     let mut shard = Shard::start(1, BACKLOG, Rules::ALL).await;
     set(shard.core(1), "of old", b"value");
     shard.until_synced(1, 2).await;
-    let receiver = shard.nodes[1].receiver.take().expect("it follows");
-    receiver.stop_and_join().await;
+    shard.stop_following(2).await;
     fill(shard.core(1), 60_000);
     shard.core(2).engine.log.start_over(Default::default(), Vec::new());
     shard.promote(1, 2).await;
@@ -146,8 +143,7 @@ async fn full_sync_leaves_other_replicas_alone_and_honours_a_concurrent_flush() 
     fill(shard.core(1), 30_000);
     shard.until_synced(1, 2).await;
     shard.until_synced(1, 3).await;
-    let receiver = shard.nodes[2].receiver.take().expect("it follows");
-    receiver.stop_and_join().await;
+    shard.stop_following(3).await;
     shard.core(3).engine.log.start_over(Default::default(), Vec::new());
     shard.promote(1, 2).await;
     let third = shard.core(3).clone();
@@ -173,8 +169,7 @@ async fn full_sync_leaves_other_replicas_alone_and_honours_a_concurrent_flush() 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_value_larger_than_a_hold_is_copied_in_parts_while_it_changes() {
     let mut shard = Shard::start(1, BACKLOG, Rules::ALL).await;
-    let receiver = shard.nodes[1].receiver.take().expect("it follows");
-    receiver.stop_and_join().await;
+    shard.stop_following(2).await;
     set(shard.core(1), "large", &vec![1; 6 << 20]);
     shard.core(2).engine.log.start_over(Default::default(), Vec::new());
     let (core, stop) = (shard.core(1).clone(), Arc::new(AtomicBool::new(false)));

@@ -61,7 +61,7 @@ async fn replica_refuses_dumps_from_a_half_applied_batch_until_its_full_sync() {
     let mut shard = Shard::start(1, 1 << 20, Rules::ALL).await;
     write(shard.core(1), b"whole");
     shard.until_synced(1, 2).await;
-    shard.nodes[1].receiver.take().expect("it follows").stop_and_join().await;
+    shard.stop_following(2).await;
     let replica = shard.core(2).clone();
     assert_eq!(dumped_keys(&replica).await.ok(), Some(1), "its data is complete without a link");
 
@@ -87,7 +87,7 @@ async fn replica_refuses_dumps_from_a_half_applied_batch_until_its_full_sync() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replica_before_its_first_sync_gives_no_copy_but_may_save_for_its_restart() {
     let mut shard = Shard::start(1, 1 << 20, Rules::ALL).await;
-    shard.nodes[1].receiver.take().expect("it follows").stop_and_join().await;
+    shard.stop_following(2).await;
     let replica = shard.core(2);
     replica.engine.log.start_over(Position::default(), Vec::new());
     assert!(matches!(dumped_keys(replica).await, Err(CopyError::NoData)));

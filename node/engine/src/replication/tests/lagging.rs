@@ -50,7 +50,7 @@ async fn replica_that_was_silent_for_the_link_timeout_needs_no_full_sync() {
 async fn full_sync_under_writes_larger_than_the_backlog_runs_once() {
     let mut shard = Shard::start(1, BACKLOG, Rules::ALL).await;
     shard.until_synced(1, 2).await;
-    shard.nodes[1].receiver.take().expect("it follows").stop_and_join().await;
+    shard.stop_following(2).await;
     until("the link has ended", || shard.core(1).engine.log.followers().is_empty()).await;
     (0..20_000).for_each(|number| set(shard.core(1), &format!("small{number}"), &[1; 500]));
     write_megabytes(shard.core(1), 2);

@@ -98,8 +98,7 @@ async fn replica_beyond_the_backlog_gets_a_full_sync_and_serves_old_data_meanwhi
     let mut shard = Shard::start(1, 64 * 1024, Rules::ALL).await;
     set(shard.core(1), "key", b"old");
     shard.until_synced(1, 2).await;
-    let receiver = shard.nodes[1].receiver.take().expect("it follows");
-    receiver.stop_and_join().await;
+    shard.stop_following(2).await;
     for batch in 0..30 {
         (0..100).for_each(|n| set(shard.core(1), &format!("key{batch}:{n}"), &[7; 100]));
         // Seal explicitly, because the batcher might put all writes into one batch.
@@ -123,9 +122,8 @@ async fn promoted_replica_continues_and_old_primary_with_a_tail_gets_a_full_sync
     shard.until_synced(1, 2).await;
     shard.until_synced(1, 3).await;
     // Stop the replicas, so that only the primary has the next writes.
-    for at in [1, 2] {
-        let receiver = shard.nodes[at].receiver.take().expect("it follows");
-        receiver.stop_and_join().await;
+    for replica in [2, 3] {
+        shard.stop_following(replica).await;
     }
     set(shard.core(1), "tail", b"lost with the failover");
     until("the tail is in the log", || shard.core(1).engine.log.last() > shard.core(2).engine.log.last())
@@ -172,8 +170,7 @@ async fn replica_promoted_during_a_long_read_logs_later_writes() {
 async fn replica_answers_clients_while_it_catches_up() {
     let mut shard = Shard::start(1, BACKLOG, Rules::ALL).await;
     shard.until_synced(1, 2).await;
-    let receiver = shard.nodes[1].receiver.take().expect("it follows");
-    receiver.stop_and_join().await;
+    shard.stop_following(2).await;
     let (primary, replica) = (shard.core(1).clone(), shard.core(2).clone());
     for batch in 0..400 {
         (0..100).for_each(|n| set(&primary, &format!("key{batch}:{n}"), &[7; 50]));
@@ -219,8 +216,7 @@ async fn a_receiver_that_is_stopped_has_applied_everything_that_was_acknowledged
             shard.core(1).engine.log.followers().iter().any(|follower| follower.acked > level)
         })
         .await;
-        let receiver = shard.nodes[1].receiver.take().expect("it follows");
-        receiver.stop_and_join().await;
+        shard.stop_following(2).await;
         let acked = shard.core(1).engine.log.followers().iter().map(|follower| follower.acked).max();
         let last = shard.core(2).engine.log.last();
         assert!(acked.is_none_or(|acked| acked <= last.batch.0), "{acked:?} acknowledged, {last} there");
@@ -336,8 +332,7 @@ async fn replica_that_sees_a_promotion_first_is_admitted_once_the_primary_does()
     shard.until_synced(1, 2).await;
     shard.decide(2, 2);
     // The new primary stops following, but still has only the old cluster state.
-    let receiver = shard.nodes[1].receiver.take().expect("it follows");
-    receiver.stop_and_join().await;
+    shard.stop_following(2).await;
     shard.install(1, 2, 2).await;
     let made = shard.net.made.load(Relaxed);
     shard.follow(1, 2, 2);
@@ -355,8 +350,7 @@ async fn position_from_another_shard_allows_no_partial_sync() {
     let mut shard = Shard::start(1, BACKLOG, Rules::ALL).await;
     set(shard.core(1), "key", b"value");
     shard.until_synced(1, 2).await;
-    let receiver = shard.nodes[1].receiver.take().expect("it follows");
-    receiver.stop_and_join().await;
+    shard.stop_following(2).await;
     let core = shard.core(2);
     // Two shards can have a batch with the same epoch and number by coincidence.
     assert_ne!(core.engine.log.last(), Position::default());

@@ -228,6 +228,11 @@ impl Shard {
         each.receiver = Some(Receiver::start(&each.core.replication, SHARD, node(byte), ShardEpoch(epoch)));
     }
 
+    /// Stops the receiver of node `byte`, which must be following a primary.
+    pub(crate) async fn stop_following(&mut self, byte: u8) {
+        self.nodes[usize::from(byte) - 1].receiver.take().expect("it follows").stop_and_join().await;
+    }
+
     /// Waits until `replica` has applied everything that `primary` has.
     pub(crate) async fn until_synced(&self, primary: u8, replica: u8) {
         let (primary, who, replica) = (self.core(primary), node(replica), self.core(replica));
