@@ -54,6 +54,24 @@ pub enum Value {
 const HOSTNAME_MAX: usize = 256;
 
 impl Kind {
+    /// Returns whether a value of this kind must be hidden from logs.
+    pub(super) const fn is_secret(self) -> bool {
+        match self {
+            Self::Secret => true,
+            Self::YesNo
+            | Self::Int { .. }
+            | Self::PowerOfTwo { .. }
+            | Self::Floored { .. }
+            | Self::Memory { .. }
+            | Self::Maxmemory
+            | Self::Choice { .. }
+            | Self::Text
+            | Self::Checked(_)
+            | Self::OutputLimits
+            | Self::Fixed(_) => false,
+        }
+    }
+
     /// Converts the `form` in which `capstan_proto` describes a cluster-wide setting's values to a `Kind`.
     #[must_use]
     pub const fn of(form: Form) -> Self {

@@ -128,20 +128,7 @@ impl Default for Config {
 
 impl std::fmt::Debug for Config {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let shown = |row: &Row| match row.kind {
-            Kind::Secret => "(hidden)".into(),
-            Kind::YesNo
-            | Kind::Int { .. }
-            | Kind::PowerOfTwo { .. }
-            | Kind::Floored { .. }
-            | Kind::Memory { .. }
-            | Kind::Maxmemory
-            | Kind::Choice { .. }
-            | Kind::Text
-            | Kind::Checked(_)
-            | Kind::OutputLimits
-            | Kind::Fixed(_) => self.shown(row.key),
-        };
+        let shown = |row: &Row| if row.kind.is_secret() { "(hidden)".into() } else { self.shown(row.key) };
         f.debug_map().entries(ROWS.iter().map(|row| (row.name, shown(row)))).finish()
     }
 }
@@ -395,21 +382,10 @@ impl Config {
     }
 
     fn log(&self, row: &Row) {
-        match row.kind {
-            Kind::Secret => tracing::info!(setting = row.name, "setting changed"),
-            Kind::YesNo
-            | Kind::Int { .. }
-            | Kind::PowerOfTwo { .. }
-            | Kind::Floored { .. }
-            | Kind::Memory { .. }
-            | Kind::Maxmemory
-            | Kind::Choice { .. }
-            | Kind::Text
-            | Kind::Checked(_)
-            | Kind::OutputLimits
-            | Kind::Fixed(_) => {
-                tracing::info!(setting = row.name, value = self.shown(row.key), "setting changed");
-            }
+        if row.kind.is_secret() {
+            tracing::info!(setting = row.name, "setting changed");
+        } else {
+            tracing::info!(setting = row.name, value = self.shown(row.key), "setting changed");
         }
     }
 
