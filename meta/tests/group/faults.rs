@@ -5,9 +5,8 @@ use crate::asker::{Answer, Consistency, NO_ANSWER, TestClient};
 use crate::cut::{isolate, relay_between};
 use crate::servers::{Server, group, unstarted_group};
 use crate::stream::Stream;
-use capstan_proto::env::{DirLock, Disk, Env, Fault, FaultyStore, MemDisk, Store};
-use std::io;
-use std::path::Path;
+use crate::wrapped_disk::WrappedDisk;
+use capstan_proto::env::{Env, Fault, FaultyStore, Store};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -119,34 +118,6 @@ async fn all_servers_lose_power_at_once_and_everything_acknowledged_is_there() {
     stream.check(&servers).await;
 }
 
-/// A disk whose stores start to fail at a given call.
-struct FaultyDisk {
-    disk: MemDisk,
-    fault: Fault,
-}
-
-impl Disk for FaultyDisk {
-    fn inline(&self) -> bool {
-        true
-    }
-
-    fn open_store(&self, dir: &Path) -> io::Result<Arc<dyn Store>> {
-        Ok(Arc::new(FaultyStore::new(self.disk.open_store(dir)?, self.fault)))
-    }
-
-    fn read(&self, path: &Path) -> io::Result<Option<Vec<u8>>> {
-        self.disk.read(path)
-    }
-
-    fn replace(&self, path: &Path, bytes: &[u8]) -> io::Result<()> {
-        self.disk.replace(path, bytes)
-    }
-
-    fn lock_dir(&self, dir: &Path) -> io::Result<Arc<dyn DirLock>> {
-        self.disk.lock_dir(dir)
-    }
-}
-
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
 async fn disk_failure_stops_the_server_and_loses_nothing_acknowledged() {
@@ -158,7 +129,8 @@ async fn disk_failure_stops_the_server_and_loses_nothing_acknowledged() {
         let server = by_id(&mut servers, leader);
         server.stop().await.expect("a stop in good order");
         let disk = server.memory().expect("a disk in memory");
-        server.env = Env { disk: Arc::new(FaultyDisk { disk, fault }), ..Env::real() };
+        let wrap = Box::new(move |store: Arc<dyn Store>| FaultyStore::new(store, fault));
+        server.env = Env { disk: Arc::new(WrappedDisk { disk, wrap }), ..Env::real() };
         server.start();
         let stream = Stream::start(&servers, 4);
         let how = by_id(&mut servers, leader).end().await.expect_err("it cannot go on");

@@ -14,6 +14,7 @@ mod slow;
 mod stream;
 mod trap;
 mod waits;
+mod wrapped_disk;
 
 use asker::{Answer, TestClient};
 use servers::{Server, founders, group};

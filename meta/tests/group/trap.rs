@@ -1,9 +1,9 @@
 //! A disk that stops its server at a chosen write, so that a test can kill the server at exactly that point.
 
 use crate::servers::Server;
-use capstan_proto::env::{DirLock, Disk, MemDisk, Op, Pace, Pair, Store};
+use crate::wrapped_disk::WrappedDisk;
+use capstan_proto::env::{Op, Pace, Pair, Store};
 use std::io;
-use std::path::Path;
 use std::sync::{Arc, Mutex};
 
 /// The write at which a [`Trap`] springs.
@@ -31,7 +31,9 @@ impl Trap {
     /// Puts a trap between `server` and its in-memory disk. Call it before the server starts.
     pub(crate) fn install(server: &mut Server) -> Arc<Self> {
         let (disk, trap) = (server.memory().expect("a disk in memory"), Arc::new(Self::default()));
-        server.env.disk = Arc::new(TrappedDisk { disk, trap: Arc::clone(&trap) });
+        let shared = Arc::clone(&trap);
+        let wrap = Box::new(move |store: Arc<dyn Store>| TrappedStore { store, trap: Arc::clone(&shared) });
+        server.env.disk = Arc::new(WrappedDisk { disk, wrap });
         trap
     }
 
@@ -64,33 +66,6 @@ impl Trap {
             Stage::Sprung => Err(io::Error::other("the trap has sprung")),
             Stage::Idle | Stage::Armed(_) => Ok(()),
         }
-    }
-}
-
-struct TrappedDisk {
-    disk: MemDisk,
-    trap: Arc<Trap>,
-}
-
-impl Disk for TrappedDisk {
-    fn inline(&self) -> bool {
-        true
-    }
-
-    fn open_store(&self, dir: &Path) -> io::Result<Arc<dyn Store>> {
-        Ok(Arc::new(TrappedStore { store: self.disk.open_store(dir)?, trap: Arc::clone(&self.trap) }))
-    }
-
-    fn read(&self, path: &Path) -> io::Result<Option<Vec<u8>>> {
-        self.disk.read(path)
-    }
-
-    fn replace(&self, path: &Path, bytes: &[u8]) -> io::Result<()> {
-        self.disk.replace(path, bytes)
-    }
-
-    fn lock_dir(&self, dir: &Path) -> io::Result<Arc<dyn DirLock>> {
-        self.disk.lock_dir(dir)
     }
 }
 
