@@ -6,13 +6,13 @@
 use super::invoke::call::Within;
 use super::lookup::CommandTable;
 use super::session::{Session, own_ip};
-use super::{Args, acl_check};
+use super::{Args, Outcome, acl_check};
 use crate::clients::blocking::readers::{self, Reader};
 use crate::clients::blocking::{self, Recipient, ServeFn, Wanted};
 use crate::core::NodeCore;
 use capstan_node_engine::config::Key as Setting;
-use capstan_node_resp::Reply;
 use capstan_node_resp::key::Key;
+use capstan_node_resp::{Error, Reply};
 use capstan_node_store::Data;
 use capstan_node_store::object::Kind;
 use capstan_node_store::raw::LENGTH_MAX;
@@ -99,6 +99,29 @@ impl<'a> DataCtx<'_, 'a> {
         let (lanes, blocking) = (self.core.lanes(), &self.core.blocking);
         self.session.later =
             Some(blocking::wait(lanes, blocking, self.recipient(), self.data, keys, wanted, timeout));
+    }
+
+    /// Calls `pop` for the command's keys in order, until it returns `true` because it has replied. If it never
+    /// does, blocks until a key has a value of type `kind`, or replies with a null array if the command may not
+    /// wait.
+    pub(crate) fn pop_or_block(
+        &mut self,
+        args: Args<'_>,
+        kind: Kind,
+        timeout: Option<Duration>,
+        pop: impl Fn(&mut Data<'_>, &mut Reply, Key<'_>) -> Result<bool, Error> + Send + Sync + 'static,
+    ) -> Outcome {
+        for key in args.keys() {
+            if pop(self.data, self.out, key)? {
+                return Ok(());
+            }
+        }
+        if self.within.may_wait() {
+            self.block_on(args, args.keys(), Wanted { kind, target: None, attempt: Box::new(pop) }, timeout);
+        } else {
+            self.out.null_array();
+        }
+        Ok(())
     }
 
     /// Blocks the client until one of the command's streams can serve it. The caller must have checked that

@@ -24,20 +24,7 @@ pub(super) fn brpop(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
 
 fn pop(ctx: &mut DataCtx<'_, '_>, args: Args<'_>, end: End) -> Outcome {
     let timeout = timeout::read(args, args.len() - 1)?;
-    for key in args.keys() {
-        if pop_one(ctx.data, ctx.out, key, end)? {
-            return Ok(());
-        }
-    }
-    if !ctx.within.may_wait() {
-        ctx.out.null_array();
-        return Ok(());
-    }
-    let attempt =
-        Box::new(move |data: &mut Data<'_>, out: &mut Reply, key: Key<'_>| pop_one(data, out, key, end));
-    let wanted = Wanted { kind: Kind::List, target: None, attempt };
-    ctx.block_on(args, args.keys(), wanted, timeout);
-    Ok(())
+    ctx.pop_or_block(args, Kind::List, timeout, move |data, out, key| pop_one(data, out, key, end))
 }
 
 /// Pops one element and replies with the key and the element. Returns `false`, without replying, if the list
@@ -95,17 +82,7 @@ fn move_or_block(
 pub(super) fn blmpop(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let (end, count) = lmpop_options(args, 2)?;
     let timeout = timeout::read(args, 1)?;
-    if pop_first(ctx.data, ctx.out, args.keys(), end, count)? {
-        return Ok(());
-    }
-    if !ctx.within.may_wait() {
-        ctx.out.null_array();
-        return Ok(());
-    }
-    let attempt = Box::new(move |data: &mut Data<'_>, out: &mut Reply, key: Key<'_>| {
+    ctx.pop_or_block(args, Kind::List, timeout, move |data, out, key| {
         pop_first(data, out, [key].into_iter(), end, count)
-    });
-    let wanted = Wanted { kind: Kind::List, target: None, attempt };
-    ctx.block_on(args, args.keys(), wanted, timeout);
-    Ok(())
+    })
 }

@@ -2,7 +2,6 @@
 
 use super::pop::{Side, pop_first, zmpop_options};
 use super::remove::remove_ranks;
-use crate::clients::blocking::Wanted;
 use crate::commands::types::timeout;
 use crate::commands::{Args, DataCtx, Outcome};
 use capstan_node_resp::key::Key;
@@ -22,20 +21,7 @@ pub(super) fn bzpopmax(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
 
 fn pop(ctx: &mut DataCtx<'_, '_>, args: Args<'_>, side: Side) -> Outcome {
     let timeout = timeout::read(args, args.len() - 1)?;
-    for key in args.keys() {
-        if pop_one(ctx.data, ctx.out, key, side)? {
-            return Ok(());
-        }
-    }
-    if !ctx.within.may_wait() {
-        ctx.out.null_array();
-        return Ok(());
-    }
-    let attempt =
-        Box::new(move |data: &mut Data<'_>, out: &mut Reply, key: Key<'_>| pop_one(data, out, key, side));
-    let wanted = Wanted { kind: Kind::Zset, target: None, attempt };
-    ctx.block_on(args, args.keys(), wanted, timeout);
-    Ok(())
+    ctx.pop_or_block(args, Kind::Zset, timeout, move |data, out, key| pop_one(data, out, key, side))
 }
 
 /// Pops one element, and replies with the key, member and score. Returns `false`, without a reply, if the key
@@ -59,17 +45,7 @@ fn pop_one(data: &mut Data<'_>, out: &mut Reply, key: Key<'_>, side: Side) -> Re
 pub(super) fn bzmpop(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let (side, count) = zmpop_options(args, 2)?;
     let timeout = timeout::read(args, 1)?;
-    if pop_first(ctx.data, ctx.out, args.keys(), side, count)? {
-        return Ok(());
-    }
-    if !ctx.within.may_wait() {
-        ctx.out.null_array();
-        return Ok(());
-    }
-    let attempt = Box::new(move |data: &mut Data<'_>, out: &mut Reply, key: Key<'_>| {
+    ctx.pop_or_block(args, Kind::Zset, timeout, move |data, out, key| {
         pop_first(data, out, [key].into_iter(), side, count)
-    });
-    let wanted = Wanted { kind: Kind::Zset, target: None, attempt };
-    ctx.block_on(args, args.keys(), wanted, timeout);
-    Ok(())
+    })
 }
