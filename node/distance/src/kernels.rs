@@ -98,7 +98,7 @@ fn split_kernel<const METRIC: u8, const IS_EXACT: bool>(
         let blocks = left.chunks_exact(f32::BLOCK_BYTES).zip(split_blocks(split));
         for ((left, (upper, lower)), upcoming) in blocks.zip(upcoming.chunks_exact(REGISTER_BYTES)) {
             if !IS_EXACT {
-                crate::prefetch_into::<true, _>(upcoming);
+                crate::prefetch_into::<{ crate::FIRST_LEVEL_CACHE }, _>(upcoming);
             }
             let lower = if IS_EXACT { load(simd, lower) } else { u32x16::splat(simd, 0) };
             let [first, second] = join_block(load(simd, upper), lower);

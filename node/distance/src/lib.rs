@@ -149,33 +149,21 @@ impl Kernel {
     }
 }
 
-/// Starts to load `items` into the second-level cache. Only x86 has an instruction for that in safe, stable Rust.
+/// The levels of the CPU cache, as `branches` numbers them. The first level suits only what is read within a
+/// few hundred nanoseconds.
+const FIRST_LEVEL_CACHE: i32 = 0;
+const SECOND_LEVEL_CACHE: i32 = 1;
+
+/// Starts to load `items` into the second-level cache.
 #[inline]
 pub fn prefetch<T>(items: &[T]) {
-    prefetch_into::<false, T>(items);
+    prefetch_into::<SECOND_LEVEL_CACHE, T>(items);
 }
 
-/// Like [`prefetch`]. The first level suits only what is read within a few hundred nanoseconds.
 #[inline]
-fn prefetch_into<const IS_FIRST_LEVEL: bool, T>(items: &[T]) {
-    #[cfg(target_arch = "x86_64")]
-    if let Some(sse2) = Level::baseline().as_sse2() {
-        use std::arch::x86_64::{_MM_HINT_T0, _MM_HINT_T1, _mm_prefetch};
-        const CACHE_LINE_BYTES: usize = 64;
-        fearless_simd::kernel!(
-            #[inline]
-            fn prefetch_line(_sse2: Sse2, address: *const i8, is_first_level: bool) {
-                if is_first_level {
-                    _mm_prefetch::<_MM_HINT_T0>(address)
-                } else {
-                    _mm_prefetch::<_MM_HINT_T1>(address)
-                }
-            }
-        );
-        for offset in (0..size_of_val(items)).step_by(CACHE_LINE_BYTES) {
-            prefetch_line(sse2, items.as_ptr().cast::<i8>().wrapping_add(offset), IS_FIRST_LEVEL);
-        }
+fn prefetch_into<const CACHE: i32, T>(items: &[T]) {
+    const CACHE_LINE_BYTES: usize = 64;
+    for offset in (0..size_of_val(items)).step_by(CACHE_LINE_BYTES) {
+        branches::prefetch_read_data::<u8, CACHE>(items.as_ptr().cast::<u8>().wrapping_add(offset));
     }
-    #[cfg(not(target_arch = "x86_64"))]
-    let _ = items;
 }

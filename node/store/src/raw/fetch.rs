@@ -65,11 +65,6 @@ impl Entry {
 /// Prefetches the cache line that contains `at`. Any address is allowed.
 #[inline]
 pub fn prefetch<T>(at: *const T) {
-    #[cfg(all(target_arch = "x86_64", not(miri)))]
-    // SAFETY: a prefetch never faults and has no effect that a program could observe; SSE is part of x86_64.
-    unsafe {
-        std::arch::x86_64::_mm_prefetch::<{ std::arch::x86_64::_MM_HINT_T0 }>(at.cast());
-    }
-    #[cfg(not(all(target_arch = "x86_64", not(miri))))]
-    let _ = at;
+    const FIRST_LEVEL_CACHE: i32 = 0;
+    branches::prefetch_read_data::<T, FIRST_LEVEL_CACHE>(at);
 }

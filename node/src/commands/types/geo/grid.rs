@@ -82,7 +82,10 @@ impl Area {
     fn extent(&self) -> (Point, Point, f64) {
         let (east, north, reach) = match &self.shape {
             Shape::Circle(radius) => (*radius, *radius, *radius),
-            Shape::Box { width, height } => (width / 2.0, height / 2.0, (width / 2.0).hypot(height / 2.0)),
+            Shape::Box { width, height } => {
+                // `hypot` would make the binary need glibc 2.35.
+                (width / 2.0, height / 2.0, (width * width + height * height).sqrt() / 2.0)
+            }
             Shape::Polygon(corners) => {
                 let low = [0, 1].map(|axis| corners.iter().map(|it| it[axis]).fold(LIMITS[axis], f64::min));
                 let high = [0, 1].map(|axis| corners.iter().map(|it| it[axis]).fold(-LIMITS[axis], f64::max));
