@@ -174,6 +174,15 @@ fn dev_refuses_what_is_too_large_and_taken_ports_before_it_makes_anything() {
 }
 
 #[test]
+fn dev_in_a_container_needs_a_password() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let cluster = dir.path().join("cluster");
+    let (code, said) = exit_and_stderr(&["dev", "--in-container", "--dir", &cluster.display().to_string()]);
+    assert_eq!(code, 2);
+    assert!(said.contains("CAPSTAN_REQUIREPASS") && !cluster.exists(), "{said}");
+}
+
+#[test]
 fn invalid_node_setting_names_its_source() {
     let (code, said) = exit_and_stderr(&["node", "--port", "0", "--timeout", "never"]);
     assert_eq!(code, 2);

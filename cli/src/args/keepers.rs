@@ -54,6 +54,10 @@ pub(crate) struct DevArgs {
     /// Use TLS on client, peer and meta ports, with certificates in DIR/tls
     #[arg(long)]
     pub(crate) tls: bool,
+    /// Accept clients on all addresses, for a container that publishes the same ports on its host's 127.0.0.1.
+    /// Needs a password in CAPSTAN_REQUIREPASS
+    #[arg(long)]
+    pub(crate) in_container: bool,
     /// For checkers: each data node writes logs/NAME.serving, see `capstan node --trace-serving`
     #[arg(long, hide = true)]
     pub(crate) trace_serving: bool,

@@ -117,6 +117,9 @@ pub(crate) struct ConsoleArgs {
     /// For `capstan dev`: file with a token that logs in to this console alone, as an operator
     #[arg(long, env = "CAPSTAN_CONSOLE_TOKEN_FILE", hide = true, value_name = "FILE")]
     pub(crate) console_token_file: Option<PathBuf>,
+    /// For `capstan dev --in-container`: need no TLS, because the host publishes the port on loopback only
+    #[arg(long, env = "CAPSTAN_CONSOLE_IN_CONTAINER", hide = true)]
+    pub(crate) console_in_container: bool,
 }
 
 impl ConsoleArgs {
@@ -127,6 +130,7 @@ impl ConsoleArgs {
             ("BIND", self.console_bind.clone()),
             ("HOSTS", Some(self.console_hosts.join(",")).filter(|hosts| !hosts.is_empty())),
             ("TOKEN_FILE", self.console_token_file.as_ref().map(|path| path.display().to_string())),
+            ("IN_CONTAINER", self.console_in_container.then(|| true.to_string())),
         ];
         all.into_iter()
             .filter_map(|(name, value)| Some((format!("CAPSTAN_CONSOLE_{name}"), value?)))

@@ -11,7 +11,7 @@ use crate::secret;
 use capstan_proto::access::Token;
 use capstan_proto::env::Env;
 use std::io;
-use std::net::TcpListener;
+use std::net::{IpAddr, TcpListener};
 use std::path::{Path, PathBuf};
 
 /// The default distance from the first data node's port to the first console's.
@@ -21,6 +21,7 @@ const TOKEN_FILE: &str = "console-token";
 
 /// The consoles' ports, in the order of the meta servers, and their token.
 pub(super) struct Consoles {
+    address: IpAddr,
     ports: Vec<u16>,
     token_file: PathBuf,
     token: Token,
@@ -29,12 +30,18 @@ pub(super) struct Consoles {
 impl Consoles {
     /// Chooses the ports: those starting at `asked`, or else the default ones. An unavailable port is an
     /// error if it was asked for; if it is a default, any free port takes its place.
-    pub(super) fn prepare(env: &Env, dir: &Path, layout: &Layout, asked: Option<u16>) -> Result<Self, Ended> {
+    pub(super) fn prepare(
+        env: &Env,
+        dir: &Path,
+        layout: &Layout,
+        address: IpAddr,
+        asked: Option<u16>,
+    ) -> Result<Self, Ended> {
         let first = asked.or(layout.port.checked_add(OFFSET));
         let bind = |number: u16| {
             let port = first.and_then(|first| first.checked_add(number)).ok_or(io::ErrorKind::InvalidInput);
-            let wanted = port.map_err(io::Error::from).and_then(|port| TcpListener::bind((HOST, port)));
-            if asked.is_some() { wanted } else { wanted.or_else(|_| TcpListener::bind((HOST, 0))) }
+            let wanted = port.map_err(io::Error::from).and_then(|port| TcpListener::bind((address, port)));
+            if asked.is_some() { wanted } else { wanted.or_else(|_| TcpListener::bind((address, 0))) }
         };
         let listeners: io::Result<Vec<_>> = (0..layout.meta).filter(|_| asked != Some(0)).map(bind).collect();
         let ports = listeners.and_then(|all| all.iter().map(|it| Ok(it.local_addr()?.port())).collect());
@@ -47,16 +54,17 @@ impl Consoles {
         secret::write_unless_present(&token_file, Token::draw(&*env.random).reveal()).map_err(failed)?;
         let token = Token::from_text(&std::fs::read_to_string(&token_file).map_err(failed)?);
         let token = token.ok_or_else(|| failed(io::Error::other("it holds no token: delete it")))?;
-        Ok(Self { ports, token_file, token })
+        Ok(Self { address, ports, token_file, token })
     }
 
     /// Returns the environment of the meta server at `index`. That server also starts if its console cannot.
     pub(super) fn variables(&self, index: usize) -> Vec<(String, String)> {
         let args = ConsoleArgs {
             console_port: self.ports.get(index).copied().unwrap_or(0),
-            console_bind: Some(format!("-{HOST}")),
+            console_bind: Some(format!("-{}", self.address)),
             console_hosts: Vec::new(),
             console_token_file: Some(self.token_file.clone()),
+            console_in_container: !self.address.is_loopback(),
         };
         args.variables()
     }

@@ -4,22 +4,23 @@ use super::layout::Layout;
 use super::{HOST, ports};
 use crate::keeper::MetricsPorts;
 use crate::output::{self, Ended};
+use std::net::IpAddr;
 
 /// The default distance from a server's port to its metrics port.
 const OFFSET: u16 = 20_000;
 
 /// Chooses the metrics ports: those starting at `asked`, or else the default ones. An unavailable port is an
 /// error if it was asked for; if it is a default, metrics are disabled instead.
-pub(super) fn choose(layout: &Layout, asked: Option<u16>) -> Result<MetricsPorts, Ended> {
+pub(super) fn choose(layout: &Layout, address: IpAddr, asked: Option<u16>) -> Result<MetricsPorts, Ended> {
     let base = layout.port;
     let servers: Vec<u16> = layout.node_ports().chain(layout.meta_servers().map(|(_, port)| port)).collect();
     let (first, bind) = match asked {
-        Some(first) => (first, HOST.to_string()),
-        None => (base.checked_add(OFFSET).unwrap_or(0), format!("-{HOST}")),
+        Some(first) => (first, address.to_string()),
+        None => (base.checked_add(OFFSET).unwrap_or(0), format!("-{address}")),
     };
     let wanted = MetricsPorts { base, first, bind };
     let taken = |port: u16| {
-        let why = std::net::TcpListener::bind((HOST, port)).err()?;
+        let why = std::net::TcpListener::bind((address, port)).err()?;
         Some(format!(
             "port {port} (metrics): {why}. Stop what listens there, or choose another --metrics-port"
         ))

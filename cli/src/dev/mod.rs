@@ -19,6 +19,7 @@ use crate::args::{DevArgs, TlsArgs};
 use crate::keeper::{self, Extent, Keeper, Kind, MetricsPorts, Server, ready};
 use crate::output::{self, Ended};
 use crate::{certs, secret};
+use capstan_node::config::Key;
 use capstan_proto::env::{BootInstant, Env};
 use capstan_proto::event::{self, Facts};
 use capstan_proto::rpc::v1;
@@ -29,7 +30,7 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
-/// The address on which every server listens.
+/// The address at which the servers reach each other, and which the data nodes give to clients.
 const HOST: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 /// The timeout for one request to the meta group.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
@@ -70,6 +71,8 @@ struct Cluster {
     layout: Layout,
     metrics: MetricsPorts,
     consoles: Consoles,
+    /// The address on which the data nodes, the consoles and the metrics ports listen.
+    bind: IpAddr,
     trace_serving: bool,
     /// The TLS flags of every server; empty without `--tls`.
     tls: TlsArgs,
@@ -86,6 +89,7 @@ impl Cluster {
             meta: args.meta,
             plain: args.plain,
         };
+        let bind = bind_address(args)?;
         let failed = |why: io::Error| Ended::refused(format!("{}: {why}", args.dir.display()));
         if !args.dir.exists() {
             // Validate the flags before creating the directory.
@@ -96,8 +100,8 @@ impl Cluster {
         let layout =
             known.clone().map_or_else(|| Layout::generate(&env, requested), Ok).map_err(Ended::usage)?;
         layout.matches(requested).map_err(Ended::refused)?;
-        let metrics = metrics::choose(&layout, args.metrics_port)?;
-        let consoles = Consoles::prepare(&env, &keeper.dir, &layout, args.console_port)?;
+        let metrics = metrics::choose(&layout, bind, args.metrics_port)?;
+        let consoles = Consoles::prepare(&env, &keeper.dir, &layout, bind, args.console_port)?;
         let mut tls = TlsArgs::default();
         if args.tls {
             let dir = keeper.dir.join(crate::tls::DEV_DIRECTORY);
@@ -105,7 +109,8 @@ impl Cluster {
             tls = TlsArgs::in_directory(&dir, "yes");
             keeper.env = crate::tls::with_flags(env.clone(), &tls)?;
         }
-        let cluster = Self { keeper, layout, metrics, consoles, tls, trace_serving: args.trace_serving };
+        let cluster =
+            Self { keeper, layout, metrics, consoles, bind, tls, trace_serving: args.trace_serving };
         if known.is_none() {
             // Check the ports before saving the layout, so that the directory is not tied to unusable ports.
             keeper::check_ports_free(HOST, &cluster.servers())?;
@@ -137,9 +142,11 @@ impl Cluster {
         let nodes = self.layout.node_ports().map(|port| {
             let name = format!("node-{port}");
             let trace = self.keeper.dir.join("logs").join(format!("{name}.serving")).display().to_string();
-            let more = ["--bind", "127.0.0.1", "--meta", &meta, "--trace-serving", &trace];
-            let count = if self.trace_serving { more.len() } else { 4 };
-            let mut node = server(Kind::Node, name, port, &more[..count]);
+            let mut node =
+                server(Kind::Node, name, port, &["--bind", &self.bind.to_string(), "--meta", &meta]);
+            if self.trace_serving {
+                node.args.extend(["--trace-serving".to_owned(), trace]);
+            }
             if let Some(sentinel_port) = self.layout.sentinel_port(port) {
                 node.args.extend(["--plain".to_owned(), format!("--sentinel-port={sentinel_port}")]);
             }
@@ -260,14 +267,35 @@ impl Cluster {
         }
         ready::print_ready(self.keeper.env.clock.boot().since(begin));
         let tls = self.tls.tls_ca_cert_file.as_ref().map(|ca| format!(" --tls --cacert {}", ca.display()));
-        let tls = tls.unwrap_or_default();
+        let login =
+            tls.unwrap_or_default() + if is_in_environment(Key::Requirepass) { " --askpass" } else { "" };
         output::verbatim(match sentinel_ports.first() {
-            Some(port) => format!("  try:   redis-cli{tls} -p {port} sentinel masters"),
-            None => format!("  try:   redis-cli{tls} -c -p {} set hello world", self.layout.port),
+            Some(port) => format!("  try:   redis-cli{login} -p {port} sentinel masters"),
+            None => format!("  try:   redis-cli{login} -c -p {} set hello world", self.layout.port),
         });
         output::verbatim(format!("  look:  {} status{flags}", invoked_as()));
         output::line("  stop:  Ctrl-C");
     }
+}
+
+/// Returns the address on which to accept clients. A container's published ports do not lead to its loopback
+/// address. The data nodes still announce [`HOST`], because they reach the meta group from there.
+fn bind_address(args: &DevArgs) -> Result<IpAddr, Ended> {
+    match args.in_container {
+        false => Ok(HOST),
+        true if [Key::Requirepass, Key::Aclfile, Key::User].into_iter().any(is_in_environment) => {
+            Ok(Ipv4Addr::UNSPECIFIED.into())
+        }
+        true => Err(Ended::usage(
+            "with --in-container, other containers can reach the data nodes, so clients need a password: set \
+             CAPSTAN_REQUIREPASS, as in `docker run -e CAPSTAN_REQUIREPASS=change-me`",
+        )),
+    }
+}
+
+/// Returns whether the data nodes inherit a value for the setting `key` from this process's environment.
+fn is_in_environment(key: Key) -> bool {
+    keeper::inherited_variable(&key.row().variable()).is_some_and(|value| !value.is_empty())
 }
 
 /// Returns the name or path by which this program was started, for the commands that it suggests. Under
