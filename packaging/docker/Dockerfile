@@ -1,18 +1,34 @@
-# At the top of the checkout:
+# At the top of the checkout (docs/start/install.md):
 #   docker build -f packaging/docker/Dockerfile -t capstan .
-#   docker run -e CAPSTAN_REQUIREPASS=change-me -p 6379:6379 -v capstan:/data capstan
-FROM rust:1.95-bookworm AS build
+# `source` compiles Capstan. `binary` takes the files that packaging/docker/stage has unpacked from a release.
+ARG FROM=source
+
+FROM rust:1.95-bookworm AS source
 # `release` builds in about half the time.
 ARG PROFILE=dist
 WORKDIR /src
 COPY . .
-RUN cargo build --locked --profile "$PROFILE" -p capstan && install --strip "target/$PROFILE/capstan" /capstan
+RUN cargo install --locked --profile "$PROFILE" --path cli --root /out && strip /out/bin/capstan && \
+    install -D -t /out/doc LICENSE && packaging/licences >/out/doc/THIRD-PARTY-LICENSES && mkdir /out/data
+
+# This stage runs on the builder's platform and the last one runs nothing, so an image for another platform needs no emulator.
+# hadolint ignore=DL3029
+FROM --platform=$BUILDPLATFORM debian:bookworm-slim AS binary
+# hadolint ignore=DL3008
+RUN apt-get update && apt-get install -y --no-install-recommends ca-certificates && rm -r /var/lib/apt/lists && mkdir -p /out/data
+ARG TARGETARCH
+COPY packaging/docker/bin/$TARGETARCH/capstan /out/bin/
+COPY packaging/docker/bin/$TARGETARCH/*LICENSE* /out/doc/
+
+# hadolint ignore=DL3006
+FROM $FROM AS build
 
 FROM debian:bookworm-slim
-COPY --from=build /capstan /usr/local/bin/capstan
+COPY --from=build /out/bin/capstan /usr/local/bin/capstan
+COPY --from=build /out/doc /usr/share/doc/capstan
 # The public CAs, for backups to S3.
 COPY --from=build /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/ca-certificates.crt
-RUN install -d -o 10001 -g 10001 /data
+COPY --from=build --chown=10001:10001 /out/data /data
 USER 10001:10001
 WORKDIR /data
 VOLUME /data
