@@ -70,8 +70,12 @@ class MixedCluster(ByHand):
 
     def differences(self, commands: list[workload.Command]) -> list[str]:
         """Sends the commands to the cluster and the reference, and describes the replies that differ."""
-        replies = [(command, self.ask(command), resp.ask(self.reference.port, *command, limit_s=LIMIT_S)) for command in commands]
-        return [f"{command[0]} {command[1]!r:.40}: {ours!r:.300}, not {theirs!r:.300}" for command, ours, theirs in replies if ours != theirs]
+        found = []
+        for command in commands:
+            reply, expected = self.ask(command), resp.ask(self.reference.port, *command, limit_s=LIMIT_S)
+            if reply != expected:
+                found.append(f"{command[0]} {command[1]!r:.40} returned {reply!r:.300}, expected {expected!r:.300}")
+        return found
 
     def write_round(self, tally: Tally) -> None:
         found = self.differences([*(workload.creations() if self.rounds == 0 else []), *workload.writes(self.rng, self.rounds)])
@@ -106,7 +110,7 @@ class MixedCluster(ByHand):
 
     def exchange_files(self, tally: Tally) -> None:
         """Stops all servers, and starts each directory with the binary of the other architecture."""
-        self.wait_for("every node has stored its graph", LIMIT_S, lambda: all(any((self.folder / str(port)).glob("vector-graphs/*.graph")) for port in self.data))
+        self.wait_for("every node has stored its graph", LIMIT_S, lambda: all(map(self.has_stored_graph, self.data)))
         for port in self.data + self.meta:
             self.end(port, "INT", LIMIT_S)
         log_lengths = {port: len(self.log(port)) for port in self.data}
@@ -116,6 +120,9 @@ class MixedCluster(ByHand):
         for port, length in log_lengths.items():
             tally.hold(f"{port} loads its own files", resp.fields(port, "INFO", "stats")["sync_full"] == "0")
             self.await_log(port, length, "vector graph restored")
+
+    def has_stored_graph(self, port: int) -> bool:
+        return any((self.folder / str(port)).glob("vector-graphs/*.graph"))
 
     def await_log(self, port: int, start: int, text: str) -> None:
         self.wait_for(f"{port} logs `{text}`", LIMIT_S, lambda: text in self.log(port)[start:])

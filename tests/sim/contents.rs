@@ -1,7 +1,7 @@
 //! Reads a node's keys and values, for comparison.
 
 use capstan_node::core::NodeCore;
-use capstan_node::store::{Entry, SlotTable, comparable};
+use capstan_node::store::{Entry, SlotTable, test_harness};
 use capstan_proto::slot::{Slot, SlotRange};
 use std::collections::BTreeMap;
 
@@ -47,7 +47,7 @@ pub(crate) fn of(core: &NodeCore, slots: SlotRange) -> BTreeMap<String, String> 
 
 fn add(table: &SlotTable, found: &mut BTreeMap<String, String>) {
     for entry in table.entries() {
-        let changes = comparable::changes(entry);
+        let changes = test_harness::changes(entry);
         found.insert(Key::of(entry).label(), format!("{changes:?} until {:?}", entry.expires()));
     }
 }

@@ -11,7 +11,7 @@ use capstan_node_engine::config::{Change, Config, Key, Value, load::load};
 use capstan_node_resp::args::Args;
 use capstan_node_resp::key::{KeyAt, Span};
 use capstan_node_resp::{Reply, Resp};
-use capstan_node_store::comparable::{Contents, contents_of};
+use capstan_node_store::test_harness::{Contents, contents_of};
 use capstan_node_store::{Access, Data, Effect, Locked, codec};
 use capstan_proto::env::{BootInstant, Env, UnixMs};
 use capstan_proto::level::Level;

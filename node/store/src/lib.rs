@@ -11,7 +11,6 @@ pub mod accounts;
 pub mod codec;
 pub mod command_stream;
 pub mod compaction;
-pub mod comparable;
 pub(crate) mod counters;
 pub mod deferred_cleanup;
 pub mod edit;
@@ -44,6 +43,8 @@ pub mod replay;
 pub mod shadow;
 pub mod slot_stream;
 pub mod snapshot;
+#[doc(hidden)]
+pub mod test_harness;
 pub mod tracked;
 pub mod usage;
 pub mod waiting;

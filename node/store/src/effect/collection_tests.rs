@@ -4,7 +4,7 @@
 use super::*;
 use crate::lanes::Lanes;
 use crate::object::{End, Kind, Score};
-use crate::{codec, comparable};
+use crate::{codec, test_harness};
 use proptest::prelude::*;
 use std::collections::BTreeMap;
 
@@ -80,7 +80,7 @@ fn content(lanes: &Lanes) -> BTreeMap<Vec<u8>, (Kind, Vec<String>)> {
             keys = (keys.0 + table.len() as u64, keys.1 + expiring as u64);
             memory += bytes + table.table().allocation_size();
             for entry in table.entries() {
-                all.insert(entry.key().to_vec(), (entry.kind(), comparable::changes(entry)));
+                all.insert(entry.key().to_vec(), (entry.kind(), test_harness::changes(entry)));
             }
         }
         assert_eq!((lane.databases()[0].keys, lane.databases()[0].expiring), keys);

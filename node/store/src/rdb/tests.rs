@@ -7,7 +7,7 @@ use super::payload::{self, PayloadError};
 use super::{Foreign, FormatError, crc64, form, output};
 use crate::hash::Hasher;
 use crate::object::{End, Hash, Kind, List, Score, Set, Zset, hash, list, set, zset};
-use crate::{Entry, comparable, registered};
+use crate::{Entry, registered, test_harness};
 use capstan_base::time::UnixMs;
 use proptest::prelude::*;
 
@@ -17,7 +17,7 @@ fn hasher() -> Hasher {
 
 /// Returns an entry's type and contents, in an order that does not depend on how the entry was built.
 fn content(entry: &Entry) -> (Kind, Vec<String>) {
-    (entry.kind(), comparable::changes(entry))
+    (entry.kind(), test_harness::changes(entry))
 }
 
 /// Builds a value of type `kind` with `texts` as its elements.

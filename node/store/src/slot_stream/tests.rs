@@ -2,12 +2,12 @@
 //! after their markers must equal the source.
 
 use super::*;
-use crate::comparable::contents_of;
 use crate::effect::{Indices, KeyChange, NodeWide};
 use crate::lanes::Lanes;
 use crate::object::{End, Score, ValueType, hash, list, set, zset};
 use crate::registered::{array_deletion, array_insertion};
 use crate::shadow::Shadow;
+use crate::test_harness::contents_of;
 use crate::{Data, Locked};
 use capstan_base::slot::SLOTS;
 use capstan_base::time::UnixMs;

@@ -9,9 +9,9 @@ use crate::replication::tests::pair::{
 use crate::services::{Services, peer_port};
 use crate::view::role::{ShardRole, Source};
 use crate::view::{View, ViewSource};
-use capstan_node_store::comparable::{Contents, contents_of};
 use capstan_node_store::effect::KeyChange;
 use capstan_node_store::object::{End, hash, list};
+use capstan_node_store::test_harness::{Contents, contents_of};
 use capstan_node_store::{Access, Change, Effect, Lanes};
 use capstan_proto::auth::Secret;
 use capstan_proto::env::{BootInstant, Env, UnixMs};
