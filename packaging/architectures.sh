@@ -1,6 +1,9 @@
 # shellcheck shell=bash
 # Builds and runs programs for x86_64 and aarch64 on a Debian host of either architecture. `.ci/setup release` installs the tools.
 host_architecture=$(uname -m)
+# The glibc of RHEL 9 and Amazon Linux 2023. A release must not need a newer one.
+# shellcheck disable=SC2034
+glibc_max=2.34
 
 # debian_name ARCHITECTURE: the name that Debian and container images use.
 debian_name() {
@@ -23,11 +26,11 @@ architecture_of() {
 # emulator ARCHITECTURE: the words to put before a program of that architecture. Prints nothing for the host's own.
 emulator() {
   [ "$1" != "$host_architecture" ] || return 0
-  # The cross compiler's loader must not meet another build of the C library, so an installed one comes first.
+  # If the C library is also installed for that architecture, the cross compiler's loader would load it, and could then hang.
   if [ -e "/lib/$1-linux-gnu/libc.so.6" ]; then echo "qemu-$1"; else echo "qemu-$1 -L /usr/$1-linux-gnu"; fi
 }
 
-# compiler_for ARCHITECTURE: a rustc that has the standard library for it, either the usual one or Debian's.
+# compiler_for ARCHITECTURE: a rustc that has the standard library for it, either the one on the PATH or Debian's.
 compiler_for() {
   local rustc
   for rustc in "${RUSTC:-rustc}" /usr/bin/rustc; do

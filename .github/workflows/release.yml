@@ -30,7 +30,7 @@ jobs:
       - uses: actions/checkout@v6
         with:
           persist-credentials: false
-      - run: .ci/hosted sh -c '.ci/setup release && packaging/release'
+      - run: .ci/hosted .ci/soak job dist
       - uses: actions/upload-artifact@v6
         with:
           name: packages

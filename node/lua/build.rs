@@ -59,16 +59,16 @@ const PATCHES: [Patch; 15] = [
         old: "(unsigned LUA_INTFRM_T)luaL_checknumber(L, arg)",
         new: "portable_unsigned(luaL_checknumber(L, arg))",
     },
-    Patch { file: "luaconf.h", old: "((a)+(b))", new: "portable_nan((a)+(b), a, b)" },
-    Patch { file: "luaconf.h", old: "((a)-(b))", new: "portable_nan((a)-(b), a, b)" },
-    Patch { file: "luaconf.h", old: "((a)*(b))", new: "portable_nan((a)*(b), a, b)" },
-    Patch { file: "luaconf.h", old: "\t((a)/(b))", new: "\tportable_nan((a)/(b), a, b)" },
+    Patch { file: "luaconf.h", old: "((a)+(b))", new: "with_x86_nan_sign((a)+(b), a, b)" },
+    Patch { file: "luaconf.h", old: "((a)-(b))", new: "with_x86_nan_sign((a)-(b), a, b)" },
+    Patch { file: "luaconf.h", old: "((a)*(b))", new: "with_x86_nan_sign((a)*(b), a, b)" },
+    Patch { file: "luaconf.h", old: "\t((a)/(b))", new: "\twith_x86_nan_sign((a)/(b), a, b)" },
     Patch {
         file: "luaconf.h",
         old: "((a) - floor((a)/(b))*(b))",
-        new: "portable_nan((a) - floor((a)/(b))*(b), a, b)",
+        new: "with_x86_nan_sign((a) - floor((a)/(b))*(b), a, b)",
     },
-    Patch { file: "luaconf.h", old: "(pow(a,b))", new: "portable_nan(pow(a,b), a, b)" },
+    Patch { file: "luaconf.h", old: "(pow(a,b))", new: "with_x86_nan_sign(pow(a,b), a, b)" },
 ];
 
 /// The argument with which this program runs itself to compile the unchanged Lua.
@@ -100,7 +100,7 @@ fn main() -> Result<()> {
         .define("LUA_USE_POSIX", None)
         // Lua computes with indices that scripts supply, and assumes that signed integers wrap.
         .flag("-fwrapv")
-        // The defaults of x86-64. On Arm, `char` is unsigned, and `%` would round once instead of twice.
+        // The defaults of x86-64. On Arm, `char` is unsigned, and `%` would use a fused multiply-add.
         .flag("-fsigned-char")
         .flag("-ffp-contract=off")
         .warnings(false)

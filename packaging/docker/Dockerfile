@@ -1,15 +1,7 @@
-# At the top of the checkout (docs/start/install.md):
+# At the top of the checkout, with BuildKit (docs/start/install.md):
 #   docker build -f packaging/docker/Dockerfile -t capstan .
 # `source` compiles Capstan. `binary` takes the files that packaging/docker/stage has unpacked from a release.
-ARG FROM=source
-
-FROM rust:1.95-bookworm AS source
-# `release` builds in about half the time.
-ARG PROFILE=dist
-WORKDIR /src
-COPY . .
-RUN cargo install --locked --profile "$PROFILE" --path cli --root /out && strip /out/bin/capstan && \
-    install -D -t /out/doc LICENSE && packaging/licences >/out/doc/THIRD-PARTY-LICENSES && mkdir /out/data
+ARG STAGE=source
 
 # This stage runs on the builder's platform and the last one runs nothing, so an image for another platform needs no emulator.
 # hadolint ignore=DL3029
@@ -20,8 +12,16 @@ ARG TARGETARCH
 COPY packaging/docker/bin/$TARGETARCH/capstan /out/bin/
 COPY packaging/docker/bin/$TARGETARCH/*LICENSE* /out/doc/
 
+FROM rust:1.95-bookworm AS source
+# `release` builds in about half the time.
+ARG PROFILE=dist
+WORKDIR /src
+COPY . .
+RUN install -D -m 644 -t /out/doc LICENSE && packaging/licences >/out/doc/THIRD-PARTY-LICENSES && mkdir /out/data
+RUN cargo install --locked --profile "$PROFILE" --path cli --root /out && strip /out/bin/capstan
+
 # hadolint ignore=DL3006
-FROM $FROM AS build
+FROM $STAGE AS build
 
 FROM debian:bookworm-slim
 COPY --from=build /out/bin/capstan /usr/local/bin/capstan
@@ -32,7 +32,7 @@ COPY --from=build --chown=10001:10001 /out/data /data
 USER 10001:10001
 WORKDIR /data
 VOLUME /data
-# A node; and `capstan machine`: clients, the meta server, peers.
+# 6379 is for a standalone node. `capstan machine` has clients on 7000-7001, its meta server on 7050, and peers on 17000-17001.
 EXPOSE 6379 7000 7001 7050 17000 17001
 ENTRYPOINT ["capstan"]
 CMD ["node", "--bind", "0.0.0.0", "--dir", "/data", "--appendonly", "yes"]

@@ -91,7 +91,7 @@ impl Both {
 
     /// One command to both, whose replies are read later.
     pub(crate) fn write<A: AsRef<[u8]>>(&mut self, args: &[A]) {
-        self.send(&encode_comparable(args));
+        self.send(&encode_or_ping_on_arm(args));
     }
 
     /// The next reply of each.
@@ -101,7 +101,7 @@ impl Both {
 
     /// Many commands in one write to each, then all replies.
     pub(crate) fn pipeline(&mut self, commands: &[Vec<Vec<u8>>]) -> Vec<Replies> {
-        let bytes: Vec<u8> = commands.iter().flat_map(|c| encode_comparable(c)).collect();
+        let bytes: Vec<u8> = commands.iter().flat_map(|c| encode_or_ping_on_arm(c)).collect();
         self.send(&bytes);
         commands.iter().map(|command| self.reply(|| show(command))).collect()
     }
@@ -121,7 +121,7 @@ impl Both {
 
 /// Encodes a command for both servers. Capstan adds floats as Redis does on x86-64, and Redis on Arm keeps
 /// more digits. So on Arm, both get a PING instead, and only the unit tests check those sums.
-fn encode_comparable<A: AsRef<[u8]>>(args: &[A]) -> Vec<u8> {
+fn encode_or_ping_on_arm<A: AsRef<[u8]>>(args: &[A]) -> Vec<u8> {
     let is_named =
         |name: &str| args.first().is_some_and(|first| first.as_ref().eq_ignore_ascii_case(name.as_bytes()));
     let adds_floats = is_named("INCRBYFLOAT") || is_named("HINCRBYFLOAT");

@@ -118,8 +118,8 @@ pub(crate) struct ConsoleArgs {
     #[arg(long, env = "CAPSTAN_CONSOLE_TOKEN_FILE", hide = true, value_name = "FILE")]
     pub(crate) console_token_file: Option<PathBuf>,
     /// For `capstan dev --in-container`: need no TLS, because the host publishes the port on loopback only
-    #[arg(long, env = "CAPSTAN_CONSOLE_IN_CONTAINER", hide = true)]
-    pub(crate) console_in_container: bool,
+    #[arg(long, env = "CAPSTAN_CONSOLE_ALLOW_PLAIN_HTTP", hide = true)]
+    pub(crate) console_allow_plain_http: bool,
 }
 
 impl ConsoleArgs {
@@ -130,7 +130,7 @@ impl ConsoleArgs {
             ("BIND", self.console_bind.clone()),
             ("HOSTS", Some(self.console_hosts.join(",")).filter(|hosts| !hosts.is_empty())),
             ("TOKEN_FILE", self.console_token_file.as_ref().map(|path| path.display().to_string())),
-            ("IN_CONTAINER", self.console_in_container.then(|| true.to_string())),
+            ("ALLOW_PLAIN_HTTP", self.console_allow_plain_http.then(|| true.to_string())),
         ];
         all.into_iter()
             .filter_map(|(name, value)| Some((format!("CAPSTAN_CONSOLE_{name}"), value?)))

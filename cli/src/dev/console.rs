@@ -64,7 +64,7 @@ impl Consoles {
             console_bind: Some(format!("-{}", self.address)),
             console_hosts: Vec::new(),
             console_token_file: Some(self.token_file.clone()),
-            console_in_container: !self.address.is_loopback(),
+            console_allow_plain_http: !self.address.is_loopback(),
         };
         args.variables()
     }

@@ -267,11 +267,10 @@ impl Cluster {
         }
         ready::print_ready(self.keeper.env.clock.boot().since(begin));
         let tls = self.tls.tls_ca_cert_file.as_ref().map(|ca| format!(" --tls --cacert {}", ca.display()));
-        let login =
-            tls.unwrap_or_default() + if is_in_environment(Key::Requirepass) { " --askpass" } else { "" };
+        let client_flags = tls.unwrap_or_default() + if has_password() { " --askpass" } else { "" };
         output::verbatim(match sentinel_ports.first() {
-            Some(port) => format!("  try:   redis-cli{login} -p {port} sentinel masters"),
-            None => format!("  try:   redis-cli{login} -c -p {} set hello world", self.layout.port),
+            Some(port) => format!("  try:   redis-cli{client_flags} -p {port} sentinel masters"),
+            None => format!("  try:   redis-cli{client_flags} -c -p {} set hello world", self.layout.port),
         });
         output::verbatim(format!("  look:  {} status{flags}", invoked_as()));
         output::line("  stop:  Ctrl-C");
@@ -279,13 +278,11 @@ impl Cluster {
 }
 
 /// Returns the address on which to accept clients. A container's published ports do not lead to its loopback
-/// address. The data nodes still announce [`HOST`], because they reach the meta group from there.
+/// address. A data node announces the source address of its connection to the meta group, which stays [`HOST`].
 fn bind_address(args: &DevArgs) -> Result<IpAddr, Ended> {
     match args.in_container {
         false => Ok(HOST),
-        true if [Key::Requirepass, Key::Aclfile, Key::User].into_iter().any(is_in_environment) => {
-            Ok(Ipv4Addr::UNSPECIFIED.into())
-        }
+        true if has_password() => Ok(Ipv4Addr::UNSPECIFIED.into()),
         true => Err(Ended::usage(
             "with --in-container, other containers can reach the data nodes, so clients need a password: set \
              CAPSTAN_REQUIREPASS, as in `docker run -e CAPSTAN_REQUIREPASS=change-me`",
@@ -293,9 +290,9 @@ fn bind_address(args: &DevArgs) -> Result<IpAddr, Ended> {
     }
 }
 
-/// Returns whether the data nodes inherit a value for the setting `key` from this process's environment.
-fn is_in_environment(key: Key) -> bool {
-    keeper::inherited_variable(&key.row().variable()).is_some_and(|value| !value.is_empty())
+/// Returns whether the data nodes inherit a password from this process's environment.
+fn has_password() -> bool {
+    keeper::inherited_variable(&Key::Requirepass.row().variable()).is_some_and(|value| !value.is_empty())
 }
 
 /// Returns the name or path by which this program was started, for the commands that it suggests. Under

@@ -139,7 +139,7 @@ pub struct LastHeartbeat {
 impl LastHeartbeat {
     /// Returns a heartbeat that reports nothing, for a test or a model to fill in.
     #[must_use]
-    pub fn blank(incarnation: Incarnation, received: BootInstant) -> Self {
+    pub fn empty(incarnation: Incarnation, received: BootInstant) -> Self {
         Self {
             incarnation,
             received,

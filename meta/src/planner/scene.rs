@@ -110,7 +110,7 @@ impl Scene {
             claim: leads.map(|shard| (shard.id, shard.epoch)),
             synced_with: follows.then_some((shard.id, shard.epoch)),
             reached: self.heartbeats.get(&id).and_then(|heartbeat| heartbeat.reached),
-            ..LastHeartbeat::blank(row.incarnation, self.now)
+            ..LastHeartbeat::empty(row.incarnation, self.now)
         };
         self.heartbeats.insert(id, heartbeat);
         self.heartbeats.get_mut(&id).expect("just put in")

@@ -7,7 +7,7 @@
 static inline int portable_int(double n) { return fabs(n) < 0x1p31 ? (int)n : INT_MIN; }
 static inline long portable_long(double n) { return fabs(n) < 0x1p63 ? (long)n : LONG_MIN; }
 
-/* Truncates a number. A negative number wraps around, where Arm gives 0. */
+/* Truncates a number. A negative number wraps around as on x86-64; Arm would give 0. */
 static inline unsigned long portable_unsigned(double n) {
   if (n >= 0x1p63) return n < 0x1p64 ? (unsigned long)n : 0;
   return (unsigned long)portable_long(n);
@@ -15,7 +15,7 @@ static inline unsigned long portable_unsigned(double n) {
 
 /* Returns the result of an operation on `a` and `b`. A new NaN is negative on x86-64 and positive on Arm, and
    scripts see the sign in `tostring`. */
-static inline double portable_nan(double result, double a, double b) {
+static inline double with_x86_nan_sign(double result, double a, double b) {
 #ifndef __x86_64__
   if (__builtin_expect(isnan(result), 0) && !isnan(a) && !isnan(b)) return copysign(NAN, -1.0);
 #endif

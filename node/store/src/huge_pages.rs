@@ -14,7 +14,7 @@
 //! the kernel limits their number. If only whole huge pages were returned, one block that cannot move would
 //! keep 2 MiB.
 //!
-//! They stay off under an Arm kernel with pages of 16 or 64 KiB. Its huge pages have 32 or 512 MiB, which one
+//! Huge pages stay off under an Arm kernel with pages of 16 or 64 KiB. There they have 32 or 512 MiB, which one
 //! fault would clear and make resident.
 //!
 //! Revisit the switch if mimalloc can choose the page size for each arena.
@@ -32,7 +32,7 @@ const EARLY_REGIONS: usize = 128;
 /// A region with at least this many resident bytes is worth a huge page.
 const DENSE_BYTES_MIN: usize = HUGE_PAGE_BYTES / 8 * 7;
 /// The size of a small page in the kernels whose huge pages have [`HUGE_PAGE_BYTES`].
-const USUAL_PAGE_BYTES: usize = 4096;
+const REQUIRED_SMALL_PAGE_BYTES: usize = 4096;
 const SYSTEM_SETTING: &str = "/sys/kernel/mm/transparent_hugepage/enabled";
 
 /// Whether this module has taken over the process's switch.
@@ -92,7 +92,7 @@ impl DenseRegion {
 #[must_use]
 pub fn use_pages(size: PageSize) -> Vec<DenseRegion> {
     static FIRST_HUGE_PAGES: Once = Once::new();
-    let may_be_huge = !*IS_FORBIDDEN && pages::small_page_bytes() == USUAL_PAGE_BYTES;
+    let may_be_huge = !*IS_FORBIDDEN && pages::small_page_bytes() == REQUIRED_SMALL_PAGE_BYTES;
     let size = if may_be_huge { size } else { PageSize::Small };
     let mut dense = Vec::new();
     prefault::set_page_size(size);

@@ -365,7 +365,7 @@ impl Failover {
 /// Returns a heartbeat that only shows that `incarnation` is running.
 pub(crate) fn nothing_new(incarnation: Incarnation, received: BootInstant) -> LastHeartbeat {
     let addresses = Addresses { ip: "127.0.0.1".into(), port: 7000, ..Addresses::default() };
-    LastHeartbeat { addresses, ..LastHeartbeat::blank(incarnation, received) }
+    LastHeartbeat { addresses, ..LastHeartbeat::empty(incarnation, received) }
 }
 
 fn proposed(by: LeaderId, promotion: &Promotion) -> Proposed {

@@ -105,7 +105,7 @@ impl Process {
             position: Some(at),
             stopped_serving: self.stopped_for.map(|id| (id, 0)).into_iter().collect(),
             imports: self.import.map(taken).into_iter().collect(),
-            ..LastHeartbeat::blank(incarnation(self.node), BootInstant(0))
+            ..LastHeartbeat::empty(incarnation(self.node), BootInstant(0))
         }
     }
 

@@ -133,8 +133,9 @@ fn listen_address(args: &ConsoleArgs, server: ServerContext<'_>) -> Result<(Stri
     let (host, is_optional) = bind.strip_prefix('-').map_or((bind, false), |host| (host, true));
     let (host, port) = (host.trim_matches(['[', ']']), args.console_port);
     let address = if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") };
-    let is_behind_host = server.config.secret.is_set() && args.console_in_container;
-    if !is_protected && !is_behind_host && !is_loopback(&address) {
+    let is_dev_console = server.config.secret.is_set() && args.console_token_file.is_some();
+    let may_skip_tls = is_dev_console && args.console_allow_plain_http;
+    if !is_protected && !may_skip_tls && !is_loopback(&address) {
         let (lack, flags) = match server.config.secret.is_set() {
             true => ("without TLS, where tokens could be read on the way,", "--tls-cert-file"),
             false => ("without a cluster secret", "--secret-file and --tls-cert-file"),

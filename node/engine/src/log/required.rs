@@ -57,7 +57,7 @@ impl Log {
     pub fn set_required(&self, required: MinReplicas) {
         let replicas = if required.is_off() { 0 } else { required.replicas };
         self.required.lag_max_ms.store(required.lag_max.as_millis() as u64, Relaxed);
-        // Publishes `lag_max_ms`.
+        // Publishes `lag_max_ms` to the Acquire in `lacks_replicas`.
         self.required.replicas.store(replicas, Release);
     }
 

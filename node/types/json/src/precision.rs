@@ -59,7 +59,8 @@ impl Precision {
     /// Returns the value of this type that is nearest to `number`.
     fn nearest(self, number: f64) -> f64 {
         match self {
-            // `f16::from_f64` rounds through `f32` on x86-64, but directly on Arm.
+            // `f16::from_f64` rounds through `f32` on x86-64, but directly on Arm. Both must store
+            // the same value, and earlier releases ran on x86-64.
             Self::Fp16 => f16::from_f32(number as f32).to_f64(),
             Self::Bf16 => bf16::from_f64(number).to_f64(),
             Self::Fp32 => (number as f32).into(),

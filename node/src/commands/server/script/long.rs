@@ -333,7 +333,7 @@ fn inline_limit(long_scripts: usize, workers: usize) -> Duration {
 fn is_promoted(ctx: &Ctx<'_>) -> bool {
     let mut slots = ctx.data.locked().all().flat_map(|lane| lane.slots());
     let copied = slots.find(|(_, table)| table.access() == Access::Replica);
-    // The end of a promotion publishes the new view.
+    // Acquire: once the promotion has ended, the view that is read next must be the new one.
     ctx.core.control.promoting.load(Ordering::Acquire)
         || copied.is_some_and(|(slot, _)| ctx.core.engine.view().access(slot).is_served())
 }
