@@ -18,7 +18,7 @@ import workload  # noqa: E402
 from launcher import harness, resp  # noqa: E402
 from launcher.capstan import ByHand, Shape, Standalone, port_of  # noqa: E402
 from launcher.harness import Tally, say  # noqa: E402
-from launcher.servers import Trouble, tell  # noqa: E402
+from launcher.servers import Timeout, Trouble, tell  # noqa: E402
 
 # Emulated servers are about ten times slower.
 LIMIT_S = 180
@@ -55,7 +55,10 @@ class MixedCluster(ByHand):
         return [port_of(node) for node in self.verb("nodes") or [] if node["role"] == "primary"]
 
     def await_health(self) -> None:
-        self.wait_for("the cluster is healthy", LIMIT_S, lambda: not self.unwell())
+        try:
+            self.wait_for("the cluster is healthy", LIMIT_S, lambda: not self.unwell())
+        except Timeout as late:
+            raise Timeout(f"{late}: {'; '.join(self.unwell())}") from late
         self.wait_for("`capstan check` passes", LIMIT_S, lambda: self.verb("check") is not None)
 
     def ask(self, command: workload.Command) -> object:
