@@ -79,7 +79,7 @@ impl Keeper {
             io::ErrorKind::WouldBlock => {
                 Ended::refused(format!("{shown}: another `capstan {verb}` runs in this directory"))
             }
-            _ => Ended::refused(format!("{shown}: {why}")),
+            _ => Ended::refused(format!("the data directory {shown}: {why}. Choose another with --dir")),
         };
         std::fs::create_dir_all(dir.join("logs")).map_err(failed)?;
         let dir = std::fs::canonicalize(dir).map_err(failed)?;
