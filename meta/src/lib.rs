@@ -9,6 +9,7 @@ pub mod controller;
 mod directory;
 mod group_fencing;
 mod host;
+mod inspection;
 pub mod lease;
 pub mod maintenance;
 mod members;

@@ -16,7 +16,9 @@ use crate::members::removal::{self, Removal, Verdict};
 use crate::monitor::Monitor;
 use crate::raft::wire::MemberIdentity;
 use crate::raft::{Links, MetaRaft};
-use crate::services::{AdminService, Gate, HealthService, NodesService, RaftService, WatchService};
+use crate::services::{
+    AdminService, Gate, HealthService, InspectionService, NodesService, RaftService, WatchService,
+};
 use crate::state::{Command, Operation};
 use capstan_proto::auth::{Secret, Service};
 use capstan_proto::env::{DirLock, Env, Listener};
@@ -295,12 +297,14 @@ fn services(host: &Arc<Host>) -> Gate {
     let open = with_reflection(Routes::new(health));
     let admin = v1::admin_server::AdminServer::new(AdminService::new(Arc::clone(host)));
     let watch = v1::watch_server::WatchServer::new(WatchService::new(Arc::clone(host)));
+    let inspection = v1::inspection_server::InspectionServer::new(InspectionService(Arc::clone(host)));
     Gate::new(Arc::clone(host), |most| {
         open.clone()
             .add_service(sized!(v1::raft_server::RaftServer::new(RaftService(Arc::clone(host))), most))
             .add_service(sized!(v1::nodes_server::NodesServer::new(NodesService(Arc::clone(host))), most))
             .add_service(sized!(admin.clone(), most))
             .add_service(sized!(watch.clone(), most))
+            .add_service(sized!(inspection.clone(), most))
             .prepare()
     })
 }

@@ -155,10 +155,15 @@ pub(crate) fn detailed_nodes(request: &v1::UsageRequest) -> Result<BTreeSet<Node
 
 /// Removes from `usage` what `role` may not see. A viewer sees no keys, other arguments or clients.
 pub fn redact_for_role(usage: &mut v1::NodeUsage, role: Role) {
-    for command in usage.slow.iter_mut().filter(|_| role == Role::Viewer) {
-        command.args.truncate(1);
-        command.client.clear();
+    if role == Role::Viewer {
+        usage.slow.iter_mut().for_each(redact_slow_command);
     }
+}
+
+/// Leaves only the name, the time and the duration of `command`.
+pub(crate) fn redact_slow_command(command: &mut v1::SlowCommand) {
+    command.args.truncate(1);
+    command.client.clear();
 }
 
 #[cfg(test)]

@@ -16,6 +16,7 @@ pub mod copy_state;
 pub mod event;
 pub mod holding;
 pub mod in_sync;
+pub mod inspection;
 pub mod layout;
 pub mod library;
 pub mod migration;

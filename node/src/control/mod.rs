@@ -31,6 +31,7 @@ pub mod handover;
 pub(crate) mod heartbeat;
 mod in_sync;
 pub(crate) mod incarnation;
+pub(crate) mod inspection;
 pub(crate) mod install;
 pub(crate) mod isolation;
 mod leader_search;
@@ -286,6 +287,7 @@ fn start_serving_tasks(
     tasks.start("kept log", retention);
     tasks.start("in-sync set", in_sync::run(Arc::clone(context)));
     tasks.start("usage reports", usage::run(Arc::clone(context)));
+    tasks.start("questions", inspection::run(Arc::clone(context)));
     tasks.start("silence", isolation::run(Arc::clone(context)));
 }
 
@@ -446,6 +448,7 @@ pub struct Control {
     pub(crate) ending: ending::Ending,
     /// The figures for the next usage report.
     pub(crate) usage: parking_lot::Mutex<UsageLog>,
+    pub(crate) questions: inspection::Questions,
     pub(crate) clients: Arc<Clients>,
     pub(crate) blocking: Arc<Blocking>,
     pub(crate) acl: Arc<crate::acl::Acl>,

@@ -56,6 +56,7 @@ impl NodeCore {
                 contact: Default::default(),
                 ending: Default::default(),
                 usage: Default::default(),
+                questions: Default::default(),
                 clients,
                 blocking,
                 acl,

@@ -9,6 +9,7 @@
 mod build;
 mod finish;
 mod housekeeping;
+mod inspection;
 mod listen;
 mod monitor;
 mod readiness;
@@ -281,6 +282,7 @@ impl Server {
 fn spawn_background_tasks(core: &Arc<NodeCore>, tasks: &mut tokio::task::JoinSet<()>) {
     tasks.spawn(crate::eviction::run(core.clone()));
     tasks.spawn(housekeeping::run(core.clone()));
+    tasks.spawn(inspection::run(core.clone()));
     tasks.spawn(resident::run(core.clone()));
     tasks.spawn(crate::notifications::run(core.clone()));
     tasks.spawn(core.pubsub.clone().follow_cluster());

@@ -8,6 +8,7 @@
 mod aftermath;
 mod autopilot;
 mod from_options;
+mod inspection;
 mod lag;
 mod quorum;
 mod server;
@@ -16,6 +17,7 @@ mod usage;
 
 pub(super) use aftermath::{Scope, warning_of_autopilot};
 pub(super) use from_options::{connect, connect_with_secret};
+pub(super) use inspection::{Inspector, NoAnswer};
 pub(crate) use quorum::{NoQuorum, Patience, QUORUM_REMEDY};
 
 use super::login::{CallerHeader, Login};

@@ -101,6 +101,24 @@ impl Caller {
         }
     }
 
+    /// Checks that the caller has at least the role `least`, which the operation `what` needs.
+    pub(super) fn require(&self, least: Role, what: &str) -> Result<(), Status> {
+        match self {
+            Self::Admin(admin) if admin.credential.role < least => {
+                Err(admin.guard.deny(admin, Requirement::Role(least), what))
+            }
+            Self::Admin(_) | Self::Secret => Ok(()),
+        }
+    }
+
+    /// Returns the caller's name for a log.
+    pub(super) fn name(&self) -> String {
+        match self {
+            Self::Secret => SECRET.to_owned(),
+            Self::Admin(admin) => admin.credential.identity.to_string(),
+        }
+    }
+
     pub(super) fn is_owner(&self) -> bool {
         self.role() == Role::Owner
     }
@@ -150,10 +168,8 @@ pub(super) async fn authorize<T: ChangeRequest>(request: Request<T>) -> Result<T
             admin.guard.host.in_group()?.raft.read_index().await.map_err(read_status)?;
             caller.is_valid()?;
             let (least, what) = message.required_role();
-            if admin.credential.role < least {
-                return Err(admin.guard.deny(admin, Requirement::Role(least), what));
-            }
-            admin.credential.identity.to_string()
+            caller.require(least, what)?;
+            caller.name()
         }
     };
     *message.author() = author;

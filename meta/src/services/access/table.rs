@@ -32,6 +32,8 @@ const ROUTES: &[(&str, Requirement)] = &[
     ("/capstan.v1.Admin/Usage", Requirement::Role(Viewer)),
     ("/capstan.v1.Admin/PreviewAutopilot", Requirement::Role(Viewer)),
     ("/capstan.v1.Watch/Watch", Requirement::Role(Viewer)),
+    // Each kind of question has its own role: see `capstan_proto::inspection`.
+    ("/capstan.v1.Inspection/Inspect", Requirement::Role(Viewer)),
     // Individual requests on these routes may require a higher role: see `ChangeRequest`.
     ("/capstan.v1.Admin/Propose", Requirement::Role(Operator)),
     ("/capstan.v1.Admin/ChangeMembers", Requirement::Role(Operator)),
@@ -41,6 +43,8 @@ const ROUTES: &[(&str, Requirement)] = &[
     ("/capstan.v1.Nodes/Heartbeat", Requirement::Secret),
     ("/capstan.v1.Nodes/Dead", Requirement::Secret),
     ("/capstan.v1.Nodes/ReportUsage", Requirement::Secret),
+    ("/capstan.v1.Inspection/Questions", Requirement::Secret),
+    ("/capstan.v1.Inspection/Reply", Requirement::Secret),
     ("/capstan.v1.Raft/Call", Requirement::Secret),
 ];
 
@@ -159,7 +163,11 @@ mod tests {
     #[test]
     fn the_table_names_exactly_the_routes_of_the_proto_file() {
         let (mut service, mut declared) = ("", BTreeSet::new());
-        for line in include_str!("../../../../proto/capstan/v1/meta.proto").lines() {
+        let files = [
+            include_str!("../../../../proto/capstan/v1/meta.proto"),
+            include_str!("../../../../proto/capstan/v1/inspection.proto"),
+        ];
+        for line in files.into_iter().flat_map(str::lines) {
             match Vec::from_iter(line.trim().split([' ', '(']))[..] {
                 ["service", name, ..] => service = name,
                 ["rpc", name, ..] => _ = declared.insert(format!("/capstan.v1.{service}/{name}")),

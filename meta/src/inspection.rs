@@ -1,0 +1,165 @@
+//! Passes administrators' questions to data nodes, and the answers back. This module does no I/O.
+//!
+//! Usage reports have what is cheap and always wanted. A question is for the rest, such as a node's largest
+//! keys or its settings. Each node keeps a stream of questions open to the meta server that it watches, on
+//! the connection of that watch. Nothing enters the Raft log, so questions also work without a quorum.
+//!
+//! The command line and the console could call the nodes themselves. But a client port needs a password,
+//! which the console lacks, and a peer port needs the cluster secret, which a user with a token lacks. Both
+//! would need a firewall rule from the meta servers to the nodes. This way the admin roles apply, and whoever
+//! reaches the meta group can ask every node.
+//!
+//! Each question is answered within seconds, and leaves no state on the node. Longer work, such as a scan,
+//! is a series of questions with a cursor. So the work stops by itself when the administrator goes away.
+
+use capstan_proto::ids::NodeId;
+use capstan_proto::inspection::OPEN_QUESTIONS_MAX;
+use capstan_proto::rpc::v1;
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use tokio::sync::{mpsc, oneshot};
+
+/// The maximum number of questions, to all nodes together, whose answers this server waits for.
+pub(crate) const WAITING_MAX: usize = 512;
+
+/// The nodes that take questions from this server, and the questions that they have not answered yet.
+pub(crate) struct Relay(Mutex<Routes>);
+
+struct Routes {
+    nodes: BTreeMap<NodeId, mpsc::Sender<v1::NumberedQuestion>>,
+    waiting: BTreeMap<u64, oneshot::Sender<v1::Answer>>,
+    last_number: u64,
+}
+
+/// The reason that a question was not passed on.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum NotAsked {
+    NotConnected,
+    /// This server or the node has too many open questions.
+    Busy,
+}
+
+/// A question that was passed on. Dropping it forgets the question.
+pub(crate) struct OpenQuestion<'r> {
+    relay: &'r Relay,
+    number: u64,
+    answer: oneshot::Receiver<v1::Answer>,
+}
+
+impl Relay {
+    /// `first_number` must differ from the numbers before a restart, so that a late answer matches no question.
+    pub(crate) const fn new(first_number: u64) -> Self {
+        Self(Mutex::new(Routes {
+            nodes: BTreeMap::new(),
+            waiting: BTreeMap::new(),
+            last_number: first_number,
+        }))
+    }
+
+    /// Returns the queue of the questions for `node`, and closes the queue that the node had before.
+    pub(crate) fn connect(&self, node: NodeId) -> mpsc::Receiver<v1::NumberedQuestion> {
+        let (sender, questions) = mpsc::channel(OPEN_QUESTIONS_MAX);
+        let mut routes = self.0.lock();
+        routes.nodes.retain(|_, sender| !sender.is_closed());
+        routes.nodes.insert(node, sender);
+        questions
+    }
+
+    /// Queues `question` for `node`.
+    pub(crate) fn ask(
+        &self,
+        node: NodeId,
+        question: v1::Question,
+        author: String,
+    ) -> Result<OpenQuestion<'_>, NotAsked> {
+        let mut routes = self.0.lock();
+        let number = routes.last_number.wrapping_add(1);
+        let queue =
+            routes.nodes.get(&node).filter(|queue| !queue.is_closed()).ok_or(NotAsked::NotConnected)?;
+        if routes.waiting.len() >= WAITING_MAX {
+            return Err(NotAsked::Busy);
+        }
+        queue.try_send(v1::NumberedQuestion { number, question: Some(question), author }).map_err(
+            |error| match error {
+                mpsc::error::TrySendError::Full(_) => NotAsked::Busy,
+                mpsc::error::TrySendError::Closed(_) => NotAsked::NotConnected,
+            },
+        )?;
+        let (sender, answer) = oneshot::channel();
+        routes.last_number = number;
+        routes.waiting.insert(number, sender);
+        Ok(OpenQuestion { relay: self, number, answer })
+    }
+
+    /// Delivers the answer to question `number`, unless nobody waits for it any more.
+    pub(crate) fn deliver(&self, number: u64, answer: v1::Answer) {
+        let asker = self.0.lock().waiting.remove(&number);
+        if let Some(asker) = asker {
+            let _ = asker.send(answer);
+        }
+    }
+}
+
+impl OpenQuestion<'_> {
+    /// Waits for the answer, which may never come.
+    pub(crate) async fn answer(mut self) -> v1::Answer {
+        // The sender is dropped only with an answer, or with `self`.
+        (&mut self.answer).await.unwrap_or_default()
+    }
+}
+
+impl Drop for OpenQuestion<'_> {
+    fn drop(&mut self) {
+        self.relay.0.lock().waiting.remove(&self.number);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use capstan_proto::inspection::refusal;
+
+    const NODE: NodeId = NodeId([1; 20]);
+
+    fn ask(relay: &Relay, node: NodeId) -> Result<OpenQuestion<'_>, NotAsked> {
+        relay.ask(node, v1::Question::default(), "ada".to_owned())
+    }
+
+    #[tokio::test]
+    async fn answers_in_any_order_reach_their_own_questions() {
+        let relay = Relay::new(u64::MAX);
+        let mut questions = relay.connect(NODE);
+        let (first, second) = (ask(&relay, NODE).unwrap(), ask(&relay, NODE).unwrap());
+        let numbers = [questions.recv().await.unwrap().number, questions.recv().await.unwrap().number];
+        relay.deliver(numbers[1], refusal("second"));
+        relay.deliver(numbers[0], refusal("first"));
+        assert_eq!((first.answer().await, second.answer().await), (refusal("first"), refusal("second")));
+    }
+
+    #[test]
+    fn node_is_asked_only_while_its_newest_stream_is_open() {
+        let relay = Relay::new(0);
+        assert_eq!(ask(&relay, NODE).err(), Some(NotAsked::NotConnected));
+        let (old, mut new) = (relay.connect(NODE), relay.connect(NODE));
+        drop(old);
+        assert!(ask(&relay, NODE).is_ok() && new.try_recv().is_ok());
+        drop(new);
+        assert_eq!(ask(&relay, NODE).err(), Some(NotAsked::NotConnected));
+    }
+
+    #[test]
+    fn open_questions_are_limited_and_abandoned_ones_do_not_count() {
+        let relay = Relay::new(0);
+        let mut questions = relay.connect(NODE);
+        let mut open = Vec::from_iter((0..OPEN_QUESTIONS_MAX).map(|_| ask(&relay, NODE).unwrap()));
+        assert_eq!(ask(&relay, NODE).err(), Some(NotAsked::Busy), "the node reads no questions");
+        while open.len() < WAITING_MAX {
+            questions.try_recv().unwrap();
+            open.push(ask(&relay, NODE).unwrap());
+        }
+        questions.try_recv().unwrap();
+        assert_eq!(ask(&relay, NODE).err(), Some(NotAsked::Busy), "the node answers no questions");
+        open.pop();
+        assert!(ask(&relay, NODE).is_ok());
+    }
+}

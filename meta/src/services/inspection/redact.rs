@@ -1,0 +1,24 @@
+//! Removes users' data from the answers that a viewer gets. It does no I/O.
+
+use capstan_proto::access::Role;
+use capstan_proto::rpc::v1::{self, answer::About};
+
+/// Removes the names of keys, the arguments of commands and the addresses of clients, unless `role` may see
+/// them.
+pub(super) fn for_role(answer: &mut v1::Answer, role: Role) {
+    if role > Role::Viewer {
+        return;
+    }
+    match &mut answer.about {
+        Some(About::Commands(commands)) => {
+            commands.slow.iter_mut().for_each(crate::usage::redact_slow_command)
+        }
+        Some(About::Index(index)) => {
+            index.last_error.clear();
+            index.last_error_key.clear();
+        }
+        // A viewer cannot ask for these.
+        Some(About::BigKeys(_) | About::HotKeys(_) | About::SettingChange(_)) => answer.about = None,
+        Some(About::Settings(_) | About::SlotLoad(_) | About::Refused(_)) | None => {}
+    }
+}
