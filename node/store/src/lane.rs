@@ -49,7 +49,7 @@ pub struct SlotTable {
     pub(super) expiring: u32,
     /// No key or hash field in the slot expires before this time.
     pub(super) earliest: Deadline,
-    /// The number of times that entries have changed buckets because the table was rebuilt.
+    /// The number of times that the table's buckets were renumbered.
     pub(super) moves: u32,
     /// The number of renames within the slot. A running slot stream restarts the slot when this changes.
     pub(super) renames: u32,
@@ -94,7 +94,8 @@ impl SlotTable {
         self.access
     }
 
-    /// Returns a number that changes whenever entries change their buckets.
+    /// Returns a number that changes whenever the buckets are renumbered, so that a scan must restart. Otherwise
+    /// entries move only to higher buckets, where a scan may see them again.
     #[must_use]
     pub const fn moves(&self) -> u32 {
         self.moves

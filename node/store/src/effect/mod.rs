@@ -18,6 +18,7 @@ use capstan_base::time::UnixMs;
 use capstan_node_datatype::erased::AnyChange;
 
 pub(super) mod places;
+mod resize;
 mod slot_databases;
 
 use places::KeyLocation;

@@ -113,26 +113,11 @@ pub(crate) fn set_at(
 pub(crate) fn insert(lane: &mut Lane, location: KeyLocation<'_>, mut entry: Entry) -> usize {
     lane.stamper.create(&mut entry);
     let share = Footprint::of(&entry);
-    let hasher = lane.hasher.clone();
-    let (index, hash_of) = (lane.index_of(location.slot), |entry: &Entry| hasher.hash(entry.key()));
-    let is_captured = lane.is_captured();
-    let slot = &mut lane.slots[index];
-    let before = slot.entries.allocation_size();
-    let full = slot.entries.capacity() == slot.entries.len();
-    if full && is_captured {
-        lane.captures.follow_rebuild(index, |moved| slot.entries.grow(hash_of, moved));
+    if let Some(step) = lane.slot(location.slot).entries.resize_before_insert(location.hash) {
+        lane.resize_table(location.slot, step);
     }
-    let at = slot.entries.insert_unique(location.hash, entry, hash_of);
-    lane.captures.note_inserted(index, at);
-    if full && slot.entries.capacity() > slot.entries.len() {
-        // The table was full and now has free capacity, so it was rebuilt and entries have moved.
-        slot.moves = slot.moves.wrapping_add(1);
-    }
-    let table = slot.entries.allocation_size() as i64 - before as i64;
-    if table != 0 {
-        lane.account(location.slot, table);
-        lane.reindex_deadlines(location.slot);
-    }
+    let at = lane.slot_mut(location.slot).entries.insert_unique(location.hash, entry);
+    lane.captures.note_inserted(lane.index_of(location.slot), at);
     if let Some(database) = lane.count_mut(location.slot, location.db) {
         database.keys += 1;
     }
@@ -273,29 +258,13 @@ pub(crate) fn take(lane: &mut Lane, location: KeyLocation<'_>) -> Option<Entry> 
 
 fn remove(lane: &mut Lane, location: KeyLocation<'_>, bucket: usize) -> Option<Entry> {
     let entry = lane.slot_mut(location.slot).entries.remove(location.hash, bucket)?;
-    shrink(lane, location.slot);
+    if let Some(step) = lane.slot(location.slot).entries.resize_after_removal() {
+        lane.resize_table(location.slot, step);
+    }
     nudge_readers(lane, location, &entry);
     if let Some(database) = lane.count_mut(location.slot, location.db) {
         database.keys -= 1;
     }
     recount(lane, location, Footprint::of(&entry), Footprint::NONE);
     Some(entry)
-}
-
-/// Shrinks the table of a slot that has become empty or very sparse.
-fn shrink(lane: &mut Lane, slot: Slot) {
-    let hasher = lane.hasher.clone();
-    let index = lane.index_of(slot);
-    let table = &mut lane.slots[index].entries;
-    let (len, buckets) = (table.len(), table.num_buckets());
-    if (len == 0 && buckets > 16) || (buckets > 64 && len < buckets / 16) {
-        let before = table.allocation_size();
-        lane.captures
-            .follow_rebuild(index, |moved| table.shrink_to(len * 2, |entry| hasher.hash(entry.key()), moved));
-        let after = table.allocation_size();
-        let moves = &mut lane.slot_mut(slot).moves;
-        *moves = moves.wrapping_add(1);
-        lane.account(slot, after as i64 - before as i64);
-        lane.reindex_deadlines(slot);
-    }
 }

@@ -24,22 +24,20 @@ impl Entries {
             relocator.visit_slice(&mut self.groups);
         }
         let mut resumed = from.collection;
-        for group in from.group..self.groups.len() {
+        let present = self.present_groups();
+        for group in from.group.max(present.start)..present.end {
             // Visit at least one group, so that the walk advances.
             if group > from.group && !relocator.has_budget() {
                 return Some(TableCursor { group, collection: None });
             }
+            self.prefetch_after(group);
+            let Some(boxed) = &mut self.groups[group] else { continue };
             if resumed.is_none() {
-                self.prefetch_after(group);
-                relocator.visit_box(&mut self.groups[group]);
-                self.groups[group]
-                    .entries
-                    .iter_mut()
-                    .flatten()
-                    .for_each(|entry| relocator.visit_entry(entry));
+                relocator.visit_box(boxed);
+                boxed.entries.iter_mut().flatten().for_each(|entry| relocator.visit_entry(entry));
             }
             let (first_bucket, mut first_step) = resumed.take().unwrap_or_default();
-            for (bucket, entry) in self.groups[group].entries.iter_mut().enumerate().skip(first_bucket) {
+            for (bucket, entry) in boxed.entries.iter_mut().enumerate().skip(first_bucket) {
                 let first = std::mem::take(&mut first_step);
                 if let Some(step) = entry.as_mut().and_then(|entry| visit_collection(entry, first, relocator))
                 {
@@ -52,10 +50,10 @@ impl Entries {
 
     /// Prefetches the entries of the group after `at`, and the group after that.
     fn prefetch_after(&self, at: usize) {
-        if let Some(group) = self.groups.get(at + 2) {
-            Lines::at(&raw const **group).fetch();
+        if let Some(group) = self.group(at + 2) {
+            Lines::at(&raw const *group).fetch();
         }
-        if let Some(group) = self.groups.get(at + 1) {
+        if let Some(group) = self.group(at + 1) {
             group.entries.iter().flatten().for_each(|entry| entry.first_line().fetch());
         }
     }

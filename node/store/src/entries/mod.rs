@@ -8,24 +8,26 @@
 //! of tables grow at about the same time. Contiguous tables would leave holes of their former sizes, in total
 //! as large as the tables themselves, whereas a freed group is reused by the next entry.
 //!
-//! An entry stays in its bucket until the table grows or shrinks. SCAN and slot copies rely on that.
+//! An entry stays in its bucket until the table grows or shrinks (`resize.rs`). SCAN and slot copies rely on that.
 //!
-//! The table grows by a quarter, and so resizes more often than one that doubles. A doubling table such as
+//! A small table grows by a quarter, and so resizes more often than one that doubles. A doubling table such as
 //! hashbrown is on average one third empty, which costs 16 bytes per key, and its holes cost another 8.
 //! Linear hashing would need chains, because half of its buckets are always twice as full as the others.
 
 mod blocks;
+mod resize;
 
 pub(crate) use blocks::TableCursor;
+pub(crate) use resize::Resize;
 
 use super::raw::{Entry, Lines, class};
+use resize::{SEGMENT_GROUPS, has_segments};
+use std::ops::Range;
 
 const GROUP_BUCKETS: usize = 7;
 /// Buckets are numbered as if each group of the table had this many. A group has only seven, so every eighth
 /// number is unused.
 const STRIDE: usize = 8;
-/// The number of groups whose entries are prefetched ahead during a resize.
-const RESIZE_PREFETCH_GROUPS: usize = 4;
 /// How many groups a prefetch follows beyond the group where the lookup starts. About one entry in twelve is
 /// stored in a later group, because its own was full.
 const PREFETCH_OVERFLOW_MAX: u8 = 6;
@@ -54,6 +56,11 @@ impl Group {
     const fn matching(&self, tag: u64) -> u64 {
         let different = self.tags ^ (tag * ONES);
         different.wrapping_sub(ONES) & !different & TOPS
+    }
+
+    #[inline]
+    const fn len(&self) -> usize {
+        (self.tags & TOPS).count_ones() as usize
     }
 
     #[inline]
@@ -97,17 +104,20 @@ pub enum PrefetchDepth {
     Value,
 }
 
-/// A hash table of entries. The caller supplies the hashes.
+/// A hash table of up to 2^32 entries. The caller supplies the hashes.
 #[derive(Debug, Default)]
 pub struct Entries {
-    groups: Box<[Box<Group>]>,
-    len: usize,
+    /// `None` for the groups of an absent segment.
+    groups: Box<[Option<Box<Group>>]>,
+    len: u32,
+    /// The number of groups that are `None`, which is 0 unless the table is in the middle of a resize.
+    absent_groups: u32,
 }
 
-/// Returns the key's *home group* among `count` groups: the one in which a lookup starts. Uses the upper half
-/// of the hash, because the buckets' tags use the lower half.
+/// Maps the upper half of `hash` evenly to the numbers below `count`. The lower half has the bucket's tag in
+/// bits 0 to 6, and selects the segment from bit 8 on.
 #[inline]
-const fn home(hash: u64, count: usize) -> usize {
+const fn scaled(hash: u64, count: usize) -> usize {
     (((hash >> 32) * count as u64) >> 32) as usize
 }
 
@@ -116,31 +126,16 @@ const fn tag(hash: u64) -> u64 {
     (hash & 0x7f) | 0x80
 }
 
-#[inline]
-const fn after(at: usize, count: usize) -> usize {
-    if at + 1 < count { at + 1 } else { 0 }
-}
-
 /// Returns the capacity of `count` groups: seven eighths of the buckets, which keeps probe sequences short.
 const fn capacity_of(count: usize) -> usize {
     count * GROUP_BUCKETS - count * GROUP_BUCKETS / 8
-}
-
-/// Returns how many groups a table of `count` groups has after it grows. A scan of a slot restarts whenever
-/// its table grows, so a large table, such as that of a popular hash tag, grows in larger steps.
-const fn grown(count: usize) -> usize {
-    match count {
-        0..8 => count + 1,
-        8..1024 => count + count / 4,
-        _ => 2 * count,
-    }
 }
 
 impl Entries {
     #[inline]
     #[must_use]
     pub const fn len(&self) -> usize {
-        self.len
+        self.len as usize
     }
 
     #[must_use]
@@ -160,26 +155,84 @@ impl Entries {
         self.groups.len() * STRIDE
     }
 
-    /// Returns the number of groups.
-    #[inline]
-    pub(crate) const fn groups(&self) -> usize {
-        self.groups.len()
+    /// Returns the buckets outside of which the table has no entries.
+    #[must_use]
+    pub fn occupied_buckets(&self) -> Range<usize> {
+        let groups = self.present_groups();
+        groups.start * STRIDE..groups.end * STRIDE
     }
 
-    /// Prefetches the group of buckets where a lookup of `hash` starts.
+    /// Returns the number of groups, without absent ones.
     #[inline]
-    pub(crate) fn fetch_group(&self, hash: u64) {
-        if let Some(group) = self.groups.get(home(hash, self.groups.len())) {
-            Lines::at(&raw const **group).fetch();
+    pub(crate) const fn groups(&self) -> usize {
+        self.groups.len() - self.absent_groups as usize
+    }
+
+    #[inline]
+    fn group(&self, at: usize) -> Option<&Group> {
+        self.groups.get(at)?.as_deref()
+    }
+
+    #[inline]
+    fn group_mut(&mut self, at: usize) -> Option<&mut Group> {
+        self.groups.get_mut(at)?.as_deref_mut()
+    }
+
+    /// Returns the key's *home group*: the one in which a lookup starts.
+    #[inline]
+    fn home(&self, hash: u64) -> usize {
+        if !has_segments(self.groups.len()) {
+            return scaled(hash, self.groups.len());
+        }
+        let home = self.home_if_present(hash);
+        if self.absent_groups == 0 { home } else { self.present_for(home) }
+    }
+
+    /// Returns the key's home group in a table of segments, as if none were absent.
+    #[inline]
+    const fn home_if_present(&self, hash: u64) -> usize {
+        (((hash as u32 >> 8) as usize * SEGMENT_GROUPS) & (self.groups.len() - 1))
+            + scaled(hash, SEGMENT_GROUPS)
+    }
+
+    /// Returns the group to which a lookup continues from group `at`.
+    #[inline]
+    const fn after(&self, at: usize) -> usize {
+        match at + 1 {
+            next if has_segments(self.groups.len()) && next.is_multiple_of(SEGMENT_GROUPS) => {
+                next - SEGMENT_GROUPS
+            }
+            next if next < self.groups.len() => next,
+            _ => 0,
         }
     }
 
-    /// Iterates over the entries, with their bucket numbers, in at most `span` groups, beginning with the
-    /// group where a lookup of `hash` starts.
+    /// Returns the group that the upper half of `position` selects evenly from all groups.
     #[inline]
-    pub(crate) fn groups_from(&self, hash: u64, span: usize) -> impl Iterator<Item = (usize, &Entry)> {
-        let first = home(hash, self.groups.len());
-        (first..).zip(&self.groups[first..]).take(span).flat_map(|(at, group)| {
+    fn sampled_group(&self, position: u64) -> usize {
+        self.present_groups().start + scaled(position, self.groups())
+    }
+
+    /// Prefetches the pointer to the first group that [`Self::groups_from`] reads.
+    #[inline]
+    pub(crate) fn fetch_group_pointer(&self, position: u64) {
+        Lines::at(self.groups.as_ptr().wrapping_add(self.sampled_group(position))).fetch();
+    }
+
+    /// Prefetches the first group that [`Self::groups_from`] reads.
+    #[inline]
+    pub(crate) fn fetch_group(&self, position: u64) {
+        if let Some(group) = self.group(self.sampled_group(position)) {
+            Lines::at(&raw const *group).fetch();
+        }
+    }
+
+    /// Iterates over the entries, with their bucket numbers, in at most `span` groups. The upper half of
+    /// `position` selects the first group.
+    #[inline]
+    pub(crate) fn groups_from(&self, position: u64, span: usize) -> impl Iterator<Item = (usize, &Entry)> {
+        let groups = (self.sampled_group(position)..).take(span).map_while(|at| Some((at, self.group(at)?)));
+        groups.flat_map(|(at, group)| {
             (at * STRIDE..).zip(&group.entries).filter_map(|(place, entry)| Some((place, entry.as_ref()?)))
         })
     }
@@ -187,7 +240,7 @@ impl Entries {
     /// Returns the bytes allocated for the table, excluding its entries.
     #[must_use]
     pub fn allocation_size(&self) -> usize {
-        class(size_of_val(&*self.groups)) + self.groups.len() * size_of::<Group>()
+        class(size_of_val(&*self.groups)) + self.groups() * size_of::<Group>()
     }
 
     /// Returns the first cache line that a lookup of `hash` reads, which holds the pointer to its group.
@@ -196,7 +249,7 @@ impl Entries {
     #[inline]
     #[must_use]
     pub fn first_line(&self, hash: u64) -> Lines {
-        Lines::at(self.groups.as_ptr().wrapping_add(home(hash, self.groups.len())))
+        Lines::at(self.groups.as_ptr().wrapping_add(self.home(hash)))
     }
 
     /// Runs one stage of prefetching. Returns the cache lines to prefetch and the next stage, or `None` if
@@ -204,10 +257,8 @@ impl Entries {
     #[inline(always)]
     #[must_use]
     pub fn step(&self, step: Step, reach: PrefetchDepth, hash: u64) -> Option<(Lines, Option<Step>)> {
-        let count = self.groups.len();
-        let group =
-            |behind: u8| self.groups.get((0..behind).fold(home(hash, count), |at, _| after(at, count)));
-        let ask_for = |behind| Some((Lines::at(&raw const **group(behind)?), Some(Step::Entry(behind))));
+        let group = |behind: u8| self.group((0..behind).fold(self.home(hash), |at, _| self.after(at)));
+        let ask_for = |behind| Some((Lines::at(&raw const *group(behind)?), Some(Step::Entry(behind))));
         match step {
             Step::Group => ask_for(0),
             Step::Entry(behind) => match group(behind)?.probable(hash) {
@@ -226,10 +277,10 @@ impl Entries {
     /// Returns the bucket of the entry with this `hash` for which `is` returns true.
     #[inline]
     pub fn find_bucket_index(&self, hash: u64, mut is: impl FnMut(&Entry) -> bool) -> Option<usize> {
-        let (count, tag) = (self.groups.len(), tag(hash));
-        let mut at = home(hash, count);
-        for _ in 0..count {
-            let group = &self.groups[at];
+        let (home, tag) = (self.home(hash), tag(hash));
+        let mut at = home;
+        loop {
+            let group = self.group(at)?;
             let mut matching = group.matching(tag);
             while matching != 0 {
                 let place = matching.trailing_zeros() as usize / 8;
@@ -241,9 +292,11 @@ impl Entries {
             if group.overflow_count() == 0 {
                 return None;
             }
-            at = after(at, count);
+            at = self.after(at);
+            if at == home {
+                return None;
+            }
         }
-        None
     }
 
     /// Returns the entry with this `hash` for which `is` returns true.
@@ -262,65 +315,52 @@ impl Entries {
     #[inline]
     #[must_use]
     pub fn get_bucket(&self, at: usize) -> Option<&Entry> {
-        self.groups.get(at / STRIDE)?.entries.get(at % STRIDE)?.as_ref()
+        self.group(at / STRIDE)?.entries.get(at % STRIDE)?.as_ref()
     }
 
     /// Like `get_bucket`, but mutable. The entry's key must not change.
     #[inline]
     #[must_use]
     pub fn get_bucket_mut(&mut self, at: usize) -> Option<&mut Entry> {
-        self.groups.get_mut(at / STRIDE)?.entries.get_mut(at % STRIDE)?.as_mut()
+        self.group_mut(at / STRIDE)?.entries.get_mut(at % STRIDE)?.as_mut()
     }
 
-    /// Inserts an entry for a key that does not exist, and returns its bucket. The table may grow.
-    pub fn insert_unique(&mut self, hash: u64, entry: Entry, hash_of: impl Fn(&Entry) -> u64) -> usize {
-        if self.len >= self.capacity() {
-            self.grow(hash_of, |_, _| {});
-        }
-        self.put(hash, entry)
-    }
-
-    /// Grows the table by one step, and calls `moved` with the old and new bucket of each entry.
-    pub(crate) fn grow(&mut self, hash_of: impl Fn(&Entry) -> u64, moved: impl FnMut(usize, usize)) {
-        self.resize(grown(self.groups.len()), hash_of, moved);
-    }
-
-    /// Inserts `entry` without growing. The table must have a free bucket.
+    /// Inserts an entry for a key that does not exist, and returns its bucket. The caller must first take the
+    /// step that [`Self::resize_before_insert`] asks for, which leaves a free bucket.
     #[inline]
-    fn put(&mut self, hash: u64, entry: Entry) -> usize {
-        let count = self.groups.len();
-        let mut at = home(hash, count);
+    pub(crate) fn insert_unique(&mut self, hash: u64, entry: Entry) -> usize {
+        let mut at = self.home(hash);
+        self.len += 1;
         loop {
-            let group = &mut self.groups[at];
-            let free = !group.tags & TOPS;
-            let place = free.trailing_zeros() as usize / 8;
-            if let Some(here) = group.entries.get_mut(place) {
-                *here = Some(entry);
-                group.tags |= tag(hash) << (8 * place);
-                self.len += 1;
-                return at * STRIDE + place;
+            if let Some(group) = self.group_mut(at) {
+                let free = !group.tags & TOPS;
+                let place = free.trailing_zeros() as usize / 8;
+                if let Some(here) = group.entries.get_mut(place) {
+                    *here = Some(entry);
+                    group.tags |= tag(hash) << (8 * place);
+                    return at * STRIDE + place;
+                }
+                if group.overflow_count() < OVERFLOW_MAX {
+                    group.tags += 1 << OVERFLOW_SHIFT;
+                }
             }
-            if group.overflow_count() < OVERFLOW_MAX {
-                group.tags += 1 << OVERFLOW_SHIFT;
-            }
-            at = after(at, count);
+            at = self.after(at);
         }
     }
 
     /// Removes and returns the entry in bucket `place`. `hash` must be that entry's hash.
     pub fn remove(&mut self, hash: u64, place: usize) -> Option<Entry> {
         self.get_bucket(place)?;
-        let (count, last) = (self.groups.len(), place / STRIDE);
-        let mut at = home(hash, count);
+        let (mut at, last) = (self.home(hash), place / STRIDE);
         while at != last {
-            let group = &mut self.groups[at];
+            let group = self.group_mut(at)?;
             if group.overflow_count() < OVERFLOW_MAX {
                 group.tags -= 1 << OVERFLOW_SHIFT;
             }
-            at = after(at, count);
+            at = self.after(at);
         }
         self.len -= 1;
-        let group = &mut self.groups[last];
+        let group = self.group_mut(last)?;
         group.tags &= !(0xff << (8 * (place % STRIDE)));
         group.entries.get_mut(place % STRIDE)?.take()
     }
@@ -341,56 +381,19 @@ impl Entries {
         gone
     }
 
-    /// Shrinks the table as far as possible while keeping space for `capacity` entries. If it does shrink, calls
-    /// `moved` with the old and new bucket of each entry.
-    pub fn shrink_to(
-        &mut self,
-        capacity: usize,
-        hash_of: impl Fn(&Entry) -> u64,
-        moved: impl FnMut(usize, usize),
-    ) {
-        let mut count = 0;
-        while capacity_of(count) < capacity.max(self.len) {
-            count = grown(count);
-        }
-        if count < self.groups.len() {
-            self.resize(count, hash_of, moved);
-        }
-    }
-
-    /// Rebuilds the table with `count` groups, which must be enough for all entries.
-    fn resize(&mut self, count: usize, hash_of: impl Fn(&Entry) -> u64, mut moved: impl FnMut(usize, usize)) {
-        let mut old = std::mem::take(self);
-        self.groups = (0..count).map(|_| Box::default()).collect();
-        for at in 0..old.groups.len() {
-            // Prefetch the entries, because hashing reads each of them.
-            if at % RESIZE_PREFETCH_GROUPS == 0 {
-                let soon = at..(at + 2 * RESIZE_PREFETCH_GROUPS).min(old.groups.len());
-                soon.for_each(|at| {
-                    old.groups[at].entries.iter().flatten().for_each(|entry| entry.first_line().fetch())
-                });
-            }
-            for (bucket, entry) in (at * STRIDE..).zip(&mut old.groups[at].entries) {
-                if let Some(entry) = entry.take() {
-                    moved(bucket, self.put(hash_of(&entry), entry));
-                }
-            }
-        }
-    }
-
     /// Iterates over all entries in arbitrary order.
     pub fn iter(&self) -> impl Iterator<Item = &Entry> {
-        self.groups.iter().flat_map(|group| group.entries.iter().flatten())
+        self.groups.iter().flatten().flat_map(|group| group.entries.iter().flatten())
     }
 
     /// Like `iter`, but mutable.
     pub fn iter_mut(&mut self) -> impl Iterator<Item = &mut Entry> {
-        self.groups.iter_mut().flat_map(|group| group.entries.iter_mut().flatten())
+        self.groups.iter_mut().flatten().flat_map(|group| group.entries.iter_mut().flatten())
     }
 
     /// Consumes the table and returns its entries.
     pub fn into_entries(self) -> impl Iterator<Item = Entry> {
-        self.groups.into_iter().flat_map(|group| group.entries.into_iter().flatten())
+        self.groups.into_iter().flatten().flat_map(|group| group.entries.into_iter().flatten())
     }
 }
 

@@ -3,7 +3,7 @@
 use super::*;
 use crate::hash::Hasher;
 use proptest::prelude::*;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The number of hash bits that differ between keys. With 0, all keys have the same home group.
 #[derive(Debug, Clone, Copy)]
@@ -17,6 +17,14 @@ impl Bits {
 
 fn key(number: u16) -> Vec<u8> {
     format!("key:{number}").into_bytes()
+}
+
+fn insert(table: &mut Entries, entry: Entry, hash_of: impl Fn(&Entry) -> u64) -> usize {
+    let hash = hash_of(&entry);
+    if let Some(step) = table.resize_before_insert(hash) {
+        table.resize(step, hash_of, |_, _| {});
+    }
+    table.insert_unique(hash, entry)
 }
 
 /// Checks that the table contains exactly the entries of `there`, and that lookups find them.
@@ -73,7 +81,7 @@ proptest! {
                         let at = |table: &Entries, i| table.get_bucket(i).map(|entry| entry.key().as_ptr());
                         let before: Vec<_> = (0..table.num_buckets()).map(|i| at(&table, i)).collect();
                         let full = table.len() == table.capacity();
-                        let place = table.insert_unique(hash, Entry::new(0, &key, &value_bytes, None), hash_of);
+                        let place = insert(&mut table, Entry::new(0, &key, &value_bytes, None), hash_of);
                         prop_assert!(table.get_bucket(place).is_some_and(|entry| entry.is(0, &key)));
                         let stays = |(i, there): (usize, &Option<_>)| i == place || *there == at(&table, i);
                         prop_assert!(full || before.iter().enumerate().all(stays), "others have moved");
@@ -94,8 +102,10 @@ proptest! {
                     prop_assert_eq!(gone, before - there.len());
                 }
                 Step::Shrink => {
-                    table.shrink_to(0, hash_of, |_, _| {});
-                    prop_assert!(table.capacity() <= 2 * table.len() + GROUP_BUCKETS);
+                    if let Some(step) = table.resize_after_removal() {
+                        table.resize(step, hash_of, |_, _| {});
+                        prop_assert!(table.capacity() <= 3 * table.len() + GROUP_BUCKETS);
+                    }
                 }
             }
             if i % 64 == 0 {
@@ -116,10 +126,110 @@ fn table_of_any_size_has_little_overhead_per_key() {
     let (bits, mut table, mut sum) = (Bits(64), Entries::default(), 0.0);
     for number in 0..4000 {
         let key = key(number);
-        table.insert_unique(bits.hash(&key), Entry::new(0, &key, b"", None), |entry| bits.hash(entry.key()));
+        insert(&mut table, Entry::new(0, &key, b"", None), |entry| bits.hash(entry.key()));
         let bytes = table.allocation_size() as f64 / table.len() as f64;
         assert!(bytes <= if number < 32 { 80.0 } else { 18.0 }, "{bytes} at {number}");
         sum += bytes;
     }
     assert!(sum / 4000.0 < 14.0, "{} on average", sum / 4000.0);
+}
+
+/// A large table, the keys that it should have, and the resizes that it has gone through.
+struct Large {
+    table: Entries,
+    keys: BTreeSet<u16>,
+    hash: fn(&[u8]) -> u64,
+    /// Each step, with the number of entries that it has moved.
+    steps: Vec<(Resize, usize)>,
+}
+
+impl Large {
+    fn with_hash(hash: fn(&[u8]) -> u64) -> Self {
+        Self { table: Entries::default(), keys: BTreeSet::new(), hash, steps: Vec::new() }
+    }
+
+    fn take(&mut self, step: Option<Resize>) {
+        let (Some(step), hash, mut moved) = (step, self.hash, 0) else { return };
+        self.table.resize(
+            step,
+            |entry| hash(entry.key()),
+            |from, to| {
+                assert!(from < to || matches!(step, Resize::Rebuild { .. }), "{step:?}: from {from} to {to}");
+                moved += 1;
+            },
+        );
+        self.steps.push((step, moved));
+        if self.table.groups.len() > SEGMENT_GROUPS {
+            assert_eq!((self.table.len(), self.table.iter().count()), (self.keys.len(), self.keys.len()));
+            assert!(self.keys.iter().all(|number| self.find(*number).is_some()), "after {step:?}");
+        }
+    }
+
+    fn find(&self, number: u16) -> Option<usize> {
+        let key = number.to_le_bytes();
+        self.table.find_bucket_index((self.hash)(&key), |entry| entry.is(0, &key))
+    }
+
+    fn add(&mut self, number: u16) {
+        let key = number.to_le_bytes();
+        assert_eq!(self.find(number), None);
+        self.take(self.table.resize_before_insert((self.hash)(&key)));
+        self.table.insert_unique((self.hash)(&key), Entry::new(0, &key, b"", None));
+        self.keys.insert(number);
+    }
+
+    fn remove(&mut self, number: u16) {
+        let bucket = self.find(number).expect("it was added");
+        assert!(self.table.remove((self.hash)(&number.to_le_bytes()), bucket).is_some());
+        self.keys.remove(&number);
+        self.take(self.table.resize_after_removal());
+    }
+
+    fn count(&self, step: Resize) -> usize {
+        self.steps.iter().filter(|(taken, _)| *taken == step).count()
+    }
+}
+
+/// A hash that is cheap without optimisation.
+fn mixed(key: &[u8]) -> u64 {
+    crate::usage::SplitMix64(u64::from(key[0]) << 8 | u64::from(key[1])).next_u64()
+}
+
+#[test]
+#[cfg_attr(miri, ignore = "too many keys")]
+fn large_table_grows_and_shrinks_one_segment_at_a_time() {
+    let mut large = Large::with_hash(mixed);
+    (0..u16::MAX).for_each(|number| large.add(number));
+    assert_eq!((large.table.groups(), large.count(Resize::Split)), (16 * SEGMENT_GROUPS, 15));
+    (0..u16::MAX).for_each(|number| large.remove(number));
+    assert_eq!((large.table.groups(), large.count(Resize::Merge)), (0, 12));
+    let most_moved = large.steps.iter().map(|(_, moved)| *moved).max();
+    assert!(most_moved <= Some(SEGMENT_GROUPS * GROUP_BUCKETS), "{most_moved:?}");
+}
+
+#[test]
+#[cfg_attr(miri, ignore = "too many keys")]
+fn resize_finishes_although_the_writes_change_direction() {
+    let (mut large, mut next) = (Large::with_hash(mixed), 0);
+    while large.count(Resize::Split) < 4 {
+        large.add(next);
+        next += 1;
+    }
+    while large.count(Resize::Merge) < 1 {
+        next -= 1;
+        large.remove(next);
+    }
+    assert_eq!(large.count(Resize::Split), 7, "the growth went on during the removals");
+    (next..20_000).for_each(|number| large.add(number));
+    assert_eq!((large.count(Resize::Merge), large.table.groups()), (6, 4 * SEGMENT_GROUPS));
+}
+
+#[test]
+#[cfg_attr(miri, ignore = "too many keys")]
+fn keys_that_all_have_the_same_segment_still_fit() {
+    let mut large = Large::with_hash(|key| mixed(key) & !0xffff_ff00);
+    (0..20_000).for_each(|number| large.add(number));
+    assert!(!has_segments(large.table.groups.len()));
+    (0..20_000).for_each(|number| large.remove(number));
+    assert_eq!(large.table.groups(), 0);
 }

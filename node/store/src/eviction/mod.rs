@@ -296,7 +296,7 @@ fn prefetch(lanes: &Lanes, probes: &[Probe]) {
             });
         }
     }
-    each(lanes, probes, |entries, position| entries.first_line(position).fetch());
+    each(lanes, probes, Entries::fetch_group_pointer);
     each(lanes, probes, Entries::fetch_group);
     each(lanes, probes, |entries, position| {
         entries.groups_from(position, 1).for_each(|(_, entry)| entry.first_line().fetch());

@@ -24,7 +24,7 @@ const REFRESHES: usize = 8;
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Probe {
     pub(super) slot: Slot,
-    /// A hash value that selects the first group of buckets to read, as a key's hash would.
+    /// A random number whose upper half selects the first group of buckets to read.
     pub(super) position: u64,
 }
 

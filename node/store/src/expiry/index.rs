@@ -96,8 +96,7 @@ impl Lane {
         self.set_slot_bound(slot, earliest);
     }
 
-    /// Recomputes the earliest expiry time of each block in `slot`, after a resize of its table has moved the
-    /// entries to other buckets.
+    /// Recomputes the earliest expiry time of each block in `slot`, after its table was rebuilt.
     pub(crate) fn reindex_deadlines(&mut self, slot: Slot) {
         if self.deadlines.slots.is_empty() {
             return;
@@ -110,6 +109,35 @@ impl Lane {
         let blocks = MinTree::new((0..block_count(table)).map(bound));
         self.set_slot_bound(slot, blocks.earliest());
         self.replace_blocks(slot, blocks);
+    }
+
+    /// Adapts the index of `slot` to a table that has gained empty buckets at its end, or has lost the first
+    /// `dropped_buckets`. Reads no entry.
+    pub(crate) fn renumber_deadlines(&mut self, slot: Slot, dropped_buckets: usize) {
+        let Some(old) = self.deadlines.slots.get(self.index_of(slot)).filter(|it| !it.blocks.is_empty())
+        else {
+            return;
+        };
+        let (old, dropped) = (old.blocks.leaves(), dropped_buckets / BLOCK_BUCKETS);
+        let bound = |block: usize| old.get(dropped + block).copied().unwrap_or(Deadline::NEVER);
+        let blocks = MinTree::new((0..block_count(self.slot(slot).table())).map(bound));
+        self.set_slot_bound(slot, blocks.earliest());
+        self.replace_blocks(slot, blocks);
+    }
+
+    /// Lowers the bounds of the blocks of `slot` for the entries that have just moved to `buckets`.
+    pub(crate) fn index_moved_deadlines(&mut self, slot: Slot, buckets: &[usize]) {
+        let position = self.index_of(slot);
+        let Some(index) = self.deadlines.slots.get_mut(position).filter(|it| !it.blocks.is_empty()) else {
+            return;
+        };
+        for &bucket in buckets {
+            if let Some(entry) = self.slots[position].table().get_bucket(bucket) {
+                index.blocks.lower(bucket / BLOCK_BUCKETS, Deadline::of(entry));
+            }
+        }
+        let earliest = index.blocks.earliest();
+        self.set_slot_bound(slot, earliest);
     }
 
     /// Resets the expiry index of a slot whose keys have all been removed.

@@ -64,6 +64,10 @@ impl MinTree {
         }
     }
 
+    pub(super) fn leaves(&self) -> &[Deadline] {
+        &self.nodes[self.first_leaf()..]
+    }
+
     const fn first_leaf(&self) -> usize {
         self.nodes.len().saturating_sub(1).div_ceil(FANOUT)
     }

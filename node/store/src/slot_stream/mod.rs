@@ -5,8 +5,9 @@
 //! every key is copied at a known point of the log, and all later changes to it follow the marker. A key that
 //! is created in a bucket that was already visited is in the log too.
 //!
-//! Buckets are visited in order. If a slot's entries move to other buckets between two pieces (its table grew
-//! or shrank), or a value moves to another key, the copy of that slot restarts. A slot that restarts too
+//! Buckets are visited in order. If a slot's buckets are renumbered between two pieces (its table grew or
+//! shrank), or a value moves to another key, the copy of that slot restarts. An entry that a step of a resize
+//! moves to a higher bucket may be copied twice, and the second copy replaces the first. A slot that restarts too
 //! often is copied in a single piece.
 //!
 //! This scan only records the names of large values. They are copied afterwards in parts (`parts.rs`), and

@@ -8,7 +8,7 @@
 //!
 //! * An entry is changed or removed only after [`Lane::preserve`] or [`Captures::claim`], and a table is removed
 //!   only through [`Lane::hand_over_table`].
-//! * A new entry is settled, and the marks follow the entries when a table is rebuilt.
+//! * A new entry is settled, and the marks follow the entries when a table is resized.
 
 use super::{
     DatabaseMap, Queue, RemovedTable, SNAPSHOTS_MAX, STEP_BUCKETS, STEP_BYTES, TableWalk,
@@ -43,6 +43,12 @@ impl BucketSet {
         }
         self.0[bucket / 64] |= 1 << (bucket % 64);
         was_missing
+    }
+
+    fn remove(&mut self, bucket: usize) {
+        if let Some(word) = self.0.get_mut(bucket / 64) {
+            *word &= !(1 << (bucket % 64));
+        }
     }
 }
 
@@ -138,6 +144,30 @@ impl Captures {
             }
             if capture.slot == slot {
                 capture.bucket = 0;
+            }
+        }
+    }
+
+    /// Records that an entry has moved to the higher bucket `to`, which a walk has not passed unless it has also
+    /// passed `from`.
+    pub(crate) fn follow_move(&mut self, slot: usize, from: usize, to: usize) {
+        for settled in self.0.iter_mut().filter_map(|capture| capture.settled[slot].as_mut()) {
+            match settled.has(from) {
+                true => _ = settled.add(to),
+                // The mark may be left from an entry that was removed.
+                false => settled.remove(to),
+            }
+        }
+    }
+
+    /// Records that the table has lost its first `buckets`, which were empty. Their number is a multiple of 64.
+    pub(crate) fn follow_trim(&mut self, slot: usize, buckets: usize) {
+        for capture in &mut self.0 {
+            if let Some(BucketSet(words)) = &mut capture.settled[slot] {
+                words.drain(..words.len().min(buckets / 64));
+            }
+            if capture.slot == slot {
+                capture.bucket = capture.bucket.saturating_sub(buckets);
             }
         }
     }

@@ -239,11 +239,12 @@ fn random_entry(lane: &Lane, db: u8, now: UnixMs, random: u64) -> Option<&[u8]> 
         if !readable(slot) {
             continue;
         }
-        let buckets = slot.table().num_buckets();
+        let buckets = slot.table().occupied_buckets();
+        let start = buckets.start + entered % buckets.len().max(1);
         let range = match i {
-            0 => entered % buckets.max(1)..buckets,
-            _ if i == all.len() => 0..entered % buckets.max(1),
-            _ => 0..buckets,
+            0 => start..buckets.end,
+            _ if i == all.len() => buckets.start..start,
+            _ => buckets,
         };
         let mut entries = range.filter_map(|bucket| slot.table().get_bucket(bucket));
         if let Some(entry) = entries.find(|entry| is_visible(entry, db, now)) {
