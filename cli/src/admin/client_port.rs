@@ -15,8 +15,8 @@ pub(super) const MIGRATE_TIMEOUT_MS: u64 = 60_000;
 const REPLY_TIMEOUT: Duration = Duration::from_millis(MIGRATE_TIMEOUT_MS + 10_000);
 /// Maximum length of one line of a reply.
 const LINE_BYTES_MAX: u64 = 64 * 1024;
-/// Maximum number of values in a reply. SLOT-STATS returns five per slot.
-const REPLY_VALUES_MAX: usize = 100_000;
+/// Maximum number of values in a reply. SLOT-STATS returns up to eleven per slot.
+const REPLY_VALUES_MAX: usize = 200_000;
 
 /// The reason that a request to a client port failed.
 #[derive(Debug, thiserror::Error)]

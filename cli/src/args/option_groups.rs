@@ -41,7 +41,10 @@ const SERVER_GROUPS: &[Group] = &[
         "secret-file requirepass protected-mode user acl* auth-timeout rename-command enable-debug-command",
     ),
     (TLS, "tls-*"),
-    ("Monitoring", "metrics-* console-* slowlog-* commandlog-* latency-* history-length trace-serving"),
+    (
+        "Monitoring",
+        "metrics-* console-* slowlog-* commandlog-* latency-* cluster-slot-stats-enabled history-length trace-serving",
+    ),
     (LOGGING, "loglevel logfile"),
 ];
 

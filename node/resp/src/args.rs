@@ -52,6 +52,14 @@ impl<'a> Args<'a> {
         }
     }
 
+    /// Returns the size of the command as a RESP array: a header line for the array and for each argument, and
+    /// each argument with its CRLF.
+    #[must_use]
+    pub fn encoded_len(&self) -> usize {
+        let header = |len: usize| len.checked_ilog10().unwrap_or(0) as usize + 4;
+        header(self.len()) + self.from(0).map(|arg| header(arg.len()) + arg.len() + 2).sum::<usize>()
+    }
+
     /// Returns argument `i`, or `None` if there is no such argument.
     #[inline]
     #[must_use]

@@ -89,6 +89,7 @@ pub struct NodeCore {
     pub latencies: Histograms,
     /// Sampled command latencies, recorded while there is a metrics port.
     pub sampled_times: SampledTimes,
+    pub slot_loads: crate::metrics::slot_load::SlotLoads,
     /// The file of `--trace-serving`, if enabled, which records when this node executed commands in which
     /// lanes.
     pub trace: OnceLock<ServingTrace>,

@@ -9,6 +9,7 @@ pub(crate) mod histogram;
 pub(crate) mod hotkeys;
 pub(crate) mod process;
 pub(crate) mod sampled;
+pub(crate) mod slot_load;
 pub(crate) mod slow;
 pub(crate) mod threads;
 pub mod trace;

@@ -1,5 +1,5 @@
-//! The command latency histograms of the metrics port and of usage reports, and the load on each slot. They
-//! are sampled, because timing every command costs too much.
+//! The command latency histograms of the metrics port and of usage reports, and the choice of the commands
+//! that count for them and for the load on each slot. Timing every command costs too much.
 //!
 //! Up to [`TIMED_PER_SECOND`] commands per second, every command is timed. Above that rate, one in N pipeline
 //! chunks is timed, and each of its commands counts N times. Commands that are timed anyway (long commands,
@@ -7,9 +7,8 @@
 
 use capstan_io::metrics::Buckets;
 use capstan_proto::env::BootInstant;
-use capstan_proto::slot::Slot;
 use std::sync::OnceLock;
-use std::sync::atomic::{AtomicU32, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 /// The approximate number of commands per second that are timed as samples for the metrics port's latency
@@ -59,15 +58,13 @@ pub struct SampledTimes {
     /// samples.
     sample_period: AtomicU64,
     commands: Box<[OnceLock<Box<Counts>>]>,
-    /// The calls by the slot of their first key, once [`Self::take_slot_calls`] has been called.
-    slots: OnceLock<Box<[AtomicU32]>>,
 }
 
 impl SampledTimes {
     /// Creates histograms for `commands` commands. Nothing is recorded until [`Self::adapt`] is called.
     pub(crate) fn new(commands: usize) -> Self {
         let commands = (0..commands).map(|_| OnceLock::new()).collect();
-        Self { sample_period: AtomicU64::new(0), commands, slots: OnceLock::new() }
+        Self { sample_period: AtomicU64::new(0), commands }
     }
 
     /// Chooses how often commands are sampled, so that about `TIMED_PER_SECOND` of `commands_per_second` are
@@ -99,20 +96,6 @@ impl SampledTimes {
         counts.buckets[BOUNDS_MICROS.partition_point(|bound| bound * 1000 < nanos)]
             .fetch_add(weight, Relaxed);
         counts.nanos.fetch_add(nanos.saturating_mul(weight), Relaxed);
-    }
-
-    /// Counts a call `weight` times for the slot of its first key.
-    pub(crate) fn record_slot(&self, slot: Slot, weight: u64) {
-        if let Some(slots) = self.slots.get() {
-            slots[slot.index()].fetch_add(weight as u32, Relaxed);
-        }
-    }
-
-    /// Returns the slots that had calls since the previous call of this function, with their number.
-    pub(crate) fn take_slot_calls(&self) -> impl Iterator<Item = (Slot, u64)> {
-        let slots = self.slots.get_or_init(|| Slot::all().map(|_| AtomicU32::new(0)).collect());
-        let used = Slot::all().zip(slots).filter(|(_, calls)| calls.load(Relaxed) > 0);
-        used.map(|(slot, calls)| (slot, calls.swap(0, Relaxed).into()))
     }
 
     /// Returns the histogram of all commands together.
@@ -174,15 +157,6 @@ mod tests {
         times.record(1, 20_000_000_000, 1);
         let recent = times.totals().since(earlier);
         assert_eq!([0.49, 0.985, 1.0].map(|share| recent.quantile(share)), [1500, 37_500, 10_000_000_000]);
-    }
-
-    #[test]
-    fn calls_of_a_slot_are_taken_once() {
-        let (times, slot) = (SampledTimes::new(1), Slot::of_key(b"key"));
-        assert_eq!(times.take_slot_calls().count(), 0);
-        [4, 8].into_iter().for_each(|weight| times.record_slot(slot, weight));
-        assert_eq!(Vec::from_iter(times.take_slot_calls()), [(slot, 12)]);
-        assert_eq!(times.take_slot_calls().count(), 0);
     }
 
     #[test]

@@ -90,6 +90,7 @@ impl NodeCore {
                 slow: Default::default(),
                 latencies: Histograms::new(table.all().len()),
                 sampled_times: SampledTimes::new(table.all().len()),
+                slot_loads: Default::default(),
                 trace: OnceLock::new(),
             }
         })

@@ -48,6 +48,9 @@ pub(super) async fn run(core: Arc<NodeCore>) {
         };
         core.gauges.tick(core.now(), totals);
         core.gauges.memory_peak((core.lanes().memory() + core.lanes().memory_pending()) as u64);
+        if meter.is_some() || core.config().shows_slot_load() {
+            core.sampled_times.adapt(core.gauges.rates().commands);
+        }
         meter.iter_mut().for_each(|meter| meter.tick(&core));
         limit_backlog(&core, &clock);
         evict_clients(&core);

@@ -51,13 +51,13 @@ impl Meter {
 
     /// Must be called every `TICK`.
     pub(super) fn tick(&mut self, core: &NodeCore) {
-        core.sampled_times.adapt(core.gauges.rates().commands);
         let is_replica = matches!(core.engine.role(), Role::Replica { .. });
         let lag = core.replication.lag(core.now());
         self.lag = self.lag.into_iter().chain(lag).min().filter(|_| is_replica);
         self.count_some_lanes(core);
         if self.ticks.is_multiple_of(COUNT_TICKS) {
             self.publish_slots(core);
+            reset_departed_slots(core);
         }
         if self.ticks.is_multiple_of(READING_TICKS) {
             self.publish_reading(core);
@@ -87,7 +87,7 @@ impl Meter {
         let elapsed = now.since(std::mem::replace(&mut self.calls_taken_at, now)).max(TICK);
         let per_second = |calls: u64| (calls as f64 / elapsed.as_secs_f64()).ceil() as u64;
         let (mut range_calls, mut hottest) = (vec![0; SLOT_RANGES], Vec::with_capacity(HOT_SLOTS_MAX + 1));
-        for (slot, calls) in core.sampled_times.take_slot_calls() {
+        for (slot, calls) in core.slot_loads.take_recent_commands() {
             range_calls[slot.index() / RANGE_SLOTS] += calls;
             let entry = (Reverse(calls), slot);
             if hottest.get(HOT_SLOTS_MAX - 1).is_none_or(|coolest| entry < *coolest) {
@@ -146,6 +146,13 @@ impl Meter {
         let latest = &mut usage.latest;
         (latest.slow, latest.memory_max_bytes, latest.serving) = (slow, memory_max_bytes, serving);
     }
+}
+
+/// Forgets the load of the slots that this node's shard does not own, in case one of them returns.
+fn reset_departed_slots(core: &NodeCore) {
+    let view = core.engine.view();
+    let shard = view.shard().map(|shard| shard.id);
+    core.slot_loads.reset(|slot| view.topology().owner(slot) != shard);
 }
 
 /// Returns a function that tells whether this node is the primary of a slot.

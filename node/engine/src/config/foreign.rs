@@ -114,7 +114,7 @@ const OTHER_VERSIONS: &str = "\
     array-sparse-kmin, bgsave-cpulist, bio-cpulist, cluster-blacklist-ttl, \
     cluster-compatibility-sample-ratio, cluster-config-save-behavior, cluster-manual-failover-timeout, \
     cluster-ping-interval, cluster-slot-migration-handoff-max-lag-bytes, cluster-slot-migration-log-max-len, \
-    cluster-slot-migration-write-pause-timeout, cluster-slot-stats-enabled, dual-channel-replication-enabled, \
+    cluster-slot-migration-write-pause-timeout, dual-channel-replication-enabled, \
     events-per-io-thread, extended-redis-compatibility, gopher-enabled, hash-seed, hide-user-data-from-log, import-mode, \
     key-load-delay, key-memory-histograms, list-max-ziplist-entries, list-max-ziplist-value, \
     loading-process-events-interval-bytes, log-timestamp-format, lookahead, lua-replicate-commands, \

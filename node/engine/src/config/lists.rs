@@ -8,10 +8,11 @@ use super::{Config, Key, Kind, Row, Value};
 const LISTS: [&str; 2] = ["rename-command", "user"];
 
 /// Directives that take more than one argument, in addition to those in `LISTS`.
-const SEVERAL_WORDS: [&str; 10] = [
+const SEVERAL_WORDS: [&str; 11] = [
     "admin-bind",
     "bind",
     "client-output-buffer-limit",
+    "cluster-slot-stats-enabled",
     "latency-tracking-info-percentiles",
     "loadmodule",
     "metrics-bind",

@@ -26,6 +26,7 @@ mod percentiles;
 pub mod redis_conf;
 pub mod rows;
 mod sentinel_port;
+mod slot_stats;
 mod tls;
 mod toml;
 pub mod units;

@@ -5,6 +5,7 @@
 //! repeats them until the slot is empty.
 
 use super::super::{Args, Ctx, Outcome};
+use crate::metrics::slot_load::Load;
 use capstan_node_resp::Error;
 use capstan_node_resp::numbers::text::parse_int;
 use capstan_node_store::events::Class;
@@ -78,17 +79,28 @@ struct Stats {
     slot: Slot,
     keys: u64,
     bytes: u64,
+    load: Load,
 }
 
-/// A sort key for ORDERBY.
-type Metric = fn(&Stats) -> u64;
+/// The name of a figure in the reply, and how to read it.
+type Metric = (&'static str, fn(&Stats) -> u64);
+
+/// The metrics of SLOT-STATS. The first `SIZE_METRICS` are in every reply.
+const METRICS: [Metric; 5] = [
+    ("key-count", |stats| stats.keys),
+    ("memory-bytes", |stats| stats.bytes),
+    ("cpu-usec", |stats| stats.load.execution_nanos / 1000),
+    ("network-bytes-in", |stats| stats.load.request_bytes),
+    ("network-bytes-out", |stats| stats.load.reply_bytes),
+];
+const SIZE_METRICS: usize = 2;
 
 /// The slots that SLOT-STATS reports on.
 enum SlotSelection {
     /// The slots of an inclusive range, in slot order.
     Range(Slot, Slot),
-    /// The first `limit` slots when sorted by `metric`.
-    Top { metric: Metric, limit: usize, least_first: bool },
+    /// The first `limit` slots when sorted by the metric with this index in [`METRICS`].
+    Top { metric: usize, limit: usize, least_first: bool },
 }
 
 impl SlotSelection {
@@ -108,9 +120,9 @@ impl SlotSelection {
         if !args.is(2, "ORDERBY") || args.len() < 4 {
             return Err(Error::Syntax);
         }
-        let metrics: [(&str, Metric); 2] =
-            [("KEY-COUNT", |stats| stats.keys), ("MEMORY-BYTES", |stats| stats.bytes)];
-        let Some((_, of)) = metrics.into_iter().find(|(name, _)| args.is(3, name)) else {
+        let Some(metric) =
+            METRICS.iter().position(|(name, _)| args.at(3).eq_ignore_ascii_case(name.as_bytes()))
+        else {
             return Err(Error::err("Unrecognized sort metric for ORDERBY."));
         };
         let (mut most, mut least_first, mut at) = (usize::MAX, false, 4);
@@ -130,7 +142,7 @@ impl SlotSelection {
             }
             at += 1;
         }
-        Ok(Self::Top { metric: of, limit: most, least_first })
+        Ok(Self::Top { metric, limit: most, least_first })
     }
 }
 
@@ -138,7 +150,15 @@ impl SlotSelection {
 /// only the slots that this node's shard owns.
 pub(super) fn stats(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let wanted = SlotSelection::read(args)?;
-    let view = ctx.core.engine.view_now();
+    let is_enabled = ctx.core.config().shows_slot_load();
+    let is_by_load = matches!(wanted, SlotSelection::Top { metric: SIZE_METRICS.., .. });
+    if is_by_load && !is_enabled && !ctx.core.config().in_cluster() {
+        return Err(Error::err(
+            "A standalone node measures this metric only with cluster-slot-stats-enabled yes.",
+        ));
+    }
+    let metrics = if is_enabled || is_by_load { &METRICS[..] } else { &METRICS[..SIZE_METRICS] };
+    let (core, view) = (ctx.core, ctx.core.engine.view_now());
     let own = view.shard().map(|shard| shard.id);
     let mut all = Vec::new();
     for number in 0..ctx.core.lanes().count() {
@@ -148,12 +168,14 @@ pub(super) fn stats(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
             slot,
             keys: table.len() as u64,
             bytes: table.bytes() as u64,
+            load: core.slot_loads.of(slot),
         }));
     }
     all.sort_unstable_by_key(|stats| stats.slot);
     match wanted {
         SlotSelection::Range(first, last) => all.retain(|stats| first <= stats.slot && stats.slot <= last),
-        SlotSelection::Top { metric: of, limit: most, least_first } => {
+        SlotSelection::Top { metric, limit: most, least_first } => {
+            let (_, of) = METRICS[metric];
             // The sort is stable, so ties stay in slot order.
             match least_first {
                 true => all.sort_by_key(of),
@@ -163,13 +185,13 @@ pub(super) fn stats(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
         }
     }
     ctx.out.array(all.len());
-    for Stats { slot, keys, bytes } in all {
+    for stats in all {
         ctx.out.array(2);
-        ctx.out.int(slot.number().into());
-        ctx.out.map(2);
-        for (name, value) in [("key-count", keys), ("memory-bytes", bytes)] {
+        ctx.out.int(stats.slot.number().into());
+        ctx.out.map(metrics.len());
+        for (name, of) in metrics {
             ctx.out.bulk(name.as_bytes());
-            ctx.out.int(i64::try_from(value).unwrap_or(i64::MAX));
+            ctx.out.int(i64::try_from(of(&stats)).unwrap_or(i64::MAX));
         }
     }
     Ok(())

@@ -101,6 +101,27 @@ fn expired_key_is_not_counted_in_its_slot() {
 }
 
 #[test]
+fn slot_stats_has_cpu_and_traffic_once_enabled_and_counts_a_script_once() {
+    let mut node = TestNode::new();
+    let stats = |node: &mut TestNode| node.run_line("cluster slot-stats slotsrange 15891 15891");
+    assert!(!stats(&mut node).contains("cpu-usec"));
+    assert!(node.run_line("cluster slot-stats orderby cpu-usec").contains("cluster-slot-stats-enabled yes"));
+    assert_eq!(node.run_line("config set cluster-slot-stats-enabled yes"), "+OK\\r\\n");
+    node.core.sampled_times.adapt(0);
+    // As RESP arrays, the requests have 30 and 71 bytes. The replies have 5 and 7.
+    node.run_line("set {t}1 v");
+    node.run_line("eval return(redis.call('get',KEYS[1])) 1 {t}1");
+    let traffic = "network-bytes-in\\r\\n:101\\r\\n$17\\r\\nnetwork-bytes-out\\r\\n:12\\r\\n";
+    assert!(stats(&mut node).ends_with(traffic), "{}", stats(&mut node));
+    for metric in ["cpu-usec", "NETWORK-BYTES-IN", "network-bytes-out"] {
+        let reply = node.run_line(&format!("cluster slot-stats orderby {metric} limit 1"));
+        assert!(reply.contains(":15891") && reply.ends_with(traffic), "{reply}");
+    }
+    node.run_line("config resetstat");
+    assert!(stats(&mut node).ends_with("network-bytes-out\\r\\n:0\\r\\n"));
+}
+
+#[test]
 fn slot_stats_selects_by_range_or_by_size() {
     let mut node = TestNode::new();
     for key in ["{t}1", "{t}2", "other"] {

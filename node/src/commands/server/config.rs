@@ -217,6 +217,7 @@ fn resetstat(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
     ctx.core.lanes().reset_stats();
     ctx.core.eviction.reset_stats();
     ctx.core.latencies.reset();
+    ctx.core.slot_loads.reset(|_| true);
     ctx.out.ok();
     Ok(())
 }

@@ -5,11 +5,13 @@
 //! where they may be slow (off the I/O workers, or inside EXEC), or when the settings need precise times.
 //! Refused and queued commands have not run, and are not counted here.
 
+use super::call::Within;
 use super::stopwatch::Stopwatch;
 use crate::commands::framework::lookup::Command;
 use crate::commands::framework::session::Session;
 use crate::commands::framework::{Args, Spec};
 use crate::core::NodeCore;
+use crate::metrics::slot_load::Load;
 use capstan_node_engine::engine::stats::SAMPLE_EVERY;
 use capstan_node_resp::args::OwnedArgs;
 use capstan_proto::env::{BootInstant, UnixMs};
@@ -28,7 +30,7 @@ impl TimedCall {
     pub(crate) fn finish(&self, core: &NodeCore, session: &Session) {
         let mut account = Account::of_each(core, core.now());
         account.restart_timer(self.began);
-        account.record_time(session, self.command, self.args.args());
+        account.record_time(session, self.command, self.args.args(), Within::Connection, 0);
     }
 }
 
@@ -80,27 +82,39 @@ impl<'c> Account<'c> {
 
     /// Records a command that has just finished.
     #[inline(always)]
-    pub(super) fn record(&mut self, session: &Session, command: Command, args: Args<'_>) {
+    pub(super) fn record(
+        &mut self,
+        session: &Session,
+        command: Command,
+        args: Args<'_>,
+        within: Within,
+        reply_bytes: usize,
+    ) {
         if command.id != self.id {
             self.flush_calls();
             self.id = command.id;
         }
         self.calls += 1;
         if self.watch.times_each && session.timed_call.is_none() {
-            self.record_time(session, command, args);
+            self.record_time(session, command, args, within, reply_bytes);
         }
     }
 
     #[inline(always)]
-    fn record_time(&mut self, session: &Session, command: Command, args: Args<'_>) {
+    fn record_time(
+        &mut self,
+        session: &Session,
+        command: Command,
+        args: Args<'_>,
+        within: Within,
+        reply_bytes: usize,
+    ) {
         let spent = self.watch.lap(self.core, session, command.spec, args);
         let nanos = spent.as_nanos() as u64;
         self.core.engine.stats.command(command.id).nanos.fetch_add(nanos, Ordering::Relaxed);
         if self.weight != 0 {
             self.core.sampled_times.record(command.id, nanos, self.weight);
-            if let Some(key) = args.keys().next() {
-                self.core.sampled_times.record_slot(key.slot, self.weight);
-            }
+            record_load(self.core, args, within, nanos, reply_bytes, self.weight);
         }
         if self.watch.thresholds.want_histograms() {
             self.core.latencies.record(command.id, nanos);
@@ -139,5 +153,18 @@ impl<'c> Account<'c> {
     ) {
         self.watch.stop(self.core, session, began, commands);
         self.close();
+    }
+}
+
+/// Adds a sampled command to the load of its slot. A script counts as one command, with all that it calls.
+#[inline(never)]
+fn record_load(core: &NodeCore, args: Args<'_>, within: Within, nanos: u64, reply_bytes: usize, weight: u64) {
+    if let Some(key) = args.keys().next().filter(|_| within != Within::Script) {
+        let (request_bytes, reply_bytes) = (args.encoded_len() as u64, reply_bytes as u64);
+        core.slot_loads.record(
+            key.slot,
+            Load { commands: 1, execution_nanos: nanos, request_bytes, reply_bytes },
+            weight,
+        );
     }
 }

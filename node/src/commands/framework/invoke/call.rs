@@ -216,7 +216,7 @@ pub(crate) fn call(
     if within == Within::Connection && !command.spec.flags.contains(Flags::READONLY) {
         expiry::after_write(ctx.core, &mut ctx.data);
     }
-    account.record(ctx.session, command, args);
+    account.record(ctx.session, command, args, within, reply);
     Ok(())
 }
 
