@@ -1,10 +1,14 @@
 //! Arguments of the subcommands that only read the cluster state.
 
+use super::amounts::duration;
 use super::options::{AdminOptions, host_and_port};
 use super::scaling::Password;
 use crate::time;
+use capstan_node::config::units::Unit;
+use capstan_proto::inspection::WORK_TIME_MAX;
+use capstan_proto::key_tally::{LISTED_MAX, PREFIX_BYTES_MAX};
 use capstan_proto::rpc::v1::{self, past_request::At};
-use clap::{Args, Subcommand, ValueEnum};
+use clap::{ArgGroup, Args, Subcommand, ValueEnum};
 use serde::{Deserialize, Serialize};
 
 #[derive(Subcommand)]
@@ -21,6 +25,10 @@ pub(crate) enum MonitoringCommand {
     Shards(AdminOptions),
     /// Show which shard owns which slots
     Slots(SlotsArgs),
+    /// Find the largest or the busiest keys of the cluster
+    Keys(KeysArgs),
+    /// List the slow commands of all nodes, and the time by command
+    Slowlog(SlowlogArgs),
     /// List past decisions: what changed, who decided it, and why
     History(HistoryArgs),
     /// Explain the state of a shard, node or slot, and whether a failover lost writes
@@ -111,6 +119,72 @@ pub(crate) struct SlotsArgs {
     pub(crate) key: Option<String>,
     #[command(flatten)]
     pub(crate) options: AdminOptions,
+}
+
+#[derive(Args)]
+#[command(group(ArgGroup::new("ranking").required(true).args(["big", "hot"])))]
+pub(crate) struct KeysArgs {
+    /// Scan all keys: list the largest, and sum up memory by prefix and by type
+    #[arg(long)]
+    pub(crate) big: bool,
+    /// Watch the commands on all nodes for a moment, and list the busiest keys
+    #[arg(long)]
+    pub(crate) hot: bool,
+    /// Show at most this many keys, and as many prefixes (1-1000)
+    #[arg(long, default_value = "20", value_parser = clap::value_parser!(u32).range(1..=i64::from(LISTED_MAX)))]
+    pub(crate) limit: u32,
+    /// With --big, the text that ends a prefix
+    #[arg(long, value_name = "TEXT", default_value = ":", conflicts_with = "hot", value_parser = delimiter)]
+    pub(crate) delimiter: String,
+    /// With --big, the number of delimiters in a prefix (1-16)
+    #[arg(long, default_value = "1", conflicts_with = "hot", value_parser = clap::value_parser!(u32).range(1..=16))]
+    pub(crate) depth: u32,
+    /// With --hot, how long to measure (1s-10s)
+    #[arg(long, value_name = "SECONDS", default_value = "3s", conflicts_with = "big", value_parser = duration(Unit::Seconds, 1..=WORK_TIME_MAX.as_secs()))]
+    pub(crate) duration: u64,
+    /// With --hot, what makes a key busy
+    #[arg(long, value_enum, value_name = "FIGURE", default_value = "commands", conflicts_with = "big")]
+    pub(crate) sort: HotKeyOrder,
+    #[command(flatten)]
+    pub(crate) options: AdminOptions,
+}
+
+fn delimiter(text: &str) -> Result<String, String> {
+    match text.len() {
+        1..=PREFIX_BYTES_MAX => Ok(text.to_owned()),
+        _ => Err(format!("it must have 1 to {PREFIX_BYTES_MAX} bytes")),
+    }
+}
+
+/// The figure by which hot keys are ranked.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, ValueEnum, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum HotKeyOrder {
+    #[default]
+    Commands,
+    Time,
+    Traffic,
+}
+
+#[derive(Args)]
+pub(crate) struct SlowlogArgs {
+    /// Show at most this many slow commands, and as many rows of the time by command (1-1000)
+    #[arg(long, default_value = "20", value_parser = clap::value_parser!(u32).range(1..=i64::from(LISTED_MAX)))]
+    pub(crate) limit: u32,
+    /// Which slow commands come first
+    #[arg(long, value_enum, value_name = "ORDER", default_value = "newest")]
+    pub(crate) sort: SlowCommandOrder,
+    #[command(flatten)]
+    pub(crate) options: AdminOptions,
+}
+
+/// The order of the slow log.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, ValueEnum, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum SlowCommandOrder {
+    #[default]
+    Newest,
+    Slowest,
 }
 
 #[derive(Args)]

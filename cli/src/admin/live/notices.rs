@@ -130,7 +130,7 @@ fn hot_slot(usage: &v1::NodeUsage, node: &Subject) -> Option<Finding> {
         hottest.first,
         figures::count(hottest.commands)
     );
-    let advice = "on that node, `HOTKEYS START METRICS 2 CPU NET DURATION 10` and then `HOTKEYS GET` find the keys; spread them over more slots, or give this slot a shard of its own";
+    let advice = "`capstan keys --hot` finds the keys; spread them over more slots, or give this slot a shard of its own";
     let finding = Finding::new(Kind::HotSlot, node.clone(), what).advise(advice);
     (hottest.commands >= HOT_COMMANDS && percent >= HOT_PERCENT).then_some(finding)
 }

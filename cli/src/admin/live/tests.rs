@@ -59,6 +59,7 @@ fn refusing_primary_is_named_in_the_verdict_and_not_shown_as_healthy() {
     };
     let full = refusing(Refusal::OutOfMemory);
     assert_eq!(full.verdict, (Health::Bad, "Shard 1 refuses writes (OOM).".to_owned()));
+    assert!(full.findings.iter().any(|(_, finding)| finding.advice.contains("`capstan keys --big`")));
     assert!(full.nodes[0].state == "OOM" && full.nodes[0].health != Health::Good, "{:?}", full.nodes);
     let down = refusing(Refusal::UsersUnconfirmed);
     let shard = &down.view.topology.shards[&SHARD];
@@ -139,6 +140,9 @@ fn slot_is_hot_only_with_many_commands_and_a_large_share() {
         )) == ["hot-slot"]
     };
     assert_eq!([(5000, 6000), (5000, 60_000), (50, 50)].map(is_hot), [true, false, false]);
+    let hot = vec![v1::SlotUsage { commands: 5000, ..Default::default() }];
+    let picture = with_usage(PRIMARY, v1::NodeUsage { hot, ..Default::default() });
+    assert!(picture.findings[0].1.advice.contains("`capstan keys --hot`"));
 }
 
 #[test]

@@ -2,6 +2,7 @@
 
 pub(super) mod check;
 pub(super) mod history;
+mod keys;
 mod loss;
 pub(super) mod nodes;
 mod past;
@@ -9,6 +10,7 @@ mod primaries;
 mod sentinels;
 mod shards;
 mod slots;
+mod slowlog;
 pub(super) mod status;
 mod top;
 mod watch;
@@ -26,6 +28,8 @@ pub(super) async fn run(command: MonitoringCommand) -> Result<Ended, Ended> {
         MonitoringCommand::Nodes(args) => nodes::run(args).await,
         MonitoringCommand::Shards(args) => shards::run(args).await,
         MonitoringCommand::Slots(args) => slots::run(args).await,
+        MonitoringCommand::Keys(args) => keys::run(args).await,
+        MonitoringCommand::Slowlog(args) => slowlog::run(args).await,
         MonitoringCommand::History(args) => history::run(args).await,
         MonitoringCommand::Why(args) => why::run(args).await,
         MonitoringCommand::Topology(args) => past::topology(args).await,

@@ -1,4 +1,4 @@
-//! Measures each command while a HOTKEYS session is active. `metrics/hotkeys.rs` ranks the keys.
+//! Measures each command while HOTKEYS or `capstan keys --hot` tracks keys. `metrics/hotkeys/` ranks the keys.
 
 use super::call::Within;
 use crate::commands::framework::{Args, Ctx, Flags, Spec};
@@ -21,8 +21,8 @@ pub(crate) fn check_active(core: &NodeCore, session: &Session, now: BootInstant)
     session.end.get().is_none()
 }
 
-/// Records for HOTKEYS the cost of a completed command, whose reply had `reply` bytes. A script counts as one
-/// command, while the commands of a transaction count individually.
+/// Records the cost of a completed command, whose reply had `reply` bytes. A script counts as one command,
+/// while the commands of a transaction count individually.
 #[cold]
 pub(super) fn note(ctx: &Ctx<'_>, spec: &Spec, args: Args<'_>, began: BootInstant, reply: usize) {
     if ctx.within == Within::Script || spec.flags.contains(Flags::EXEC) {
@@ -30,6 +30,14 @@ pub(super) fn note(ctx: &Ctx<'_>, spec: &Spec, args: Args<'_>, began: BootInstan
     }
     let (core, session) = (ctx.core, ctx.core.hotkeys.session());
     let now = core.now();
+    // Compute the request's size in RESP: a header line for the array and for each argument, and each
+    // argument with its CRLF.
+    let line = |len: usize| len.checked_ilog10().unwrap_or(0) as usize + 4;
+    let request = line(args.len()) + args.from(0).map(|arg| line(arg.len()) + arg.len() + 2).sum::<usize>();
+    let cost = Cost { nanos: now.since(began).as_nanos() as u64, bytes: (request + reply) as u64 };
+    // A shard channel is routed like a key, but is not a key.
+    let keys = || args.keys().take(if spec.flags.contains(Flags::PUBSUB) { 0 } else { usize::MAX });
+    core.hotkeys.add_to_measurements(ctx.session.db, cost, keys);
     let Some(session) = session.as_ref().filter(|session| check_active(core, session, now)) else { return };
     let (options, first) = (&session.options, args.keys().next());
     let scope = match &options.slots {
@@ -39,12 +47,5 @@ pub(super) fn note(ctx: &Ctx<'_>, spec: &Spec, args: Args<'_>, began: BootInstan
         }
         _ => Scope::Sampled,
     };
-    // Compute the request's size in RESP: a header line for the array and for each argument, and each
-    // argument with its CRLF.
-    let line = |len: usize| len.checked_ilog10().unwrap_or(0) as usize + 4;
-    let request = line(args.len()) + args.from(0).map(|arg| line(arg.len()) + arg.len() + 2).sum::<usize>();
-    let cost = Cost { nanos: now.since(began).as_nanos() as u64, bytes: (request + reply) as u64 };
-    // A shard channel is routed like a key, but is not a key.
-    let keys = args.keys().take(if spec.flags.contains(Flags::PUBSUB) { 0 } else { usize::MAX });
-    session.add(scope, cost, first.map_or(0, |key| key.hash), keys);
+    session.add(scope, cost, first.map_or(0, |key| key.hash), keys());
 }

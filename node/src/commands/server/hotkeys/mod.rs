@@ -1,4 +1,4 @@
-//! HOTKEYS, as in Redis 8.6: its subcommands and their options. `metrics/hotkeys.rs` ranks the keys.
+//! HOTKEYS, as in Redis 8.6: its subcommands and their options. `metrics/hotkeys/` ranks the keys.
 
 mod report;
 mod rows;

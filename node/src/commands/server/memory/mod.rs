@@ -85,6 +85,11 @@ pub(crate) static ROWS: &[Spec] = &[Spec {
 /// Bytes that the hash table needs for each entry: a pointer and a control byte.
 const TABLE_BYTES_PER_ENTRY: usize = size_of::<usize>() + 1;
 
+/// Returns the memory accounted to a key. Takes constant time.
+pub(crate) fn bytes_of(entry: &capstan_node_store::Entry) -> usize {
+    entry.allocated() + TABLE_BYTES_PER_ENTRY
+}
+
 /// `MEMORY USAGE key [SAMPLES count]`: the memory accounted to the key. Collections are counted in full, not
 /// sampled.
 fn usage(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
@@ -94,7 +99,7 @@ fn usage(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
         _ => return Err(Error::Syntax),
     }
     match ctx.data.peek(args.key(0)) {
-        Some(entry) => ctx.out.count(entry.allocated() + TABLE_BYTES_PER_ENTRY),
+        Some(entry) => ctx.out.count(bytes_of(entry)),
         None => ctx.out.null(),
     }
     Ok(())

@@ -5,13 +5,15 @@
 //! counter. The inherited count only decides which counter is replaced next and is not reported, so a
 //! reported figure is never too high.
 
-use arc_swap::ArcSwapOption;
+pub(crate) mod measurement;
+
+use arc_swap::{ArcSwap, ArcSwapOption};
 use capstan_node_resp::key::Key;
 use capstan_node_store::slot_set::SlotSet;
 use capstan_proto::env::{BootInstant, UnixMs};
 use parking_lot::Mutex;
 use std::cmp::Reverse;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -21,12 +23,13 @@ const SHARDS: usize = 16;
 /// Key names are truncated to this length.
 const NAME_BYTES_MAX: usize = 1024;
 
-/// A node's current or last HOTKEYS session.
+/// A node's current or last HOTKEYS session, and its running measurements.
 #[derive(Default)]
 pub(crate) struct HotKeys {
-    /// Whether tracking is on. While it is off, commands read no other field.
-    active: AtomicBool,
+    /// The number of active sessions and measurements. While it is 0, commands read no other field.
+    trackers: AtomicUsize,
     session: ArcSwapOption<Session>,
+    measurements: ArcSwap<Vec<Arc<measurement::Measurement>>>,
     /// Serializes starts, stops and resets.
     changing: Mutex<()>,
 }
@@ -86,31 +89,42 @@ struct Shard {
 }
 
 #[derive(Default)]
-struct Ranking(Vec<Counter>);
+struct Ranking<T = ()>(Vec<Counter<T>>);
 
 #[derive(Default)]
-struct Counter {
+struct Counter<T> {
     hash: u64,
     own: u64,
     inherited: u64,
     name: Vec<u8>,
+    /// What else is known about the key since it took this counter.
+    details: T,
 }
 
-impl Ranking {
-    fn add(&mut self, key: Key<'_>, amount: u64) {
-        if let Some(counter) = self.0.iter_mut().find(|counter| counter.hash == key.hash) {
-            counter.own += amount;
-            return;
-        }
+impl<T: Default> Ranking<T> {
+    /// Adds `amount` to the counter of `key`, and returns that counter's details.
+    fn add(&mut self, key: Key<'_>, amount: u64) -> &mut T {
+        let found = self.0.iter().position(|counter| counter.hash == key.hash);
+        let index = found.unwrap_or_else(|| self.take_over_lowest(key));
+        let counter = &mut self.0[index];
+        counter.own += amount;
+        &mut counter.details
+    }
+
+    /// Gives `key` a new counter or else the lowest one, and returns its index.
+    fn take_over_lowest(&mut self, key: Key<'_>) -> usize {
         if self.0.len() < COUNT_MAX {
             self.0.push(Counter::default());
         }
         // On a tie this takes the last counter, which is the new one if one was just added.
-        if let Some(lowest) = self.0.iter_mut().rev().min_by_key(|counter| counter.own + counter.inherited) {
-            (lowest.hash, lowest.inherited, lowest.own) = (key.hash, lowest.inherited + lowest.own, amount);
-            lowest.name.clear();
-            lowest.name.extend_from_slice(&key.bytes[..key.bytes.len().min(NAME_BYTES_MAX)]);
-        }
+        let counters = self.0.iter().enumerate().rev();
+        let index = counters.min_by_key(|(_, it)| it.own + it.inherited).map_or(0, |(index, _)| index);
+        let lowest = &mut self.0[index];
+        (lowest.hash, lowest.inherited, lowest.own) = (key.hash, lowest.inherited + lowest.own, 0);
+        lowest.details = T::default();
+        lowest.name.clear();
+        lowest.name.extend_from_slice(&key.bytes[..key.bytes.len().min(NAME_BYTES_MAX)]);
+        index
     }
 }
 
@@ -173,7 +187,11 @@ impl HotKeys {
     /// Returns whether commands are being tracked.
     #[inline]
     pub(crate) fn is_active(&self) -> bool {
-        self.active.load(Relaxed)
+        self.trackers.load(Relaxed) > 0
+    }
+
+    fn has_active_session(&self) -> bool {
+        self.session().as_ref().is_some_and(|session| session.end.get().is_none())
     }
 
     /// Returns the current session, or the last one unless it was reset.
@@ -184,12 +202,12 @@ impl HotKeys {
     /// Starts a session. Returns `false` if one is already active.
     pub(crate) fn start(&self, options: Options, started: UnixMs, start: Reading) -> bool {
         let _changing = self.changing.lock();
-        if self.is_active() {
+        if self.has_active_session() {
             return false;
         }
         let session = Session { options, started, start, end: OnceLock::new(), shards: Default::default() };
         self.session.store(Some(Arc::new(session)));
-        self.active.store(true, Relaxed);
+        self.trackers.fetch_add(1, Relaxed);
         true
     }
 
@@ -197,16 +215,16 @@ impl HotKeys {
     pub(crate) fn stop(&self, session: &Session, end: Reading) -> bool {
         let _changing = self.changing.lock();
         let was_active = session.end.set(end).is_ok();
-        self.active.fetch_and(!was_active, Relaxed);
+        self.trackers.fetch_sub(usize::from(was_active), Relaxed);
         was_active
     }
 
     /// Discards the last session. Returns `false` if it is still active.
     pub(crate) fn reset(&self) -> bool {
         let _changing = self.changing.lock();
-        if !self.is_active() {
+        if !self.has_active_session() {
             self.session.store(None);
         }
-        !self.is_active()
+        !self.has_active_session()
     }
 }

@@ -1,0 +1,164 @@
+//! Scans all keys of the cluster for the largest ones, and for the memory by prefix and by type.
+//!
+//! The scan goes by slots, in rounds. Each round asks the current primaries for the slots that are not counted
+//! yet, so it follows failovers and migrations. Replicas are not asked, because they may lack keys.
+
+mod ledger;
+
+use super::text::KeyName;
+use crate::admin::client::{AskError, Client, Inspector, NoAnswer};
+use crate::admin::view::View;
+use crate::output::counted;
+use capstan_proto::ids::NodeId;
+use futures_util::{StreamExt, stream};
+use ledger::{Assignment, Ledger};
+use parking_lot::Mutex;
+use serde::Serialize;
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+/// The maximum number of shards that are scanned at the same time.
+const SHARDS_AT_ONCE_MAX: usize = 16;
+/// The number of attempts at a slot, and the pause between two of them.
+const ROUNDS_MAX: usize = 6;
+const ROUND_PAUSE: Duration = Duration::from_secs(1);
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(in crate::admin) struct Options {
+    /// The number of keys, and of prefixes, to list.
+    pub(in crate::admin) limit: u32,
+    /// A prefix ends with the key's `depth`-th `delimiter`.
+    pub(in crate::admin) delimiter: String,
+    pub(in crate::admin) depth: u32,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(in crate::admin) struct Progress {
+    /// The number of slots that are done, of all 16,384.
+    pub(in crate::admin) slots: u64,
+    pub(in crate::admin) keys: u64,
+}
+
+/// The result of a scan. Each list begins with its largest item.
+#[derive(Debug, Clone, Serialize)]
+pub(in crate::admin) struct BigKeys {
+    pub(in crate::admin) keys: u64,
+    pub(in crate::admin) bytes: u64,
+    /// Keys that have expired but are not removed yet. They count nowhere else.
+    pub(in crate::admin) expired_keys: u64,
+    pub(in crate::admin) largest: Vec<BigKey>,
+    /// The keys without a delimiter have the empty prefix.
+    pub(in crate::admin) prefixes: Vec<Group>,
+    /// The keys that `prefixes` does not count. Its name is empty.
+    pub(in crate::admin) other_prefixes: Group,
+    /// If false, there were so many prefixes that some keys of a listed one may count in `other_prefixes`.
+    pub(in crate::admin) prefixes_exact: bool,
+    pub(in crate::admin) types: Vec<Group>,
+    pub(in crate::admin) missed: Vec<MissedSlots>,
+}
+
+#[derive(Debug, Clone, Serialize)]
+pub(in crate::admin) struct BigKey {
+    #[serde(flatten)]
+    pub(in crate::admin) name: KeyName,
+    #[serde(rename = "type")]
+    pub(in crate::admin) type_name: String,
+    pub(in crate::admin) bytes: u64,
+    pub(in crate::admin) elements: Option<u64>,
+    pub(in crate::admin) shard: Option<u32>,
+}
+
+/// The keys with one prefix, or of one type.
+#[derive(Debug, Clone, Serialize)]
+pub(in crate::admin) struct Group {
+    pub(in crate::admin) name: String,
+    pub(in crate::admin) keys: u64,
+    pub(in crate::admin) bytes: u64,
+    /// The share of the bytes of all keys.
+    pub(in crate::admin) percent: f64,
+}
+
+/// Slots whose keys a result lacks.
+#[derive(Debug, Clone, Serialize)]
+pub(in crate::admin) struct MissedSlots {
+    pub(in crate::admin) shard: Option<u32>,
+    /// The address of the shard's primary.
+    pub(in crate::admin) address: Option<String>,
+    pub(in crate::admin) slot_count: u64,
+    /// The first and the last slot of each range.
+    pub(in crate::admin) slots: Vec<[u16; 2]>,
+    pub(in crate::admin) why: String,
+}
+
+impl std::fmt::Display for MissedSlots {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self.slots[..] {
+            [[first, last]] if first == last => write!(f, "missed slot {first}")?,
+            _ => write!(f, "missed {}", counted(self.slot_count, "slot"))?,
+        }
+        if let (Some(shard), Some(address)) = (self.shard, &self.address) {
+            write!(f, " of shard {shard} on node {address}")?;
+        }
+        write!(f, ": {}", self.why)
+    }
+}
+
+/// Scans the cluster, beginning with the primaries in `view`, and calls `on_progress` a few times a second for
+/// each shard. Fails if the user may not scan.
+pub(in crate::admin) async fn scan(
+    client: &mut Client,
+    mut view: View,
+    options: Options,
+    on_progress: impl Fn(Progress),
+) -> Result<BigKeys, AskError> {
+    let inspector = client.inspector().await?;
+    let ledger = Mutex::new(Ledger::new(&view, options));
+    let mut failed = BTreeSet::<NodeId>::new();
+    for round in 0..ROUNDS_MAX {
+        if ledger.lock().is_complete() {
+            break;
+        }
+        if round > 0 {
+            tokio::time::sleep(ROUND_PAUSE).await;
+            let has_quorum = view.stale.is_none();
+            if let Ok(newer) = View::fetch_or_stale(client, has_quorum).await {
+                view = newer.marked(view.stale);
+            }
+        }
+        let (assignments, mut scans) = (ledger.lock().assign(&view), Vec::new());
+        for assignment in assignments {
+            // Do not wait again for a node that is known to be down.
+            if !failed.contains(&assignment.node) || view.unreachable_for(assignment.node).is_none() {
+                scans.push(scan_node(&inspector, &ledger, assignment, &on_progress));
+            }
+        }
+        let mut scans = stream::iter(scans).buffer_unordered(SHARDS_AT_ONCE_MAX);
+        while let Some(outcome) = scans.next().await {
+            failed.extend(outcome?);
+        }
+    }
+    Ok(ledger.into_inner().into_result(&view))
+}
+
+/// Works through an assignment. Returns its node if that has failed to answer.
+async fn scan_node(
+    inspector: &Inspector,
+    ledger: &Mutex<Ledger>,
+    mut assignment: Assignment,
+    on_progress: &impl Fn(Progress),
+) -> Result<Option<NodeId>, AskError> {
+    let node = assignment.node;
+    loop {
+        let Some(question) = ledger.lock().question(&assignment) else { return Ok(None) };
+        match inspector.ask(node, question).await {
+            Ok(answer) => ledger.lock().record(&mut assignment, answer),
+            Err(NoAnswer::Denied(why)) => return Err(AskError::Refused(why)),
+            Err(why) => {
+                ledger.lock().give_up(assignment, &why.to_string());
+                return Ok(Some(node));
+            }
+        }
+        let progress = ledger.lock().progress();
+        on_progress(progress);
+    }
+}

@@ -1,0 +1,123 @@
+//! `capstan keys`: prints the largest or the busiest keys of the cluster.
+
+use crate::admin::inspect::big_keys::{self, BigKeys, Group, Options, Progress};
+use crate::admin::inspect::hot_keys::{self, HotKeys};
+use crate::admin::inspect::text::quoted;
+use crate::admin::live::figures;
+use crate::admin::stale;
+use crate::args::monitoring::KeysArgs;
+use crate::output::{self, Ended, counted};
+use crate::progress::Meter;
+use capstan_proto::slot::SLOTS;
+use parking_lot::Mutex;
+use std::time::Duration;
+
+pub(super) async fn run(args: KeysArgs) -> Result<Ended, Ended> {
+    let mut client = stale::connect(&args.options)?;
+    let view = stale::view(&mut client).await?;
+    let (json, mark) = (args.options.json, view.stale);
+    if args.big {
+        let meter = Mutex::new(Meter::new("scanning", SLOTS.into(), json));
+        let show = move |progress: Progress| {
+            meter.lock().show(progress.slots, format!("scanned {} keys", figures::exact(progress.keys)));
+        };
+        let options = Options { limit: args.limit, delimiter: args.delimiter, depth: args.depth };
+        let found = big_keys::scan(&mut client, view, options, show).await?;
+        match json {
+            true => stale::json(&found, mark),
+            false => print_big(&found),
+        }
+        return Ok(complete_unless(&found.missed));
+    }
+    let (inspector, duration) = (client.inspector().await?, Duration::from_secs(args.duration));
+    if !json && output::on_a_terminal() {
+        output::line(format!("measuring for {} s", args.duration));
+    }
+    let found = hot_keys::measure(&inspector, &view, duration, args.sort, args.limit).await?;
+    match json {
+        true => stale::json(&found, mark),
+        false => print_hot(&found),
+    }
+    Ok(complete_unless(&found.missed))
+}
+
+/// Returns a failure that names each of the `missed` nodes or slots, or success if there are none.
+pub(super) fn complete_unless(missed: &[impl ToString]) -> Ended {
+    if missed.is_empty() {
+        return Ended::Success;
+    }
+    let lines =
+        String::from_iter(missed.iter().map(|it| format!("\n  {}", output::printable(&it.to_string()))));
+    Ended::refused(format!("the result is incomplete; `capstan check` shows the state of the nodes{lines}"))
+}
+
+pub(super) fn shard_cell(shard: Option<u32>) -> String {
+    figures::or_unknown(shard.map(u64::from), |number| number.to_string())
+}
+
+fn print_big(found: &BigKeys) {
+    let expired = match found.expired_keys {
+        0 => String::new(),
+        count => format!(", without {} awaiting removal", counted(count, "expired key")),
+    };
+    output::line(format!("{} in {}{expired}", figures::bytes(found.bytes), counted(found.keys, "key")));
+    if found.keys == 0 {
+        return;
+    }
+    let largest = found.largest.iter().map(|key| {
+        vec![
+            figures::bytes(key.bytes),
+            key.type_name.clone(),
+            figures::or_unknown(key.elements, figures::exact),
+            key.name.slot.to_string(),
+            shard_cell(key.shard),
+            key.name.to_string(),
+        ]
+    });
+    output::line("");
+    output::table(&["MEMORY", "TYPE", "ELEMENTS", "SLOT", "SHARD", "KEY"], largest);
+    let cells = |group: &Group, name: String| {
+        vec![figures::bytes(group.bytes), format!("{:.1}%", group.percent), figures::exact(group.keys), name]
+    };
+    let prefixes = found.prefixes.iter().map(|group| {
+        cells(group, if group.name.is_empty() { "(no prefix)".to_owned() } else { quoted(&group.name) })
+    });
+    let other =
+        (found.other_prefixes.keys > 0).then(|| cells(&found.other_prefixes, "(all others)".to_owned()));
+    output::line("");
+    output::table(&["MEMORY", "SHARE", "KEYS", "PREFIX"], prefixes.chain(other));
+    if !found.prefixes_exact {
+        output::line(
+            "There are too many prefixes to count all. The last row may include keys of the others.",
+        );
+    }
+    output::line("");
+    let types = found.types.iter().map(|group| cells(group, group.name.clone()));
+    output::table(&["MEMORY", "SHARE", "KEYS", "TYPE"], types);
+}
+
+fn print_hot(found: &HotKeys) {
+    if found.keys.is_empty() {
+        output::line("No command has used a key during the measurement.");
+        return;
+    }
+    let rows = found.keys.iter().filter_map(|key| {
+        let busiest = key.nodes.first()?;
+        Some(vec![
+            figures::count(key.commands_per_second),
+            format!("{:.1}%", busiest.percent),
+            figures::nanos(key.time_ns_per_second),
+            figures::bytes(key.traffic_bytes_per_second),
+            key.name.slot.to_string(),
+            shard_cell(busiest.node.shard),
+            busiest.node.address.clone(),
+            key.name.to_string(),
+        ])
+    });
+    output::table(&["COMMANDS/S", "SHARE", "TIME/S", "TRAFFIC/S", "SLOT", "SHARD", "NODE", "KEY"], rows);
+    output::legend(&format!(
+        "NODE ran most of the key's commands, and SHARE is the key's part of that node's commands.\n\
+         All nodes together ran {} commands a second.",
+        figures::count(found.commands_per_second)
+    ));
+}
