@@ -17,6 +17,8 @@ pub mod event;
 pub mod holding;
 pub mod in_sync;
 pub mod inspection;
+#[doc(hidden)]
+pub mod key_tally;
 pub mod layout;
 pub mod library;
 pub mod migration;

@@ -18,6 +18,7 @@ pub(crate) mod formation;
 mod health;
 pub(crate) mod history_text;
 mod in_sync;
+mod inspect;
 mod interrupt;
 mod labels;
 mod levels;

@@ -251,7 +251,7 @@ mod tests {
     #[test]
     fn every_subcommand_that_changes_something_takes_json_dry_run_and_yes() {
         let others = "dev machine node meta certs completion man status top nodes shards slots history outcome check why topology diff \
-                      inspect verify backup aside list export compare help";
+                      keys slowlog inspect verify backup aside list export compare help";
         let mut all = command();
         // Propagate global flags to the subcommands.
         all.build();

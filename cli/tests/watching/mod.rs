@@ -1,6 +1,7 @@
-//! Tests of `capstan top`, and of the console's port without a browser. `tests/console` has those with one.
+//! Tests of `capstan top`, `keys` and `slowlog`, and of the console's port without a browser. `tests/console` has those with one.
 
 mod console;
+mod load;
 mod top;
 
 use capstan_testkit::dev::{DevCluster, Shape};

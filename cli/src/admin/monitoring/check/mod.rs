@@ -217,7 +217,7 @@ fn node_warning(view: &View, node: &NodeRow) -> Option<Finding> {
     let what = format!("clients are waiting: node {at} has been executing {command} for {lasting}");
     Some(
         Finding::new(Kind::Busy, Subject::node(view, node.id), what)
-            .advise("`SLOWLOG GET` on that node names the client afterwards"),
+            .advise("`capstan slowlog` names the client afterwards"),
     )
 }
 
