@@ -75,7 +75,7 @@ fn run(command: Command, settings: args::Settings, announce: Announce) -> Ended 
             Some(command) => admin::run(AdminCommand::Maintenance(MaintenanceCommand::Meta(command))),
             None => servers::meta(args.server, announce),
         },
-        Command::Dev(args) => dev::run(args),
+        Command::Dev(args) => dev::run(args, settings),
         Command::Machine(args) => machine::run(args, settings),
         Command::Admin(command) => admin::run(command),
         Command::Certs(args) => certs::run(&args),

@@ -18,8 +18,9 @@ use capstan_proto::rpc::convert::BadMessage;
 use capstan_proto::rpc::v1;
 use capstan_proto::topology::Topology;
 use capstan_proto::usage::{
-    DETAILED_NODES_MAX, HOT_SLOTS_MAX, RECENT_SAMPLES, REPORTED_INDEXES_MAX, SAMPLE_INTERVAL, SAMPLES_MAX,
-    SLOT_RANGES, SLOW_ARGS_MAX, SLOW_COMMANDS_MAX, SLOW_TEXT_BYTES_MAX,
+    DETAILED_NODES_MAX, HOT_SLOTS_MAX, RECENT_SAMPLES, REPORTED_INDEXES_MAX, REPORTED_SETTINGS_MAX,
+    SAMPLE_INTERVAL, SAMPLES_MAX, SETTING_BYTES_MAX, SLOT_RANGES, SLOW_ARGS_MAX, SLOW_COMMANDS_MAX,
+    SLOW_TEXT_BYTES_MAX,
 };
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
@@ -67,7 +68,8 @@ impl UsageStore {
             return Err(BadMessage::Field { field: "node", why: "it is not registered".to_owned() });
         }
         if !is_within_limits(&report) {
-            let why = "it exceeds a limit on its samples, slots, indexes or slow commands".to_owned();
+            let why =
+                "it exceeds a limit on its samples, slots, indexes, settings or slow commands".to_owned();
             return Err(BadMessage::Field { field: "report", why });
         }
         // A decoded field shares the buffer of its connection, and would keep all of it allocated.
@@ -105,6 +107,7 @@ impl UsageStore {
                 ranges: report.ranges.clone(),
                 hot: report.hot.clone(),
                 indexes: report.indexes.clone(),
+                settings: report.settings.clone(),
                 slow: Vec::new(),
                 ..*report
             }
@@ -128,6 +131,8 @@ fn is_within_limits(report: &v1::NodeUsage) -> bool {
         && report.ranges.len() <= SLOT_RANGES
         && report.indexes.len() <= REPORTED_INDEXES_MAX
         && report.indexes.iter().all(|index| index.name.len() <= capstan_proto::search_index::NAME_BYTES_MAX)
+        && report.settings.len() <= REPORTED_SETTINGS_MAX
+        && report.settings.iter().all(|value| value.len() <= SETTING_BYTES_MAX)
         && report.hot.len() <= HOT_SLOTS_MAX
         && report.slow.len() <= SLOW_COMMANDS_MAX
         && report.slow.iter().all(is_short)
@@ -241,7 +246,9 @@ mod tests {
         let (store, start) = (UsageStore::default(), BootInstant(0));
         let mut long_argument = report(0..1);
         long_argument.slow[0].args.push(vec![0; SLOW_TEXT_BYTES_MAX + 1].into());
-        for refused in [report(0..181), long_argument] {
+        let long_setting =
+            v1::NodeUsage { settings: vec!["x".repeat(SETTING_BYTES_MAX + 1)], ..report(0..1) };
+        for refused in [report(0..181), long_argument, long_setting] {
             assert!(store.record(refused, &cluster(), start).is_err());
         }
         assert!(store.record(report(0..1), &Topology::default(), start).is_err());

@@ -22,6 +22,9 @@ pub const SLOW_COMMANDS_MAX: usize = 10;
 pub const SLOW_ARGS_MAX: usize = 6;
 /// The maximum length in bytes of such an argument, and of the client's address.
 pub const SLOW_TEXT_BYTES_MAX: usize = 80;
+/// The maximum number of settings in a report, and the maximum length in bytes of each value.
+pub const REPORTED_SETTINGS_MAX: usize = 64;
+pub const SETTING_BYTES_MAX: usize = 256;
 /// The maximum number of nodes whose details one request may ask for.
 pub const DETAILED_NODES_MAX: usize = 64;
 /// The maximum number of search indexes in a report.

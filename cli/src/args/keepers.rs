@@ -1,8 +1,10 @@
 //! Arguments of `dev` and `machine`, which run several servers under one process.
 
 use super::host::Host;
+use capstan_node::config::ROWS;
 use clap::Args;
 use std::path::PathBuf;
+use std::sync::LazyLock;
 
 /// The distance from the first data node's port to the first meta server's port.
 pub(crate) const META_OFFSET: u16 = 50;
@@ -24,6 +26,22 @@ pub(super) const MANAGED_SETTINGS: &[&str] = &[
     "unixsocket",
     "unixsocketperm",
 ];
+/// The node settings that `capstan dev` does not offer: it also chooses all other ports, TLS and the mode.
+pub(super) static DEV_MANAGED_SETTINGS: LazyLock<Vec<&str>> = LazyLock::new(|| {
+    let prefixes = [
+        "tls-",
+        "metrics-",
+        "admin-",
+        "sentinel-port",
+        "sentinel-announce-",
+        "cluster-enabled",
+        "cluster-mode",
+    ];
+    let is_managed = |name: &&str| {
+        MANAGED_SETTINGS.contains(name) || prefixes.iter().any(|prefix| name.starts_with(prefix))
+    };
+    ROWS.iter().map(|row| row.name).filter(is_managed).collect()
+});
 
 #[derive(Args)]
 pub(crate) struct DevArgs {

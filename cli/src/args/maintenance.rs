@@ -5,6 +5,7 @@ use super::options::{AdminOptions, ConfirmOptions, DryRunOptions, Request};
 use super::scaling::Password;
 use crate::time;
 use capstan_node::config::units::Unit;
+use capstan_node::config::{Row, Scope, rows};
 use capstan_proto::env::UnixMs;
 use capstan_proto::ids::RequestId;
 use clap::{Args, Subcommand};
@@ -17,7 +18,7 @@ pub(crate) enum MaintenanceCommand {
     Drain(DrainArgs),
     /// Restart or upgrade all servers one at a time, keeping every shard available
     RollingRestart(RestartArgs),
-    /// Show or change cluster-wide settings
+    /// Show or change settings, cluster-wide or on all nodes
     Settings(SettingsArgs),
     /// Manage admin tokens, and the roles of client certificates
     Access(super::access::AccessArgs),
@@ -92,9 +93,38 @@ pub(crate) struct SettingsArgs {
     #[command(subcommand)]
     pub(crate) command: Option<SettingsCommand>,
     #[command(flatten)]
-    pub(crate) step: DryRunOptions,
+    pub(crate) step: SettingsSteps,
     #[command(flatten)]
     pub(crate) options: AdminOptions,
+}
+
+impl SettingsArgs {
+    /// Returns the setting that `get` or `set` names, if each node has its own value of it.
+    pub(crate) fn node_setting(&self) -> Option<&'static Row> {
+        match self.command.as_ref()? {
+            SettingsCommand::Get { name, .. } | SettingsCommand::Set { name, .. } => {
+                rows::find(name).filter(|row| row.scope == Scope::Node)
+            }
+            SettingsCommand::Nodes { .. } => None,
+        }
+    }
+}
+
+/// `--dry-run` and `--yes`, before or after the subcommand of `settings`.
+#[derive(Args, Clone, Copy, Debug)]
+pub(crate) struct SettingsSteps {
+    /// Show what would be done, and change nothing
+    #[arg(long, global = true)]
+    pub(crate) dry_run: bool,
+    /// Do not prompt before a change that evicts keys, refuses writes or turns off the WAL
+    #[arg(long, short, global = true)]
+    yes: bool,
+}
+
+impl From<SettingsSteps> for ConfirmOptions {
+    fn from(SettingsSteps { dry_run, yes }: SettingsSteps) -> Self {
+        Self { dry_run, yes }
+    }
 }
 
 #[derive(Subcommand)]
@@ -103,7 +133,18 @@ pub(crate) enum SettingsCommand {
     Get {
         /// Setting name, as in CONFIG GET
         name: String,
-        /// Show the value that holds for this shard; only write-safety can differ from the cluster's
+        /// Show the value that holds for this shard; of the cluster-wide settings, only write-safety can differ
+        #[arg(long, value_name = "SHARD")]
+        shard: Option<String>,
+    },
+    /// Compare the nodes' own settings; by default those that differ between nodes or from the default
+    Nodes {
+        /// Show the settings whose names match this pattern, such as 'maxmemory*'
+        pattern: Option<String>,
+        /// Show every setting, also defaults, ports and paths
+        #[arg(long)]
+        all: bool,
+        /// Ask only the nodes of this shard
         #[arg(long, value_name = "SHARD")]
         shard: Option<String>,
     },
@@ -114,7 +155,7 @@ pub(crate) enum SettingsCommand {
         /// New value, in the unit that `capstan settings` shows; an empty one restores the default
         #[arg(allow_hyphen_values = true)]
         value: String,
-        /// Set write-safety for this shard only; an empty value returns it to the cluster's
+        /// Change only this shard: a setting of its nodes, or write-safety, which an empty value returns to the cluster's
         #[arg(long, value_name = "SHARD")]
         shard: Option<String>,
         /// Retry the request with this id; it is applied at most once

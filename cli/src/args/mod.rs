@@ -167,6 +167,7 @@ pub(crate) fn read() -> (Cli, Settings) {
                 .concat()
         }
         Some(("machine", flags)) => settings_of(flags, keepers::MANAGED_SETTINGS),
+        Some(("dev", flags)) => settings_of(flags, &keepers::DEV_MANAGED_SETTINGS),
         _ => Settings::new(),
     };
     if matches!(&cli.command, Command::Node(node) if node.plain)
@@ -190,6 +191,7 @@ fn command_detailing(is_wanted: impl Fn(&str) -> bool) -> clap::Command {
             name if !is_wanted(name) => return command,
             "node" => node_settings::with_foreign(with_settings(command, &[])),
             "machine" => with_settings(command, keepers::MANAGED_SETTINGS),
+            "dev" => with_settings(command, &keepers::DEV_MANAGED_SETTINGS),
             _ => command,
         };
         help::with_examples("capstan", option_groups::with_headings(command))

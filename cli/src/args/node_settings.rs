@@ -1,4 +1,4 @@
-//! Generates a flag of `node` and `machine` for each data node setting in the table of settings.
+//! Generates a flag of `node`, `machine` and `dev` for each data node setting in the table of settings.
 
 use super::Settings;
 use capstan_node::config::{ROWS, Row, foreign, lists, rows};
@@ -27,14 +27,18 @@ pub(super) fn with_settings(command: clap::Command, except: &[&str]) -> clap::Co
         let flag = flag(row.name).aliases(row.names().skip(1).chain(aliases)).value_name(value_name);
         command.arg(flag.help(row.help()))
     });
+    if except.contains(&"cluster-enabled") {
+        return command;
+    }
     command.mut_arg("cluster-enabled", |flag| flag.conflicts_with("plain"))
 }
 
 /// Returns the setting that the flag `arg` of `command` stands for, if `with_settings` added that flag.
 pub(super) fn setting_of(command: &clap::Command, arg: &Arg) -> Option<&'static Row> {
-    let except = match command.get_name() {
+    let except: &[&str] = match command.get_name() {
         "node" => &[],
         "machine" => super::keepers::MANAGED_SETTINGS,
+        "dev" => super::keepers::DEV_MANAGED_SETTINGS.as_slice(),
         _ => return None,
     };
     flags(except).find(|row| arg.get_id() == row.name)
@@ -74,8 +78,8 @@ pub(super) fn settings_of(matches: &ArgMatches, except: &[&str]) -> Settings {
     for row in flags(except) {
         let mut given: Vec<String> = values(matches, row.name).map(str::to_owned).collect();
         if lists::is_list(row.name) && !given.is_empty() {
-            // Join the values into one, because `capstan machine` passes a secret setting to its nodes in a
-            // single environment variable.
+            // Join the values into one, because a keeper passes a secret setting to its nodes in a single
+            // environment variable.
             given = vec![given.join("\n")];
         }
         settings.extend(given.into_iter().map(|value| (row.name.to_owned(), value)));

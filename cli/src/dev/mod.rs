@@ -11,15 +11,16 @@ mod form;
 mod layout;
 mod metrics;
 mod outages;
+mod primaries;
 
 use crate::admin::client::Client;
 use crate::admin::names;
 use crate::admin::view::View;
-use crate::args::{DevArgs, TlsArgs};
+use crate::args::{DevArgs, Settings, TlsArgs};
 use crate::keeper::{self, Extent, Keeper, Kind, MetricsPorts, Server, ready};
 use crate::output::{self, Ended};
 use crate::{certs, secret};
-use capstan_node::config::Key;
+use capstan_node::config::{Key, load};
 use capstan_proto::env::{BootInstant, Env};
 use capstan_proto::event::{self, Facts};
 use capstan_proto::rpc::v1;
@@ -44,13 +45,14 @@ const SLOW_AFTER: Duration = Duration::from_secs(10);
 const REFUSALS_MAX: u32 = 20;
 
 /// Runs the cluster until a signal stops it.
-pub(crate) fn run(args: DevArgs) -> Ended {
+pub(crate) fn run(args: DevArgs, settings: Settings) -> Ended {
     let start = || {
-        let cluster = Cluster::prepare(&args)?;
+        let cluster = Cluster::prepare(&args, settings)?;
         if cfg!(debug_assertions) {
             output::verbatim(crate::DEBUG_BUILD_NOTICE);
         }
         let (client, watcher) = (cluster.client(REQUEST_TIMEOUT)?, cluster.client(REPORT_OUTAGE_AFTER)?);
+        let lister = cluster.client(REQUEST_TIMEOUT)?;
         // This future is first polled once the cluster is ready, and reads the clock only then. The
         // promotions during startup are earlier, and so are not reported.
         let report = async {
@@ -59,9 +61,13 @@ pub(crate) fn run(args: DevArgs) -> Ended {
                 biased;
                 never = failovers::report(client, clock.wall().0) => never,
                 never = outages::report(watcher, clock) => never,
+                never = primaries::list(lister, &cluster.keeper) => never,
             }
         };
-        Ok(cluster.keeper.run(HOST, cluster.servers(), cluster.form(), report))
+        primaries::remove(&cluster.keeper);
+        let ended = cluster.keeper.run(HOST, cluster.servers(), cluster.form(), report);
+        primaries::remove(&cluster.keeper);
+        Ok(ended)
     };
     start().unwrap_or_else(|ended: Ended| ended)
 }
@@ -76,11 +82,13 @@ struct Cluster {
     trace_serving: bool,
     /// The TLS flags of every server; empty without `--tls`.
     tls: TlsArgs,
+    /// The settings of every data node.
+    settings: Settings,
 }
 
 impl Cluster {
     /// Locks the directory, and loads or creates the layout.
-    fn prepare(args: &DevArgs) -> Result<Self, Ended> {
+    fn prepare(args: &DevArgs, settings: Settings) -> Result<Self, Ended> {
         let env = Env::real();
         let requested = LayoutRequest {
             port: args.port,
@@ -89,7 +97,8 @@ impl Cluster {
             meta: args.meta,
             plain: args.plain,
         };
-        let bind = bind_address(args)?;
+        let settings = validated(args, settings)?;
+        let bind = bind_address(args, &settings)?;
         let failed = |why: io::Error| Ended::refused(format!("{}: {why}", args.dir.display()));
         if !args.dir.exists() {
             // Validate the flags before creating the directory.
@@ -109,8 +118,16 @@ impl Cluster {
             tls = TlsArgs::in_directory(&dir, "yes");
             keeper.env = crate::tls::with_flags(env.clone(), &tls)?;
         }
-        let cluster =
-            Self { keeper, layout, metrics, consoles, bind, tls, trace_serving: args.trace_serving };
+        let cluster = Self {
+            keeper,
+            layout,
+            metrics,
+            consoles,
+            bind,
+            tls,
+            settings,
+            trace_serving: args.trace_serving,
+        };
         if known.is_none() {
             // Check the ports before saving the layout, so that the directory is not tied to unusable ports.
             keeper::check_ports_free(HOST, &cluster.servers())?;
@@ -150,7 +167,7 @@ impl Cluster {
             if let Some(sentinel_port) = self.layout.sentinel_port(port) {
                 node.args.extend(["--plain".to_owned(), format!("--sentinel-port={sentinel_port}")]);
             }
-            node
+            node.with_settings(&self.settings)
         });
         metas.chain(nodes).map(|server| self.metrics.assign(server)).collect()
     }
@@ -267,7 +284,8 @@ impl Cluster {
         }
         ready::print_ready(self.keeper.env.clock.boot().since(begin));
         let tls = self.tls.tls_ca_cert_file.as_ref().map(|ca| format!(" --tls --cacert {}", ca.display()));
-        let client_flags = tls.unwrap_or_default() + if has_password() { " --askpass" } else { "" };
+        let client_flags =
+            tls.unwrap_or_default() + if has_password(&self.settings) { " --askpass" } else { "" };
         output::verbatim(match sentinel_ports.first() {
             Some(port) => format!("  try:   redis-cli{client_flags} -p {port} sentinel masters"),
             None => format!("  try:   redis-cli{client_flags} -c -p {} set hello world", self.layout.port),
@@ -277,12 +295,27 @@ impl Cluster {
     }
 }
 
+/// Validates `settings` as a data node would, so that a mistake is reported before any server starts.
+fn validated(args: &DevArgs, mut settings: Settings) -> Result<Settings, Ended> {
+    if settings.is_empty() {
+        return Ok(settings);
+    }
+    let dir = args.dir.display().to_string();
+    let managed = [("dir", dir.as_str()), ("bind", "127.0.0.1"), ("port", "0"), ("meta", "127.0.0.1:7050")];
+    let flags =
+        settings.iter().cloned().chain(managed.map(|(name, value)| (name.to_owned(), value.to_owned())));
+    let config = load::load(None, keeper::inherited_variable, flags).map_err(Ended::usage)?;
+    capstan_node::server::check_settings(&config).map_err(Ended::usage)?;
+    keeper::add_inherited_entries(&mut settings, &config);
+    Ok(settings)
+}
+
 /// Returns the address on which to accept clients. A container's published ports do not lead to its loopback
 /// address. A data node announces the source address of its connection to the meta group, which stays [`HOST`].
-fn bind_address(args: &DevArgs) -> Result<IpAddr, Ended> {
+fn bind_address(args: &DevArgs, settings: &[(String, String)]) -> Result<IpAddr, Ended> {
     match args.in_container {
         false => Ok(HOST),
-        true if has_password() => Ok(Ipv4Addr::UNSPECIFIED.into()),
+        true if has_password(settings) => Ok(Ipv4Addr::UNSPECIFIED.into()),
         true => Err(Ended::usage(
             "with --in-container, other containers can reach the data nodes, so clients need a password: set \
              CAPSTAN_REQUIREPASS, as in `docker run -e CAPSTAN_REQUIREPASS=change-me`",
@@ -290,9 +323,11 @@ fn bind_address(args: &DevArgs) -> Result<IpAddr, Ended> {
     }
 }
 
-/// Returns whether the data nodes inherit a password from this process's environment.
-fn has_password() -> bool {
-    keeper::inherited_variable(&Key::Requirepass.row().variable()).is_some_and(|value| !value.is_empty())
+/// Returns whether the data nodes get a password, from `settings` or from this process's environment.
+fn has_password(settings: &[(String, String)]) -> bool {
+    let row = Key::Requirepass.row();
+    let flag = settings.iter().rfind(|(name, _)| name == row.name).map(|(_, value)| value.clone());
+    flag.or_else(|| keeper::inherited_variable(&row.variable())).is_some_and(|value| !value.is_empty())
 }
 
 /// Returns the name or path by which this program was started, for the commands that it suggests. Under

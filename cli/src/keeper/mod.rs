@@ -15,9 +15,11 @@ mod children;
 mod metrics;
 mod process;
 pub(crate) mod ready;
+mod settings;
 
 pub(crate) use children::{Kind, Server, inherited_variable};
 pub(crate) use metrics::MetricsPorts;
+pub(crate) use settings::add_inherited_entries;
 
 use crate::notify;
 use crate::output::{self, Ended};

@@ -139,7 +139,9 @@ impl Meter {
         let memory_max_bytes = core.config().size(Key::Maxmemory);
         let serving = core.engine.serving.covers(reading.at);
         let (refusals, indexes) = (core.control.refusals(), core.engine.indexes.usage_report());
+        let settings = core.config().failover_values();
         let mut usage = core.control.usage.lock();
+        usage.latest.settings = settings;
         usage.latest.refusals = Some(refusals.to_wire());
         usage.latest.indexes = indexes;
         usage.add(reading);

@@ -14,6 +14,14 @@ pub(super) fn read(digits: &str) -> Result<Value, String> {
     }
 }
 
+fn percent_in(text: &str) -> Option<u64> {
+    text.strip_suffix('%')?.parse().ok()
+}
+
+fn share(bytes: u64, percent: u64) -> i64 {
+    i64::try_from(u128::from(bytes) * u128::from(percent) / 100).unwrap_or(i64::MAX)
+}
+
 impl Config {
     /// Records how many bytes of memory the process may use, and adapts a `maxmemory` that is a percentage.
     pub fn set_available_memory(&self, bytes: u64) {
@@ -34,12 +42,21 @@ impl Config {
         !self.text(Key::Maxmemory).is_empty()
     }
 
+    /// Returns the bytes that `value` would allow as the value of `maxmemory`.
+    #[must_use]
+    pub fn maxmemory_bytes(&self, value: &Value) -> u64 {
+        match value {
+            Value::Number(bytes) => bytes.unsigned_abs(),
+            Value::Text(text) => percent_in(text)
+                .map_or(0, |percent| share(self.available_memory.load(Relaxed), percent).unsigned_abs()),
+        }
+    }
+
     /// Computes the bytes of `maxmemory`, if it is a percentage.
     pub(super) fn resolve_maxmemory(&self) {
         let (text, available) = (self.text(Key::Maxmemory), self.available_memory.load(Relaxed));
-        let percent = text.strip_suffix('%').and_then(|digits| digits.parse::<u64>().ok());
-        let Some(percent) = percent.filter(|_| available != 0) else { return };
-        let bytes = i64::try_from(u128::from(available) * u128::from(percent) / 100).unwrap_or(i64::MAX);
+        let Some(percent) = percent_in(&text).filter(|_| available != 0) else { return };
+        let bytes = share(available, percent);
         self.cells[Key::Maxmemory as usize].number.store(bytes, Relaxed);
         tracing::info!(percent, available, bytes, "set maxmemory to a percentage of the available memory");
     }

@@ -4,6 +4,7 @@
 //! load, so the hot path may read settings for every command. The module does no I/O: [`mod@file`] parses and
 //! rewrites the contents of a file, and its callers read and write the file.
 
+pub mod across_nodes;
 mod admin_port;
 mod configured;
 mod descriptors;
@@ -62,6 +63,12 @@ pub enum SetError {
         /// The reason, in Redis' wording where Redis has the same error.
         why: String,
     },
+    /// Turning on the WAL would replace data that the node has not loaded.
+    #[error(
+        "ERR data/ in this node's directory was not read at its start, and would be replaced: restart with --appendonly yes \
+         to have it, or SAVE, move data/ away and restart to keep what is in memory"
+    )]
+    UnreadData,
 }
 
 /// A validated change of one setting.
@@ -103,6 +110,8 @@ pub struct Config {
     /// The bytes of memory that the process may use, or 0 until the node starts.
     available_memory: AtomicU64,
     book: Mutex<Bookkeeping>,
+    /// Held from reading the configuration file until it is rewritten.
+    pub rewriting: Mutex<()>,
     changes: watch::Sender<u64>,
 }
 
@@ -114,6 +123,7 @@ impl Default for Config {
             limits: ArcSwap::default(),
             available_memory: AtomicU64::new(0),
             book: Mutex::default(),
+            rewriting: Mutex::default(),
             changes: watch::Sender::new(0),
         };
         for row in ROWS {

@@ -8,8 +8,10 @@ use crate::clients::deferred_reply::{Answer, DeferredReply, OnDisconnect};
 use crate::commands::framework::help;
 use crate::commands::{Arg, Args, Ctx, Flags, Group, Handler, Outcome, Spec};
 use crate::control::admin::MetaRequest;
-use capstan_node_engine::config::{Change, Key, Mode, Scope, Value};
+use crate::core::NodeCore;
+use capstan_node_engine::config::{Change, Key, Mode, Row, Scope, SetError, Value};
 use capstan_node_resp::Error;
+use std::path::Path;
 
 const FLAGS: Flags = Flags::ADMIN.union(Flags::NOSCRIPT).union(Flags::LOADING).union(Flags::STALE);
 
@@ -106,29 +108,14 @@ fn set(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 
 /// Changes the settings in `pairs` of a name and a value, and replies with OK.
 pub(crate) fn set_all(ctx: &mut Ctx<'_>, pairs: &[(&[u8], &[u8])]) -> Outcome {
-    if pairs.iter().any(|(_, value)| value.ends_with(b"%")) {
-        // The container may just have been resized, and a percentage of its old limit could evict keys.
-        crate::metrics::cgroup::refresh_available_memory(ctx.core.config());
-    }
-    let changes = ctx.core.config().plan(pairs).map_err(|error| Error::Custom(error.to_string().into()))?;
-    let begins_a_log = changes.iter().any(|it| it.key == Key::Appendonly && it.value == Value::Number(1));
-    if begins_a_log && ctx.core.disk.would_replace_unread() {
-        return Err(Error::err(
-            "data/ in this node's directory was not read at its start, and would be replaced: restart with --appendonly yes \
-             to have it, or SAVE, move data/ away and restart to keep what is in memory",
-        ));
-    }
+    let refused = |error: SetError| Error::Custom(error.to_string().into());
+    let changes = plan(ctx.core, pairs).map_err(refused)?;
     match changes.as_slice() {
         [one] if ctx.core.engine.mode == Mode::Cluster && one.key.row().scope == Scope::Cluster => {
             propose(ctx, one)?
         }
         _ => {
-            apply(ctx, changes)?;
-            ctx.core.engine.log.follow_required(ctx.core.config());
-            crate::notifications::follow_settings(&ctx.core.engine);
-            crate::eviction::follow_settings(&ctx.core.engine);
-            ctx.core.eviction.wake.notify_one();
-            capstan_node_engine::persistence::apply_settings(&ctx.core.disk);
+            apply(ctx.core, changes).map_err(refused)?;
             ctx.out.ok();
         }
     }
@@ -136,24 +123,46 @@ pub(crate) fn set_all(ctx: &mut Ctx<'_>, pairs: &[(&[u8], &[u8])]) -> Outcome {
     Ok(())
 }
 
-/// Applies `changes`. If any is a TLS setting, reloads the certificates first, even if no value differs. On
-/// failure nothing is changed.
-fn apply(ctx: &Ctx<'_>, changes: Vec<Change>) -> Outcome {
+/// Validates `pairs` of a name and a value against the node's current state.
+pub(crate) fn plan(core: &NodeCore, pairs: &[(&[u8], &[u8])]) -> Result<Vec<Change>, SetError> {
+    if pairs.iter().any(|(_, value)| value.ends_with(b"%")) {
+        // The container may just have been resized, and a percentage of its old limit could evict keys.
+        crate::metrics::cgroup::refresh_available_memory(core.config());
+    }
+    let changes = core.config().plan(pairs)?;
+    let begins_a_log = changes.iter().any(|it| it.key == Key::Appendonly && it.value == Value::Number(1));
+    if begins_a_log && core.disk.would_replace_unread() {
+        return Err(SetError::UnreadData);
+    }
+    Ok(changes)
+}
+
+/// Applies `changes` on this node, and makes its parts follow them. On failure nothing is changed.
+pub(crate) fn apply(core: &NodeCore, changes: Vec<Change>) -> Result<(), SetError> {
+    store(core, changes)?;
+    core.engine.log.follow_required(core.config());
+    crate::notifications::follow_settings(&core.engine);
+    crate::eviction::follow_settings(&core.engine);
+    core.eviction.wake.notify_one();
+    capstan_node_engine::persistence::apply_settings(&core.disk);
+    Ok(())
+}
+
+/// Stores the new values. If any is a TLS setting, reloads the certificates first, even if no value differs.
+fn store(core: &NodeCore, changes: Vec<Change>) -> Result<(), SetError> {
     let name = changes.iter().map(|change| change.key.row().name).find(|name| name.starts_with("tls-"));
     // Allow one TLS change at a time. Two concurrent changes would each load the certificates without the
     // other's settings, and the TLS configuration in use would then disagree with CONFIG GET.
-    let _alone = name.map(|_| ctx.core.changing_tls.lock());
-    if let (Some(name), Some(tls)) = (name, ctx.core.engine.env.net.tls())
-        && let Some(settings) = ctx.core.config().tls_settings(&changes)
+    let _alone = name.map(|_| core.changing_tls.lock());
+    if let (Some(name), Some(tls)) = (name, core.engine.env.net.tls())
+        && let Some(settings) = core.config().tls_settings(&changes)
     {
-        tls.replace(settings).map_err(|why| {
-            let why = format!("Unable to update TLS configuration: {why}");
-            Error::Custom(
-                capstan_node_engine::config::SetError::Refused { name: name.into(), why }.to_string().into(),
-            )
+        tls.replace(settings).map_err(|why| SetError::Refused {
+            name: name.into(),
+            why: format!("Unable to update TLS configuration: {why}"),
         })?;
     }
-    ctx.core.config().apply(changes);
+    core.config().apply(changes);
     Ok(())
 }
 
@@ -194,19 +203,26 @@ fn rewrite(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
         }
         return Err(Error::err("The server is running without a config file"));
     };
+    save(ctx.core, &path, &unsaved).map_err(|why| Error::err(format!("Rewriting config file: {why}")))?;
+    ctx.out.ok();
+    Ok(())
+}
+
+/// Writes `settings` with their canonical values into the configuration file at `path`. Blocking.
+pub(crate) fn save(core: &NodeCore, path: &Path, settings: &[(&'static Row, String)]) -> Result<(), String> {
     let failed = |error: &dyn std::fmt::Display| {
         tracing::warn!(file = %path.display(), %error, "CONFIG REWRITE failed");
-        Error::err(format!("Rewriting config file: {error}"))
+        error.to_string()
     };
-    let disk = &ctx.core.engine.env.disk;
-    let old = disk.read(&path).map_err(|error| failed(&error))?.unwrap_or_default();
-    let new = config.rewritten(&old, &unsaved).map_err(|error| failed(&error))?;
+    let (config, disk) = (core.config(), &core.engine.env.disk);
+    let _alone = config.rewriting.lock();
+    let old = disk.read(path).map_err(|error| failed(&error))?.unwrap_or_default();
+    let new = config.rewritten(&old, settings).map_err(|error| failed(&error))?;
     if new != old {
-        disk.rewrite(&path, &new).map_err(|error| failed(&error))?;
+        disk.rewrite(path, &new).map_err(|error| failed(&error))?;
     }
-    config.mark_saved(&unsaved);
-    tracing::info!(file = %path.display(), settings = unsaved.len(), "settings written");
-    ctx.out.ok();
+    config.mark_saved(settings);
+    tracing::info!(file = %path.display(), settings = settings.len(), "settings written");
     Ok(())
 }
 

@@ -1,1 +1,185 @@
-//! To be written.
+//! Reports this node's settings to administrators, and changes one for `capstan settings set`.
+//!
+//! A change runs the code of CONFIG SET and CONFIG REWRITE, but saves only its own setting: other unsaved
+//! changes may be experiments. The admin roles take the place of ACL users and of a secret name for CONFIG.
+//! A node on which `rename-command` has removed CONFIG refuses every change.
+
+use crate::commands::server::config;
+use crate::core::NodeCore;
+use capstan_node_engine::config::{Change, Key, ROWS, Row, Scope, SetError, rows};
+use capstan_node_engine::engine::offload::Offload;
+use capstan_proto::inspection::ANSWER_TIMEOUT;
+use capstan_proto::rpc::v1;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The maximum length of a new value.
+const VALUE_BYTES_MAX: usize = 1024;
+/// How long the answer waits for the configuration file, so that a stalled disk does not hide the change.
+const SAVE_TIMEOUT: Duration = Duration::from_secs(3);
+const _: () = assert!(SAVE_TIMEOUT.as_secs() < ANSWER_TIMEOUT.as_secs());
+/// A node counts as full if less than its limit divided by this number is free. One that evicts stays just
+/// below its limit.
+const FULL_DIVISOR: u64 = 32;
+
+const NO_FILE: &str = "it has no configuration file";
+
+pub(super) async fn report(
+    core: &NodeCore,
+    asked: &v1::SettingsQuestion,
+) -> Result<v1::SettingsAnswer, String> {
+    let config = core.config();
+    let is_wanted = |row: &&Row| {
+        row.scope == Scope::Node
+            && (asked.names.is_empty() || asked.names.iter().any(|name| name == row.name))
+    };
+    let value = |row: &Row| v1::NodeSettingValue {
+        name: row.name.to_owned(),
+        value: config.shown_to_admins(row.key),
+    };
+    let settings = ROWS.iter().filter(is_wanted).map(value).collect();
+    Ok(v1::SettingsAnswer { settings, memory_max_bytes: config.size(Key::Maxmemory) })
+}
+
+pub(super) async fn change(
+    core: &Arc<NodeCore>,
+    asked: &v1::SettingChangeQuestion,
+    author: &str,
+) -> Result<v1::SettingChangeAnswer, String> {
+    let row = rows::find(&asked.name).ok_or("its release has no such setting")?;
+    row.check_changeable_on_all_nodes()?;
+    if !core.renames.is_available("config") {
+        return Err("rename-command has removed CONFIG, so its settings change only at a restart".to_owned());
+    }
+    if asked.value.len() > VALUE_BYTES_MAX {
+        return Err(format!("the value is longer than {VALUE_BYTES_MAX} bytes"));
+    }
+    // A change may read the files of the cgroup, or certificates.
+    let offload = Offload::of(&core.engine.env);
+    let changing = {
+        let (core, asked, author) = (Arc::clone(core), asked.clone(), author.to_owned());
+        offload.run(move || change_in_memory(&core, row, &asked, &author))
+    };
+    let mut answer = changing.await.ok_or("it is shutting down")??;
+    let Some(path) = core.config().file() else {
+        return Ok(v1::SettingChangeAnswer { unsaved_why: NO_FILE.to_owned(), ..answer });
+    };
+    if asked.apply {
+        let (core, value) = (Arc::clone(core), answer.after.clone());
+        let saving = offload.run(move || config::save(&core, &path, &[(row, value)]));
+        answer.unsaved_why = match tokio::time::timeout(SAVE_TIMEOUT, saving).await {
+            Ok(Some(Ok(()))) => String::new(),
+            Ok(Some(Err(why))) => format!("its configuration file cannot be written: {why}"),
+            Ok(None) | Err(_) => "the write of its configuration file has not finished".to_owned(),
+        };
+    }
+    Ok(answer)
+}
+
+/// Validates the change, and applies it if `asked` says so. Blocking.
+fn change_in_memory(
+    core: &NodeCore,
+    row: &'static Row,
+    asked: &v1::SettingChangeQuestion,
+    author: &str,
+) -> Result<v1::SettingChangeAnswer, String> {
+    let changes = config::plan(core, &[(row.name.as_bytes(), asked.value.as_bytes())]).map_err(reason)?;
+    let change = changes.first().ok_or("its release has no such setting")?;
+    let (before, after) = (core.config().shown(row.key), row.kind.show(&change.value));
+    let warning = if before == after { None } else { warning_of(core, change, &after) };
+    if asked.apply {
+        if let Some(warning) = warning.as_ref().filter(|_| !asked.accept_warning) {
+            return Err(format!("the change now needs confirmation, because {warning}"));
+        }
+        if before != after {
+            config::apply(core, changes).map_err(reason)?;
+            tracing::info!(setting = row.name, before, after, author, "an administrator changed a setting");
+        }
+    }
+    Ok(v1::SettingChangeAnswer {
+        overridden_by: core.config().overriding_place(row.key, &after).unwrap_or_default(),
+        warning: warning.unwrap_or_default(),
+        unsaved_why: String::new(),
+        before,
+        after,
+    })
+}
+
+fn reason(error: SetError) -> String {
+    match error {
+        SetError::Refused { why, .. } => why,
+        SetError::Unknown(_) | SetError::UnreadData => error.to_string(),
+    }
+}
+
+/// Returns how `change`, which gives a setting the new value `after`, puts data or writes at risk.
+fn warning_of(core: &NodeCore, change: &Change, after: &str) -> Option<String> {
+    let (config, memory) = (core.config(), &core.engine.memory);
+    let policy = config.shown(Key::MaxmemoryPolicy);
+    let old = MemoryLimit { bytes: config.size(Key::Maxmemory), policy: &policy };
+    let new = match change.key {
+        Key::Appendonly if after == "no" => {
+            return Some("it stops writing its WAL, so a restart loses its copy of the data".to_owned());
+        }
+        Key::Maxmemory => MemoryLimit { bytes: config.maxmemory_bytes(&change.value), ..old },
+        Key::MaxmemoryPolicy => MemoryLimit { policy: after, ..old },
+        _ => return None,
+    };
+    memory_warning(old, new, (memory.counted() + memory.startup_bytes()) as u64)
+}
+
+/// The values of `maxmemory` and `maxmemory-policy`.
+#[derive(Debug, Clone, Copy)]
+struct MemoryLimit<'a> {
+    bytes: u64,
+    policy: &'a str,
+}
+
+impl MemoryLimit<'_> {
+    /// Returns what a primary does when it is full.
+    fn effect(self) -> &'static str {
+        match self.policy.split('-').next() {
+            Some("allkeys") => "evicts keys",
+            Some("volatile") => "evicts keys that have a TTL, and then refuses writes",
+            _ => "refuses writes",
+        }
+    }
+}
+
+/// Returns a warning if a node that uses `used_bytes` begins to evict keys or refuse writes under `new`.
+fn memory_warning(old: MemoryLimit<'_>, new: MemoryLimit<'_>, used_bytes: u64) -> Option<String> {
+    let is_cut = (old.bytes == 0 || new.bytes < old.bytes) && used_bytes > new.bytes;
+    let is_switched = old.effect() != new.effect() && used_bytes > new.bytes - new.bytes / FULL_DIVISOR;
+    let human = capstan_node_engine::config::memory::human;
+    (new.bytes != 0 && (is_cut || is_switched)).then(|| {
+        let (used, limit) = (human(used_bytes), human(new.bytes));
+        format!("it uses {used} with a limit of {limit}, so as a primary it at once {}", new.effect())
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn warns_only_if_the_change_starts_evictions_or_refusals() {
+        for (old, new, expected) in [
+            ((0, "allkeys-lru"), (500, "allkeys-lru"), Some("evicts keys")),
+            ((2000, "noeviction"), (500, "noeviction"), Some("refuses writes")),
+            ((500, "noeviction"), (500, "allkeys-lru"), Some("evicts keys")),
+            ((500, "volatile-lru"), (500, "allkeys-lru"), Some("evicts keys")),
+            ((1001, "allkeys-lru"), (1001, "noeviction"), Some("refuses writes")),
+            ((500, "allkeys-lru"), (500, "allkeys-lfu"), None),
+            ((500, "allkeys-lru"), (600, "allkeys-lru"), None),
+            ((500, "allkeys-lru"), (0, "allkeys-lru"), None),
+            ((0, "allkeys-lru"), (2000, "allkeys-lru"), None),
+            ((2000, "noeviction"), (2000, "allkeys-lru"), None),
+            ((0, "noeviction"), (0, "allkeys-lru"), None),
+        ] {
+            let [old, new] = [old, new].map(|(bytes, policy)| MemoryLimit { bytes, policy });
+            let warning = memory_warning(old, new, 1000);
+            let effect = warning.as_deref().and_then(|text| text.split(" at once ").nth(1));
+            assert_eq!(effect, expected, "{old:?} to {new:?}");
+        }
+    }
+}

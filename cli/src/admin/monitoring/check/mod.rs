@@ -6,6 +6,7 @@
 mod aside;
 mod backups;
 mod certificates;
+pub(in crate::admin) mod differences;
 mod passwords;
 pub(in crate::admin) mod placement;
 mod settings;
@@ -48,7 +49,8 @@ pub(super) async fn run(args: CheckArgs) -> Result<Ended, Ended> {
     let mut view = if members.quorum { unexplained::wait_for_counts(&mut client, view).await? } else { view };
     let primaries = primaries::ask(&client, &args.data_nodes, &mut view).await;
     let now = Env::real().clock.wall();
-    let (wrong, soon) = findings(&view, &members, now);
+    let (wrong, mut soon) = findings(&view, &members, now);
+    soon.extend(differences::fetch(&mut client, &view, &members).await);
     let report = CheckReport {
         wrong,
         soon,
@@ -73,7 +75,7 @@ pub(super) async fn run(args: CheckArgs) -> Result<Ended, Ended> {
     }
 }
 
-/// Returns the errors and the warnings.
+/// Returns the errors and the warnings, except those of [`differences`], which need the usage reports.
 pub(in crate::admin) fn findings(
     view: &View,
     members: &v1::MembersReply,

@@ -1,13 +1,14 @@
-//! `capstan settings`: shows the cluster-wide settings with their defaults, or changes one on all nodes at
-//! once.
+//! Shows the cluster-wide settings with their defaults, or changes one through the meta group.
 
 use crate::admin::change::{self, Change};
 use crate::admin::client::{Client, connect};
 use crate::admin::view::View;
 use crate::admin::{names, stale};
-use crate::args::maintenance::{SettingsArgs, SettingsCommand};
+use crate::args::maintenance::SettingsSteps;
+use crate::args::options::AdminOptions;
 use crate::output::{self, Ended};
 use capstan_node::config::units::with_unit;
+use capstan_proto::ids::RequestId;
 use capstan_proto::in_sync::WriteSafety;
 use capstan_proto::level::Level;
 use capstan_proto::rpc::v1;
@@ -26,78 +27,63 @@ struct SettingEntry {
     about: String,
 }
 
-pub(super) async fn run(args: SettingsArgs) -> Result<Ended, Ended> {
-    let is_change = matches!(args.command, Some(SettingsCommand::Set { .. }));
-    let mut client = if is_change { connect(&args.options)? } else { stale::connect(&args.options)? };
-    match args.command {
-        None => {
-            let view = stale::view(&mut client).await?;
-            print_all(&view, args.options.json);
-            Ok(Ended::Success)
-        }
-        Some(SettingsCommand::Get { name, shard }) => {
-            let view = stale::view(&mut client).await?;
-            let row = row(&view, &name, shard.as_deref()).map_err(Ended::refused)?;
-            if args.options.json {
-                stale::json(&row, view.stale);
-            } else if output::on_a_terminal() {
-                output::line(with_unit(&row.name, &row.value));
-            } else {
-                // No unit, so that scripts can compute with the value.
-                output::line(&row.value);
-            }
-            Ok(Ended::Success)
-        }
-        Some(SettingsCommand::Set { name, value, shard: Some(shard), request_id }) => {
-            let (setting, said) = shard_setting(&View::fetch(&mut client).await?, &shard, &name, value)
-                .map_err(Ended::refused)?;
-            if args.step.dry_run {
-                return Ok(change::print_dry_run(&said, args.options.json));
-            }
-            let verb = v1::verb::Verb::SetSetting(setting);
-            change::propose(
-                &mut client,
-                Change { verb, request_id, description: said, json: args.options.json },
-            )
-            .await
-        }
-        Some(SettingsCommand::Set { name, value, .. }) if args.step.dry_run || is_mark(&name) => {
-            let level = level_for(&mut client, &name).await?;
-            let (name, value, note) = validate(&name, &value, level).map_err(Ended::refused)?;
-            let note = note.map(|note| format!("; {note}")).unwrap_or_default();
-            Ok(change::print_dry_run(
-                &format!(
-                    "{name} = {}{note}",
-                    if args.options.json { value } else { with_unit(name, &value) }
-                ),
-                args.options.json,
-            ))
-        }
-        Some(SettingsCommand::Set { name, value, request_id, shard: None }) => {
-            let plain = without_unit(&name, &value).map_err(Ended::refused)?;
-            // The meta group raises a value that is below the minimum, and refuses an invalid one.
-            let level = level_for(&mut client, &name).await?;
-            let stored =
-                validate(&name, &value, level).map_or_else(|_| plain.clone(), |(_, stored, _)| stored);
-            let value = if args.options.json { plain.clone() } else { with_unit(&name, &stored) };
-            let verb = v1::verb::Verb::SetSetting(v1::Setting { name: name.clone(), value: plain });
-            let note = no_effect(&name).map(|note| format!("; {note}")).unwrap_or_default();
-            let said = format!("{name} = {value}{note}");
-            change::propose(
-                &mut client,
-                Change { verb, request_id, description: said, json: args.options.json },
-            )
-            .await
-        }
+pub(super) async fn list(options: &AdminOptions) -> Result<Ended, Ended> {
+    let view = stale::view(&mut stale::connect(options)?).await?;
+    if options.json {
+        stale::json_rows(rows(&view), view.stale);
+    } else {
+        output::table(&["SETTING", "VALUE", "DEFAULT", "DESCRIPTION"], rows(&view).into_iter().map(cells));
+        output::legend("`capstan settings nodes` shows the settings that each node has, such as maxmemory.");
     }
+    Ok(Ended::Success)
 }
 
-fn print_all(view: &View, json: bool) {
-    if json {
-        stale::json_rows(rows(view), view.stale);
+pub(super) async fn get(options: &AdminOptions, name: &str, shard: Option<&str>) -> Result<Ended, Ended> {
+    let view = stale::view(&mut stale::connect(options)?).await?;
+    let row = row(&view, name, shard).map_err(Ended::refused)?;
+    if options.json {
+        stale::json(&row, view.stale);
+    } else if output::on_a_terminal() {
+        output::line(with_unit(&row.name, &row.value));
     } else {
-        output::table(&["SETTING", "VALUE", "DEFAULT", "DESCRIPTION"], rows(view).into_iter().map(cells));
+        // No unit, so that scripts can compute with the value.
+        output::line(&row.value);
     }
+    Ok(Ended::Success)
+}
+
+pub(super) async fn set(
+    options: &AdminOptions,
+    step: SettingsSteps,
+    name: &str,
+    value: &str,
+    shard: Option<&str>,
+    request_id: Option<RequestId>,
+) -> Result<Ended, Ended> {
+    let (mut client, json) = (connect(options)?, options.json);
+    let (setting, said) = if let Some(shard) = shard {
+        shard_setting(&View::fetch(&mut client).await?, shard, name, value.to_owned())
+            .map_err(Ended::refused)?
+    } else if step.dry_run || is_mark(name) {
+        let level = level_for(&mut client, name).await?;
+        let (name, value, note) = validate(name, value, level).map_err(Ended::refused)?;
+        let note = note.map(|note| format!("; {note}")).unwrap_or_default();
+        let value = if json { value } else { with_unit(name, &value) };
+        return Ok(change::print_dry_run(&format!("{name} = {value}{note}"), json));
+    } else {
+        let plain = without_unit(name, value).map_err(Ended::refused)?;
+        // The meta group raises a value that is below the minimum, and refuses an invalid one.
+        let level = level_for(&mut client, name).await?;
+        let stored = validate(name, value, level).map_or_else(|_| plain.clone(), |(_, stored, _)| stored);
+        let value = if json { plain.clone() } else { with_unit(name, &stored) };
+        let note = no_effect(name).map(|note| format!("; {note}")).unwrap_or_default();
+        (v1::Setting { name: name.to_owned(), value: plain }, format!("{name} = {value}{note}"))
+    };
+    if step.dry_run {
+        return Ok(change::print_dry_run(&said, json));
+    }
+    let verb = v1::verb::Verb::SetSetting(setting);
+    change::propose(&mut client, Change { verb, request_id, description: said, json }).await
 }
 
 /// Returns the feature level by which to judge a value of the setting `name`. The meta group is asked only if

@@ -1,0 +1,47 @@
+//! Passes the settings that a keeper was given as flags on to its data nodes.
+
+use super::Server;
+use crate::args::Settings;
+use capstan_node::config::{Config, Kind, rows};
+
+/// Gives each setting that adds up its whole value in `config`. The nodes get it in its environment variable,
+/// which would otherwise lose the inherited entries.
+pub(crate) fn add_inherited_entries(settings: &mut Settings, config: &Config) {
+    for (name, value) in settings {
+        if let Some(row) = rows::find(name).filter(|row| row.adds_up_over_sources()) {
+            *value = config.shown(row.key);
+        }
+    }
+}
+
+impl Server {
+    /// Adds `settings` to a data node: secrets as variables, which other users cannot see, and the rest as flags.
+    pub(crate) fn with_settings(mut self, settings: &[(String, String)]) -> Self {
+        for (name, value) in settings {
+            if rows::find(name).is_some_and(|row| matches!(row.kind, Kind::Secret)) {
+                self.variables.push((rows::variable(name), value.clone()));
+            } else {
+                self.args.push(format!("--{name}={value}"));
+            }
+        }
+        self
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::keeper::{Extent, Keeper, Kind};
+    use capstan_proto::env::Env;
+
+    #[test]
+    fn secrets_stay_out_of_the_arguments() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let keeper = Keeper::open(Env::real(), dir.path(), Extent::Cluster).expect("the directory is free");
+        let settings = [("requirepass", "hunter2"), ("timeout", "5")]
+            .map(|(name, value)| (name.to_owned(), value.to_owned()));
+        let node = keeper.server(Kind::Node, "node".to_owned(), 7000, Vec::new()).with_settings(&settings);
+        let args = node.args.join(" ");
+        assert!(args.ends_with(" --timeout=5") && !args.contains("hunter2"), "{args}");
+        assert_eq!(node.variables, [("CAPSTAN_REQUIREPASS".to_owned(), "hunter2".to_owned())]);
+    }
+}
