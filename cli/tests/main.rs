@@ -10,6 +10,7 @@ mod joining;
 mod lifecycle;
 mod log;
 mod memory;
+mod node_settings;
 // Disk faults can be injected only in a debug build.
 #[cfg(debug_assertions)]
 mod refusals;

@@ -52,6 +52,9 @@ pub(super) fn result_if_interrupted(command: &AdminCommand, now: UnixMs) -> Ende
         ) => {
             "steps in progress continue (`capstan migrations`), and no others start; run the same command again to resume"
         }
+        AdminCommand::Maintenance(Maintenance::Settings(args)) if args.node_setting().is_some() => {
+            "`capstan settings nodes` shows the value of each node; it is safe to run the same command again"
+        }
         AdminCommand::Scaling(Scaling::Join(_) | Scaling::AddSlots(_))
         | AdminCommand::Maintenance(
             Maintenance::Settings(_) | Maintenance::Access(_) | Maintenance::Meta(_),

@@ -12,7 +12,7 @@ type Group = (&'static str, &'static str);
 pub(super) const LOGGING: &str = "Logging";
 const TLS: &str = "TLS";
 
-/// The groups of `node`, `machine` and `meta`.
+/// The groups of `node`, `machine`, `dev` and `meta`.
 const SERVER_GROUPS: &[Group] = &[
     ("Process", "config dir worker-threads lanes pidfile daemonize no-respawn"),
     ("Network", "port bind unixsocket* admin-port admin-bind tcp-* announce cluster-announce-*"),
@@ -65,6 +65,10 @@ fn common_options(subcommand: &str) -> Option<&'static str> {
             "config dir port bind zone join plain maxmemory maxmemory-policy secret-file requirepass \
              metrics-port console-port",
         ),
+        "dev" => Some(
+            "port dir plain shards replicas meta metrics-port console-port tls in-container maxmemory \
+             maxmemory-policy",
+        ),
         "meta" => {
             Some("config dir port bind announce id peers join zone secret-file metrics-port console-port")
         }
@@ -78,9 +82,7 @@ fn common_options(subcommand: &str) -> Option<&'static str> {
 
 fn groups_of(subcommand: &str) -> &'static [Group] {
     match subcommand {
-        "node" | "machine" | "meta" => SERVER_GROUPS,
-        // Its `--meta` is a number of servers.
-        "dev" => &[],
+        "node" | "machine" | "dev" | "meta" => SERVER_GROUPS,
         _ => CLIENT_GROUPS,
     }
 }

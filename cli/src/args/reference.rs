@@ -8,7 +8,7 @@ const HEAD: &str = "# Subcommands and flags
 <!-- Generated from cli/src/args: run `CAPSTAN_UPDATE_DOCS=1 cargo test --workspace --lib reference`. -->
 
 `capstan SUBCOMMAND -h` shows the common flags, and `--help` all of them. [Command line](cli.md) has the exit codes and
-what else the subcommands have in common. `node` and `machine` also take each [setting](configuration.md) as a flag.
+what else the subcommands have in common. `node`, `machine` and `dev` also take [settings](configuration.md) as flags.
 ";
 
 const TABLE_HEAD: &str = "\n| Flag | Default | Variable | Description |\n| --- | --- | --- | --- |\n";

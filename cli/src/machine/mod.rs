@@ -24,10 +24,12 @@ use crate::admin::plan::Step;
 use crate::admin::view::View;
 use crate::args::keepers::SENTINEL_OFFSET;
 use crate::args::{Host, MachineArgs, Settings, TlsArgs};
-use crate::keeper::{Extent, Keeper, Kind, MetricsPorts, Server, inherited_variable, ready};
+use crate::keeper::{
+    Extent, Keeper, Kind, MetricsPorts, Server, add_inherited_entries, inherited_variable, ready,
+};
 use crate::output::{self, Ended};
 use crate::secret;
-use capstan_node::config::{self, Key, load, rows};
+use capstan_node::config::{Key, load};
 use capstan_proto::auth::Secret;
 use capstan_proto::autopilot::REPLICAS;
 use capstan_proto::env::{BootInstant, Env};
@@ -59,16 +61,6 @@ pub(crate) fn run(args: MachineArgs, settings: Settings) -> Ended {
             machine.keeper.run(machine.listen, machine.servers(), machine.come_up(), std::future::pending())
         }
         Err(ended) => ended,
-    }
-}
-
-/// Gives each setting that adds up its whole value in `config`. The nodes get it in its environment variable,
-/// which would otherwise lose the inherited entries.
-fn add_inherited_entries(settings: &mut Settings, config: &config::Config) {
-    for (name, value) in settings {
-        if let Some(row) = rows::find(name).filter(|row| row.adds_up_over_sources()) {
-            *value = config.shown(row.key);
-        }
     }
 }
 
@@ -241,16 +233,10 @@ impl Machine {
         let labels = labels.map(|(name, label)| (name.to_owned(), label.clone()));
         let meta =
             Server { variables: self.args.console.variables().into_iter().chain(labels).collect(), ..meta };
-        let is_secret =
-            |name: &str| rows::find(name).is_some_and(|row| matches!(row.kind, config::Kind::Secret));
-        let (hidden, shown): (Vec<_>, Vec<_>) = self.settings.iter().partition(|it| is_secret(&it.0));
         let nodes = (1..).zip(layout.node_ports()).map(|(number, port)| {
-            let flags = shown.iter().map(|(name, value)| format!("--{name}={value}"));
             let admin = self.admin_port.map(|first| format!("--admin-port={}", first + (port - layout.port)));
-            let flags = flags.chain(admin).chain(self.secret_flag()).collect();
-            let variables =
-                hidden.iter().map(|(name, value)| (rows::variable(name), value.clone())).collect();
-            Server { variables, ..keeper.server(Kind::Node, format!("node-{number}"), port, flags) }
+            let flags = admin.into_iter().chain(self.secret_flag()).collect();
+            keeper.server(Kind::Node, format!("node-{number}"), port, flags).with_settings(&self.settings)
         });
         let nodes = nodes.map(|node| self.with_tls_port(node));
         [meta].into_iter().chain(nodes).map(|server| self.metrics.assign(server)).collect()

@@ -174,6 +174,8 @@ kinds! {
     "settings-differ" {
         SettingConflict = "setting-conflict", Warning,
             "A node's own value of a cluster-wide setting is not the cluster's.";
+        SettingDiffers = "setting-differs", Warning,
+            "A replica differs from its primary in a setting that matters after a failover.";
         PasswordDiffers = "password-differs", Warning, "The nodes do not all have the same `requirepass`.";
     }
     "node-overloaded" {

@@ -130,7 +130,8 @@ impl Picture {
             return picture;
         }
         picture.nodes = nodes::all(&picture);
-        let (errors, warnings) = check::findings(&picture.view, &picture.group, now);
+        let (errors, mut warnings) = check::findings(&picture.view, &picture.group, now);
+        warnings.extend(check::differences::findings(&picture.view, &picture.usage));
         let errors =
             notices::lost_hosts(&picture).into_iter().chain(errors).map(|finding| (Health::Bad, finding));
         let notices = notices::last_copies(&picture).into_iter().chain(notices::of_usage(&picture));
