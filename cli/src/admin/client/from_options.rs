@@ -1,6 +1,7 @@
 //! Creates the client of a subcommand from its options.
 
-use super::server::{CallResult, NEEDS_LOGIN};
+use super::login_failure::LoginFailure;
+use super::server::CallResult;
 use super::{Admin, Client, Patience};
 use crate::admin::login::{self, Login};
 use crate::args::keepers::META_OFFSET;
@@ -28,9 +29,21 @@ pub(in crate::admin) async fn connect_with_secret(options: &AdminOptions) -> Res
         let call = |mut admin: Admin| -> BoxFuture<'static, _> {
             Box::pin(async move { admin.members(v1::MembersRequest {}).await })
         };
-        let first = client.addresses.first().cloned().unwrap_or_default();
-        if matches!(client.server(&first).call(&call, Duration::ZERO).await, CallResult::NoReply { why, .. } if why == NEEDS_LOGIN)
-        {
+        let mut needs_secret = false;
+        for address in client.addresses.clone() {
+            match client.server(&address).call(&call, Duration::ZERO).await {
+                // Go on, because this may be the only server with a secret.
+                CallResult::LoginFailed(LoginFailure::MissingSecret) => needs_secret = true,
+                CallResult::LoginFailed(_) | CallResult::NoReply { .. } if needs_secret => {}
+                CallResult::LoginFailed(_)
+                | CallResult::NoReply { .. }
+                | CallResult::Reply(_)
+                | CallResult::Redirect(_)
+                | CallResult::Unavailable(_)
+                | CallResult::Refused(_) => return Ok(client),
+            }
+        }
+        if needs_secret {
             return Err(login::needs_secret());
         }
     }

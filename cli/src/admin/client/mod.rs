@@ -10,6 +10,7 @@ mod autopilot;
 mod from_options;
 mod inspection;
 mod lag;
+mod login_failure;
 mod quorum;
 mod server;
 mod state;
@@ -29,6 +30,7 @@ use capstan_proto::rpc::convert::BadMessage;
 use capstan_proto::rpc::transport::{BadAddress, DIAL_LIMIT, MESSAGE_MAX};
 use capstan_proto::rpc::v1;
 use capstan_proto::rpc::v1::admin_client::AdminClient;
+use login_failure::LoginFailure;
 use quorum::Survey;
 use server::{CallResult, Server, TOO_SLOW};
 use std::collections::BTreeMap;
@@ -73,7 +75,7 @@ pub(crate) enum AskError {
         /// The last error from one of the servers that were tried.
         why: String,
     },
-    /// The meta group refused the request.
+    /// The meta group refused the request, or the login.
     #[error("refused: {0}")]
     Refused(String),
     /// The reply cannot be decoded, probably because it is from another release.
@@ -365,13 +367,16 @@ impl Client {
         }
     }
 
-    /// Tries every server, the leader first, round after round until the timeout has passed.
+    /// Tries every server, the leader first, round after round until the timeout has passed. A round in which
+    /// the servers reject the login is the last.
     async fn until_answered<T>(&mut self, call: &Call<T>) -> Result<T, Exhausted> {
         let deadline = self.env.clock.boot().after(self.timeout);
         let mut tried = BTreeMap::new();
         let (mut any_sent, mut answered) = (false, false);
         loop {
-            for mut address in self.in_order() {
+            let (addresses, mut login_failures) = (self.in_order(), Vec::new());
+            let server_count = addresses.len();
+            for mut address in addresses {
                 for _ in 0..REDIRECTS_MAX {
                     let left = deadline.since(self.env.clock.boot());
                     let why = match self.server(&address).call(call, left).await {
@@ -388,6 +393,10 @@ impl Client {
                             (any_sent, answered) = (true, true);
                             why
                         }
+                        CallResult::LoginFailed(failure) => {
+                            login_failures.push(failure);
+                            failure.to_string()
+                        }
                         CallResult::NoReply { why, sent } => {
                             any_sent |= sent;
                             why
@@ -397,6 +406,12 @@ impl Client {
                     self.leader = None;
                     break;
                 }
+            }
+            if !any_sent
+                && !answered
+                && let Some(failure) = LoginFailure::of_group(&login_failures, server_count)
+            {
+                return Err(Exhausted::Refused(failure.to_string()));
             }
             if self.env.clock.boot() >= deadline {
                 return Err(Exhausted::Unreachable { tried, sent: any_sent, answered });

@@ -13,6 +13,7 @@
 //! tells it. An outage in which all servers were killed cannot be dated, because that would need periodic
 //! commits by an idle group.
 
+use super::login_failure::LoginFailure;
 use super::{AskError, CALL_TIMEOUT_MIN, CallResult, Client, ROUND_PAUSE};
 use crate::{logging, output};
 use capstan_meta::maintenance::outages::OUTAGE_AFTER;
@@ -83,6 +84,7 @@ enum Answer {
     Group(v1::MembersReply),
     /// The server runs, but cannot serve, for example because its group is not founded yet.
     NotReady(String),
+    LoginFailed(LoginFailure),
     Silent(String),
 }
 
@@ -94,7 +96,7 @@ impl Answers {
     fn groups(&self) -> impl Iterator<Item = (&String, &v1::MembersReply)> {
         self.0.iter().filter_map(|(address, answer)| match answer {
             Answer::Group(group) => Some((address, group)),
-            Answer::Pending | Answer::NotReady(_) | Answer::Silent(_) => None,
+            Answer::Pending | Answer::NotReady(_) | Answer::LoginFailed(_) | Answer::Silent(_) => None,
         })
     }
 
@@ -108,8 +110,20 @@ impl Answers {
         }
     }
 
+    /// Returns whether no server has accepted the client and answered.
     fn is_silent(&self) -> bool {
-        self.0.values().all(|answer| matches!(answer, Answer::Pending | Answer::Silent(_)))
+        self.0
+            .values()
+            .all(|answer| matches!(answer, Answer::Pending | Answer::LoginFailed(_) | Answer::Silent(_)))
+    }
+
+    /// Returns the fault in the login, if that is why no server has answered.
+    fn login_failure(&self) -> Option<LoginFailure> {
+        let failures = Vec::from_iter(self.0.values().filter_map(|answer| match answer {
+            Answer::LoginFailed(failure) => Some(*failure),
+            Answer::Pending | Answer::Group(_) | Answer::NotReady(_) | Answer::Silent(_) => None,
+        }));
+        LoginFailure::of_group(&failures, self.0.len()).filter(|_| self.is_silent())
     }
 
     /// Returns the error to give up with after `waited`, or `None` to keep waiting.
@@ -117,6 +131,9 @@ impl Answers {
         let is_pending = self.0.values().any(|answer| matches!(answer, Answer::Pending));
         if is_pending && waited < CALL_TIMEOUT_MIN {
             return None;
+        }
+        if let Some(failure) = self.login_failure() {
+            return Some(AskError::Refused(failure.to_string()));
         }
         let newest = self.groups().max_by_key(|(_, group)| group.commit);
         let may_elect = self.groups().any(|(_, group)| group.quorum || has_majority(group));
@@ -148,6 +165,7 @@ impl Answers {
     fn errors(&self) -> BTreeMap<String, String> {
         let error = |answer: &Answer| match answer {
             Answer::NotReady(why) | Answer::Silent(why) => why.clone(),
+            Answer::LoginFailed(failure) => failure.to_string(),
             Answer::Pending => super::TOO_SLOW.to_owned(),
             Answer::Group(_) => "this server answers, but the meta leader does not".to_owned(),
         };
@@ -218,6 +236,7 @@ impl Survey {
                     CallResult::Refused(why) => return Err(AskError::Refused(why)),
                     CallResult::Unavailable(why) => Answer::NotReady(why),
                     CallResult::Redirect(leader) => Answer::NotReady(format!("it redirects to {leader}")),
+                    CallResult::LoginFailed(failure) => Answer::LoginFailed(failure),
                     CallResult::NoReply { why, .. } => Answer::Silent(why),
                 };
                 self.answers.0.insert(address, answer);
@@ -245,6 +264,7 @@ impl Survey {
     fn warn_of_wait(&mut self, waited: Duration) {
         let (what, after, limit) = match (self.answers.is_silent(), self.patience) {
             _ if self.answers.groups().any(|(_, group)| group.quorum) => return,
+            _ if self.answers.login_failure().is_some() => return,
             (true, Patience::RestOfElectionUnlessSilent) => return,
             (true, Patience::Timeout) => ("cannot reach a meta server", WARN_AFTER, self.timeout),
             // A server needs a moment to find out that the others are frozen.
@@ -313,6 +333,17 @@ mod tests {
         let (second, said) = gives_up(Patience::RestOfElection, [leaderless(2, 60_000), refused()]);
         assert!(second == 10 && said.contains("elect no leader"), "{second}: {said}");
         assert_eq!(gives_up(Patience::Timeout, [leaderless(1, 60_000), refused()]).0, 10);
+    }
+
+    #[test]
+    fn rejected_login_ends_the_wait_at_once_unless_another_server_may_serve() {
+        let (missing, wrong) = (LoginFailure::MissingSecret, LoginFailure::WrongSecret);
+        let said = gives_up(Patience::Timeout, [Answer::LoginFailed(missing), refused()]);
+        assert_eq!(said, (0, format!("refused: {missing}")));
+        let (second, said) = gives_up(Patience::FullElection, [Answer::LoginFailed(wrong), refused()]);
+        assert!(second == 5 && said.starts_with("no meta server answered"), "{second}: {said}");
+        let (_, said) = gives_up(Patience::FullElection, [Answer::LoginFailed(missing), leaderless(1, 0)]);
+        assert!(said.contains("no quorum"), "{said}");
     }
 
     #[test]

@@ -1,13 +1,11 @@
 //! One call to one meta server, and the classification of its result.
 
+use super::login_failure::LoginFailure;
 use super::{Admin, CALL_TIMEOUT_MIN, Call};
-use capstan_proto::auth::AuthError;
 use capstan_proto::rpc::redirect;
 use std::time::Duration;
 use tonic::Status;
 
-pub(super) const NEEDS_LOGIN: &str =
-    "the server requires the cluster secret: pass --secret-file, or an admin token with --token-file";
 pub(super) const TOO_SLOW: &str = "no answer in time. Check that the meta servers are not frozen or cut off";
 
 /// The result of one call to one server.
@@ -22,6 +20,8 @@ pub(super) enum CallResult<T> {
         why: String,
         sent: bool,
     },
+    /// The server runs, but has rejected the connection. The request was not sent.
+    LoginFailed(LoginFailure),
     Refused(String),
 }
 
@@ -43,23 +43,24 @@ impl Server {
         // was sent.
         match tokio::time::timeout(timeout.max(CALL_TIMEOUT_MIN), call(admin)).await {
             Ok(Ok(response)) => CallResult::Reply(response.into_inner()),
-            Ok(Err(status)) => match classify_status(&status) {
-                CallResult::NoReply { why, sent: false } => {
-                    CallResult::NoReply { why: self.with_advice(why), sent: false }
+            Ok(Err(status)) => match (LoginFailure::of(&status, self.has_secret), classify_status(&status)) {
+                (Some(failure), _) => CallResult::LoginFailed(failure),
+                (None, CallResult::NoReply { why, sent: false }) => {
+                    CallResult::NoReply { why: with_advice(why), sent: false }
                 }
-                answer => answer,
+                (None, answer) => answer,
             },
             Err(_) => CallResult::NoReply { why: TOO_SLOW.into(), sent: true },
         }
     }
+}
 
-    /// Returns the connection error `why`, with advice on what to do about it.
-    fn with_advice(&self, why: String) -> String {
-        match (why.contains(&AuthError::OneSided.to_string()), self.has_secret) {
-            (true, false) => NEEDS_LOGIN.to_owned(),
-            (true, true) => "the server runs without a cluster secret, but this command has read one (see --secret-file in --help)".to_owned(),
-            (false, _) if why.contains(&AuthError::Mismatch.to_string()) || why.contains("TLS") => why,
-            (false, _) => format!("{why}. Check that --meta names running meta servers (default port 7050), not data nodes"),
+/// Returns the connection error `why`, with advice on what to do about it. An error of TLS has its own.
+fn with_advice(why: String) -> String {
+    match why.contains("TLS") {
+        true => why,
+        false => {
+            format!("{why}. Check that --meta names running meta servers (default port 7050), not data nodes")
         }
     }
 }

@@ -200,6 +200,8 @@ fn primaries_in(nodes: &str) -> Vec<String> {
 pub(super) struct NoReport {
     /// The subcommand's result.
     pub(super) ended: Ended,
+    /// Whether the meta servers run, but have refused the request or the login.
+    pub(super) is_refusal: bool,
     /// The answers of the primaries that were found through `--node`.
     primaries: Vec<PrimaryLease>,
 }
@@ -208,7 +210,8 @@ impl NoReport {
     /// Explains `error`. If no meta server has answered, asks the primaries that `--node` leads to.
     pub(super) async fn of(error: AskError, client: &Client, options: &DataNodeOptions) -> Self {
         if !matches!(error, AskError::Unreachable { .. }) {
-            return Self { ended: error.into(), primaries: Vec::new() };
+            let is_refusal = matches!(error, AskError::Refused(_));
+            return Self { ended: error.into(), is_refusal, primaries: Vec::new() };
         }
         let (primaries, hint) = match ask_through(&credentials(client, options), &options.nodes).await {
             Ok(primaries) => (primaries, String::new()),
@@ -220,7 +223,7 @@ impl NoReport {
         let message = format!(
             "{error}. If the meta group is down, shards may be serving on promises; {MEANWHILE}{hint}"
         );
-        Self { ended: Ended::refused(message), primaries }
+        Self { ended: Ended::refused(message), is_refusal: false, primaries }
     }
 
     /// Returns one line for each primary that was asked.

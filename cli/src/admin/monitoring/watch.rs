@@ -20,8 +20,14 @@ const ERASE_BELOW: &str = "\x1b[J";
 pub(super) async fn run(StatusArgs { options, data_nodes, .. }: StatusArgs) -> Result<Ended, Ended> {
     let (client, json) = (&mut primaries::connect(&options, &data_nodes)?, options.json);
     let mut before = Observation::default();
+    let mut has_reported = false;
     loop {
-        let fetched = status::fetch(client, &data_nodes, Patience::None).await;
+        let fetched = match status::fetch(client, &data_nodes, Patience::None).await {
+            // Waiting does not mend a wrong login. A later refusal may pass, and is shown as a change.
+            Err(failed) if failed.is_refusal && !has_reported => return Err(failed.ended),
+            fetched => fetched,
+        };
+        has_reported |= fetched.is_ok();
         let time = output::time(Env::real().clock.wall().0);
         if output::on_a_terminal() && !json {
             let shown = match fetched {
