@@ -2,6 +2,7 @@
 //!
 //! [`health`] finds the problems. This module adds the counts and formats the report.
 
+use super::check::backups::BackupReport;
 use super::primaries::{self, NoReport, PrimaryLease};
 use super::sentinels::PlainGroup;
 use crate::admin::client::{AskError, Client};
@@ -16,6 +17,7 @@ use crate::output::{self, Ended};
 use capstan_meta::maintenance::outages::OUTAGE_AFTER;
 use capstan_meta::monitor::service::{Lease, Service, ShardService};
 use capstan_proto::autopilot::Mode;
+use capstan_proto::env::{Env, UnixMs};
 use capstan_proto::refusal::Refusal;
 use capstan_proto::rpc::v1;
 use capstan_proto::slot::SLOTS;
@@ -147,6 +149,7 @@ pub(super) struct StatusReport {
     feature_level: levels::FeatureLevel,
     /// `on`, `paused` or `off`.
     autopilot: &'static str,
+    backup: BackupReport,
     /// The strict-mode summary for text output. JSON omits it, because `shards --json` has the same facts.
     #[serde(skip)]
     safety: Option<String>,
@@ -261,14 +264,14 @@ pub(super) async fn fetch(
         Err(error) => return Err(NoReport::of(error, client, data_nodes).await),
     };
     let primaries = primaries::ask(client, data_nodes, &mut view).await;
-    Ok(StatusReport { primaries, ..build_report(&view, &members) })
+    Ok(StatusReport { primaries, ..build_report(&view, &members, Env::real().clock.wall()) })
 }
 
 const OK: &str = "ok";
 const DEGRADED: &str = "degraded";
 const ASKING: &str = "asking";
 
-fn build_report(view: &View, members: &v1::MembersReply) -> StatusReport {
+fn build_report(view: &View, members: &v1::MembersReply, now: UnixMs) -> StatusReport {
     let (service, problems) = health::assess(view, members);
     let unassigned_slots = view.unassigned_slots();
     let all = usize::from(SLOTS);
@@ -307,6 +310,7 @@ fn build_report(view: &View, members: &v1::MembersReply) -> StatusReport {
         migrations: view.topology.migrations.values().map(|it| MigrationProgress::of(view, it)).collect(),
         feature_level: levels::FeatureLevel::of(view, members),
         autopilot: view.topology.autopilot.mode.name(),
+        backup: BackupReport::of(view.topology.backups(), now),
         safety: in_sync::summary(view),
         shards_without_witnesses: witnesses::shards_without(view),
         plain_group: PlainGroup::of(&view.topology),
@@ -339,6 +343,7 @@ impl StatusReport {
             ("shards", self.shards.to_string()),
             ("slots", format!("{served} of {SLOTS} served{more}, {} owned", slots.owned)),
             ("level", self.feature_level.line()),
+            ("backup", self.backup.summary()),
         ];
         rows.extend(self.plain_group.iter().map(|group| ("kind", group.line())));
         rows.extend((self.autopilot != Mode::Off.name()).then(|| ("autopilot", self.autopilot.to_owned())));

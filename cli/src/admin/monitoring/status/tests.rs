@@ -5,8 +5,13 @@ use crate::admin::fixtures::{
     PRIMARY, REPLICA, SHARD, incarnation, node, refuse, well, witness_set, witnessed,
 };
 use crate::admin::view::Report as Heard;
+use capstan_proto::backups::{BACKUP_INTERVAL, LAST_BACKUP};
 use capstan_proto::ids::{NodeId, ShardEpoch};
 use capstan_proto::topology::{NodeRow, Row};
+
+fn build_report(view: &View, members: &v1::MembersReply) -> StatusReport {
+    super::build_report(view, members, UnixMs(600_000))
+}
 
 fn state_and_problems(view: &View) -> (&'static str, String) {
     let members = v1::MembersReply { quorum: true, ..v1::MembersReply::default() };
@@ -193,4 +198,19 @@ fn an_empty_cluster_is_down_and_a_lost_quorum_is_named_first() {
     assert!(report.problems[0].what.contains("quorum"), "{:?}", report.problems);
     let (state, problems) = state_and_problems(&View::default());
     assert_eq!((state, problems), ("down", String::new()));
+}
+
+#[test]
+fn overdue_backup_is_shown_but_leaves_the_state_ok() {
+    let (mut view, members) = (well(), v1::MembersReply { quorum: true, ..Default::default() });
+    assert!(build_report(&view, &members).lines().join("\n").contains("none recorded"));
+    for (name, value) in [(LAST_BACKUP, "300000"), (BACKUP_INTERVAL, "10000")] {
+        view.topology.set(Row::Setting { name: name.to_owned(), value: value.to_owned() });
+    }
+    let report = build_report(&view, &members);
+    assert!(report.lines().join("\n").contains("5 min ago, overdue"), "{:?}", report.lines());
+    let json = serde_json::to_value(&report).unwrap();
+    assert!(
+        json["state"] == "ok" && json["backup"]["age_ms"] == 300_000 && json["backup"]["overdue"] == true
+    );
 }
