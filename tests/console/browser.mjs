@@ -47,6 +47,8 @@ export async function pathsOf(page, origin) {
     history: "/history",
     event: (await firstLink("/history?q=promoted", "/history/")) ?? (await firstLink("/history", "/history/")),
     search: "/search?q=user:1000",
+    index: (await (await page.request.get(origin)).text()).match(/href="(\/index\?[^"]*)"/)?.[1] ?? "/index",
+    manual: "/manual/commands-refused",
     plan: "/actions?verb=failover&shard=2",
     missing: "/nothing",
   };

@@ -71,6 +71,54 @@ describe("the console of capstan dev", () => {
     await page.getByRole("row", { name: new RegExp(`^Shard 1 ${address} `) }).waitFor();
   });
 
+  test("the first screen has the health, the backup, the nodes and the latest events", async (t) => {
+    const page = await visit(t, cluster.url, { viewport: { width: 1280, height: 800 } });
+    await see(page, "Every slot is served, and all is well.");
+    const glance = page.locator(".glance");
+    assert.equal(await glance.locator("tbody tr").count(), 6);
+    for (const part of [page.getByText("none recorded"), glance.locator("tbody tr").last(), glance.locator(".events li").nth(2)]) {
+      const { y, height } = await part.boundingBox();
+      assert.ok(y + height <= 800, `${part} ends at ${y + height}`);
+    }
+  });
+
+  test("a failover is marked in the charts, with a text for the pointer and the keyboard", async (t) => {
+    await cluster.settle();
+    await cluster.capstan("failover", 1);
+    const [page, { id }] = [await visit(t, cluster.url), await primaryOf(1)];
+    for (const path of ["/", "/shards/1", `/nodes/${id}`]) {
+      await page.goto(cluster.origin + path);
+      const plot = page.getByRole("slider", { name: "Memory, by time" });
+      await eventually("the pointer shows the mark's text", async () => {
+        await plot.locator(".marked text").last().hover({ force: true });
+        return plot.locator(".event", { hasText: /failover/i }).last().isVisible();
+      });
+      await plot.focus();
+      await page.keyboard.press("End");
+      await eventually("an arrow key reaches the mark", async () => {
+        await page.keyboard.press("ArrowLeft");
+        return /failover/i.test(await plot.getAttribute("aria-valuetext"));
+      });
+    }
+    await page.getByRole("list", { name: "Marks in the charts" }).getByRole("link").last().click();
+    await see(page, /to primary of shard 1/);
+  });
+
+  test("an index has a page with its last error, which a viewer does not see", async (t) => {
+    const [client, name] = [await cluster.client(), "../<b>a&b=#?"];
+    await client.call("FT.CREATE", name, "PREFIX", 1, "item:", "SCHEMA", "price", "NUMERIC");
+    await client.hset("item:\0private", "price", "on request");
+    const page = await visit(t, cluster.url);
+    const errors = page.getByRole("group", { name: "Search indexes" }).getByRole("link", { name: /^(at least )?[1-9]$/ });
+    await errors.click();
+    await page.getByRole("heading", { name: `Index ${name}` }).waitFor();
+    await page.getByRole("row", { name: "price NUMERIC price" }).waitFor();
+    await see(page, "item:\\x00private");
+    const viewer = await visit(t, `${page.url()}#token=${await cluster.token("ivy", "viewer")}`);
+    await viewer.getByRole("cell", { name: "Hidden" }).first().waitFor();
+    assert.doesNotMatch(await viewer.content(), /private|on request/);
+  });
+
   test("a migration is shown while it runs", async (t) => {
     const client = await cluster.client();
     // The hash tag b is in slot 3300, of shard 1.
@@ -195,7 +243,7 @@ describe("the console of capstan dev", () => {
 
     await client.eval("local n = 0 for i = 1, 2e7 do n = n + i end", 1, HOSTILE);
     await page.getByRole("link", { name: "Show the shard" }).click();
-    await see(page, HOSTILE_SHOWN);
+    await see(page, HOSTILE.replace("\x1b", "\\x1b"));
     assert.equal(await page.locator("main img").count(), 0);
     const viewer = await visit(t, `${page.url()}#token=${await cluster.token("val", "viewer")}`);
     await viewer.getByRole("cell", { name: /^eval on / }).waitFor();
@@ -214,7 +262,7 @@ describe("the console of capstan dev", () => {
 
     await plot.focus();
     for (const key of ["Home", "End", "ArrowLeft", "ArrowLeft"]) await page.keyboard.press(key);
-    assert.match(await plot.getAttribute("aria-valuetext"), /^10 s ago: all nodes [\d.]+ .?i?B$/);
+    assert.match(await plot.getAttribute("aria-valuetext"), /^10 s ago: all nodes [\d.]+ .?i?B($|\. )/);
     const points = () => readout.locator("p").getAttribute("data-points");
     const before = await points();
     await eventually("the chart is updated", async () => (await points()) !== before);
@@ -304,5 +352,7 @@ test("the overview names a slow disk, a lagging replica, a hot slot and a dead h
   for (const sentence of sentences) {
     await eventually(sentence, async () => (await page.locator("main").textContent()).includes(sentence));
   }
+  await page.locator(".finding", { hasText: `Slot ${hotSlot} is hot` }).getByRole("link", { name: "Read the remedy" }).click();
+  await page.getByRole("heading", { name: "Node overloaded" }).waitFor();
   await assertAllAccessible(t, url, [{ viewport: DESKTOP, colorScheme: "dark" }, { viewport: PHONE }]);
 });

@@ -14,6 +14,10 @@ const WARM_UP_MS = 30_000;
 async function busyCluster() {
   const cluster = await devCluster();
   const client = await cluster.client();
+  await client.call("FT.CREATE", "products", "PREFIX", 1, "product:", "SCHEMA", "title", "TEXT", "price", "NUMERIC");
+  // Some prices are no numbers, so that the index's page has errors.
+  const product = (_, at) => client.hset(`product:${at}`, "title", `Product ${at}`, "price", at % 50 ? at : "on request");
+  await Promise.all(Array.from({ length: 500 }, product));
   const key = () => `user:${Math.floor(Math.random() ** 2 * 200_000)}`;
   cluster.repeat(() => Array.from({ length: 150 }, (_, at) => (at % 3 ? client.get(key()) : client.set(key(), "x".repeat(200)))));
   await sleep(WARM_UP_MS);

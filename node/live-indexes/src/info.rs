@@ -97,7 +97,7 @@ impl Indexes {
         let mut report: Vec<v1::IndexUsage> = Vec::new();
         for index in &self.registry.load_full().all {
             let Usage { keys, bytes, failures, .. } = index.usage();
-            let indexed_percent = (index.indexed_fraction(index.slots()) * 100.0) as u64;
+            let indexed_percent = index.indexed_percent();
             let usage = v1::IndexUsage { name: String::new(), keys, bytes, indexed_percent, failures };
             let position = report.partition_point(|other| order(other) <= order(&usage));
             if position < REPORTED_INDEXES_MAX {
@@ -106,6 +106,29 @@ impl Indexes {
             }
         }
         report
+    }
+
+    /// Returns the state of the index `name` on this node, with its last error. Waits for no lane and no search.
+    pub fn details(&self, name: &str) -> Option<v1::IndexAnswer> {
+        let registry = self.registry.load_full();
+        let index = registry.get(name)?;
+        let Usage { keys, bytes, failures, last_failure, .. } = index.usage();
+        let (key, last_error) = last_failure.unwrap_or_default();
+        let indexed_percent = index.indexed_percent();
+        Some(v1::IndexAnswer {
+            last_error,
+            last_error_key: key.into(),
+            keys,
+            bytes,
+            indexed_percent,
+            failures,
+        })
+    }
+}
+
+impl LiveIndex {
+    fn indexed_percent(&self) -> u64 {
+        (self.indexed_fraction(self.slots()) * 100.0) as u64
     }
 }
 

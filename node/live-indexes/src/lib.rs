@@ -15,6 +15,7 @@ mod info;
 mod linker;
 mod live;
 mod load;
+mod outline;
 mod pace;
 mod prefixes;
 mod progress;
@@ -31,6 +32,7 @@ mod tests;
 
 pub use answer::{Answer, Outcome, Part, Phase, Role};
 pub use info::{CursorCounts, Info};
+pub use outline::{FieldOutline, Outline};
 pub use pace::{Failure, Meter, Pace};
 pub use query::{Command, Plan, Query};
 pub use registry::Indexes;

@@ -12,6 +12,7 @@
 mod actions;
 mod admission;
 mod guard;
+mod index_reports;
 mod listener;
 mod page_url;
 mod pages;
@@ -89,6 +90,7 @@ struct Console {
     /// One permit for each page that may be updated live.
     streams: Arc<Semaphore>,
     jobs: actions::Jobs,
+    index_rounds: index_reports::IndexRounds,
 }
 
 /// Starts the console, if `args` gives it a port. It runs until the process exits.
@@ -178,6 +180,7 @@ impl Console {
             wanted: Notify::new(),
             streams: Arc::new(Semaphore::new(updates::STREAMS_MAX)),
             jobs: actions::Jobs::default(),
+            index_rounds: index_reports::IndexRounds::default(),
         })
     }
 

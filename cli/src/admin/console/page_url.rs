@@ -21,6 +21,9 @@ pub(super) enum PageUrl {
     /// The event at this index of the meta group's log.
     Event(u64),
     Search(SearchQuery),
+    Index(IndexQuery),
+    /// The manual's entry for findings that has this anchor.
+    Manual(String),
     /// The plan of an action, with the question whether to run it.
     Plan(Action),
     /// The output of the action with this number.
@@ -63,7 +66,21 @@ pub(super) struct SearchQuery {
     pub(super) key: Option<String>,
 }
 
+/// A search index. Its name is in the query, because a browser would resolve a name such as `..` in a path.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct IndexQuery {
+    #[serde(default)]
+    pub(super) name: String,
+    /// The number of nodes to skip.
+    pub(super) from: Option<usize>,
+}
+
 impl PageUrl {
+    /// Returns the page of the search index `name`.
+    pub(super) fn index(name: &str) -> Self {
+        Self::Index(IndexQuery { name: name.to_owned(), from: None })
+    }
+
     /// Parses the path and the query of a URL. Returns `None` if there is no such page.
     pub(super) fn parse(url: &str) -> Option<Self> {
         let (path, query) = url.split_once('?').unwrap_or((url, ""));
@@ -76,6 +93,10 @@ impl PageUrl {
             ["history"] => Self::History(read(query)?),
             ["history", index] => Self::Event(index.parse().ok()?),
             ["search"] => Self::Search(read(query)?),
+            ["index"] => Self::Index(read(query)?),
+            ["manual", anchor] if anchor.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-') => {
+                Self::Manual(anchor.to_owned())
+            }
             ["actions"] => Self::Plan(read(query)?),
             ["actions", number] => Self::Job(number.parse().ok()?),
             _ => return None,
@@ -84,7 +105,7 @@ impl PageUrl {
 
     /// Returns whether the page follows the cluster. The others show one moment.
     pub(super) const fn is_live(&self) -> bool {
-        !matches!(self, Self::Event(_) | Self::Plan(_))
+        !matches!(self, Self::Event(_) | Self::Manual(_) | Self::Plan(_))
     }
 }
 
@@ -112,6 +133,8 @@ impl fmt::Display for PageUrl {
             Self::History(query) => write(f, "/history", query),
             Self::Event(index) => write!(f, "/history/{index}"),
             Self::Search(query) => write(f, "/search", query),
+            Self::Index(query) => write(f, "/index", query),
+            Self::Manual(anchor) => write!(f, "/manual/{anchor}"),
             Self::Plan(action) => write(f, "/actions", action),
             Self::Job(number) => write!(f, "/actions/{number}"),
         }
@@ -133,12 +156,23 @@ mod tests {
             &format!("/nodes/{node}"),
             "/history?q=a+%26+b%3D&topic=failover&before=9",
             "/search?key=12",
+            "/index?name=..%2F%23a+%26%3D&from=50",
+            "/index?name=",
+            "/manual/node-down",
             &format!("/actions?verb=failover&shard=2&node={node}"),
         ] {
             assert_eq!(PageUrl::parse(url).map(|parsed| parsed.to_string()).as_deref(), Some(url));
         }
         assert_eq!(PageUrl::parse("/history?q=&topic="), Some(PageUrl::History(HistoryQuery::default())));
-        for url in ["", "//other.example", "/shards/x", "/nodes/1/2", "/?by=colour", "/actions?verb=lost"] {
+        for url in [
+            "",
+            "//other.example",
+            "/shards/x",
+            "/manual/a\nb",
+            "/nodes/1/2",
+            "/?by=colour",
+            "/actions?verb=lost",
+        ] {
             assert_eq!(PageUrl::parse(url), None, "{url}");
         }
     }

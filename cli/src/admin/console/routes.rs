@@ -90,6 +90,11 @@ pub(super) async fn page(console: &Console, context: Context<'_>, page_url: &Pag
         PageUrl::History(query) => pages::history::list(context, query),
         PageUrl::Event(index) => pages::history::event(context, *index, past(console, picture, *index).await),
         PageUrl::Search(query) => pages::search::page(context, query),
+        PageUrl::Index(query) => {
+            let nodes = pages::index::nodes_to_ask(picture, query);
+            pages::index::page(context, query, &console.index_reports(context, query, &nodes).await)
+        }
+        PageUrl::Manual(anchor) => pages::manual::page(anchor),
         PageUrl::Plan(_) | PageUrl::Job(_) if !user.may_act() => pages::actions::forbidden(user),
         PageUrl::Plan(action) => {
             pages::actions::plan(action, actions::plan(console.client_of(user), action).await)
@@ -120,8 +125,7 @@ async fn details(
     let mut reports =
         client.usage(&context.picture.group, &nodes[..nodes.len().min(DETAILED_NODES_MAX)]).await;
     *console.reader.lock() = client;
-    // Without a current state, the user's token may have been revoked unnoticed.
-    let role = if context.picture.staleness.is_some() { Role::Viewer } else { context.user.role };
+    let role = if context.shows_user_data() { context.user.role } else { Role::Viewer };
     reports.values_mut().for_each(|report| capstan_meta::usage::redact_for_role(report, role));
     reports
 }

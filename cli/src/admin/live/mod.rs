@@ -69,6 +69,8 @@ impl ReadFailure {
 /// A cluster at one moment.
 #[derive(Debug)]
 pub(super) struct Picture {
+    /// The time at which the picture was made.
+    pub(super) now: UnixMs,
     pub(super) view: View,
     pub(super) group: v1::MembersReply,
     pub(super) events: Arc<Vec<v1::HistoryEvent>>,
@@ -114,6 +116,7 @@ impl Picture {
         let verdict = (Health::Unknown, "The meta group does not answer.".to_owned());
         let (nodes, findings, service) = (Vec::new(), Vec::new(), health::service(&view));
         let mut picture = Self {
+            now,
             view,
             group,
             events,
@@ -166,11 +169,15 @@ impl Picture {
         (health, format!("{}, {rest}", health::all_served(&self.view)))
     }
 
+    /// Returns whether the node is known to be dead, unreachable or forgotten.
+    pub(super) fn is_down(&self, node: NodeId) -> bool {
+        self.view.topology.nodes.get(&node).is_none_or(|row| row.dead)
+            || self.view.stale.is_none() && self.view.unreachable_for(node).is_some()
+    }
+
     /// Returns the node's usage report, if it describes the present.
     pub(super) fn usage(&self, node: NodeId) -> Option<&v1::NodeUsage> {
-        let is_gone = self.view.topology.nodes.get(&node)?.dead
-            || self.view.stale.is_none() && self.view.unreachable_for(node).is_some();
-        self.usage.get(&node).filter(|report| !is_gone && report.age_ms < USAGE_AGE_MS_MAX)
+        self.usage.get(&node).filter(|report| !self.is_down(node) && report.age_ms < USAGE_AGE_MS_MAX)
     }
 
     /// Returns the usage reports that describe the present.

@@ -11,6 +11,8 @@ const POLL_TIMEOUT_MS = 10_000;
 const FIRST_EVENT_TIMEOUT_MS = 3000;
 /** After a stream that has sent nothing, the page only polls for this long. */
 const STREAM_RETRY_MS = 60_000;
+/** A mark's text is shown while the cursor is within this share of the chart's width. */
+const MARK_REACH = 0.03;
 
 /** Attributes that record what the user has done, and that an update therefore leaves alone. */
 const USER_ATTRIBUTES = ["open", "aria-valuenow", "aria-valuetext"];
@@ -200,7 +202,19 @@ function drawReadout() {
     row.querySelector("b")?.replaceChildren(figure ?? "-");
     return `${row.dataset.name} ${figure ?? "not measured"}`;
   });
-  return `${formatAge(ageMs)}: ${figures.join(", ")}`;
+  return [`${formatAge(ageMs)}: ${figures.join(", ")}`, ...showMarks(plot, ageMs)].join(". ");
+}
+
+/**
+ * Shows the texts of the marks that are near `ageMs`, hides the others, and returns those that are shown.
+ * @param {HTMLElement} plot
+ * @param {number} ageMs
+ */
+function showMarks(plot, ageMs) {
+  const reachMs = Math.max(Number(plot.dataset.stepMs), Number(plot.dataset.spanMs) * MARK_REACH);
+  const marks = [...plot.querySelectorAll(".event")];
+  for (const mark of marks) mark.toggleAttribute("hidden", Math.abs(Number(mark.getAttribute("data-age-ms")) - ageMs) > reachMs);
+  return marks.filter((mark) => !mark.hasAttribute("hidden")).map((mark) => mark.textContent);
 }
 
 function hideReadout() {

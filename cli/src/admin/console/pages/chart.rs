@@ -3,6 +3,7 @@
 //! Each line also carries its figures as text, which the script shows under the pointer or at the time that
 //! the arrow keys have chosen. So figures are formatted only here.
 
+use super::marks::Mark;
 use capstan_proto::usage::SAMPLE_INTERVAL;
 use maud::{Markup, html};
 use std::fmt::Write;
@@ -20,7 +21,7 @@ const LOG_INTERVALS_MAX: u32 = 4;
 /// The time that a chart covers, with evenly spaced labels for its axis.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Span {
-    ms: u64,
+    pub(super) ms: u64,
     labels: &'static [&'static str],
 }
 
@@ -103,7 +104,7 @@ pub(super) struct Chart {
 }
 
 impl Chart {
-    pub(super) fn render(mut self) -> Markup {
+    pub(super) fn render(mut self, marks: &[Mark]) -> Markup {
         for series in &mut self.series {
             series.points.retain(|(age_ms, _)| *age_ms <= self.span.ms);
         }
@@ -116,7 +117,7 @@ impl Chart {
                     @if let Some((_, peak)) = range { span.muted { "peak " ((self.format)(peak)) } }
                 }
                 @if let Some((lowest, peak)) = range {
-                    (self.plot(&self.scale.ticks(lowest, peak.max(self.limit.map_or(0, |(_, limit)| limit)))))
+                    (self.plot(&self.scale.ticks(lowest, peak.max(self.limit.map_or(0, |(_, limit)| limit))), marks))
                     (self.key())
                 } @else {
                     p.muted.blank { "Nothing was measured in this time." }
@@ -134,7 +135,7 @@ impl Chart {
 
     /// Returns the plot with its axes. For keyboards and screen readers, the plot is a slider that selects a
     /// time.
-    fn plot(&self, ticks: &[u64]) -> Markup {
+    fn plot(&self, ticks: &[u64], marks: &[Mark]) -> Markup {
         let y = |figure: u64| HEIGHT * (1.0 - self.scale.height(figure, ticks));
         let level = |figure: u64| format!("M0 {:.1}H{WIDTH}", y(figure));
         html! {
@@ -148,15 +149,34 @@ impl Chart {
                         @if let Some((_, limit)) = self.limit { path.line.limit d=(level(limit)) {} }
                         @for (class, series) in self.lines().rev() { path.line.(class) d=(path(&series.points, self.span.ms, y)) {} }
                     }
-                    (self.readout())
+                    (self.marks(marks))
+                    (self.readout(marks))
                 }
                 div.axis.ticks aria-hidden="true" { @for label in self.span.labels { span { (label) } } }
             }
         }
     }
 
-    /// Returns the hidden cursor and its box, which the script moves and fills from `data-points`.
-    fn readout(&self) -> Markup {
+    /// Returns a vertical line for each of `marks`, below its letter.
+    fn marks(&self, marks: &[Mark]) -> Markup {
+        html! {
+            svg.marked aria-hidden="true" {
+                @for mark in marks {
+                    @let x = format!("{:.1}%", 100.0 * (1.0 - mark.age_ms as f64 / self.span.ms as f64));
+                    g {
+                        title { (mark.text) }
+                        line x1=(x) x2=(x) y2="100%" {}
+                        circle cx=(x) r="7" {}
+                        text x=(x) { (mark.letter) }
+                    }
+                }
+            }
+        }
+    }
+
+    /// Returns the hidden cursor and its box, which the script moves and fills from `data-points`. The script
+    /// also shows the text of each mark that is near the cursor.
+    fn readout(&self, marks: &[Mark]) -> Markup {
         let points = |series: &Series| {
             let texts =
                 series.points.iter().map(|(age_ms, figure)| format!("{age_ms}={}", (self.format)(*figure)));
@@ -171,6 +191,7 @@ impl Chart {
                         @for (class, series) in self.lines() {
                             p data-name=(series.name) data-points=(points(series)) { (swatch(&class)) b {} }
                         }
+                        @for mark in marks { div.event hidden data-age-ms=(mark.age_ms) { (mark.text) } }
                     }
                 }
             }

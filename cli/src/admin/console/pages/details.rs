@@ -141,7 +141,7 @@ fn measurements(context: Context<'_>, lines: &[NodeLine], reports: &Reports) -> 
             html! { div.pair { (hot_slots(context.picture, &measured)) (slow_commands(context, &measured)) } }
         }
     };
-    [usage_charts::of_nodes(&measured), commands]
+    [usage_charts::of_nodes(context.picture, lines, &measured), commands]
 }
 
 fn hot_slots(picture: &Picture, measured: &Measured<'_>) -> Markup {
@@ -176,7 +176,7 @@ fn slow_commands(context: Context<'_>, measured: &Measured<'_>) -> Markup {
     );
     commands.sort_by_key(|(_, command)| Reverse(command.time_ms));
     let words = |command: &v1::SlowCommand| {
-        Vec::from_iter(command.args.iter().map(|arg| printable_bytes(arg))).join(" ")
+        Vec::from_iter(command.args.iter().map(|arg| parts::escaped(arg))).join(" ")
     };
     let head = html! { th { "Time" } th.figure { "Took" } th { "Command" } };
     let rows = html! {
@@ -203,14 +203,6 @@ fn slow_commands(context: Context<'_>, measured: &Measured<'_>) -> Markup {
         @else if context.picture.staleness.is_some() { span.muted { "arguments need a current state" } }
     };
     parts::card("Slow log", &note, &content)
-}
-
-/// Returns an argument as text, with escapes for control characters and for bytes that are not UTF-8.
-fn printable_bytes(bytes: &[u8]) -> String {
-    bytes
-        .utf8_chunks()
-        .map(|chunk| format!("{}{}", printable(chunk.valid()), chunk.invalid().escape_ascii()))
-        .collect()
 }
 
 /// Returns the latest events about the shard or node with this id.

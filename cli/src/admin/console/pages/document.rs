@@ -58,7 +58,9 @@ fn navigation(page_url: Option<&PageUrl>, shards: &str) -> Markup {
         PageUrl::Shards(_) | PageUrl::Shard(_) => Some("/shards"),
         PageUrl::Nodes(_) | PageUrl::Node(_) => Some("/nodes"),
         PageUrl::History(_) | PageUrl::Event(_) => Some("/history"),
-        PageUrl::Search(_) | PageUrl::Plan(_) | PageUrl::Job(_) => None,
+        PageUrl::Search(_) | PageUrl::Index(_) | PageUrl::Manual(_) | PageUrl::Plan(_) | PageUrl::Job(_) => {
+            None
+        }
     });
     let entries = [("/", "Overview"), ("/shards", shards), ("/nodes", "Nodes"), ("/history", "History")];
     html! {

@@ -1,6 +1,7 @@
 //! The card with the search indexes: their size on the primaries, and how far they are built.
 
 use super::parts;
+use crate::admin::console::page_url::PageUrl;
 use crate::admin::live::{Picture, figures};
 use crate::output::printable;
 use capstan_proto::rpc::v1;
@@ -38,11 +39,16 @@ pub(super) fn card(picture: &Picture) -> Markup {
     let rows = html! {
         @for (name, shards) in indexes.iter().take(REPORTED_INDEXES_MAX) {
             tr {
-                td { (printable(name)) }
+                td { a href=(PageUrl::index(name)) { (printable(name)) } }
                 td.figure { (sum(shards, |shard| shard.keys, figures::count)) }
                 td.figure { (sum(shards, |shard| shard.bytes, figures::bytes)) }
                 td.figure { (figures::or_unknown(shards.iter().map(|shard| shard.indexed_percent).min(), figures::percent)) }
-                td.figure.wide { (sum(shards, |shard| shard.failures, figures::count)) }
+                @let errors = sum(shards, |shard| shard.failures, figures::count);
+                td.figure.wide {
+                    @if shards.iter().any(|shard| shard.failures > 0) {
+                        a.inline href=(PageUrl::index(name)) { (errors) }
+                    } @else { (errors) }
+                }
             }
         }
     };

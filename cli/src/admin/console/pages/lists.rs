@@ -13,7 +13,7 @@ use capstan_proto::topology::ShardRow;
 use maud::{Markup, html};
 
 /// The number of rows on one page of a list.
-const ROWS_PER_PAGE: usize = 50;
+pub(super) const ROWS_PER_PAGE: usize = 50;
 
 /// The columns of figures, with their headers, and whether a narrow screen leaves them out.
 const FIGURES: [(NodeColumn, &str, bool); 5] = [
@@ -23,9 +23,6 @@ const FIGURES: [(NodeColumn, &str, bool); 5] = [
     (NodeColumn::Lag, "Lag", false),
     (NodeColumn::Disk, "Disk", true),
 ];
-
-/// The number of columns in a table of nodes: the figures, and node, state, role, lease and version.
-pub(super) const NODE_COLUMNS: usize = FIGURES.len() + 5;
 
 /// Returns the header of a table of nodes. With a `query`, its cells are links that sort.
 pub(super) fn node_head(query: Option<&ListQuery>) -> Markup {
@@ -70,7 +67,7 @@ pub(super) fn node_row(line: &NodeLine) -> Markup {
 }
 
 /// Returns what follows an amount of memory in a table: the use of its limit, if there is one.
-fn use_of_limit(percent: Option<u64>) -> Markup {
+pub(super) fn use_of_limit(percent: Option<u64>) -> Markup {
     html! { @if let Some(percent) = percent { " " span.of-limit title="Use of maxmemory" { (parts::gauge(percent)) } } }
 }
 
@@ -129,9 +126,10 @@ pub(in crate::admin::console) fn nodes(context: Context<'_>, query: &ListQuery) 
             }
         }
     };
-    let rows = html! { @for line in page_of(&lines, query) { (node_row(line)) } };
+    let rows = html! { @for line in page_of(&lines, query.from) { (node_row(line)) } };
+    let address = |from| PageUrl::Nodes(ListQuery { from: Some(from), ..query.clone() });
     let table = html! {
-        section.card { (parts::table("Nodes", &node_head(Some(query)), &rows)) (pager(lines.len(), query, PageUrl::Nodes)) }
+        section.card { (parts::table("Nodes", &node_head(Some(query)), &rows)) (pager(lines.len(), query.from, address)) }
     };
     Page::new(title, [heading, table])
 }
@@ -166,7 +164,7 @@ pub(in crate::admin::console) fn shards(context: Context<'_>, query: &ListQuery)
         th.figure { "Commands/s" } th.figure.wide { "Keys" } th.figure.wide { "Memory" } th.figure.wide { "Epoch" }
     };
     let rows = html! {
-        @for ((health, words), shard, members) in page_of(&shards, query) {
+        @for ((health, words), shard, members) in page_of(&shards, query.from) {
             @let totals = Totals::of(members);
             @let up = members.iter().filter(|line| line.role != Role::Primary && line.is_up()).count();
             tr {
@@ -188,23 +186,25 @@ pub(in crate::admin::console) fn shards(context: Context<'_>, query: &ListQuery)
             div.tools { @if !context.is_plain() { (parts::action(context, "Rebalance", Action::new(Verb::Rebalance))) } }
         }
     };
-    let table = html! { section.card { (parts::table("Shards", &head, &rows)) (pager(shards.len(), query, PageUrl::Shards)) } };
+    let address = |from| PageUrl::Shards(ListQuery { from: Some(from), ..query.clone() });
+    let table = html! { section.card { (parts::table("Shards", &head, &rows)) (pager(shards.len(), query.from, address)) } };
     Page::new("Shards", [heading, table])
 }
 
-/// Returns the index of the first row on the page, which is the last page if the query is beyond it.
-fn first_row(count: usize, query: &ListQuery) -> usize {
-    query.from.unwrap_or(0).min(count.saturating_sub(1)) / ROWS_PER_PAGE * ROWS_PER_PAGE
+/// Returns the index of the first row on the page, which is the last page if `from` is beyond it.
+fn first_row(count: usize, from: Option<usize>) -> usize {
+    from.unwrap_or(0).min(count.saturating_sub(1)) / ROWS_PER_PAGE * ROWS_PER_PAGE
 }
 
-fn page_of<'a, T>(rows: &'a [T], query: &ListQuery) -> impl Iterator<Item = &'a T> + use<'a, T> {
-    rows.iter().skip(first_row(rows.len(), query)).take(ROWS_PER_PAGE)
+pub(super) fn page_of<T>(rows: &[T], from: Option<usize>) -> impl Iterator<Item = &T> {
+    rows.iter().skip(first_row(rows.len(), from)).take(ROWS_PER_PAGE)
 }
 
-/// Returns the links to the other pages of a list with `count` rows.
-fn pager(count: usize, query: &ListQuery, address: fn(ListQuery) -> PageUrl) -> Markup {
-    let first = first_row(count, query);
-    let link = |from: usize, text: &str| html! { a.button href=(address(ListQuery { from: Some(from), ..query.clone() })) { (text) } };
+/// Returns the links to the other pages of a list with `count` rows. `address` gives the page that
+/// begins with a row.
+pub(super) fn pager(count: usize, from: Option<usize>, address: impl Fn(usize) -> PageUrl) -> Markup {
+    let first = first_row(count, from);
+    let link = |from: usize, text: &str| html! { a.button href=(address(from)) { (text) } };
     html! {
         @if count == 0 { p.muted.blank { "There is nothing to list." } }
         @if count > ROWS_PER_PAGE {

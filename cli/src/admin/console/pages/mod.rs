@@ -8,8 +8,11 @@ mod chart;
 pub(super) mod details;
 pub(super) mod document;
 pub(super) mod history;
+pub(super) mod index;
 mod indexes;
 pub(super) mod lists;
+pub(super) mod manual;
+mod marks;
 pub(super) mod overview;
 pub(super) mod parts;
 pub(super) mod search;
@@ -34,6 +37,12 @@ impl Context<'_> {
     /// Returns whether the cluster is a plain group, whose pages mention no slots.
     pub(super) fn is_plain(self) -> bool {
         nodes::is_plain_group(&self.picture.view.topology)
+    }
+
+    /// Returns whether the user may see keys and values. Without a current state, the user's token may have
+    /// been revoked unnoticed.
+    pub(super) fn shows_user_data(self) -> bool {
+        self.user.may_act() && self.picture.staleness.is_none()
     }
 }
 

@@ -1,5 +1,5 @@
-//! The overview: the cluster's health, slots, charts and hosts, search indexes, autopilot, the latest events and
-//! the meta group.
+//! The overview. Its first screen has the cluster's health, nodes and latest events. Below are the slots, the
+//! charts, the hosts, the search indexes, autopilot and the meta group.
 
 use super::{Context, Page, history, indexes, lists, parts, strip, usage_charts};
 use crate::admin::console::actions::{Action, Verb};
@@ -8,6 +8,7 @@ use crate::admin::console::trend::AgedSample;
 use crate::admin::live::nodes::{self, NodeLine, Renamer, Sentinels, Totals};
 use crate::admin::live::slots::Measure;
 use crate::admin::live::{Health, Picture, figures};
+use crate::admin::monitoring::check::backups::BackupReport;
 use crate::admin::scaling::autopilot::report::Report;
 use crate::admin::view::{DISK_STALL_MS, Role};
 use crate::args::monitoring::NodeColumn;
@@ -16,8 +17,8 @@ use capstan_proto::autopilot::Mode;
 use capstan_proto::rpc::v1;
 use maud::{Markup, html};
 
-/// Up to this many nodes are each shown in a row. In a larger cluster each host is one tile.
-const NODE_ROWS_MAX: usize = 24;
+/// The number of nodes on the first screen. A larger cluster also gets a tile for each host.
+const NODE_ROWS_MAX: usize = 9;
 /// The number of hosts that have a tile. Those with problems come first.
 const HOST_TILES_MAX: usize = 24;
 const EVENTS_SHOWN: usize = 6;
@@ -37,11 +38,14 @@ pub(in crate::admin::console) fn page(
         }
     };
     let latest = history::events(picture, picture.events.iter().rev().take(EVENTS_SHOWN));
+    let latest = parts::card("Latest events", &html! { a href="/history" { "All events" } }, &latest);
+    let findings = parts::findings(picture, picture.findings.iter(), &PageUrl::Overview(query));
     let sections = [
         verdict(context),
         running,
-        parts::findings(picture, picture.findings.iter(), &PageUrl::Overview(query)),
+        html! { @if !picture.findings.is_empty() { div.brief { (findings) } } },
         totals(picture),
+        html! { div.glance { (first_nodes(picture)) (latest) } },
         match Sentinels::of(&picture.view.topology) {
             Some(sentinels) => plain_group(context, &sentinels),
             None => slots(context, query.by),
@@ -50,7 +54,6 @@ pub(in crate::admin::console) fn page(
         hosts(context),
         indexes::card(picture),
         autopilot(context),
-        parts::card("Latest events", &html! { a href="/history" { "All events" } }, &latest),
         meta_group(picture),
     ];
     Page::new("Overview", sections)
@@ -82,12 +85,51 @@ fn totals(picture: &Picture) -> Markup {
     let memory =
         if picture.view.topology.shards.len() == 1 { "Memory of the primary" } else { "Memory of primaries" };
     parts::tiles(&[
-        parts::tile("Commands per second", &figures::or_unknown(totals.commands, figures::count)),
+        parts::tile("Commands/s", &figures::or_unknown(totals.commands, figures::count)),
         parts::tile("Highest p99", &figures::or_unknown(totals.p99_ns, figures::nanos)),
         parts::tile("Keys", &figures::or_unknown(totals.keys, figures::count)),
         parts::memory_tile(memory, totals.memory_bytes, totals.fullest_percent, "on the fullest node"),
         parts::tile("Nodes up", &format!("{} of {}", totals.nodes_up, picture.nodes.len())),
+        backup_tile(&BackupReport::of(picture.view.topology.backups(), picture.now)),
     ])
+}
+
+fn backup_tile(backup: &BackupReport) -> Markup {
+    html! {
+        div {
+            dt { "Last backup" }
+            dd.words { (backup.age()) }
+            @if let Some(schedule) = backup.schedule() {
+                dd.note { @if backup.overdue { (parts::state(Health::Warning, "overdue")) } @else { (schedule) } }
+            }
+        }
+    }
+}
+
+/// Returns the card with the nodes that fit on the first screen. Those with problems come first.
+fn first_nodes(picture: &Picture) -> Markup {
+    let lines = nodes::sorted(picture, NodeColumn::State);
+    let head = html! {
+        th { "Node" } th { "State" } th { "Role" } th.figure.wide { "Commands/s" } th.figure.wide { "Memory" }
+    };
+    let rows = html! {
+        @for line in lines.iter().take(NODE_ROWS_MAX) {
+            tr {
+                td { a href=(PageUrl::Node(line.id)) { (line.name) } }
+                td { (parts::state(line.health, &line.state)) }
+                td { (lists::role(line)) }
+                td.figure.wide { (line.cell(NodeColumn::Commands)) }
+                td.figure.wide { (line.cell(NodeColumn::Memory)) (lists::use_of_limit(line.memory_percent())) }
+            }
+        }
+    };
+    let tools = html! {
+        @if lines.len() > NODE_ROWS_MAX {
+            span.muted { (NODE_ROWS_MAX) " of " (figures::exact(lines.len() as u64)) ", problems first" }
+        }
+        a href="/nodes" { "All nodes" }
+    };
+    parts::card("Nodes", &tools, &parts::table("Nodes", &head, &rows))
 }
 
 fn slots(context: Context<'_>, chosen: Option<Measure>) -> Markup {
@@ -133,19 +175,8 @@ fn plain_group(context: Context<'_>, sentinels: &Sentinels) -> Markup {
 
 fn hosts(context: Context<'_>) -> Markup {
     let mut hosts = nodes::by_host(context.picture);
-    let all_nodes = html! { a href="/nodes" { "All nodes" } };
     if context.picture.nodes.len() <= NODE_ROWS_MAX {
-        let rows = html! {
-            @for lines in &hosts {
-                tr.group { th colspan=(lists::NODE_COLUMNS) scope="colgroup" { (host_name(lines[0])) } }
-                @for line in lines { (lists::node_row(line)) }
-            }
-        };
-        return parts::card(
-            "Nodes by host",
-            &all_nodes,
-            &parts::table("Nodes by host", &lists::node_head(None), &rows),
-        );
+        return html! {};
     }
     let worst = |lines: &[&NodeLine]| lines.iter().map(|line| line.health).min().unwrap_or(Health::Good);
     hosts.sort_by_key(|lines| worst(lines));
@@ -167,7 +198,7 @@ fn hosts(context: Context<'_>) -> Markup {
             p.muted { (hosts.len() - HOST_TILES_MAX) " more hosts are not shown. Hosts with problems come first." }
         }
     };
-    parts::card("Hosts", &all_nodes, &tiles)
+    parts::card("Hosts", &html! {}, &tiles)
 }
 
 fn host_name(line: &NodeLine) -> Markup {

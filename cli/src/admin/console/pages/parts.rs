@@ -3,11 +3,11 @@
 use super::Context;
 use crate::admin::console::actions::Action;
 use crate::admin::console::page_url::{ListQuery, PageUrl};
-use crate::admin::finding::{Finding, Subject};
+use crate::admin::finding::{Finding, Kind, Subject};
 use crate::admin::live::nodes::Renamer;
 use crate::admin::live::{Health, Picture, figures};
 use crate::admin::view;
-use crate::output::printable;
+use crate::output::{counted, printable};
 use capstan_proto::ids::NodeId;
 use maud::{Markup, html};
 use std::collections::BTreeMap;
@@ -16,6 +16,8 @@ use std::collections::BTreeMap;
 const FINDINGS_OPEN_MAX: usize = 2;
 /// The number of findings of one kind that are listed at all.
 const FINDINGS_LISTED_MAX: usize = 50;
+/// Memory above this percentage of its limit is shown as a problem. A full cache hovers around 100%.
+const MEMORY_PERCENT_MAX: u64 = 105;
 
 /// Returns the style class for `health`.
 pub(super) const fn class(health: Health) -> &'static str {
@@ -50,6 +52,24 @@ pub(super) fn prose(text: &str) -> Markup {
             @if number % 2 == 1 { code { (part) } } @else { (part) }
         }
     }
+}
+
+/// Returns a key or a value as text, with the escapes of redis-cli for control characters and for bytes that
+/// are not UTF-8.
+pub(super) fn escaped(bytes: &[u8]) -> String {
+    let mut text = String::new();
+    for chunk in bytes.utf8_chunks() {
+        for letter in chunk.valid().chars().map(String::from) {
+            match letter.as_str() {
+                "\x07" => text.push_str("\\a"),
+                "\x08" => text.push_str("\\b"),
+                plain if plain != "\\" && printable(plain) == plain => text.push_str(plain),
+                other => text.extend(other.as_bytes().escape_ascii().map(char::from)),
+            }
+        }
+        text.extend(chunk.invalid().escape_ascii().map(char::from));
+    }
+    text
 }
 
 /// Returns `text` with a capital first letter.
@@ -91,12 +111,15 @@ pub(super) fn memory_tile(name: &str, bytes: Option<u64>, percent: Option<u64>, 
     }
 }
 
-/// Returns the use of a memory limit as a bar and a percentage. The bar has no alarming colour, because a
-/// cache is meant to be full.
+/// Returns the use of a memory limit as a bar and a percentage. A full bar is not alarming, because a
+/// cache is meant to be full, but memory well above the limit is.
 pub(super) fn gauge(percent: u64) -> Markup {
+    let text = figures::percent(percent);
     html! {
-        svg.gauge aria-hidden="true" { rect width=(figures::percent(percent.min(100))) height="100%" {} }
-        (figures::percent(percent))
+        svg.gauge aria-hidden="true" {
+            rect.over[percent > MEMORY_PERCENT_MAX] width=(figures::percent(percent.min(100))) height="100%" {}
+        }
+        @if percent > MEMORY_PERCENT_MAX { (state(Health::Bad, &text)) } @else { (text) }
     }
 }
 
@@ -146,7 +169,20 @@ pub(super) fn findings<'a>(
             }
         }
     };
-    html! { @if !kinds.is_empty() { (card("Needs attention", &html! {}, &list)) } }
+    let count =
+        html! { span.muted { (counted(kinds.iter().map(Vec::len).sum::<usize>() as u64, "finding")) } };
+    html! { @if !kinds.is_empty() { (card("Needs attention", &count, &html! { div.findings { (list) } })) } }
+}
+
+/// Returns the name of the search index that `finding` is about.
+pub(super) fn index_of<'a>(picture: &'a Picture, finding: &Finding) -> Option<&'a str> {
+    let Subject::Node { id, .. } = &finding.subject else { return None };
+    let health = &picture.view.reports.get(id)?.health;
+    if finding.kind == Kind::IndexPaused {
+        return health.paused_index.as_deref();
+    }
+    let is_build = matches!(finding.kind, Kind::IndexBuilding | Kind::IndexRebuilding);
+    health.index_build.as_ref().filter(|_| is_build).map(|build| build.name.as_str())
 }
 
 fn finding(picture: &Picture, (health, finding): &(Health, Finding), page: &PageUrl) -> Markup {
@@ -158,6 +194,8 @@ fn finding(picture: &Picture, (health, finding): &(Health, Finding), page: &Page
         Subject::Cluster | Subject::MetaServer(_) | Subject::Zone(_) | Subject::Setting(_) => None,
     };
     let subject = subject.filter(|url| url != page);
+    let index = index_of(picture, finding).map(PageUrl::index).filter(|url| url != page);
+    let manual = PageUrl::Manual(finding.manual.split_once('#').unwrap_or_default().1.to_owned());
     let renamer = Renamer::of(picture);
     html! {
         div.finding {
@@ -165,7 +203,10 @@ fn finding(picture: &Picture, (health, finding): &(Health, Finding), page: &Page
             div {
                 p { (prose(&renamer.apply(&capitalised(&finding.what)))) }
                 @if !finding.advice.is_empty() { p.muted { (prose(&renamer.apply(&capitalised(&finding.advice)))) } }
-                p.muted { "See " code { (finding.manual) } }
+                p.muted {
+                    @if let Some(index) = index { a href=(index) { "Show the index" } " · " }
+                    a href=(manual) { "Read the remedy in the manual" }
+                }
             }
             @if let Some(subject) = subject { a href=(subject) aria-label={ "Show " (about) } { "Show" } }
         }

@@ -2,12 +2,14 @@
 
 use super::*;
 use crate::admin::console::page_url::{HistoryQuery, ListQuery, SearchQuery, StripQuery};
-use crate::admin::fixtures::{PRIMARY, SHARD, node};
+use crate::admin::fixtures::{PRIMARY, REPLICA, SHARD, free, node};
 use crate::admin::live::MetaReplies;
 use crate::admin::live::nodes::tests::{plain_group, pods};
 use crate::admin::live::tests::{healthy, picture};
 use capstan_proto::access::Role;
+use capstan_proto::ids::NodeId;
 use capstan_proto::rpc::v1;
+use capstan_proto::topology::Row;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -126,10 +128,44 @@ fn index_card_shows_size_and_progress_and_escapes_names() {
         keys: 950,
         bytes: 700,
         indexed_percent: 40,
-        failures: 0,
+        failures: 90,
     }];
     answers.view.topology.search_indexes.put(row.into());
     answers.usage = Arc::new([(PRIMARY, v1::NodeUsage { indexes, ..Default::default() })].into());
     let card = indexes::card(&picture(answers)).into_string();
     assert!([">&lt;b&gt;<", ">950<", ">700 B<", ">40%<"].iter().all(|cell| card.contains(cell)), "{card}");
+    assert!(card.contains("href=\"/index?name=%3Cb%3E\">90</a>"), "{card}");
+}
+
+#[test]
+fn overview_of_a_thousand_nodes_begins_with_the_backup_the_troubled_nodes_and_the_events() {
+    let mut answers = healthy();
+    node(&mut answers.view, REPLICA).dead = true;
+    for port in 1000_u16..2000 {
+        let mut id = NodeId([0; 20]);
+        id.0[..2].copy_from_slice(&port.to_be_bytes());
+        answers.view.topology.set(Row::Node(free(id, "127.0.0.2", port)));
+        answers.view.reports.insert(id, Default::default());
+    }
+    let (picture, user) = (picture(answers), User { identity: None, role: Role::Viewer, has_session: true });
+    let samples = [crate::admin::console::trend::AgedSample { age_ms: 0, sample: Default::default() }];
+    let context = Context { picture: &picture, user: &user };
+    let page = text_of(overview::page(context, StripQuery::default(), &samples, &[]));
+    let places = ["none recorded", "<h2>Nodes<", "<h2>Latest events<", "class=\"charts\""]
+        .map(|text| page.find(text).expect(text));
+    assert!(places.is_sorted(), "{places:?}");
+    let rows = Vec::from_iter(page[places[1]..places[2]].split("<tr><td>").skip(1));
+    assert!(rows.len() == 9 && rows[0].contains("127.0.0.1:7002"), "{rows:?}");
+}
+
+#[test]
+fn memory_well_above_its_limit_has_the_symbol_of_a_problem() {
+    let is_alarming = |percent| parts::gauge(percent).into_string().contains("symbol bad");
+    assert_eq!([60, 101, 145].map(is_alarming), [false, false, true]);
+}
+
+#[test]
+fn binary_value_is_escaped_as_by_redis_cli() {
+    assert_eq!(parts::escaped(b"\0\x07\n\x1b\\\xff 'a'"), r"\x00\a\n\x1b\\\xff 'a'");
+    assert_eq!(parts::escaped("é\u{202e}".as_bytes()), r"é\xe2\x80\xae");
 }

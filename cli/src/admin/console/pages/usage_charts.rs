@@ -1,6 +1,7 @@
 //! The charts of usage samples. The cluster, a shard and a node all have one for each row of [`METRICS`].
 
 use super::chart::{Chart, Scale, Series, Span};
+use super::marks::{self, Scope};
 use crate::admin::console::trend::{self, AgedSample};
 use crate::admin::live::nodes::{self, NodeLine};
 use crate::admin::live::{Picture, figures};
@@ -138,6 +139,12 @@ fn hit_permille(sample: &v1::UsageSample) -> Option<u64> {
 /// The samples of a node or of the whole cluster, oldest first, with the name of their line.
 type Source<'a> = (&'a str, &'a [AgedSample]);
 
+/// Returns the time that the charts of `sources` cover.
+fn span_of(sources: &[Source<'_>]) -> Span {
+    let oldest_ms = sources.iter().filter_map(|(_, samples)| samples.first()).map(|aged| aged.age_ms).max();
+    Span::covering(oldest_ms.unwrap_or(0))
+}
+
 impl Metric {
     /// Returns the chart of `sources`. `memory_limit` is the name and the value of their limit.
     fn chart(&self, sources: &[Source<'_>], memory_limit: Option<(&'static str, u64)>) -> Chart {
@@ -156,15 +163,13 @@ impl Metric {
             }
             (Lines::OfOneNode(_), None) => (Vec::new(), None),
         };
-        let oldest_ms =
-            sources.iter().filter_map(|(_, samples)| samples.first()).map(|aged| aged.age_ms).max();
         Chart {
             title: self.title,
             series,
             limit,
             format: self.format,
             scale: self.scale,
-            span: Span::covering(oldest_ms.unwrap_or(0)),
+            span: span_of(sources),
             note: self.note.to_owned(),
         }
     }
@@ -189,6 +194,7 @@ pub(super) fn of_cluster(picture: &Picture, samples: &[AgedSample]) -> Markup {
     let limits =
         picture.nodes.iter().filter(|line| line.sample.is_some()).map(|line| line.memory_limit_bytes);
     let sum = limits.reduce(|sum, limit| Some(sum?.saturating_add(limit?))).flatten();
+    let marks = marks::within(picture, span_of(&[("", samples)]).ms, Scope::Cluster);
     let chart = |metric: &Metric| {
         let mut chart =
             metric.chart(&[(metric.in_cluster, samples)], sum.map(|bytes| ("sum of the limits", bytes)));
@@ -196,13 +202,17 @@ pub(super) fn of_cluster(picture: &Picture, samples: &[AgedSample]) -> Markup {
         if matches!(metric.lines, Lines::OfOneNode(_)) {
             chart.note = format!("The {}.", metric.in_cluster);
         }
-        chart.render()
+        chart.render(&marks)
     };
-    html! { @if !samples.is_empty() { div.charts { @for metric in &METRICS { (chart(metric)) } } } }
+    html! { @if !samples.is_empty() { (marks::legend(&marks)) div.charts { @for metric in &METRICS { (chart(metric)) } } } }
 }
 
-/// Returns the charts of the `measured` nodes. A primary must come first.
-pub(super) fn of_nodes(measured: &[(&NodeLine, &v1::NodeUsage)]) -> Markup {
+/// Returns the charts of the `measured` nodes, with the marks of all `lines`. A primary must come first.
+pub(super) fn of_nodes(
+    picture: &Picture,
+    lines: &[NodeLine],
+    measured: &[(&NodeLine, &v1::NodeUsage)],
+) -> Markup {
     let samples =
         Vec::from_iter(measured.iter().map(|(_, report)| Vec::from_iter(trend::aged_samples(report))));
     let sources = Vec::from_iter(
@@ -211,6 +221,7 @@ pub(super) fn of_nodes(measured: &[(&NodeLine, &v1::NodeUsage)]) -> Markup {
     let limits = Vec::from_iter(measured.iter().map(|(_, report)| nodes::memory_limit_bytes(report)));
     let limit_name = if limits.windows(2).all(|pair| pair[0] == pair[1]) { "limit" } else { "lowest limit" };
     let limit = limits.into_iter().flatten().min().map(|bytes| (limit_name, bytes));
+    let marks = marks::within(picture, span_of(&sources).ms, Scope::Nodes(lines));
     let chart = |metric: &Metric| {
         let mut chart = metric.chart(&sources, limit);
         chart.note = metric.note_for(measured.iter().filter_map(|(_, report)| report.current));
@@ -220,9 +231,9 @@ pub(super) fn of_nodes(measured: &[(&NodeLine, &v1::NodeUsage)]) -> Markup {
                 if first.role == Role::Primary { "the primary" } else { first.name.as_str() }
             );
         }
-        chart.render()
+        chart.render(&marks)
     };
-    html! { div.charts { @for metric in &METRICS { (chart(metric)) } } }
+    html! { (marks::legend(&marks)) div.charts { @for metric in &METRICS { (chart(metric)) } } }
 }
 
 #[cfg(test)]
@@ -244,7 +255,7 @@ mod tests {
         for metric in METRICS.iter().filter(|metric| matches!(metric.lines, Lines::PerRecentNode(_))) {
             let mut chart = metric.chart(&[("a", &[AgedSample { age_ms: 0, sample }][..])], None);
             chart.note = metric.note_for([sample].into_iter());
-            let chart = chart.render().into_string();
+            let chart = chart.render(&[]).into_string();
             assert!(chart.contains("Unknown for 1 node of") && !chart.contains("data-points"), "{chart}");
         }
     }
@@ -271,7 +282,7 @@ mod tests {
             let samples = [u64::MAX, 0].map(|age_ms| AgedSample { age_ms, sample });
             for metric in &METRICS {
                 let chart =
-                    metric.chart(&[("a", &samples[..])], Some(("limit", figure))).render().into_string();
+                    metric.chart(&[("a", &samples[..])], Some(("limit", figure))).render(&[]).into_string();
                 let shown = match metric.title {
                     "Hit rate" => 500,
                     "CPU" => figure.min(u32::MAX.into()),
