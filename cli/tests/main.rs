@@ -9,6 +9,7 @@ mod hosts;
 mod joining;
 mod lifecycle;
 mod log;
+mod logins;
 mod memory;
 mod node_settings;
 // Disk faults can be injected only in a debug build.

@@ -162,7 +162,7 @@ impl From<AuthError> for io::Error {
     fn from(error: AuthError) -> Self {
         match error {
             AuthError::Io(error) => error,
-            other => Self::new(io::ErrorKind::PermissionDenied, other.to_string()),
+            other => Self::new(io::ErrorKind::PermissionDenied, other),
         }
     }
 }

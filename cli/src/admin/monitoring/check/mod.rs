@@ -4,7 +4,7 @@
 //! and `soon`.
 
 mod aside;
-mod backups;
+pub(in crate::admin) mod backups;
 mod certificates;
 pub(in crate::admin) mod differences;
 mod passwords;
