@@ -1,13 +1,15 @@
 //! Autopilot's row of the cluster state: the wanted shape, and the little that a new meta leader needs to
 //! continue the work of the previous one.
 
-use crate::ids::NodeId;
+use crate::balance::{self, Balance};
+use crate::ids::{NodeId, ShardId};
 use crate::migration::MigrationId;
 use crate::rpc::convert::BadMessage;
 use crate::rpc::v1;
 use crate::settings::{AUTOPILOT_EXCHANGE, EXCHANGE_CONSENT, MIN_REPLICAS_TO_WRITE};
+use crate::slot::SlotRange;
 use crate::topology::{ShardRow, Topology};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
@@ -80,6 +82,11 @@ pub struct Autopilot {
     pub is_rebalancing: bool,
     /// The last migration that autopilot began. Its target evicts no key to make room for it.
     pub migration: Option<MigrationId>,
+    /// How an operator has last divided the slots. It is recorded in every mode.
+    pub balance: Balance,
+    /// The number of slots that each shard had before the first move of the present rebalancing. Empty at other
+    /// times, and unless `balance` is chosen.
+    pub slots_before: BTreeMap<ShardId, u32>,
 }
 
 impl Default for Autopilot {
@@ -92,6 +99,8 @@ impl Default for Autopilot {
             retiring: BTreeSet::new(),
             is_rebalancing: false,
             migration: None,
+            balance: Balance::default(),
+            slots_before: BTreeMap::new(),
         }
     }
 }
@@ -102,9 +111,37 @@ impl Autopilot {
     pub fn settle_time(&self) -> Duration {
         self.replace_after.min(SETTLE_TIME_MAX)
     }
+
+    /// Returns this row once each shard has its share of the slots.
+    #[must_use]
+    pub fn after_rebalancing(&self) -> Self {
+        Self { is_rebalancing: false, slots_before: BTreeMap::new(), ..self.clone() }
+    }
 }
 
 impl Topology {
+    /// Returns the number of slots of each shard that has any.
+    #[must_use]
+    pub fn slot_counts(&self) -> BTreeMap<ShardId, u32> {
+        let mut counts = BTreeMap::new();
+        for run in self.owned() {
+            if let Some(owner) = run.owner {
+                *counts.entry(owner).or_default() += SlotRange { first: run.first, last: run.last }.count();
+            }
+        }
+        counts
+    }
+
+    /// Returns autopilot's row for a move of slots that it begins now.
+    #[must_use]
+    pub fn autopilot_while_rebalancing(&self) -> Autopilot {
+        let mut row = Autopilot { is_rebalancing: true, ..(*self.autopilot).clone() };
+        if row.balance.is_chosen() && row.slots_before.is_empty() {
+            row.slots_before = self.slot_counts();
+        }
+        row
+    }
+
     /// Returns how many replicas `shard` needs to accept writes.
     #[must_use]
     pub fn replicas_for_writes(&self, shard: &ShardRow) -> usize {
@@ -153,6 +190,8 @@ impl From<&Autopilot> for v1::AutopilotRow {
             retiring: row.retiring.iter().map(|node| node.0.to_vec().into()).collect(),
             is_rebalancing: row.is_rebalancing,
             migration: row.migration.as_ref().map(Into::into),
+            balance: row.balance.is_chosen().then(|| (&row.balance).into()),
+            slots_before: balance::write_amounts(&row.slots_before),
         }
     }
 }
@@ -174,6 +213,8 @@ impl TryFrom<v1::AutopilotRow> for Autopilot {
             retiring: row.retiring.iter().map(|node| NodeId::from_slice(node)).collect::<Result<_, _>>()?,
             is_rebalancing: row.is_rebalancing,
             migration: row.migration.map(TryInto::try_into).transpose()?,
+            balance: row.balance.unwrap_or_default().try_into()?,
+            slots_before: balance::read_amounts(&row.slots_before)?,
         })
     }
 }
@@ -181,7 +222,8 @@ impl TryFrom<v1::AutopilotRow> for Autopilot {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ids::{AttemptId, ShardId};
+    use crate::balance::Quantity;
+    use crate::ids::AttemptId;
     use crate::topology::Row;
     use std::sync::Arc;
 
@@ -195,6 +237,8 @@ mod tests {
             retiring: [NodeId([1; 20])].into(),
             is_rebalancing: true,
             migration: Some(MigrationId { source: ShardId([2; 20]), attempt: AttemptId(6) }),
+            balance: Balance { by: Quantity::Load, weights: [(ShardId([2; 20]), 0)].into() },
+            slots_before: [(ShardId([3; 20]), 16_384)].into(),
         }));
         assert_eq!(Row::try_from(v1::Row::from(&row)), Ok(row.clone()));
         let mut topology = Topology::default();

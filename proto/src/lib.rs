@@ -11,6 +11,7 @@
 pub mod access;
 pub mod autopilot;
 pub mod backups;
+pub mod balance;
 pub mod codec;
 pub mod copy_state;
 pub mod event;

@@ -7,8 +7,7 @@ use clap::{Args, Subcommand, ValueEnum};
 use serde::Serialize;
 use std::path::PathBuf;
 
-/// The stored value of weight 1. Weights are stored in thousandths.
-pub(crate) const WEIGHT_ONE: u32 = 1000;
+pub(crate) use capstan_proto::balance::WEIGHT_ONE;
 
 #[derive(Subcommand)]
 pub(crate) enum ScalingCommand {
@@ -22,7 +21,7 @@ pub(crate) enum ScalingCommand {
     RemoveNode(RemoveNodeArgs),
     /// Move a replica to another shard, with a full sync
     Replicate(ReplicateArgs),
-    /// Balance slots, keys or bytes over the shards with as few moves as possible
+    /// Balance slots, keys, bytes or load over the shards with as few moves as possible
     Rebalance(RebalanceArgs),
     /// Migrate slots from one shard to another while clients use them
     MoveSlots(MoveSlotsArgs),
@@ -189,6 +188,7 @@ pub(crate) enum Measure {
     Slots,
     Keys,
     Bytes,
+    Load,
 }
 
 #[derive(Args)]
@@ -199,13 +199,23 @@ pub(crate) struct RebalanceArgs {
     /// Weight of a shard (default 1): `3=2` doubles the share of shard 3, `3=0` empties it. May be repeated
     #[arg(long, value_name = "SHARD=WEIGHT", value_delimiter = ',', value_parser = shard_weight)]
     pub(crate) weight: Vec<(String, u32)>,
-    /// Move nothing if every shard is within this percentage of its share
-    #[arg(long, value_name = "PERCENT", default_value = "2", value_parser = percent)]
-    pub(crate) threshold: f64,
+    /// Move nothing if every shard is within this percentage of its share [default: 2, or 10 with --by load]
+    #[arg(long, value_name = "PERCENT", value_parser = percent)]
+    threshold: Option<f64>,
+    /// With --by load: how long to measure
+    #[arg(long, value_name = "SECONDS", default_value = "5s", value_parser = duration(Unit::Seconds, 1..=300))]
+    pub(crate) duration: u64,
     #[command(flatten)]
     pub(crate) password: Password,
     #[command(flatten)]
     pub(crate) reshape: ReshapeOptions,
+}
+
+impl RebalanceArgs {
+    /// Returns the threshold in percent. The default for load is above the noise of its measurement.
+    pub(crate) fn threshold(&self) -> f64 {
+        self.threshold.unwrap_or(if self.by == Measure::Load { 10.0 } else { 2.0 })
+    }
 }
 
 #[derive(Args)]

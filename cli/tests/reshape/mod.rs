@@ -1,6 +1,8 @@
 //! Forms one cluster from a file, and then grows, breaks, repairs and shrinks it. Each subcommand must do
 //! exactly what its dry run showed, and no key may be lost.
 
+mod balance;
+
 use crate::servers::Servers;
 use crate::{addresses, list, node, shows_no_long_id, text};
 use capstan_proto::slot::{SLOTS, Slot};

@@ -213,7 +213,7 @@ fn to_protobuf(operation: &Operation) -> Option<(Level, Deed)> {
         Operation::Users(change) => (Level::SIXTH, Deed::Users(change.into())),
         Operation::Witnesses(change) => (Level::SEVENTH, Deed::Witnesses(change.into())),
         Operation::Outage(outage) => (Level::EIGHTH, Deed::Outage((*outage).into())),
-        Operation::Autopilot(change) => (Level::EIGHTH, Deed::AutopilotChange(change.into())),
+        Operation::Autopilot(change) => (change.level(), Deed::AutopilotChange(change.into())),
         Operation::AutopilotStep(step) => (Level::EIGHTH, Deed::AutopilotStep(step.into())),
         Operation::PoweredOff { node, incarnation } => {
             let (node, incarnation) = (id(node), Some(incarnation.into()));

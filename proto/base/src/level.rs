@@ -81,7 +81,9 @@ impl Level {
     /// batch of a cursor's rows, and those of FT.HYBRID and FT.TAGVALS. The source of a migration announces the size
     /// of its search indexes. An index may have synonyms and further options, and searches have settings.
     /// Allows suggestion dictionaries. Promotions, first commands and ends of migrations carry the meta leader's
-    /// observations as fields.
+    /// observations as fields. Autopilot's row has the balance that an operator has chosen.
+    ///
+    /// An operator's migration pauses autopilot if it empties a shard that autopilot would refill.
     pub const TENTH: Self = Self(10);
     /// The highest level that this build supports.
     pub const NEWEST: Self = Self::TENTH;

@@ -116,6 +116,7 @@ impl Run {
             meta_servers: Some(meta_servers),
             replace_after_ms: Some(REPLACE_AFTER_MS),
             retiring: Some(v1::RetiringNodes { nodes }),
+            ..v1::AutopilotChange::default()
         }));
     }
 

@@ -9,7 +9,7 @@
 //! * `servers` replaces, adds and removes meta servers, and `voters` spreads them.
 //! * `copies` gives each shard its replicas, from the nodes in `spares`, and `surplus` drops the others.
 //! * `repairs` improves the placement of the copies, which `cost` rates, also by `trades` between shards.
-//! * `shards` creates and removes shards, and `slots` moves their slots.
+//! * `shards` creates and removes shards, and `slots` moves their slots, as many as `quotas` says.
 //! * `primaries` evens out the primaries over the hosts.
 //! * [`preview`] runs the planner ahead.
 //!
@@ -22,13 +22,14 @@
 //! A Kubernetes operator in its place would serve one platform, and decide from an older view than the
 //! leader's, outside the Raft log.
 //!
-//! Revisit the single shape if shards need different numbers of replicas, or slots should follow the load.
+//! Revisit the single shape if shards need different numbers of replicas.
 
 mod copies;
 mod cost;
 mod facts;
 pub mod preview;
 mod primaries;
+mod quotas;
 mod repairs;
 mod round;
 mod servers;

@@ -90,7 +90,7 @@ impl Forecast {
                         equal_share(index, shards.len()).map(|run| SlotRun { owner: Some(*shard), ..run });
                     run.into_iter().for_each(|run| self.topology.set(Row::Slots(run)));
                 }
-                self.set_rebalancing(false);
+                self.end_rebalancing();
             }
             Action::AddReplica { node, shard } => {
                 self.leave_shard(*node);
@@ -99,15 +99,18 @@ impl Forecast {
             }
             Action::RemoveNode { node, .. } => self.leave_shard(*node),
             Action::HandOver { shard, candidate, .. } => self.hand_over(*shard, *candidate),
-            Action::MoveSlots { source, target, slots } => self.move_slots(*source, *target, slots),
-            Action::EndRebalance => self.set_rebalancing(false),
+            Action::MoveSlots { source, target, slots } => {
+                self.topology.autopilot = Arc::new(self.topology.autopilot_while_rebalancing());
+                self.move_slots(*source, *target, slots);
+            }
+            Action::EndRebalance => self.end_rebalancing(),
             Action::Forget { node, .. } => self.topology.set(Row::NodeGone(*node)),
             Action::CancelMove { .. } | Action::Record { .. } | Action::Pause => {}
         }
     }
 
-    fn set_rebalancing(&mut self, is_rebalancing: bool) {
-        Arc::make_mut(&mut self.topology.autopilot).is_rebalancing = is_rebalancing;
+    fn end_rebalancing(&mut self) {
+        self.topology.autopilot = Arc::new(self.topology.autopilot.after_rebalancing());
     }
 
     fn edit_shard(&mut self, shard: ShardId, edit: impl FnOnce(&mut ShardRow)) {
@@ -162,7 +165,7 @@ impl Forecast {
             witness_set: Default::default(),
         }));
         self.place(node, Some(id));
-        self.set_rebalancing(true);
+        Arc::make_mut(&mut self.topology.autopilot).is_rebalancing = true;
     }
 
     fn hand_over(&mut self, shard: ShardId, candidate: NodeId) {
@@ -201,6 +204,5 @@ impl Forecast {
         for run in slots {
             self.topology.set(Row::Slots(SlotRun { first: run.first, last: run.last, owner: Some(target) }));
         }
-        self.set_rebalancing(true);
     }
 }

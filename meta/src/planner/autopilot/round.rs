@@ -10,7 +10,6 @@ use capstan_proto::copy_state::CopyState;
 use capstan_proto::ids::{NodeId, ShardId};
 use capstan_proto::level::Level;
 use capstan_proto::settings::{UNFINISHED_CREATE, UNFINISHED_RESTORE};
-use capstan_proto::slot::SlotRange;
 use capstan_proto::topology::{NodeRow, ShardRow, Topology};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -160,13 +159,9 @@ impl<'a> Round<'a> {
             unfilled: BTreeSet::new(),
             needed_hosts: BTreeSet::new(),
             plan: Plan::default(),
-            slot_counts: BTreeMap::new(),
+            slot_counts: topology.slot_counts(),
             running_names: facts.running_names(topology),
         };
-        for run in topology.owned() {
-            let count = SlotRange { first: run.first, last: run.last }.count();
-            run.owner.into_iter().for_each(|owner| *round.slot_counts.entry(owner).or_default() += count);
-        }
         round.choose_ending_shards();
         round.placements = round.staying.iter().map(|shard| Placement::of(&round, shard)).collect();
         let served = topology.shards.values().filter(|shard| round.is_served(shard));

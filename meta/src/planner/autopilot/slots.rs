@@ -3,8 +3,8 @@
 //! The size of a slot is estimated as an equal part of its primary's memory. The estimate can be wrong, so
 //! the target also checks the real size, and never evicts for a migration of autopilot.
 
-use super::NodeFacts;
 use super::round::Round;
+use super::{NodeFacts, quotas};
 use crate::planner::balance::{self, ShardLoad};
 use crate::state::Action;
 use capstan_proto::ids::ShardId;
@@ -34,7 +34,7 @@ pub(super) fn plan(round: &mut Round<'_>, is_growing: bool) {
     let owned: u32 = topology.shards.values().map(|shard| round.slot_count(shard)).sum();
     let is_unfinished = round.autopilot.is_rebalancing
         || round.ending.iter().any(|shard| round.slot_count(shard) > 0)
-        || round.staying.iter().any(|shard| round.slot_count(shard) == 0);
+        || quotas::is_empty_shard_owed_slots(round);
     if let Some(migration) = own {
         wait_or_cancel(round, migration);
     } else if owned == 0 {
@@ -140,16 +140,17 @@ pub(super) fn receivers<'a>(round: &Round<'a>) -> Vec<&'a ShardRow> {
         !round.unfilled.contains(&target.id)
             || sources.iter().all(|source| can_receive(round, source, target))
     };
-    round.staying.iter().copied().filter(is_able).collect()
+    quotas::sharing(round).into_iter().filter(is_able).collect()
 }
 
-/// Returns all moves that are needed until the staying shards have equally many slots, and the others none.
+/// Returns all moves that are needed until the staying shards have their quotas, and the others no slots.
 fn remaining_moves<'a>(round: &Round<'a>) -> Vec<Move<'a>> {
     let targets =
-        Some(receivers(round)).filter(|able| !able.is_empty()).unwrap_or_else(|| round.staying.clone());
+        Some(receivers(round)).filter(|able| !able.is_empty()).unwrap_or_else(|| quotas::sharing(round));
     let shards = Vec::from_iter(targets.iter().chain(&round.ending).copied());
     let indexes: BTreeMap<ShardId, usize> = shards.iter().map(|shard| shard.id).zip(0..).collect();
-    let weight = |index| u32::from(index < targets.len());
+    let weights = quotas::relative(round, &targets);
+    let weight = |index: usize| weights.get(index).copied().unwrap_or(0);
     let mut loads =
         Vec::from_iter((0..shards.len()).map(|index| ShardLoad { weight: weight(index), slots: Vec::new() }));
     for run in round.topology.owned() {

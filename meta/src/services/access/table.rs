@@ -96,6 +96,10 @@ fn command_role(verb: &Verb) -> (Role, &'static str) {
             .is_ok_and(|it| it.way == MigrationKind::Copied && it.target.is_some())
     };
     let switch_only = |switch: Switch| v1::AutopilotChange { switch: switch.into(), ..Default::default() };
+    let is_balance_only = |change: &v1::AutopilotChange| {
+        change.balance.is_some()
+            && v1::AutopilotChange { balance: None, ..change.clone() } == v1::AutopilotChange::default()
+    };
     match verb {
         Verb::Failover(v1::FailoverVerb { kind: 0, .. }) | Verb::EndAttempt(_) => {
             (Operator, "a planned failover")
@@ -117,6 +121,7 @@ fn command_role(verb: &Verb) -> (Role, &'static str) {
         Verb::Autopilot(change) if [Switch::Pause, Switch::Resume].map(switch_only).contains(change) => {
             (Operator, "pausing or resuming autopilot")
         }
+        Verb::Autopilot(change) if is_balance_only(change) => (Operator, "choosing the balance of the slots"),
         Verb::Autopilot(_) => (Owner, "changing what autopilot aims at"),
         Verb::Lost(_) => (Owner, "declaring a node lost"),
         Verb::Stopped(_) => (Owner, "stating that a shard's processes are gone"),
@@ -220,6 +225,11 @@ mod tests {
             (Switch::TurnOn, None),
         ];
         assert_eq!(changes.map(autopilot), [Operator, Operator, Owner, Owner]);
+        let balanced = |shards: Option<u32>| {
+            let balance = Some(v1::Balance::default());
+            command_role(&Verb::Autopilot(v1::AutopilotChange { balance, shards, ..Default::default() })).0
+        };
+        assert_eq!([None, Some(1)].map(balanced), [Operator, Owner]);
         let set = |name: &str| {
             command_role(&Verb::SetSetting(v1::Setting { name: name.into(), value: String::new() })).0
         };

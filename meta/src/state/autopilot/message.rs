@@ -26,6 +26,7 @@ impl From<&AutopilotChange> for v1::AutopilotChange {
             retiring: (change.retiring.as_ref()).map(|nodes| v1::RetiringNodes {
                 nodes: nodes.iter().map(|node| id_bytes(node.0)).collect(),
             }),
+            balance: change.balance.as_ref().map(Into::into),
         }
     }
 }
@@ -46,6 +47,7 @@ impl TryFrom<v1::AutopilotChange> for AutopilotChange {
             meta_servers: wire.meta_servers,
             replace_after: wire.replace_after_ms.map(Duration::from_millis),
             retiring: wire.retiring.map(nodes).transpose()?,
+            balance: wire.balance.map(TryInto::try_into).transpose()?,
         })
     }
 }

@@ -12,8 +12,10 @@ use super::change::{Change, EventText};
 use super::outcome::Done;
 use super::rejection::Rejection;
 use capstan_proto::autopilot::{self, Autopilot, Mode};
+use capstan_proto::balance::Balance;
 use capstan_proto::event::{Kind, Subject};
 use capstan_proto::ids::NodeId;
+use capstan_proto::level::Level;
 use capstan_proto::rpc::v1::autopilot_change::Switch;
 use capstan_proto::topology::{Row, Topology};
 use std::collections::BTreeSet;
@@ -30,6 +32,7 @@ pub struct AutopilotChange {
     pub meta_servers: Option<u32>,
     pub replace_after: Option<Duration>,
     pub retiring: Option<BTreeSet<NodeId>>,
+    pub balance: Option<Balance>,
 }
 
 fn refusal(text: impl Into<String>) -> Rejection {
@@ -51,6 +54,11 @@ where
 }
 
 impl AutopilotChange {
+    /// Returns the feature level that this change needs.
+    pub(super) const fn level(&self) -> Level {
+        if self.balance.is_some() { Level::TENTH } else { Level::EIGHTH }
+    }
+
     /// Returns autopilot's row in `topology` after this change.
     pub fn applied_to(&self, topology: &Topology) -> Result<Autopilot, Rejection> {
         let before = &*topology.autopilot;
@@ -78,6 +86,13 @@ impl AutopilotChange {
         after.is_rebalancing = before.mode != Mode::Off
             && after.mode != Mode::Off
             && (before.is_rebalancing || shard_count_changed);
+        if let Some(balance) = &self.balance {
+            after.balance.clone_from(balance);
+            after.balance.weights.retain(|shard, _| topology.shards.contains_key(shard));
+        }
+        if self.balance.is_some() || !after.is_rebalancing {
+            after.slots_before.clear();
+        }
         after.revision = before.revision.saturating_add(u64::from(after != *before));
         Ok(after)
     }
@@ -108,6 +123,9 @@ pub(super) fn judge(state: &State, change: &AutopilotChange) -> Result<Change, R
         format!("{}; it replaces a server after {} s{retiring}", after.shape, after.replace_after.as_secs())
     };
     let what = match (before.mode, after.mode) {
+        (old, new) if old == new && change.balance.is_some() => {
+            format!("set autopilot to keep {}", after.balance.describe(&state.topology))
+        }
         (Mode::Off, Mode::On) => format!("turned autopilot on, for {}", aim()),
         (Mode::On | Mode::Paused, Mode::Off) => "turned autopilot off".to_owned(),
         (Mode::On, Mode::Paused) => "paused autopilot".to_owned(),

@@ -5,6 +5,10 @@ use super::super::change::Change;
 use super::pausing_row;
 use crate::state::replicas::replicas_of;
 use capstan_proto::autopilot::Mode;
+use capstan_proto::level::Level;
+use capstan_proto::migration::Migration;
+use capstan_proto::settings::UNFINISHED_RESTORE;
+use capstan_proto::slot::SlotRange;
 use capstan_proto::topology::{Row, ShardRow, Topology};
 
 /// Extends `change`, which an operator has requested, so that it pauses autopilot if that would undo it.
@@ -30,7 +34,10 @@ fn would_be_undone(before: &Topology, row: &Row) -> bool {
         },
         Row::ShardGone(_) => shards <= wanted_shards,
         Row::Migration(migration) => {
-            migration.target.is_none() || autopilot.is_rebalancing || shards > wanted_shards
+            migration.target.is_none()
+                || autopilot.is_rebalancing
+                || shards > wanted_shards
+                || empties_shard_with_a_share(before, migration)
         }
         Row::MigrationGone(id) => autopilot.migration == Some(*id),
         Row::Layout(plan) => plan.as_ref().is_some_and(|plan| plan.is_active()),
@@ -51,6 +58,16 @@ fn would_be_undone(before: &Topology, row: &Row) -> bool {
         | Row::User(_)
         | Row::Autopilot(_) => false,
     }
+}
+
+/// Returns whether `migration` takes the last slots of a shard that autopilot would then refill. During a
+/// restore autopilot moves no slots.
+fn empties_shard_with_a_share(topology: &Topology, migration: &Migration) -> bool {
+    let (source, moved) = (migration.id.source, migration.slots.iter().map(SlotRange::count).sum::<u32>());
+    topology.level >= Level::TENTH
+        && topology.autopilot.balance.weight(source) > 0
+        && topology.setting_number(UNFINISHED_RESTORE) == 0
+        && topology.slot_counts().get(&source) == Some(&moved)
 }
 
 fn moves_away_from_wanted_replicas(topology: &Topology, old: &ShardRow, new: &ShardRow) -> bool {

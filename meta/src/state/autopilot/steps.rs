@@ -111,7 +111,7 @@ pub(in crate::state) fn judge(
         }
         Action::AssignSlots { shards } => {
             let mut rows = first_owners(state, shards)?;
-            rows.push(row(Autopilot { is_rebalancing: false, ..autopilot.clone() }));
+            rows.push(row(autopilot.after_rebalancing()));
             event(Kind::SlotsDivided, &format!("divided the slots among {} shards", shards.len()), rows)
         }
         Action::AddReplica { node, shard } => add_replica(state, *node, *shard)?,
@@ -128,7 +128,7 @@ pub(in crate::state) fn judge(
                 migrations::begin(state, &MigrationRequest { source: *source, target, slots, way }, "")?;
             let migration =
                 Some(MigrationId { source: *source, attempt: state.shard(*source)?.last_attempt.next() });
-            change.rows.push(row(Autopilot { is_rebalancing: true, migration, ..autopilot.clone() }));
+            change.rows.push(row(Autopilot { migration, ..state.topology.autopilot_while_rebalancing() }));
             change
         }
         Action::CancelMove { migration } => migrations::end(
@@ -138,11 +138,9 @@ pub(in crate::state) fn judge(
             leader,
             rules,
         )?,
-        Action::EndRebalance => event(
-            Kind::RebalanceEnded,
-            "finished moving slots",
-            vec![row(Autopilot { is_rebalancing: false, ..autopilot.clone() })],
-        ),
+        Action::EndRebalance => {
+            event(Kind::RebalanceEnded, "finished moving slots", vec![row(autopilot.after_rebalancing())])
+        }
         Action::Forget { node, incarnation } => members::evict(state, *node, *incarnation, "")?,
         Action::Record { what } => event(Kind::MetaChangeBegun, what, Vec::new()),
         Action::Pause => {

@@ -2,11 +2,13 @@
 
 use super::builders::{Fixture, LEADER, node, promotion, range, register, shard};
 use crate::state::{
-    Action, AutopilotChange, AutopilotStep, ClusterRequest, JoinRole, MigrationOutcome, NodeUpdate,
-    Operation, Outcome, State,
+    Action, AutopilotChange, AutopilotStep, ClusterRequest, JoinRole, MigrationOutcome, MigrationRequest,
+    NodeUpdate, Operation, Outcome, State,
 };
 use capstan_proto::autopilot::Mode;
+use capstan_proto::balance::{Balance, Quantity};
 use capstan_proto::level::Level;
+use capstan_proto::migration::MigrationKind;
 use capstan_proto::rpc::v1::autopilot_change::Switch;
 use capstan_proto::settings::{AUTOPILOT_EXCHANGE, EXCHANGE_CONSENT};
 use capstan_proto::topology::Location;
@@ -157,6 +159,50 @@ fn operator_pauses_autopilot_only_by_moving_away_from_the_shape() {
     let migration = moving.state.topology().autopilot.migration.expect("it is recorded");
     let end = MigrationOutcome::Aborted { why: String::new() };
     assert_eq!(mode_after(moving, Operation::EndMigration { migration, end }), Mode::Paused);
+}
+
+/// Returns the change that gives shard 1 this weight. It also names a shard that does not exist.
+fn weighing(weight: u32) -> Operation {
+    let balance = Some(Balance::new(Quantity::Load, [(shard(1), weight), (shard(9), 0)]));
+    Operation::Autopilot(AutopilotChange { balance, ..AutopilotChange::default() })
+}
+
+#[test]
+fn emptying_a_shard_pauses_autopilot_from_level_10_on_unless_its_weight_is_0() {
+    let moving = |last| {
+        let (slots, way) = (vec![range(0, last)], MigrationKind::Copied);
+        let request = MigrationRequest { source: shard(1), target: Some(shard(2)), slots, way };
+        Operation::BeginMigration { request, why: String::new() }
+    };
+    assert_eq!([8190, 8191].map(|last| mode_after(piloted(), moving(last))), [Mode::On, Mode::Paused]);
+    let mut weightless = piloted();
+    weightless.done(weighing(0));
+    assert_eq!(mode_after(weightless, moving(8191)), Mode::On);
+    let mut older = Fixture::cluster();
+    older.done(Operation::Raise { level: Level::NINTH, evidence: String::new() });
+    older.done(shape(2, 1));
+    assert_eq!(mode_after(older, moving(8191)), Mode::On);
+}
+
+#[test]
+fn balance_needs_level_10_and_is_stored_with_the_slots_before_the_first_move() {
+    let mut cluster = piloted();
+    let command = cluster.command(None, weighing(2000));
+    assert!(command.clone().for_log(Level::NINTH).is_err());
+    cluster.apply(&command.for_log(Level::TENTH).expect("allowed"));
+    let event = cluster.state.history().iter().next_back().expect("an event");
+    assert_eq!(event.what, "set autopilot to keep a balance by load, with the weight 1=2");
+    let moving = Action::MoveSlots { source: shard(1), target: shard(2), slots: vec![range(0, 9)] };
+    cluster.done(step(&cluster, moving));
+    let row = cluster.state.topology().autopilot.clone();
+    assert_eq!((row.balance.weights.len(), row.slots_before.get(&shard(1))), (1, Some(&8192)));
+    assert_eq!(State::decode(&cluster.state.encode().expect("encodes")).as_ref(), Ok(&cluster.state));
+    for ending in [step(&cluster, Action::EndRebalance), switch(Switch::TurnOff), weighing(2000)] {
+        let mut copy = Fixture { state: cluster.state.clone(), index: cluster.index };
+        copy.done(ending);
+        let after = &copy.state.topology().autopilot;
+        assert!(after.slots_before.is_empty() && after.balance == row.balance, "{after:?}");
+    }
 }
 
 #[test]

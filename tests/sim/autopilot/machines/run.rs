@@ -123,7 +123,7 @@ impl Run {
             replicas: Some(replicas as u32),
             meta_servers: Some(fleet::voters_for(count) as u32),
             replace_after_ms: Some(REPLACE_AFTER_MS),
-            retiring: None,
+            ..v1::AutopilotChange::default()
         }));
         self.await_shape()
     }

@@ -129,6 +129,7 @@ async fn requested(client: &mut Client, flags: &ShapeArgs) -> Result<(AutopilotC
         meta_servers: flags.meta_servers.or(is_off.then_some(before.meta_servers)),
         replace_after: flags.replace_after.map(Duration::from_secs),
         retiring: sets_retiring.then_some(retiring),
+        balance: None,
     };
     Ok((change, view, before))
 }

@@ -9,6 +9,7 @@ use capstan_proto::autopilot::{Autopilot, Mode, Shape};
 use capstan_proto::ids::NodeId;
 use capstan_proto::rpc::v1;
 use serde::Serialize;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// A wait counts as long after twice `--replace-after`, within these bounds. The alert uses the upper one.
@@ -31,6 +32,13 @@ pub(in crate::admin) struct Report {
     meta_servers: u32,
     replace_after_ms: u64,
     retiring: Vec<String>,
+    /// What the shards were last balanced by: `slots`, `keys`, `bytes` or `load`.
+    balanced_by: &'static str,
+    /// The weights other than 1, by shard number.
+    weights: BTreeMap<u32, f64>,
+    /// A description of the balance, unless it is equal numbers of slots.
+    #[serde(skip)]
+    pub(in crate::admin) chosen_balance: Option<String>,
     /// Whether the cluster has the wanted shape. In a preview: after `steps`.
     pub(in crate::admin) has_shape: bool,
     steps: Vec<PlannedStep>,
@@ -102,6 +110,9 @@ impl Report {
             meta_servers,
             replace_after_ms: autopilot.replace_after.as_millis() as u64,
             retiring: retiring.map(|node| view.address(*node)).collect(),
+            balanced_by: autopilot.balance.by.name(),
+            weights: autopilot.balance.numbered_weights(&view.topology),
+            chosen_balance: autopilot.balance.is_chosen().then(|| autopilot.balance.describe(&view.topology)),
             has_shape: status.has_shape,
             more_steps: status.has_more_steps,
             obstacles: obstacles(&status).collect(),
@@ -135,8 +146,11 @@ impl Report {
         let replace_after =
             format!("a server that has been down for {}", output::duration(self.replace_after_ms));
         let retiring = (!self.retiring.is_empty()).then(|| ("retiring", self.retiring.join(" ")));
+        let keeps =
+            |balance: &String| ("keeps", format!("{balance}; `capstan rebalance` returns to equal shares"));
         [("wanted", self.shape().to_string()), ("replaces", replace_after)]
             .into_iter()
+            .chain(self.chosen_balance.as_ref().map(keeps))
             .chain(retiring)
             .collect()
     }

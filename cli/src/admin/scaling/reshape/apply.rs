@@ -8,17 +8,17 @@
 use super::declared::{self, Declared, Safety, Shard};
 use super::plan::{Plan, members};
 use super::step::{Step, is_running};
-use super::{dragonfly, execute, recheck, remove};
+use super::{choice, dragonfly, execute, recheck, remove};
 use crate::admin::client::connect;
 use crate::admin::client_port::NodeCredentials;
 use crate::admin::view::View;
 use crate::admin::{admission, change, stale};
-use crate::args::scaling::{ApplyArgs, Format};
+use crate::args::scaling::{ApplyArgs, Format, Measure, WEIGHT_ONE};
 use crate::output::{self, Ended};
 use capstan_proto::copy_state::CopyState;
 use capstan_proto::ids::{NodeId, ShardId};
 use capstan_proto::layout::json;
-use capstan_proto::slot::Slot;
+use capstan_proto::slot::{SLOTS, Slot};
 use capstan_proto::topology::Distance;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -83,6 +83,7 @@ pub(super) fn plan<'v>(
     planner.add_replicas(|from, _| from.is_none_or(stays))?;
     planner.set_safety();
     planner.assign_slots()?;
+    planner.keep_balance();
     for shard in view.shards().into_iter().filter(|shard| !stays(shard.id)) {
         if !view.topology.runs_of(shard.id).is_empty() {
             remove::require_primary(view, shard)?;
@@ -244,6 +245,26 @@ impl LayoutPlanner<'_, '_> {
         let weights: Vec<_> = self.shards.iter().map(|(shard, declared)| (*shard, declared.weight)).collect();
         plan.distribute(&Vec::from_iter(rest), &weights, 0.0);
         Ok(())
+    }
+
+    /// Makes autopilot keep the declared division of the slots. If the file lists slots, a shard's weight follows
+    /// from its number of slots. Such a file leaves the recorded balance alone unless it moves a slot, because
+    /// an export lists the slots of any uneven cluster.
+    fn keep_balance(&mut self) {
+        let lists_slots = self.shards.iter().any(|(_, declared)| !declared.slots.is_empty());
+        if lists_slots && !self.plan.steps.iter().any(|step| matches!(step, Step::Move { .. })) {
+            return;
+        }
+        let weight = |shard: ShardId, declared: &Shard| match lists_slots {
+            true => {
+                let slots = self.plan.slot_count(shard) * self.shards.len();
+                (slots as f64 / f64::from(SLOTS) * f64::from(WEIGHT_ONE)).ceil() as u32
+            }
+            false => declared.weight,
+        };
+        let weights =
+            Vec::from_iter(self.shards.iter().map(|&(shard, declared)| (shard, weight(shard, declared))));
+        choice::keep(&mut self.plan, Measure::Slots, &weights);
     }
 
     /// Adds steps that promote the declared primaries and remove the nodes that the file does not list.

@@ -72,6 +72,9 @@ pub(super) async fn run(
         prompt::DRY_RUN_END.to_owned()
     } else {
         prompt::confirm_on(client, plan.view, args.steps, &format!("Run {all}?")).await?;
+        if let Some(verb) = &plan.opening {
+            change::ask(client, None, verb.clone()).await?;
+        }
         let began = clock.boot();
         let mut pending = Pending::all(plan, &shown).peekable();
         let moves = |it: &Pending<'_>| matches!(it.step, Step::Move { .. });
@@ -84,7 +87,7 @@ pub(super) async fn run(
         }
         format!("done: {all} in {}", output::duration(clock.boot().since(began).as_millis() as u64))
     };
-    for verb in plan.rechecks.iter().filter(|_| !args.steps.dry_run) {
+    for verb in plan.closing.iter().chain(&plan.rechecks).filter(|_| !args.steps.dry_run) {
         change::ask(client, None, verb.clone()).await?;
     }
     shown.done = !args.steps.dry_run;

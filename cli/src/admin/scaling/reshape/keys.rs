@@ -18,11 +18,11 @@ const BATCH: usize = 100;
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 const SLOT_STATS_TRIES_MAX: u32 = 100;
 impl NodeCredentials {
-    /// Queries the load of each slot from its owner.
+    /// Queries the size of each slot from its owner. A measured load comes from [`super::load`] instead.
     pub(super) async fn loads(&self, view: &View, by: Measure) -> Result<Loads, NodeError> {
         let mut loads = Loads { by, ..Loads::default() };
         let metric: &[u8] = match by {
-            Measure::Slots => return Ok(loads),
+            Measure::Slots | Measure::Load => return Ok(loads),
             Measure::Keys => b"key-count",
             Measure::Bytes => b"memory-bytes",
         };

@@ -5,10 +5,12 @@
 //! done follows from the cluster state alone, so an interrupted subcommand resumes by planning again.
 
 pub(super) mod apply;
+mod choice;
 mod declared;
 mod dragonfly;
 mod execute;
 mod keys;
+mod load;
 mod plan;
 pub(in crate::admin) mod rebalance;
 mod recheck;

@@ -12,7 +12,8 @@ use capstan_proto::slot::{Slot, SlotRange};
 use capstan_proto::topology::ShardRow;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The load of each slot for rebalancing: its keys, its bytes, or 1 per slot, as `by` selects.
+/// The load of each slot for rebalancing: its keys, its bytes, its nanoseconds of work per second, or 1 per
+/// slot, as `by` selects.
 #[derive(Debug, Default)]
 pub(super) struct Loads {
     pub(super) by: Measure,
@@ -23,7 +24,7 @@ impl Loads {
     pub(super) fn of(&self, slot: Slot) -> u64 {
         match self.by {
             Measure::Slots => 1,
-            Measure::Keys | Measure::Bytes => self.reported.get(&slot).copied().unwrap_or(0),
+            Measure::Keys | Measure::Bytes | Measure::Load => self.reported.get(&slot).copied().unwrap_or(0),
         }
     }
 }
@@ -35,6 +36,10 @@ pub(super) struct Plan<'v> {
     pub(super) steps: Vec<Step>,
     /// Notes for the operator to read before confirming.
     pub(super) notes: Vec<String>,
+    /// The request that keeps autopilot from undoing the steps. It is sent before the first of them.
+    pub(super) opening: Option<Verb>,
+    /// The request that records the resulting balance. It is sent after the steps, even if there are none.
+    pub(super) closing: Option<Verb>,
     /// Requests to repeat after the steps, to learn whether earlier changes are in force.
     pub(super) rechecks: Vec<Verb>,
     pub(super) loads: Loads,
@@ -48,6 +53,8 @@ impl<'v> Plan<'v> {
             view,
             steps: Vec::new(),
             notes: Vec::new(),
+            opening: None,
+            closing: None,
             rechecks: Vec::new(),
             loads: Loads::default(),
             owners,
@@ -57,6 +64,11 @@ impl<'v> Plan<'v> {
     /// Returns the owner of `slot` after the steps so far.
     pub(super) fn owner(&self, slot: Slot) -> Option<ShardId> {
         self.owners.get(slot.index()).copied().flatten()
+    }
+
+    /// Returns the number of slots that `shard` owns after the steps so far.
+    pub(super) fn slot_count(&self, shard: ShardId) -> usize {
+        self.owners.iter().filter(|owner| **owner == Some(shard)).count()
     }
 
     pub(super) fn push(&mut self, step: Step) {
@@ -116,7 +128,7 @@ impl<'v> Plan<'v> {
 
     /// Gives `slots` to the shards among `takers` that have the fewest slots. No other slots move.
     pub(super) fn spread(&mut self, slots: &[Slot], takers: &[ShardId]) {
-        let has = |shard: &ShardId| self.owners.iter().filter(|owner| **owner == Some(*shard)).count();
+        let has = |shard: &ShardId| self.slot_count(*shard);
         let mut fewest: BTreeSet<(usize, usize)> = takers.iter().map(has).zip(0..).collect();
         let mut gets: Vec<(ShardId, u32)> = takers.iter().map(|shard| (*shard, 0)).collect();
         for _ in slots {

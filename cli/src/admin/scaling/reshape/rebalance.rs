@@ -1,7 +1,7 @@
-//! `capstan rebalance`: gives each shard its share of the slots, keys or bytes.
+//! `capstan rebalance`: gives each shard its share of the slots, keys, bytes or load.
 
-use super::execute;
 use super::plan::{Loads, Plan};
+use super::{choice, execute, load};
 use crate::admin::client::Client;
 use crate::admin::client_port::NodeCredentials;
 use crate::admin::names;
@@ -13,12 +13,14 @@ use capstan_proto::slot::Slot;
 use std::collections::BTreeMap;
 
 pub(crate) async fn run(mut client: Client, args: RebalanceArgs) -> Result<Ended, Ended> {
-    let view = View::fetch(&mut client).await?;
+    let (view, percent) = (View::fetch(&mut client).await?, args.threshold());
+    if args.by == Measure::Load {
+        return load::run(&mut client, &view, &args).await;
+    }
     let primaries = NodeCredentials { password: args.password.requirepass, tls: client.connector() };
     let loads = primaries.loads(&view, args.by).await.map_err(Ended::refused)?;
-    let plan = plan(&view, &args.weight, loads, args.threshold).map_err(Ended::refused)?;
-    let idle =
-        format!("each shard is within {} % of its share, or as near as whole slots allow", args.threshold);
+    let plan = plan(&view, &args.weight, loads, percent).map_err(Ended::refused)?;
+    let idle = format!("each shard is within {percent} % of its share, or as near as whole slots allow");
     execute::run(&mut client, &primaries, &plan, &args.reshape, &idle).await
 }
 
@@ -29,21 +31,29 @@ pub(super) fn plan<'v>(
     percent: f64,
 ) -> Result<Plan<'v>, String> {
     let weights = weights(view, given)?;
-    if let ownerless @ 1.. = view.unassigned_slots() {
-        return Err(format!("{ownerless} slots belong to no shard: run `capstan repair` first"));
-    }
-    let mut plan = Plan::new(view);
+    let mut plan = begin(view)?;
     match loads.by == Measure::Slots || loads.reported.values().any(|load| *load > 0) {
         true => plan.loads = loads,
         false => plan.notes.push("the cluster has no keys, so slots are counted".to_owned()),
     }
-    plan.include_migrations()?;
     plan.distribute(&Slot::all().collect::<Vec<_>>(), &weights, percent);
+    let by = plan.loads.by;
+    choice::keep(&mut plan, by, &weights);
+    Ok(plan)
+}
+
+/// Returns a plan with the migrations in progress. Fails if the cluster needs a repair first.
+pub(super) fn begin(view: &View) -> Result<Plan<'_>, String> {
+    if let ownerless @ 1.. = view.unassigned_slots() {
+        return Err(format!("{ownerless} slots belong to no shard: run `capstan repair` first"));
+    }
+    let mut plan = Plan::new(view);
+    plan.include_migrations()?;
     Ok(plan)
 }
 
 /// Returns the weight of every shard. A name in `given` identifies a shard directly or by one of its nodes.
-fn weights(view: &View, given: &[(String, u32)]) -> Result<Vec<(ShardId, u32)>, String> {
+pub(super) fn weights(view: &View, given: &[(String, u32)]) -> Result<Vec<(ShardId, u32)>, String> {
     let mut named = BTreeMap::new();
     for (name, weight) in given {
         let of_node = || view.topology.nodes.get(&names::node(view, name).ok()?)?.shard;

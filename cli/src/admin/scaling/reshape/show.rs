@@ -33,7 +33,8 @@ struct Shard {
     primary: String,
     /// The number of slots before and after the plan.
     slots: [u64; 2],
-    /// The shard's load before and after the plan, in slots, keys or bytes as `PlanReport::by` selects.
+    /// The shard's load before and after the plan, in slots, keys, bytes or nanoseconds of work per second, as
+    /// `PlanReport::by` selects.
     load: [u64; 2],
 }
 
@@ -63,7 +64,7 @@ impl PlanReport {
     }
 
     pub(super) fn print(&self) {
-        if self.shards.iter().any(|shard| shard.slots[0] != shard.slots[1]) {
+        if self.by == Measure::Load || self.shards.iter().any(|shard| shard.slots[0] != shard.slots[1]) {
             self.print_shards();
             output::line("");
         }
@@ -84,6 +85,7 @@ impl PlanReport {
             Measure::Slots => (&["SHARD", "PRIMARY", "SLOTS", "SHARE"], None),
             Measure::Keys => (&["SHARD", "PRIMARY", "SLOTS", "KEYS", "SHARE"], Some(plain)),
             Measure::Bytes => (&["SHARD", "PRIMARY", "SLOTS", "BYTES", "SHARE"], Some(output::bytes as _)),
+            Measure::Load => (&["SHARD", "PRIMARY", "SLOTS", "LOAD", "SHARE"], Some(work_rate as _)),
         };
         let change = |[before, after]: [u64; 2], unit: fn(u64) -> String| match before == after {
             true => format!("{:>5}", unit(before)),
@@ -99,6 +101,10 @@ impl PlanReport {
         };
         output::table(header, self.shards.iter().map(row));
     }
+}
+
+fn work_rate(ns_per_second: u64) -> String {
+    format!("{:.1} ms/s", ns_per_second as f64 / 1e6)
 }
 
 /// Draws a load bar: `#` for the load that stays, then `+` for the load gained or `-` for the load lost.

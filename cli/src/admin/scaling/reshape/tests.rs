@@ -8,26 +8,32 @@ use crate::admin::admission::tests::loaded;
 use crate::admin::fixtures::{SHARD, free, node, well};
 use crate::admin::view::{Report, View};
 use capstan_meta::planner::balance::equal_share;
+use capstan_proto::autopilot::Mode;
+use capstan_proto::balance::{Balance, Quantity};
 use capstan_proto::ids::{AttemptId, NodeId, ShardEpoch, ShardId};
+use capstan_proto::level::Level;
 use capstan_proto::migration::{Mark, Migration, MigrationId, MigrationKind};
+use capstan_proto::rpc::v1::autopilot_change::Switch;
+use capstan_proto::rpc::v1::verb::Verb;
 use capstan_proto::slot::{Slot, SlotRange};
 use capstan_proto::topology::{NodeRow, Row, ShardRow, SlotRun};
+use std::sync::Arc;
 
 fn id(port: u8) -> NodeId {
     NodeId([port; 20])
 }
 
-fn shard(number: u8) -> ShardId {
+pub(super) fn shard(number: u8) -> ShardId {
     ShardId([number; 20])
 }
 
-fn slot(number: u16) -> Slot {
+pub(super) fn slot(number: u16) -> Slot {
     Slot::new(number).expect("a slot")
 }
 
 /// Returns a cluster with shard 1 on h:1 and h:2 and shard 2 on h:3 and h:4, each with half of the slots. h:5
 /// and h:6 are unassigned.
-fn cluster() -> View {
+pub(super) fn cluster() -> View {
     let mut view = View::default();
     for port in 1..=6u8 {
         let its = (port <= 4).then(|| shard(port.div_ceil(2)));
@@ -45,7 +51,7 @@ fn cluster() -> View {
     view
 }
 
-fn descriptions(plan: Result<Plan<'_>, String>) -> Vec<String> {
+pub(super) fn descriptions(plan: Result<Plan<'_>, String>) -> Vec<String> {
     plan.map_or_else(
         |why| vec![why],
         |it| PlanReport::of(&it).steps.into_iter().map(|step| step.said).collect(),
@@ -284,4 +290,65 @@ fn slot_loads_from_before_the_latest_move_are_rejected() {
         let told = Slot::all().take(slots).map(|slot| (slot, 1)).collect();
         assert_eq!(keys::agrees(&cluster(), shard(1), &told), agrees, "{slots}");
     }
+}
+
+/// Returns the balances that `plan` records before and after its steps.
+fn recorded(plan: Result<Plan<'_>, String>) -> [Option<Balance>; 2] {
+    let plan = plan.expect("a plan");
+    [plan.opening, plan.closing].map(|verb| {
+        let Verb::Autopilot(change) = verb? else { return None };
+        Balance::try_from(change.balance?).ok()
+    })
+}
+
+fn by_slots(weights: &[(u8, u32)]) -> Option<Balance> {
+    Some(Balance::new(Quantity::Slots, weights.iter().map(|(number, weight)| (shard(*number), *weight))))
+}
+
+#[test]
+fn weight_0_is_recorded_before_the_moves_and_withdrawn_only_after_them() {
+    let mut view = cluster();
+    view.topology.level = Level::TENTH;
+    let rebalanced =
+        |view: &View, given: &[(String, u32)]| recorded(rebalance::plan(view, given, Loads::default(), 2.0));
+    assert_eq!(rebalanced(&view, &[]), [None, None]);
+    assert_eq!(rebalanced(&view, &[("2".into(), 0)]), [by_slots(&[(2, 0)]), by_slots(&[(2, 0)])]);
+    view.topology.set(Row::Slots(SlotRun { first: slot(0), last: slot(16_383), owner: Some(shard(1)) }));
+    Arc::make_mut(&mut view.topology.autopilot).balance.weights.insert(shard(2), 0);
+    assert_eq!(rebalanced(&view, &[]), [None, by_slots(&[])]);
+    assert_eq!(
+        rebalanced(&view, &[("1".into(), 2000)]),
+        [by_slots(&[(1, 2000), (2, 0)]), by_slots(&[(1, 2000)])]
+    );
+}
+
+#[test]
+fn below_level_10_emptying_a_shard_pauses_autopilot() {
+    let mut view = cluster();
+    view.topology.level = Level::NINTH;
+    Arc::make_mut(&mut view.topology.autopilot).mode = Mode::On;
+    for (weight, pauses) in [(0, true), (2000, false)] {
+        let plan = rebalance::plan(&view, &[("2".into(), weight)], Loads::default(), 2.0).expect("a plan");
+        let is_pause = matches!(&plan.opening, Some(Verb::Autopilot(it)) if it.switch() == Switch::Pause);
+        assert_eq!((is_pause, plan.opening.is_some(), plan.closing.is_some()), (pauses, pauses, false));
+        assert!(plan.notes[0].starts_with("below feature level 10"), "{:?}", plan.notes);
+    }
+}
+
+#[test]
+fn file_records_its_balance_unless_it_lists_slots_that_stay() {
+    let mut view = cluster();
+    view.topology.level = Level::TENTH;
+    let balance = |first: &str, second: &str| {
+        let file = format!(
+            "[[shard]]\nnodes = ['h:1', 'h:2']\n{first}\n[[shard]]\nnodes = ['h:3', 'h:4']\n{second}"
+        );
+        let declared = declared::read(&file, &view).expect("a file");
+        let [_, closing] = recorded(apply::plan(&view, &declared, || shard(3)));
+        closing
+    };
+    assert_eq!(balance("", ""), None);
+    assert_eq!(balance("", "weight = 0"), by_slots(&[(2, 0)]));
+    assert_eq!(balance("slots = '0-4095'", ""), by_slots(&[(1, 500), (2, 1500)]));
+    assert_eq!(balance("slots = '0-8191'", ""), None);
 }

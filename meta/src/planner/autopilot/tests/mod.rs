@@ -1,5 +1,6 @@
 //! Tests of autopilot's planner.
 
+mod balances;
 mod cluster;
 mod random;
 mod repairs;

@@ -1,0 +1,123 @@
+//! Estimates the load of each slot from several windows of measurement. It does no I/O.
+//!
+//! A slot's load is the work that its commands cause, in nanoseconds per second. Execution time alone would miss
+//! most of it, because reading a request and sending its reply cost far more than a GET does. So each command
+//! and each byte of traffic add a fixed cost.
+//!
+//! Execution time is elapsed time. If a node is preempted during a sampled command, milliseconds land on one
+//! slot, multiplied by the sampling scale. So a slot's time per command is its median over the windows: a
+//! preemption spoils one window, while a slow script shows in most of them.
+
+use capstan_proto::rpc::v1;
+use capstan_proto::slot::Slot;
+use std::collections::BTreeMap;
+
+/// The cost of a command besides its execution. The real cost is higher without a pipeline and lower in one,
+/// and the nodes do not report which of the two a slot's clients use.
+const COMMAND_NS: f64 = 5000.0;
+/// The cost of one byte of a request or reply.
+const BYTE_NS: f64 = 1.0;
+/// A slot needs commands in this many windows for a median that one outlier cannot move.
+const MEDIAN_WINDOWS_MIN: usize = 3;
+/// In a slot with fewer windows, a command counts as no slower than this percentile of the whole cluster.
+const RARE_SLOT_PERCENTILE: usize = 90;
+
+/// What is known of one slot.
+#[derive(Debug, Clone, Copy, Default, PartialEq)]
+pub(super) struct SlotEstimate {
+    /// Nanoseconds of work per second.
+    pub(super) load: f64,
+    pub(super) commands_per_second: f64,
+    pub(super) keys: u64,
+    pub(super) memory_bytes: u64,
+}
+
+/// The sums of one slot over the windows so far.
+#[derive(Default)]
+struct Sums {
+    commands_per_second: f64,
+    bytes_per_second: f64,
+    /// The execution time per command in each window that had a command.
+    command_times_ns: Vec<f64>,
+    keys: u64,
+    memory_bytes: u64,
+}
+
+/// A measurement in progress.
+#[derive(Default)]
+pub(super) struct Measurement {
+    windows: u32,
+    slots: BTreeMap<Slot, Sums>,
+}
+
+impl Measurement {
+    /// Adds the answers of all primaries for one window.
+    pub(super) fn add_window(&mut self, answers: &[v1::SlotLoadAnswer]) {
+        self.windows += 1;
+        for answer in answers {
+            let seconds = answer.duration_ms.max(1) as f64 / 1000.0;
+            for reported in &answer.slots {
+                let Some(slot) = u16::try_from(reported.slot).ok().and_then(Slot::new) else { continue };
+                let sums = self.slots.entry(slot).or_default();
+                sums.commands_per_second += reported.commands as f64 / seconds;
+                sums.bytes_per_second +=
+                    (reported.request_bytes as f64 + reported.reply_bytes as f64) / seconds;
+                if reported.commands > 0 {
+                    sums.command_times_ns.push(reported.execution_ns as f64 / reported.commands as f64);
+                }
+                (sums.keys, sums.memory_bytes) = (reported.keys, reported.memory_bytes);
+            }
+        }
+    }
+
+    /// Returns the estimate for each slot that has keys or load.
+    pub(super) fn finish(self) -> BTreeMap<Slot, SlotEstimate> {
+        let windows = f64::from(self.windows.max(1));
+        let all_times = self.slots.values().flat_map(|sums| sums.command_times_ns.iter().copied());
+        let rare_ns_max = percentile(all_times.collect(), RARE_SLOT_PERCENTILE);
+        let estimate = |sums: Sums| {
+            let is_rare = sums.command_times_ns.len() < MEDIAN_WINDOWS_MIN;
+            let median_ns = percentile(sums.command_times_ns, 50);
+            let execution_ns = if is_rare { median_ns.min(rare_ns_max) } else { median_ns };
+            let work =
+                sums.commands_per_second * (COMMAND_NS + execution_ns) + sums.bytes_per_second * BYTE_NS;
+            SlotEstimate {
+                load: work / windows,
+                commands_per_second: sums.commands_per_second / windows,
+                keys: sums.keys,
+                memory_bytes: sums.memory_bytes,
+            }
+        };
+        self.slots.into_iter().map(|(slot, sums)| (slot, estimate(sums))).collect()
+    }
+}
+
+/// Returns the value at `percent` of `values`, rounding its rank down, or 0 if there are none.
+fn percentile(mut values: Vec<f64>, percent: usize) -> f64 {
+    values.sort_by(f64::total_cmp);
+    values.get(values.len().saturating_sub(1) * percent / 100).copied().unwrap_or(0.0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn preemption_is_discarded_but_slow_scripts_and_traffic_count() {
+        let mut measurement = Measurement::default();
+        for window in 0..5 {
+            let slot =
+                |slot, execution_ns| v1::SlotLoad { slot, commands: 50, execution_ns, ..Default::default() };
+            let mut slots = Vec::from_iter((10..40).map(|number| slot(number, 50_000)));
+            slots.push(slot(0, if window == 2 { 500_000_000 } else { 50_000 }));
+            slots.push(slot(1, 50_000_000));
+            slots.push(v1::SlotLoad { reply_bytes: 1_000_000, ..slot(2, 50_000) });
+            slots.extend((window == 2).then(|| slot(3, 500_000_000)));
+            slots.push(slot(70_000, 1));
+            measurement.add_window(&[v1::SlotLoadAnswer { duration_ms: 500, slots }]);
+        }
+        let loads = Vec::from_iter(measurement.finish().values().map(|slot| slot.load.round() as u64));
+        assert_eq!(loads[..5], [600_000, 100_500_000, 2_600_000, 120_000, 600_000]);
+        assert_eq!(loads.len(), 34);
+    }
+}
