@@ -215,6 +215,7 @@ fn autopilot(context: Context<'_>) -> Markup {
     };
     let content = html! {
         p { (parts::state(health, report.mode)) " · for " (report.shape()) }
+        @if let Some(balance) = &report.chosen_balance { p { "It keeps " (balance) "." } }
         p.muted { (parts::prose(&Renamer::of(context.picture).apply(&parts::capitalised(&report.activity())))) "." }
     };
     parts::card("Autopilot", &parts::action(context, label, Action::new(verb)), &content)
