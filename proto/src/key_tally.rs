@@ -8,7 +8,7 @@
 use crate::rpc::v1;
 use std::borrow::Borrow;
 use std::cmp::Reverse;
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::hash::{Hash, Hasher};
 
 /// The maximum number of keys, or of slow commands, in a list.
@@ -174,13 +174,21 @@ impl KeyTally {
         self.largest.push(key);
         if self.largest.len() > 2 * self.limit {
             self.keep_largest();
-            let smallest = self.largest.last().map_or(u64::MAX, |key| key.bytes);
+            let smallest = match self.limit.checked_sub(1) {
+                Some(last) => self.largest.get(last).map_or(0, |key| key.bytes),
+                None => u64::MAX,
+            };
             self.too_small_bytes = self.too_small_bytes.max(smallest);
         }
     }
 
     fn keep_largest(&mut self) {
         self.largest.sort_by_key(|key| Reverse(key.bytes));
+        // A scan can meet a key twice while its table is resized. Shortened names cannot be told apart.
+        let mut seen = HashSet::new();
+        self.largest.retain(|key| {
+            key.name_length > key.name.len() as u64 || seen.insert((key.database, key.name.clone()))
+        });
         self.largest.truncate(self.limit);
     }
 
@@ -237,11 +245,19 @@ mod tests {
     }
 
     #[test]
+    fn key_that_is_counted_twice_is_listed_once() {
+        let mut tally = KeyTally::new(2);
+        (0..9).for_each(|_| count(&mut tally, "large", 100));
+        count(&mut tally, "small", 10);
+        assert_eq!(Vec::from_iter(tally.into_summary().largest.iter().map(|key| key.bytes)), [100, 10]);
+    }
+
+    #[test]
     fn parts_and_answers_add_up_to_the_whole() {
         let mut whole = KeyTally::new(3);
         for round in 0..10 {
             let mut part = whole.part();
-            (1..=100).for_each(|size| count(&mut part, "a:key", size * 10 + round));
+            (1..=100).for_each(|size| count(&mut part, &format!("a:{size}-{round}"), size * 10 + round));
             part.count_expired();
             if round < 5 { whole.absorb(part) } else { whole.merge(part.into_summary()) }
         }

@@ -150,7 +150,7 @@ mod tests {
 
     #[test]
     fn hundreds_of_migrations_share_few_marks_and_hide_no_failover() {
-        let migration = |at| event(Kind::MigrationCompleted.into(), SHARD, at * 100);
+        let migration = |at: u64| event(Kind::MigrationCompleted.into(), SHARD, at * 100);
         let mut events = Vec::from_iter((0..900).rev().map(migration));
         events.push(event(Kind::Promoted.into(), SHARD, 50));
         let marks = within(&picture(events), SPAN_MS, Scope::Cluster);
