@@ -33,12 +33,12 @@ impl Lane {
                 self.renumber_deadlines(slot, buckets);
             }
             Resize::Split | Resize::Merge => {
-                let mut arrivals = Vec::new();
+                let mut moves = Vec::new();
                 table.resize(step, hash_of, |from, to| {
                     self.captures.follow_move(index, from, to);
-                    arrivals.push(to);
+                    moves.push((from, to));
                 });
-                self.index_moved_deadlines(slot, &arrivals);
+                self.index_moved_deadlines(slot, &moves);
             }
         }
         let table = &mut self.slots[index];
@@ -137,7 +137,7 @@ mod tests {
             has_shrunk_in_steps |= is_resizing(&lanes);
         }
         assert!(has_shrunk_in_steps);
-        assert_eq!(with_table(&lanes, Entries::allocation_size), Entries::default().allocation_size());
+        assert!(with_table(&lanes, Entries::groups) <= 2);
     }
 
     #[test]

@@ -47,6 +47,11 @@ pub(super) fn block_entries(table: &Entries, block: usize) -> impl Iterator<Item
     (block * BLOCK_BUCKETS..(block + 1) * BLOCK_BUCKETS).filter_map(|bucket| table.get_bucket(bucket))
 }
 
+/// Returns the earliest deadline of the entries in one block of a table.
+fn block_bound(table: &Entries, block: usize) -> Deadline {
+    block_entries(table, block).map(Deadline::of).min().unwrap_or(Deadline::NEVER)
+}
+
 const fn block_count(table: &Entries) -> usize {
     table.num_buckets().div_ceil(BLOCK_BUCKETS)
 }
@@ -105,8 +110,7 @@ impl Lane {
         if self.slot(slot).earliest == Deadline::NEVER || block_count(table) <= 1 {
             return self.replace_blocks(slot, MinTree::default());
         }
-        let bound = |block| block_entries(table, block).map(Deadline::of).min().unwrap_or(Deadline::NEVER);
-        let blocks = MinTree::new((0..block_count(table)).map(bound));
+        let blocks = MinTree::new((0..block_count(table)).map(|block| block_bound(table, block)));
         self.set_slot_bound(slot, blocks.earliest());
         self.replace_blocks(slot, blocks);
     }
@@ -125,15 +129,20 @@ impl Lane {
         self.replace_blocks(slot, blocks);
     }
 
-    /// Lowers the bounds of the blocks of `slot` for the entries that have just moved to `buckets`.
-    pub(crate) fn index_moved_deadlines(&mut self, slot: Slot, buckets: &[usize]) {
+    /// Updates the bounds of the blocks of `slot` after entries have moved. `moves` has the old and the new
+    /// bucket of each, in the order of the old ones.
+    pub(crate) fn index_moved_deadlines(&mut self, slot: Slot, moves: &[(usize, usize)]) {
         let position = self.index_of(slot);
         let Some(index) = self.deadlines.slots.get_mut(position).filter(|it| !it.blocks.is_empty()) else {
             return;
         };
-        for &bucket in buckets {
-            if let Some(entry) = self.slots[position].table().get_bucket(bucket) {
-                index.blocks.lower(bucket / BLOCK_BUCKETS, Deadline::of(entry));
+        let (table, mut last_left) = (self.slots[position].table(), None);
+        for &(from, to) in moves {
+            let deadline = table.get_bucket(to).map_or(Deadline::NEVER, Deadline::of);
+            index.blocks.lower(to / BLOCK_BUCKETS, deadline);
+            let left = from / BLOCK_BUCKETS;
+            if deadline != Deadline::NEVER && last_left.replace(left) != Some(left) {
+                index.blocks.set(left, block_bound(table, left));
             }
         }
         let earliest = index.blocks.earliest();
