@@ -2,7 +2,7 @@
 import assert from "node:assert/strict";
 import { after, before, describe, test } from "node:test";
 import { DESKTOP, PHONE, assertAccessible, launch, open, pathsOf } from "./browser.mjs";
-import { LIMIT_MS, devCluster, eventually, troubledCluster } from "./servers.mjs";
+import { LIMIT_MS, devCluster, eventually, plantCauses, troubledCluster } from "./servers.mjs";
 
 const HOSTILE = `<img src=x onerror="document.title='broken'">\x1b[2J`;
 const HOSTILE_SHOWN = `<img src=x onerror="document.title='broken'">\\u{1b}[2J`;
@@ -317,6 +317,118 @@ describe("the console of capstan dev", () => {
   });
 });
 
+describe("a cluster with a large key, a hot key, a slow script and a wrong setting", () => {
+  const HOT_KEY = "<script>trending</script>";
+  const PAGES = ["/big-keys", "/hot-keys", "/slow-log", "/settings"];
+  let cluster, replica, planted;
+  const firstRow = (page, table) => page.getByRole("group", { name: table }).locator("tbody tr").first();
+  const post = (page, path, form, origin = cluster.origin) => page.request.post(cluster.origin + path, { form, headers: { origin } });
+  before(async () => {
+    cluster = await devCluster("--shards", 2);
+    replica = (await cluster.settle()).find((node) => node.role === "replica");
+    const client = await cluster.client();
+    await Promise.all(Array.from({ length: 200 }, (_, at) => client.set(`user:${at}`, at)));
+    await client.set(`${HOSTILE}:\r`, "x".repeat(50_000));
+    planted = await plantCauses(cluster, replica);
+    cluster.repeat(() => Array.from({ length: 30 }, (_, at) => client.get(at < 20 ? HOT_KEY : `user:${at}`)));
+  });
+  after(() => cluster.stop());
+
+  test("opening a page or following it starts no scan, and neither does a refused form", async (t) => {
+    const [page, viewer] = [await visit(t, cluster.url), await visit(t, `${cluster.origin}/#token=${await cluster.token("val", "viewer")}`)];
+    const form = { delimiter: ":", depth: 1, sort: "commands" };
+    for (const path of ["/big-keys", "/hot-keys"]) {
+      assert.equal((await page.request.get(`${cluster.origin}${path}/start`)).status(), 405);
+      assert.equal((await post(page, `${path}/start`, form, "null")).status(), 403);
+      for (const verb of ["start", "interrupt"]) assert.equal((await post(viewer, `${path}/${verb}`, form)).status(), 403);
+    }
+    assert.equal((await post(page, "/big-keys/start", { ...form, depth: 0 })).status(), 400);
+    for (const path of ["/big-keys", "/sections?page=/big-keys", "/big-keys", "/hot-keys", "/sections?page=/hot-keys", "/hot-keys"]) {
+      const text = await (await page.request.get(cluster.origin + path)).text();
+      assert.match(text, /Scan all keys|Measure now/);
+      assert.doesNotMatch(text, /The last \w+ ended/);
+    }
+  });
+
+  test("each is found within two clicks of the overview", async (t) => {
+    const page = await visit(t, cluster.url);
+    const link = (name) => page.getByRole("link", { name, exact: true });
+    const button = (name) => page.getByRole("button", { name });
+    const wrongValue = new RegExp(`maxmemory-policy.*needs attention.*allkeys-lru on ${replica.address}`);
+    for (const [clicks, table, text] of [
+      [[link("Big keys"), button("Scan all keys")], "Largest keys", planted.bigKey],
+      [[link("Hot keys"), button("Measure now")], "Busiest keys", HOT_KEY],
+      [[link("Slow log"), link("Slowest")], "Slow commands", planted.script],
+      [[link("Compare the settings")], "Settings of the nodes", wrongValue],
+    ]) {
+      assert.ok(clicks.length <= 2);
+      await page.goto(cluster.origin);
+      for (const target of clicks) await target.click();
+      await firstRow(page, table).filter({ hasText: text }).waitFor();
+    }
+    await see(page, "capstan settings set maxmemory-policy VALUE");
+  });
+
+  test("the pages work without JavaScript, keys stay text, and a key leads to its shard", async (t) => {
+    const page = await visit(t, cluster.origin, { javaScriptEnabled: false });
+    await page.getByLabel("Admin token").fill(await cluster.token("ada", "operator"));
+    await page.keyboard.press("Enter");
+    await page.getByRole("link", { name: "Settings", exact: true }).click();
+    await page.getByLabel("Part of a name").fill("appendfs");
+    await page.keyboard.press("Enter");
+    await page.waitForURL(/q=appendfs/);
+    const reloadUntil = (locator) => eventually(`${locator} is shown`, async () => (await page.reload()) && locator.isVisible());
+    await reloadUntil(firstRow(page, "Settings of the nodes").filter({ hasText: "appendfsync" }));
+    await page.getByRole("link", { name: "Big keys", exact: true }).click();
+    await page.getByLabel("Delimiter").fill("r");
+    await Promise.all([page.waitForEvent("load"), page.getByRole("button", { name: "Scan all keys" }).click()]);
+    await reloadUntil(page.getByRole("cell", { name: "user", exact: true }));
+    await see(page, /<img src=x onerror=.*\\x1b\[2J:\\x0d/);
+    assert.equal(await page.locator("main img, main script").count(), 0);
+    await page.getByRole("link", { name: planted.bigKey }).click();
+    await page.getByRole("link", { name: "Show the shard" }).click();
+    await page.getByRole("heading", { name: `Shard ${replica.shard}`, exact: true }).waitFor();
+  });
+
+  test("a measurement can be interrupted, and the last result stays", async (t) => {
+    const page = await visit(t, cluster.url);
+    await page.goto(`${cluster.origin}/hot-keys`);
+    // On a busy machine the measurement may end before it is interrupted.
+    await eventually("a measurement is interrupted", async () => {
+      await post(page, "/hot-keys/start", { sort: "time" });
+      return (await (await post(page, "/hot-keys/interrupt", {})).text()).includes("was interrupted");
+    });
+    await see(page, "The last measurement was interrupted.");
+    await firstRow(page, "Busiest keys").waitFor();
+  });
+
+  test("a viewer gets none of an operator's results, in a page or in an update", async (t) => {
+    const [page, viewer] = [await visit(t, cluster.url), await visit(t, `${cluster.origin}/#token=${await cluster.token("vic", "viewer")}`)];
+    const userData = /report:|trending|local sum|onerror| from 127/;
+    for (const path of ["/big-keys", "/hot-keys", "/slow-log?sort=slowest"]) {
+      await page.goto(cluster.origin + path);
+      await see(page, userData);
+      await viewer.goto(cluster.origin + path);
+      await see(viewer, "need the role operator");
+      const update = await viewer.request.get(`${cluster.origin}/sections?page=${encodeURIComponent(path)}`);
+      assert.equal(update.status(), 200);
+      assert.doesNotMatch((await viewer.content()) + (await update.text()), userData);
+    }
+    await firstRow(viewer, "Slow commands").filter({ hasText: /eval/i }).waitFor();
+  });
+
+  test("the results are accessible, light and dark, on a desktop and on a phone", async (t) => {
+    for (const options of [{ viewport: DESKTOP, colorScheme: "dark" }, { viewport: PHONE }]) {
+      const page = await visit(t, cluster.url, options);
+      for (const path of PAGES) {
+        await page.goto(cluster.origin + path);
+        await page.locator("tbody tr").first().waitFor();
+        await assertAccessible(page);
+      }
+    }
+  });
+});
+
 test("the console of a cluster with TLS is served over TLS", async (t) => {
   const cluster = await devCluster("--tls", "--shards", 1, "--replicas", 0);
   t.after(() => cluster.stop());
@@ -352,7 +464,13 @@ test("the overview names a slow disk, a lagging replica, a hot slot and a dead h
   for (const sentence of sentences) {
     await eventually(sentence, async () => (await page.locator("main").textContent()).includes(sentence));
   }
-  await page.locator(".finding", { hasText: `Slot ${hotSlot} is hot` }).getByRole("link", { name: "Read the remedy" }).click();
+  const hotFinding = page.locator(".finding", { hasText: `Slot ${hotSlot} is hot` }).first();
+  await hotFinding.getByRole("link", { name: "Find the hot keys" }).click();
+  await page.getByRole("button", { name: "Measure now" }).click();
+  await page.getByRole("link", { name: "trending" }).waitFor();
+  await see(page, new RegExp(`Node ${deadHost}:\\d+ of shard \\d is missing`));
+  await page.goto(cluster.origin);
+  await hotFinding.getByRole("link", { name: "Read the remedy" }).click();
   await page.getByRole("heading", { name: "Node overloaded" }).waitFor();
   await assertAllAccessible(t, url, [{ viewport: DESKTOP, colorScheme: "dark" }, { viewport: PHONE }]);
 });

@@ -35,6 +35,17 @@ async function clusterOf(subject) {
   return cluster;
 }
 
+/** Runs a scan and a measurement of hot keys, so that their pages have results. */
+async function measure(browser, url) {
+  const page = await open(browser, url);
+  for (const [path, button] of [["/big-keys", "Scan all keys"], ["/hot-keys", "Measure now"]]) {
+    await page.goto(new URL(url).origin + path);
+    await page.getByRole("button", { name: button }).click();
+    await page.getByText(/^The last \w+ ended/).waitFor();
+  }
+  await page.close();
+}
+
 async function everyPage(browser, url, dir) {
   const looks = { desktop: { viewport: DESKTOP }, phone: { viewport: PHONE, colorScheme: "dark" } };
   for (const [look, options] of Object.entries(looks)) {
@@ -55,6 +66,8 @@ try {
     await page.getByText("all is well").waitFor();
     await page.screenshot({ path: output });
   } else {
+    // A scan costs CPU, so a cluster that this script has not started is only looked at.
+    if (cluster.url !== subject) await measure(browser, cluster.url);
     await everyPage(browser, cluster.url, output);
   }
 } finally {

@@ -7,7 +7,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
 import { promisify } from "node:util";
-import { Cluster } from "ioredis";
+import { Cluster, Redis } from "ioredis";
 
 const BINARY = process.env.CAPSTAN_BIN;
 export const LIMIT_MS = 90_000;
@@ -123,6 +123,31 @@ export async function devCluster(...flags) {
   return cluster;
 }
 
+async function configure({ address }, name, value) {
+  const [host, port] = address.split(":");
+  const node = new Redis({ host, port: Number(port) });
+  await node.config("SET", name, value).finally(() => node.disconnect());
+}
+
+/** Plants a large key and a slow script in the shard of `replica`, and gives `replica` another eviction policy. */
+export async function plantCauses(cluster, replica) {
+  const [client, nodes] = [await cluster.client(), await cluster.json("nodes")];
+  const primary = nodes.find((node) => node.shard === replica.shard && node.role === "primary");
+  let number = 0;
+  const bigKey = await eventually("a key is in the shard", async () => {
+    const key = `report:${number++}`;
+    const slot = await client.cluster("KEYSLOT", key);
+    return client.slots[slot][0] === primary.address && key;
+  });
+  await client.set(bigKey, "x".repeat(2 << 20));
+  const script = "local sum = 0 for i = 1, 2e7 do sum = sum + i end";
+  await client.eval(script, 1, bigKey);
+  // The policy matters only with a limit.
+  for (const node of nodes) await configure(node, "maxmemory", "1gb");
+  await configure(replica, "maxmemory-policy", "allkeys-lru");
+  return { bigKey, script };
+}
+
 /** Relays connections to `port` of `host`, and delays what comes back by `link.delayMs`. */
 async function relay(cluster, host, from, port) {
   const link = { delayMs: 0 };
@@ -141,7 +166,7 @@ async function relay(cluster, host, from, port) {
 
 /**
  * Starts four shards on four loopback hosts under a light load, and plants a slow disk, a lagging replica, a hot slot
- * and a dead host. `planted` says where. The slow disk needs a debug build.
+ * and a dead host, and what `plantCauses` plants. `planted` says where. The slow disk needs a debug build.
  */
 export async function troubledCluster() {
   const cluster = await Servers.create();
@@ -171,6 +196,7 @@ export async function troubledCluster() {
   const isDead = (node) => node.address.startsWith(`${deadHost}:`);
   const spared = nodes.filter((node) => !nodes.some((other) => other.shard === node.shard && isDead(other)));
   const [delayed, lagging, , slow] = spared.map((node) => node.address);
+  await plantCauses(cluster, spared.find((node) => node.role === "replica"));
   const client = await cluster.client();
   cluster.planted = { slow, lagging, deadHost, hotSlot: await client.cluster("KEYSLOT", "trending") };
   const key = () => `item:${Math.floor(Math.random() * 20_000)}`;

@@ -3,6 +3,7 @@
 //! It runs on a thread of its own, and is a client of the meta group like any subcommand, so that no page
 //! delays a heartbeat. [`listener`] accepts connections, [`guard`] checks each request, [`admission`] finds
 //! its user, and [`routes`] answers with [`pages`], which do no I/O. [`actions`] runs subcommands.
+//! [`reports`] asks the nodes for live pages, and [`measurements`] when an operator says so.
 //!
 //! The console calls with the cluster secret, and names its user in a header that can only lower the caller's
 //! role. So the leader enforces the role, and a token stays on the host that received it. Pages are rendered
@@ -12,10 +13,12 @@
 mod actions;
 mod admission;
 mod guard;
-mod index_reports;
 mod listener;
+mod measurements;
 mod page_url;
 mod pages;
+mod reports;
+mod rounds;
 mod routes;
 mod session;
 mod trend;
@@ -90,7 +93,8 @@ struct Console {
     /// One permit for each page that may be updated live.
     streams: Arc<Semaphore>,
     jobs: actions::Jobs,
-    index_rounds: index_reports::IndexRounds,
+    measurements: measurements::Measurements,
+    reports: reports::Reports,
 }
 
 /// Starts the console, if `args` gives it a port. It runs until the process exits.
@@ -180,7 +184,8 @@ impl Console {
             wanted: Notify::new(),
             streams: Arc::new(Semaphore::new(updates::STREAMS_MAX)),
             jobs: actions::Jobs::default(),
-            index_rounds: index_reports::IndexRounds::default(),
+            measurements: measurements::Measurements::default(),
+            reports: reports::Reports::default(),
         })
     }
 

@@ -3,7 +3,7 @@
 use super::actions::Action;
 use crate::admin::live::slots::Measure;
 use crate::admin::live::timeline::Topic;
-use crate::args::monitoring::NodeColumn;
+use crate::args::monitoring::{NodeColumn, SlowCommandOrder};
 use capstan_proto::ids::NodeId;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -22,6 +22,10 @@ pub(super) enum PageUrl {
     Event(u64),
     Search(SearchQuery),
     Index(IndexQuery),
+    BigKeys,
+    HotKeys,
+    SlowLog(SlowLogQuery),
+    Settings(SettingsQuery),
     /// The manual's entry for findings that has this anchor.
     Manual(String),
     /// The plan of an action, with the question whether to run it.
@@ -75,6 +79,19 @@ pub(super) struct IndexQuery {
     pub(super) from: Option<usize>,
 }
 
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct SlowLogQuery {
+    pub(super) sort: Option<SlowCommandOrder>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct SettingsQuery {
+    /// A text that each setting's name must contain. It is sought among all settings.
+    pub(super) q: Option<String>,
+    /// Whether defaults, ports and paths are listed too.
+    pub(super) all: Option<bool>,
+}
+
 impl PageUrl {
     /// Returns the page of the search index `name`.
     pub(super) fn index(name: &str) -> Self {
@@ -94,6 +111,10 @@ impl PageUrl {
             ["history", index] => Self::Event(index.parse().ok()?),
             ["search"] => Self::Search(read(query)?),
             ["index"] => Self::Index(read(query)?),
+            ["big-keys"] => Self::BigKeys,
+            ["hot-keys"] => Self::HotKeys,
+            ["slow-log"] => Self::SlowLog(read(query)?),
+            ["settings"] => Self::Settings(read(query)?),
             ["manual", anchor] if anchor.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-') => {
                 Self::Manual(anchor.to_owned())
             }
@@ -134,6 +155,10 @@ impl fmt::Display for PageUrl {
             Self::Event(index) => write!(f, "/history/{index}"),
             Self::Search(query) => write(f, "/search", query),
             Self::Index(query) => write(f, "/index", query),
+            Self::BigKeys => f.write_str("/big-keys"),
+            Self::HotKeys => f.write_str("/hot-keys"),
+            Self::SlowLog(query) => write(f, "/slow-log", query),
+            Self::Settings(query) => write(f, "/settings", query),
             Self::Manual(anchor) => write!(f, "/manual/{anchor}"),
             Self::Plan(action) => write(f, "/actions", action),
             Self::Job(number) => write!(f, "/actions/{number}"),
@@ -158,6 +183,10 @@ mod tests {
             "/search?key=12",
             "/index?name=..%2F%23a+%26%3D&from=50",
             "/index?name=",
+            "/big-keys",
+            "/hot-keys",
+            "/slow-log?sort=slowest",
+            "/settings?q=max&all=true",
             "/manual/node-down",
             &format!("/actions?verb=failover&shard=2&node={node}"),
         ] {

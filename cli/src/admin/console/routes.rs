@@ -3,8 +3,9 @@
 
 use super::actions::{self, Action};
 use super::admission::{Refusal, admit, user_of};
+use super::measurements::{HotKeysForm, ScanForm};
 use super::page_url::PageUrl;
-use super::pages::{self, Context, Page};
+use super::pages::{self, Context, Page, inspection};
 use super::session::{Cookie, User};
 use super::{Console, guard, updates};
 use crate::admin::live::Picture;
@@ -47,6 +48,10 @@ pub(super) fn router(console: Arc<Console>) -> Router {
         .route("/logout", post(log_out))
         .route("/run", post(run_action))
         .route("/interrupt", post(interrupt_action))
+        .route("/big-keys/start", post(start_scan))
+        .route("/big-keys/interrupt", post(interrupt_scan))
+        .route("/hot-keys/start", post(start_hot_keys))
+        .route("/hot-keys/interrupt", post(interrupt_hot_keys))
         .fallback(get(show))
         .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
         .layer(axum::middleware::from_fn_with_state(Arc::clone(&console), guard::guard))
@@ -93,6 +98,16 @@ pub(super) async fn page(console: &Console, context: Context<'_>, page_url: &Pag
         PageUrl::Index(query) => {
             let nodes = pages::index::nodes_to_ask(picture, query);
             pages::index::page(context, query, &console.index_reports(context, query, &nodes).await)
+        }
+        PageUrl::BigKeys => inspection::big_keys::page(context, &console.measurements.big_keys.status()),
+        PageUrl::HotKeys => inspection::hot_keys::page(context, &console.measurements.hot_keys.status()),
+        PageUrl::SlowLog(query) => {
+            let report = console.commands(context, query.sort.unwrap_or_default()).await;
+            inspection::slow_log::page(context, *query, report.as_deref())
+        }
+        PageUrl::Settings(query) => {
+            let report = console.settings(context).await;
+            inspection::settings::page(context, query, report.as_deref())
         }
         PageUrl::Manual(anchor) => pages::manual::page(anchor),
         PageUrl::Plan(_) | PageUrl::Job(_) if !user.may_act() => pages::actions::forbidden(user),
@@ -230,4 +245,65 @@ async fn interrupt_action(
     }
     console.jobs.interrupt(form.number);
     Redirect::to(&PageUrl::Job(form.number).to_string()).into_response()
+}
+
+async fn start_scan(
+    State(console): State<Arc<Console>>,
+    headers: HeaderMap,
+    Form(form): Form<ScanForm>,
+) -> Response {
+    let admitted = admit(&console, &headers).await;
+    start_measurement(admitted, &PageUrl::BigKeys, |context| console.start_scan(context, &form))
+}
+
+async fn start_hot_keys(
+    State(console): State<Arc<Console>>,
+    headers: HeaderMap,
+    Form(form): Form<HotKeysForm>,
+) -> Response {
+    let admitted = admit(&console, &headers).await;
+    start_measurement(admitted, &PageUrl::HotKeys, |context| {
+        console.start_hot_keys(context, &form);
+        Ok(())
+    })
+}
+
+/// Calls `start` if the user may see its result, and then leads to `page_url`.
+fn start_measurement(
+    admitted: Result<(User, Arc<Picture>), Refusal>,
+    page_url: &PageUrl,
+    start: impl FnOnce(Context<'_>) -> Result<(), String>,
+) -> Response {
+    let (user, picture) = match admitted {
+        Ok(admitted) => admitted,
+        Err(refusal) => return refusal.page(Some(page_url)),
+    };
+    let context = Context { picture: &picture, user: &user };
+    let refused = |status, why: &str| Page { status, ..inspection::not_started(why, page_url) };
+    let page = if !user.may_act() {
+        pages::actions::forbidden(&user)
+    } else if !context.shows_user_data() {
+        refused(StatusCode::CONFLICT, "the console has no current cluster state: try again when it has one")
+    } else if let Err(why) = start(context) {
+        refused(StatusCode::BAD_REQUEST, &why)
+    } else {
+        return Redirect::to(&page_url.to_string()).into_response();
+    };
+    pages::document::render(page, &user, None)
+}
+
+async fn interrupt_scan(State(console): State<Arc<Console>>, headers: HeaderMap) -> Response {
+    if let Err(refusal) = as_operator(user_of(&console, &headers)) {
+        return *refusal;
+    }
+    console.measurements.big_keys.interrupt();
+    Redirect::to(&PageUrl::BigKeys.to_string()).into_response()
+}
+
+async fn interrupt_hot_keys(State(console): State<Arc<Console>>, headers: HeaderMap) -> Response {
+    if let Err(refusal) = as_operator(user_of(&console, &headers)) {
+        return *refusal;
+    }
+    console.measurements.hot_keys.interrupt();
+    Redirect::to(&PageUrl::HotKeys.to_string()).into_response()
 }

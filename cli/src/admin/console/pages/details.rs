@@ -4,6 +4,7 @@ use super::{Context, Page, history, lists, parts, strip, usage_charts};
 use crate::admin::console::actions::{Action, Verb};
 use crate::admin::console::page_url::{HistoryQuery, PageUrl};
 use crate::admin::finding::Subject;
+use crate::admin::inspect::text::escaped;
 use crate::admin::live::nodes::NodeLine;
 use crate::admin::live::timeline;
 use crate::admin::live::{Health, Picture, figures};
@@ -167,7 +168,11 @@ fn hot_slots(picture: &Picture, measured: &Measured<'_>) -> Markup {
         true => html! { p.muted.blank { "No commands with keys are running." } },
         false => parts::table("Busiest slots", &head, &rows),
     };
-    parts::card("Busiest slots", &html! { span.muted { "estimated from samples" } }, &content)
+    parts::card(
+        "Busiest slots",
+        &html! { span.muted { "estimated from samples" } a href=(PageUrl::HotKeys) { "Find the hot keys" } },
+        &content,
+    )
 }
 
 fn slow_commands(context: Context<'_>, measured: &Measured<'_>) -> Markup {
@@ -175,9 +180,8 @@ fn slow_commands(context: Context<'_>, measured: &Measured<'_>) -> Markup {
         measured.iter().flat_map(|(line, usage)| usage.slow.iter().map(move |it| (*line, it))),
     );
     commands.sort_by_key(|(_, command)| Reverse(command.time_ms));
-    let words = |command: &v1::SlowCommand| {
-        Vec::from_iter(command.args.iter().map(|arg| parts::escaped(arg))).join(" ")
-    };
+    let words =
+        |command: &v1::SlowCommand| Vec::from_iter(command.args.iter().map(|arg| escaped(arg))).join(" ");
     let head = html! { th { "Time" } th.figure { "Took" } th { "Command" } };
     let rows = html! {
         @for (line, command) in commands.iter().take(SLOW_COMMANDS_MAX) {
@@ -201,6 +205,7 @@ fn slow_commands(context: Context<'_>, measured: &Measured<'_>) -> Markup {
     let note = html! {
         @if !context.user.may_act() { span.muted { "viewers see no arguments" } }
         @else if context.picture.staleness.is_some() { span.muted { "arguments need a current state" } }
+        a href="/slow-log" { "All slow commands" }
     };
     parts::card("Slow log", &note, &content)
 }

@@ -57,12 +57,25 @@ fn navigation(page_url: Option<&PageUrl>, shards: &str) -> Markup {
         PageUrl::Overview(_) => Some("/"),
         PageUrl::Shards(_) | PageUrl::Shard(_) => Some("/shards"),
         PageUrl::Nodes(_) | PageUrl::Node(_) => Some("/nodes"),
+        PageUrl::BigKeys => Some("/big-keys"),
+        PageUrl::HotKeys => Some("/hot-keys"),
+        PageUrl::SlowLog(_) => Some("/slow-log"),
+        PageUrl::Settings(_) => Some("/settings"),
         PageUrl::History(_) | PageUrl::Event(_) => Some("/history"),
         PageUrl::Search(_) | PageUrl::Index(_) | PageUrl::Manual(_) | PageUrl::Plan(_) | PageUrl::Job(_) => {
             None
         }
     });
-    let entries = [("/", "Overview"), ("/shards", shards), ("/nodes", "Nodes"), ("/history", "History")];
+    let entries = [
+        ("/", "Overview"),
+        ("/shards", shards),
+        ("/nodes", "Nodes"),
+        ("/history", "History"),
+        ("/big-keys", "Big keys"),
+        ("/hot-keys", "Hot keys"),
+        ("/slow-log", "Slow log"),
+        ("/settings", "Settings"),
+    ];
     html! {
         nav aria-label="Pages" {
             @for (path, name) in entries {

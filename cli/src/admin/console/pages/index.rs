@@ -1,8 +1,9 @@
 //! The page of one search index: its definition, and its size, progress and last error on each node.
 
 use super::{Context, Page, lists, parts};
-use crate::admin::console::index_reports::IndexReports;
 use crate::admin::console::page_url::{IndexQuery, PageUrl};
+use crate::admin::console::reports::IndexReports;
+use crate::admin::inspect::text::escaped;
 use crate::admin::live::nodes::NodeLine;
 use crate::admin::live::{Picture, figures};
 use crate::output::printable;
@@ -89,7 +90,7 @@ fn node_row(context: Context<'_>, line: &NodeLine, name: &str, reports: &IndexRe
         Some(Ok(answer)) if answer.failures == 0 => html! { span.muted { "None" } },
         Some(Ok(_)) if !context.shows_user_data() => html! { span.muted { "Hidden" } },
         Some(Ok(answer)) => html! {
-            code { (parts::escaped(&answer.last_error_key)) } " " (parts::escaped(answer.last_error.as_bytes()))
+            code { (escaped(&answer.last_error_key)) } " " (escaped(answer.last_error.as_bytes()))
         },
     };
     html! {
@@ -111,7 +112,7 @@ fn definition(row: &IndexRow) -> Markup {
             html! { p.muted { "This server cannot parse the definition: " (printable(&why.to_string())) } }
         }
     };
-    let arguments = row.parts.iter().flatten().map(|argument| parts::escaped(argument));
+    let arguments = row.parts.iter().flatten().map(|argument| escaped(argument));
     let arguments = Vec::from_iter(arguments).join(" ");
     let content = html! { (content) details.arguments { summary { "All arguments" } code { (arguments) } } };
     parts::card("Definition", &html! {}, &content)
@@ -122,7 +123,7 @@ fn outline(schema: &Schema, row: &IndexRow) -> Markup {
     let head = html! { th { "Field" } th { "Type" } th { "Read from" } };
     let fields = html! {
         @for field in &outline.fields {
-            tr { td { (parts::escaped(field.name)) } td { (field.kind) } td.text { code { (parts::escaped(field.path)) } } }
+            tr { td { (escaped(field.name)) } td { (field.kind) } td.text { code { (escaped(field.path)) } } }
         }
     };
     html! {
@@ -131,7 +132,7 @@ fn outline(schema: &Schema, row: &IndexRow) -> Markup {
             dt { "Prefixes" }
             dd {
                 @for prefix in outline.prefixes {
-                    @if prefix.is_empty() { "All keys " } @else { code { (parts::escaped(prefix)) } " " }
+                    @if prefix.is_empty() { "All keys " } @else { code { (escaped(prefix)) } " " }
                 }
             }
             @if !row.aliases.is_empty() {

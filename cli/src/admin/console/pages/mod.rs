@@ -1,7 +1,7 @@
 //! The console's pages. They do no I/O.
 //!
 //! maud escapes every text that a template takes, and nothing here bypasses that. Texts from outside also
-//! pass `output::printable`, which makes their control characters visible.
+//! pass `output::printable` or `inspect::text::escaped`, which make their control characters visible.
 
 pub(super) mod actions;
 mod chart;
@@ -10,6 +10,7 @@ pub(super) mod document;
 pub(super) mod history;
 pub(super) mod index;
 mod indexes;
+pub(super) mod inspection;
 pub(super) mod lists;
 pub(super) mod manual;
 mod marks;

@@ -2,7 +2,7 @@
 
 use super::Context;
 use crate::admin::console::actions::Action;
-use crate::admin::console::page_url::{ListQuery, PageUrl};
+use crate::admin::console::page_url::{ListQuery, PageUrl, SettingsQuery, SlowLogQuery};
 use crate::admin::finding::{Finding, Kind, Subject};
 use crate::admin::live::nodes::Renamer;
 use crate::admin::live::{Health, Picture, figures};
@@ -52,24 +52,6 @@ pub(super) fn prose(text: &str) -> Markup {
             @if number % 2 == 1 { code { (part) } } @else { (part) }
         }
     }
-}
-
-/// Returns a key or a value as text, with the escapes of redis-cli for control characters and for bytes that
-/// are not UTF-8.
-pub(super) fn escaped(bytes: &[u8]) -> String {
-    let mut text = String::new();
-    for chunk in bytes.utf8_chunks() {
-        for letter in chunk.valid().chars().map(String::from) {
-            match letter.as_str() {
-                "\x07" => text.push_str("\\a"),
-                "\x08" => text.push_str("\\b"),
-                plain if plain != "\\" && printable(plain) == plain => text.push_str(plain),
-                other => text.extend(other.as_bytes().escape_ascii().map(char::from)),
-            }
-        }
-        text.extend(chunk.invalid().escape_ascii().map(char::from));
-    }
-    text
 }
 
 /// Returns `text` with a capital first letter.
@@ -185,6 +167,21 @@ pub(super) fn index_of<'a>(picture: &'a Picture, finding: &Finding) -> Option<&'
     health.index_build.as_ref().filter(|_| is_build).map(|build| build.name.as_str())
 }
 
+/// Returns the page that shows the cause of a finding of this kind, and the text of its link.
+fn cause_of(kind: Kind) -> Option<(PageUrl, &'static str)> {
+    let causes: [(&[Kind], PageUrl, &'static str); 4] = [
+        (&[Kind::OutOfMemory, Kind::SmallReplica, Kind::IndexPaused], PageUrl::BigKeys, "Find the big keys"),
+        (&[Kind::HotSlot], PageUrl::HotKeys, "Find the hot keys"),
+        (&[Kind::Busy], PageUrl::SlowLog(SlowLogQuery::default()), "Show the slow log"),
+        (
+            &[Kind::SettingDiffers, Kind::PasswordDiffers],
+            PageUrl::Settings(SettingsQuery::default()),
+            "Compare the settings",
+        ),
+    ];
+    causes.into_iter().find(|(kinds, ..)| kinds.contains(&kind)).map(|(_, page, text)| (page, text))
+}
+
 fn finding(picture: &Picture, (health, finding): &(Health, Finding), page: &PageUrl) -> Markup {
     let about = printable(&finding.subject.to_string());
     let subject = match &finding.subject {
@@ -195,6 +192,7 @@ fn finding(picture: &Picture, (health, finding): &(Health, Finding), page: &Page
     };
     let subject = subject.filter(|url| url != page);
     let index = index_of(picture, finding).map(PageUrl::index).filter(|url| url != page);
+    let cause = cause_of(finding.kind).filter(|(url, _)| url != page);
     let manual = PageUrl::Manual(finding.manual.split_once('#').unwrap_or_default().1.to_owned());
     let renamer = Renamer::of(picture);
     html! {
@@ -205,6 +203,7 @@ fn finding(picture: &Picture, (health, finding): &(Health, Finding), page: &Page
                 @if !finding.advice.is_empty() { p.muted { (prose(&renamer.apply(&capitalised(&finding.advice)))) } }
                 p.muted {
                     @if let Some(index) = index { a href=(index) { "Show the index" } " · " }
+                    @if let Some((url, text)) = cause { a href=(url) { (text) } " · " }
                     a href=(manual) { "Read the remedy in the manual" }
                 }
             }

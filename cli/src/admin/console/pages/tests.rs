@@ -163,9 +163,3 @@ fn memory_well_above_its_limit_has_the_symbol_of_a_problem() {
     let is_alarming = |percent| parts::gauge(percent).into_string().contains("symbol bad");
     assert_eq!([60, 101, 145].map(is_alarming), [false, false, true]);
 }
-
-#[test]
-fn binary_value_is_escaped_as_by_redis_cli() {
-    assert_eq!(parts::escaped(b"\0\x07\n\x1b\\\xff 'a'"), r"\x00\a\n\x1b\\\xff 'a'");
-    assert_eq!(parts::escaped("é\u{202e}".as_bytes()), r"é\xe2\x80\xae");
-}
