@@ -137,7 +137,7 @@ pub(crate) struct KeysArgs {
     #[arg(long, value_name = "TEXT", default_value = ":", conflicts_with = "hot", value_parser = delimiter)]
     pub(crate) delimiter: String,
     /// With --big, the number of delimiters in a prefix (1-16)
-    #[arg(long, default_value = "1", conflicts_with = "hot", value_parser = clap::value_parser!(u32).range(1..=16))]
+    #[arg(long, default_value = "1", conflicts_with = "hot", value_parser = clap::value_parser!(u32).range(1..=i64::from(PREFIX_DEPTH_MAX)))]
     pub(crate) depth: u32,
     /// With --hot, how long to measure (1s-10s)
     #[arg(long, value_name = "SECONDS", default_value = "3s", conflicts_with = "big", value_parser = duration(Unit::Seconds, 1..=WORK_TIME_MAX.as_secs()))]
@@ -149,7 +149,11 @@ pub(crate) struct KeysArgs {
     pub(crate) options: AdminOptions,
 }
 
-fn delimiter(text: &str) -> Result<String, String> {
+/// The maximum number of delimiters in a prefix.
+pub(crate) const PREFIX_DEPTH_MAX: u32 = 16;
+
+/// Checks the text that ends a prefix.
+pub(crate) fn delimiter(text: &str) -> Result<String, String> {
     match text.len() {
         1..=PREFIX_BYTES_MAX => Ok(text.to_owned()),
         _ => Err(format!("it must have 1 to {PREFIX_BYTES_MAX} bytes")),

@@ -5,10 +5,14 @@ use super::{Answers, MissedNode, NodeName, ask_members, percent};
 use crate::admin::client::{AskError, Inspector};
 use crate::admin::view::View;
 use crate::args::monitoring::SlowCommandOrder;
+use crate::output;
 use capstan_proto::rpc::v1;
 use serde::Serialize;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
+
+pub(in crate::admin) const NO_SLOW_COMMANDS: &str =
+    "No slow command is logged. The setting slowlog-log-slower-than says what is slow.";
 
 #[derive(Debug, Clone, Serialize)]
 pub(in crate::admin) struct Commands {
@@ -19,6 +23,16 @@ pub(in crate::admin) struct Commands {
     pub(in crate::admin) uptime_min_ms: u64,
     pub(in crate::admin) uptime_max_ms: u64,
     pub(in crate::admin) missed: Vec<MissedNode>,
+}
+
+impl Commands {
+    /// Describes the period that the time by command covers.
+    pub(in crate::admin) fn period(&self) -> String {
+        let (shortest, longest) =
+            (output::duration(self.uptime_min_ms), output::duration(self.uptime_max_ms));
+        let ago = if shortest == longest { longest } else { format!("{shortest} to {longest}") };
+        format!("since the nodes started, {ago} ago (sampled under load)")
+    }
 }
 
 #[derive(Debug, Clone, Serialize)]

@@ -3,6 +3,7 @@
 use super::text::KeyName;
 use super::{Answers, MissedNode, NodeName, ask_members, percent};
 use crate::admin::client::{AskError, Inspector};
+use crate::admin::live::figures;
 use crate::admin::view::View;
 use crate::args::monitoring::HotKeyOrder;
 use capstan_proto::rpc::v1;
@@ -11,6 +12,8 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+pub(in crate::admin) const NO_HOT_KEYS: &str = "No command has used a key during the measurement.";
+
 #[derive(Debug, Clone, Serialize)]
 pub(in crate::admin) struct HotKeys {
     /// All commands of the nodes that have answered.
@@ -18,6 +21,18 @@ pub(in crate::admin) struct HotKeys {
     /// Busiest first.
     pub(in crate::admin) keys: Vec<HotKey>,
     pub(in crate::admin) missed: Vec<MissedNode>,
+}
+
+impl HotKeys {
+    /// Returns a sentence on the commands of all nodes.
+    pub(in crate::admin) fn totals(&self) -> String {
+        format!("All nodes together ran {} commands a second.", figures::count(self.commands_per_second))
+    }
+}
+
+/// Returns the sentence that explains two columns of a table of hot keys, which it calls `node` and `share`.
+pub(in crate::admin) fn explain_columns(node: &str, share: &str) -> String {
+    format!("{node} ran most of the key's commands, and {share} is the key's part of that node's commands.")
 }
 
 /// The load of a key on all nodes together. Rates are rounded up.

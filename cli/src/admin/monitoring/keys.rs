@@ -2,11 +2,10 @@
 
 use crate::admin::inspect::big_keys::{self, BigKeys, Group, Options, Progress};
 use crate::admin::inspect::hot_keys::{self, HotKeys};
-use crate::admin::inspect::text::quoted;
 use crate::admin::live::figures;
 use crate::admin::stale;
 use crate::args::monitoring::KeysArgs;
-use crate::output::{self, Ended, counted};
+use crate::output::{self, Ended};
 use crate::progress::Meter;
 use capstan_proto::slot::SLOTS;
 use parking_lot::Mutex;
@@ -56,11 +55,7 @@ pub(super) fn shard_cell(shard: Option<u32>) -> String {
 }
 
 fn print_big(found: &BigKeys) {
-    let expired = match found.expired_keys {
-        0 => String::new(),
-        count => format!(", without {} awaiting removal", counted(count, "expired key")),
-    };
-    output::line(format!("{} in {}{expired}", figures::bytes(found.bytes), counted(found.keys, "key")));
+    output::line(found.totals());
     if found.keys == 0 {
         return;
     }
@@ -79,17 +74,11 @@ fn print_big(found: &BigKeys) {
     let cells = |group: &Group, name: String| {
         vec![figures::bytes(group.bytes), format!("{:.1}%", group.percent), figures::exact(group.keys), name]
     };
-    let prefixes = found.prefixes.iter().map(|group| {
-        cells(group, if group.name.is_empty() { "(no prefix)".to_owned() } else { quoted(&group.name) })
-    });
-    let other =
-        (found.other_prefixes.keys > 0).then(|| cells(&found.other_prefixes, "(all others)".to_owned()));
+    let prefixes = found.prefix_rows().map(|(label, group)| cells(group, label));
     output::line("");
-    output::table(&["MEMORY", "SHARE", "KEYS", "PREFIX"], prefixes.chain(other));
+    output::table(&["MEMORY", "SHARE", "KEYS", "PREFIX"], prefixes);
     if !found.prefixes_exact {
-        output::line(
-            "There are too many prefixes to count all. The last row may include keys of the others.",
-        );
+        output::line(big_keys::INEXACT_PREFIXES);
     }
     output::line("");
     let types = found.types.iter().map(|group| cells(group, group.name.clone()));
@@ -98,7 +87,7 @@ fn print_big(found: &BigKeys) {
 
 fn print_hot(found: &HotKeys) {
     if found.keys.is_empty() {
-        output::line("No command has used a key during the measurement.");
+        output::line(hot_keys::NO_HOT_KEYS);
         return;
     }
     let rows = found.keys.iter().filter_map(|key| {
@@ -115,9 +104,5 @@ fn print_hot(found: &HotKeys) {
         ])
     });
     output::table(&["COMMANDS/S", "SHARE", "TIME/S", "TRAFFIC/S", "SLOT", "SHARD", "NODE", "KEY"], rows);
-    output::legend(&format!(
-        "NODE ran most of the key's commands, and SHARE is the key's part of that node's commands.\n\
-         All nodes together ran {} commands a second.",
-        figures::count(found.commands_per_second)
-    ));
+    output::legend(&format!("{}\n{}", hot_keys::explain_columns("NODE", "SHARE"), found.totals()));
 }

@@ -36,7 +36,7 @@ pub(super) async fn run(args: SlowlogArgs) -> Result<Ended, Ended> {
 
 fn print_slow(report: &Report) {
     if report.found.slow.is_empty() {
-        output::line("No slow command is logged. The setting slowlog-log-slower-than says what is slow.");
+        output::line(commands::NO_SLOW_COMMANDS);
         return;
     }
     let rows = report.found.slow.iter().map(|slow| {
@@ -59,9 +59,7 @@ fn print_times(found: &Commands, limit: usize) {
     if found.commands.is_empty() {
         return;
     }
-    let (shortest, longest) = (output::duration(found.uptime_min_ms), output::duration(found.uptime_max_ms));
-    let ago = if shortest == longest { longest } else { format!("{shortest} to {longest}") };
-    output::line(format!("\nTime by command since the nodes started, {ago} ago (sampled under load):"));
+    output::line(format!("\nTime by command {}:", found.period()));
     let rows = found.commands.iter().take(limit).map(|row| {
         vec![
             figures::micros(row.total_us),

@@ -5,8 +5,9 @@
 
 mod ledger;
 
-use super::text::KeyName;
+use super::text::{KeyName, quoted};
 use crate::admin::client::{AskError, Client, Inspector, NoAnswer};
+use crate::admin::live::figures;
 use crate::admin::view::View;
 use crate::output::counted;
 use capstan_proto::ids::NodeId;
@@ -22,6 +23,10 @@ const SHARDS_AT_ONCE_MAX: usize = 16;
 /// The number of attempts at a slot, and the pause between two of them.
 const ROUNDS_MAX: usize = 6;
 const ROUND_PAUSE: Duration = Duration::from_secs(1);
+
+/// The note below the prefixes of a result whose sums are not exact.
+pub(in crate::admin) const INEXACT_PREFIXES: &str =
+    "There are too many prefixes to count all. The last row may include keys of the others.";
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(in crate::admin) struct Options {
@@ -55,6 +60,25 @@ pub(in crate::admin) struct BigKeys {
     pub(in crate::admin) prefixes_exact: bool,
     pub(in crate::admin) types: Vec<Group>,
     pub(in crate::admin) missed: Vec<MissedSlots>,
+}
+
+impl BigKeys {
+    /// Formats the totals as `1.5 MiB in 20 keys`.
+    pub(in crate::admin) fn totals(&self) -> String {
+        let expired = match self.expired_keys {
+            0 => String::new(),
+            count => format!(", without {} awaiting removal", counted(count, "expired key")),
+        };
+        format!("{} in {}{expired}", figures::bytes(self.bytes), counted(self.keys, "key"))
+    }
+
+    /// Iterates over the rows of a table of prefixes, each with its label. They add up to the totals.
+    pub(in crate::admin) fn prefix_rows(&self) -> impl Iterator<Item = (String, &Group)> {
+        let label = |name: &str| if name.is_empty() { "(no prefix)".to_owned() } else { quoted(name) };
+        let others =
+            (self.other_prefixes.keys > 0).then(|| ("(all others)".to_owned(), &self.other_prefixes));
+        self.prefixes.iter().map(move |group| (label(&group.name), group)).chain(others)
+    }
 }
 
 #[derive(Debug, Clone, Serialize)]

@@ -31,7 +31,7 @@ impl<'a> Selection<'a> {
         pattern.map_or(if all { Self::All } else { Self::Notable }, Self::Matching)
     }
 
-    fn includes(self, setting: &Setting) -> bool {
+    pub(in crate::admin) fn includes(self, setting: &Setting) -> bool {
         match self {
             Self::Notable => !setting.per_node && setting.set,
             Self::All => true,
