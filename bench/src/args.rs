@@ -1,6 +1,8 @@
 //! The command line: the scenarios and their options.
 
-use crate::scenarios::{control, disk, import, large_shard, memory, moves, thousand, types};
+use crate::scenarios::{
+    big_keys, control, disk, import, large_shard, memory, moves, one_slot, thousand, types,
+};
 use clap::{Parser, Subcommand};
 use std::path::PathBuf;
 
@@ -17,7 +19,7 @@ pub(crate) struct Args {
     #[arg(long, global = true)]
     pub(crate) redis: Option<PathBuf>,
     /// Valkey's binary (default: Valkey 9.1 as `.ci/setup` installs it). Figures are then compared with the
-    /// better of both peers, except in `ratios`, `collections`, `import`, and `large` without a replica.
+    /// better of both peers, except in `ratios`, `collections`, `import`, `big-keys`, and `large` without a replica.
     #[arg(long, global = true)]
     pub(crate) valkey: Option<PathBuf>,
     /// Use a standalone node, which checks no lease, instead of a cluster node.
@@ -52,6 +54,9 @@ pub(crate) enum Scenario {
     /// Standalone servers under the real `redis-benchmark`: server CPU per command and requests per second.
     /// `--only` takes `suite` (18 tests, beside an empty server), `defaults`, `workers`, or a test's name.
     RedisBenchmark,
+    /// Standalone servers: server CPU per GET without a pipeline, at a light load and saturated, beside an
+    /// empty server. Needs `taskset` and `chrt`.
+    Unpipelined,
     /// Server CPU per SET and GET at pipeline 1, 16, 64; a million random keys, 32-byte values.
     Ratios {
         /// Number of keys.
@@ -124,6 +129,10 @@ pub(crate) enum Scenario {
     Flushall,
     /// Growth and FLUSHALL, one after the other.
     Tails,
+    /// The longest command while one slot grows to 5 million keys, and while it is emptied again.
+    OneSlot(one_slot::Plan),
+    /// `capstan keys --big` compared with `redis-cli --memkeys`: the time of a scan, and another client's p99.
+    BigKeys(big_keys::Plan),
     /// Server CPU per SET of a primary and of its replica at pipeline 1, 16, 64.
     Replica {
         /// Number of keys.
@@ -176,7 +185,7 @@ pub(crate) enum Scenario {
         #[arg(required = true)]
         files: Vec<PathBuf>,
     },
-    /// Answers every command with OK, as the floor for `redis-benchmark`.
+    /// Answers every command with OK, as the floor for `redis-benchmark` and `unpipelined`.
     #[command(hide = true)]
     Floor { port: u16 },
     /// Consumes CPU time, as the baseline for `held`.

@@ -5,8 +5,9 @@ use crate::pairs::Pair;
 use crate::report::{Report, Row};
 use crate::scenarios::tails::Phase;
 use crate::scenarios::{
-    applications, collections, control, disk, failovers, held, import, kills, large_shard, memory, modules,
-    moves, ratios, replica, resync, search, security, standalone, strict, tails, thousand, types, vectors,
+    applications, big_keys, collections, control, disk, failovers, held, import, kills, large_shard, memory,
+    modules, moves, one_slot, ratios, replica, resync, search, security, standalone, strict, tails, thousand,
+    types, unpipelined, vectors,
 };
 use crate::servers::{Configuration, Kind};
 use crate::{floor, page, servers, smoke};
@@ -69,6 +70,7 @@ pub(crate) fn run(args: &Args) -> io::Result<bool> {
 fn all_scenarios() -> Vec<Scenario> {
     vec![
         Scenario::RedisBenchmark,
+        Scenario::Unpipelined,
         Scenario::Ratios { keys: 1_000_000, pipeline: None },
         Scenario::Large { replica: false },
         Scenario::Memory(memory::Options::default()),
@@ -80,6 +82,8 @@ fn all_scenarios() -> Vec<Scenario> {
         Scenario::Strict,
         Scenario::Collections { keys: 200_000, memory: false, pipeline: None },
         Scenario::Tails,
+        Scenario::OneSlot(one_slot::Plan::FULL),
+        Scenario::BigKeys(big_keys::Plan::FULL),
         Scenario::Replica { keys: 1_000_000 },
         Scenario::Kills { trials: 20, seed: None },
         Scenario::Resync { keys: 1_000_000, rate: 20_000.0 },
@@ -110,6 +114,18 @@ fn measure(args: &Args, kinds: [&Kind; 2], scenario: Scenario) -> io::Result<boo
             Ok(with_replicas(args, "large-replica", kinds, plan)? && alone)
         }
         Scenario::RedisBenchmark => redis_benchmark(args, kinds),
+        Scenario::Unpipelined => {
+            let (servers, rows) = unpipelined::run(&with_valkey(args, kinds), args.rounds, args.scale)?;
+            finish(args, "unpipelined", servers, rows)
+        }
+        Scenario::OneSlot(plan) => {
+            let (servers, rows) = plan.run(&with_valkey(args, kinds), args.rounds)?;
+            finish(args, if plan.expiry { "one-slot-expiry" } else { "one-slot" }, servers, rows)
+        }
+        Scenario::BigKeys(plan) => {
+            let (servers, rows) = plan.run(kinds, args.rounds)?;
+            finish(args, "big-keys", servers, rows)
+        }
         Scenario::Memory(options) => resident_memory(args, kinds, &options),
         Scenario::Collections { keys, memory, pipeline } => {
             small_collections(args, kinds, keys, memory, pipeline)

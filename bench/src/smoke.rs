@@ -8,7 +8,8 @@ use crate::launch::{
 use crate::report::Row;
 use crate::scenarios::tails::Phase;
 use crate::scenarios::{
-    collections, kills, large_shard, memory, modules, ratios, replica, resync, standalone, tails, thousand,
+    big_keys, collections, kills, large_shard, memory, modules, one_slot, ratios, replica, resync,
+    standalone, tails, thousand, unpipelined,
 };
 use crate::servers::{Configuration, Kind};
 use std::io;
@@ -29,9 +30,13 @@ pub(crate) fn run(args: &Args, kinds: [&Kind; 2]) -> io::Result<()> {
     drop(running);
     rows.extend(smoke_of_standalone(&with_valkey(args, kinds))?);
     rows.extend(modules::Plan { kinds, peer: None, rounds: 1, scale: 0.01, only: "" }.run()?.1);
+    for expiry in [false, true] {
+        rows.extend(one_slot::Plan { keys: 21_000, expiry }.run(&with_valkey(args, kinds), 1)?.1);
+    }
     if args.emulated {
-        say("SKIPPED: a node alone has no replica".into());
+        say("SKIPPED: a node alone has no replica and no meta group".into());
     } else {
+        rows.extend(big_keys::Plan { keys: 20_000 }.run(kinds, 1)?.1);
         rows.extend(smoke_of_pairs(&kinds.map(Kind::clone), &mut servers)?);
     }
     many_nodes(args, thousand::Plan::SMALL)?;
@@ -46,6 +51,7 @@ fn smoke_of_standalone(kinds: &[Kind]) -> io::Result<Vec<Row>> {
     let client = standalone::Client::find(&kinds[1])?;
     let (_, mut rows) =
         standalone::Plan { kinds, client, keys: 1000, rounds: 1, scale: 0.001, only: "" }.run()?;
+    rows.extend(unpipelined::run(kinds, 1, 0.05)?.1);
     let options = &memory::Options {
         elements: 20_000,
         sizes: vec![400],

@@ -1,6 +1,7 @@
 //! The benchmark scenarios. Each alternates between running servers and returns rows for the report.
 
 pub(crate) mod applications;
+pub(crate) mod big_keys;
 pub(crate) mod collections;
 pub(crate) mod console;
 pub(crate) mod control;
@@ -14,16 +15,19 @@ mod load;
 pub(crate) mod memory;
 pub(crate) mod modules;
 pub(crate) mod moves;
+pub(crate) mod one_slot;
 pub(crate) mod ratios;
 pub(crate) mod replica;
 pub(crate) mod resync;
 pub(crate) mod search;
 pub(crate) mod security;
 pub(crate) mod standalone;
+mod steady;
 pub(crate) mod strict;
 pub(crate) mod tails;
 pub(crate) mod thousand;
 pub(crate) mod types;
+pub(crate) mod unpipelined;
 pub(crate) mod vectors;
 
 use crate::admin::Admin;
