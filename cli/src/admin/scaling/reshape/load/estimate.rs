@@ -7,6 +7,10 @@
 //! Execution time is elapsed time. If a node is preempted during a sampled command, milliseconds land on one
 //! slot, multiplied by the sampling scale. So a slot's time per command is its median over the windows: a
 //! preemption spoils one window, while a slow script shows in most of them.
+//!
+//! The same command also takes longer on one node than on another, for example if that node's CPU caches are
+//! colder. Such a difference would not move with a slot. So a time close to the cluster's median counts as that
+//! median.
 
 use capstan_proto::rpc::v1;
 use capstan_proto::slot::Slot;
@@ -74,11 +78,15 @@ impl Measurement {
     pub(super) fn finish(self) -> BTreeMap<Slot, SlotEstimate> {
         let windows = f64::from(self.windows.max(1));
         let all_times = self.slots.values().flat_map(|sums| sums.command_times_ns.iter().copied());
-        let rare_ns_max = percentile(all_times.collect(), RARE_SLOT_PERCENTILE);
+        let all_times = Vec::from_iter(all_times);
+        let typical_ns = percentile(all_times.clone(), 50);
+        let rare_ns_max = percentile(all_times, RARE_SLOT_PERCENTILE);
+        let ignored_ns = (2.0 * typical_ns).min(COMMAND_NS);
         let estimate = |sums: Sums| {
             let is_rare = sums.command_times_ns.len() < MEDIAN_WINDOWS_MIN;
             let median_ns = percentile(sums.command_times_ns, 50);
-            let execution_ns = if is_rare { median_ns.min(rare_ns_max) } else { median_ns };
+            let measured_ns = if is_rare { median_ns.min(rare_ns_max) } else { median_ns };
+            let execution_ns = typical_ns.clamp(measured_ns - ignored_ns, measured_ns + ignored_ns);
             let work =
                 sums.commands_per_second * (COMMAND_NS + execution_ns) + sums.bytes_per_second * BYTE_NS;
             SlotEstimate {
@@ -117,7 +125,19 @@ mod tests {
             measurement.add_window(&[v1::SlotLoadAnswer { duration_ms: 500, slots }]);
         }
         let loads = Vec::from_iter(measurement.finish().values().map(|slot| slot.load.round() as u64));
-        assert_eq!(loads[..5], [600_000, 100_500_000, 2_600_000, 120_000, 600_000]);
+        assert_eq!(loads[..5], [600_000, 100_300_000, 2_600_000, 120_000, 600_000]);
         assert_eq!(loads.len(), 34);
+    }
+
+    #[test]
+    fn same_commands_on_a_slower_node_are_the_same_load() {
+        let mut measurement = Measurement::default();
+        let node = |slots: std::ops::Range<u32>, execution_ns| {
+            let slots =
+                slots.map(|slot| v1::SlotLoad { slot, commands: 100, execution_ns, ..Default::default() });
+            v1::SlotLoadAnswer { duration_ms: 1000, slots: slots.collect() }
+        };
+        (0..5).for_each(|_| measurement.add_window(&[node(0..10, 100_000), node(10..20, 250_000)]));
+        assert!(measurement.finish().values().all(|slot| slot.load.round() == 600_000.0));
     }
 }
