@@ -1,16 +1,18 @@
 //! Passes administrators' questions to data nodes, and the answers back. This module does no I/O.
 //!
-//! Usage reports have what is cheap and always wanted. A question is for the rest, such as a node's largest
-//! keys or its settings. Each node keeps a stream of questions open to the meta server that it watches, on
-//! the connection of that watch. Nothing enters the Raft log, so questions also work without a quorum.
+//! Usage reports carry the figures that are cheap and always needed. A question asks for anything else, such
+//! as a node's largest keys or its settings. Each node keeps a stream of questions open to the meta server
+//! that it watches, on the connection of that watch. Nothing enters the Raft log, so questions also work
+//! without a quorum.
 //!
 //! The command line and the console could call the nodes themselves. But a client port needs a password,
 //! which the console lacks, and a peer port needs the cluster secret, which a user with a token lacks. Both
-//! would need a firewall rule from the meta servers to the nodes. This way the admin roles apply, and whoever
-//! reaches the meta group can ask every node.
+//! would need a firewall rule from the meta servers to the nodes. With questions, the admin roles apply
+//! instead, and whoever reaches the meta group can ask every node.
 //!
-//! Each question is answered within seconds, and leaves no state on the node. Longer work, such as a scan,
-//! is a series of questions with a cursor. So the work stops by itself when the administrator goes away.
+//! Each question is answered within seconds, and leaves no work running on the node. Longer work, such as a
+//! scan, is a series of questions with a cursor. So the work stops by itself when the administrator goes
+//! away.
 
 use capstan_proto::ids::NodeId;
 use capstan_proto::inspection::OPEN_QUESTIONS_MAX;
@@ -47,7 +49,8 @@ pub(crate) struct OpenQuestion<'r> {
 }
 
 impl Relay {
-    /// `first_number` must differ from the numbers before a restart, so that a late answer matches no question.
+    /// `first_number` must differ from the numbers before a restart, so that a late answer matches no
+    /// question.
     pub(crate) const fn new(first_number: u64) -> Self {
         Self(Mutex::new(Routes {
             nodes: BTreeMap::new(),

@@ -84,8 +84,8 @@ pub struct Autopilot {
     pub migration: Option<MigrationId>,
     /// How an operator has last divided the slots. It is recorded in every mode.
     pub balance: Balance,
-    /// The number of slots that each shard had before the first move of the present rebalancing. Empty at other
-    /// times, and unless `balance` is chosen.
+    /// The number of slots that each shard had before the first move of the present rebalancing. Empty at
+    /// other times, and unless `balance` is chosen.
     pub slots_before: BTreeMap<ShardId, u32>,
 }
 

@@ -17,8 +17,8 @@ pub const LISTED_MAX: u32 = 1000;
 pub const NAME_BYTES_MAX: usize = 256;
 /// Delimiters are searched in this many bytes at the start of a key.
 pub const PREFIX_BYTES_MAX: usize = 96;
-/// The maximum number of slots in one step of a scan. The question stays below the size limit for a viewer's
-/// messages, so that a viewer learns which role the scan needs.
+/// The maximum number of slots in one step of a scan. It keeps the question below the size limit for a
+/// viewer's messages, so that a viewer's error names the missing role instead of the size.
 pub const STEP_SLOTS_MAX: usize = 1024;
 /// The maximum number of prefixes that a tally counts at the same time.
 const PREFIXES_MAX: usize = 1024;

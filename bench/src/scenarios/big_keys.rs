@@ -1,5 +1,5 @@
-//! Compares `capstan keys --big` with `redis-cli --memkeys` on Redis: the duration of a scan of one shard, and
-//! how much it raises the p99 of another client.
+//! Compares `capstan keys --big` with `redis-cli --memkeys` on Redis: the duration of a scan of one shard,
+//! and how much it raises the p99 of another client.
 
 use super::steady::SteadyClient;
 use super::{VALUE_BYTES, load};

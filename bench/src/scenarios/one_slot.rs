@@ -1,7 +1,8 @@
 //! The longest command while one slot of a cluster grows to millions of keys, and while it is emptied again.
 //!
-//! The bound is on the server's CPU time per command, which other processes disturb less than the client's wait.
-//! The wait is shown too. Each run has a new server, so that no table or memory is left from an earlier one.
+//! The bound is on the server's CPU time per command, which other processes disturb less than the client's
+//! wait. The wait is shown too. Each run has a new server, so that no table or memory is left from an earlier
+//! one.
 
 use crate::engine::now;
 use crate::launch::say;
@@ -99,7 +100,8 @@ impl Plan {
         Ok((configurations, rows.concat()))
     }
 
-    /// Sends `verb` for all keys, one command at a time, and checks that the server then has `keys_after` keys.
+    /// Sends `verb` for all keys, one command at a time, and checks that the server then has `keys_after`
+    /// keys.
     fn longest(self, server: &Server, verb: Verb, keys_after: u64) -> io::Result<Longest> {
         let (mut admin, mut longest) = (server.admin()?, Longest::default());
         let mut before = Cpu::of(server.pid)?;

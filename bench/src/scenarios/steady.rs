@@ -1,7 +1,7 @@
 //! One client that sends a GET every 500 microseconds, and never has two commands in flight.
 //!
-//! The open loop of `paced` does not fit here. It sleeps in epoll, whose timeout is rounded up to a millisecond,
-//! so at a light load it sends pipelines, and its own delay exceeds the server's latency.
+//! The open loop of `paced` does not fit here. It sleeps in epoll, whose timeout is rounded up to a
+//! millisecond, so at a light load it sends pipelines, and its own delay exceeds the server's latency.
 
 use super::VALUE_BYTES;
 use crate::admin::Admin;
@@ -53,8 +53,9 @@ impl<'a> SteadyClient<'a> {
     }
 }
 
-/// Returns a command's latency from its due time, in nanoseconds, had the client woken on time. A stall of the
-/// server thus counts against every command that it delays, and a late wakeup of the client against none.
+/// Returns the latency in nanoseconds that a command would have had, counted from its due time, if the client
+/// had woken on time. A stall of the server thus counts against every command that it delays, and a late
+/// wakeup of the client against none.
 const fn with_queueing(previous_latency: u64, round_trip: u64) -> u64 {
     previous_latency.saturating_sub(INTERVAL_NANOS) + round_trip
 }

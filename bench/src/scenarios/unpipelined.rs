@@ -1,10 +1,11 @@
 //! Server CPU per GET without a pipeline, on standalone servers and on the floor.
 //!
-//! In a plain closed loop on few cores the client is the bottleneck, and a faster server only sleeps and wakes
-//! more often. So this scenario sets two loads that are the same for every server:
+//! In a plain closed loop on few cores the client is the bottleneck, and a faster server only sleeps and
+//! wakes more often. So this scenario sets two loads that are the same for every server:
 //!
 //! * **Light:** one client sends 2,000 requests a second, and each of them wakes the server.
-//! * **Saturated:** the server shares the core of 200 clients at idle priority, so it runs only when they all wait.
+//! * **Saturated:** the server shares the core of 200 clients at idle priority, so it runs only when they all
+//!   wait.
 
 use super::load::Load;
 use super::steady::SteadyClient;
@@ -37,7 +38,8 @@ pub(crate) fn run(kinds: &[Kind], rounds: usize, scale: f64) -> io::Result<(Vec<
     let servers = servers::of(&running);
     let configurations = servers::configurations(&servers)?;
     servers.iter().try_for_each(|server| load(server, "key:", KEYS, VALUE_BYTES))?;
-    // The floor comes first: connecting can overflow its short backlog, and that wait must not be in the others' runs.
+    // The floor comes first: connecting can overflow its short backlog, and that wait must not be in the
+    // others' runs.
     let all: Vec<&Server> = [&floor.server].into_iter().chain(servers.iter().copied()).collect();
     let row = |name: &str, label: &str, bound: f64, figures: Figures| {
         let unit = "us of server CPU per GET";

@@ -4,8 +4,9 @@ use super::Server;
 use crate::args::Settings;
 use capstan_node::config::{Config, Kind, rows};
 
-/// Gives each setting that adds up its whole value in `config`. The nodes get it in its environment variable,
-/// which would otherwise lose the inherited entries.
+/// For each setting whose entries add up over several sources, replaces the flag's value with the combined
+/// value in `config`. The nodes get that value in an environment variable, which overwrites the inherited
+/// one.
 pub(crate) fn add_inherited_entries(settings: &mut Settings, config: &Config) {
     for (name, value) in settings {
         if let Some(row) = rows::find(name).filter(|row| row.adds_up_over_sources()) {
@@ -15,7 +16,8 @@ pub(crate) fn add_inherited_entries(settings: &mut Settings, config: &Config) {
 }
 
 impl Server {
-    /// Adds `settings` to a data node: secrets as variables, which other users cannot see, and the rest as flags.
+    /// Adds `settings` to a data node: secrets as variables, which other users cannot see, and the rest as
+    /// flags.
     pub(crate) fn with_settings(mut self, settings: &[(String, String)]) -> Self {
         for (name, value) in settings {
             if rows::find(name).is_some_and(|row| matches!(row.kind, Kind::Secret)) {

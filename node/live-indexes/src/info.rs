@@ -108,7 +108,8 @@ impl Indexes {
         report
     }
 
-    /// Returns the state of the index `name` on this node, with its last error. Waits for no lane and no search.
+    /// Returns the state of the index `name` on this node, with its last error. Waits for no lane and no
+    /// search.
     pub fn details(&self, name: &str) -> Option<v1::IndexAnswer> {
         let registry = self.registry.load_full();
         let index = registry.get(name)?;

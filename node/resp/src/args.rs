@@ -52,8 +52,8 @@ impl<'a> Args<'a> {
         }
     }
 
-    /// Returns the size of the command as a RESP array: a header line for the array and for each argument, and
-    /// each argument with its CRLF.
+    /// Returns the size of the command as a RESP array: a header line for the array and for each argument,
+    /// and each argument with its CRLF.
     #[must_use]
     pub fn encoded_len(&self) -> usize {
         let header = |len: usize| len.checked_ilog10().unwrap_or(0) as usize + 4;

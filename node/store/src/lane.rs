@@ -94,8 +94,8 @@ impl SlotTable {
         self.access
     }
 
-    /// Returns a number that changes whenever the buckets are renumbered, so that a scan must restart. Otherwise
-    /// entries move only to higher buckets, where a scan may see them again.
+    /// Returns a number that changes whenever the buckets are renumbered, so that a scan must restart.
+    /// Otherwise entries move only to higher buckets, where a scan may see them again.
     #[must_use]
     pub const fn moves(&self) -> u32 {
         self.moves

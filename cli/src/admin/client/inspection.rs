@@ -19,7 +19,7 @@ use tonic::{Code, Status};
 
 /// The maximum number of nodes that [`Inspector::ask_each`] asks at the same time.
 const NODES_AT_ONCE_MAX: usize = 128;
-/// The time allowed for the way to a meta server and back.
+/// The time allowed for the round trip to a meta server.
 const TRANSPORT_TIME_MAX: Duration = Duration::from_secs(2);
 /// A node that has just started, or has lost its meta server, connects within this many rounds over all
 /// servers, with `ROUND_PAUSE` after each.

@@ -41,8 +41,8 @@ impl LoginFailure {
         }
     }
 
-    /// Returns the failure that explains why none of `server_count` servers has accepted the client, or `None`
-    /// if that is an outage. `failures` has one item for each server that has rejected the client.
+    /// Returns the failure that explains why none of `server_count` servers has accepted the client, or
+    /// `None` if that is an outage. `failures` has one item for each server that has rejected the client.
     ///
     /// One server suffices to show that a secret is needed. Any other failure needs a majority, because a
     /// single misconfigured server may be all that is left of the group.

@@ -55,7 +55,7 @@ impl Server {
     }
 }
 
-/// Returns the connection error `why`, with advice on what to do about it. An error of TLS has its own.
+/// Returns the connection error `why`, with advice on what to do about it. A TLS error already has advice.
 fn with_advice(why: String) -> String {
     match why.contains("TLS") {
         true => why,

@@ -1,7 +1,9 @@
-//! Runs the scan for big keys and the measurement of hot keys in the background, and keeps their last results.
+//! Runs the scan for big keys and the measurement of hot keys in the background, and keeps their last
+//! results.
 //!
-//! Both cost the nodes CPU. So only an operator's form starts one, pages only read its [`Status`], and a console
-//! runs at most one of each. All operators share the result, which the pages hide from everybody else.
+//! Both cost the nodes CPU. So only an operator's form starts one, pages only read its [`Status`], and a
+//! console runs at most one of each. All operators share the result, which the pages hide from everybody
+//! else.
 
 use super::Console;
 use super::pages::Context;

@@ -3,7 +3,8 @@
 //! It runs on a thread of its own, and is a client of the meta group like any subcommand, so that no page
 //! delays a heartbeat. [`listener`] accepts connections, [`guard`] checks each request, [`admission`] finds
 //! its user, and [`routes`] answers with [`pages`], which do no I/O. [`actions`] runs subcommands.
-//! [`reports`] asks the nodes for live pages, and [`measurements`] when an operator says so.
+//! [`reports`] asks the nodes for the data of live pages. [`measurements`] runs the scans and measurements
+//! that an operator starts.
 //!
 //! The console calls with the cluster secret, and names its user in a header that can only lower the caller's
 //! role. So the leader enforces the role, and a token stays on the host that received it. Pages are rendered

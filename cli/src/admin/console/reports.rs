@@ -1,5 +1,5 @@
-//! Asks the nodes for what live pages show beside the picture: the state of a search index, the slow logs and
-//! the settings. [`Rounds`] decides when.
+//! Asks the nodes for what live pages need in addition to the `Picture`: the state of a search index, the
+//! slow logs and the settings. [`Rounds`] decides when.
 
 use super::Console;
 use super::page_url::IndexQuery;
@@ -21,7 +21,8 @@ use tokio::sync::watch;
 
 /// How long the page of an index waits for its first answers. A later update brings the rest.
 const INDEX_TIMEOUT: Duration = Duration::from_millis(500);
-/// How long a page waits for its first report, which is longer than the search for a node that is down.
+/// How long a page waits for its first report. It exceeds the time for which `Inspector` retries a node that
+/// is down.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(4);
 /// The number of slow commands that the slow log's page lists.
 const SLOW_COMMANDS_LISTED: u32 = 30;

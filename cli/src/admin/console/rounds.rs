@@ -2,8 +2,8 @@
 //!
 //! A live page is rendered every second, and a node that has just died delays its answer for seconds. So a
 //! task asks in the background, and the page shows the answers that have arrived. Users of one role share a
-//! round, so more users cause no more questions. Roles never share one, because the meta servers remove from an
-//! answer what the asking role may not see.
+//! round, so more users cause no more questions. Roles never share one, because the meta servers remove from
+//! an answer what the asking role may not see.
 
 use capstan_proto::access::Role;
 use capstan_proto::env::BootInstant;
@@ -17,7 +17,7 @@ const INTERVAL_MIN: Duration = Duration::from_secs(5);
 const INTERVAL_PER_NODE: Duration = Duration::from_millis(50);
 /// A round is forgotten this long after the next one was due.
 const OVERDUE_MAX: Duration = Duration::from_secs(25);
-/// The maximum number of rounds of one kind. A further page waits until one of them is due.
+/// The maximum number of rounds of one kind. Beyond that, a page gets no answers until one of them is due.
 const ROUNDS_MAX: usize = 64;
 
 /// The latest round of questions on one subject for one role.
@@ -42,7 +42,8 @@ impl<S, A> Drop for Round<S, A> {
     }
 }
 
-/// The rounds of one kind of page, oldest first. `S` is what the nodes are asked about, and `A` their answers.
+/// The rounds of one kind of page, oldest first. `S` is what the nodes are asked about, and `A` their
+/// answers.
 pub(super) struct Rounds<S, A>(Mutex<Vec<Round<S, A>>>);
 
 impl<S, A> Default for Rounds<S, A> {
@@ -59,8 +60,8 @@ pub(super) struct Arriving<A> {
 }
 
 impl<S: PartialEq, A: Clone + Default> Rounds<S, A> {
-    /// Returns the answers on `subject` for `role`. If a round is due, spawns the future that `ask` returns. That
-    /// future asks `node_count` nodes, and updates the answers of the previous round.
+    /// Returns the answers on `subject` for `role`. If a round is due, spawns the future that `ask` returns.
+    /// That future asks `node_count` nodes, and updates the answers of the previous round.
     pub(super) fn current<F: Future<Output = ()> + 'static>(
         &self,
         role: Role,

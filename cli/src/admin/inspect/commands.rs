@@ -37,7 +37,7 @@ impl Commands {
 
 #[derive(Debug, Clone, Serialize)]
 pub(in crate::admin) struct SlowCommand {
-    /// When the command ended, in whole seconds.
+    /// When the command ended, as Unix time in milliseconds. It is precise only to the second.
     pub(in crate::admin) time_ms: u64,
     pub(in crate::admin) duration_us: u64,
     /// The command's name and its arguments, escaped. A viewer gets only the name.

@@ -23,7 +23,8 @@ pub(super) async fn run(StatusArgs { options, data_nodes, .. }: StatusArgs) -> R
     let mut has_reported = false;
     loop {
         let fetched = match status::fetch(client, &data_nodes, Patience::None).await {
-            // Waiting does not mend a wrong login. A later refusal may pass, and is shown as a change.
+            // A login that is refused from the start stays wrong, so exit. A later refusal may be temporary,
+            // and is shown as a change.
             Err(failed) if failed.is_refusal && !has_reported => return Err(failed.ended),
             fetched => fetched,
         };

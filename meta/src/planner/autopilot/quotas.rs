@@ -1,18 +1,19 @@
 //! Decides how many slots each shard is to have after the number of shards has changed.
 //!
-//! By default all shards get the same number. If an operator has chosen a balance, the numbers that the shards
-//! have are part of that choice: a shard with a few busy slots may carry as much as one with thousands. So every
-//! shard gives the same fraction of its slots to the new shards, and the slots of ending shards are divided by
-//! weight. The fractions refer to `Autopilot::slots_before`, so the quotas stay the same from one migration, and
-//! one meta leader, to the next.
+//! By default all shards get the same number. If an operator has chosen a balance, the shards' current
+//! numbers of slots are part of that choice: a shard with a few busy slots may carry as much as one with
+//! thousands. So every shard gives the same fraction of its slots to the new shards, and the slots of ending
+//! shards are divided by weight. The fractions refer to `Autopilot::slots_before`, so the quotas stay the
+//! same from one migration, and one meta leader, to the next.
 //!
-//! Autopilot does not measure keys or load itself. Slots would then move whenever the traffic changes, which is
-//! when a migration costs most.
+//! Autopilot does not measure keys or load itself. Slots would then move whenever the traffic changes, which
+//! is when a migration costs most.
 
 use super::round::Round;
 use capstan_proto::topology::ShardRow;
 
-/// Returns the staying shards that take part in a resizing: those with a weight, or all if none has one.
+/// Returns the staying shards that take part in a resizing: those whose weight is above 0, or all if there
+/// are none.
 pub(super) fn sharing<'a>(round: &Round<'a>) -> Vec<&'a ShardRow> {
     let mut shards = round.staying.clone();
     shards.retain(|shard| round.autopilot.balance.weight(shard.id) > 0);

@@ -6,7 +6,8 @@
 use super::load::Source;
 use super::{Config, Key, Kind, Mutability, Row, Scope};
 
-/// When a replica's value makes the shard behave worse, or differently, after a failover.
+/// The condition under which a replica's value makes the shard behave worse, or differently, after a
+/// failover.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Exposed {
     /// It differs from the primary's.
@@ -34,8 +35,8 @@ const fn watch(key: Key, exposed: Exposed, effect: &'static str) -> FailoverSett
     FailoverSetting { key, exposed, needs: None, effect }
 }
 
-/// The settings that `capstan check` compares within each shard. A usage report has their values in this order
-/// and without names, so **rows are only ever appended**.
+/// The settings that `capstan check` compares within each shard. A usage report has their values in this
+/// order and without names, so **rows are only ever appended**.
 pub const FAILOVER_SETTINGS: &[FailoverSetting] = {
     use Exposed::{IfDifferent, IfLessMemory, IfLower, IfWeaker};
     &[
@@ -180,8 +181,8 @@ impl Config {
         FAILOVER_SETTINGS.iter().map(|setting| self.shown_to_admins(setting.key)).collect()
     }
 
-    /// Returns the flag or the variable that overrides the configuration file with another value than `value`,
-    /// which is in canonical form.
+    /// Returns the flag or the variable that overrides the configuration file with another value than
+    /// `value`, which is in canonical form.
     #[must_use]
     pub fn overriding_place(&self, key: Key, value: &str) -> Option<String> {
         let book = self.book.lock();

@@ -137,7 +137,8 @@ pub(crate) fn plan(core: &NodeCore, pairs: &[(&[u8], &[u8])]) -> Result<Vec<Chan
     Ok(changes)
 }
 
-/// Applies `changes` on this node, and makes its parts follow them. On failure nothing is changed.
+/// Applies `changes` on this node, and passes them on to the log, notifications, eviction and persistence. On
+/// failure nothing is changed.
 pub(crate) fn apply(core: &NodeCore, changes: Vec<Change>) -> Result<(), SetError> {
     store(core, changes)?;
     core.engine.log.follow_required(core.config());

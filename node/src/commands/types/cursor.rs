@@ -3,9 +3,9 @@
 //! Slots are visited in bit-reversed order, which keeps the slots of one lane adjacent for any number of
 //! lanes. A small table is always visited in one call. A large one is divided into steps of equal length, and
 //! the cursor holds the next step and the tag of the table's layout. Until the tag changes, entries stay in
-//! their buckets or move to higher ones. When it does, the table is scanned again from the start, so an entry that exists throughout
-//! is always returned. After [`RESTARTS_MAX`] restarts the table is visited in one call, so every iteration
-//! terminates. `iterate.rs` describes the scan of a collection.
+//! their buckets or move to higher ones. When the tag changes, the table is scanned again from the start, so
+//! an entry that exists throughout is always returned. After [`RESTARTS_MAX`] restarts the table is visited
+//! in one call, so every iteration terminates. `iterate.rs` describes the scan of a collection.
 //!
 //! Some clients keep cursors in doubles, and Lua prints a double with 14 digits, so every cursor is below
 //! [`NUMBER_LIMIT`]. To fit, the fields are encoded as the digits of a mixed-radix number, and a step of a

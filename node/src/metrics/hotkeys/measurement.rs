@@ -22,7 +22,7 @@ pub(super) struct Measurement {
 #[repr(align(64))]
 struct Shard {
     commands: u64,
-    /// The details of a counter are complete except for the name, which the counter has itself.
+    /// The `name` of each `HotKey` stays empty until `finish` copies it from the counter.
     ranking: Ranking<v1::HotKey>,
 }
 

@@ -1,7 +1,8 @@
 //! Reports this node's slow log and its time by command, for `capstan slowlog`.
 //!
 //! The times are those of the latency histograms, which time each command of a sampled pipeline. The counters
-//! of INFO commandstats charge a whole chunk of a pipeline to its last command, and would blame the wrong one.
+//! of INFO commandstats charge a whole chunk of a pipeline to its last command, and would blame the wrong
+//! one.
 
 use crate::commands::table;
 use crate::core::NodeCore;

@@ -1,8 +1,8 @@
 //! Reports this node's settings to administrators, and changes one for `capstan settings set`.
 //!
 //! A change runs the code of CONFIG SET and CONFIG REWRITE, but saves only its own setting: other unsaved
-//! changes may be experiments. The admin roles take the place of ACL users and of a secret name for CONFIG.
-//! A node on which `rename-command` has removed CONFIG refuses every change.
+//! changes may be experiments. Only the admin role is checked: ACL users do not apply, and renaming CONFIG
+//! does not prevent a change. A node on which `rename-command` has removed CONFIG refuses every change.
 
 use crate::commands::server::config;
 use crate::core::NodeCore;

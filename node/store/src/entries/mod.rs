@@ -8,10 +8,11 @@
 //! of tables grow at about the same time. Contiguous tables would leave holes of their former sizes, in total
 //! as large as the tables themselves, whereas a freed group is reused by the next entry.
 //!
-//! An entry stays in its bucket until the table grows or shrinks (`resize.rs`). SCAN and slot copies rely on that.
+//! An entry stays in its bucket until the table grows or shrinks (`resize.rs`). SCAN and slot copies rely on
+//! that.
 //!
-//! A small table grows by a quarter, and so resizes more often than one that doubles. A doubling table such as
-//! hashbrown is on average one third empty, which costs 16 bytes per key, and its holes cost another 8.
+//! A small table grows by a quarter, and so resizes more often than one that doubles. A doubling table such
+//! as hashbrown is on average one third empty, which costs 16 bytes per key, and its holes cost another 8.
 //! Linear hashing would need chains, because half of its buckets are always twice as full as the others.
 
 mod blocks;

@@ -117,7 +117,7 @@ impl Entries {
     /// Returns the next step of the resize that has begun, if it is due.
     fn due_step(&self) -> Option<Resize> {
         let (count, absent) = (self.groups.len(), self.absent_groups as usize);
-        // After FLUSHDB, a table can have too few entries left to pay for its steps at the usual pace.
+        // After FLUSHDB, too few entries may be left to trigger all steps, so then every change takes one.
         let is_due = self.len().is_multiple_of(CHANGES_PER_STEP) || self.len() < self.groups() / 8;
         match self.is_shrinking() {
             true if absent == count - count / SHRINK_FACTOR => {
@@ -136,8 +136,8 @@ impl Entries {
         if entries < SEGMENT_GROUPS * GROUP_BUCKETS { Resize::Merge } else { self.without_segments() }
     }
 
-    /// Returns the step for a table in which one segment is full. Only keys that are chosen for their hashes
-    /// do that. They then share all groups, and the table is resized at once like a small one.
+    /// Returns the step for a table in which one segment is full. That happens only if someone picks keys for
+    /// their hashes. The rebuilt table has no segments, and is resized at once like a small one.
     const fn without_segments(&self) -> Resize {
         Resize::Rebuild { groups: self.groups.len() }
     }
@@ -167,8 +167,8 @@ impl Entries {
         }
     }
 
-    /// Takes `step`, which the table has just asked for. Except for [`Resize::Trim`], calls `moved` with the old
-    /// and the new bucket of each entry that it moves.
+    /// Takes `step`, which the table has just asked for. Except for [`Resize::Trim`], calls `moved` with the
+    /// old and the new bucket of each entry that it moves.
     pub(crate) fn resize(
         &mut self,
         step: Resize,
@@ -179,7 +179,7 @@ impl Entries {
         match step {
             Resize::Rebuild { groups } => {
                 let mut old = std::mem::take(self);
-                // One more group keeps a large table from counting as one with segments.
+                // `has_segments` tests for a power of two, so add a group: a rebuilt table has no segments.
                 let groups = groups + usize::from(has_segments(groups));
                 self.groups = (0..groups).map(|_| Some(Box::default())).collect();
                 self.take_in(&mut old.groups, 0, hash_of, moved);

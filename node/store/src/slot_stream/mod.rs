@@ -7,8 +7,8 @@
 //!
 //! Buckets are visited in order. If a slot's buckets are renumbered between two pieces (its table grew or
 //! shrank), or a value moves to another key, the copy of that slot restarts. An entry that a step of a resize
-//! moves to a higher bucket may be copied twice, and the second copy replaces the first. A slot that restarts too
-//! often is copied in a single piece.
+//! moves to a higher bucket may be copied twice, and the second copy replaces the first. A slot that restarts
+//! too often is copied in a single piece.
 //!
 //! This scan only records the names of large values. They are copied afterwards in parts (`parts.rs`), and
 //! looked up by name, so the slot's table may grow meanwhile.

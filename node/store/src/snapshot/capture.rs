@@ -148,8 +148,8 @@ impl Captures {
         }
     }
 
-    /// Records that an entry has moved to the higher bucket `to`, which a walk has not passed unless it has also
-    /// passed `from`.
+    /// Records that an entry has moved to the higher bucket `to`, which a walk has not passed unless it has
+    /// also passed `from`.
     pub(crate) fn follow_move(&mut self, slot: usize, from: usize, to: usize) {
         for settled in self.0.iter_mut().filter_map(|capture| capture.settled[slot].as_mut()) {
             match settled.has(from) {
@@ -160,7 +160,8 @@ impl Captures {
         }
     }
 
-    /// Records that the table has lost its first `buckets`, which were empty. Their number is a multiple of 64.
+    /// Records that the table has lost its first `buckets`, which were empty. Their number is a multiple of
+    /// 64.
     pub(crate) fn follow_trim(&mut self, slot: usize, buckets: usize) {
         for capture in &mut self.0 {
             if let Some(BucketSet(words)) = &mut capture.settled[slot] {

@@ -1,7 +1,8 @@
 //! The manual's entry for a finding, so that its remedy can be read without the internet.
 //!
 //! The binary contains only that one page of the manual, through a symbolic link, which `cargo package`
-//! follows. This module renders the little Markdown that the page uses. A link to another page becomes its path.
+//! follows. This module renders the little Markdown that the page uses. A link to another page becomes its
+//! path.
 
 use super::{Page, parts};
 use crate::admin::console::page_url::PageUrl;

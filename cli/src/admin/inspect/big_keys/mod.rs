@@ -1,7 +1,7 @@
 //! Scans all keys of the cluster for the largest ones, and for the memory by prefix and by type.
 //!
-//! The scan goes by slots, in rounds. Each round asks the current primaries for the slots that are not counted
-//! yet, so it follows failovers and migrations. Replicas are not asked, because they may lack keys.
+//! The scan goes by slots, in rounds. Each round asks the current primaries for the slots that are not
+//! counted yet, so it follows failovers and migrations. Replicas are not asked, because they may lack keys.
 
 mod ledger;
 
@@ -127,8 +127,8 @@ impl std::fmt::Display for MissedSlots {
     }
 }
 
-/// Scans the cluster, beginning with the primaries in `view`, and calls `on_progress` a few times a second for
-/// each shard. Fails if the user may not scan.
+/// Scans the cluster, beginning with the primaries in `view`, and calls `on_progress` a few times a second
+/// for each shard. Fails if the user may not scan.
 pub(in crate::admin) async fn scan(
     client: &mut Client,
     mut view: View,

@@ -139,7 +139,8 @@ impl Round {
         Err(Ended::refused(format!("nothing was done: {name} cannot be set to '{value}' on:{lines}")))
     }
 
-    /// Returns the warnings that need confirmation. A replica's needs none if its primary already has the value.
+    /// Returns the warnings that need confirmation. A replica's needs none if its primary already has the
+    /// value.
     fn warnings(&self, view: &View) -> Vec<(NodeId, String)> {
         let follows_primary = |node: &NodeId| {
             let shard = view.topology.nodes.get(node).and_then(|row| view.topology.shards.get(&row.shard?));

@@ -1,9 +1,9 @@
 //! `capstan settings`: shows and changes settings, both the cluster-wide ones and those that each node has.
 //!
-//! The meta group stores a cluster-wide setting ([`cluster_wide`]). A node's own setting is only on that node,
-//! so every node is asked: [`survey`] gathers the values, [`show`] prints them, and [`change_nodes`] changes one.
-//! Storing those in the meta group too would give them a second source beside each node's configuration, and
-//! nodes of different sizes need different values.
+//! The meta group stores a cluster-wide setting ([`cluster_wide`]). A node's own setting is only on that
+//! node, so every node is asked: [`survey`] gathers the values, [`show`] prints them, and [`change_nodes`]
+//! changes one. Storing those in the meta group too would give them a second source beside each node's
+//! configuration, and nodes of different sizes need different values.
 
 mod change_nodes;
 mod cluster_wide;

@@ -164,8 +164,8 @@ impl Survey {
     }
 }
 
-/// Returns the members of `shard`, or all nodes, in the order of their addresses. Nodes that were declared lost
-/// are left out. Fails if there is none.
+/// Returns the members of `shard`, or all nodes, in the order of their addresses. Nodes that were declared
+/// lost are left out. Fails if there is none.
 pub(in crate::admin) fn nodes_of(view: &View, shard: Option<&str>) -> Result<Vec<NodeId>, String> {
     let shard = shard.map(|shard| names::shard(view, shard)).transpose()?;
     let is_wanted = |node: &&NodeRow| (shard.is_none() || node.shard == shard) && !view.is_lost(node);

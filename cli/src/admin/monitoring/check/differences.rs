@@ -1,8 +1,8 @@
 //! Detects replicas whose settings differ from their primary's in a way that a failover would expose.
 //!
 //! The values come from the usage reports, so the console can compare them every second without asking any
-//! node. A report can be seconds old. `capstan check` therefore asks the nodes that seem to differ, so that it
-//! passes right after a correction.
+//! node. A report can be seconds old. `capstan check` therefore asks the nodes that seem to differ, so that
+//! it passes right after a correction.
 
 use crate::admin::client::Client;
 use crate::admin::finding::{Finding, Kind, Subject};

@@ -247,9 +247,9 @@ impl LayoutPlanner<'_, '_> {
         Ok(())
     }
 
-    /// Makes autopilot keep the declared division of the slots. If the file lists slots, a shard's weight follows
-    /// from its number of slots. Such a file leaves the recorded balance alone unless it moves a slot, because
-    /// an export lists the slots of any uneven cluster.
+    /// Makes autopilot keep the declared division of the slots. If the file lists slots, a shard's weight
+    /// follows from its number of slots. Such a file leaves the recorded balance alone unless it moves a
+    /// slot, because an export lists the slots of any uneven cluster.
     fn keep_balance(&mut self) {
         let lists_slots = self.shards.iter().any(|(_, declared)| !declared.slots.is_empty());
         if lists_slots && !self.plan.steps.iter().any(|step| matches!(step, Step::Move { .. })) {

@@ -1,7 +1,7 @@
 //! Adds to a plan the requests that make autopilot keep the plan's balance. It does no I/O.
 //!
-//! The balance is recorded before the first move, so that autopilot refills no shard even if the subcommand is
-//! interrupted. But a shard that an earlier balance has emptied gets its weight back only after the moves.
+//! The balance is recorded before the first move, so that autopilot refills no shard even if the subcommand
+//! is interrupted. But a shard that an earlier balance has emptied gets its weight back only after the moves.
 //! Otherwise autopilot would fill that shard at the same time as the plan does.
 
 use super::plan::Plan;
@@ -39,7 +39,8 @@ pub(super) fn keep(plan: &mut Plan<'_>, by: Measure, weights: &[(ShardId, u32)])
     plan.closing = Some(recording(wanted));
 }
 
-/// Notes that the cluster cannot record a balance yet, and pauses autopilot if it would undo the plan at once.
+/// Notes that the cluster cannot record a balance yet, and pauses autopilot if it would undo the plan at
+/// once.
 fn explain_older_level(plan: &mut Plan<'_>, weights: &[(ShardId, u32)]) {
     let empties = !plan.steps.is_empty() && weights.iter().any(|(shard, _)| plan.slot_count(*shard) == 0);
     let effect = match plan.view.topology.autopilot.mode {

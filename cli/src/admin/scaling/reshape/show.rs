@@ -33,8 +33,8 @@ struct Shard {
     primary: String,
     /// The number of slots before and after the plan.
     slots: [u64; 2],
-    /// The shard's load before and after the plan, in slots, keys, bytes or nanoseconds of work per second, as
-    /// `PlanReport::by` selects.
+    /// The shard's load before and after the plan, in slots, keys, bytes or nanoseconds of work per second,
+    /// as `PlanReport::by` selects.
     load: [u64; 2],
 }
 

@@ -1,4 +1,5 @@
-//! Measures each command while HOTKEYS or `capstan keys --hot` tracks keys. `metrics/hotkeys/` ranks the keys.
+//! Measures each command while HOTKEYS or `capstan keys --hot` tracks keys. `metrics/hotkeys/` ranks the
+//! keys.
 
 use super::call::Within;
 use crate::commands::framework::{Args, Ctx, Flags, Spec};

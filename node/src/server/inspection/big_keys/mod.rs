@@ -1,8 +1,8 @@
 //! One step of `capstan keys --big`: sums up the keys of some slots, a few hundred under each lock of a lane.
 //!
 //! A slot counts completely or not at all. If its table is rebuilt or its owner changes while it is being
-//! scanned, the slot is reported as skipped, and the asker starts it again at its current owner. The scan only
-//! reads entries, so it changes neither their LRU or LFU data nor the statistics of hits.
+//! scanned, the slot is reported as skipped, and the asker starts it again at its current owner. The scan
+//! only reads entries, so it changes neither their LRU or LFU data nor the statistics of hits.
 
 mod pace;
 
@@ -60,7 +60,7 @@ pub(super) async fn scan(core: &NodeCore, asked: &v1::BigKeysQuestion) -> Result
             Err(busy) => {
                 let turn = tokio::time::timeout(LANE_WAIT_MAX, core.lanes().turn(busy));
                 turn.await.map_err(|_| "a long command blocks some of its keys")?;
-                // Go first: after a pause, the next long command might hold the lane.
+                // Retry without a pause, during which the next long command might take the lane.
                 continue;
             }
         }

@@ -41,7 +41,7 @@ impl Pace {
         if worked < self.turn {
             return None;
         }
-        // A longer turn has mostly waited, for a lane or for a CPU.
+        // Cap the turn: a longer one has spent most of its time waiting for a lane or a CPU.
         self.owed += worked.min(2 * TURN_MAX) * OTHERS_SHARE;
         self.since = now;
         Some(if self.owed >= 2 * SLEEP { Pause::Sleep } else { Pause::Yield })

@@ -1,5 +1,5 @@
-//! The pages that show what all nodes answer together: big keys, hot keys, slow commands and settings. This file
-//! has the parts that they share.
+//! The pages that show what all nodes answer together: big keys, hot keys, slow commands and settings. This
+//! file has the parts that they share.
 
 pub(in crate::admin::console) mod big_keys;
 pub(in crate::admin::console) mod hot_keys;

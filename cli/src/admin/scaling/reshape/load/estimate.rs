@@ -1,16 +1,16 @@
 //! Estimates the load of each slot from several windows of measurement. It does no I/O.
 //!
-//! A slot's load is the work that its commands cause, in nanoseconds per second. Execution time alone would miss
-//! most of it, because reading a request and sending its reply cost far more than a GET does. So each command
-//! and each byte of traffic add a fixed cost.
+//! A slot's load is the work that its commands cause, in nanoseconds per second. Execution time alone would
+//! miss most of it, because reading a request and sending its reply cost far more than a GET does. So each
+//! command and each byte of traffic add a fixed cost.
 //!
 //! Execution time is elapsed time. If a node is preempted during a sampled command, milliseconds land on one
 //! slot, multiplied by the sampling scale. So a slot's time per command is its median over the windows: a
 //! preemption spoils one window, while a slow script shows in most of them.
 //!
 //! The same command also takes longer on one node than on another, for example if that node's CPU caches are
-//! colder. Such a difference would not move with a slot. So a time close to the cluster's median counts as that
-//! median.
+//! colder. Such a difference would not move with a slot. So a time close to the cluster's median counts as
+//! that median.
 
 use capstan_proto::rpc::v1;
 use capstan_proto::slot::Slot;

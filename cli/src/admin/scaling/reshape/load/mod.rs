@@ -22,8 +22,8 @@ use capstan_proto::rpc::v1;
 use estimate::Measurement;
 use planning::Measured;
 
-/// A measurement has one window per second, within these bounds. The longest `--duration` then gives windows of
-/// ten seconds, which is the most that a node measures at once.
+/// A measurement has one window per second, within these bounds. The longest `--duration` then gives windows
+/// of ten seconds, which is the most that a node measures at once.
 const WINDOWS_MIN: u64 = 5;
 const WINDOWS_MAX: u64 = 30;
 

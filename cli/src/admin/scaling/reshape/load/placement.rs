@@ -1,11 +1,11 @@
 //! Chooses the pieces to move so that the busiest shard gets near its share of the load. It does no I/O.
 //!
 //! The busiest shard repeatedly gives away the piece that relieves it most for the data to copy. If all its
-//! pieces are too heavy for that, it exchanges one for lighter pieces of another shard. The planner for keys and
-//! bytes does not serve here: it fills ranges exactly, which would move thousands of idle slots.
+//! pieces are too heavy for that, it exchanges one for lighter pieces of another shard. The planner for keys
+//! and bytes does not fit here: it fills ranges exactly, which would move thousands of idle slots.
 //!
-//! A second run must not chase noise. So a plan aims well below the threshold that triggers it, and is dropped
-//! unless it clearly relieves a shard that is above the threshold.
+//! A second run must not chase noise. So a plan aims well below the threshold that triggers it, and is
+//! dropped unless it clearly relieves a shard that is above the threshold.
 
 use capstan_proto::slot::{SLOTS, Slot};
 
@@ -17,7 +17,7 @@ const RELIEF_FRACTION: f64 = 0.5;
 const SLOT_EFFORT_BYTES: f64 = 262_144.0;
 /// An exchange tries this many of the lightest pieces, with this many of the least busy shards.
 const EXCHANGE_CANDIDATES_MAX: usize = 8;
-/// Each round improves the balance or gives up on a shard, so the rounds also end without this limit.
+/// Only a safeguard: each round improves the balance or gives up on a shard, so the loop ends anyway.
 const ROUNDS_MAX: usize = 32_768;
 /// Smaller gains are rounding errors.
 const GAIN_MIN: f64 = 1e-9;
@@ -54,8 +54,8 @@ pub(super) struct Placement<'p> {
 }
 
 impl<'p> Placement<'p> {
-    /// Balances `pieces`, whose total load must be above 0, unless no shard exceeds its share by more than the
-    /// fraction `threshold`. Fails with the index of a shard of weight 0 whose pieces fit nowhere.
+    /// Balances `pieces`, whose total load must be above 0, unless no shard exceeds its share by more than
+    /// the fraction `threshold`. Fails with the index of a shard of weight 0 whose pieces fit nowhere.
     pub(super) fn balanced(pieces: &'p [Piece], shards: &[Allowance], threshold: f64) -> Result<Self, usize> {
         let mut start = Self::new(pieces, shards);
         for shard in (0..shards.len()).filter(|shard| shards[*shard].weight == 0) {
@@ -136,7 +136,7 @@ impl<'p> Placement<'p> {
 
     /// Gives away all pieces of `shard`. Returns `None` if one fits nowhere.
     fn empty(&mut self, shard: usize) -> Option<()> {
-        // Counting the received slots too spreads the idle ones.
+        // Also count the slots that each shard has received, so that idle slots do not all go to one shard.
         let mut received = vec![0.0_f64; self.shares.len()];
         for piece in self.lightest_first(shard).into_iter().rev() {
             let burden = |taker: &usize| self.ratio_with(*taker, self.pieces[piece].load) + received[*taker];
@@ -148,8 +148,8 @@ impl<'p> Placement<'p> {
         Some(())
     }
 
-    /// Relieves each shard whose ratio is above `aim`, as far as possible. Another shard may rise above `aim`
-    /// for that only if it stays lower than the relieved one was, by the fraction `relief`.
+    /// Relieves each shard whose ratio is above `aim`, as far as possible. A shard that takes load may rise
+    /// above `aim`, but must stay below the giver's former ratio by the fraction `relief`.
     fn even_out(&mut self, aim: f64, relief: f64) {
         let mut is_stuck = vec![false; self.shares.len()];
         for _ in 0..ROUNDS_MAX {
@@ -168,8 +168,8 @@ impl<'p> Placement<'p> {
         }
     }
 
-    /// Returns the piece of `giver` with the highest gain for its effort, and the shard to take it, whose ratio
-    /// stays within `ratio_max`.
+    /// Returns the piece of `giver` with the highest gain for its effort, and the shard to take it, whose
+    /// ratio stays within `ratio_max`.
     fn best_move(&self, giver: usize, ratio_max: f64) -> Option<(usize, usize)> {
         let rated = self.held[giver].iter().filter_map(|&piece| {
             let Piece { slots, load, bytes, .. } = &self.pieces[piece];

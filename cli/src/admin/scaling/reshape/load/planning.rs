@@ -1,8 +1,8 @@
 //! Turns the estimated load of the slots into a plan, and explains what limits the plan. It does no I/O.
 //!
 //! Most slots get only a few samples, so the ones that look busiest among them were merely lucky, and moving
-//! those would move less load than planned. A slot is therefore a piece of its own only if it has many samples.
-//! The other slots move in runs of neighbours, in which the noise averages out.
+//! those would move less load than planned. A slot is therefore a piece of its own only if it has many
+//! samples. The other slots move in runs of neighbours, in which the noise averages out.
 
 use super::super::plan::{Loads, Plan, members};
 use super::super::step::Step;
@@ -18,7 +18,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// About how many commands a node samples in a second.
 const SAMPLES_PER_SECOND: f64 = 4000.0;
-/// A slot is a piece of its own if its load equals this many samples, or this fraction of its shard's load.
+/// A slot is a piece of its own if its load exceeds that of this many average samples, or this fraction of
+/// its shard's load.
 const OWN_PIECE_SAMPLES: f64 = 50.0;
 const OWN_PIECE_FRACTION: f64 = 0.05;
 /// The other slots of a shard form at most this many pieces.
@@ -29,7 +30,7 @@ const MEASURABLE_COMMANDS: f64 = 1000.0;
 const MEASURABLE_LOAD: f64 = 1e8;
 /// Slots must fit with this margin, in percent, as for autopilot.
 const MEMORY_MARGIN_PERCENT: u64 = 10;
-/// A slot with this many times the mean number of keys has a hash tag.
+/// A slot with this many times the mean number of keys probably holds keys that share a hash tag.
 const HASH_TAG_FACTOR: u64 = 10;
 /// Memory counts as the limit if the busiest shard's ratio would be this much lower without it.
 const MEMORY_LIMIT_RATIO_MIN: f64 = 0.02;
