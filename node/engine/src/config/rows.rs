@@ -249,7 +249,7 @@ rows! {
         MetricsBind "metrics-bind": Kind::Text, "", Node, Start, "Addresses of the metrics port, which requires no password; empty means those of bind";
         LatencyTracking "latency-tracking": Kind::YesNo, "no", Node, Running, "Whether every command is timed for `INFO latencystats` and LATENCY HISTOGRAM";
         LatencyTrackingInfoPercentiles "latency-tracking-info-percentiles": Kind::Checked(super::percentiles::check), "50 99 99.9", Node, Running, "Percentiles that `INFO latencystats` shows";
-        ClusterSlotStatsEnabled "cluster-slot-stats-enabled": Kind::Checked(super::slot_stats::check), "no", Node, Running, "With yes, every reply of CLUSTER SLOT-STATS has CPU time and traffic, and a standalone node measures them too";
+        ClusterSlotStatsEnabled "cluster-slot-stats-enabled": Kind::Checked(super::slot_stats::check), "no", Node, Running, "With yes, cpu or net, every reply of CLUSTER SLOT-STATS has CPU time and traffic, and a standalone node measures them too";
         HashMaxListpackEntries "hash-max-listpack-entries" | "hash-max-ziplist-entries": SIZE, "512", Node, Running, "Maximum number of fields for which OBJECT ENCODING reports a hash as a listpack; storage is not affected";
         HashMaxListpackValue "hash-max-listpack-value" | "hash-max-ziplist-value": Kind::Memory { min: 0, max: i64::MAX }, "64", Node, Running, "Maximum field or value size for which OBJECT ENCODING reports a hash as a listpack; storage is not affected";
         SetMaxIntsetEntries "set-max-intset-entries": SIZE, "512", Node, Running, "Maximum number of members for which OBJECT ENCODING reports a set of integers as an intset; storage is not affected";

@@ -126,11 +126,13 @@ impl SlotSelection {
             return Err(Error::err("Unrecognized sort metric for ORDERBY."));
         };
         let (mut most, mut least_first, mut at) = (usize::MAX, false, 4);
+        let (mut orders, mut limits) = (0, 0);
         while at < args.len() {
             if args.is(at, "ASC") || args.is(at, "DESC") {
+                orders += 1;
                 least_first = args.is(at, "ASC");
             } else if args.is(at, "LIMIT") && at + 1 < args.len() {
-                at += 1;
+                (at, limits) = (at + 1, limits + 1);
                 let slots = i64::from(capstan_proto::slot::SLOTS);
                 let text = format!("Limit has to lie in between 1 and {slots} (maximum number of slots).");
                 most = usize::try_from(args.int_from(at, 1, &text)?).unwrap_or(usize::MAX);
@@ -139,6 +141,9 @@ impl SlotSelection {
                 }
             } else {
                 return Err(Error::Syntax);
+            }
+            if orders > 1 || limits > 1 {
+                return Err(Error::err("Multiple filters of the same type are disallowed."));
             }
             at += 1;
         }

@@ -119,6 +119,8 @@ fn slot_stats_has_cpu_and_traffic_once_enabled_and_counts_a_script_once() {
     }
     node.run_line("config resetstat");
     assert!(stats(&mut node).ends_with("network-bytes-out\\r\\n:0\\r\\n"));
+    node.run_line("spublish {t} hello");
+    assert!(stats(&mut node).ends_with("network-bytes-out\\r\\n:4\\r\\n"));
 }
 
 #[test]
@@ -146,6 +148,10 @@ fn slot_stats_selects_by_range_or_by_size() {
         ("cluster slot-stats slotsrange 1 x", "-ERR Invalid or out of range slot"),
         ("cluster slot-stats orderby size", "-ERR Unrecognized sort metric for ORDERBY."),
         ("cluster slot-stats orderby key-count limit", "-ERR syntax error"),
+        (
+            "cluster slot-stats orderby key-count asc desc",
+            "-ERR Multiple filters of the same type are disallowed.",
+        ),
     ] {
         assert_eq!(node.run_line(words), format!("{told}\\r\\n"), "{words}");
     }

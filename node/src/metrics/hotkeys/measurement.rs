@@ -27,12 +27,12 @@ struct Shard {
 }
 
 impl Measurement {
-    fn add<'k>(&self, database: u8, cost: Cost, keys: impl ExactSizeIterator<Item = Key<'k>>) {
+    fn add(&self, database: u8, cost: Cost, keys: &[Key<'_>]) {
         let shares = keys.len() as u64;
         if shares == 0 {
             self.shards[0].lock().commands += 1;
         }
-        for (index, key) in keys.enumerate() {
+        for (index, key) in keys.iter().enumerate() {
             let (nanos, bytes) = (cost.nanos / shares, cost.bytes / shares);
             let amount = match self.order {
                 HotKeyOrder::Commands => 1,
@@ -40,7 +40,7 @@ impl Measurement {
                 HotKeyOrder::Traffic => bytes,
             };
             // The same name in another database is another key.
-            let key = Key { hash: key.hash ^ u64::from(database), ..key };
+            let key = Key { hash: key.hash ^ u64::from(database), ..*key };
             let mut shard = self.shards[key.hash as usize % SHARDS].lock();
             shard.commands += u64::from(index == 0);
             let hot = shard.ranking.add(key, amount);
@@ -99,14 +99,22 @@ impl HotKeys {
         Some(RunningMeasurement { hotkeys: self, measurement })
     }
 
-    /// Counts a command in each running measurement. Its keys share its cost evenly.
-    pub(crate) fn add_to_measurements<'k, K>(&self, database: u8, cost: Cost, keys: impl Fn() -> K)
-    where
-        K: ExactSizeIterator<Item = Key<'k>>,
-    {
-        for measurement in self.measurements.load().iter() {
-            measurement.add(database, cost, keys());
+    /// Counts a command in each running measurement. Its keys share its cost evenly, and a key that it
+    /// names several times counts once.
+    pub(crate) fn add_to_measurements<'k>(
+        &self,
+        database: u8,
+        cost: Cost,
+        keys: impl Iterator<Item = Key<'k>>,
+    ) {
+        let measurements = self.measurements.load();
+        if measurements.is_empty() {
+            return;
         }
+        let mut keys = Vec::from_iter(keys);
+        keys.sort_unstable_by_key(|key| (key.hash, key.bytes));
+        keys.dedup_by_key(|key| key.bytes);
+        measurements.iter().for_each(|measurement| measurement.add(database, cost, &keys));
     }
 }
 
@@ -120,7 +128,7 @@ mod tests {
 
     fn run(hotkeys: &HotKeys, name: &str, hash: u64, nanos: u64) {
         let key = Key { bytes: name.as_bytes(), slot: Slot::of_key(name.as_bytes()), hash };
-        hotkeys.add_to_measurements(0, Cost { nanos, bytes: 10 }, || std::iter::once(key));
+        hotkeys.add_to_measurements(0, Cost { nanos, bytes: 10 }, std::iter::once(key));
     }
 
     #[test]
@@ -137,6 +145,23 @@ mod tests {
         let hot = &by_commands[0];
         assert_eq!((&hot.name[..], hot.commands, hot.traffic_bytes), (&b"frequent"[..], 5000, 50_000));
         assert!(by_commands[1..].iter().all(|key| key.commands == 1));
+    }
+
+    #[test]
+    fn key_that_a_command_repeats_counts_once() {
+        let hotkeys = HotKeys::default();
+        let running = hotkeys.measure(HotKeyOrder::Commands).expect("started");
+        let key = |name: &'static [u8]| Key { bytes: name, slot: Slot::of_key(name), hash: name[0].into() };
+        hotkeys.add_to_measurements(
+            0,
+            Cost { nanos: 100, bytes: 10 },
+            [b"a", b"b", b"a"].map(|name| key(name)).into_iter(),
+        );
+        let (commands, keys) = running.finish();
+        assert_eq!(
+            (commands, Vec::from_iter(keys.iter().map(|key| (key.commands, key.time_ns)))),
+            (1, vec![(1, 50); 2])
+        );
     }
 
     #[test]

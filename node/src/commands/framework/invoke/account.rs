@@ -9,12 +9,13 @@ use super::call::Within;
 use super::stopwatch::Stopwatch;
 use crate::commands::framework::lookup::Command;
 use crate::commands::framework::session::Session;
-use crate::commands::framework::{Args, Spec};
+use crate::commands::framework::{Args, Flags, Spec};
 use crate::core::NodeCore;
 use crate::metrics::slot_load::Load;
 use capstan_node_engine::engine::stats::SAMPLE_EVERY;
 use capstan_node_resp::args::OwnedArgs;
 use capstan_proto::env::{BootInstant, UnixMs};
+use capstan_proto::slot::Slot;
 use std::sync::atomic::Ordering;
 
 /// A command that goes on working after its handler has returned. A blocked command only waits, and is not timed.
@@ -114,7 +115,10 @@ impl<'c> Account<'c> {
         self.core.engine.stats.command(command.id).nanos.fetch_add(nanos, Ordering::Relaxed);
         if self.weight != 0 {
             self.core.sampled_times.record(command.id, nanos, self.weight);
-            record_load(self.core, args, within, nanos, reply_bytes, self.weight);
+            // A script counts as one command, with all that it calls.
+            if within != Within::Script {
+                record_load(self.core, command.spec, args, nanos, reply_bytes, self.weight);
+            }
         }
         if self.watch.thresholds.want_histograms() {
             self.core.latencies.record(command.id, nanos);
@@ -156,13 +160,15 @@ impl<'c> Account<'c> {
     }
 }
 
-/// Adds a sampled command to the load of its slot. A script counts as one command, with all that it calls.
+/// Adds a sampled command to the load of the slot of its first key or shard channel.
 #[inline(never)]
-fn record_load(core: &NodeCore, args: Args<'_>, within: Within, nanos: u64, reply_bytes: usize, weight: u64) {
-    if let Some(key) = args.keys().next().filter(|_| within != Within::Script) {
+fn record_load(core: &NodeCore, spec: &Spec, args: Args<'_>, nanos: u64, reply_bytes: usize, weight: u64) {
+    let has_shard_channel = spec.flags.contains(Flags::PUBSUB) && !spec.keys.specs().is_empty();
+    let channel_slot = || args.get(1).filter(|_| has_shard_channel).map(Slot::of_key);
+    if let Some(slot) = args.keys().next().map(|key| key.slot).or_else(channel_slot) {
         let (request_bytes, reply_bytes) = (args.encoded_len() as u64, reply_bytes as u64);
         core.slot_loads.record(
-            key.slot,
+            slot,
             Load { commands: 1, execution_nanos: nanos, request_bytes, reply_bytes },
             weight,
         );

@@ -31,14 +31,10 @@ pub(super) fn note(ctx: &Ctx<'_>, spec: &Spec, args: Args<'_>, began: BootInstan
     }
     let (core, session) = (ctx.core, ctx.core.hotkeys.session());
     let now = core.now();
-    // Compute the request's size in RESP: a header line for the array and for each argument, and each
-    // argument with its CRLF.
-    let line = |len: usize| len.checked_ilog10().unwrap_or(0) as usize + 4;
-    let request = line(args.len()) + args.from(0).map(|arg| line(arg.len()) + arg.len() + 2).sum::<usize>();
-    let cost = Cost { nanos: now.since(began).as_nanos() as u64, bytes: (request + reply) as u64 };
+    let cost = Cost { nanos: now.since(began).as_nanos() as u64, bytes: (args.encoded_len() + reply) as u64 };
     // A shard channel is routed like a key, but is not a key.
     let keys = || args.keys().take(if spec.flags.contains(Flags::PUBSUB) { 0 } else { usize::MAX });
-    core.hotkeys.add_to_measurements(ctx.session.db, cost, keys);
+    core.hotkeys.add_to_measurements(ctx.session.db, cost, keys());
     let Some(session) = session.as_ref().filter(|session| check_active(core, session, now)) else { return };
     let (options, first) = (&session.options, args.keys().next());
     let scope = match &options.slots {
