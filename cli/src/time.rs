@@ -17,6 +17,11 @@ pub(crate) fn time(ms: u64) -> String {
     format!("{:.3}Z", utc(ms))
 }
 
+/// Formats Unix milliseconds as `2026-11-22T20:07:44Z`.
+pub(crate) fn time_in_seconds(ms: u64) -> String {
+    utc(ms).strftime("%Y-%m-%dT%H:%M:%SZ").to_string()
+}
+
 /// Formats Unix milliseconds as `2026-11-22 20:07:44.123 UTC`.
 pub(crate) fn date_and_time(ms: u64) -> String {
     format!("{} {:.3} UTC", utc(ms).date(), utc(ms).time())

@@ -1,6 +1,7 @@
 //! Tests of the settings that each node has: comparing them, changing them on all nodes, and `capstan check`.
 
 use super::{list, text};
+use capstan_testkit::admin::Admin;
 use capstan_testkit::dev::{DevCluster, Shape};
 use capstan_testkit::process::{pause, signal};
 use capstan_testkit::wait::until;
@@ -8,6 +9,7 @@ use capstan_testkit::wire::{self, Wire};
 use rustix::process::Signal;
 use serde_json::Value;
 use std::net::SocketAddr;
+use std::os::unix::fs::PermissionsExt;
 
 fn tell(node: SocketAddr, command: &str) -> String {
     wire::tell(node, command).unwrap_or_else(|error| error.to_string())
@@ -55,7 +57,7 @@ fn replica_with_another_eviction_policy_is_found_and_corrected() {
 
     expect(&dev, "settings set maxmemory-policy allkeys-lru --dry-run", 0, "would be done");
     expect(&dev, "settings get maxmemory-policy", 0, "noeviction");
-    expect(&dev, "settings set maxmemory-policy allkeys-lru --shard 1", 0, "survives a restart");
+    expect(&dev, "settings set maxmemory-policy allkeys-lru --shard 1 --yes", 0, "survives a restart");
     assert!(!run(&dev, "check --json").1.contains("setting-differs"));
     until("check is content", || run(&dev, "check --strict").0 == 0);
     assert!(dev.log(&format!("node-{}", replica.port())).contains("maxmemory-policy"));
@@ -63,11 +65,13 @@ fn replica_with_another_eviction_policy_is_found_and_corrected() {
     let saved = std::fs::read_to_string(file).expect("the file");
     assert!(saved.contains("allkeys-lru") && !saved.contains("hunter2"), "{saved}");
 
-    expect(&dev, "settings set maxmemory 1mb", 1, "evicts keys");
+    expect(&dev, "settings set maxmemory 1mb", 1, "would start to evict keys");
     expect(&dev, "settings set maxmemory lots", 1, "nothing was done");
     expect(&dev, "settings set requirepass secret", 1, "is a secret");
     expect(&dev, "settings set zone a", 1, "differs from node to node");
     expect(&dev, "settings set lanes 2", 1, "only at startup");
+    expect(&dev, "settings set maxmemory-polcy x", 1, "there is no setting");
+    expect(&dev, "settings nodes cluster-node-timeout", 0, "is cluster-wide");
     expect(&dev, "settings get maxmemory-polcy", 1, "'maxmemory-policy'");
     expect(&dev, "settings get maxmemory", 0, "4194304");
     expect(&dev, "settings set maxmemory 3mb --yes", 0, "the flag --maxmemory overrides");
@@ -102,4 +106,30 @@ fn change_survives_a_restart_unless_a_flag_overrides_it_and_a_missed_node_is_nam
     assert!(code == 3 && said.contains("1 node missed") && said.contains(&address.to_string()), "{said}");
     until("a second run reaches it", || run(&dev, "settings set slowlog-max-len 7").0 == 0);
     assert_eq!(value("slowlog-max-len"), "7");
+}
+
+#[test]
+#[ignore = "slow"]
+fn without_a_quorum_only_the_cluster_secret_changes_a_setting() {
+    let dev = DevCluster::start(Shape { shards: 1, replicas: 0, meta: 3 }, &[]).expect("a cluster");
+    let created = dev.admin.json(&["access", "create-token", "ada", "--role", "owner"]);
+    let file = dev.dir().join("token");
+    std::fs::write(&file, text(&created["token"])).expect("a file");
+    std::fs::set_permissions(&file, std::fs::Permissions::from_mode(0o600)).expect("a private file");
+    let owner = Admin { binary: dev.binary().to_owned(), meta: dev.admin.meta.clone(), secret: None };
+    let path = file.to_str().expect("a path");
+    let set_with_token = |value| owner.run(&["settings", "set", "timeout", value, "--token-file", path]);
+    until("the token changes the setting", || set_with_token("100").0 == 0);
+
+    let pids = Vec::from_iter(dev.meta()[1..].iter().map(|at| dev.pid_at(at.port()).expect("a process")));
+    for pid in &pids {
+        pause(*pid);
+    }
+    until("the secret changes the setting", || run(&dev, "settings set timeout 200").0 == 0);
+    let (code, _, error) = set_with_token("300");
+    for pid in pids {
+        signal(pid, Signal::CONT);
+    }
+    assert!(code == 1 && error.contains("confirms that token:ada is still valid"), "{error}");
+    assert!(tell(dev.nodes()[0], "CONFIG GET timeout").contains("200"));
 }

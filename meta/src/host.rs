@@ -6,7 +6,7 @@
 
 use crate::controller::Controller;
 use crate::directory::{Directory, Loaded};
-use crate::inspection::Relay;
+use crate::inspection::QuestionRouter;
 use crate::members::reachability::Callers;
 use crate::raft::wire::MemberIdentity;
 use crate::raft::{Identity, Links, LogStore, Machine, MetaRaft};
@@ -45,7 +45,7 @@ pub(crate) struct Host {
     /// The data nodes that have recently called this server.
     pub(crate) callers: Arc<Callers>,
     pub(crate) usage: UsageStore,
-    pub(crate) inspection: Relay,
+    pub(crate) inspection: QuestionRouter,
     directory: Directory,
     identity: Mutex<Identity>,
     /// This server's id in the group, once it has one.
@@ -72,7 +72,7 @@ impl Host {
             started: env.clock.boot(),
             callers: Callers::new(Arc::clone(&env.clock)),
             usage: UsageStore::default(),
-            inspection: Relay::new(env.clock.wall().0 << 20),
+            inspection: QuestionRouter::new(env.clock.wall().0 << 20),
             env,
             address,
             peers,

@@ -3,7 +3,7 @@
 //! Usage reports carry the figures that are cheap and always needed. A question asks for anything else, such
 //! as a node's largest keys or its settings. Each node keeps a stream of questions open to the meta server
 //! that it watches, on the connection of that watch. Nothing enters the Raft log, so questions also work
-//! without a quorum.
+//! without a quorum. The exception is a change by a token or a certificate, which may have been revoked.
 //!
 //! The command line and the console could call the nodes themselves. But a client port needs a password,
 //! which the console lacks, and a peer port needs the cluster secret, which a user with a token lacks. Both
@@ -25,7 +25,7 @@ use tokio::sync::{mpsc, oneshot};
 pub(crate) const WAITING_MAX: usize = 512;
 
 /// The nodes that take questions from this server, and the questions that they have not answered yet.
-pub(crate) struct Relay(Mutex<Routes>);
+pub(crate) struct QuestionRouter(Mutex<Routes>);
 
 struct Routes {
     nodes: BTreeMap<NodeId, mpsc::Sender<v1::NumberedQuestion>>,
@@ -43,12 +43,12 @@ pub(crate) enum NotAsked {
 
 /// A question that was passed on. Dropping it forgets the question.
 pub(crate) struct OpenQuestion<'r> {
-    relay: &'r Relay,
+    router: &'r QuestionRouter,
     number: u64,
     answer: oneshot::Receiver<v1::Answer>,
 }
 
-impl Relay {
+impl QuestionRouter {
     /// `first_number` must differ from the numbers before a restart, so that a late answer matches no
     /// question.
     pub(crate) const fn new(first_number: u64) -> Self {
@@ -57,6 +57,11 @@ impl Relay {
             waiting: BTreeMap::new(),
             last_number: first_number,
         }))
+    }
+
+    /// Returns whether `node` takes questions from this server.
+    pub(crate) fn is_connected(&self, node: NodeId) -> bool {
+        self.0.lock().nodes.get(&node).is_some_and(|sender| !sender.is_closed())
     }
 
     /// Returns the queue of the questions for `node`, and closes the queue that the node had before.
@@ -91,7 +96,7 @@ impl Relay {
         let (sender, answer) = oneshot::channel();
         routes.last_number = number;
         routes.waiting.insert(number, sender);
-        Ok(OpenQuestion { relay: self, number, answer })
+        Ok(OpenQuestion { router: self, number, answer })
     }
 
     /// Delivers the answer to question `number`, unless nobody waits for it any more.
@@ -113,56 +118,56 @@ impl OpenQuestion<'_> {
 
 impl Drop for OpenQuestion<'_> {
     fn drop(&mut self) {
-        self.relay.0.lock().waiting.remove(&self.number);
+        self.router.0.lock().waiting.remove(&self.number);
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use capstan_proto::inspection::refusal;
+    use capstan_proto::inspection::declined;
 
     const NODE: NodeId = NodeId([1; 20]);
 
-    fn ask(relay: &Relay, node: NodeId) -> Result<OpenQuestion<'_>, NotAsked> {
-        relay.ask(node, v1::Question::default(), "ada".to_owned())
+    fn ask(router: &QuestionRouter, node: NodeId) -> Result<OpenQuestion<'_>, NotAsked> {
+        router.ask(node, v1::Question::default(), "ada".to_owned())
     }
 
     #[tokio::test]
     async fn answers_in_any_order_reach_their_own_questions() {
-        let relay = Relay::new(u64::MAX);
-        let mut questions = relay.connect(NODE);
-        let (first, second) = (ask(&relay, NODE).unwrap(), ask(&relay, NODE).unwrap());
+        let router = QuestionRouter::new(u64::MAX);
+        let mut questions = router.connect(NODE);
+        let (first, second) = (ask(&router, NODE).unwrap(), ask(&router, NODE).unwrap());
         let numbers = [questions.recv().await.unwrap().number, questions.recv().await.unwrap().number];
-        relay.deliver(numbers[1], refusal("second"));
-        relay.deliver(numbers[0], refusal("first"));
-        assert_eq!((first.answer().await, second.answer().await), (refusal("first"), refusal("second")));
+        router.deliver(numbers[1], declined("second"));
+        router.deliver(numbers[0], declined("first"));
+        assert_eq!((first.answer().await, second.answer().await), (declined("first"), declined("second")));
     }
 
     #[test]
     fn node_is_asked_only_while_its_newest_stream_is_open() {
-        let relay = Relay::new(0);
-        assert_eq!(ask(&relay, NODE).err(), Some(NotAsked::NotConnected));
-        let (old, mut new) = (relay.connect(NODE), relay.connect(NODE));
+        let router = QuestionRouter::new(0);
+        assert_eq!(ask(&router, NODE).err(), Some(NotAsked::NotConnected));
+        let (old, mut new) = (router.connect(NODE), router.connect(NODE));
         drop(old);
-        assert!(ask(&relay, NODE).is_ok() && new.try_recv().is_ok());
+        assert!(ask(&router, NODE).is_ok() && new.try_recv().is_ok());
         drop(new);
-        assert_eq!(ask(&relay, NODE).err(), Some(NotAsked::NotConnected));
+        assert_eq!(ask(&router, NODE).err(), Some(NotAsked::NotConnected));
     }
 
     #[test]
     fn open_questions_are_limited_and_abandoned_ones_do_not_count() {
-        let relay = Relay::new(0);
-        let mut questions = relay.connect(NODE);
-        let mut open = Vec::from_iter((0..OPEN_QUESTIONS_MAX).map(|_| ask(&relay, NODE).unwrap()));
-        assert_eq!(ask(&relay, NODE).err(), Some(NotAsked::Busy), "the node reads no questions");
+        let router = QuestionRouter::new(0);
+        let mut questions = router.connect(NODE);
+        let mut open = Vec::from_iter((0..OPEN_QUESTIONS_MAX).map(|_| ask(&router, NODE).unwrap()));
+        assert_eq!(ask(&router, NODE).err(), Some(NotAsked::Busy), "the node reads no questions");
         while open.len() < WAITING_MAX {
             questions.try_recv().unwrap();
-            open.push(ask(&relay, NODE).unwrap());
+            open.push(ask(&router, NODE).unwrap());
         }
         questions.try_recv().unwrap();
-        assert_eq!(ask(&relay, NODE).err(), Some(NotAsked::Busy), "the node answers no questions");
+        assert_eq!(ask(&router, NODE).err(), Some(NotAsked::Busy), "the node answers no questions");
         open.pop();
-        assert!(ask(&relay, NODE).is_ok());
+        assert!(ask(&router, NODE).is_ok());
     }
 }

@@ -73,13 +73,20 @@ pub fn measuring_time(question: &v1::Question) -> Duration {
     let millis = match &question.about {
         Some(question::About::HotKeys(asked)) => asked.duration_ms,
         Some(question::About::SlotLoad(asked)) => asked.duration_ms,
-        _ => 0,
+        Some(
+            question::About::BigKeys(_)
+            | question::About::Commands(_)
+            | question::About::Settings(_)
+            | question::About::SettingChange(_)
+            | question::About::Index(_),
+        )
+        | None => 0,
     };
     Duration::from_millis(millis).min(WORK_TIME_MAX)
 }
 
 /// Returns the answer with which a node declines a question.
 #[must_use]
-pub fn refusal(why: impl Into<String>) -> v1::Answer {
+pub fn declined(why: impl Into<String>) -> v1::Answer {
     v1::Answer { about: Some(answer::About::Refused(why.into())) }
 }

@@ -468,7 +468,7 @@ test("the overview names a slow disk, a lagging replica, a hot slot and a dead h
   await hotFinding.getByRole("link", { name: "Find the hot keys" }).click();
   await page.getByRole("button", { name: "Measure now" }).click();
   await page.getByRole("link", { name: "trending" }).waitFor();
-  await see(page, new RegExp(`Node ${deadHost}:\\d+ of shard \\d is missing`));
+  await see(page, new RegExp(`No answer from node ${deadHost}:\\d+ of shard \\d`));
   await page.goto(cluster.origin);
   await hotFinding.getByRole("link", { name: "Read the remedy" }).click();
   await page.getByRole("heading", { name: "Node overloaded" }).waitFor();

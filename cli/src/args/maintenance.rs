@@ -93,7 +93,7 @@ pub(crate) struct SettingsArgs {
     #[command(subcommand)]
     pub(crate) command: Option<SettingsCommand>,
     #[command(flatten)]
-    pub(crate) step: SettingsSteps,
+    pub(crate) confirm: SettingsConfirmOptions,
     #[command(flatten)]
     pub(crate) options: AdminOptions,
 }
@@ -112,7 +112,7 @@ impl SettingsArgs {
 
 /// `--dry-run` and `--yes`, before or after the subcommand of `settings`.
 #[derive(Args, Clone, Copy, Debug)]
-pub(crate) struct SettingsSteps {
+pub(crate) struct SettingsConfirmOptions {
     /// Show what would be done, and change nothing
     #[arg(long, global = true)]
     pub(crate) dry_run: bool,
@@ -121,8 +121,8 @@ pub(crate) struct SettingsSteps {
     yes: bool,
 }
 
-impl From<SettingsSteps> for ConfirmOptions {
-    fn from(SettingsSteps { dry_run, yes }: SettingsSteps) -> Self {
+impl From<SettingsConfirmOptions> for ConfirmOptions {
+    fn from(SettingsConfirmOptions { dry_run, yes }: SettingsConfirmOptions) -> Self {
         Self { dry_run, yes }
     }
 }

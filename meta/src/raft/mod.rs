@@ -10,13 +10,14 @@
 //! `config`, `types` and `runtime` set openraft up. `journal` and `log_store` write to disk. `state_machine`
 //! and `feed` hold the applied state and serve its watchers. `wire`, `network` and `incoming` connect to the
 //! other servers. `hand_over` changes the leader, `leader_tracker` tracks it, and `propose` submits commands
-//! to the log.
+//! to the log. `catch_up` brings a follower up to date for a read.
 //!
 //! openraft runs all elections and hand-overs, and ties their timers together: a leader that stalls for 570
 //! ms falls silent and is replaced, although its followers would have waited 820 ms. A leader never removes
 //! itself, so that a restart cannot leave the newest log with a server that has no vote. The log stays in
 //! sled, because earlier releases could not open a log file of our own after a rollback.
 
+mod catch_up;
 mod config;
 mod feed;
 mod hand_over;

@@ -41,6 +41,7 @@ impl v1::raft_server::Raft for RaftService {
             Kind::Campaign => self.campaign(&message).await?,
             Kind::Renew => self.renew(&message).await?,
             Kind::Offer => self.offer(&message.envelope)?,
+            Kind::ReadIndex => self.read_index(&message).await?,
             Kind::Detours => wire::pack(kind, &self.0.links.routes().learned)?,
         };
         Ok(Response::new(answer))
@@ -149,6 +150,11 @@ impl RaftService {
         let accepted = raft.raft().handle_transfer_leader(request).await.map_err(stopped)?;
         accepted.map_err(|why| Status::failed_precondition(why.to_string()))?;
         Ok(wire::envelope(Kind::HandOver, bytes::Bytes::new()))
+    }
+
+    async fn read_index(&self, message: &Received) -> Result<v1::Envelope, Status> {
+        let (raft, _, ()) = self.open(message).await?;
+        wire::pack(Kind::ReadIndex, &raft.confirmed_index().await.map_err(super::read_status)?)
     }
 
     /// Checks that a message without a body comes from the leader and is addressed to this server.

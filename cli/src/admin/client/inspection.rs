@@ -139,7 +139,9 @@ impl Inspector {
 fn classify(status: &Status) -> NoAnswer {
     match status.code() {
         Code::PermissionDenied | Code::Unauthenticated => NoAnswer::Denied(status.message().to_owned()),
-        Code::ResourceExhausted | Code::InvalidArgument => NoAnswer::Refused(status.message().to_owned()),
+        Code::ResourceExhausted | Code::InvalidArgument | Code::FailedPrecondition => {
+            NoAnswer::Refused(status.message().to_owned())
+        }
         Code::DeadlineExceeded => NoAnswer::Lost(status.message().to_owned()),
         _ => NoAnswer::Lost(format!("its meta server has failed: {}", redirect::reason(status))),
     }

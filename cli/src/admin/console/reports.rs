@@ -7,7 +7,8 @@ use super::pages::Context;
 use super::rounds::Rounds;
 use crate::admin::client::{Inspector, NoAnswer};
 use crate::admin::inspect::commands::{self, Commands};
-use crate::admin::maintenance::settings::survey::{self, Selection, Survey};
+use crate::admin::inspect::nodes_of;
+use crate::admin::maintenance::settings::survey::{Selection, Survey};
 use crate::admin::view::View;
 use crate::args::monitoring::SlowCommandOrder;
 use capstan_proto::env::UnixMs;
@@ -118,7 +119,7 @@ async fn gather_commands(
 }
 
 async fn gather_settings(inspector: Inspector, view: View) -> Result<Survey, String> {
-    let nodes = survey::nodes_of(&view, None)?;
+    let nodes = nodes_of(&view, None)?;
     Ok(Survey::gather(&inspector, &view, nodes, Selection::All).await)
 }
 

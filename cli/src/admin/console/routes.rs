@@ -96,8 +96,8 @@ pub(super) async fn page(console: &Console, context: Context<'_>, page_url: &Pag
         PageUrl::Event(index) => pages::history::event(context, *index, past(console, picture, *index).await),
         PageUrl::Search(query) => pages::search::page(context, query),
         PageUrl::Index(query) => {
-            let nodes = pages::index::nodes_to_ask(picture, query);
-            pages::index::page(context, query, &console.index_reports(context, query, &nodes).await)
+            let nodes = pages::search_index::nodes_to_ask(picture, query);
+            pages::search_index::page(context, query, &console.index_reports(context, query, &nodes).await)
         }
         PageUrl::BigKeys => inspection::big_keys::page(context, &console.measurements.big_keys.status()),
         PageUrl::HotKeys => inspection::hot_keys::page(context, &console.measurements.hot_keys.status()),

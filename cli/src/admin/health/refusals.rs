@@ -86,8 +86,8 @@ fn of_node(view: &View, shard: &ShardService, node: NodeId, refusal: Refusal) ->
             Kind::OutOfMemory,
             format!("{effect}: its primary {at} is at maxmemory, and can evict no key"),
             match view.topology.is_plain() {
-                true => "raise the limit with `CONFIG SET maxmemory BYTES` on all nodes, or delete keys; `capstan keys --big` finds the largest",
-                false => "raise the limit with `CONFIG SET maxmemory BYTES` on the shard's nodes, add a shard, or delete keys; `capstan keys --big` finds the largest",
+                true => "raise the limit with `capstan settings set maxmemory BYTES`, or delete keys; `capstan keys --big` finds the largest",
+                false => "raise the limit with `capstan settings set maxmemory BYTES`, add a shard, or delete keys; `capstan keys --big` finds the largest",
             }
             .to_owned(),
         ),

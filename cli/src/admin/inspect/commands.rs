@@ -28,10 +28,7 @@ pub(in crate::admin) struct Commands {
 impl Commands {
     /// Describes the period that the time by command covers.
     pub(in crate::admin) fn period(&self) -> String {
-        let (shortest, longest) =
-            (output::duration(self.uptime_min_ms), output::duration(self.uptime_max_ms));
-        let ago = if shortest == longest { longest } else { format!("{shortest} to {longest}") };
-        format!("since the nodes started, {ago} ago (sampled under load)")
+        format!("since the nodes started (up to {} ago)", output::duration(self.uptime_max_ms))
     }
 }
 

@@ -9,11 +9,17 @@ pub(super) mod hot_keys;
 pub(super) mod text;
 
 use super::client::{AskError, Inspector, NoAnswer};
+use super::names;
 use super::view::View;
+use crate::output::printable;
 use capstan_proto::ids::NodeId;
 use capstan_proto::inspection::Question;
 use capstan_proto::slot::Slot;
+use capstan_proto::topology::NodeRow;
 use serde::Serialize;
+
+/// The maximum number of entries that [`missed_lines`] names.
+const MISSED_LINES_MAX: usize = 20;
 
 /// A data node, as results name it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -24,7 +30,7 @@ pub(super) struct NodeName {
 }
 
 impl NodeName {
-    fn of(view: &View, id: NodeId) -> Self {
+    pub(super) fn of(view: &View, id: NodeId) -> Self {
         let shard = view.topology.nodes.get(&id).and_then(|row| view.shard_number(row));
         Self { node: id.to_string(), address: view.address(id), shard }
     }
@@ -38,11 +44,27 @@ pub(super) struct MissedNode {
     pub(super) why: String,
 }
 
+impl MissedNode {
+    pub(super) fn new(view: &View, id: NodeId, why: &NoAnswer) -> Self {
+        Self { node: NodeName::of(view, id), why: why.to_string() }
+    }
+}
+
 impl std::fmt::Display for MissedNode {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let shard = self.node.shard.map(|number| format!(" of shard {number}")).unwrap_or_default();
-        write!(f, "node {}{shard} is missing: {}", self.node.address, self.why)
+        write!(f, "no answer from node {}{shard}: {}", self.node.address, self.why)
     }
+}
+
+/// Formats one indented line for each of the first nodes or slots. Each line begins with a line break.
+pub(super) fn missed_lines(missed: &[impl ToString]) -> String {
+    let named = missed.iter().take(MISSED_LINES_MAX);
+    let mut lines = String::from_iter(named.map(|it| format!("\n  {}", printable(&it.to_string()))));
+    if missed.len() > MISSED_LINES_MAX {
+        lines += &format!("\n  and {} more", missed.len() - MISSED_LINES_MAX);
+    }
+    lines
 }
 
 /// The answers of all nodes to one question.
@@ -58,22 +80,26 @@ async fn ask_members<Q: Question + Clone>(
     question: Q,
 ) -> Result<Answers<Q::Answer>, AskError> {
     let mut answers = Answers { given: Vec::new(), missed: Vec::new() };
-    for (id, answer) in inspector.ask_each(members(view), question).await {
-        let node = NodeName::of(view, id);
+    let mut members = nodes_of(view, None).unwrap_or_default();
+    members.retain(|id| view.topology.nodes.get(id).is_some_and(|row| row.shard.is_some()));
+    for (id, answer) in inspector.ask_each(members, question).await {
         match answer {
-            Ok(answer) => answers.given.push((node, answer)),
+            Ok(answer) => answers.given.push((NodeName::of(view, id), answer)),
             Err(NoAnswer::Denied(why)) => return Err(AskError::Refused(why)),
-            Err(why) => answers.missed.push(MissedNode { node, why: why.to_string() }),
+            Err(why) => answers.missed.push(MissedNode::new(view, id, &why)),
         }
     }
     Ok(answers)
 }
 
-fn members(view: &View) -> Vec<NodeId> {
-    let rows = view.topology.nodes.values().filter(|row| row.shard.is_some() && !view.is_lost(row));
-    let mut rows = Vec::from_iter(rows);
-    rows.sort_by_key(|row| view.shard_number(row));
-    rows.into_iter().map(|row| row.id).collect()
+/// Returns the members of `shard`, or all nodes, in the order of their addresses. Nodes that were declared
+/// lost are left out. Fails if there is none.
+pub(super) fn nodes_of(view: &View, shard: Option<&str>) -> Result<Vec<NodeId>, String> {
+    let shard = shard.map(|shard| names::shard(view, shard)).transpose()?;
+    let is_wanted = |node: &&NodeRow| (shard.is_none() || node.shard == shard) && !view.is_lost(node);
+    let mut nodes = Vec::from_iter(view.topology.nodes.values().filter(is_wanted).map(|node| node.id));
+    nodes.sort_by_cached_key(|node| view.address(*node));
+    if nodes.is_empty() { Err("there is no data node to ask: start one first".to_owned()) } else { Ok(nodes) }
 }
 
 fn slot_numbered(number: u32) -> Option<Slot> {

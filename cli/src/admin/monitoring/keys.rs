@@ -2,6 +2,7 @@
 
 use crate::admin::inspect::big_keys::{self, BigKeys, Group, Options, Progress};
 use crate::admin::inspect::hot_keys::{self, HotKeys};
+use crate::admin::inspect::missed_lines;
 use crate::admin::live::figures;
 use crate::admin::stale;
 use crate::args::monitoring::KeysArgs;
@@ -26,7 +27,7 @@ pub(super) async fn run(args: KeysArgs) -> Result<Ended, Ended> {
             true => stale::json(&found, mark),
             false => print_big(&found),
         }
-        return Ok(complete_unless(&found.missed));
+        return Ok(fail_if_missed(&found.missed));
     }
     let (inspector, duration) = (client.inspector().await?, Duration::from_secs(args.duration));
     if !json && output::on_a_terminal() {
@@ -37,16 +38,15 @@ pub(super) async fn run(args: KeysArgs) -> Result<Ended, Ended> {
         true => stale::json(&found, mark),
         false => print_hot(&found),
     }
-    Ok(complete_unless(&found.missed))
+    Ok(fail_if_missed(&found.missed))
 }
 
 /// Returns a failure that names each of the `missed` nodes or slots, or success if there are none.
-pub(super) fn complete_unless(missed: &[impl ToString]) -> Ended {
+pub(super) fn fail_if_missed(missed: &[impl ToString]) -> Ended {
     if missed.is_empty() {
         return Ended::Success;
     }
-    let lines =
-        String::from_iter(missed.iter().map(|it| format!("\n  {}", output::printable(&it.to_string()))));
+    let lines = missed_lines(missed);
     Ended::refused(format!("the result is incomplete; `capstan check` shows the state of the nodes{lines}"))
 }
 

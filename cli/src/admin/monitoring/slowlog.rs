@@ -1,6 +1,6 @@
 //! `capstan slowlog`: prints the slow commands of all nodes, and the time by command.
 
-use super::keys::{complete_unless, shard_cell};
+use super::keys::{fail_if_missed, shard_cell};
 use crate::admin::inspect::commands::{self, Commands};
 use crate::admin::inspect::text::quoted;
 use crate::admin::live::figures;
@@ -31,7 +31,7 @@ pub(super) async fn run(args: SlowlogArgs) -> Result<Ended, Ended> {
         print_slow(&report);
         print_times(&report.found, args.limit as usize);
     }
-    Ok(complete_unless(&report.found.missed))
+    Ok(fail_if_missed(&report.found.missed))
 }
 
 fn print_slow(report: &Report) {
@@ -41,7 +41,7 @@ fn print_slow(report: &Report) {
     }
     let rows = report.found.slow.iter().map(|slow| {
         vec![
-            output::time(slow.time_ms),
+            crate::time::time_in_seconds(slow.time_ms),
             figures::micros(slow.duration_us),
             shard_cell(slow.node.shard),
             slow.node.address.clone(),

@@ -162,6 +162,12 @@ impl Links {
         wire::unpack(&self.call(address, asked, REQUEST_TIMEOUT).await?)
     }
 
+    /// Asks the leader for the index of its last applied entry, once a quorum has confirmed that it leads.
+    pub(crate) async fn read_index(&self, ends: Addressing, recorded: &str) -> Result<u64, Status> {
+        let asked = wire::pack(Kind::ReadIndex, &ends)?;
+        wire::unpack(&self.call(&self.route(ends.to.id, recorded), asked, REQUEST_TIMEOUT).await?)
+    }
+
     /// Asks another server to restart by executing the binary that is now at its path.
     pub(crate) async fn renew(&self, ends: Addressing, recorded: &str) -> Result<(), Status> {
         let asked = wire::pack(Kind::Renew, &ends)?;

@@ -65,6 +65,9 @@ pub(crate) enum Kind {
     /// Tells the receiver that the sender could join its group. The body has the sender's address. From
     /// release 0.4.0.
     Offer = 12,
+    /// Asks the leader for the index of its last applied entry, once a quorum has confirmed that it leads.
+    /// From release 0.6.0.
+    ReadIndex = 13,
 }
 
 impl Kind {
@@ -87,6 +90,7 @@ impl Kind {
             10 => Ok(Self::SuccessorVote),
             11 => Ok(Self::Detours),
             12 => Ok(Self::Offer),
+            13 => Ok(Self::ReadIndex),
             other => Err(Status::unimplemented(format!("unknown message kind {other}"))),
         }
     }
@@ -137,6 +141,7 @@ mod tests {
             Kind::SuccessorVote,
             Kind::Detours,
             Kind::Offer,
+            Kind::ReadIndex,
         ]) {
             assert_eq!(Kind::of(&envelope(kind, Bytes::new())).expect("known"), kind);
         }

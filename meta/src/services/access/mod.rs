@@ -82,6 +82,23 @@ impl Caller {
         }
     }
 
+    /// Like [`Caller::is_valid`], but according to the current cluster state, also on a follower. A token or
+    /// a certificate therefore needs a quorum.
+    pub(super) async fn is_valid_now(&self) -> Result<(), Status> {
+        let Self::Admin(admin) = self else { return Ok(()) };
+        let is_current = match admin.guard.host.in_group() {
+            Ok(member) => member.raft.catch_up().await.is_ok(),
+            Err(_) => false,
+        };
+        if !is_current {
+            return Err(Status::failed_precondition(format!(
+                "no quorum of the meta group confirms that {} is still valid: try again, or use the cluster secret",
+                admin.credential.identity
+            )));
+        }
+        self.is_valid()
+    }
+
     /// Waits until the credential is revoked or changed, and returns the error for the caller. Never returns
     /// for the cluster secret.
     pub(super) async fn revoked(&self) -> Status {

@@ -9,86 +9,86 @@ use super::{Config, Key, Kind, Mutability, Row, Scope};
 /// The condition under which a replica's value makes the shard behave worse, or differently, after a
 /// failover.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Exposed {
+pub enum MattersIf {
     /// It differs from the primary's.
-    IfDifferent,
+    Different,
     /// It is a lower number than the primary's.
-    IfLower,
+    Lower,
     /// It comes before the primary's value in this list.
-    IfWeaker(&'static [&'static str]),
+    Weaker(&'static [&'static str]),
     /// It allows fewer bytes than the primary's `maxmemory`, or only one of the two nodes has a limit.
-    IfLessMemory,
+    LessMemory,
 }
 
 /// A setting in which a replica should match its primary.
 #[derive(Debug, Clone, Copy)]
 pub struct FailoverSetting {
     pub key: Key,
-    pub exposed: Exposed,
+    pub matters_if: MattersIf,
     /// The setting has no effect on a node on which this other setting is `0` or `no`.
-    pub needs: Option<Key>,
+    pub only_with: Option<Key>,
     /// What would happen, as the end of a sentence that begins with "after a failover,".
     pub effect: &'static str,
 }
 
-const fn watch(key: Key, exposed: Exposed, effect: &'static str) -> FailoverSetting {
-    FailoverSetting { key, exposed, needs: None, effect }
+const fn compared(key: Key, matters_if: MattersIf, effect: &'static str) -> FailoverSetting {
+    FailoverSetting { key, matters_if, only_with: None, effect }
 }
 
 /// The settings that `capstan check` compares within each shard. A usage report has their values in this
 /// order and without names, so **rows are only ever appended**.
 pub const FAILOVER_SETTINGS: &[FailoverSetting] = {
-    use Exposed::{IfDifferent, IfLessMemory, IfLower, IfWeaker};
+    use MattersIf::{Different, LessMemory, Lower, Weaker};
     &[
-        watch(
+        compared(
             Key::Maxmemory,
-            IfLessMemory,
+            LessMemory,
             "the shard evicts keys, refuses writes or runs out of memory at another size",
         ),
         FailoverSetting {
-            needs: Some(Key::Maxmemory),
-            ..watch(
+            only_with: Some(Key::Maxmemory),
+            ..compared(
                 Key::MaxmemoryPolicy,
-                IfDifferent,
+                Different,
                 "a full shard evicts other keys, or refuses writes with OOM",
             )
         },
-        watch(Key::Appendonly, IfWeaker(&["no", "yes"]), "the primary keeps no WAL"),
+        compared(Key::Appendonly, Weaker(&["no", "yes"]), "the primary keeps no WAL"),
         FailoverSetting {
-            needs: Some(Key::Appendonly),
-            ..watch(
+            only_with: Some(Key::Appendonly),
+            ..compared(
                 Key::Appendfsync,
-                IfWeaker(&["no", "everysec", "always"]),
+                Weaker(&["no", "everysec", "always"]),
                 "a power failure can lose more writes",
             )
         },
-        watch(Key::NotifyKeyspaceEvents, IfDifferent, "subscribers get other keyspace events, or none"),
-        watch(Key::Maxclients, IfLower, "the primary accepts fewer clients"),
-        watch(Key::ProtoMaxBulkLen, IfLower, "large values are refused"),
-        watch(Key::ClientQueryBufferLimit, IfLower, "clients with large requests are disconnected"),
-        watch(Key::ClientOutputBufferLimit, IfDifferent, "slow readers are disconnected at another limit"),
-        watch(
+        compared(Key::NotifyKeyspaceEvents, Different, "subscribers get other keyspace events, or none"),
+        compared(Key::Maxclients, Lower, "the primary accepts fewer clients"),
+        compared(Key::ProtoMaxBulkLen, Lower, "large values are refused"),
+        compared(Key::ClientQueryBufferLimit, Lower, "clients with large requests are disconnected"),
+        compared(Key::ClientOutputBufferLimit, Different, "slow readers are disconnected at another limit"),
+        compared(
             Key::MaxmemoryClients,
-            IfDifferent,
+            Different,
             "clients with large buffers are disconnected at another limit",
         ),
-        watch(Key::MaxmemorySearch, IfDifferent, "searches have another memory budget"),
-        watch(Key::Timeout, IfDifferent, "idle clients are disconnected after another time"),
-        watch(Key::ReplicaMaxLag, IfDifferent, "reads from replicas have another limit on their age"),
-        watch(
+        compared(Key::MaxmemorySearch, Different, "searches have another memory budget"),
+        compared(Key::Timeout, Different, "idle clients are disconnected after another time"),
+        compared(Key::ReplicaMaxLag, Different, "reads from replicas have another limit on their age"),
+        compared(
             Key::ReplicaServeStaleData,
-            IfDifferent,
+            Different,
             "a replica without its primary treats reads differently",
         ),
-        watch(
+        compared(
             Key::ClusterPreferredEndpointType,
-            IfDifferent,
+            Different,
             "clients are redirected to another kind of address",
         ),
-        watch(Key::AnnouncedRedisVersion, IfDifferent, "clients see another version of Redis"),
-        watch(Key::FollowerModules, IfDifferent, "Redis servers that follow the shard get other commands"),
-        watch(Key::TlsAuthClients, IfDifferent, "TLS clients meet another rule on certificates"),
-        watch(Key::TlsAuthClientsUser, IfDifferent, "TLS clients are logged in as other users"),
+        compared(Key::AnnouncedRedisVersion, Different, "clients see another version of Redis"),
+        compared(Key::FollowerModules, Different, "Redis servers that follow the shard get other commands"),
+        compared(Key::TlsAuthClients, Different, "TLS clients meet another rule on certificates"),
+        compared(Key::TlsAuthClientsUser, Different, "TLS clients are logged in as other users"),
     ]
 };
 
@@ -207,8 +207,10 @@ mod tests {
         for setting in FAILOVER_SETTINGS {
             let row = setting.key.row();
             assert_eq!(row.check_changeable_on_all_nodes(), Ok(()));
-            assert!(setting.needs.is_none_or(|key| FAILOVER_SETTINGS.iter().any(|other| other.key == key)));
-            if let Exposed::IfWeaker(words) = setting.exposed {
+            assert!(
+                setting.only_with.is_none_or(|key| FAILOVER_SETTINGS.iter().any(|other| other.key == key))
+            );
+            if let MattersIf::Weaker(words) = setting.matters_if {
                 assert!(words.iter().all(|word| row.read(word).is_ok()), "{}", row.name);
             }
         }

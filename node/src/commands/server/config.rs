@@ -194,7 +194,7 @@ fn propose(ctx: &mut Ctx<'_>, change: &Change) -> Outcome {
 fn rewrite(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
     super::acl::before_rewrite(ctx.core);
     let config = ctx.core.config();
-    let unsaved = config.unsaved();
+    let unsaved = Vec::from_iter(config.unsaved().into_iter().map(|(row, _)| row));
     let Some(path) = config.file() else {
         // The meta group stores the cluster-wide settings, so no file is needed if no local setting is
         // unsaved.
@@ -209,20 +209,22 @@ fn rewrite(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// Writes `settings` with their canonical values into the configuration file at `path`. Blocking.
-pub(crate) fn save(core: &NodeCore, path: &Path, settings: &[(&'static Row, String)]) -> Result<(), String> {
+/// Writes the current values of `rows` into the configuration file at `path`. Blocking.
+pub(crate) fn save(core: &NodeCore, path: &Path, rows: &[&'static Row]) -> Result<(), String> {
     let failed = |error: &dyn std::fmt::Display| {
         tracing::warn!(file = %path.display(), %error, "CONFIG REWRITE failed");
         error.to_string()
     };
     let (config, disk) = (core.config(), &core.engine.env.disk);
     let _alone = config.rewriting.lock();
+    // Read the values under the lock, so that the last of two concurrent saves writes the newest value.
+    let settings = Vec::from_iter(rows.iter().map(|row| (*row, config.shown(row.key))));
     let old = disk.read(path).map_err(|error| failed(&error))?.unwrap_or_default();
-    let new = config.rewritten(&old, settings).map_err(|error| failed(&error))?;
+    let new = config.rewritten(&old, &settings).map_err(|error| failed(&error))?;
     if new != old {
         disk.rewrite(path, &new).map_err(|error| failed(&error))?;
     }
-    config.mark_saved(settings);
+    config.mark_saved(&settings);
     tracing::info!(file = %path.display(), settings = settings.len(), "settings written");
     Ok(())
 }

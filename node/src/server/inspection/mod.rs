@@ -12,7 +12,7 @@ mod slot_load;
 
 use crate::control::inspection::AskedQuestion;
 use crate::core::NodeCore;
-use capstan_proto::inspection::{ANSWER_TIMEOUT, measuring_time, refusal};
+use capstan_proto::inspection::{ANSWER_TIMEOUT, declined, measuring_time};
 use capstan_proto::rpc::v1::{self, question::About};
 use std::sync::Arc;
 use tokio::task::JoinSet;
@@ -34,7 +34,7 @@ async fn answer_in_time(core: Arc<NodeCore>, AskedQuestion { question, author, a
     let timeout = measuring_time(&question) + ANSWER_TIMEOUT;
     let outcome = tokio::time::timeout(timeout, work_out(&core, question, &author)).await;
     let outcome = outcome.unwrap_or_else(|_| Err("it is too busy to answer in time".to_owned()));
-    let _ = answer.send(outcome.unwrap_or_else(refusal));
+    let _ = answer.send(outcome.unwrap_or_else(declined));
 }
 
 /// Returns the answer, or why there is none, as a sentence that calls this node "it".
@@ -44,9 +44,9 @@ async fn work_out(core: &Arc<NodeCore>, question: v1::Question, author: &str) ->
         About::BigKeys(asked) => big_keys::scan(core, &asked).await?.into(),
         About::HotKeys(asked) => hot_keys::measure(core, &asked, duration).await?.into(),
         About::Commands(asked) => commands::report(core, &asked).into(),
-        About::Settings(asked) => settings::report(core, &asked).await?.into(),
+        About::Settings(asked) => settings::report(core, &asked).into(),
         About::SettingChange(asked) => settings::change(core, &asked, author).await?.into(),
         About::SlotLoad(_) => slot_load::measure(core, duration).await.into(),
-        About::Index(asked) => index::report(core, &asked).await?.into(),
+        About::Index(asked) => index::report(core, &asked)?.into(),
     })
 }

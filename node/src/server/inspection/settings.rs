@@ -22,12 +22,9 @@ const _: () = assert!(SAVE_TIMEOUT.as_secs() < ANSWER_TIMEOUT.as_secs());
 /// below its limit.
 const FULL_DIVISOR: u64 = 32;
 
-const NO_FILE: &str = "it has no configuration file";
+const NO_FILE: &str = "the node has no configuration file";
 
-pub(super) async fn report(
-    core: &NodeCore,
-    asked: &v1::SettingsQuestion,
-) -> Result<v1::SettingsAnswer, String> {
+pub(super) fn report(core: &NodeCore, asked: &v1::SettingsQuestion) -> v1::SettingsAnswer {
     let config = core.config();
     let is_wanted = |row: &&Row| {
         row.scope == Scope::Node
@@ -38,7 +35,7 @@ pub(super) async fn report(
         value: config.shown_to_admins(row.key),
     };
     let settings = ROWS.iter().filter(is_wanted).map(value).collect();
-    Ok(v1::SettingsAnswer { settings, memory_max_bytes: config.size(Key::Maxmemory) })
+    v1::SettingsAnswer { settings, memory_max_bytes: config.size(Key::Maxmemory) }
 }
 
 pub(super) async fn change(
@@ -65,12 +62,12 @@ pub(super) async fn change(
         return Ok(v1::SettingChangeAnswer { unsaved_why: NO_FILE.to_owned(), ..answer });
     };
     if asked.apply {
-        let (core, value) = (Arc::clone(core), answer.after.clone());
-        let saving = offload.run(move || config::save(&core, &path, &[(row, value)]));
+        let core = Arc::clone(core);
+        let saving = offload.run(move || config::save(&core, &path, &[row]));
         answer.unsaved_why = match tokio::time::timeout(SAVE_TIMEOUT, saving).await {
             Ok(Some(Ok(()))) => String::new(),
-            Ok(Some(Err(why))) => format!("its configuration file cannot be written: {why}"),
-            Ok(None) | Err(_) => "the write of its configuration file has not finished".to_owned(),
+            Ok(Some(Err(why))) => format!("the node's configuration file cannot be written: {why}"),
+            Ok(None) | Err(_) => "the write of the node's configuration file has not finished".to_owned(),
         };
     }
     Ok(answer)
@@ -119,13 +116,16 @@ fn warning_of(core: &NodeCore, change: &Change, after: &str) -> Option<String> {
     let old = MemoryLimit { bytes: config.size(Key::Maxmemory), policy: &policy };
     let new = match change.key {
         Key::Appendonly if after == "no" => {
-            return Some("it stops writing its WAL, so a restart loses its copy of the data".to_owned());
+            return Some(
+                "the WAL would stop, so a restart would lose the node's copy of the data".to_owned(),
+            );
         }
         Key::Maxmemory => MemoryLimit { bytes: config.maxmemory_bytes(&change.value), ..old },
         Key::MaxmemoryPolicy => MemoryLimit { policy: after, ..old },
         _ => return None,
     };
-    memory_warning(old, new, (memory.counted() + memory.startup_bytes()) as u64)
+    let is_loaded = core.disk.is_open() && !core.disk.is_loading();
+    memory_warning(old, new, is_loaded.then(|| (memory.counted() + memory.startup_bytes()) as u64))
 }
 
 /// The values of `maxmemory` and `maxmemory-policy`.
@@ -139,22 +139,37 @@ impl MemoryLimit<'_> {
     /// Returns what a primary does when it is full.
     fn effect(self) -> &'static str {
         match self.policy.split('-').next() {
-            Some("allkeys") => "evicts keys",
-            Some("volatile") => "evicts keys that have a TTL, and then refuses writes",
-            _ => "refuses writes",
+            Some("allkeys") => "evict keys",
+            Some("volatile") => "evict keys that have a TTL, and then refuse writes",
+            _ => "refuse writes",
         }
     }
 }
 
-/// Returns a warning if a node that uses `used_bytes` begins to evict keys or refuse writes under `new`.
-fn memory_warning(old: MemoryLimit<'_>, new: MemoryLimit<'_>, used_bytes: u64) -> Option<String> {
-    let is_cut = (old.bytes == 0 || new.bytes < old.bytes) && used_bytes > new.bytes;
-    let is_switched = old.effect() != new.effect() && used_bytes > new.bytes - new.bytes / FULL_DIVISOR;
-    let human = capstan_node_engine::config::memory::human;
+/// Returns a warning if a node that uses `used_bytes` begins to evict keys or refuse writes under `new`. A
+/// node that is still loading passes `None`, because its data may turn out to have any size.
+fn memory_warning(old: MemoryLimit<'_>, new: MemoryLimit<'_>, used_bytes: Option<u64>) -> Option<String> {
+    let exceeds = |bytes: u64| used_bytes.is_none_or(|used| used > bytes);
+    let is_cut = (old.bytes == 0 || new.bytes < old.bytes) && exceeds(new.bytes);
+    let is_switched = old.effect() != new.effect() && exceeds(new.bytes - new.bytes / FULL_DIVISOR);
     (new.bytes != 0 && (is_cut || is_switched)).then(|| {
-        let (used, limit) = (human(used_bytes), human(new.bytes));
-        format!("it uses {used} with a limit of {limit}, so as a primary it at once {}", new.effect())
+        let (limit, effect) = (rounded_size(new.bytes), new.effect());
+        match used_bytes.map(rounded_size) {
+            Some(used) => {
+                format!("{used} is in use with a limit of {limit}, so a primary would start to {effect}")
+            }
+            None => format!(
+                "the data is still loading, and if it exceeds {limit}, a primary would start to {effect}"
+            ),
+        }
     })
+}
+
+/// Formats a size to a tenth, with the units that `capstan settings` shows.
+fn rounded_size(bytes: u64) -> String {
+    let units = [("GiB", 1u64 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10)];
+    let (unit, scale) = units.into_iter().find(|(_, scale)| bytes >= *scale).unwrap_or(("B", 1));
+    format!("{}{unit}", (10.0 * bytes as f64 / scale as f64).round() / 10.0)
 }
 
 #[cfg(test)]
@@ -164,11 +179,11 @@ mod tests {
     #[test]
     fn warns_only_if_the_change_starts_evictions_or_refusals() {
         for (old, new, expected) in [
-            ((0, "allkeys-lru"), (500, "allkeys-lru"), Some("evicts keys")),
-            ((2000, "noeviction"), (500, "noeviction"), Some("refuses writes")),
-            ((500, "noeviction"), (500, "allkeys-lru"), Some("evicts keys")),
-            ((500, "volatile-lru"), (500, "allkeys-lru"), Some("evicts keys")),
-            ((1001, "allkeys-lru"), (1001, "noeviction"), Some("refuses writes")),
+            ((0, "allkeys-lru"), (500, "allkeys-lru"), Some("evict keys")),
+            ((2000, "noeviction"), (500, "noeviction"), Some("refuse writes")),
+            ((500, "noeviction"), (500, "allkeys-lru"), Some("evict keys")),
+            ((500, "volatile-lru"), (500, "allkeys-lru"), Some("evict keys")),
+            ((1001, "allkeys-lru"), (1001, "noeviction"), Some("refuse writes")),
             ((500, "allkeys-lru"), (500, "allkeys-lfu"), None),
             ((500, "allkeys-lru"), (600, "allkeys-lru"), None),
             ((500, "allkeys-lru"), (0, "allkeys-lru"), None),
@@ -177,9 +192,28 @@ mod tests {
             ((0, "noeviction"), (0, "allkeys-lru"), None),
         ] {
             let [old, new] = [old, new].map(|(bytes, policy)| MemoryLimit { bytes, policy });
-            let warning = memory_warning(old, new, 1000);
-            let effect = warning.as_deref().and_then(|text| text.split(" at once ").nth(1));
+            let warning = memory_warning(old, new, Some(1000));
+            let effect = warning.as_deref().and_then(|text| text.split(" start to ").nth(1));
             assert_eq!(effect, expected, "{old:?} to {new:?}");
         }
+    }
+
+    #[test]
+    fn loading_node_warns_of_any_lower_limit_or_other_effect() {
+        let limit = |mib: u64, policy| MemoryLimit { bytes: mib << 20, policy };
+        let warning = |new, used| memory_warning(limit(200, "noeviction"), new, used);
+        assert_eq!(
+            warning(limit(100, "noeviction"), None).as_deref(),
+            Some(
+                "the data is still loading, and if it exceeds 100MiB, a primary would start to refuse writes"
+            )
+        );
+        assert!(warning(limit(200, "allkeys-lru"), None).is_some());
+        assert_eq!(warning(limit(300, "noeviction"), None), None);
+        assert_eq!(warning(limit(0, "allkeys-lru"), None), None);
+        assert_eq!(
+            warning(limit(1, "allkeys-lru"), Some(1_680_000)).as_deref(),
+            Some("1.6MiB is in use with a limit of 1MiB, so a primary would start to evict keys")
+        );
     }
 }

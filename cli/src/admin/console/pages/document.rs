@@ -29,7 +29,7 @@ fn html_document(title: &str, body: &Markup) -> Markup {
 pub(in crate::admin::console) fn render(page: Page, user: &User, page_url: Option<&PageUrl>) -> Response {
     let live_url = page_url.filter(|page_url| page_url.is_live() && page.status.is_success());
     let (shards, sought) =
-        if page.is_plain { ("Group", "Node or host") } else { ("Shards", "Key, slot, shard or node") };
+        if page.is_plain { ("Group", "Node or host") } else { ("Shards", "Key, slot or node") };
     let body = html! {
         a.skip href="#content" { "Skip to the content" }
         header.top {

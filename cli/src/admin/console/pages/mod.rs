@@ -8,7 +8,6 @@ mod chart;
 pub(super) mod details;
 pub(super) mod document;
 pub(super) mod history;
-pub(super) mod index;
 mod indexes;
 pub(super) mod inspection;
 pub(super) mod lists;
@@ -17,6 +16,7 @@ mod marks;
 pub(super) mod overview;
 pub(super) mod parts;
 pub(super) mod search;
+pub(super) mod search_index;
 mod strip;
 #[cfg(test)]
 mod tests;

@@ -25,8 +25,7 @@ const ROUNDS_MAX: usize = 6;
 const ROUND_PAUSE: Duration = Duration::from_secs(1);
 
 /// The note below the prefixes of a result whose sums are not exact.
-pub(in crate::admin) const INEXACT_PREFIXES: &str =
-    "There are too many prefixes to count all. The last row may include keys of the others.";
+pub(in crate::admin) const INEXACT_PREFIXES: &str = "There are too many prefixes to count all. Some keys of the listed prefixes may be counted under (all others).";
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(in crate::admin) struct Options {

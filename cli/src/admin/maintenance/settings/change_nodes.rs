@@ -4,9 +4,9 @@
 //! A node that is down does not hold up the others, because a limit is often changed during an incident. The
 //! command names such a node and fails, and repeating it changes only the nodes that still differ.
 
-use super::show::missed_lines;
-use super::survey::{self, Group, Missed, readable};
+use super::survey::{Group, readable};
 use crate::admin::client::{Inspector, NoAnswer};
+use crate::admin::inspect::{MissedNode, NodeName, missed_lines, nodes_of};
 use crate::admin::view::View;
 use crate::admin::{prompt, stale};
 use crate::args::options::{AdminOptions, ConfirmOptions};
@@ -26,6 +26,8 @@ const MESSAGES_MAX: usize = 8;
 struct Round {
     answers: BTreeMap<NodeId, v1::SettingChangeAnswer>,
     failures: Vec<(NodeId, NoAnswer)>,
+    /// Whether a node that has failed may have applied the change all the same.
+    is_in_doubt: bool,
 }
 
 #[derive(Serialize)]
@@ -37,12 +39,13 @@ struct ChangeReport {
     /// Whether every node that has answered keeps the value when it restarts.
     survives_restart: bool,
     nodes: Vec<NodeChange>,
-    missed: Vec<Missed>,
+    missed: Vec<MissedNode>,
 }
 
 #[derive(Serialize)]
 struct NodeChange {
-    node: String,
+    #[serde(flatten)]
+    node: NodeName,
     before: String,
     after: String,
     warning: Option<String>,
@@ -61,7 +64,7 @@ pub(super) async fn run(
     let value = if value.is_empty() { row.default_in_cluster() } else { value };
     let mut client = stale::connect(options)?;
     let view = stale::view(&mut client).await?;
-    let nodes = survey::nodes_of(&view, shard).map_err(Ended::refused)?;
+    let nodes = nodes_of(&view, shard).map_err(Ended::refused)?;
     let (inspector, total) = (client.inspector().await?, nodes.len());
     let question = v1::SettingChangeQuestion {
         name: row.name.to_owned(),
@@ -72,7 +75,7 @@ pub(super) async fn run(
     let mut round = Round::default();
     round.ask(&inspector, nodes, question.clone()).await;
     round.require_valid(&view, row, value)?;
-    let warnings = Group::all(&view, round.warnings(&view));
+    let warnings = Group::all(&view, round.warnings());
     for line in message_lines(&warnings, total, "warning for") {
         logging::error(&line);
     }
@@ -99,12 +102,15 @@ pub(super) async fn run(
     if report.missed.is_empty() {
         return Ok(Ended::Success);
     }
-    let is_in_doubt = round.failures.iter().any(|(_, why)| matches!(why, NoAnswer::Lost(_)));
-    let has_changed = !steps.dry_run && (is_in_doubt || !round.answers.is_empty());
+    let has_changed = !steps.dry_run && (round.is_in_doubt || !round.answers.is_empty());
     let message = format!(
         "{} {} the change; run the same command again when this is resolved:{}",
         counted(report.missed.len() as u64, "node"),
-        if steps.dry_run { "would miss" } else { "missed" },
+        match (steps.dry_run, round.is_in_doubt) {
+            (true, _) => "would miss",
+            (false, true) => "did not confirm",
+            (false, false) => "missed",
+        },
         missed_lines(&report.missed)
     );
     Err(Ended::Failure { code: if has_changed { Code::Unknown } else { Code::Refused }, message })
@@ -112,11 +118,21 @@ pub(super) async fn run(
 
 impl Round {
     async fn ask(&mut self, inspector: &Inspector, nodes: Vec<NodeId>, question: v1::SettingChangeQuestion) {
+        let is_applying = question.apply;
         for (node, answer) in inspector.ask_each(nodes, question).await {
-            match answer {
-                Ok(answer) => drop(self.answers.insert(node, answer)),
-                Err(why) => self.failures.push((node, why)),
+            self.note(node, answer, is_applying);
+        }
+    }
+
+    fn note(&mut self, node: NodeId, answer: Result<v1::SettingChangeAnswer, NoAnswer>, is_applying: bool) {
+        match answer {
+            Ok(answer) => drop(self.answers.insert(node, answer)),
+            Err(NoAnswer::Lost(why)) if is_applying => {
+                self.is_in_doubt = true;
+                self.failures
+                    .push((node, NoAnswer::Lost(format!("{why}; the change may have been applied"))));
             }
+            Err(why) => self.failures.push((node, why)),
         }
     }
 
@@ -126,9 +142,7 @@ impl Round {
         for (node, failure) in &self.failures {
             match failure {
                 NoAnswer::Denied(_) => return Err(Ended::refused(failure)),
-                NoAnswer::Refused(why) => {
-                    refusals.push(Missed { node: view.address(*node), why: why.clone() })
-                }
+                NoAnswer::Refused(why) => refusals.push(format!("{}: {why}", view.address(*node))),
                 NoAnswer::NotConnected | NoAnswer::Lost(_) => {}
             }
         }
@@ -139,15 +153,10 @@ impl Round {
         Err(Ended::refused(format!("nothing was done: {name} cannot be set to '{value}' on:{lines}")))
     }
 
-    /// Returns the warnings that need confirmation. A replica's needs none if its primary already has the
-    /// value.
-    fn warnings(&self, view: &View) -> Vec<(NodeId, String)> {
-        let follows_primary = |node: &NodeId| {
-            let shard = view.topology.nodes.get(node).and_then(|row| view.topology.shards.get(&row.shard?));
-            shard.and_then(|shard| self.answers.get(&shard.primary)).is_some_and(|it| it.before == it.after)
-        };
-        let warned =
-            self.answers.iter().filter(|(node, it)| !it.warning.is_empty() && !follows_primary(node));
+    /// Returns the warnings that need confirmation. A replica's counts even if its primary has the value
+    /// already: the replica may have the shard's only WAL, or less memory.
+    fn warnings(&self) -> Vec<(NodeId, String)> {
+        let warned = self.answers.iter().filter(|(_, answer)| !answer.warning.is_empty());
         warned.map(|(node, answer)| (*node, answer.warning.clone())).collect()
     }
 
@@ -167,15 +176,14 @@ impl Round {
 
     fn report(&self, view: &View, row: &'static Row, steps: ConfirmOptions) -> ChangeReport {
         let change = |(node, answer): (&NodeId, &v1::SettingChangeAnswer)| NodeChange {
-            node: view.address(*node),
+            node: NodeName::of(view, *node),
             before: answer.before.clone(),
             after: answer.after.clone(),
             warning: Some(answer.warning.clone()).filter(|warning| !warning.is_empty()),
             lost_at_restart: lost_at_restart(answer),
         };
         let nodes = Vec::from_iter(self.answers.iter().map(change));
-        let missed =
-            |(node, why): &(NodeId, NoAnswer)| Missed { node: view.address(*node), why: why.to_string() };
+        let missed = |(node, why): &(NodeId, NoAnswer)| MissedNode::new(view, *node, why);
         let mut said = match nodes.first() {
             Some(first) => {
                 format!(
@@ -206,13 +214,13 @@ impl Round {
 fn lost_at_restart(answer: &v1::SettingChangeAnswer) -> Option<String> {
     match (answer.overridden_by.as_str(), answer.unsaved_why.as_str()) {
         ("", "") => None,
-        ("", why) => Some(format!("{why}. Put the value into its configuration yourself")),
+        ("", why) => Some(format!("{why}. Put the value into the node's configuration yourself")),
         (flag, _) if flag.starts_with("--") => Some(format!(
-            "the flag {flag} overrides its file. Change the flag where `capstan node`, `dev` or `machine` gets it \
+            "the flag {flag} overrides the node's configuration file. Change the flag where `capstan node`, `dev` or `machine` gets it \
              (for `machine` also its --config file, or OPTIONS in /etc/capstan/machine.env), and restart that process"
         )),
         (variable, _) => Some(format!(
-            "the variable {variable} overrides its file. Change the variable where it is set (in the Helm chart, \
+            "the variable {variable} overrides the node's configuration file. Change the variable where it is set (in the Helm chart, \
              under nodeSettings), and restart the process that gets it"
         )),
     }
@@ -245,20 +253,27 @@ mod tests {
     }
 
     #[test]
-    fn replica_needs_no_confirmation_only_to_match_its_primary() {
-        let warned = |primary: Option<v1::SettingChangeAnswer>| {
-            let answers =
-                primary.map(|it| (PRIMARY, it)).into_iter().chain([(REPLICA, answer("0", "evicts", ""))]);
-            Round { answers: answers.collect(), failures: Vec::new() }.warnings(&well()).len()
-        };
-        assert_eq!([Some(answer("1", "", "")), Some(answer("0", "evicts", "")), None].map(warned), [0, 2, 1]);
+    fn replica_needs_confirmation_even_to_match_its_primary() {
+        let answers = [(PRIMARY, answer("1", "", "")), (REPLICA, answer("0", "no WAL", ""))];
+        let round = Round { answers: answers.into(), ..Round::default() };
+        assert_eq!(round.warnings(), [(REPLICA, "no WAL".to_owned())]);
+    }
+
+    #[test]
+    fn lost_answer_leaves_doubt_only_if_the_change_was_sent() {
+        for (is_applying, why) in [(false, "late"), (true, "late; the change may have been applied")] {
+            let mut round = Round::default();
+            round.note(REPLICA, Err(NoAnswer::Lost("late".to_owned())), is_applying);
+            assert_eq!(round.is_in_doubt, is_applying);
+            assert_eq!(round.failures[0].1.to_string(), why);
+        }
     }
 
     #[test]
     fn restart_is_described_once_if_the_nodes_agree() {
         let lines = |places: [&str; 2]| {
             let answers = [PRIMARY, REPLICA].into_iter().zip(places.map(|place| answer("0", "", place)));
-            Round { answers: answers.collect(), failures: Vec::new() }.restart_lines(&well(), 2).join("\n")
+            Round { answers: answers.collect(), ..Round::default() }.restart_lines(&well(), 2).join("\n")
         };
         assert_eq!(lines(["", ""]), "the change survives a restart, in the configuration of each node");
         let flags = lines(["--timeout"; 2]);

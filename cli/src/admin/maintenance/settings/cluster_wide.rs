@@ -4,7 +4,7 @@ use crate::admin::change::{self, Change};
 use crate::admin::client::{Client, connect};
 use crate::admin::view::View;
 use crate::admin::{names, stale};
-use crate::args::maintenance::SettingsSteps;
+use crate::args::maintenance::SettingsConfirmOptions;
 use crate::args::options::AdminOptions;
 use crate::output::{self, Ended};
 use capstan_node::config::units::with_unit;
@@ -54,7 +54,7 @@ pub(super) async fn get(options: &AdminOptions, name: &str, shard: Option<&str>)
 
 pub(super) async fn set(
     options: &AdminOptions,
-    step: SettingsSteps,
+    confirm: SettingsConfirmOptions,
     name: &str,
     value: &str,
     shard: Option<&str>,
@@ -64,7 +64,7 @@ pub(super) async fn set(
     let (setting, said) = if let Some(shard) = shard {
         shard_setting(&View::fetch(&mut client).await?, shard, name, value.to_owned())
             .map_err(Ended::refused)?
-    } else if step.dry_run || is_mark(name) {
+    } else if confirm.dry_run || is_mark(name) {
         let level = level_for(&mut client, name).await?;
         let (name, value, note) = validate(name, value, level).map_err(Ended::refused)?;
         let note = note.map(|note| format!("; {note}")).unwrap_or_default();
@@ -79,7 +79,7 @@ pub(super) async fn set(
         let note = no_effect(name).map(|note| format!("; {note}")).unwrap_or_default();
         (v1::Setting { name: name.to_owned(), value: plain }, format!("{name} = {value}{note}"))
     };
-    if step.dry_run {
+    if confirm.dry_run {
         return Ok(change::print_dry_run(&said, json));
     }
     let verb = v1::verb::Verb::SetSetting(setting);
@@ -118,7 +118,7 @@ fn shard_setting(
 ) -> Result<(v1::Setting, String), String> {
     let (name, kept, _) = validate(name, &value, view.topology.level)?;
     if name != WRITE_SAFETY {
-        return Err(format!("{name} cannot be set for one shard: only {WRITE_SAFETY} can"));
+        return Err(format!("{name} is cluster-wide, so it cannot be set for one shard: leave out --shard"));
     }
     let shown = if value.trim().is_empty() { "the cluster's value" } else { &kept };
     let said = format!("{name} of shard {shard} = {shown}");

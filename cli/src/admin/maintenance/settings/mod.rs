@@ -14,40 +14,80 @@ pub(crate) use cluster_wide::validate;
 
 use crate::args::maintenance::{SettingsArgs, SettingsCommand};
 use crate::output::Ended;
-use capstan_node::config::{ROWS, Scope, rows};
-use capstan_proto::settings::closest;
+use capstan_node::config::{ROWS, foreign, rows};
+use capstan_proto::settings::{CLUSTER_SETTINGS, closest};
 
 pub(super) async fn run(args: SettingsArgs) -> Result<Ended, Ended> {
     let options = &args.options;
     match (&args.command, args.node_setting()) {
         (Some(SettingsCommand::Nodes { pattern, all, shard }), _) => {
             let selection = survey::Selection::of(pattern.as_deref(), *all);
-            show::many(options, selection, shard.as_deref()).await
+            show::list(options, selection, shard.as_deref()).await
         }
         (Some(SettingsCommand::Get { shard, .. }), Some(row)) => {
-            show::one(options, row, shard.as_deref()).await
+            show::get(options, row, shard.as_deref()).await
         }
         (Some(SettingsCommand::Set { value, shard, .. }), Some(row)) => {
-            change_nodes::run(options, args.step.into(), row, value, shard.as_deref()).await
+            change_nodes::run(options, args.confirm.into(), row, value, shard.as_deref()).await
         }
         (Some(SettingsCommand::Get { name, shard }), None) => {
-            cluster_wide::get(options, name, shard.as_deref()).await.map_err(|ended| with_hint(ended, name))
+            cluster_wide::get(options, name, shard.as_deref())
+                .await
+                .map_err(|ended| explain_unknown(ended, name))
         }
         (Some(SettingsCommand::Set { name, value, shard, request_id }), None) => {
-            let changing = cluster_wide::set(options, args.step, name, value, shard.as_deref(), *request_id);
-            changing.await.map_err(|ended| with_hint(ended, name))
+            let changing =
+                cluster_wide::set(options, args.confirm, name, value, shard.as_deref(), *request_id);
+            changing.await.map_err(|ended| explain_unknown(ended, name))
         }
         (None, _) => cluster_wide::list(options).await,
     }
 }
 
-/// Adds a hint to a failure if `name` looks like a mistyped setting of the nodes.
-fn with_hint(ended: Ended, name: &str) -> Ended {
-    let meant = closest(name, ROWS.iter().map(|row| row.name)).filter(|_| rows::find(name).is_none());
-    match (ended, meant.and_then(rows::find).filter(|row| row.scope == Scope::Node)) {
-        (Ended::Failure { code, message }, Some(row)) => {
-            Ended::Failure { code, message: format!("{message}; the nodes have a setting '{}'", row.name) }
+/// Rewords a failure that says that `name` is no cluster-wide setting. The name is not checked beforehand,
+/// because a meta group of a later release may know it.
+fn explain_unknown(ended: Ended, name: &str) -> Ended {
+    let says_unknown = |message: &str| {
+        message.contains("is not a cluster-wide setting") || message.contains("has no setting")
+    };
+    match ended {
+        Ended::Failure { code, message } if says_unknown(&message) && rows::find(name).is_none() => {
+            Ended::Failure { code, message: crate::output::printable(&why_unknown(name)) }
         }
-        (ended, _) => ended,
+        ended => ended,
+    }
+}
+
+/// Says what to do about a name that is a setting neither of the cluster nor of the nodes.
+fn why_unknown(name: &str) -> String {
+    if name.contains(['*', '?', '[']) {
+        return format!(
+            "'{name}' is a pattern: `capstan settings nodes '{name}'` shows the settings that match it"
+        );
+    }
+    if foreign::find(name).is_some() {
+        return format!("'{name}' is a setting of Redis that Capstan ignores");
+    }
+    let known = ROWS.iter().map(|row| row.name).chain(CLUSTER_SETTINGS.iter().map(|row| row.name));
+    match closest(name, known).filter(|meant| *meant != name) {
+        Some(meant) => format!("there is no setting '{name}' (did you mean '{meant}'?)"),
+        None => format!(
+            "there is no setting '{name}': `capstan settings` and `capstan settings nodes --all` list them"
+        ),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unknown_name_is_explained_as_a_typo_a_pattern_or_a_setting_of_redis() {
+        assert_eq!(
+            why_unknown("maxmemory-polcy"),
+            "there is no setting 'maxmemory-polcy' (did you mean 'maxmemory-policy'?)"
+        );
+        assert_eq!(why_unknown("hz"), "'hz' is a setting of Redis that Capstan ignores");
+        assert!(why_unknown("maxmemory*").contains("`capstan settings nodes 'maxmemory*'`"));
     }
 }

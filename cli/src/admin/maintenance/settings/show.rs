@@ -1,26 +1,26 @@
 //! `capstan settings nodes`, and `capstan settings get` for a setting that each node has.
 
-use super::survey::{self, Group, Missed, Selection, Setting, Survey, readable};
+use super::survey::{Group, Selection, Setting, Survey, readable};
+use crate::admin::inspect::{MissedNode, missed_lines, nodes_of};
 use crate::admin::stale::{self, Stale};
 use crate::args::options::AdminOptions;
 use crate::output::{self, Ended, counted};
 use capstan_node::config::Row;
+use capstan_proto::settings::ClusterSetting;
 use serde::Serialize;
 
 /// The maximum number of values of one setting in a table of several settings.
 const VALUES_MAX: usize = 8;
-/// The maximum number of nodes that a message about missed nodes names.
-const MISSED_NODES_MAX: usize = 20;
 
 #[derive(Serialize)]
 struct OneSetting<'a> {
     #[serde(flatten)]
     setting: &'a Setting,
-    missed: &'a [Missed],
+    missed: &'a [MissedNode],
 }
 
 /// Prints the settings of `selection` side by side.
-pub(super) async fn many(
+pub(super) async fn list(
     options: &AdminOptions,
     selection: Selection<'_>,
     shard: Option<&str>,
@@ -32,6 +32,9 @@ pub(super) async fn many(
         print_table(&survey);
     } else if survey.missed.len() < survey.nodes {
         output::line(match selection {
+            Selection::Matching(name) if ClusterSetting::find(name).is_some() => {
+                format!("{name} is cluster-wide: `capstan settings get {name}` shows it")
+            }
             Selection::Matching(pattern) => format!("no setting of the nodes matches '{pattern}'"),
             Selection::Notable | Selection::All => {
                 "the nodes have the default settings; --all lists them".to_owned()
@@ -42,7 +45,7 @@ pub(super) async fn many(
 }
 
 /// Prints the value on which the nodes agree, or else a table of their values.
-pub(super) async fn one(options: &AdminOptions, row: &Row, shard: Option<&str>) -> Result<Ended, Ended> {
+pub(super) async fn get(options: &AdminOptions, row: &Row, shard: Option<&str>) -> Result<Ended, Ended> {
     let (survey, stale) = gather(options, Selection::Matching(row.name), shard).await?;
     let Some(setting) = survey.settings.first() else {
         require_all(&survey)?;
@@ -65,7 +68,7 @@ async fn gather(
 ) -> Result<(Survey, Option<Stale>), Ended> {
     let mut client = stale::connect(options)?;
     let view = stale::view(&mut client).await?;
-    let nodes = survey::nodes_of(&view, shard).map_err(Ended::refused)?;
+    let nodes = nodes_of(&view, shard).map_err(Ended::refused)?;
     Ok((Survey::gather(&client.inspector().await?, &view, nodes, selection).await, view.stale))
 }
 
@@ -98,19 +101,4 @@ fn require_all(survey: &Survey) -> Result<Ended, Ended> {
     }
     let count = counted(survey.missed.len() as u64, "node");
     Err(Ended::refused(format!("the settings of {count} are unknown:{}", missed_lines(&survey.missed))))
-}
-
-/// Formats one indented line for each reason, with its nodes. Each line begins with a line break.
-pub(super) fn missed_lines(missed: &[Missed]) -> String {
-    let mut named = Vec::from_iter(missed.iter().take(MISSED_NODES_MAX));
-    named.sort_by(|one, other| one.why.cmp(&other.why));
-    let mut lines = String::new();
-    for alike in named.chunk_by(|one, other| one.why == other.why) {
-        let nodes = Vec::from_iter(alike.iter().map(|it| it.node.as_str())).join(", ");
-        lines += &format!("\n  {}", output::printable(&format!("{nodes}: {}", alike[0].why)));
-    }
-    if missed.len() > named.len() {
-        lines += &format!("\n  and {} more", missed.len() - named.len());
-    }
-    lines
 }

@@ -2,18 +2,17 @@
 //! can use it too.
 
 use crate::admin::client::{Inspector, NoAnswer};
-use crate::admin::names;
+use crate::admin::inspect::MissedNode;
 use crate::admin::view::View;
 use capstan_node::config::{Row, rows, units};
 use capstan_node::resp::glob::{self, Case};
 use capstan_proto::ids::NodeId;
 use capstan_proto::rpc::v1;
-use capstan_proto::topology::NodeRow;
 use serde::Serialize;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-/// The maximum number of addresses that [`Group::listed`] names.
+/// The number of addresses that [`Group::listed`] names before it counts the others, if they are several.
 const LISTED_NODES_MAX: usize = 4;
 
 /// Which settings a survey has.
@@ -68,20 +67,12 @@ impl Group {
     pub(in crate::admin) fn listed(&self, total: usize) -> String {
         match self.nodes.len() {
             count if count == total && count > 1 => format!("all {count} nodes"),
-            count if count > LISTED_NODES_MAX => {
+            count if count > LISTED_NODES_MAX + 1 => {
                 format!("{} and {} more", self.nodes[..LISTED_NODES_MAX].join(", "), count - LISTED_NODES_MAX)
             }
             _ => self.nodes.join(", "),
         }
     }
-}
-
-/// A node that has not answered, or has refused.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub(in crate::admin) struct Missed {
-    pub(in crate::admin) node: String,
-    /// The reason, as a sentence that calls the node "it".
-    pub(in crate::admin) why: String,
 }
 
 /// One setting on all nodes that have answered.
@@ -127,7 +118,7 @@ pub(in crate::admin) struct Survey {
     pub(in crate::admin) nodes: usize,
     /// Sorted by name.
     pub(in crate::admin) settings: Vec<Setting>,
-    pub(in crate::admin) missed: Vec<Missed>,
+    pub(in crate::admin) missed: Vec<MissedNode>,
 }
 
 impl Survey {
@@ -155,23 +146,13 @@ impl Survey {
                         values.entry(&setting.name).or_default().push((*node, setting.value.clone()));
                     }
                 }
-                Err(why) => missed.push(Missed { node: view.address(*node), why: why.to_string() }),
+                Err(why) => missed.push(MissedNode::new(view, *node, why)),
             }
         }
         let settings = values.into_iter().map(|(name, values)| Setting::new(name, Group::all(view, values)));
         let settings = settings.filter(|setting| selection.includes(setting)).collect();
         Self { nodes: answers.len(), settings, missed }
     }
-}
-
-/// Returns the members of `shard`, or all nodes, in the order of their addresses. Nodes that were declared
-/// lost are left out. Fails if there is none.
-pub(in crate::admin) fn nodes_of(view: &View, shard: Option<&str>) -> Result<Vec<NodeId>, String> {
-    let shard = shard.map(|shard| names::shard(view, shard)).transpose()?;
-    let is_wanted = |node: &&NodeRow| (shard.is_none() || node.shard == shard) && !view.is_lost(node);
-    let mut nodes = Vec::from_iter(view.topology.nodes.values().filter(is_wanted).map(|node| node.id));
-    nodes.sort_by_cached_key(|node| view.address(*node));
-    if nodes.is_empty() { Err("there is no data node to ask: start one first".to_owned()) } else { Ok(nodes) }
 }
 
 /// Formats a value of the setting `name` for people, with its unit. An empty value becomes `""`.
@@ -211,6 +192,8 @@ mod tests {
         assert_eq!(names(Selection::All).len(), 5);
         let Survey { nodes, settings, missed } = survey(Selection::Notable);
         assert_eq!((nodes, missed.len()), (3, 1));
+        assert_eq!(missed[0].node.node, NodeId([3; 20]).to_string());
+        assert!(missed[0].to_string().starts_with("no answer from node "), "{}", missed[0]);
         assert_eq!((settings[0].value.as_deref(), settings[1].value.as_deref()), (None, Some("5")));
         assert_eq!(settings[0].values[1].nodes, ["127.0.0.1:7002"]);
     }
@@ -222,5 +205,7 @@ mod tests {
             [1000, 999].map(|total| group.listed(total)),
             ["n0, n1, n2, n3 and 995 more", "all 999 nodes"]
         );
+        let five = Group { nodes: group.nodes[..5].to_vec(), ..group };
+        assert_eq!(five.listed(6), "n0, n1, n2, n3, n4");
     }
 }

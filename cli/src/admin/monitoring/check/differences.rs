@@ -10,7 +10,7 @@ use crate::admin::maintenance::settings::survey::readable;
 use crate::admin::view::View;
 use crate::output::{self, counted};
 use capstan_node::config::Key;
-use capstan_node::config::across_nodes::{Exposed, FAILOVER_SETTINGS, FailoverSetting};
+use capstan_node::config::across_nodes::{FAILOVER_SETTINGS, FailoverSetting, MattersIf};
 use capstan_proto::ids::NodeId;
 use capstan_proto::rpc::v1;
 use capstan_proto::topology::ShardRow;
@@ -63,7 +63,7 @@ fn finding(view: &View, reports: &Reports, setting: &FailoverSetting) -> Option<
     let (name, number) = (setting.key.row().name, first.shard.number);
     let wanted = readable(name, first.primary_value);
     let mut what = format!(
-        "{name} is {wanted} on {}, the primary of shard {number}, but {} on its replica {}: after a failover, {}",
+        "the setting {name} is {wanted} on {}, the primary of shard {number}, but {} on its replica {}: after a failover, {}",
         view.address(first.shard.primary),
         readable(name, first.replica_value),
         view.address(first.replica),
@@ -94,17 +94,17 @@ fn differences<'a>(view: &'a View, reports: &'a Reports, setting: &FailoverSetti
         let (primary_value, replica_value) =
             (value(of_primary, setting.key)?, value(of_replica, setting.key)?);
         let is_in_effect =
-            setting.needs.is_none_or(|key| !matches!(value(of_replica, key), Some("0" | "no")));
-        let is_exposed = match setting.exposed {
+            setting.only_with.is_none_or(|key| !matches!(value(of_replica, key), Some("0" | "no")));
+        let is_exposed = match setting.matters_if {
             _ if primary_value == replica_value || !is_in_effect => false,
-            Exposed::IfDifferent => true,
-            Exposed::IfLower => replica_value.parse::<u64>().ok()? < primary_value.parse::<u64>().ok()?,
-            Exposed::IfWeaker(order) => {
+            MattersIf::Different => true,
+            MattersIf::Lower => replica_value.parse::<u64>().ok()? < primary_value.parse::<u64>().ok()?,
+            MattersIf::Weaker(order) => {
                 let rank = |value: &str| order.iter().position(|word| *word == value);
                 rank(replica_value)? < rank(primary_value)?
             }
             // A replica without a limit reports 0, which is less than any limit.
-            Exposed::IfLessMemory => {
+            MattersIf::LessMemory => {
                 of_primary.memory_max_bytes == 0 || of_replica.memory_max_bytes < of_primary.memory_max_bytes
             }
         };
@@ -175,7 +175,7 @@ mod tests {
     fn finding_names_both_values_and_the_command() {
         assert_eq!(
             found(report("appendfsync=always"), report(""))[0].line(),
-            "appendfsync is always on 127.0.0.1:7001, the primary of shard 1, but everysec on its replica \
+            "the setting appendfsync is always on 127.0.0.1:7001, the primary of shard 1, but everysec on its replica \
              127.0.0.1:7002: after a failover, a power failure can lose more writes; `capstan settings set \
              appendfsync always --shard 1` gives the shard its primary's value"
         );

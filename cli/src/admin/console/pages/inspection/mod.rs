@@ -125,7 +125,7 @@ fn incomplete(missed: &[Markup]) -> Markup {
 }
 
 fn missed_nodes(context: Context<'_>, missed: &[MissedNode]) -> Markup {
-    let item = |it: &MissedNode| html! { "Node " (node_in_shard(context, &it.node)) " is missing: " (printable(&it.why)) };
+    let item = |it: &MissedNode| html! { "No answer from node " (node_in_shard(context, &it.node)) ": " (printable(&it.why)) };
     incomplete(&Vec::from_iter(missed.iter().map(item)))
 }
 

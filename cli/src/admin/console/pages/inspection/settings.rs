@@ -1,13 +1,13 @@
 //! The page with the settings of all nodes side by side. It changes nothing, but shows the command that does.
 
-use super::{age_of, incomplete, sections_of};
+use super::{age_of, missed_nodes, sections_of};
 use crate::admin::console::page_url::{PageUrl, SettingsQuery};
 use crate::admin::console::pages::{Context, Page, parts};
 use crate::admin::console::reports::Report;
 use crate::admin::finding::{Kind, Subject};
 use crate::admin::live::nodes::NodeLine;
 use crate::admin::live::{Health, Picture};
-use crate::admin::maintenance::settings::survey::{Group, Missed, Selection, Setting, Survey, readable};
+use crate::admin::maintenance::settings::survey::{Group, Selection, Setting, Survey, readable};
 use crate::output::{counted, printable};
 use capstan_node::config::rows;
 use maud::{Markup, html};
@@ -92,12 +92,7 @@ pub(in crate::admin::console) fn page(
         vec![heading, parts::findings(picture, own, &PageUrl::Settings(SettingsQuery::default()))];
     sections.extend(sections_of(report, |survey| {
         let addresses = Addresses::of(picture);
-        let missed =
-            |it: &Missed| html! { "Node " (addresses.link(&it.node)) " is missing: " (printable(&it.why)) };
-        vec![
-            incomplete(&Vec::from_iter(survey.missed.iter().map(missed))),
-            card(picture, query, survey, &addresses),
-        ]
+        vec![missed_nodes(context, &survey.missed), card(picture, query, survey, &addresses)]
     }));
     Page::new("Settings", sections)
 }
@@ -170,15 +165,16 @@ fn row(setting: &Setting, agreement: Agreement, node_count: usize, addresses: &A
 }
 
 fn nodes(group: &Group, node_count: usize, addresses: &Addresses<'_>) -> Markup {
+    let shown = if group.nodes.len() > NODES_SHOWN + 1 { NODES_SHOWN } else { group.nodes.len() };
     if group.nodes.len() == node_count && node_count > 1 {
         return html! { (group.listed(node_count)) };
     }
     html! {
-        @for (at, address) in group.nodes.iter().take(NODES_SHOWN).enumerate() {
+        @for (at, address) in group.nodes.iter().take(shown).enumerate() {
             @if at > 0 { ", " }
             (addresses.link(address))
         }
-        @if group.nodes.len() > NODES_SHOWN { " and " (group.nodes.len() - NODES_SHOWN) " more" }
+        @if group.nodes.len() > shown { " and " (group.nodes.len() - shown) " more" }
     }
 }
 
