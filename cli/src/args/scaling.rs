@@ -202,9 +202,9 @@ pub(crate) struct RebalanceArgs {
     /// Move nothing if every shard is within this percentage of its share [default: 2, or 10 with --by load]
     #[arg(long, value_name = "PERCENT", value_parser = percent)]
     threshold: Option<f64>,
-    /// With --by load: how long to measure
-    #[arg(long, value_name = "SECONDS", default_value = "5s", value_parser = duration(Unit::Seconds, 1..=300))]
-    pub(crate) duration: u64,
+    /// With --by load: how long to measure [default: 5s]
+    #[arg(long, value_name = "SECONDS", value_parser = duration(Unit::Seconds, 1..=300))]
+    pub(crate) duration: Option<u64>,
     #[command(flatten)]
     pub(crate) password: Password,
     #[command(flatten)]

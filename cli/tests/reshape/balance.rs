@@ -32,7 +32,11 @@ fn settled(servers: &Servers) -> Value {
 #[ignore = "slow"]
 fn emptied_shard_stays_empty_through_growth_until_a_plain_rebalance() {
     let servers = piloted(3, "2");
-    servers.json(&["rebalance", "--weight", "2=0", "--yes"]);
+    assert_eq!(servers.verb(&["rebalance", "--duration", "10s"]).0, 2, "--duration needs --by load");
+    servers.json(&["rebalance", "--by", "load", "--duration", "1", "--weight", "2=0", "--yes"]);
+    assert_eq!(counts(&servers), [16_384]);
+    let (_, said, ..) = servers.verb(&["rebalance", "--weight", "2=0", "--yes"]);
+    assert!(said.contains("no slot was moved, but the balance was changed"), "{said}");
     assert_eq!(settled(&servers)["weights"], json!({ "2": 0.0 }));
     assert_eq!(counts(&servers), [16_384]);
     assert!(servers.verb(&["autopilot"]).1.contains("a balance by slots, with the weight 2=0"));

@@ -14,6 +14,14 @@ use std::time::Duration;
 const CAPACITY_TOLERANCE_DIVISOR: u64 = 50;
 /// A full cache exceeds its `maxmemory` by less than its used memory divided by this number.
 const EXCESS_DIVISOR: u64 = 5;
+/// The keys that a shard is to get must fit with this margin, in percent.
+const MIGRATION_MARGIN_PERCENT: u64 = 10;
+
+/// Returns the free memory that a shard needs in order to receive keys of `bytes`.
+#[must_use]
+pub const fn with_migration_margin(bytes: u64) -> u64 {
+    bytes.saturating_add(bytes / 100 * MIGRATION_MARGIN_PERCENT)
+}
 
 /// Returns whether keys of `needed_bytes` fit into `capacity_bytes`, where `None` means no limit.
 pub(super) fn fits(needed_bytes: u64, capacity_bytes: Option<u64>) -> bool {

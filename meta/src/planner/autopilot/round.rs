@@ -184,7 +184,8 @@ impl<'a> Round<'a> {
             // A shard with a lost member is removed first, because it cannot receive slots without a spare.
             let lacks_a_copy = self.members(shard).any(|row| self.gone(row).is_some());
             let is_empty = self.slot_count(shard) == 0;
-            Reverse((self.is_abandoned(shard), is_empty, lacks_a_copy, retiring, shard.number))
+            let has_weight_0 = self.autopilot.balance.weight(shard.id) == 0;
+            Reverse((self.is_abandoned(shard), has_weight_0, is_empty, lacks_a_copy, retiring, shard.number))
         });
         self.staying = shards.split_off(surplus.max(abandoned));
         self.staying.sort_by_key(|shard| shard.number);

@@ -6,6 +6,7 @@
 use super::round::Round;
 use super::{NodeFacts, quotas};
 use crate::planner::balance::{self, ShardLoad};
+use crate::planner::memory::with_migration_margin;
 use crate::state::Action;
 use capstan_proto::ids::ShardId;
 use capstan_proto::migration::Migration;
@@ -17,8 +18,6 @@ use std::time::Duration;
 /// One migration has at most this many slots, and about this many bytes.
 const MOVE_SLOTS_MAX: u64 = 1024;
 const MOVE_BYTES_MAX: u64 = 256 << 20;
-/// The keys that a shard is to get must fit with this margin, in percent.
-const MARGIN_PERCENT: u64 = 10;
 
 /// The slots that one shard is to give to another.
 struct Move<'a> {
@@ -73,7 +72,7 @@ fn assign(round: &mut Round<'_>) {
         ),
         Some((number, None)) => round.wait(format!("shard {number} has not reported its keys yet")),
         None => {
-            let shards = Vec::from_iter(round.staying.iter().map(|shard| shard.id));
+            let shards = Vec::from_iter(quotas::shards_with_a_share(round).iter().map(|shard| shard.id));
             let what = format!("divide the slots among {} shards", shards.len());
             round.step(Action::AssignSlots { shards }, what, "the cluster is new".to_owned());
         }
@@ -140,16 +139,17 @@ pub(super) fn receivers<'a>(round: &Round<'a>) -> Vec<&'a ShardRow> {
         !round.unfilled.contains(&target.id)
             || sources.iter().all(|source| can_receive(round, source, target))
     };
-    quotas::sharing(round).into_iter().filter(is_able).collect()
+    quotas::shards_with_a_share(round).into_iter().filter(is_able).collect()
 }
 
 /// Returns all moves that are needed until the staying shards have their quotas, and the others no slots.
 fn remaining_moves<'a>(round: &Round<'a>) -> Vec<Move<'a>> {
-    let targets =
-        Some(receivers(round)).filter(|able| !able.is_empty()).unwrap_or_else(|| quotas::sharing(round));
+    let targets = Some(receivers(round))
+        .filter(|able| !able.is_empty())
+        .unwrap_or_else(|| quotas::shards_with_a_share(round));
     let shards = Vec::from_iter(targets.iter().chain(&round.ending).copied());
     let indexes: BTreeMap<ShardId, usize> = shards.iter().map(|shard| shard.id).zip(0..).collect();
-    let weights = quotas::relative(round, &targets);
+    let weights = quotas::proportions(round, &targets);
     let weight = |index: usize| weights.get(index).copied().unwrap_or(0);
     let mut loads =
         Vec::from_iter((0..shards.len()).map(|index| ShardLoad { weight: weight(index), slots: Vec::new() }));
@@ -201,7 +201,7 @@ fn require_room<'a>(round: &mut Round<'a>, moves: &[Move<'a>]) -> bool {
         let running = round.members(target).filter(|row| !round.is_down(row));
         let room = |node: &NodeFacts| Some(node.capacity_bytes?.saturating_sub(node.memory_bytes));
         let room = running.filter_map(|row| room(round.facts.node(row.id))).min()?;
-        let needed = bytes.saturating_add(bytes / 100 * MARGIN_PERCENT);
+        let needed = with_migration_margin(bytes);
         (needed > room).then_some((target.number, needed, room))
     });
     let Some((number, needed, room)) = shortage else { return true };

@@ -170,6 +170,9 @@ fn shard_warning(view: &View, shard: &ShardRow) -> Option<Finding> {
     let advice =
         |by_hand: String| if view.has_autopilot() { "see `capstan autopilot`".to_owned() } else { by_hand };
     if view.topology.runs_of(shard.id).is_empty() {
+        if view.topology.autopilot.balance.weight(shard.id) == 0 {
+            return None;
+        }
         let found =
             Finding::new(Kind::NoSlots, Subject::Shard(number), format!("shard {number} has no slots"));
         return Some(found.advise(advice("`capstan rebalance` gives it its share".to_owned())));
@@ -280,6 +283,16 @@ mod tests {
             let found = shard_warning(&view, &view.topology.shards[&SHARD]);
             assert_eq!(found.map(|found| found.kind.name()), expected);
         }
+    }
+
+    #[test]
+    fn empty_shard_is_a_warning_unless_its_weight_is_0() {
+        let mut view = well();
+        let empty =
+            ShardRow { id: capstan_proto::ids::ShardId([99; 20]), ..view.topology.shards[&SHARD].clone() };
+        assert_eq!(shard_warning(&view, &empty).map(|found| found.kind.name()), Some("no-slots"));
+        std::sync::Arc::make_mut(&mut view.topology.autopilot).balance.weights.insert(empty.id, 0);
+        assert!(shard_warning(&view, &empty).is_none());
     }
 
     #[test]

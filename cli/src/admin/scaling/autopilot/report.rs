@@ -146,8 +146,9 @@ impl Report {
         let replace_after =
             format!("a server that has been down for {}", output::duration(self.replace_after_ms));
         let retiring = (!self.retiring.is_empty()).then(|| ("retiring", self.retiring.join(" ")));
-        let keeps =
-            |balance: &String| ("keeps", format!("{balance}; `capstan rebalance` returns to equal shares"));
+        let keeps = |balance: &String| {
+            ("keeps", format!("{balance}; run `capstan rebalance` without options for equal shares"))
+        };
         [("wanted", self.shape().to_string()), ("replaces", replace_after)]
             .into_iter()
             .chain(self.chosen_balance.as_ref().map(keeps))

@@ -8,7 +8,7 @@
 use super::declared::{self, Declared, Safety, Shard};
 use super::plan::{Plan, members};
 use super::step::{Step, is_running};
-use super::{choice, dragonfly, execute, recheck, remove};
+use super::{balance, dragonfly, execute, recheck, remove};
 use crate::admin::client::connect;
 use crate::admin::client_port::NodeCredentials;
 use crate::admin::view::View;
@@ -264,7 +264,7 @@ impl LayoutPlanner<'_, '_> {
         };
         let weights =
             Vec::from_iter(self.shards.iter().map(|&(shard, declared)| (shard, weight(shard, declared))));
-        choice::keep(&mut self.plan, Measure::Slots, &weights);
+        balance::record_balance(&mut self.plan, Measure::Slots, &weights);
     }
 
     /// Adds steps that promote the declared primaries and remove the nodes that the file does not list.

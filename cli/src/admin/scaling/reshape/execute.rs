@@ -67,12 +67,12 @@ pub(super) async fn run(
         shown.print();
     }
     let end = if plan.steps.is_empty() {
-        format!("{}: {idle}", prompt::NOTHING_TO_DO)
+        end_without_steps(plan, args.steps.dry_run, idle)
     } else if args.steps.dry_run {
         prompt::DRY_RUN_END.to_owned()
     } else {
         prompt::confirm_on(client, plan.view, args.steps, &format!("Run {all}?")).await?;
-        if let Some(verb) = &plan.opening {
+        if let Some(verb) = &plan.request_before {
             change::ask(client, None, verb.clone()).await?;
         }
         let began = clock.boot();
@@ -87,7 +87,7 @@ pub(super) async fn run(
         }
         format!("done: {all} in {}", output::duration(clock.boot().since(began).as_millis() as u64))
     };
-    for verb in plan.closing.iter().chain(&plan.rechecks).filter(|_| !args.steps.dry_run) {
+    for verb in plan.request_after.iter().chain(&plan.rechecks).filter(|_| !args.steps.dry_run) {
         change::ask(client, None, verb.clone()).await?;
     }
     shown.done = !args.steps.dry_run;
@@ -96,6 +96,15 @@ pub(super) async fn run(
         false => output::line(end),
     }
     Ok(Ended::Success)
+}
+
+/// Returns the last line for a plan that has no steps, but may still change the balance.
+pub(super) fn end_without_steps(plan: &Plan<'_>, is_dry_run: bool, idle: &str) -> String {
+    match &plan.new_balance {
+        None => format!("{}: {idle}", prompt::NOTHING_TO_DO),
+        Some(_) if is_dry_run => prompt::DRY_RUN_END.to_owned(),
+        Some(new) => format!("done: no slot was moved, but the balance was changed to {new}"),
+    }
 }
 
 fn with_resume_hint(mut ended: Ended) -> Ended {

@@ -5,7 +5,7 @@
 //! done follows from the cluster state alone, so an interrupted subcommand resumes by planning again.
 
 pub(super) mod apply;
-mod choice;
+mod balance;
 mod declared;
 mod dragonfly;
 mod execute;

@@ -37,9 +37,11 @@ pub(super) struct Plan<'v> {
     /// Notes for the operator to read before confirming.
     pub(super) notes: Vec<String>,
     /// The request that keeps autopilot from undoing the steps. It is sent before the first of them.
-    pub(super) opening: Option<Verb>,
+    pub(super) request_before: Option<Verb>,
     /// The request that records the resulting balance. It is sent after the steps, even if there are none.
-    pub(super) closing: Option<Verb>,
+    pub(super) request_after: Option<Verb>,
+    /// The description of the balance that `request_after` records, if that is a change.
+    pub(super) new_balance: Option<String>,
     /// Requests to repeat after the steps, to learn whether earlier changes are in force.
     pub(super) rechecks: Vec<Verb>,
     pub(super) loads: Loads,
@@ -53,8 +55,9 @@ impl<'v> Plan<'v> {
             view,
             steps: Vec::new(),
             notes: Vec::new(),
-            opening: None,
-            closing: None,
+            request_before: None,
+            request_after: None,
+            new_balance: None,
             rechecks: Vec::new(),
             loads: Loads::default(),
             owners,
@@ -126,8 +129,14 @@ impl<'v> Plan<'v> {
         }
     }
 
-    /// Gives `slots` to the shards among `takers` that have the fewest slots. No other slots move.
+    /// Divides `slots` among `takers` by the weights of the balance that an operator has chosen. Without one,
+    /// or if all takers have the weight 0, those with the fewest slots get them. No other slots move.
     pub(super) fn spread(&mut self, slots: &[Slot], takers: &[ShardId]) {
+        let recorded = &self.view.topology.autopilot.balance;
+        let weights = Vec::from_iter(takers.iter().map(|shard| (*shard, recorded.weight(*shard))));
+        if recorded.is_chosen() && weights.iter().any(|(_, weight)| *weight > 0) {
+            return self.distribute(slots, &weights, 0.0);
+        }
         let has = |shard: &ShardId| self.slot_count(*shard);
         let mut fewest: BTreeSet<(usize, usize)> = takers.iter().map(has).zip(0..).collect();
         let mut gets: Vec<(ShardId, u32)> = takers.iter().map(|shard| (*shard, 0)).collect();

@@ -1,7 +1,7 @@
 //! `capstan rebalance`: gives each shard its share of the slots, keys, bytes or load.
 
 use super::plan::{Loads, Plan};
-use super::{choice, execute, load};
+use super::{balance, execute, load};
 use crate::admin::client::Client;
 use crate::admin::client_port::NodeCredentials;
 use crate::admin::names;
@@ -13,6 +13,11 @@ use capstan_proto::slot::Slot;
 use std::collections::BTreeMap;
 
 pub(crate) async fn run(mut client: Client, args: RebalanceArgs) -> Result<Ended, Ended> {
+    if args.duration.is_some() && args.by != Measure::Load {
+        return Err(Ended::usage(
+            "--duration sets how long the load is measured: add `--by load`, or omit --duration",
+        ));
+    }
     let (view, percent) = (View::fetch(&mut client).await?, args.threshold());
     if args.by == Measure::Load {
         return load::run(&mut client, &view, &args).await;
@@ -38,7 +43,7 @@ pub(super) fn plan<'v>(
     }
     plan.distribute(&Slot::all().collect::<Vec<_>>(), &weights, percent);
     let by = plan.loads.by;
-    choice::keep(&mut plan, by, &weights);
+    balance::record_balance(&mut plan, by, &weights);
     Ok(plan)
 }
 

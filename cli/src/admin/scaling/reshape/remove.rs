@@ -94,12 +94,7 @@ fn dissolve_shards(plan: &mut Plan<'_>, ending: &[&ShardRow], staying: &[&ShardR
         let advice = "`capstan add-node HOST:PORT` adds another node; run that first";
         return Err(format!("no serving shard would be left for the slots and their keys: {advice}"));
     }
-    let balance = &view.topology.autopilot.balance;
-    let weights = Vec::from_iter(takers.iter().map(|shard| (*shard, balance.weight(*shard))));
-    match balance.is_chosen() && weights.iter().any(|(_, weight)| *weight > 0) {
-        true => plan.distribute(&slots, &weights, 0.0),
-        false => plan.spread(&slots, &takers),
-    }
+    plan.spread(&slots, &takers);
     ending.iter().for_each(|shard| plan.push(Step::Dissolve { shard: shard.id }));
     Ok(())
 }

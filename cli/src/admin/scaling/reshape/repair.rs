@@ -131,12 +131,14 @@ fn assign_ownerless_slots(plan: &mut Plan<'_>, found: &KeyCounts) {
         given.entry(owner).or_default().insert(slot);
     }
     // An empty slot goes to the same shard as the slot before it, or else the slot after it, so that a
-    // contiguous range is reassigned as one.
+    // contiguous range is reassigned as one. A shard of weight 0 gets only the slots whose keys it has.
     for (order, step) in [(empty.clone(), -1), (empty.iter().rev().copied().collect(), 1)] {
         for slot in order {
             let beside = slot.number().checked_add_signed(step).and_then(Slot::new);
             if !given.values().any(|slots| slots.contains(&slot))
-                && let Some(slots) = given.values_mut().find(|it| beside.is_some_and(|at| it.contains(&at)))
+                && let Some((shard, slots)) =
+                    given.iter_mut().find(|(_, it)| beside.is_some_and(|at| it.contains(&at)))
+                && view.topology.autopilot.balance.weight(*shard) > 0
             {
                 slots.insert(slot);
             }

@@ -3,7 +3,7 @@
 use super::plan::{Loads, Plan};
 use super::show::PlanReport;
 use super::step::{Duplicates, Next, Step};
-use super::{apply, declared, keys, rebalance, remove, repair};
+use super::{apply, declared, execute, keys, rebalance, remove, repair};
 use crate::admin::admission::tests::loaded;
 use crate::admin::fixtures::{SHARD, free, node, well};
 use crate::admin::view::{Report, View};
@@ -295,7 +295,7 @@ fn slot_loads_from_before_the_latest_move_are_rejected() {
 /// Returns the balances that `plan` records before and after its steps.
 fn recorded(plan: Result<Plan<'_>, String>) -> [Option<Balance>; 2] {
     let plan = plan.expect("a plan");
-    [plan.opening, plan.closing].map(|verb| {
+    [plan.request_before, plan.request_after].map(|verb| {
         let Verb::Autopilot(change) = verb? else { return None };
         Balance::try_from(change.balance?).ok()
     })
@@ -329,8 +329,12 @@ fn below_level_10_emptying_a_shard_pauses_autopilot() {
     Arc::make_mut(&mut view.topology.autopilot).mode = Mode::On;
     for (weight, pauses) in [(0, true), (2000, false)] {
         let plan = rebalance::plan(&view, &[("2".into(), weight)], Loads::default(), 2.0).expect("a plan");
-        let is_pause = matches!(&plan.opening, Some(Verb::Autopilot(it)) if it.switch() == Switch::Pause);
-        assert_eq!((is_pause, plan.opening.is_some(), plan.closing.is_some()), (pauses, pauses, false));
+        let is_pause =
+            matches!(&plan.request_before, Some(Verb::Autopilot(it)) if it.switch() == Switch::Pause);
+        assert_eq!(
+            (is_pause, plan.request_before.is_some(), plan.request_after.is_some()),
+            (pauses, pauses, false)
+        );
         assert!(plan.notes[0].starts_with("below feature level 10"), "{:?}", plan.notes);
     }
 }
@@ -344,11 +348,41 @@ fn file_records_its_balance_unless_it_lists_slots_that_stay() {
             "[[shard]]\nnodes = ['h:1', 'h:2']\n{first}\n[[shard]]\nnodes = ['h:3', 'h:4']\n{second}"
         );
         let declared = declared::read(&file, &view).expect("a file");
-        let [_, closing] = recorded(apply::plan(&view, &declared, || shard(3)));
-        closing
+        let [_, after] = recorded(apply::plan(&view, &declared, || shard(3)));
+        after
     };
     assert_eq!(balance("", ""), None);
     assert_eq!(balance("", "weight = 0"), by_slots(&[(2, 0)]));
     assert_eq!(balance("slots = '0-4095'", ""), by_slots(&[(1, 500), (2, 1500)]));
     assert_eq!(balance("slots = '0-8191'", ""), None);
+}
+
+#[test]
+fn repair_gives_a_shard_of_weight_0_only_the_slots_whose_keys_it_has() {
+    let mut view = cluster();
+    view.topology.set(Row::Slots(SlotRun { first: slot(8192), last: slot(16_383), owner: None }));
+    Arc::make_mut(&mut view.topology.autopilot).balance.weights.insert(shard(2), 0);
+    let mut found: repair::KeyCounts = (8192..16_384).map(|number| (slot(number), [].into())).collect();
+    assert_eq!(repair::plan(&view, &found, Duplicates::Fail).slot_count(shard(1)), 16_384);
+    found.insert(slot(9000), [(shard(2), 5)].into());
+    let plan = repair::plan(&view, &found, Duplicates::Fail);
+    assert_eq!((plan.slot_count(shard(1)), plan.owner(slot(9000))), (16_383, Some(shard(2))));
+}
+
+#[test]
+fn plan_that_only_changes_the_balance_says_so() {
+    let mut view = cluster();
+    view.topology.level = Level::TENTH;
+    let plan = rebalance::plan(&view, &[], Loads::default(), 2.0).expect("a plan");
+    assert_eq!(execute::end_without_steps(&plan, false, "even"), "nothing to do: even");
+    let autopilot = Arc::make_mut(&mut view.topology.autopilot);
+    (autopilot.mode, autopilot.balance.by) = (Mode::On, Quantity::Load);
+    let plan = rebalance::plan(&view, &[], Loads::default(), 2.0).expect("a plan");
+    assert_eq!(
+        plan.notes,
+        ["autopilot will keep equal numbers of slots. Until now it has kept a balance by load"]
+    );
+    let end = "done: no slot was moved, but the balance was changed to equal numbers of slots";
+    assert_eq!(execute::end_without_steps(&plan, false, "even"), end);
+    assert_eq!(execute::end_without_steps(&plan, true, "even"), "nothing was done");
 }

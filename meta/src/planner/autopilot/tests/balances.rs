@@ -62,3 +62,20 @@ fn slots_of_a_removed_shard_are_divided_by_weight() {
 fn weight_that_is_too_small_for_one_slot_causes_no_step() {
     assert!(balanced(Quantity::Slots, [1_000_000, 1, 1_000_000], [8192, 0, 8192]).converge().is_empty());
 }
+
+#[test]
+fn shard_of_weight_0_is_removed_first_even_if_it_has_slots() {
+    let mut cluster = balanced(Quantity::Slots, [1000, 0, 1000], [8092, 100, 8192]);
+    cluster.aim().shape.shards = 2;
+    cluster.converge();
+    assert_eq!(cluster.slot_counts(), [8142, 8242]);
+}
+
+#[test]
+fn shard_of_weight_0_gets_nothing_when_all_slots_are_assigned_anew() {
+    let mut cluster = balanced(Quantity::Slots, [1000, 0, 1000], [8192, 0, 8192]);
+    let [first, last] = [0, 16_383].map(|number| Slot::new(number).expect("a slot"));
+    cluster.0.topology.set(Row::Slots(SlotRun { first, last, owner: None }));
+    cluster.converge();
+    assert_eq!(cluster.slot_counts(), [0, 8192, 8192]);
+}

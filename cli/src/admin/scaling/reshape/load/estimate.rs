@@ -81,12 +81,12 @@ impl Measurement {
         let all_times = Vec::from_iter(all_times);
         let typical_ns = percentile(all_times.clone(), 50);
         let rare_ns_max = percentile(all_times, RARE_SLOT_PERCENTILE);
-        let ignored_ns = (2.0 * typical_ns).min(COMMAND_NS);
+        let tolerance_ns = (2.0 * typical_ns).min(COMMAND_NS);
         let estimate = |sums: Sums| {
             let is_rare = sums.command_times_ns.len() < MEDIAN_WINDOWS_MIN;
             let median_ns = percentile(sums.command_times_ns, 50);
             let measured_ns = if is_rare { median_ns.min(rare_ns_max) } else { median_ns };
-            let execution_ns = typical_ns.clamp(measured_ns - ignored_ns, measured_ns + ignored_ns);
+            let execution_ns = typical_ns.clamp(measured_ns - tolerance_ns, measured_ns + tolerance_ns);
             let work =
                 sums.commands_per_second * (COMMAND_NS + execution_ns) + sums.bytes_per_second * BYTE_NS;
             SlotEstimate {

@@ -1,7 +1,7 @@
 //! `capstan rebalance --by load`: measures the load of every slot on the primaries, and evens it out.
 //!
-//! [`estimate`] derives each slot's load from the nodes' answers, [`planning`] cuts the slots into pieces and
-//! writes the plan, and [`placement`] chooses the pieces to move.
+//! [`estimate`] derives each slot's load from the nodes' answers, [`planning`] cuts the slots into bundles
+//! and writes the plan, and [`placement`] chooses the bundles to move.
 
 mod estimate;
 mod placement;
@@ -22,6 +22,7 @@ use capstan_proto::rpc::v1;
 use estimate::Measurement;
 use planning::Measured;
 
+const DURATION_DEFAULT_SECONDS: u64 = 5;
 /// A measurement has one window per second, within these bounds. The longest `--duration` then gives windows
 /// of ten seconds, which is the most that a node measures at once.
 const WINDOWS_MIN: u64 = 5;
@@ -32,8 +33,9 @@ pub(super) async fn run(client: &mut Client, before: &View, args: &RebalanceArgs
     rebalance::weights(before, &args.weight).map_err(Ended::refused)?;
     rebalance::begin(before).map_err(Ended::refused)?;
     let primaries = Vec::from_iter(before.shards().iter().map(|shard| shard.primary));
-    StatusLines::new(args.reshape.options.json).print(&format!("measuring the load for {} s", args.duration));
-    let measured = measure(client, before, &primaries, args.duration).await?;
+    let seconds = args.duration.unwrap_or(DURATION_DEFAULT_SECONDS);
+    StatusLines::new(args.reshape.options.json).print(&format!("measuring the load for {seconds} s"));
+    let measured = measure(client, before, &primaries, seconds).await?;
     let view = View::fetch(client).await?;
     if let Some(node) = primaries.iter().find(|node| !is_same_primary(before, &view, **node)) {
         let address = before.address(*node);

@@ -1,8 +1,8 @@
-//! Chooses the pieces to move so that the busiest shard gets near its share of the load. It does no I/O.
+//! Chooses the bundles to move so that the busiest shard gets near its share of the load. It does no I/O.
 //!
-//! The busiest shard repeatedly gives away the piece that relieves it most for the data to copy. If all its
-//! pieces are too heavy for that, it exchanges one for lighter pieces of another shard. The planner for keys
-//! and bytes does not fit here: it fills ranges exactly, which would move thousands of idle slots.
+//! The busiest shard repeatedly gives away the bundle that relieves it most for the data to copy. If all its
+//! bundles are too heavy for that, it exchanges one for lighter bundles of another shard. The planner for
+//! keys and bytes does not fit here: it fills ranges exactly, which would move thousands of idle slots.
 //!
 //! A second run must not chase noise. So a plan aims well below the threshold that triggers it, and is
 //! dropped unless it clearly relieves a shard that is above the threshold.
@@ -15,7 +15,7 @@ const AIM_FRACTION: f64 = 0.25;
 const RELIEF_FRACTION: f64 = 0.5;
 /// Moving a slot counts as copying this many bytes besides its data, so that few slots are preferred.
 const SLOT_EFFORT_BYTES: f64 = 262_144.0;
-/// An exchange tries this many of the lightest pieces, with this many of the least busy shards.
+/// An exchange tries this many of the lightest bundles, with this many of the least busy shards.
 const EXCHANGE_CANDIDATES_MAX: usize = 8;
 /// Only a safeguard: each round improves the balance or gives up on a shard, so the loop ends anyway.
 const ROUNDS_MAX: usize = 32_768;
@@ -24,7 +24,7 @@ const GAIN_MIN: f64 = 1e-9;
 
 /// Slots that move together.
 #[derive(Debug, Clone)]
-pub(super) struct Piece {
+pub(super) struct SlotBundle {
     pub(super) slots: Vec<Slot>,
     pub(super) load: f64,
     /// The memory that the slots need on another shard.
@@ -37,15 +37,15 @@ pub(super) struct Piece {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Allowance {
     pub(super) weight: u32,
-    /// The bytes that the shard may receive. Pieces that leave add nothing, because they may leave last.
+    /// The bytes that the shard may receive. Bundles that leave add nothing, because they may leave last.
     pub(super) room_bytes: u64,
 }
 
-/// An assignment of pieces to shards. All shards and pieces are named by their indexes.
+/// An assignment of bundles to shards. All shards and bundles are named by their indexes.
 #[derive(Clone)]
 pub(super) struct Placement<'p> {
-    pieces: &'p [Piece],
-    /// The pieces of each shard.
+    bundles: &'p [SlotBundle],
+    /// The bundles of each shard.
     pub(super) held: Vec<Vec<usize>>,
     loads: Vec<f64>,
     /// Each shard's share of the total load.
@@ -54,10 +54,15 @@ pub(super) struct Placement<'p> {
 }
 
 impl<'p> Placement<'p> {
-    /// Balances `pieces`, whose total load must be above 0, unless no shard exceeds its share by more than
-    /// the fraction `threshold`. Fails with the index of a shard of weight 0 whose pieces fit nowhere.
-    pub(super) fn balanced(pieces: &'p [Piece], shards: &[Allowance], threshold: f64) -> Result<Self, usize> {
-        let mut start = Self::new(pieces, shards);
+    /// Balances `bundles`, unless no shard exceeds its share by more than the fraction `threshold`. If there
+    /// are any, their total load must be above 0. Fails with the index of a shard of weight 0 whose bundles
+    /// fit nowhere.
+    pub(super) fn balanced(
+        bundles: &'p [SlotBundle],
+        shards: &[Allowance],
+        threshold: f64,
+    ) -> Result<Self, usize> {
+        let mut start = Self::new(bundles, shards);
         for shard in (0..shards.len()).filter(|shard| shards[*shard].weight == 0) {
             start.empty(shard).ok_or(shard)?;
         }
@@ -67,22 +72,22 @@ impl<'p> Placement<'p> {
             start.ratio(shard) > 1.0 + threshold && end.ratio(shard) < start.ratio(shard) * (1.0 - relief)
         };
         // Once slots have to move anyway, leave no shard just below the threshold.
-        let is_emptying = pieces.iter().any(|piece| shards[piece.home].weight == 0);
+        let is_emptying = bundles.iter().any(|bundle| shards[bundle.home].weight == 0);
         let is_worthwhile = is_emptying || start.takers().any(is_relieved);
         Ok(if is_worthwhile { end } else { start })
     }
 
-    fn new(pieces: &'p [Piece], shards: &[Allowance]) -> Self {
+    fn new(bundles: &'p [SlotBundle], shards: &[Allowance]) -> Self {
         let (mut held, mut loads) = (vec![Vec::new(); shards.len()], vec![0.0; shards.len()]);
-        for (index, piece) in pieces.iter().enumerate() {
-            held[piece.home].push(index);
-            loads[piece.home] += piece.load;
+        for (index, bundle) in bundles.iter().enumerate() {
+            held[bundle.home].push(index);
+            loads[bundle.home] += bundle.load;
         }
         let total: f64 = loads.iter().sum();
         let weights: f64 = shards.iter().map(|shard| f64::from(shard.weight)).sum();
         let shares = shards.iter().map(|shard| total * f64::from(shard.weight) / weights).collect();
         Self {
-            pieces,
+            bundles,
             held,
             loads,
             shares,
@@ -109,41 +114,42 @@ impl<'p> Placement<'p> {
         (self.loads[shard] + added_load) / self.shares[shard]
     }
 
-    fn needed_bytes(&self, piece: usize, shard: usize) -> u64 {
-        if self.pieces[piece].home == shard { 0 } else { self.pieces[piece].bytes }
+    fn needed_bytes(&self, bundle: usize, shard: usize) -> u64 {
+        if self.bundles[bundle].home == shard { 0 } else { self.bundles[bundle].bytes }
     }
 
-    fn fits(&self, piece: usize, shard: usize) -> bool {
-        self.needed_bytes(piece, shard) <= self.room_bytes[shard]
+    fn fits(&self, bundle: usize, shard: usize) -> bool {
+        self.needed_bytes(bundle, shard) <= self.room_bytes[shard]
     }
 
-    /// Moves `piece`, which must fit, from one shard to another.
-    fn shift(&mut self, piece: usize, from: usize, to: usize) {
-        let (freed, needed) = (self.needed_bytes(piece, from), self.needed_bytes(piece, to));
-        self.held[from].retain(|held| *held != piece);
-        self.held[to].push(piece);
-        self.loads[from] -= self.pieces[piece].load;
-        self.loads[to] += self.pieces[piece].load;
+    /// Moves `bundle`, which must fit, from one shard to another.
+    fn shift(&mut self, bundle: usize, from: usize, to: usize) {
+        let (freed, needed) = (self.needed_bytes(bundle, from), self.needed_bytes(bundle, to));
+        self.held[from].retain(|held| *held != bundle);
+        self.held[to].push(bundle);
+        self.loads[from] -= self.bundles[bundle].load;
+        self.loads[to] += self.bundles[bundle].load;
         self.room_bytes[from] += freed;
         self.room_bytes[to] -= needed;
     }
 
     fn lightest_first(&self, shard: usize) -> Vec<usize> {
-        let mut pieces = self.held[shard].clone();
-        pieces.sort_by(|a, b| self.pieces[*a].load.total_cmp(&self.pieces[*b].load));
-        pieces
+        let mut bundles = self.held[shard].clone();
+        bundles.sort_by(|a, b| self.bundles[*a].load.total_cmp(&self.bundles[*b].load));
+        bundles
     }
 
-    /// Gives away all pieces of `shard`. Returns `None` if one fits nowhere.
+    /// Gives away all bundles of `shard`. Returns `None` if one fits nowhere.
     fn empty(&mut self, shard: usize) -> Option<()> {
         // Also count the slots that each shard has received, so that idle slots do not all go to one shard.
         let mut received = vec![0.0_f64; self.shares.len()];
-        for piece in self.lightest_first(shard).into_iter().rev() {
-            let burden = |taker: &usize| self.ratio_with(*taker, self.pieces[piece].load) + received[*taker];
-            let able = self.takers().filter(|taker| self.fits(piece, *taker));
+        for bundle in self.lightest_first(shard).into_iter().rev() {
+            let burden =
+                |taker: &usize| self.ratio_with(*taker, self.bundles[bundle].load) + received[*taker];
+            let able = self.takers().filter(|taker| self.fits(bundle, *taker));
             let taker = able.min_by(|a, b| burden(a).total_cmp(&burden(b)))?;
-            received[taker] += self.pieces[piece].slots.len() as f64 / f64::from(SLOTS);
-            self.shift(piece, shard, taker);
+            received[taker] += self.bundles[bundle].slots.len() as f64 / f64::from(SLOTS);
+            self.shift(bundle, shard, taker);
         }
         Some(())
     }
@@ -156,8 +162,8 @@ impl<'p> Placement<'p> {
             let above = self.takers().filter(|shard| !is_stuck[*shard] && self.ratio(*shard) > aim);
             let Some(giver) = above.max_by(|a, b| self.ratio(*a).total_cmp(&self.ratio(*b))) else { return };
             let clearly_lower = self.ratio(giver) * (1.0 - relief) - GAIN_MIN;
-            if let Some((piece, taker)) = self.best_move(giver, clearly_lower.max(aim)) {
-                self.shift(piece, giver, taker);
+            if let Some((bundle, taker)) = self.best_move(giver, clearly_lower.max(aim)) {
+                self.shift(bundle, giver, taker);
                 is_stuck[taker] = false;
             } else if let Some((taker, exchanged)) = self.exchange(giver, clearly_lower) {
                 *self = exchanged;
@@ -168,35 +174,35 @@ impl<'p> Placement<'p> {
         }
     }
 
-    /// Returns the piece of `giver` with the highest gain for its effort, and the shard to take it, whose
+    /// Returns the bundle of `giver` with the highest gain for its effort, and the shard to take it, whose
     /// ratio stays within `ratio_max`.
     fn best_move(&self, giver: usize, ratio_max: f64) -> Option<(usize, usize)> {
-        let rated = self.held[giver].iter().filter_map(|&piece| {
-            let Piece { slots, load, bytes, .. } = &self.pieces[piece];
-            let able = self.takers().filter(|taker| *taker != giver && self.fits(piece, *taker));
+        let rated = self.held[giver].iter().filter_map(|&bundle| {
+            let SlotBundle { slots, load, bytes, .. } = &self.bundles[bundle];
+            let able = self.takers().filter(|taker| *taker != giver && self.fits(bundle, *taker));
             let (taker, ratio) = able
                 .map(|taker| (taker, self.ratio_with(taker, *load)))
                 .min_by(|a, b| a.1.total_cmp(&b.1))?;
             let gain = self.ratio(giver) - self.ratio_with(giver, -*load).max(ratio).max(1.0);
             let effort = *bytes as f64 + slots.len() as f64 * SLOT_EFFORT_BYTES;
-            (gain > GAIN_MIN && ratio <= ratio_max).then_some((piece, taker, gain / effort))
+            (gain > GAIN_MIN && ratio <= ratio_max).then_some((bundle, taker, gain / effort))
         });
-        rated.max_by(|a, b| a.2.total_cmp(&b.2)).map(|(piece, taker, _)| (piece, taker))
+        rated.max_by(|a, b| a.2.total_cmp(&b.2)).map(|(bundle, taker, _)| (bundle, taker))
     }
 
-    /// Finds an exchange of one piece of `giver` for lighter ones that leaves both shards within `ratio_max`.
-    /// Returns the other shard, and the resulting placement.
+    /// Finds an exchange of one bundle of `giver` for lighter ones that leaves both shards within
+    /// `ratio_max`. Returns the other shard, and the resulting placement.
     fn exchange(&self, giver: usize, ratio_max: f64) -> Option<(usize, Self)> {
         let mut takers = Vec::from_iter(self.takers().filter(|taker| *taker != giver));
         takers.sort_by(|a, b| self.ratio(*a).total_cmp(&self.ratio(*b)));
         takers.truncate(EXCHANGE_CANDIDATES_MAX);
-        let can_help = |piece: &usize| self.ratio_with(giver, -self.pieces[*piece].load) <= ratio_max;
-        for piece in self.lightest_first(giver).into_iter().filter(can_help).take(EXCHANGE_CANDIDATES_MAX) {
-            for &taker in takers.iter().filter(|taker| self.fits(piece, **taker)) {
+        let can_help = |bundle: &usize| self.ratio_with(giver, -self.bundles[*bundle].load) <= ratio_max;
+        for bundle in self.lightest_first(giver).into_iter().filter(can_help).take(EXCHANGE_CANDIDATES_MAX) {
+            for &taker in takers.iter().filter(|taker| self.fits(bundle, **taker)) {
                 let mut trial = self.clone();
-                trial.shift(piece, giver, taker);
+                trial.shift(bundle, giver, taker);
                 for back in self.lightest_first(taker).into_iter().rev() {
-                    let load = self.pieces[back].load;
+                    let load = self.bundles[back].load;
                     let ratio = trial.ratio_with(giver, load);
                     if load > 0.0
                         && trial.fits(back, giver)

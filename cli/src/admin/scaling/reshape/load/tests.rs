@@ -1,13 +1,17 @@
-//! Tests the plans of `rebalance --by load` on two shards, and the placement on random pieces.
+//! Tests the plans of `rebalance --by load` on two shards, and the placement on random bundles.
 
 use super::super::plan::Plan;
 use super::super::tests::{cluster, descriptions, shard, slot};
 use super::estimate::SlotEstimate;
-use super::placement::{Allowance, Piece, Placement};
+use super::placement::{Allowance, Placement, SlotBundle};
 use super::planning::{self, Measured};
 use crate::admin::view::View;
+use capstan_proto::balance::{Balance, Quantity};
 use capstan_proto::ids::NodeId;
+use capstan_proto::level::Level;
 use capstan_proto::slot::Slot;
+use capstan_proto::topology::{Row, ShardRow, SlotRun};
+use std::sync::Arc;
 
 const MIB: u64 = 1 << 20;
 
@@ -64,7 +68,10 @@ fn one_key_or_one_hash_tag_is_named_as_the_limit() {
         let hot = SlotEstimate { keys, ..busy(9000.0, 0) };
         let plan = planned(&view, &[], &measured([(7, hot), (8, busy(20.0, 0)), (9000, busy(980.0, 0))]));
         let note = &plan.notes[1];
-        assert!(note.starts_with("slot 7 is the limit: it has 90 %") && note.contains(cause), "{note}");
+        assert!(
+            note.starts_with("slot 7 prevents an even load: it has 90 %") && note.contains(cause),
+            "{note}"
+        );
         assert!(plan.steps.is_empty(), "slot 8 is not worth a migration");
     }
 }
@@ -90,6 +97,35 @@ fn weights_divide_the_load_and_0_empties_a_shard() {
 }
 
 #[test]
+fn without_load_weight_0_empties_its_shard_and_no_other_slot_moves() {
+    let (mut view, quiet) = (cluster(), measured([]));
+    view.topology.level = Level::TENTH;
+    let third = ShardRow {
+        id: shard(3),
+        number: 3,
+        primary: NodeId([5; 20]),
+        replicas: Vec::new(),
+        ..view.topology.shards[&shard(1)].clone()
+    };
+    view.topology.set(Row::Shard(third));
+    view.topology.set(Row::Slots(SlotRun { first: slot(0), last: slot(99), owner: Some(shard(3)) }));
+    let plan = planned(&view, &[("2".into(), 0)], &quiet);
+    assert_eq!([1, 2, 3].map(|number| plan.slot_count(shard(number))), [8092 + 4096, 0, 100 + 4096]);
+    assert!((0..8192).map(slot).all(|slot| plan.owner(slot) == view.topology.owner(slot)));
+    assert_eq!(plan.new_balance.as_deref(), Some("a balance by load, with the weight 2=0"));
+}
+
+#[test]
+fn without_load_other_weights_are_refused_unless_they_are_applied_already() {
+    let (mut view, quiet) = (cluster(), measured([]));
+    let given = [("1".to_owned(), 2000), ("2".to_owned(), 0)];
+    let refusal = planning::plan(&view, &given[..1], &quiet, 10.0).err();
+    assert!(refusal.is_some_and(|why| why.contains("weights above 0 cannot be applied")));
+    Arc::make_mut(&mut view.topology.autopilot).balance = Balance::new(Quantity::Load, [(shard(1), 2000)]);
+    assert_eq!(planned(&view, &given, &quiet).slot_count(shard(2)), 0);
+}
+
+#[test]
 fn quiet_slots_are_not_chosen_by_their_noise() {
     let real = |slot: Slot| if slot.number() < 8192 { 0.4 } else { 0.1 };
     let sampled = |slot: Slot| real(slot) * scrambled(slot.number().into(), 3) as f64;
@@ -99,17 +135,17 @@ fn quiet_slots_are_not_chosen_by_their_noise() {
     assert!((0.47..0.55).contains(&fraction), "{fraction}");
 }
 
-fn piece(home: usize, load: f64) -> Piece {
-    Piece { slots: vec![slot(0)], load, bytes: 0, home }
+fn bundle(home: usize, load: f64) -> SlotBundle {
+    SlotBundle { slots: vec![slot(0)], load, bytes: 0, home }
 }
 
 const THREE_EQUAL: [Allowance; 3] = [Allowance { weight: 1, room_bytes: 0 }; 3];
 
 #[test]
 fn slot_that_is_too_heavy_for_any_shard_is_exchanged_for_light_ones() {
-    let mut pieces = vec![piece(0, 70.0), piece(0, 70.0)];
-    pieces.extend((0..160).map(|index| piece(1 + index % 2, 1.0)));
-    let (_, ratio) = Placement::balanced(&pieces, &THREE_EQUAL, 0.1).expect("room").busiest();
+    let mut bundles = vec![bundle(0, 70.0), bundle(0, 70.0)];
+    bundles.extend((0..160).map(|index| bundle(1 + index % 2, 1.0)));
+    let (_, ratio) = Placement::balanced(&bundles, &THREE_EQUAL, 0.1).expect("room").busiest();
     assert!(ratio < 1.05, "{ratio}");
 }
 
@@ -117,16 +153,16 @@ fn slot_that_is_too_heavy_for_any_shard_is_exchanged_for_light_ones() {
 fn skewed_load_is_evened_out_and_a_second_run_with_noise_moves_nothing() {
     for seed in 0..100 {
         let home = |rank: u64| [0, 0, 0, 1, 2][scrambled(seed * 1000 + rank, 5) as usize];
-        let pieces = Vec::from_iter((1..=200).map(|rank| piece(home(rank), 1.0 / rank as f64)));
-        let first = Placement::balanced(&pieces, &THREE_EQUAL, 0.1).expect("room");
+        let bundles = Vec::from_iter((1..=200).map(|rank| bundle(home(rank), 1.0 / rank as f64)));
+        let first = Placement::balanced(&bundles, &THREE_EQUAL, 0.1).expect("room");
         assert!(first.busiest().1 <= 1.1, "seed {seed}: {:?}", first.busiest());
-        let mut again = pieces.clone();
+        let mut again = bundles.clone();
         let mut has_moved = false;
         for (home, held) in first.held.iter().enumerate() {
             for &index in held {
-                has_moved |= pieces[index].home != home;
+                has_moved |= bundles[index].home != home;
                 let noise = 0.97 + scrambled(seed + index as u64, 7) as f64 / 100.0;
-                again[index] = piece(home, pieces[index].load * noise);
+                again[index] = bundle(home, bundles[index].load * noise);
             }
         }
         let second = Placement::balanced(&again, &THREE_EQUAL, 0.1).expect("room");

@@ -15,7 +15,7 @@ use capstan_proto::rpc::v1::autopilot_change::Switch;
 use capstan_proto::rpc::v1::verb::Verb;
 
 /// Records that `plan`, which has all its moves, balances `by` in proportion to `weights`.
-pub(super) fn keep(plan: &mut Plan<'_>, by: Measure, weights: &[(ShardId, u32)]) {
+pub(super) fn record_balance(plan: &mut Plan<'_>, by: Measure, weights: &[(ShardId, u32)]) {
     let view = plan.view;
     let (topology, recorded) = (&view.topology, &view.topology.autopilot.balance);
     let wanted = Balance::new(quantity(by), weights.iter().copied());
@@ -25,9 +25,13 @@ pub(super) fn keep(plan: &mut Plan<'_>, by: Measure, weights: &[(ShardId, u32)])
     if topology.level < Level::TENTH {
         return explain_older_level(plan, weights);
     }
-    if view.has_autopilot() && wanted != *recorded {
-        let (new, old) = (wanted.describe(topology), recorded.describe(topology));
-        plan.notes.push(format!("autopilot will keep {new}, instead of {old}"));
+    let (new, old) = (wanted.describe(topology), recorded.describe(topology));
+    if new != old {
+        plan.notes.push(match view.has_autopilot() {
+            true => format!("autopilot will keep {new}. Until now it has kept {old}"),
+            false => format!("the cluster will record {new}, which autopilot keeps if you turn it on"),
+        });
+        plan.new_balance = Some(new);
     }
     let (counts, mut meanwhile) = (topology.slot_counts(), wanted.clone());
     let emptied =
@@ -35,8 +39,8 @@ pub(super) fn keep(plan: &mut Plan<'_>, by: Measure, weights: &[(ShardId, u32)])
     meanwhile.weights.extend(emptied.map(|(shard, _)| (*shard, 0)));
     let recording =
         |balance| request(&AutopilotChange { balance: Some(balance), ..AutopilotChange::default() });
-    plan.opening = wanted.is_chosen().then(|| recording(meanwhile));
-    plan.closing = Some(recording(wanted));
+    plan.request_before = wanted.is_chosen().then(|| recording(meanwhile));
+    plan.request_after = Some(recording(wanted));
 }
 
 /// Notes that the cluster cannot record a balance yet, and pauses autopilot if it would undo the plan at
@@ -46,7 +50,7 @@ fn explain_older_level(plan: &mut Plan<'_>, weights: &[(ShardId, u32)]) {
     let effect = match plan.view.topology.autopilot.mode {
         Mode::Off => return,
         Mode::On if empties => {
-            plan.opening =
+            plan.request_before =
                 Some(request(&AutopilotChange { switch: Switch::Pause, ..AutopilotChange::default() }));
             "this plan pauses it, because it would refill the empty shard"
         }
