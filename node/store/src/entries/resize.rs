@@ -23,8 +23,8 @@ use std::ops::Range;
 /// The number of groups in a segment.
 pub(super) const SEGMENT_GROUPS: usize = 1024;
 /// A resize takes a step whenever the number of entries passes a multiple of this. Until their turn comes,
-/// the last segments of a growing table get 2% fuller than their capacity.
-const CHANGES_PER_STEP: usize = 128;
+/// the last segments of a growing table get 4% fuller than their capacity.
+const CHANGES_PER_STEP: usize = 256;
 /// A table of segments shrinks to this fraction of its size.
 const SHRINK_FACTOR: usize = 4;
 /// The number of groups whose entries are prefetched ahead during a resize.

@@ -1,14 +1,14 @@
 //! Divides a worker thread's time between a scan and the clients. It does no I/O.
 //!
-//! The scan works in turns, and takes a quarter of the time. On an idle thread a turn is so short that a
-//! client hardly waits for it, and the scan sleeps now and then. On a busy thread a turn is a third of what
+//! The scan works in turns, and takes a tenth of the time. On an idle thread a turn is so short that a
+//! client hardly waits for it, and the scan sleeps now and then. On a busy thread a turn is a ninth of what
 //! the other tasks took since the last one, so that the scan still advances.
 
 use capstan_proto::env::BootInstant;
 use std::time::Duration;
 
 /// The scan leaves this many times its own running time to others.
-const OTHERS_SHARE: u32 = 3;
+const OTHERS_SHARE: u32 = 9;
 const TURN_MIN: Duration = Duration::from_micros(10);
 const TURN_MAX: Duration = Duration::from_micros(500);
 /// The shortest sleep that the runtime's timer offers. It may last twice as long.
@@ -44,7 +44,7 @@ impl Pace {
         // Cap the turn: a longer one has spent most of its time waiting for a lane or a CPU.
         self.owed += worked.min(2 * TURN_MAX) * OTHERS_SHARE;
         self.since = now;
-        Some(if self.owed >= 2 * SLEEP { Pause::Sleep } else { Pause::Yield })
+        Some(if self.owed >= SLEEP { Pause::Sleep } else { Pause::Yield })
     }
 
     /// Begins the next turn.
@@ -63,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn scan_gets_about_a_quarter_of_an_idle_or_busy_thread() {
+    fn scan_gets_about_a_tenth_of_an_idle_or_busy_thread() {
         for others_us in [0, 5, 100, 1200] {
             let (mut now, slices) = (BootInstant(0), 10_000);
             let mut pace = Pace::new(now);
@@ -75,7 +75,7 @@ mod tests {
                 }
             }
             let percent = 100 * slices * 10_000 / now.0;
-            assert!((22..=28).contains(&percent), "{percent}% beside tasks of {others_us} us");
+            assert!((8..=12).contains(&percent), "{percent}% beside tasks of {others_us} us");
         }
     }
 }

@@ -21,7 +21,7 @@ pub(in crate::admin::console) fn page(context: Context<'_>, status: &Status<Opti
         h1 { (TITLE) }
         p.muted {
             "A scan reads all keys on the primaries, as " code { "capstan keys --big" } " does. "
-            "While it runs, it takes about a quarter of one thread on each."
+            "While it runs, it takes about a tenth of one thread on each."
         }
     };
     let (delimiter, depth) =
