@@ -3,7 +3,7 @@
 
 use super::incarnation::IncarnationContext;
 use bytes::Bytes;
-use capstan_proto::inspection::{ANSWER_TIMEOUT, OPEN_QUESTIONS_MAX, refusal};
+use capstan_proto::inspection::{ANSWER_TIMEOUT, OPEN_QUESTIONS_MAX, declined};
 use capstan_proto::rpc::transport::MESSAGE_MAX;
 use capstan_proto::rpc::v1;
 use capstan_proto::rpc::v1::inspection_client::InspectionClient;
@@ -88,7 +88,7 @@ async fn take_questions(
     while let Some(numbered) = questions.message().await? {
         while answering.try_join_next().is_some() {}
         if answering.len() >= OPEN_QUESTIONS_MAX {
-            let busy = refusal("it is working on too many other questions: try again later");
+            let busy = declined("it is working on too many other questions: try again later");
             reply(&mut server, numbered.number, busy).await;
         } else {
             answering.spawn(answer(incarnation.core.questions.sender.clone(), server.clone(), numbered));
@@ -105,7 +105,7 @@ async fn answer(
     let (answer, answered) = oneshot::channel();
     // A failure drops `answer`.
     let _ = workers.send(AskedQuestion { question: question.unwrap_or_default(), author, answer }).await;
-    reply(&mut server, number, answered.await.unwrap_or_else(|_| refusal("it is stopping"))).await;
+    reply(&mut server, number, answered.await.unwrap_or_else(|_| declined("it is stopping"))).await;
 }
 
 /// Sends an answer once. If it is lost, the meta server tells the administrator so.
