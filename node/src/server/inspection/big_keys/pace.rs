@@ -41,10 +41,12 @@ impl Pace {
         if worked < self.turn {
             return None;
         }
+        // On a busy thread a yield pays for the turn, so only what earlier pauses have left calls for a sleep.
+        let pause = if self.owed >= SLEEP { Pause::Sleep } else { Pause::Yield };
         // Cap the turn: a longer one has spent most of its time waiting for a lane or a CPU.
         self.owed += worked.min(2 * TURN_MAX) * OTHERS_SHARE;
         self.since = now;
-        Some(if self.owed >= SLEEP { Pause::Sleep } else { Pause::Yield })
+        Some(pause)
     }
 
     /// Begins the next turn.
