@@ -8,7 +8,7 @@
 //! The command line and the console could call the nodes themselves. But a client port needs a password,
 //! which the console lacks, and a peer port needs the cluster secret, which a user with a token lacks. Both
 //! would need a firewall rule from the meta servers to the nodes. With questions, the admin roles apply
-//! instead, and whoever reaches the meta group can ask every node.
+//! instead, and an administrator needs only a connection to the meta group to ask any node.
 //!
 //! Each question is answered within seconds, and leaves no work running on the node. Longer work, such as a
 //! scan, is a series of questions with a cursor. So the work stops by itself when the administrator goes

@@ -55,7 +55,8 @@ pub(in crate::admin) struct BigKeys {
     pub(in crate::admin) prefixes: Vec<Group>,
     /// The keys that `prefixes` does not count. Its name is empty.
     pub(in crate::admin) other_prefixes: Group,
-    /// If false, there were so many prefixes that some keys of a listed one may count in `other_prefixes`.
+    /// Whether the sums in `prefixes` are exact. If the scan exceeded its limit on the number of prefixes,
+    /// `other_prefixes` may include keys of a listed prefix.
     pub(in crate::admin) prefixes_exact: bool,
     pub(in crate::admin) types: Vec<Group>,
     pub(in crate::admin) missed: Vec<MissedSlots>,

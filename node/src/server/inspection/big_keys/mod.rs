@@ -94,7 +94,10 @@ fn scan_slice(
     if let Some(why) = reason_to_skip(core, slot, lane.slot(slot).access()) {
         return Ok(Slice::Skipped(why));
     }
-    let (table, layout) = (lane.slot(slot).table(), u32::from(lane.layout_tag(slot)));
+    let table = lane.slot(slot).table();
+    // A step of a resize keeps the tag, but moves keys to higher buckets, where the scan would count them
+    // again. Each step changes the number of occupied buckets.
+    let layout = u32::from(lane.layout_tag(slot)) ^ (table.occupied_buckets().len() as u32).rotate_left(16);
     if cursor.is_some_and(|cursor| cursor.layout != layout) {
         return Ok(Slice::Skipped("it has resized the slot's table during the scan"));
     }
@@ -192,6 +195,22 @@ mod tests {
         let list = &summary.largest[0];
         assert_eq!((list.type_name.as_str(), list.database, list.elements), ("list", 3, Some(50)));
         assert_eq!(usage, format!(":{}\\r\\n", list.bytes));
+    }
+
+    #[test]
+    fn slot_is_skipped_after_a_resize_step_that_keeps_the_layout_tag() {
+        let (mut node, slot) = (TestNode::new(), Slot::of_key(b"t"));
+        let slice = |node: &TestNode, cursor| {
+            scan_slice(&node.core, &question(slot), slot, cursor, &mut KeyTally::new(1)).expect("a free lane")
+        };
+        let tag = |node: &TestNode| node.core.lanes().lock(node.core.lanes().of(slot)).layout_tag(slot);
+        // The table begins to grow at 6,272 keys, and moves keys at 6,400.
+        fill(&mut node, 0..6300);
+        let tag_before = tag(&node);
+        let Slice::Unfinished(cursor) = slice(&node, None) else { panic!("the slot has several slices") };
+        fill(&mut node, 6300..6500);
+        assert_eq!(tag(&node), tag_before);
+        assert!(matches!(slice(&node, Some(cursor)), Slice::Skipped(_)));
     }
 
     #[test]
