@@ -20,9 +20,9 @@ use capstan_node_store::entries::PrefetchDepth;
 use capstan_proto::slot::Slot;
 use std::cell::RefCell;
 
-/// Maximum number of keys that wait on one thread to be prefetched together. More would evict each other from
-/// the CPU cache.
-const ANNOUNCED_KEYS_MAX: usize = 64;
+/// Maximum number of keys that wait on one thread to be prefetched together. A worker thread's queue holds
+/// this many tasks, and the commands beyond this limit run without a prefetch.
+const ANNOUNCED_KEYS_MAX: usize = 256;
 /// A prefetch of fewer keys is *small*: it saves less than the yields cost. With several worker threads, a
 /// yield also wakes an idle one.
 const USEFUL_KEYS_MIN: usize = 4;
@@ -133,7 +133,10 @@ mod tests {
     #[test]
     fn announced_keys_are_bounded_and_prefetched_once() {
         let core = NodeCore::new(Env::real(), Config::default());
-        assert_eq!((0..100).filter(|key| announce(core.lanes(), &get(*key))).count(), ANNOUNCED_KEYS_MAX);
+        assert_eq!(
+            (0..2 * ANNOUNCED_KEYS_MAX).filter(|key| announce(core.lanes(), &get(*key))).count(),
+            ANNOUNCED_KEYS_MAX
+        );
         assert_eq!((prefetch(core.lanes()), prefetch(core.lanes())), (ANNOUNCED_KEYS_MAX, 0));
         assert!(announce(core.lanes(), &get(7)), "there is room again");
         assert_eq!(prefetch(core.lanes()), 1);

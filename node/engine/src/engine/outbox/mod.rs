@@ -27,6 +27,8 @@ use capstan_node_resp::shared::SharedValues;
 use capstan_proto::rules::Rule;
 use parking_lot::{Mutex, MutexGuard};
 use pushes::Pushes;
+use rustix::io::Errno;
+use rustix::net::{SendFlags, send};
 use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
@@ -182,7 +184,12 @@ impl Outbox {
     #[inline]
     fn try_write(&self, bytes: &[u8]) -> io::Result<usize> {
         match &self.tls {
-            None => self.stream.try_write(bytes),
+            // A socket usually has room, so it is tried without consulting tokio, whose record of the socket
+            // is rarely in the CPU cache. After a failure, the call through tokio updates that record.
+            None => send(&*self.stream, bytes, SendFlags::NOSIGNAL).or_else(|error| match error {
+                Errno::AGAIN | Errno::INTR => self.stream.try_write(bytes),
+                _ => Err(error.into()),
+            }),
             Some(tls) => tls.write(&self.stream, bytes),
         }
     }
