@@ -7,7 +7,12 @@ use std::path::PathBuf;
 fn main() -> Result<()> {
     println!("cargo:rerun-if-changed=capstan");
     let files = protox::compile(
-        ["capstan/v1/inspection.proto", "capstan/v1/meta.proto", "capstan/v1/state.proto"],
+        [
+            "capstan/v1/inspection.proto",
+            "capstan/v1/meta.proto",
+            "capstan/v1/standby.proto",
+            "capstan/v1/state.proto",
+        ],
         ["."],
     )
     .map_err(Error::other)?;

@@ -24,6 +24,7 @@ pub mod layout;
 pub mod library;
 pub mod migration;
 mod names;
+pub mod pairing;
 pub mod reach;
 pub mod refusal;
 pub mod rpc;

@@ -29,6 +29,7 @@ pub mod persistence;
 pub mod replication;
 pub mod scripting;
 pub mod services;
+pub mod standby;
 pub mod view;
 
 /// The Redis version that INFO and HELLO announce, and whose behaviour applies where versions differ

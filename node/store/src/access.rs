@@ -17,6 +17,9 @@ pub enum Access {
     /// This node is the primary, but a planned failover or migration has paused the slot: no command executes
     /// (rule `commit-ends-attempt`).
     Paused,
+    /// This node is the primary, but its cluster is a standby, or is becoming one. Clients may read the slot, and
+    /// only the source changes it.
+    Following,
     /// This node is a replica of the slot's shard.
     Replica,
     /// Another shard owns the slot.

@@ -150,6 +150,8 @@ pub struct Lane {
     pub(super) is_renaming: bool,
     /// See [`crate::Data::keep_expired`].
     pub(super) keeps_expired: bool,
+    /// `None` unless the node has been part of a standby.
+    pub(super) bookmarks: Option<Box<super::bookmarks::Bookmarks>>,
 }
 
 impl Lane {
@@ -175,6 +177,7 @@ impl Lane {
             allocated_bytes: 0,
             is_renaming: false,
             keeps_expired: false,
+            bookmarks: None,
             stamper: Stamper::new(usage, hasher.hash(&number.to_le_bytes())),
             watchers: Watchers::new(Arc::default(), hasher.clone()),
             hasher,
@@ -270,6 +273,9 @@ impl Lane {
         let before = std::mem::replace(&mut table.access, access);
         table.is_freed &= access == Access::Replica;
         self.change_account(slot, before);
+        if access == Access::Migrating && before != access {
+            self.mark(slot, super::effect::SLOT_OPENED, 0);
+        }
         if before.is_served() != access.is_served() {
             self.schedule_slot(slot);
         }
@@ -393,6 +399,7 @@ impl Lane {
         other.enter_accounts();
         std::mem::swap(&mut self.databases, &mut other.databases);
         std::mem::swap(&mut self.deadlines, &mut other.deadlines);
+        std::mem::swap(&mut self.bookmarks, &mut other.bookmarks);
         // Running snapshots follow the old tables, and get them when `other` is emptied.
         std::mem::swap(&mut self.captures, &mut other.captures);
         other.apply_node_wide(NodeWide::FlushAll);

@@ -8,6 +8,7 @@
 mod access;
 mod access_table;
 pub mod accounts;
+pub mod bookmarks;
 pub mod codec;
 pub mod command_stream;
 pub mod compaction;

@@ -173,7 +173,14 @@ impl Lane {
         let access = self.slot(effect.slot).access();
         if matches!(
             effect.change,
-            Change::Key(KeyChange::Clear | KeyChange::Version(_) | KeyChange::Marker { .. })
+            Change::Key(
+                KeyChange::Clear
+                    | KeyChange::ClearDatabase
+                    | KeyChange::SwapDatabases { .. }
+                    | KeyChange::Version(_)
+                    | KeyChange::Bookmark(_)
+                    | KeyChange::Marker { .. }
+            )
         ) {
             return;
         }

@@ -130,6 +130,15 @@ impl Shadow {
         lanes.observers().indexing.report_replaced(Contents::Unknown);
         after_swap()
     }
+
+    /// Like [`Self::swap_into`], for a primary that holds `all` its lanes. The slots keep their versions.
+    pub fn replace_keys(&mut self, lanes: &Lanes, all: &mut [crate::LaneGuard<'_>]) {
+        for (held, fresh) in all.iter_mut().zip(&mut self.lanes) {
+            fresh.slots.iter_mut().zip(&held.slots).for_each(|(new, old)| new.version = old.version);
+            held.replace_with(fresh);
+        }
+        lanes.observers().indexing.report_replaced(Contents::Unknown);
+    }
 }
 
 impl Drop for Shadow {

@@ -17,6 +17,9 @@ pub const SLOTS: u16 = 16384;
 pub struct Slot(u16);
 
 impl Slot {
+    /// The slot with number 0.
+    pub const FIRST: Self = Self(0);
+
     /// Returns the slot with this number, or `None` if the number is out of range.
     #[must_use]
     pub const fn new(number: u16) -> Option<Self> {

@@ -273,6 +273,8 @@ pub struct Topology {
     /// The ACL users.
     pub users: Users,
     pub autopilot: Arc<Autopilot>,
+    /// This cluster's side of its pair, if it has a standby or is one.
+    pub pairing: Option<Arc<crate::pairing::Pairing>>,
     owners: Owners,
 }
 
@@ -296,6 +298,7 @@ impl Default for Topology {
             search_indexes: Catalog::default(),
             users: Users::default(),
             autopilot: Arc::default(),
+            pairing: None,
             owners: Owners::default(),
         }
     }

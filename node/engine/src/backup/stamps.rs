@@ -89,7 +89,7 @@ pub fn each_record(
         let bytes = &rest[..rest.len() - after.len()];
         if effect.change == clear {
             each(LogRecord::Emptied(effect.slot, bytes));
-        } else if !matches!(effect.change, Change::Key(KeyChange::Marker { .. })) {
+        } else if !matches!(effect.change, Change::Key(KeyChange::Marker { .. } | KeyChange::Bookmark(_))) {
             each(LogRecord::Changed(effect.slot, bytes));
         } else if let Ok(stamp) = codec::decode::<Stamp>(FORMAT, effect.key)
             && stamp.slots.iter().all(|run| run.first <= run.last && run.last.number() < SLOTS)

@@ -206,6 +206,23 @@ impl Log {
         (all, self.last())
     }
 
+    /// Locks every lane and runs `replace`, which returns whether it has changed data without effects. If so, the
+    /// log gets a gap, and every replica needs a full sync. Blocking; not for worker threads.
+    pub(crate) fn replace_data(&self, replace: impl FnOnce(&mut [LaneGuard<'_>]) -> bool) -> bool {
+        let mut all = self.lanes.lock_all();
+        let mut drain = self.drain.lock();
+        self.seal_all(&mut drain, &mut all);
+        let is_replaced = replace(&mut all);
+        if is_replaced {
+            let position = Position { epoch: drain.epoch, batch: BatchNumber(drain.next) };
+            self.skip(&mut drain, position);
+            self.lanes.open_batch().set_open(drain.next);
+        }
+        drop((all, drain));
+        self.lanes.open_batch().schedule();
+        is_replaced
+    }
+
     /// Appends all recorded effects to the log as frames. The caller holds every lane, so no more can be
     /// recorded.
     fn seal_all(&self, drain: &mut BatcherState, all: &mut [LaneGuard<'_>]) {

@@ -1,9 +1,9 @@
-//! Filters the log for a migration or backup: outputs the effects on the selected slots, with each piece of
+//! Filters the log for a migration, backup or standby: outputs the effects on the selected slots, with each piece of
 //! their copy inserted at its marker (rule `marker-begins-copy`). It does no I/O.
 //!
 //! A receiver that applies the output in order always has what the slots held at that point of the log. Each
 //! slot starts with an effect that clears it. Earlier effects on the slot are omitted, because its pieces
-//! already include them. Slot versions are omitted too, since each shard has its own.
+//! already include them. Slot versions and bookmarks are omitted too: each shard has its own.
 //!
 //! The output has only effects on slots, so FLUSHDB or SWAPDB could add one for every slot, and frequent ones
 //! would outrun the receiver. A flush is therefore sent only for the slots that have got a key since the previous
@@ -49,6 +49,18 @@ impl Relay {
         Self { copy, slots, numbers, filled, begun: SlotSet::default(), waiting: None, keys: 0, ended: 0 }
     }
 
+    /// Relays all further effects on `slots`, of which the receiver already has a copy. No swap may be pending.
+    pub(crate) fn follow(&mut self, slots: &SlotSet) {
+        self.begun.add_all(slots);
+        self.filled.iter_mut().for_each(|filled| filled.add_all(slots));
+    }
+
+    /// Relays no further effect on `slot`. No swap may be pending.
+    pub(crate) fn forget(&mut self, slot: Slot) {
+        self.begun.remove(slot);
+        self.filled.iter_mut().for_each(|filled| filled.remove(slot));
+    }
+
     /// Holds copied keys back until the relay reaches the log entry that marks when they were copied.
     pub(crate) fn wait_for(&mut self, taken: SlotPiece) {
         self.waiting = Some(taken);
@@ -83,7 +95,10 @@ impl Relay {
                     if let Change::Key(KeyChange::Marker { copy, piece }) = effect.change {
                         self.marker(copy, piece, out)?;
                     } else if self.begun.has(effect.slot)
-                        && !matches!(effect.change, Change::Key(KeyChange::Version(_)))
+                        && !matches!(
+                            effect.change,
+                            Change::Key(KeyChange::Version(_) | KeyChange::Bookmark(_))
+                        )
                     {
                         self.effect(effect, bytes, out);
                     }

@@ -44,7 +44,7 @@ pub(super) fn bytes_max(disk: &Persistence) -> u64 {
 }
 
 /// Updates the list of members that are behind. Returns whether one of them is connected, or has been away for
-/// less than `repl-wal-ttl`.
+/// less than `repl-wal-ttl`. A standby always counts, because no replica knows how far it has come.
 fn observe_members(disk: &Persistence) -> bool {
     let (engine, view) = (&disk.engine, disk.engine.view());
     let (now, followers) = (engine.now(), engine.log.followers());
@@ -69,7 +69,8 @@ fn observe_members(disk: &Persistence) -> bool {
         }
     }
     let ttl = Duration::from_secs(engine.config.size(Key::ReplWalTtl));
-    behind.values().any(|since| now.since(*since) <= ttl)
+    let has_standby = view.topology().pairing.as_ref().is_some_and(|pairing| pairing.role.is_source());
+    has_standby || behind.values().any(|since| now.since(*since) <= ttl)
 }
 
 /// Moves the segments that should stay from `obsolete` to the result. Blocking.

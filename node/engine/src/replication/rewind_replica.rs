@@ -62,7 +62,8 @@ impl Rewinding {
                     // because the primary logs the same change itself. If it freed the slot's keys, that
                     // appears as `Clear` below.
                     Change::Key(KeyChange::Marker { .. } | KeyChange::Version(_)) => continue,
-                    Change::Key(KeyChange::Clear) => return None,
+                    // A bookmark is no key that the primary could be asked for.
+                    Change::Key(KeyChange::Clear | KeyChange::Bookmark(_)) => return None,
                     Change::Key(KeyChange::Rename { to }) => Some(to),
                     Change::Key(_)
                     | Change::Text(_)

@@ -32,6 +32,8 @@ pub struct Services {
     /// Slot migrations.
     pub migrations: Arc<Migrations>,
     pub(crate) backups: Arc<Backups>,
+    /// The data path to or from the other cluster of a pair.
+    pub standby: Arc<crate::standby::Standby>,
     /// The handler for messages that other nodes publish.
     pub subscribers: std::sync::OnceLock<Weak<dyn pubsub_link::Subscribers>>,
     /// The handler for the searches of other nodes.
@@ -51,6 +53,7 @@ impl Services {
             Migrations { engine: engine.clone(), replication: replication.clone(), pressure, limits };
         let backups = Backups { engine: engine.clone(), disk: disk.clone(), restoring };
         Arc::new(Self {
+            standby: crate::standby::Standby::new(disk.clone()),
             engine,
             disk,
             replication,

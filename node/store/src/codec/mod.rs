@@ -32,6 +32,8 @@
 //! | ops of a registered type | see the type's crate in `node/types/` | the type's |
 //! | ClearDatabase | none, and no key | 8 |
 //! | SwapDatabases | the other database, in one byte; there is no key | 8 |
+//! | Cover | the id of a bookmark, in eight bytes; there is no key | 10 |
+//! | Bookmark | the id, followed by the bookmark's value; there is no key | 10 |
 //!
 //! An unknown op or flag, such as one from a newer version, is an error and is never skipped. Lengths are
 //! checked against the available input before anything is allocated (I12).
@@ -41,6 +43,7 @@ use super::object::{
     EncodedCollection, End, Kind, Preallocation, Score, ValueType, hash, list, set, stream, zset,
 };
 use super::registered;
+use crate::bookmarks::{BookmarkChange, BookmarkId};
 use capstan_base::slot::Slot;
 use capstan_base::slot_version::SlotVersion;
 use capstan_base::time::UnixMs;
@@ -57,6 +60,8 @@ const OP_ROOM: u8 = 8;
 const OP_VERSION: u8 = 9;
 const OP_CLEAR_DATABASE: u8 = 10;
 const OP_SWAP_DATABASES: u8 = 11;
+const OP_COVER: u8 = 12;
+const OP_BOOKMARK: u8 = 13;
 /// The op code of a marker. It is set apart from the ops that change data, which are numbered from 1.
 const OP_MARKER: u8 = 64;
 const OP_HASH_SET: u8 = 16;
@@ -190,6 +195,14 @@ impl<'a> Parts<'a> {
                 place[..4].copy_from_slice(&released.to_le_bytes());
                 place[4..8].copy_from_slice(&acquired.to_le_bytes());
                 Self::new(OP_VERSION, &place[..8])
+            }
+            KeyChange::Bookmark(BookmarkChange::Cover(id)) => {
+                place[..8].copy_from_slice(&id.0.to_le_bytes());
+                Self::new(OP_COVER, &place[..8])
+            }
+            KeyChange::Bookmark(BookmarkChange::Set { id, value }) => {
+                place[..8].copy_from_slice(&id.0.to_le_bytes());
+                Self { value: [&place[..8], value], ..Self::new(OP_BOOKMARK, b"") }
             }
             KeyChange::Marker { copy, piece } => {
                 place[..8].copy_from_slice(&copy.to_le_bytes());
@@ -359,6 +372,7 @@ fn change<'a>(op: u8, between: &OptionalFields, value: &'a [u8]) -> Result<Chang
             let (released, acquired) = (u32::from_le_bytes(*released), u32::from_le_bytes(*acquired));
             Change::Key(KeyChange::Version(SlotVersion { released, acquired }))
         }
+        OP_COVER | OP_BOOKMARK => Change::Key(KeyChange::Bookmark(bookmark(op, value).ok_or(refused)?)),
         OP_MARKER => Change::Key(marker(value)?),
         OP_HASH_SET => {
             let (field, value) = value.split_at_checked(number as usize).ok_or(refused)?;
@@ -392,6 +406,15 @@ fn change<'a>(op: u8, between: &OptionalFields, value: &'a [u8]) -> Result<Chang
 fn registered_change(op: u8, bytes: &[u8]) -> Result<AnyChange<'_>, DecodeError> {
     let change = AnyChange { data_type: registered::by_op(op).ok_or(DecodeError::Op(op))?, op, bytes };
     change.is_valid().then_some(change).ok_or(DecodeError::Value(op))
+}
+
+fn bookmark(op: u8, value: &[u8]) -> Option<BookmarkChange<'_>> {
+    let (id, value) = value.split_first_chunk()?;
+    let id = BookmarkId(u64::from_le_bytes(*id));
+    match op {
+        OP_COVER => value.is_empty().then_some(BookmarkChange::Cover(id)),
+        _ => Some(BookmarkChange::Set { id, value }),
+    }
 }
 
 fn marker(value: &[u8]) -> Result<KeyChange<'static>, DecodeError> {

@@ -156,7 +156,7 @@ impl CommandWriter {
             KeyChange::Expire { at: Some(at) } => self.out.command(&[b"PEXPIREAT", key, &decimal(at.0)]),
             KeyChange::Expire { at: None } => self.out.command(&[b"PERSIST", key]),
             KeyChange::Delete => self.out.command(&[b"UNLINK", key]),
-            KeyChange::Version(_) | KeyChange::Marker { .. } => {}
+            KeyChange::Version(_) | KeyChange::Bookmark(_) | KeyChange::Marker { .. } => {}
             KeyChange::Preallocate(_)
             | KeyChange::Clear
             | KeyChange::ClearDatabase

@@ -23,6 +23,10 @@ mod slot_databases;
 
 use places::KeyLocation;
 
+/// The `copy` of a marker which records that MIGRATE may remove keys of the marker's slot from now on. A standby
+/// must not take that for their deletion.
+pub const SLOT_OPENED: u64 = 1;
+
 /// A change to one key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Effect<'a> {
@@ -87,13 +91,15 @@ pub enum KeyChange<'a> {
     Delete,
     /// Deletes all keys in the slot. The effect has no key.
     Clear,
-    /// Deletes the slot's keys in the effect's database. Only backups contain it. The effect has no key.
+    /// Deletes the slot's keys in the effect's database, in a backup or a standby. The effect has no key.
     ClearDatabase,
-    /// Swaps the effect's database with `other` in the slot. Only backups contain it. The effect has no key.
+    /// Swaps the effect's database with `other` in the slot, in a backup or a standby. The effect has no key.
     SwapDatabases { other: u8 },
     /// Sets the slot's `SlotVersion`, which decides whether a release frees its keys (rule
     /// `free-on-release`). The effect names no key and changes no keys.
     Version(SlotVersion),
+    /// Records how far a standby has followed its source. The effect names no key and changes no keys.
+    Bookmark(crate::bookmarks::BookmarkChange<'a>),
     /// Records that a piece of a slot stream was taken at this point in the log (rule `marker-begins-copy`).
     /// It changes no data.
     ///
@@ -151,6 +157,7 @@ impl<'a> Change<'a> {
         match self {
             Self::Hash(hash::Change::SetExpiring { .. } | hash::Change::Expire { .. }) => Level::SIXTH,
             Self::Key(KeyChange::ClearDatabase | KeyChange::SwapDatabases { .. }) => Level::EIGHTH,
+            Self::Key(KeyChange::Bookmark(_)) => Level::TENTH,
             Self::Stream(_) => Level::SIXTH,
             Self::Registered(change) => change.data_type.level,
             Self::Key(KeyChange::Preallocate(room)) => room.value_type.level(),
@@ -177,6 +184,7 @@ impl<'a> Change<'a> {
                 | KeyChange::ClearDatabase
                 | KeyChange::SwapDatabases { .. }
                 | KeyChange::Version(_)
+                | KeyChange::Bookmark(_)
                 | KeyChange::Marker { .. },
             )
             | Self::Text(_)
@@ -262,7 +270,11 @@ pub fn apply(lane: &mut Lane, hash: u64, effect: &Effect<'_>) {
         Change::Key(KeyChange::SwapDatabases { other }) => {
             slot_databases::swap(lane, effect.slot, effect.db, other)
         }
-        Change::Key(KeyChange::Version(version)) => lane.slot_mut(effect.slot).version = version,
+        Change::Key(KeyChange::Version(version)) => {
+            lane.slot_mut(effect.slot).version = version;
+            lane.uncover(effect.slot);
+        }
+        Change::Key(KeyChange::Bookmark(change)) => lane.change_bookmarks(effect.slot, change),
         Change::Key(KeyChange::Marker { .. }) => {}
         Change::Hash(change) => places::change::<Hash>(lane, location, change),
         Change::List(change) => places::change::<List>(lane, location, change),
@@ -295,7 +307,10 @@ pub(super) fn apply_node_wide(lane: &mut Lane, record: NodeWide) {
     lane.invalidate_all();
     lane.waiting.nudge_all();
     match record {
-        NodeWide::FlushAll => flush_all(lane),
+        NodeWide::FlushAll => {
+            flush_all(lane);
+            lane.bookmarks = None;
+        }
         NodeWide::FlushDb(db) => flush_db(lane, db),
         NodeWide::SwapDb(a, b) => swap_db(lane, a, b),
     }

@@ -1,6 +1,5 @@
-//! FLUSHDB and SWAPDB for a single slot. A backup consists of effects on slots, so it records these commands
-//! once for each slot. Only a shadow receives them, so no client has to be notified. One such command adds
-//! about 200 KiB to a backup that is being taken.
+//! FLUSHDB and SWAPDB for a single slot. A backup and the link to a standby consist of effects on slots, so they
+//! have these commands once for each slot. One such command adds about 200 KiB to them.
 
 use super::places::{self, KeyLocation};
 use crate::lane::{DatabaseCount, Lane};
@@ -8,6 +7,7 @@ use capstan_base::slot::Slot;
 
 /// Deletes the keys of database `db` in `slot`.
 pub(super) fn clear(lane: &mut Lane, slot: Slot, db: u8) {
+    announce(lane, slot, [db, db]);
     let entries = lane.slot(slot).entries().filter(|entry| entry.db() == db);
     let keys: Vec<Box<[u8]>> = entries.map(|entry| entry.key().into()).collect();
     for key in &keys {
@@ -18,6 +18,10 @@ pub(super) fn clear(lane: &mut Lane, slot: Slot, db: u8) {
 
 /// Swaps the databases `first` and `second` in `slot`.
 pub(super) fn swap(lane: &mut Lane, slot: Slot, first: u8, second: u8) {
+    announce(lane, slot, [first, second]);
+    // A running slot stream remembers a partly copied value by database and key, so it must restart the slot.
+    let table = lane.slot_mut(slot);
+    table.renames = table.renames.wrapping_add(1);
     (0..lane.slot(slot).table().num_buckets()).for_each(|bucket| lane.preserve(slot, bucket));
     let (mut from_first, mut from_second) = (DatabaseCount::default(), DatabaseCount::default());
     for entry in lane.slot_mut(slot).entries.iter_mut() {
@@ -35,4 +39,18 @@ pub(super) fn swap(lane: &mut Lane, slot: Slot, first: u8, second: u8) {
         }
     }
     lane.publish_counts();
+}
+
+/// Tells watchers, tracking clients, indexes and blocked clients that the slot's keys in `databases` change, in
+/// both of those databases.
+fn announce(lane: &mut Lane, slot: Slot, databases: [u8; 2]) {
+    lane.waiting.nudge_all();
+    if lane.watchers.is_idle() {
+        return;
+    }
+    let entries = lane.slot(slot).entries().filter(|entry| databases.contains(&entry.db()));
+    let keys: Vec<Box<[u8]>> = entries.map(|entry| entry.key().into()).collect();
+    for key in &keys {
+        databases.iter().for_each(|db| lane.watchers.touch(*db, key));
+    }
 }

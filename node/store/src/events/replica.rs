@@ -37,6 +37,7 @@ fn event_of(change: Change<'_>) -> Option<(Class, &'static str)> {
             | KeyChange::ClearDatabase
             | KeyChange::SwapDatabases { .. }
             | KeyChange::Version(_)
+            | KeyChange::Bookmark(_)
             | KeyChange::Marker { .. },
         ) => return None,
         Change::Text(TextChange::Set { .. }) => (Class::STRING, "set"),

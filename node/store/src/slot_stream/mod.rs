@@ -19,7 +19,6 @@ mod parts;
 
 use super::codec;
 use super::effect::{Change, Effect, KeyChange};
-use super::hash::Hasher;
 use super::lane::{Lane, SlotTable};
 use super::object::{Kind, Preallocation};
 use super::raw::Entry;
@@ -141,8 +140,7 @@ pub fn next_piece(
 ) -> Option<SlotPiece> {
     let mut taken = SlotPiece::default();
     while let Some((slot, table)) = lane.slot_at(place.slot) {
-        let mut visit =
-            Visit { slot, table, hasher: lane.hasher(), level, left: &mut left, taken: &mut taken };
+        let mut visit = Visit { slot, table, lane, level, left: &mut left, taken: &mut taken };
         if wanted(slot) && visit.resume(place).is_none() {
             return Some(taken);
         }
@@ -156,7 +154,7 @@ pub fn next_piece(
 struct Visit<'a> {
     slot: Slot,
     table: &'a SlotTable,
-    hasher: &'a Hasher,
+    lane: &'a Lane,
     level: Level,
     left: &'a mut Budget,
     taken: &'a mut SlotPiece,
@@ -222,6 +220,10 @@ impl<'a> Visit<'a> {
     fn begin(&mut self, place: &mut StreamCursor) {
         self.taken.begins.push(self.slot);
         self.put_version();
+        if self.left.versions {
+            let effects = &mut self.taken.effects;
+            self.lane.bookmark_effects(self.slot).for_each(|effect| codec::encode(&effect, effects));
+        }
         let (slot, beginnings, SlotTable { moves, renames, .. }) =
             (place.slot, place.attempts + 1, self.table);
         let fresh = StreamCursor {
@@ -326,7 +328,7 @@ impl<'a> Visit<'a> {
     }
 
     fn find(&self, (db, key): &Name) -> Option<&'a Entry> {
-        self.table.table().find(self.hasher.hash(key), |entry| entry.is(*db, key))
+        self.table.table().find(self.lane.hasher().hash(key), |entry| entry.is(*db, key))
     }
 }
 

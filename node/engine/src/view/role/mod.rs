@@ -117,11 +117,13 @@ impl ShardRole {
     }
 }
 
-/// Returns whether the shard's log has readers: replicas, or other shards that copy slots from it.
+/// Returns whether the shard's log has readers: replicas, other shards that copy slots from it, or the other
+/// cluster of a pair.
 fn wanted(topology: &Topology, shard: &ShardRow) -> LogWanted {
     let copied =
         |migration: &Migration| migration.id.source == shard.id && migration.way == MigrationKind::Copied;
-    match shard.replicas.is_empty() && !topology.migrations.values().any(copied) {
+    match shard.replicas.is_empty() && topology.pairing.is_none() && !topology.migrations.values().any(copied)
+    {
         true => LogWanted::No,
         false => LogWanted::Yes,
     }

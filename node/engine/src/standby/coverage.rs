@@ -1,0 +1,120 @@
+//! What a standby's bookmarks say about its slots.
+
+use crate::engine::Engine;
+use crate::replication::snapshot::with_lane;
+use capstan_node_store::Lane;
+use capstan_node_store::bookmarks::{BOOKMARK_LANE, BookmarkId};
+use capstan_node_store::slot_set::SlotSet;
+use capstan_proto::ids::{Position, ShardId};
+use capstan_proto::pairing::{LogEnd, PairGeneration, read_position};
+use capstan_proto::rpc::v1;
+use prost::Message;
+use std::collections::BTreeMap;
+
+/// How far some slots have followed the source.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct Bookmark {
+    /// The source's shard, and the position in its log as of which the slots are here. `None` if the slots are
+    /// no longer followed, and wait for a new copy.
+    pub source: Option<(ShardId, Position)>,
+    /// The slots have every write that the source acknowledged before this Unix time in milliseconds, on the
+    /// clock of the standby's primary. 0 if no such time is known.
+    pub as_of_ms: u64,
+    /// The switchover in which the slots have got their last write, or 0.
+    pub final_attempt: u64,
+}
+
+impl Bookmark {
+    pub(super) fn encode(self, generation: PairGeneration) -> Vec<u8> {
+        let bookmark = v1::Bookmark {
+            pair: generation.pair,
+            generation: generation.number,
+            source_shard: self.source.map(|(shard, _)| shard.0.to_vec().into()).unwrap_or_default(),
+            position: self.source.map(|(_, position)| (&position).into()),
+            as_of_ms: self.as_of_ms,
+            final_attempt: self.final_attempt,
+        };
+        bookmark.encode_to_vec()
+    }
+
+    /// Returns `None` unless `value` is a bookmark of `generation`.
+    fn decode(value: &[u8], generation: PairGeneration) -> Option<Self> {
+        let stored = v1::Bookmark::decode(value).ok()?;
+        let shard = ShardId::from_slice(&stored.source_shard).ok();
+        (PairGeneration { pair: stored.pair, number: stored.generation } == generation).then(|| Self {
+            source: shard.map(|shard| (shard, read_position(stored.position))),
+            as_of_ms: stored.as_of_ms,
+            final_attempt: stored.final_attempt,
+        })
+    }
+}
+
+pub(super) fn bookmarks_in(lane: &Lane, generation: PairGeneration) -> BTreeMap<BookmarkId, Bookmark> {
+    lane.bookmarks().filter_map(|(id, value)| Some((id, Bookmark::decode(value, generation)?))).collect()
+}
+
+pub(super) async fn read_bookmarks(
+    engine: &Engine,
+    generation: PairGeneration,
+) -> BTreeMap<BookmarkId, Bookmark> {
+    with_lane(&engine.lanes, BOOKMARK_LANE, |lane| bookmarks_in(lane, generation)).await
+}
+
+/// The bookmarks of a shard, with their slots.
+#[derive(Debug, Clone, Default)]
+pub struct Coverage {
+    /// A bookmark may cover no slot any more.
+    pub(super) bookmarks: BTreeMap<BookmarkId, (Bookmark, SlotSet)>,
+    /// The shard's slots that have no bookmark.
+    pub uncovered: SlotSet,
+}
+
+impl Coverage {
+    /// Reads the bookmarks of `slots`, one lane after another. A link may advance meanwhile, so a slot can be
+    /// newer than its bookmark says, or seem to have none.
+    pub(super) async fn read(engine: &Engine, generation: PairGeneration, slots: &SlotSet) -> Self {
+        let bookmarks = read_bookmarks(engine, generation).await.into_iter();
+        let mut coverage = Self {
+            bookmarks: bookmarks.map(|(id, bookmark)| (id, (bookmark, SlotSet::default()))).collect(),
+            uncovered: SlotSet::default(),
+        };
+        for number in 0..engine.lanes.count() {
+            with_lane(&engine.lanes, number, |lane| {
+                for (slot, _) in lane.slots().filter(|(slot, _)| slots.has(*slot)) {
+                    match lane.bookmark_of(slot).and_then(|id| coverage.bookmarks.get_mut(&id)) {
+                        Some((_, covered)) => covered.add(slot),
+                        None => coverage.uncovered.add(slot),
+                    }
+                }
+            })
+            .await;
+        }
+        coverage
+    }
+
+    /// Iterates over the bookmarks that cover any slot.
+    pub fn groups(&self) -> impl Iterator<Item = &(Bookmark, SlotSet)> {
+        self.bookmarks.values().filter(|(_, slots)| !slots.is_empty())
+    }
+
+    /// Returns the slots that follow a shard of the source.
+    #[must_use]
+    pub fn followed(&self) -> SlotSet {
+        let mut followed = SlotSet::default();
+        self.groups()
+            .filter(|(bookmark, _)| bookmark.source.is_some())
+            .for_each(|(_, it)| followed.add_all(it));
+        followed
+    }
+
+    /// Returns the ends of the source's logs, if every slot has got its last write of switchover `attempt`.
+    #[must_use]
+    pub fn source_ends(&self, attempt: u64) -> Option<Vec<LogEnd>> {
+        (self.uncovered.is_empty() && attempt != 0).then_some(())?;
+        let end = |(bookmark, _): &(Bookmark, SlotSet)| {
+            let (shard, position) = bookmark.source.filter(|_| bookmark.final_attempt == attempt)?;
+            Some(LogEnd { shard, position, slots: Vec::new() })
+        };
+        self.groups().map(end).collect()
+    }
+}

@@ -1,0 +1,264 @@
+//! A primary of the standby, for as long as its role, its slots and the pair's generation stay the same.
+//!
+//! The follower changes data only in [`Follower::write`], which checks under the lane locks that the cluster is
+//! still the standby, and logs all changes in one batch (rules `check-under-lane-lock`, `bookmark-with-data`).
+
+use super::coverage::{self, Bookmark, Coverage};
+use super::{POLL_INTERVAL, Standby, slots_of, until_logged, watermark};
+use crate::engine::offload::Offload;
+use crate::persistence::aside::entries::Reason;
+use crate::persistence::aside::{self, Loss};
+use crate::view::lease::PrimaryRole;
+use capstan_node_store::bookmarks::{BOOKMARK_LANE, BookmarkId};
+use capstan_node_store::codec::DecodeError;
+use capstan_node_store::slot_set::SlotSet;
+use capstan_node_store::{Access, Data, Lane, LaneGuard, Locked};
+use capstan_proto::ids::{Position, ShardId};
+use capstan_proto::pairing::{Handover, LogEnd, PairGeneration, PairRole, Pairing};
+use capstan_proto::rpc::convert::BadMessage;
+use capstan_proto::slot::Slot;
+use capstan_proto::topology::ShardPhase;
+use parking_lot::Mutex;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use tokio::sync::Notify;
+
+/// Why a standby's primary has ended a link, or cannot follow.
+#[derive(Debug, thiserror::Error)]
+pub enum FollowError {
+    #[error("this node's role, its slots or the pairing have changed")]
+    Stopped,
+    #[error("another link has copied some of the slots")]
+    Displaced,
+    #[error("the source has sent an invalid message: {0}")]
+    Message(#[from] BadMessage),
+    #[error("the source has sent an invalid effect: {0}")]
+    Effect(#[from] DecodeError),
+    #[error("the source has sent {0}")]
+    Unexpected(&'static str),
+    #[error("the source's data does not fit into maxmemory ({limit} bytes): raise maxmemory, or add shards")]
+    Memory { limit: usize },
+    #[error("this node's disk has failed")]
+    Disk,
+}
+
+/// What the links of one primary share.
+#[allow(missing_debug_implementations)]
+pub struct Follower {
+    pub(super) core: Arc<Standby>,
+    pub(super) role: PrimaryRole,
+    pub(super) generation: PairGeneration,
+    pub(super) accepted_losses: u64,
+    /// The slots of this node's shard.
+    pub(super) slots: SlotSet,
+    /// The bookmarks that have lost a slot to another link. The source still takes that slot for followed, so
+    /// their links must start again.
+    pub(super) displaced: Mutex<BTreeSet<BookmarkId>>,
+    is_stopped: AtomicBool,
+    /// Notified when slots have joined or left a link, or have got their last write of a switchover.
+    pub coverage_changed: Notify,
+}
+
+impl Follower {
+    /// Returns the follower that the newest cluster state calls for, if this node is a standby's primary. Call
+    /// [`Self::prepare`] before the first link.
+    #[must_use]
+    pub fn new(core: &Arc<Standby>) -> Option<Arc<Self>> {
+        let view = core.engine.view();
+        let pairing = view.topology().pairing.as_ref().filter(|pairing| pairing.role == PairRole::Standby)?;
+        let shard = view.shard().filter(|shard| view.leads(shard))?;
+        Some(Arc::new(Self {
+            core: Arc::clone(core),
+            role: PrimaryRole { shard: shard.id, epoch: shard.epoch },
+            generation: pairing.generation,
+            accepted_losses: pairing.accepted_losses,
+            slots: slots_of(view.topology(), shard.id),
+            displaced: Mutex::default(),
+            is_stopped: AtomicBool::new(false),
+            coverage_changed: Notify::new(),
+        }))
+    }
+
+    /// Returns the slots of this node's shard.
+    #[must_use]
+    pub const fn slots(&self) -> &SlotSet {
+        &self.slots
+    }
+
+    /// Returns whether the follower has not been stopped, and the newest cluster state still calls for it.
+    #[must_use]
+    pub fn is_current(&self) -> bool {
+        self.has_role() && slots_of(&self.core.engine.topology(), self.role.shard) == self.slots
+    }
+
+    fn has_role(&self) -> bool {
+        let view = self.core.engine.view();
+        let is_same = |pairing: &Arc<Pairing>| {
+            (pairing.role, pairing.generation, pairing.accepted_losses)
+                == (PairRole::Standby, self.generation, self.accepted_losses)
+        };
+        !self.is_stopped.load(SeqCst)
+            && view.topology().pairing.as_ref().is_some_and(is_same)
+            && view
+                .shard()
+                .is_some_and(|it| view.leads(it) && (it.id, it.epoch) == (self.role.shard, self.role.epoch))
+    }
+
+    /// Makes every later change of this follower fail. A [`Self::coverage`] that begins afterwards is exact.
+    pub fn stop(&self) {
+        self.is_stopped.store(true, SeqCst);
+    }
+
+    /// Deals with keys that have no bookmark of this generation. After a switchover they are the source's, and
+    /// are followed from the ends in the handover. Otherwise they may exist nowhere else, and are set aside
+    /// (rule `set-aside-only-copy`). That can wait for an operator.
+    pub async fn prepare(self: &Arc<Self>) -> Result<(), FollowError> {
+        let engine = &self.core.engine;
+        until_logged(engine).await;
+        let pairing = engine.topology().pairing.clone().ok_or(FollowError::Stopped)?;
+        if self.slots.is_empty() || !coverage::read_bookmarks(engine, self.generation).await.is_empty() {
+            return Ok(());
+        }
+        if let Some(handover) = pairing.handover.as_ref().filter(|handover| self.has_end(handover)) {
+            let as_of_ms = engine.wall_time().0;
+            let group = |end: &LogEnd| {
+                let bookmark =
+                    Bookmark { source: Some((end.shard, end.position)), as_of_ms, final_attempt: 0 };
+                (bookmark, SlotSet::of(&end.slots).intersection(&self.slots))
+            };
+            return self.add_bookmarks(handover.standby_ends.iter().map(group).collect()).await;
+        }
+        if engine.has_keys() && self.slots.slots().any(|slot| pairing.lacks_copy(slot)) {
+            aside::begin(&self.core.disk, Loss::All(Reason::Replaced));
+            self.core.disk.aside.until_safe_to_replace().await.then_some(()).ok_or(FollowError::Stopped)?;
+            self.core.disk.aside.mark_data_changed();
+            // This bookmark tells a later follower that the keys have been set aside.
+            self.add_bookmarks(vec![(Bookmark::default(), self.slots.clone())]).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns whether this node's data is that of its shard at the switchover (rule `resume-from-same-data`).
+    fn has_end(&self, handover: &Handover) -> bool {
+        let mut ends = handover.source_ends.iter().filter(|end| end.shard == self.role.shard).peekable();
+        ends.peek().is_some() && ends.all(|end| self.core.engine.log.holds(end.position))
+    }
+
+    async fn add_bookmarks(self: &Arc<Self>, groups: Vec<(Bookmark, SlotSet)>) -> Result<(), FollowError> {
+        let adding = self.write(self.slots.clone(), move |follower, data| {
+            for (bookmark, slots) in groups.iter().filter(|(_, slots)| !slots.is_empty()) {
+                follower.add_bookmark(data, *bookmark, slots);
+            }
+            Ok(())
+        });
+        adding.await.map(drop)
+    }
+
+    /// Covers `slots` with a new bookmark.
+    pub(super) fn add_bookmark(&self, data: &mut Data<'_>, bookmark: Bookmark, slots: &SlotSet) {
+        let id = self.new_bookmark_id();
+        data.lane(Slot::FIRST).set_bookmark(id, &bookmark.encode(self.generation));
+        slots.slots().for_each(|slot| data.lane(slot).cover(slot, id));
+    }
+
+    pub(super) fn new_bookmark_id(&self) -> BookmarkId {
+        BookmarkId(self.core.engine.env.random.u64())
+    }
+
+    /// Reads how far the shard's slots have followed the source.
+    pub async fn coverage(&self) -> Coverage {
+        Coverage::read(&self.core.engine, self.generation, &self.slots).await
+    }
+
+    /// Deletes the bookmarks that cover no slot in `coverage` and have not changed since. They would otherwise
+    /// count in the lag. Those of other generations are deleted with them.
+    pub async fn delete_unused(self: &Arc<Self>, coverage: &Coverage) -> Result<(), FollowError> {
+        let unused = coverage.bookmarks.iter().filter(|(_, (_, slots))| slots.is_empty());
+        let unused = Vec::from_iter(unused.map(|(id, (bookmark, _))| (*id, *bookmark)));
+        if unused.is_empty() {
+            return Ok(());
+        }
+        let deleting = self.write(SlotSet::default(), move |follower, data| {
+            follower.delete_bookmarks(data.lane(Slot::FIRST), &unused);
+            Ok(())
+        });
+        deleting.await.map(drop)
+    }
+
+    /// Deletes the `unused` bookmarks, and all of other generations.
+    pub(super) fn delete_bookmarks(&self, lane: &mut Lane, unused: &[(BookmarkId, Bookmark)]) {
+        let current = coverage::bookmarks_in(lane, self.generation);
+        let is_obsolete =
+            |id: &BookmarkId| current.get(id).is_none_or(|value| unused.contains(&(*id, *value)));
+        for id in Vec::from_iter(lane.bookmarks().map(|(id, _)| id).filter(is_obsolete)) {
+            lane.set_bookmark(id, b"");
+        }
+    }
+
+    /// Waits until all changes so far are on the disk, and on every replica that could be promoted. Returns the
+    /// shard's log end with them, for `slots`.
+    pub async fn until_stored(&self, slots: &SlotSet) -> Result<LogEnd, FollowError> {
+        let (engine, sealed) = (&self.core.engine, Arc::clone(&self.core.engine));
+        let position: Position =
+            Offload::of(&engine.env).run(move || sealed.log.seal()).await.ok_or(FollowError::Stopped)?;
+        (position.epoch == self.role.epoch).then_some(()).ok_or(FollowError::Stopped)?;
+        engine.log.wal().until_durable(position.batch.0).await;
+        watermark::until_safe(engine, self.role.shard, position.batch.0).await;
+        Ok(LogEnd { shard: self.shard(), position, slots: slots.ranges() })
+    }
+
+    pub(super) const fn shard(&self) -> ShardId {
+        self.role.shard
+    }
+
+    /// Runs `change` on a blocking thread, with the lanes of `slots` and of the bookmarks locked. Waits while this
+    /// node may not write to them. Returns the batch of the changes, and the result of `change`.
+    pub(super) async fn write<T: Send + 'static>(
+        self: &Arc<Self>,
+        slots: SlotSet,
+        change: impl FnOnce(&Self, &mut Data<'_>) -> Result<T, FollowError> + Send + 'static,
+    ) -> Result<(u64, T), FollowError> {
+        let mut unwritten = (slots, change);
+        loop {
+            let follower = Arc::clone(self);
+            let writing = Offload::of(&self.core.engine.env).run(move || {
+                let (lanes, slots) = (&follower.core.engine.lanes, &unwritten.0);
+                let mut is_needed = vec![false; lanes.count()];
+                slots.slots().for_each(|slot| is_needed[lanes.of(slot)] = true);
+                let held = lanes.lock_several(|lane| is_needed[lane] || lane == BOOKMARK_LANE);
+                if !follower.may_write(held.iter().flatten(), slots) {
+                    return Err(unwritten);
+                }
+                let mut data = Data::new(lanes, Locked::Many(held), 0, follower.core.engine.wall_time());
+                let result = (unwritten.1)(&follower, &mut data);
+                Ok(result.map(|value| (data.release().batch, value)))
+            });
+            match writing.await.ok_or(FollowError::Stopped)? {
+                Ok(result) => return result,
+                Err(again) if self.is_current() => unwritten = again,
+                Err(_) => return Err(FollowError::Stopped),
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Returns whether this node may change `slots` and its log, while it holds the lanes `held`. In a planned
+    /// failover the log may be closed already.
+    pub(super) fn may_write<'h, 'l: 'h>(
+        &self,
+        mut held: impl Iterator<Item = &'h LaneGuard<'l>>,
+        slots: &SlotSet,
+    ) -> bool {
+        let (engine, now) = (&self.core.engine, self.core.engine.now());
+        let is_writable = |lane: &LaneGuard<'_>| {
+            let mut changed = lane.slots().filter(|(slot, _)| slots.has(*slot));
+            !lane.is_stale() && changed.all(|(_, table)| table.access() == Access::Following)
+        };
+        self.has_role()
+            && engine.view().shard().is_some_and(|shard| shard.phase == ShardPhase::Steady)
+            && engine.serving.covers(now)
+            && engine.serving.tenure(now).epoch == self.role.epoch
+            && held.all(is_writable)
+    }
+}

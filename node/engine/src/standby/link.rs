@@ -1,0 +1,335 @@
+//! The standby's side of one link: applies each commit together with its bookmark (rule `bookmark-with-data`).
+//!
+//! A copy stays encoded in memory until it is complete, and then replaces its slots in the same batch. The old
+//! keys are served until then, and a promotion finds no half of a value.
+//!
+//! A plain group has transactions over all slots, so it must not replace them one by one. It builds a shadow,
+//! and swaps that in. Its log cannot express the swap, so its replicas get a full sync.
+
+use super::coverage::{self, Bookmark};
+use super::follower::{FollowError, Follower};
+use super::{POLL_INTERVAL, read_slot_set, watermark, write_slot_set};
+use crate::engine::offload::Offload;
+use bytes::Bytes;
+use capstan_node_store::bookmarks::BookmarkId;
+use capstan_node_store::effect::KeyChange;
+use capstan_node_store::shadow::Shadow;
+use capstan_node_store::slot_set::SlotSet;
+use capstan_node_store::{Change, Data, Effect, Lane, codec};
+use capstan_proto::ids::ShardId;
+use capstan_proto::pairing::read_position;
+use capstan_proto::rpc::v1;
+use capstan_proto::slot::Slot;
+use std::sync::Arc;
+
+/// One link of a standby's primary. After an error, it must be dropped.
+#[allow(missing_debug_implementations)]
+pub struct Link {
+    follower: Arc<Follower>,
+    source: ShardId,
+    id: BookmarkId,
+    bookmark: Bookmark,
+    followed: SlotSet,
+    /// The effects that have arrived since the last commit.
+    effects: Vec<u8>,
+    /// The effects of the present copy that are not in `shadow`.
+    copy: Vec<u8>,
+    shadow: Option<Shadow>,
+    /// The batch of this node's log with the previous copy.
+    copy_batch: u64,
+    copied_slots: u64,
+}
+
+/// A validated commit.
+struct Commit {
+    id: BookmarkId,
+    /// The link's bookmark before and after the commit.
+    before: Bookmark,
+    after: Bookmark,
+    effects: Bytes,
+    /// The slots that `effects` change, and those that leave.
+    touched: SlotSet,
+    left: SlotSet,
+    copy: Bytes,
+    joined: SlotSet,
+    follows_any: bool,
+}
+
+impl Link {
+    /// Begins a link to the source's shard `source`, and returns it with the request to send. A follower must
+    /// have only one link to each shard at a time.
+    pub async fn open(
+        follower: &Arc<Follower>,
+        source: ShardId,
+    ) -> Result<(Self, v1::LinkRequest), FollowError> {
+        let engine = &follower.core.engine;
+        // This also waits until the node may write, and keeps an earlier generation's bookmarks from piling up.
+        let tidying = follower.write(SlotSet::default(), |follower, data| {
+            follower.delete_bookmarks(data.lane(Slot::FIRST), &[]);
+            follower
+                .displaced
+                .lock()
+                .retain(|id| data.lane(Slot::FIRST).bookmarks().any(|(it, _)| it == *id));
+            Ok(())
+        });
+        tidying.await?;
+        let mut bookmarks = follower.coverage().await.bookmarks.into_iter();
+        let found = bookmarks.find(|(_, (bookmark, slots))| {
+            !slots.is_empty() && bookmark.source.is_some_and(|(shard, _)| shard == source)
+        });
+        let id = found.as_ref().map_or_else(|| follower.new_bookmark_id(), |(id, _)| *id);
+        // Read the slots again, because another link may have taken one just before this.
+        follower.displaced.lock().remove(&id);
+        let (bookmark, followed) = follower.coverage().await.bookmarks.remove(&id).unwrap_or_default();
+        let request = v1::LinkRequest {
+            pair: follower.generation.pair,
+            generation: follower.generation.number,
+            accepted_losses: follower.accepted_losses,
+            level: engine.topology().level.0,
+            source_shard: source.0.to_vec().into(),
+            wanted: write_slot_set(&follower.slots),
+            followed: write_slot_set(&followed),
+            position: bookmark.source.map(|(_, position)| (&position).into()),
+            replaces_all_at_once: engine.is_in_plain_group() && engine.has_keys(),
+        };
+        let (effects, copy, shadow, copy_batch, copied_slots) = Default::default();
+        let follower = Arc::clone(follower);
+        Ok((
+            Self {
+                follower,
+                source,
+                id,
+                bookmark,
+                followed,
+                effects,
+                copy,
+                shadow,
+                copy_batch,
+                copied_slots,
+            },
+            request,
+        ))
+    }
+
+    /// Returns `as_of_ms` of the link's bookmark, or `None` if it is not known or the link follows no slot.
+    #[must_use]
+    pub fn as_of_ms(&self) -> Option<u64> {
+        Some(self.bookmark.as_of_ms).filter(|ms| *ms != 0 && !self.followed.is_empty())
+    }
+
+    /// Returns the number of slots that this link has copied.
+    #[must_use]
+    pub const fn copied_slots(&self) -> u64 {
+        self.copied_slots
+    }
+
+    /// Takes the next message of the source.
+    pub async fn receive(&mut self, update: v1::LinkUpdate) -> Result<(), FollowError> {
+        self.check_room(&update)?;
+        self.effects.extend_from_slice(&update.effects);
+        self.copy.extend_from_slice(&update.copy);
+        let Some(commit) = update.commit else { return Ok(()) };
+        if update.is_copy_of_all {
+            self.fill_shadow().await?;
+        }
+        let (ends_copy, commit) = (commit.ends_copy, self.validate(&commit)?);
+        let changes_coverage =
+            ends_copy || !commit.left.is_empty() || commit.after.final_attempt != commit.before.final_attempt;
+        (self.bookmark, self.copied_slots) =
+            (commit.after, self.copied_slots + u64::from(commit.joined.count()));
+        match self.shadow.take_if(|_| ends_copy) {
+            // A slot has left during the copy, and the source begins again.
+            Some(_) if commit.joined != self.follower.slots => return Err(FollowError::Displaced),
+            Some(shadow) => self.swap_in(shadow, commit).await?,
+            None => self.apply(commit).await?,
+        }
+        if changes_coverage {
+            self.follower.coverage_changed.notify_one();
+        }
+        let delay = self.follower.core.disk.throttle_delay();
+        if !delay.is_zero() {
+            tokio::time::sleep(delay).await;
+        }
+        Ok(())
+    }
+
+    /// Fails if this node cannot store more. It never evicts, so it may exceed `maxmemory` by as much as a source
+    /// that does.
+    fn check_room(&self, update: &v1::LinkUpdate) -> Result<(), FollowError> {
+        let (core, memory) = (&self.follower.core, &self.follower.core.engine.memory);
+        if core.disk.has_disk_failed() {
+            return Err(FollowError::Disk);
+        }
+        let Some(limit) = memory.limit().filter(|_| !(update.effects.is_empty() && update.copy.is_empty()))
+        else {
+            return Ok(());
+        };
+        let shadow_bytes = if self.shadow.is_some() { memory.transient() } else { 0 };
+        let unapplied_bytes = self.effects.len() + self.copy.len() + shadow_bytes;
+        let bytes_max = limit.saturating_add(memory.excess_max());
+        // Encoded effects repeat their key, so they can be several times as large as the value that they build.
+        let fits =
+            memory.counted() <= bytes_max && unapplied_bytes / 4 <= bytes_max && shadow_bytes <= bytes_max;
+        fits.then_some(()).ok_or(FollowError::Memory { limit })
+    }
+
+    async fn fill_shadow(&mut self) -> Result<(), FollowError> {
+        let (engine, copy) = (Arc::clone(&self.follower.core.engine), std::mem::take(&mut self.copy));
+        let shadow = self.shadow.take();
+        let filling = Offload::of(&engine.env).run(move || {
+            let mut shadow = shadow.unwrap_or_else(|| Shadow::of(&engine.lanes));
+            check_effects(&copy, engine.lanes.databases())?;
+            effects_in(&copy).for_each(|effect| shadow.lane(effect.slot).apply(&effect));
+            Ok::<_, FollowError>(shadow)
+        });
+        self.shadow = Some(filling.await.ok_or(FollowError::Stopped)??);
+        Ok(())
+    }
+
+    /// Checks all of a commit before any of it is applied, and updates `followed`.
+    fn validate(&mut self, commit: &v1::LinkCommit) -> Result<Commit, FollowError> {
+        let (left, joined) = (read_slot_set(&commit.left)?, read_slot_set(&commit.joined)?);
+        let effects = Bytes::from(std::mem::take(&mut self.effects));
+        let copy = if commit.ends_copy { Bytes::from(std::mem::take(&mut self.copy)) } else { Bytes::new() };
+        let mut touched = check_effects(&effects, self.follower.core.engine.lanes.databases())?;
+        touched.add_all(&left);
+        if !touched.is_subset(&self.followed) || !joined.is_subset(&self.follower.slots) {
+            return Err(FollowError::Unexpected("a slot that was not requested"));
+        }
+        self.followed.remove_all(&left);
+        // The time of a bookmark without slots says nothing about those that join.
+        let known_ms = if self.followed.is_empty() { 0 } else { self.bookmark.as_of_ms };
+        self.followed.add_all(&joined);
+        let after = Bookmark {
+            source: Some((self.source, read_position(commit.position))),
+            as_of_ms: if commit.as_of_ms == 0 { known_ms } else { commit.as_of_ms },
+            final_attempt: commit.final_attempt,
+        };
+        let follows_any = !self.followed.is_empty();
+        Ok(Commit {
+            id: self.id,
+            before: self.bookmark,
+            after,
+            effects,
+            touched,
+            left,
+            copy,
+            joined,
+            follows_any,
+        })
+    }
+
+    async fn apply(&mut self, commit: Commit) -> Result<(), FollowError> {
+        let (follower, mut slots) = (&self.follower, commit.touched.clone());
+        let (engine, is_copy) = (&follower.core.engine, !commit.joined.is_empty());
+        if is_copy && self.copy_batch != 0 {
+            // A copy must not outrun this shard's replicas or its disk.
+            watermark::until_safe(engine, follower.shard(), self.copy_batch).await;
+        }
+        slots.add_all(&commit.joined);
+        if !slots.is_empty() || commit.follows_any {
+            let (batch, ()) =
+                follower.write(slots, move |follower, data| commit.apply(follower, data)).await?;
+            self.copy_batch = if is_copy { batch } else { self.copy_batch };
+        }
+        Ok(())
+    }
+
+    /// Replaces all data with `shadow`, which gets the link's bookmark.
+    async fn swap_in(&self, mut shadow: Shadow, commit: Commit) -> Result<(), FollowError> {
+        Slot::all().for_each(|slot| shadow.lane(slot).cover(slot, commit.id));
+        shadow.lane(Slot::FIRST).set_bookmark(commit.id, &commit.after.encode(self.follower.generation));
+        while self.follower.is_current() {
+            let follower = Arc::clone(&self.follower);
+            let swapping = Offload::of(&follower.core.engine.env).run(move || {
+                let engine = &follower.core.engine;
+                let is_swapped = engine.log.replace_data(|all| {
+                    let may_write = follower.may_write(all.iter(), &follower.slots);
+                    if may_write {
+                        shadow.replace_keys(&engine.lanes, all);
+                    }
+                    may_write
+                });
+                (!is_swapped).then_some(shadow)
+            });
+            match swapping.await.ok_or(FollowError::Stopped)? {
+                None => return Ok(()),
+                Some(unused) => shadow = unused,
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        Err(FollowError::Stopped)
+    }
+}
+
+impl Commit {
+    /// Applies the commit, or nothing of it.
+    fn apply(self, follower: &Follower, data: &mut Data<'_>) -> Result<(), FollowError> {
+        check_effects(&self.copy, data.lanes().databases())?;
+        let bookmarks = coverage::bookmarks_in(data.lane(Slot::FIRST), follower.generation);
+        // An earlier link to the same shard may have applied a commit after this one was opened.
+        let is_outdated = bookmarks.get(&self.id).is_some_and(|stored| *stored != self.before);
+        if is_outdated
+            || follower.displaced.lock().contains(&self.id)
+            || self.touched.slots().any(|slot| data.lane(slot).bookmark_of(slot) != Some(self.id))
+        {
+            return Err(FollowError::Displaced);
+        }
+        effects_in(&self.effects).for_each(|effect| apply_effect(data.lane(effect.slot), &effect));
+        if !self.left.is_empty() {
+            let frozen = Bookmark { as_of_ms: self.before.as_of_ms, ..Bookmark::default() };
+            follower.add_bookmark(data, frozen, &self.left);
+        }
+        for effect in effects_in(&self.copy).filter(|effect| self.joined.has(effect.slot)) {
+            apply_effect(data.lane(effect.slot), &effect);
+        }
+        for slot in self.joined.slots() {
+            let is_followed = |id: &BookmarkId| bookmarks.get(id).is_some_and(|it| it.source.is_some());
+            let other = data.lane(slot).bookmark_of(slot).filter(|id| *id != self.id).filter(is_followed);
+            follower.displaced.lock().extend(other);
+            data.lane(slot).cover(slot, self.id);
+        }
+        let value = if self.follows_any { self.after.encode(follower.generation) } else { Vec::new() };
+        data.lane(Slot::FIRST).set_bookmark(self.id, &value);
+        Ok(())
+    }
+}
+
+fn apply_effect(lane: &mut Lane, effect: &Effect<'_>) {
+    let is_on_slot = matches!(
+        effect.change,
+        Change::Key(KeyChange::Clear | KeyChange::ClearDatabase | KeyChange::SwapDatabases { .. })
+    );
+    // The source sends these for every slot that may have keys.
+    if !(is_on_slot && lane.slot(effect.slot).is_empty()) {
+        lane.apply(effect);
+    }
+}
+
+/// Checks that `bytes` are effects on keys of a node with `databases` databases, and returns their slots.
+fn check_effects(mut bytes: &[u8], databases: usize) -> Result<SlotSet, FollowError> {
+    let mut slots = SlotSet::default();
+    while !bytes.is_empty() {
+        let effect;
+        (effect, bytes) = codec::decode(bytes)?;
+        if usize::from(effect.highest_database()) >= databases {
+            return Err(FollowError::Unexpected("a database that this node lacks"));
+        }
+        if let Change::Key(KeyChange::Version(_) | KeyChange::Marker { .. } | KeyChange::Bookmark(_)) =
+            effect.change
+        {
+            return Err(FollowError::Unexpected("an effect that belongs to its own shard"));
+        }
+        slots.add(effect.slot);
+    }
+    Ok(slots)
+}
+
+/// Iterates over effects that [`check_effects`] has accepted.
+fn effects_in(mut bytes: &[u8]) -> impl Iterator<Item = Effect<'_>> {
+    std::iter::from_fn(move || {
+        let effect;
+        (effect, bytes) = codec::decode(bytes).ok()?;
+        Some(effect)
+    })
+}

@@ -1,0 +1,107 @@
+//! The data path between a source and its standby (`docs/internals/standby.md`). It opens no connection: the
+//! node's control path carries the messages.
+//!
+//! Each primary of the standby has one *link* to each primary of the source that owns some of its slots.
+//!
+//! * [`source`] serves a link. It copies the slots a few at a time (`copy.rs`), and then relays the log for
+//!   them (`log_reader.rs`), as far as a failover cannot undo it (`watermark.rs`).
+//! * [`Follower`] is the standby's side of all links of one primary. It knows from the bookmarks how far each
+//!   slot has come (`coverage.rs`).
+//! * [`Link`] applies the messages of one link, each commit as one batch of the standby's own log.
+
+mod copy;
+mod coverage;
+mod follower;
+mod link;
+mod log_reader;
+pub mod source;
+mod watermark;
+
+pub use coverage::{Bookmark, Coverage};
+pub use follower::{FollowError, Follower};
+pub use link::Link;
+
+use crate::config::Key;
+use crate::engine::Engine;
+use crate::persistence::Persistence;
+use crate::replication::snapshot::with_lane;
+use capstan_node_store::slot_set::SlotSet;
+use capstan_proto::ids::ShardId;
+use capstan_proto::pairing::{PairRole, read_slots, write_slots};
+use capstan_proto::rpc::convert::BadMessage;
+use capstan_proto::rpc::v1;
+use capstan_proto::slot::SlotRange;
+use capstan_proto::topology::Topology;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
+
+/// The most bytes of effects in one message of a link.
+pub const UPDATE_BYTES_MAX: usize = 1 << 20;
+/// How often a wait that the cluster state can end looks at that state.
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// A node's part in a pair of clusters.
+#[allow(missing_debug_implementations)]
+pub struct Standby {
+    pub(crate) engine: Arc<Engine>,
+    pub(crate) disk: Arc<Persistence>,
+    /// The oldest `as_of_ms` of this node's bookmarks, or 0 if it is not known.
+    as_of_ms: AtomicU64,
+}
+
+impl Standby {
+    pub(crate) fn new(disk: Arc<Persistence>) -> Arc<Self> {
+        Arc::new(Self { engine: Arc::clone(&disk.engine), disk, as_of_ms: AtomicU64::new(0) })
+    }
+
+    /// Reads the bookmarks again for [`Self::lag`]. A replica has them too, so its lag includes both hops.
+    pub async fn refresh_lag(&self) {
+        let pairing = self.engine.topology().pairing.clone();
+        let mut oldest_ms = None;
+        if let Some(pairing) = pairing.filter(|pairing| pairing.role == PairRole::Standby) {
+            let bookmarks = coverage::read_bookmarks(&self.engine, pairing.generation).await;
+            oldest_ms = bookmarks.values().map(|bookmark| bookmark.as_of_ms).min();
+        }
+        self.as_of_ms.store(oldest_ms.unwrap_or(0), Relaxed);
+    }
+
+    /// Returns the lag behind the source: this node has every write that was acknowledged longer ago. Returns
+    /// `None` if that is not known, or the cluster is not a standby.
+    #[must_use]
+    pub fn lag(&self) -> Option<Duration> {
+        let as_of_ms = Some(self.as_of_ms.load(Relaxed)).filter(|ms| *ms != 0)?;
+        Some(Duration::from_millis(self.engine.wall_time().0.saturating_sub(as_of_ms)))
+    }
+
+    /// Returns whether this node belongs to a standby, and `replica-max-lag` forbids its reads.
+    #[must_use]
+    pub fn is_too_stale(&self) -> bool {
+        let bound_ms = self.engine.config.size(Key::ReplicaMaxLag);
+        bound_ms != 0
+            && self.engine.topology().pairing.as_ref().is_some_and(|pairing| !pairing.role.is_source())
+            && self.lag().is_none_or(|lag| lag > Duration::from_millis(bound_ms))
+    }
+}
+
+/// Returns the slots that `shard` owns.
+#[must_use]
+pub fn slots_of(topology: &Topology, shard: ShardId) -> SlotSet {
+    let runs = topology.runs_of(shard);
+    SlotSet::of(&Vec::from_iter(runs.iter().map(|run| SlotRange { first: run.first, last: run.last })))
+}
+
+fn read_slot_set(runs: &[v1::SlotRun]) -> Result<SlotSet, BadMessage> {
+    Ok(SlotSet::of(&read_slots(runs)?))
+}
+
+fn write_slot_set(slots: &SlotSet) -> Vec<v1::SlotRun> {
+    write_slots(&slots.ranges())
+}
+
+/// Waits until effects are recorded. A primary without replicas keeps no log until its cluster has a pairing.
+async fn until_logged(engine: &Engine) {
+    while !with_lane(&engine.lanes, 0, |lane| lane.gathered().is_enabled()).await {
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
