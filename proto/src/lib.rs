@@ -35,7 +35,7 @@ pub mod usage;
 pub mod users;
 pub mod witness;
 
-pub use capstan_base::{ids, level, rules, slot, timing};
+pub use capstan_base::{ids, level, rules, slot, slot_set, timing};
 pub use capstan_io::{auth, env};
 
 // The modules below keep the paths of release 0.2.0 working. The compiler warns about a deprecated alias but

@@ -243,6 +243,9 @@ impl LayoutPass<'_> {
     }
 
     fn move_slots(&self, from: Option<ShardId>, to: ShardId, slots: Vec<SlotRange>) -> StepResult {
+        if self.view.topology.is_switching_over() {
+            return Err(Wait::Turn);
+        }
         let shards = &self.view.topology.shards;
         let target = shards.get(&to).ok_or(Wait::Turn)?;
         let Some(source) = from.and_then(|id| shards.get(&id)) else {

@@ -5,6 +5,8 @@
 
 use bytes::Bytes;
 use capstan_proto::ids::Version;
+use capstan_proto::pairing::Pairing;
+use capstan_proto::rpc::v1;
 use capstan_proto::topology::{Row, Topology};
 use std::collections::VecDeque;
 use std::sync::{Arc, OnceLock};
@@ -40,8 +42,10 @@ impl Change {
         let code = |row: &Row| if let Row::Library(library) = row { library.bytes() } else { 0 };
         let rules = |row: &Row| if let Row::User(user) = row { user.bytes() } else { 0 };
         let schema = |row: &Row| if let Row::SearchIndex(index) = row { index.bytes() } else { 0 };
-        self.rows.len()
-            + self.rows.iter().map(|row| code(row) + rules(row) + schema(row)).sum::<usize>() / ROW_BYTES
+        let lists =
+            |row: &Row| if let Row::Pairing(Some(pairing)) = row { pairing_bytes(pairing) } else { 0 };
+        let bytes = self.rows.iter().map(|row| code(row) + rules(row) + schema(row) + lists(row));
+        self.rows.len() + bytes.sum::<usize>() / ROW_BYTES
     }
 
     /// Returns the rows in wire format. They are encoded once and shared by all watchers.
@@ -126,6 +130,11 @@ impl Feed {
         };
         Follow { start, live: self.live.subscribe() }
     }
+}
+
+/// Returns the size of `pairing`, which grows with the number of shards and slot ranges.
+fn pairing_bytes(pairing: &Pairing) -> usize {
+    prost::Message::encoded_len(&v1::Pairing::from(pairing))
 }
 
 #[cfg(test)]

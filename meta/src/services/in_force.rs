@@ -6,7 +6,7 @@ use crate::host::GroupMember;
 use crate::state::{ClusterRequest, Done, Operation, Outcome, is_applied_by_nodes};
 use capstan_proto::ids::{NodeId, ShardId};
 use capstan_proto::in_sync::WriteSafety;
-use capstan_proto::topology::{ShardRow, Topology};
+use capstan_proto::topology::{Row, ShardRow, Topology};
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tonic::Status;
@@ -44,6 +44,13 @@ impl Awaited {
         }
         if matches!(operation, Operation::Libraries(_) | Operation::SearchIndex(_)) {
             return Self::Config(ConfigChange::Definitions);
+        }
+        // No other change of the pairing waits: a switchover or a disaster must not wait for a silent node.
+        if let Operation::Pairing(request) = operation
+            && !request.mirrored_rows().is_empty()
+        {
+            let has_users = request.mirrored_rows().iter().any(|row| matches!(row, Row::User(_)));
+            return if has_users { Self::Users } else { Self::Config(ConfigChange::Definitions) };
         }
         if matches!(operation, Operation::Users(_)) { Self::Users } else { Self::Nothing }
     }

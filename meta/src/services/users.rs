@@ -6,7 +6,9 @@ use super::propose_status;
 use crate::controller::FailoverCommands;
 use crate::host::GroupMember;
 use crate::state::{Command, Operation, Outcome};
-use capstan_proto::users::{DEFAULT_USER, UserChange};
+use capstan_proto::pairing::PairRole;
+use capstan_proto::topology::{Row, Topology};
+use capstan_proto::users::{DEFAULT_USER, UserChange, UserRow};
 use tonic::Status;
 
 /// Before the first change of the default ACL user, commits an empty change that announces the use of ACL
@@ -17,12 +19,9 @@ pub(super) async fn prepare(
     judged: PreparedProposal,
     command: impl FnOnce(Operation) -> Command,
 ) -> Result<PreparedProposal, Status> {
-    let Ok((_, FailoverCommands { operation: Operation::Users(change), .. })) = &judged else {
-        return Ok(judged);
-    };
-    let users = member.raft.state().topology().users.clone();
-    let changes_default = change.edits.iter().any(|edit| edit.name == DEFAULT_USER);
-    if !changes_default || users.get(DEFAULT_USER).is_some() || users.judge(change, 1).is_err() {
+    let Ok((_, FailoverCommands { operation, .. })) = &judged else { return Ok(judged) };
+    let is_first = stores_first_default_user(member.raft.state().topology(), operation);
+    if !is_first {
         return Ok(judged);
     }
     let announced = member.raft.submit(command(Operation::Users(UserChange::default()))).await;
@@ -32,4 +31,21 @@ pub(super) async fn prepare(
         }
         Outcome::Rejected(rejection) => Ok(Err(rejection)),
     }
+}
+
+/// Returns whether `operation` is the first to store the default ACL user, directly or from a standby's source.
+fn stores_first_default_user(topology: &Topology, operation: &Operation) -> bool {
+    if topology.users.get(DEFAULT_USER).is_some() {
+        return false;
+    }
+    if let Operation::Pairing(request) = operation {
+        let is_default =
+            |row: &Row| matches!(row, Row::User(UserRow::User(name, Some(_))) if name == DEFAULT_USER);
+        return topology.pairing.as_ref().is_some_and(|pairing| pairing.role == PairRole::Standby)
+            && request.mirrored_rows().iter().any(is_default);
+    }
+    let Operation::Users(change) = operation else { return false };
+    change.edits.iter().any(|edit| edit.name == DEFAULT_USER)
+        && topology.owns_definitions()
+        && topology.users.judge(change, 1).is_ok()
 }

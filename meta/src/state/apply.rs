@@ -13,8 +13,8 @@ use super::rejection::Rejection;
 use super::requests::{Digest, FinishedRequest};
 use super::{
     State, access, announcements, autopilot, cluster_commands, failover, key_moves, layout, levels,
-    libraries, members, migrations, notes, past, plain, planned, replicas, restore, search_indexes, settings,
-    shard_versions, slots, users, witnesses,
+    libraries, members, migrations, notes, pairing, past, plain, planned, replicas, restore, search_indexes,
+    settings, shard_versions, slots, users, witnesses,
 };
 use capstan_proto::codec;
 use capstan_proto::env::UnixMs;
@@ -105,6 +105,7 @@ impl State {
             operation => self.judge_operation(entry, command, operation),
         }?;
         plain::check_rows(&self.topology, &change.rows)?;
+        let change = pairing::add_consequences(&self.topology, change, command.leader)?;
         Ok(match command.leader {
             None => autopilot::overrides::pause_if_overridden(&self.topology, change),
             Some(_) => change,
@@ -173,6 +174,7 @@ impl State {
             Operation::Outage(outage) => Ok(outage.record(self)),
             Operation::Autopilot(change) => autopilot::judge(self, change),
             Operation::AutopilotStep(step) => autopilot::steps::judge(self, step, command, rules),
+            Operation::Pairing(request) => pairing::judge(self, request),
             Operation::PoweredOff { node, incarnation } => witnesses::powered_off(self, *node, *incarnation),
             Operation::Lost { node, incarnation, powered_off } => {
                 members::lost(self, *node, *incarnation, *powered_off, command.leader, rules)
@@ -224,6 +226,9 @@ impl State {
                 Some(step) => key_moves::record(&mut self.history, &self.topology, step, event),
                 None => self.history.push(event),
             }
+        }
+        for told in change.further_events {
+            self.history.push(event(version, command.at, &command.author, told, self.topology.level));
         }
         let length = self.topology.setting_number(HISTORY_LENGTH);
         let bytes = levels::history_bytes_max(self.topology.level);

@@ -21,6 +21,10 @@ pub(super) struct Change {
     pub(super) rows: Vec<Row>,
     /// The event to add to the history, if any.
     pub(super) event: Option<EventText>,
+    /// The events that record what the command means for the pairing. They follow `event`.
+    pub(super) further_events: Vec<EventText>,
+    /// The shard that the command gives a primary without the shard's data.
+    pub(super) lost_shard: Option<ShardId>,
     /// Set if the event is a step of a key-by-key slot move.
     pub(super) key_move: Option<Step>,
     /// If the command lowers the lease duration, the old duration, for which existing leases may still run
@@ -74,6 +78,8 @@ impl Change {
             done,
             rows: Vec::new(),
             event: None,
+            further_events: Vec::new(),
+            lost_shard: None,
             key_move: None,
             lowered: None,
             shards_created: 0,

@@ -260,6 +260,9 @@ pub enum Operation {
     /// Takes one step towards the shape that autopilot aims at.
     #[serde(skip)]
     AutopilotStep(super::AutopilotStep),
+    /// Changes this cluster's side of a pair of a source and its standby.
+    #[serde(skip)]
+    Pairing(Box<super::PairingRequest>),
 }
 
 /// Whether a drain begins or ends.

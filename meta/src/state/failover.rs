@@ -11,7 +11,7 @@ use super::injected_bugs::{Bug, Switches};
 use super::outcome::Done;
 use super::promotion::{Consent, Fence, Promote};
 use super::rejection::Rejection;
-use super::{State, holders, in_sync, witnesses};
+use super::{State, holders, in_sync, pairing, witnesses};
 use capstan_proto::env::UnixMs;
 use capstan_proto::event::legacy::{self, Sentences};
 use capstan_proto::event::{Facts, Kind, Loss, Subject};
@@ -84,11 +84,9 @@ pub(super) fn promote(
         Row::Cluster { group, config_epoch },
     ];
     rows.extend(old_primary(state, shard, candidate, promote).map(Row::Node));
-    Ok(Change::with_event(
-        Done::Promoted { epoch, config_epoch },
-        rows,
-        promotion_event(shard, candidate, promote, epoch, proposed_at, state.topology.level),
-    ))
+    let event = promotion_event(shard, candidate, promote, epoch, proposed_at, state.topology.level);
+    let lost_shard = pairing::loses_shard(shard, candidate, promote).then_some(shard.id);
+    Ok(Change { lost_shard, ..Change::with_event(Done::Promoted { epoch, config_epoch }, rows, event) })
 }
 
 /// Returns the old primary's updated row, if it changes. The row records whether the node was replaced by an

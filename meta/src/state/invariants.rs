@@ -3,7 +3,7 @@
 //! Tests run the checks after each command, and snapshots are checked when they are loaded. Nothing is
 //! repaired.
 
-use super::{MIGRATIONS_MAX, NODES_MAX, REPLICAS_MAX, SHARDS_MAX, State};
+use super::{MIGRATIONS_MAX, NODES_MAX, REPLICAS_MAX, SHARDS_MAX, State, pairing};
 use capstan_proto::ids::{NodeId, ShardId};
 use capstan_proto::level::Level;
 use capstan_proto::migration::Mark;
@@ -78,6 +78,9 @@ pub enum InvariantViolation {
     /// Slots or a config epoch are staged for a node that already has a shard or does not exist.
     #[error("node {0} brings something along and has a shard, or does not exist")]
     InvalidStaged(NodeId),
+    /// The pairing has an invalid id or address, or a field that its role does not have.
+    #[error("the pairing does not fit its role")]
+    InvalidPairing,
     /// The group's identity, a shard or a node disappeared when it was not allowed to.
     #[error("{0} vanished")]
     Vanished(String),
@@ -99,6 +102,12 @@ pub fn check(before: &State, after: &State) -> Result<(), InvariantViolation> {
     }
     if new.config_epoch < old.config_epoch {
         return Err(InvariantViolation::WentBack("the config epoch"));
+    }
+    if let (Some(was), Some(now)) = (&old.pairing, &new.pairing)
+        && was.generation.pair == now.generation.pair
+        && now.generation.number < was.generation.number
+    {
+        return Err(InvariantViolation::WentBack("the generation of the pair"));
     }
     if old.group.is_some() && new.group != old.group {
         return Err(InvariantViolation::Vanished("the group's identity".to_owned()));
@@ -209,6 +218,9 @@ pub fn well_formed(state: &State) -> Result<(), InvariantViolation> {
     check_members(topology)?;
     check_moving_slots(topology)?;
     check_numbers(state)?;
+    if topology.pairing.as_deref().is_some_and(|it| !pairing::is_well_formed(it)) {
+        return Err(InvariantViolation::InvalidPairing);
+    }
     if let Some(stranger) = topology.drained.iter().find(|node| !topology.nodes.contains_key(node)) {
         return Err(InvariantViolation::DrainedUnknown(*stranger));
     }

@@ -11,6 +11,7 @@ use capstan_proto::topology::{Row, Topology};
 use std::sync::Arc;
 
 pub(super) fn judge(state: &State, change: &LibraryChange) -> Result<Change, Rejection> {
+    super::pairing::check_own_definitions(&state.topology)?;
     let before = &state.topology.libraries;
     let after = before.after(change, Scope::Cluster).map_err(|conflict| rejection(&conflict))?;
     let (mut rows, mut told) = (Vec::new(), Vec::new());

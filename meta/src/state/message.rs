@@ -98,6 +98,7 @@ impl Message {
             Deed::Outage(outage) => Operation::Outage(outage.into()),
             Deed::AutopilotChange(change) => Operation::Autopilot(change.try_into()?),
             Deed::AutopilotStep(step) => Operation::AutopilotStep(step.try_into()?),
+            Deed::Pairing(change) => Operation::Pairing(Box::new(change.try_into()?)),
             Deed::PoweredOff(statement) => powered_off(statement)?,
             Deed::Lost(declaration) => lost(declaration)?,
             Deed::EndAnnouncement(end) => Operation::EndAnnouncement(end.try_into()?),
@@ -215,6 +216,7 @@ fn to_protobuf(operation: &Operation) -> Option<(Level, Deed)> {
         Operation::Outage(outage) => (Level::EIGHTH, Deed::Outage((*outage).into())),
         Operation::Autopilot(change) => (change.level(), Deed::AutopilotChange(change.into())),
         Operation::AutopilotStep(step) => (Level::EIGHTH, Deed::AutopilotStep(step.into())),
+        Operation::Pairing(request) => (Level::TENTH, Deed::Pairing(request.as_ref().into())),
         Operation::PoweredOff { node, incarnation } => {
             let (node, incarnation) = (id(node), Some(incarnation.into()));
             (Level::SEVENTH, Deed::PoweredOff(v1::PoweredOff { node, incarnation }))

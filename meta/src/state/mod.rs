@@ -7,8 +7,9 @@
 //! Each kind of command is validated in its own module: [`members`], [`slots`], [`failover`], [`holders`],
 //! [`in_sync`], [`witnesses`], [`planned`], [`migrations`], [`announcements`], [`replicas`],
 //! [`cluster_commands`], [`layout`], [`notes`], [`settings`], [`libraries`], [`users`], [`access`],
-//! [`autopilot`], [`levels`] and [`restore`]. [`apply`] orders the steps, and [`invariants`] states what must
-//! hold after each command. [`levels`] also defines what two releases that read the same log must agree on.
+//! [`autopilot`], [`pairing`], [`levels`] and [`restore`]. [`apply`] orders the steps, and [`invariants`] states
+//! what must hold after each command. [`levels`] also defines what two releases that read the same log must
+//! agree on.
 
 mod access;
 mod announcements;
@@ -35,6 +36,7 @@ mod migrations;
 mod notes;
 mod outage;
 mod outcome;
+mod pairing;
 mod past;
 mod plain;
 mod planned;
@@ -72,6 +74,7 @@ pub(crate) use migrations::EMPTIED_EVIDENCE;
 pub use migrations::{MIGRATIONS_MAX, MigrationOutcome, MigrationRequest};
 pub use outage::Outage;
 pub use outcome::{Applied, Done, Outcome};
+pub use pairing::{PairingRequest, PairingStep, Source};
 pub use past::NotKept;
 pub use promotion::{Consent, Fence, Observations, Promote};
 pub use rejection::Rejection;

@@ -206,6 +206,7 @@ pub(super) fn replaced_by(before: &Topology, row: &Row) -> Vec<Row> {
         Row::Staged { node, .. } => vec![staged(*node)],
         Row::Layout(_) => vec![Row::Layout(before.layout.clone())],
         Row::Autopilot(_) => vec![Row::Autopilot(before.autopilot.clone())],
+        Row::Pairing(_) => vec![Row::Pairing(before.pairing.clone())],
         Row::SlotVersion { shard, slots, .. } => {
             before.slot_versions.of(*shard).within(*slots).into_iter().map(versioned(*shard)).collect()
         }

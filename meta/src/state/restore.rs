@@ -4,7 +4,8 @@
 //! next generation. The lost group may have committed more than anyone observed, so epochs and attempt ids
 //! jump beyond any value that it could have reached. Failovers and migrations in progress are aborted: a node
 //! acts on the end of one only after seeing that end, which would then be part of the restored state (rule
-//! `commit-ends-attempt`).
+//! `commit-ends-attempt`). The pairing stays as it is, so a standby or a fenced cluster does not become
+//! writable. The nodes end a switchover that is in progress, as they do after any other interruption.
 
 use super::change::{Change, EventText};
 use super::outcome::Done;

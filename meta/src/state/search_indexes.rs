@@ -10,6 +10,7 @@ use capstan_proto::topology::{Row, Topology};
 use std::sync::Arc;
 
 pub(super) fn judge(state: &State, change: &IndexChange) -> Result<Change, Rejection> {
+    super::pairing::check_own_definitions(&state.topology)?;
     let catalog = &state.topology.search_indexes;
     let written = catalog.written_rows(change).map_err(|conflict| rejection(&conflict))?;
     let changed = written.into_iter().filter(|row| catalog.get(&row.name) != Some(row));

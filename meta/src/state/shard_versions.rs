@@ -8,7 +8,8 @@
 //! * the slots that are open at the shard, and the slots that it has released;
 //! * the slots that the shard gains or loses (a move affects both the old and the new owner);
 //! * the node row of its primary, which has the incarnation that the grant is for, except for its lag
-//!   counter.
+//!   counter;
+//! * the pairing, except for the progress of a copy or a switchover and the other cluster's addresses.
 //!
 //! A grant also names the version of the shard's *configuration*: the settings that nodes act on, the
 //! function libraries, the search indexes, the shard's `write-safety` override, and the last removal of one
@@ -24,6 +25,7 @@
 use super::settings::is_applied_by_nodes;
 use capstan_proto::holding::Holding;
 use capstan_proto::ids::{NodeId, ShardId, Version};
+use capstan_proto::pairing::Pairing;
 use capstan_proto::settings::NODE_TIMEOUT;
 use capstan_proto::slot::Slot;
 use capstan_proto::topology::{NodeRow, Row, Topology};
@@ -118,6 +120,13 @@ fn changes_only_lag_counter(before: &Topology, node: &NodeRow) -> bool {
     })
 }
 
+/// Returns whether a primary that misses the change to `new` refuses at least what it must refuse. Slots lose
+/// their copy only together with a change of the role or of `losses`.
+fn changes_only_progress(before: &Topology, new: &Pairing) -> bool {
+    let essence = |it: &Pairing| (it.generation, it.role, it.attempt, it.losses, it.accepted_losses);
+    before.pairing.as_deref().is_some_and(|old| essence(old) == essence(new))
+}
+
 /// Returns the shards whose primaries are affected by `row`. `before` is the topology before the row is
 /// applied.
 pub(super) fn affected_shards(before: &Topology, row: &Row) -> Vec<ShardId> {
@@ -132,6 +141,8 @@ pub(super) fn affected_shards(before: &Topology, row: &Row) -> Vec<ShardId> {
         // The primary must know that a slot is open, because a key that it lacks may be on another shard.
         Row::Open { shard, .. } => vec![*shard],
         Row::SlotVersion { shard, .. } => vec![*shard],
+        Row::Pairing(Some(pairing)) if changes_only_progress(before, pairing) => Vec::new(),
+        Row::Pairing(_) => before.shards.keys().copied().collect(),
         Row::Node(node) if changes_only_lag_counter(before, node) => Vec::new(),
         Row::Node(node) => before.led_by(node.id).map(|shard| shard.id).into_iter().collect(),
         Row::NodeGone(_)

@@ -10,6 +10,10 @@ use capstan_proto::topology::Row;
 use capstan_proto::users::{Conflict, OUTDATED, UserChange, UserRow};
 
 pub(super) fn judge(state: &State, change: &UserChange) -> Result<Change, Rejection> {
+    // A standby also announces the use of ACL users, before it mirrors the default user.
+    if !change.edits.is_empty() {
+        super::pairing::check_own_definitions(&state.topology)?;
+    }
     let before = &state.topology.users;
     // A new ACL user's serial number is derived from the state's version. A deletion raises the version, so a
     // user that is deleted and created again gets a different serial.

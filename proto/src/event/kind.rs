@@ -92,4 +92,18 @@ kinds! {
     MigrationBegun = "migration-begun", "A slot migration began. The subject's shard is the source.";
     MigrationCompleted = "migration-completed", "A slot migration, or a run of key-by-key moves, completed.";
     MigrationAborted = "migration-aborted", "A slot migration was cancelled or failed.";
+
+    StandbyAccepted = "standby-accepted", "The cluster became the source of a new pair.";
+    FollowingBegun = "following-begun", "The cluster became a standby, and began its first copy.";
+    StandbyCopied = "standby-copied", "The standby got a copy of the last slots that it lacked.";
+    DefinitionsMirrored = "definitions-mirrored", "The standby took over function libraries, search indexes or ACL users.";
+    PairingLossRecorded = "pairing-loss-recorded", "A paired cluster went on to serve slots without their data.";
+    SourceLossAccepted = "source-loss-accepted", "An operator let the standby follow a source that had lost data.";
+    SwitchoverBegun = "switchover-begun", "The standby began a switchover, or the source paused its writes for one.";
+    SwitchoverAborted = "switchover-aborted", "This cluster gave up a switchover.";
+    SwitchoverDecided = "switchover-decided", "The source became the standby.";
+    SwitchoverCompleted = "switchover-completed", "The standby became the source in a switchover.";
+    StandbyPromoted = "standby-promoted", "An operator made the cluster the source by force.";
+    ClusterFenced = "cluster-fenced", "The cluster learnt that the other cluster of its pair was promoted.";
+    PairingEnded = "pairing-ended", "The cluster was detached from its source or its standby.";
 }

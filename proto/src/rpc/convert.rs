@@ -11,7 +11,7 @@ use crate::level::Level;
 use crate::migration::{Mark, Migration, MigrationId, MigrationKind, Staged};
 use crate::reach::Reach;
 use crate::slot::{Slot, SlotRange};
-use crate::topology::{NodeRow, ProcessPlace, Row, ShardPhase, ShardRow, SlotRun, SlotVersion};
+use crate::topology::{NodeRow, ProcessPlace, Row, ShardPhase, ShardRow, SlotRun, SlotVersion, pairing};
 use bytes::Bytes;
 use std::sync::Arc;
 
@@ -290,6 +290,7 @@ both_ways!(
                 Row::SearchIndexGone(name) => W::SearchIndexGone(name.clone()),
                 Row::User(row) => W::User(row.into()),
                 Row::Autopilot(row) => W::Autopilot(row.as_ref().into()),
+                Row::Pairing(row) => W::Pairing(pairing::write_row(row.as_deref())),
                 Row::Migration(migration) => W::Migration(migration.into()),
                 Row::MigrationGone(id) => W::MigrationGone(id.into()),
                 Row::Layout(plan) => W::Layout(LayoutPlan::to_row(plan.as_deref())),
@@ -329,6 +330,7 @@ both_ways!(
             W::SearchIndexGone(name) => Self::SearchIndexGone(name),
             W::User(row) => Self::User(row.try_into()?),
             W::Autopilot(row) => Self::Autopilot(Arc::new(row.try_into()?)),
+            W::Pairing(row) => Self::Pairing(pairing::read_row(&row)?),
             W::Migration(migration) => Self::Migration(migration.try_into()?),
             W::MigrationGone(id) => Self::MigrationGone(id.try_into()?),
             W::Open(open) => open_row(open)?,

@@ -12,6 +12,7 @@ mod addresses;
 mod coverage;
 mod location;
 mod owners;
+pub(crate) mod pairing;
 mod place;
 mod row_key;
 mod table;
@@ -37,6 +38,7 @@ use crate::layout::LayoutPlan;
 use crate::level::Level;
 use crate::library::{Libraries, Library};
 use crate::migration::{Mark, Migration, MigrationId, Staged};
+use crate::pairing::Pairing;
 use crate::reach::Reach;
 use crate::search_index::{Catalog, IndexRow};
 use crate::slot::{Slot, SlotRange};
@@ -236,6 +238,9 @@ pub enum Row {
     /// A search index was dropped.
     #[serde(skip)]
     SearchIndexGone(String),
+    /// This cluster's side of its pair, if any.
+    #[serde(skip)]
+    Pairing(Option<Arc<Pairing>>),
 }
 
 /// One version of the cluster as data nodes, clients and tools see it. Clones share the nodes, shards and
@@ -274,7 +279,7 @@ pub struct Topology {
     pub users: Users,
     pub autopilot: Arc<Autopilot>,
     /// This cluster's side of its pair, if it has a standby or is one.
-    pub pairing: Option<Arc<crate::pairing::Pairing>>,
+    pub pairing: Option<Arc<Pairing>>,
     owners: Owners,
 }
 
@@ -350,6 +355,7 @@ impl Topology {
             Row::SearchIndexGone(name) => self.search_indexes.remove(&name),
             Row::User(row) => self.users.change(row),
             Row::Autopilot(row) => std::mem::replace(&mut self.autopilot, row) != self.autopilot,
+            Row::Pairing(pairing) => std::mem::replace(&mut self.pairing, pairing) != self.pairing,
         }
     }
 
@@ -385,6 +391,7 @@ impl Topology {
         rows.extend(self.libraries.iter().cloned().map(Row::Library));
         rows.extend(self.search_indexes.iter().cloned().map(Row::SearchIndex));
         rows.extend(self.users.rows().map(Row::User));
+        rows.extend(self.pairing.iter().map(|pairing| Row::Pairing(Some(Arc::clone(pairing)))));
         if *self.autopilot != Autopilot::default() {
             rows.push(Row::Autopilot(Arc::clone(&self.autopilot)));
         }

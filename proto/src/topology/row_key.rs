@@ -35,6 +35,8 @@ pub enum RowKey {
     Autopilot,
     /// A search index or its removal.
     SearchIndex(String),
+    /// The pairing or its end.
+    Pairing,
 }
 
 impl Row {
@@ -60,6 +62,7 @@ impl Row {
             Self::LibraryGone(name) => RowKey::Library(name.clone()),
             Self::User(row) => RowKey::User(row.name().map(str::to_owned)),
             Self::Autopilot(_) => RowKey::Autopilot,
+            Self::Pairing(_) => RowKey::Pairing,
             Self::SearchIndex(index) => RowKey::SearchIndex(index.name.clone()),
             Self::SearchIndexGone(name) => RowKey::SearchIndex(name.clone()),
         })

@@ -94,6 +94,19 @@ impl Topic {
             | Kind::BackupScheduleChanged
             | Kind::AutopilotChanged
             | Kind::LayoutChanged
+            | Kind::StandbyAccepted
+            | Kind::FollowingBegun
+            | Kind::StandbyCopied
+            | Kind::DefinitionsMirrored
+            | Kind::PairingLossRecorded
+            | Kind::SourceLossAccepted
+            | Kind::SwitchoverBegun
+            | Kind::SwitchoverAborted
+            | Kind::SwitchoverDecided
+            | Kind::SwitchoverCompleted
+            | Kind::StandbyPromoted
+            | Kind::ClusterFenced
+            | Kind::PairingEnded
             | Kind::Other => Self::Cluster,
         }
     }

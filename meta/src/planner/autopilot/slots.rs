@@ -43,6 +43,8 @@ pub(super) fn plan(round: &mut Round<'_>, is_growing: bool) {
         round.obstacle(what, "`capstan repair` gives them to the shards that have their keys");
     } else if is_growing || !is_unfinished {
         // The slots stay where they are.
+    } else if topology.is_switching_over() {
+        round.wait("a switchover is in progress".to_owned());
     } else if let Some((slot, _)) = topology.open.keys().next() {
         let remedy = "wait for the tool that is moving its keys, or run `capstan repair`";
         round.obstacle(format!("slot {slot} is open"), remedy);

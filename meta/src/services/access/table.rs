@@ -130,6 +130,7 @@ fn command_role(verb: &Verb) -> (Role, &'static str) {
         Verb::Libraries(_) => (Owner, "changing function libraries"),
         Verb::SearchIndex(_) => (Owner, "changing search indexes"),
         Verb::Users(_) => (Owner, "changing ACL users"),
+        Verb::Pairing(_) => (Owner, "changing the pairing with another cluster"),
         Verb::Access(_) => (Owner, "granting or revoking access"),
     }
 }

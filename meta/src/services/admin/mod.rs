@@ -130,6 +130,9 @@ fn awaited_level(operation: &Operation) -> Option<Level> {
     if matches!(operation, Operation::SearchIndex(_)) {
         return Some(Level::NINTH);
     }
+    if matches!(operation, Operation::Pairing(_)) {
+        return Some(Level::TENTH);
+    }
     let is_sixth = matches!(operation, Operation::Libraries(_) | Operation::Users(_));
     is_sixth.then_some(Level::SIXTH).or(matches!(operation, Operation::Autopilot(_)).then_some(Level::EIGHTH))
 }

@@ -76,6 +76,9 @@ pub(super) fn operation(verb: v1::Verb, who: &str) -> Result<Operation, Status> 
         v1::verb::Verb::Autopilot(change) => {
             Operation::Autopilot(change.try_into().map_err(invalid_argument)?)
         }
+        v1::verb::Verb::Pairing(change) => {
+            Operation::Pairing(Box::new(change.try_into().map_err(invalid_argument)?))
+        }
         v1::verb::Verb::Failover(_)
         | v1::verb::Verb::Lost(_)
         | v1::verb::Verb::Stopped(_)

@@ -83,7 +83,8 @@ impl Interest {
             | Row::LibraryGone(_)
             | Row::SearchIndex(_)
             | Row::SearchIndexGone(_)
-            | Row::User(_) => true,
+            | Row::User(_)
+            | Row::Pairing(_) => true,
             Row::Cluster { .. } | Row::Layout(_) | Row::Autopilot(_) => false,
         }
     }

@@ -56,6 +56,7 @@ fn would_be_undone(before: &Topology, row: &Row) -> bool {
         | Row::SearchIndex(_)
         | Row::SearchIndexGone(_)
         | Row::User(_)
+        | Row::Pairing(_)
         | Row::Autopilot(_) => false,
     }
 }

@@ -13,9 +13,29 @@ use capstan_proto::event::{Facts, Kind, Loss};
 use capstan_proto::ids::AttemptId;
 use capstan_proto::level::Level;
 
+/// The kinds that exist from feature level 10 on, and so are always stored with their facts.
+const PAIRING_KINDS: [Kind; 13] = [
+    Kind::StandbyAccepted,
+    Kind::FollowingBegun,
+    Kind::StandbyCopied,
+    Kind::DefinitionsMirrored,
+    Kind::PairingLossRecorded,
+    Kind::SourceLossAccepted,
+    Kind::SwitchoverBegun,
+    Kind::SwitchoverAborted,
+    Kind::SwitchoverDecided,
+    Kind::SwitchoverCompleted,
+    Kind::StandbyPromoted,
+    Kind::ClusterFenced,
+    Kind::PairingEnded,
+];
+
 /// Asserts that an event gets the same facts below feature level 9, where only its sentences are stored. It
 /// is called for every event that any unit test of this crate writes.
 pub(in crate::state) fn assert_sentences_match_facts(told: &EventText) {
+    if PAIRING_KINDS.contains(&told.facts.kind) {
+        return;
+    }
     let sentences = Sentences { what: &told.what, why: &told.why, evidence: &told.evidence, time: UnixMs(1) };
     let mut written = legacy::with_observations(told.facts.clone(), sentences);
     // Only the planner's reason names a promotion's attempt, and tests make up their own reasons.

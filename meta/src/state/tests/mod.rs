@@ -20,6 +20,7 @@ mod layouts;
 mod levels;
 mod libraries;
 mod moving;
+mod pairing;
 mod past;
 mod plain;
 mod planned;

@@ -3,6 +3,8 @@
 use super::cluster::Cluster;
 use super::{replica_of, three_shards};
 use capstan_proto::balance::{Balance, Quantity};
+use capstan_proto::pairing::{PairRole, Pairing};
+use capstan_proto::rpc::v1;
 use capstan_proto::slot::Slot;
 use capstan_proto::topology::{Row, SlotRun};
 
@@ -78,4 +80,18 @@ fn shard_of_weight_0_gets_nothing_when_all_slots_are_assigned_anew() {
     cluster.0.topology.set(Row::Slots(SlotRun { first, last, owner: None }));
     cluster.converge();
     assert_eq!(cluster.slot_counts(), [0, 8192, 8192]);
+}
+
+#[test]
+fn no_slot_moves_during_a_switchover() {
+    let mut cluster = three_shards();
+    let role = PairRole::Demoting as u32;
+    let demoting = v1::Pairing { id: 1, role, peer_group: vec![9; 16].into(), ..Default::default() };
+    cluster.0.topology.set(Row::Pairing(Some(Pairing::try_from(&demoting).expect("valid").into())));
+    cluster.aim().shape.shards = 2;
+    let plan = cluster.plan();
+    assert!(plan.waits.iter().any(|wait| wait.contains("switchover")), "{plan:#?}");
+    assert!(plan.steps.iter().all(|step| !step.what.starts_with("move slots")), "{plan:#?}");
+    cluster.0.topology.set(Row::Pairing(None));
+    assert!(cluster.converge().iter().any(|step| step.starts_with("move slots")));
 }

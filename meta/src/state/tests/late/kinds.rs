@@ -2,7 +2,7 @@
 
 use crate::state::Operation;
 
-pub(super) const KINDS: [&str; 35] = [
+pub(super) const KINDS: [&str; 36] = [
     "Found",
     "Register",
     "Dead",
@@ -38,6 +38,7 @@ pub(super) const KINDS: [&str; 35] = [
     "Outage",
     "Autopilot",
     "AutopilotStep",
+    "Pairing",
 ];
 
 /// Returns the name of the command's kind. A new kind needs a name here and a test case.
@@ -78,6 +79,7 @@ pub(super) fn kind(operation: &Operation) -> &'static str {
         Operation::Outage(_) => "Outage",
         Operation::Autopilot(_) => "Autopilot",
         Operation::AutopilotStep(_) => "AutopilotStep",
+        Operation::Pairing(_) => "Pairing",
         // Another encoding of one of the other kinds.
         Operation::Message(_) => "Message",
     }

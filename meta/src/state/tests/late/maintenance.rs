@@ -3,9 +3,12 @@
 use super::{Case, Expected, next_incarnation};
 use crate::state::tests::builders::{Fixture, node, register, shard};
 use crate::state::tests::layouts::moves_a_range;
+use crate::state::tests::pairing;
 use crate::state::tests::replicas::migrates;
 use crate::state::tests::restores::loses_its_group;
-use crate::state::{Action, AutopilotChange, AutopilotStep, Done, Operation, WitnessChange, WitnessStep};
+use crate::state::{
+    Action, AutopilotChange, AutopilotStep, Done, Operation, PairingStep, WitnessChange, WitnessStep,
+};
 use capstan_proto::access::{AccessChange, Credential, Identity, Kind, Role};
 use capstan_proto::level::Level;
 use capstan_proto::library::{Library, LibraryChange, Policy};
@@ -58,6 +61,7 @@ pub(super) fn cases() -> Vec<Case> {
         outage(),
         autopilot_change(),
         autopilot_step(),
+        demotion(),
         case(
             "a migration of a replica, after it has its new copy",
             migrates,
@@ -77,6 +81,18 @@ pub(super) fn cases() -> Vec<Case> {
             Expected::Refused("NOTRESTORED"),
         ),
     ]
+}
+
+fn demotion() -> Case {
+    Case {
+        what: "a demotion, after its switchover was aborted",
+        command: |bench| {
+            *bench = pairing::source();
+            pairing::request(bench, PairingStep::Demote { attempt: 1 })
+        },
+        moves_on: |bench| pairing::take(bench, pairing::abort(1)),
+        then: Expected::Refused("PAIRING"),
+    }
 }
 
 fn library() -> Case {

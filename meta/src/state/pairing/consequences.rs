@@ -1,0 +1,136 @@
+//! What all other commands mean for the pairing.
+//!
+//! A cluster that goes on to serve slots without their data counts a loss, so that its standby does not copy
+//! the emptiness (rule `loss-stops-standby`). The ends of a switchover describe fixed owners of the slots, so
+//! any move aborts it. Both are derived from a command's rows, so a new command cannot forget them.
+
+use super::{event, refusal, row, slots_of, switchover};
+use crate::state::change::Change;
+use crate::state::promotion::{Consent, Promote};
+use crate::state::rejection::Rejection;
+use capstan_proto::event::{Kind, Loss};
+use capstan_proto::ids::{LeaderId, Position};
+use capstan_proto::migration::MigrationKind;
+use capstan_proto::pairing::{PairRole, Pairing};
+use capstan_proto::slot::SlotRange;
+use capstan_proto::slot_set::SlotSet;
+use capstan_proto::topology::{NodeRow, Row, ShardRow, Topology};
+
+/// Extends `change` by its effect on the pairing, or rejects it if the cluster's role forbids it. `leader` is
+/// set if the meta leader has decided the change.
+pub(in crate::state) fn add_consequences(
+    before: &Topology,
+    mut change: Change,
+    leader: Option<LeaderId>,
+) -> Result<Change, Rejection> {
+    let Some(present) = before.pairing.as_deref() else { return Ok(change) };
+    check_moves(before, present, &change.rows, leader)?;
+    let (moves_slots, lost) = (change.rows.iter().any(is_move), lost_slots(before, &change));
+    if !moves_slots && lost.is_empty() {
+        return Ok(change);
+    }
+    let mut pairing = present.clone();
+    if moves_slots {
+        pairing.handover = None;
+    }
+    if !lost.is_empty() {
+        let what = record_loss(&mut pairing, &lost);
+        change.further_events.push(event(Kind::PairingLossRecorded, what));
+    }
+    let why = if lost.is_empty() { "slots began to move" } else { "the data of some slots was lost" };
+    change.further_events.extend(switchover::end_attempt(&mut pairing, why));
+    change.rows.push(row(pairing));
+    Ok(change)
+}
+
+/// Rejects a direct change of function libraries, search indexes or ACL users, unless the cluster takes writes.
+pub(in crate::state) fn check_own_definitions(topology: &Topology) -> Result<(), Rejection> {
+    let why = match topology.pairing.as_ref().map(|pairing| pairing.role) {
+        None | Some(PairRole::Active) => return Ok(()),
+        Some(PairRole::Demoting) => "a switchover is in progress: repeat the change on the source afterwards",
+        Some(PairRole::Standby) => "this cluster is a standby: make the change on its source",
+        Some(PairRole::Fenced) => "this cluster is fenced: make the change on the cluster that was promoted",
+    };
+    Err(read_only(why))
+}
+
+/// Returns whether `candidate` lacks the data of its shard, and not only the latest writes: it has neither a
+/// complete nor a recovered copy, or its copy is from before some slots arrived.
+pub(in crate::state) fn loses_shard(shard: &ShardRow, candidate: &NodeRow, promote: &Promote) -> bool {
+    let position = match (&promote.consent, promote.observed.and_then(|observed| observed.loss)) {
+        (Consent::None | Consent::Recovered, _) => return false,
+        // In a forced handover, `promote.position` is that of the old primary.
+        (Consent::Operator { .. }, Some(Loss::Possible { after, .. })) => {
+            after.or(candidate.whole.then_some(promote.position)).unwrap_or_default()
+        }
+        (Consent::Operator { .. } | Consent::NoCopyLeft, _) => promote.position,
+    };
+    !candidate.whole && position == Position::default() || shard.floor > Some(position)
+}
+
+fn read_only(why: &str) -> Rejection {
+    Rejection::InWords {
+        code: "READONLY".to_owned(),
+        text: why.to_owned(),
+        redis: Some(format!("READONLY {why}")),
+    }
+}
+
+fn check_moves(
+    before: &Topology,
+    present: &Pairing,
+    rows: &[Row],
+    leader: Option<LeaderId>,
+) -> Result<(), Rejection> {
+    if !present.role.is_source() && rows.iter().any(|row| matches!(row, Row::Open { mark: Some(_), .. })) {
+        return Err(read_only(
+            "this cluster takes no writes, so its keys cannot move one by one: move whole slots instead",
+        ));
+    }
+    // The leader's step may have been planned before the switchover began. An operator's migration aborts it.
+    let is_copied = |row: &Row| matches!(row, Row::Migration(it) if it.way == MigrationKind::Copied);
+    match leader.is_some() && before.is_switching_over() && rows.iter().any(is_copied) {
+        true => Err(refusal("a switchover is in progress, and slots move only after it")),
+        false => Ok(()),
+    }
+}
+
+fn is_move(row: &Row) -> bool {
+    matches!(row, Row::Slots(_) | Row::Migration(_) | Row::MigrationGone(_) | Row::Open { .. })
+}
+
+/// Returns the slots that are served without their data after `change`.
+fn lost_slots(before: &Topology, change: &Change) -> SlotSet {
+    let assigned = change.rows.iter().filter_map(|row| {
+        let Row::Slots(run) = row else { return None };
+        run.owner.map(|_| SlotRange { first: run.first, last: run.last })
+    });
+    let mut lost = SlotSet::of(&Vec::from_iter(assigned));
+    if !lost.is_empty() {
+        for migration in before.migrations.values().filter(|it| it.way != MigrationKind::Left) {
+            lost.remove_all(&SlotSet::of(&migration.slots));
+        }
+    }
+    if let Some(shard) = change.lost_shard {
+        lost.add_all(&slots_of(before, shard));
+        // A shard that imports an open slot had the keys that were moved so far.
+        before.open.keys().filter(|(_, at)| *at == shard).for_each(|(slot, _)| lost.add(*slot));
+    }
+    lost
+}
+
+/// Counts the loss of the slots `lost`, and returns its description for the history.
+fn record_loss(pairing: &mut Pairing, lost: &SlotSet) -> String {
+    pairing.losses = pairing.losses.saturating_add(1);
+    let consequence = match pairing.role {
+        PairRole::Active | PairRole::Demoting => "the standby keeps its data, and stops following",
+        PairRole::Fenced => "they are copied when the cluster follows again",
+        PairRole::Standby => {
+            let mut uncopied = SlotSet::of(&pairing.uncopied);
+            uncopied.add_all(lost);
+            pairing.uncopied = uncopied.ranges();
+            "they are copied from the source again"
+        }
+    };
+    format!("recorded that {} slots have lost their data: {consequence}", lost.count())
+}

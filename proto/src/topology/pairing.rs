@@ -1,0 +1,30 @@
+//! What the pairing means for the rest of the cluster state, and its row as a message.
+
+use super::Topology;
+use crate::pairing::{PairRole, Pairing};
+use crate::rpc::convert::BadMessage;
+use crate::rpc::v1;
+use std::sync::Arc;
+
+impl Topology {
+    /// Returns whether a switchover is in progress, in which this cluster is the source or the standby.
+    #[must_use]
+    pub fn is_switching_over(&self) -> bool {
+        self.pairing.as_ref().is_some_and(|it| it.role == PairRole::Demoting || it.switchover.is_some())
+    }
+
+    /// Returns whether clients may change the function libraries, search indexes and ACL users.
+    #[must_use]
+    pub fn owns_definitions(&self) -> bool {
+        self.pairing.as_ref().is_none_or(|pairing| pairing.role == PairRole::Active)
+    }
+}
+
+/// Encodes the row of the pairing. The id 0 stands for none.
+pub(crate) fn write_row(pairing: Option<&Pairing>) -> v1::Pairing {
+    pairing.map(v1::Pairing::from).unwrap_or_default()
+}
+
+pub(crate) fn read_row(row: &v1::Pairing) -> Result<Option<Arc<Pairing>>, BadMessage> {
+    (row.id != 0).then(|| Pairing::try_from(row).map(Arc::new)).transpose()
+}
