@@ -15,7 +15,7 @@ mod monitor;
 mod readiness;
 mod resident;
 mod sentinel;
-mod standby;
+mod stand_in;
 mod unix_socket;
 mod usage;
 
@@ -213,7 +213,7 @@ impl Server {
     async fn serve_until(self, stop: Boxed<'_, ()>) -> Result<(), NodeError> {
         let core = self.core;
         capstan_node_store::prefault::start();
-        let standby = standby::Standby::start(core.engine.clone())
+        let stand_in = stand_in::StandIn::start(core.engine.clone())
             .map_err(|error| NodeError::Ended(format!("cannot start a thread: {error}")))?;
         let mut tasks = tokio::task::JoinSet::new();
         for listener in self.listeners.into_iter().chain(self.other_listeners) {
@@ -257,7 +257,7 @@ impl Server {
         tasks.shutdown().await;
         finish::clients(&core).await;
         // Replies wait for the batcher, so it stops after the last client.
-        drop(standby);
+        drop(stand_in);
         batcher.abort();
         peers.shutdown().await;
         let closed = capstan_node_engine::persistence::close(&core.disk).await;

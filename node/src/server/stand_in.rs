@@ -15,14 +15,14 @@ use std::time::Duration;
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A handle to the thread, which ends when this is dropped.
-pub(super) struct Standby {
+pub(super) struct StandIn {
     _stop: mpsc::SyncSender<()>,
 }
 
-impl Standby {
+impl StandIn {
     pub(super) fn start(engine: Arc<Engine>) -> io::Result<Self> {
         let (_stop, stopped) = mpsc::sync_channel(0);
-        std::thread::Builder::new().name("capstan-standby".into()).spawn(move || run(&engine, &stopped))?;
+        std::thread::Builder::new().name("capstan-stand-in".into()).spawn(move || run(&engine, &stopped))?;
         Ok(Self { _stop })
     }
 }
@@ -59,7 +59,7 @@ mod tests {
         let (log, lanes) = (&core.engine.log, &core.engine.lanes);
         log.open_epoch(ShardEpoch(1));
         log.begin(LogWanted::Yes);
-        let (_standby, batch) = (Standby::start(core.engine.clone()).expect("a thread"), log.sent() + 1);
+        let (_stand_in, batch) = (StandIn::start(core.engine.clone()).expect("a thread"), log.sent() + 1);
         let slot = Slot::of_key(b"key");
         lanes.lock(lanes.of(slot)).apply(&Effect {
             slot,
