@@ -77,6 +77,7 @@ fn make_room_within_limit(core: &NodeCore) -> bool {
 fn may_evict(core: &NodeCore) -> bool {
     let now = core.now();
     core.engine.serving.covers(now)
+        && !core.engine.is_following()
         && !core.pause.is_on(now)
         && !core.disk.is_loading()
         && !core.disk.has_disk_failed()

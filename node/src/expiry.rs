@@ -62,6 +62,10 @@ pub(crate) fn make_room(core: &NodeCore) -> bool {
 
 #[inline(never)]
 fn make_room_within_limit(core: &NodeCore) -> bool {
+    if core.engine.is_following() {
+        // Nothing may be removed, and a write will wait or get READONLY, which says more than OOM.
+        return true;
+    }
     let limit = core.engine.memory.eviction_threshold();
     if core.engine.memory.counted() > limit {
         reclaim(core, limit, BEFORE_EVICTION);

@@ -74,8 +74,12 @@ pub(crate) struct ServedSlots {
 }
 
 impl Role {
-    const ACCESSES: [&[Access]; 4] =
-        [&[Access::Mine], &[Access::Migrating], &[Access::Importing, Access::Mine], &[Access::Replica]];
+    const ACCESSES: [&[Access]; 4] = [
+        &[Access::Mine, Access::Following],
+        &[Access::Migrating],
+        &[Access::Importing, Access::Mine],
+        &[Access::Replica],
+    ];
 
     const fn position(&self) -> usize {
         match self {

@@ -1,5 +1,5 @@
-//! Waiting while a connection is paused, by a failover or migration of its next command's slot, by a gap in
-//! the lease, or by CLIENT PAUSE.
+//! Waiting while a connection is paused, by a failover or migration of its next command's slot, by a switchover,
+//! by a gap in the lease, or by CLIENT PAUSE.
 //!
 //! A client that gives up during such a wait disconnects, and may repeat its command or send a newer one on
 //! another connection. Its waiting commands must then never run. So the socket is read during the wait, and
@@ -161,7 +161,8 @@ async fn wait_until_servable(core: &NodeCore) {
     let (engine, now) = (&core.engine, core.now());
     let awaits_users = core.acl.remaining_wait(now).is_some();
     let is_in_gap = engine.serving.remaining_wait(now).is_some();
-    let is_paused = engine.pauses.action_for_slot(now, None) == PauseAction::Wait;
+    let is_paused = [engine.pauses.action_for_slot(now, None), engine.pauses.action_for_writes(now)]
+        .contains(&PauseAction::Wait);
     tokio::select! {
         biased;
         () = core.acl.until_trust_changes(), if awaits_users => {}

@@ -44,6 +44,7 @@ const FIRST_LEASE_LIMIT: Duration = Duration::from_millis(500);
 pub(crate) fn publish_view(core: &Control, view: View) {
     follow_settings(core, view.topology());
     let was_primary = core.engine.role() == Role::Primary;
+    let before = core.engine.view_snapshot();
     core.engine.publish_view(view);
     if was_primary && core.engine.role() != Role::Primary {
         // ROLE may have said `master` until now. A client that has seen that must be gone before reads are
@@ -51,6 +52,7 @@ pub(crate) fn publish_view(core: &Control, view: View) {
         departure::close_connections(&core.engine, &core.clients, "this node is now a replica");
     }
     core.engine.enforce_view();
+    departure::follow_pairing(&core.clients, &before, &core.engine.view(), core.engine.now());
 }
 
 fn follow_settings(core: &Control, topology: &Topology) {

@@ -5,7 +5,7 @@
 //! owner, role and lease under the lane lock (rule `check-under-lane-lock`); check that it is short enough
 //! for a worker thread; run it (`call::call`).
 
-use super::{RunSummary, refusals, script};
+use super::{RunSummary, refusals, script, standby};
 use crate::clients::blocking;
 use crate::commands::framework::acl_check;
 use crate::commands::framework::invoke::account::Account;
@@ -220,6 +220,9 @@ fn attempt(
     let command = call::admit(core, session, call)
         .map_err(|error| acl_check::wait_or_refuse(core, session, call.command, runner.now.boot, error))?;
     let spec = command.spec;
+    if core.engine.is_following() {
+        standby::check(core, session, spec, call, runner)?;
+    }
     let leased = core.engine.serving.covers(runner.now.boot);
     if let Err(error) = refusals::check(core, session, spec, call, !leased && replica::acts_as_one(core)) {
         return Err(refusals::routing_error_or(core, session, spec, call, runner, error));
@@ -252,6 +255,9 @@ fn attempt(
     let locked = ctx.data.locked();
     if runs_scripts {
         locked.all().try_for_each(|lane| locks::has_no_moving_keys(lane, *now))?;
+        if core.engine.is_following() {
+            standby::hold_scripts(core, ctx.session, spec, call.args, *now)?;
+        }
     }
     if access.is_open() {
         open_slot::may_run(core, ctx.session, Some(spec), locked, call.args.keys(), *now)?;

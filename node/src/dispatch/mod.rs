@@ -13,6 +13,7 @@ pub(crate) mod prefetch;
 mod queue;
 mod refusals;
 mod script;
+mod standby;
 
 use crate::commands::Flags;
 use crate::commands::framework::invoke::account::Account;

@@ -64,6 +64,8 @@ impl Search {
         if under_lease && !engine.serving.covers(now) {
             return Err(no_lease());
         }
+        let checked = engine.view().check_standby_read(None, self.services.standby.is_too_stale());
+        checked.map_err(|error| Failure::Refused(error.to_string()))?;
         let rewinds = engine.readers.completed_rewinds();
         let answer = if matches!(query.plan, Plan::Delete) {
             let answer = self.delete(query, part, deadline, pace)?;

@@ -2,7 +2,8 @@
 //! once a second, and drives the `Reclaimer`, which frees memory in the background.
 
 use super::usage::Meter;
-use crate::clients::departure::LeaseWatch;
+use crate::clients::Client;
+use crate::clients::departure::{self, LeaseWatch};
 use crate::clients::sweep::{self, Reason};
 use crate::core::NodeCore;
 use crate::metrics::gauges::{TICK, Totals};
@@ -26,6 +27,14 @@ const _: () = assert!(2 * TICK.as_millis() < SILENCE_MAX.as_millis());
 
 /// How many bytes of the replication log are kept in memory while it has no reader, such as a replica.
 const UNREAD_LOG_BYTES: usize = 1 << 20;
+
+/// Returns whether `client` uses the Sentinel port, or is the other cluster of a pair, which must learn the outcome of
+/// its switchover.
+fn is_no_writer(core: &NodeCore, client: &Client) -> bool {
+    let last = client.last_command().and_then(|id| crate::commands::table().all().get(id).copied());
+    Some(client.to.port()) == core.config().sentinel_port()
+        || last.is_some_and(|command| [command.spec.container, command.spec.name].contains(&"standby"))
+}
 
 /// Runs the periodic tasks. Never returns.
 pub(super) async fn run(core: Arc<NodeCore>) {
@@ -55,6 +64,7 @@ pub(super) async fn run(core: Arc<NodeCore>) {
         limit_backlog(&core, &clock);
         evict_clients(&core);
         lease_watch.tick(&core.engine, &core.clients);
+        departure::close_former_writers(&core.clients, core.now(), |client| is_no_writer(&core, client));
         core.acl.tick(core.now());
         core.engine.log.follow_required(core.config());
         count = count.wrapping_add(1);

@@ -21,7 +21,7 @@ pub(super) async fn run(core: Arc<NodeCore>) {
             }
             (Some(_), None) => {
                 tracing::warn!(
-                    "this node cannot tell who the primary is: its Sentinel port answers no look-ups"
+                    "this node knows no primary that takes writes: its Sentinel port answers no look-ups"
                 );
                 // Subscribers would miss a failover. They look the primary up again when they reconnect.
                 let port = core.config().sentinel_port();

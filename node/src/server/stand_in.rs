@@ -22,7 +22,7 @@ pub(super) struct StandIn {
 impl StandIn {
     pub(super) fn start(engine: Arc<Engine>) -> io::Result<Self> {
         let (_stop, stopped) = mpsc::sync_channel(0);
-        std::thread::Builder::new().name("capstan-stand-in".into()).spawn(move || run(&engine, &stopped))?;
+        std::thread::Builder::new().name("stand-in".into()).spawn(move || run(&engine, &stopped))?;
         Ok(Self { _stop })
     }
 }

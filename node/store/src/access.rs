@@ -33,7 +33,7 @@ impl Access {
     #[must_use]
     pub(super) const fn is_own(self) -> bool {
         match self {
-            Self::Mine | Self::Migrating | Self::Paused => true,
+            Self::Mine | Self::Migrating | Self::Paused | Self::Following => true,
             Self::Unassigned | Self::Importing | Self::Replica | Self::Elsewhere | Self::Staged => false,
         }
     }
@@ -45,10 +45,17 @@ impl Access {
         matches!(self, Self::Migrating | Self::Importing)
     }
 
-    /// Returns whether this node, as a primary, may change the slot's contents.
+    /// Returns whether this node, as a primary, may change the slot's contents for clients, expiry or eviction.
     #[inline]
     #[must_use]
     pub const fn is_served(self) -> bool {
         matches!(self, Self::Mine | Self::Migrating | Self::Importing)
+    }
+
+    /// Returns whether this node, as a primary, answers reads of the slot.
+    #[inline]
+    #[must_use]
+    pub const fn serves_reads(self) -> bool {
+        self.is_served() || matches!(self, Self::Following)
     }
 }

@@ -34,6 +34,7 @@ impl Account {
             | Access::Migrating
             | Access::Importing
             | Access::Paused
+            | Access::Following
             | Access::Replica
             | Access::Staged => Self::Counted,
             Access::Unassigned | Access::Elsewhere => Self::Transient,
@@ -127,6 +128,7 @@ mod tests {
             Access::Migrating,
             Access::Importing,
             Access::Paused,
+            Access::Following,
             Access::Replica,
             Access::Staged,
         ] {

@@ -291,6 +291,7 @@ impl Lane {
             | Access::Migrating
             | Access::Importing
             | Access::Paused
+            | Access::Following
             | Access::Replica
             | Access::Elsewhere => (&mut self.staged, shown),
         };

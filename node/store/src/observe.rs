@@ -160,7 +160,7 @@ impl Observers {
 }
 
 impl Lane {
-    /// Notifies watchers, tracking clients and, on a replica, subscribers of an effect that was applied.
+    /// Notifies watchers, tracking clients and, on a replica or a standby, subscribers of an effect that was applied.
     #[inline]
     pub(crate) fn announce(&mut self, effect: &Effect<'_>) {
         if !self.watchers.is_idle() {
@@ -190,7 +190,7 @@ impl Lane {
         if let Change::Key(KeyChange::Rename { to }) = effect.change {
             touch(&mut self.watchers, effect.db, to);
         }
-        if access == Access::Replica {
+        if matches!(access, Access::Replica | Access::Following) {
             events::replica::raise(self, effect);
         }
     }
@@ -230,7 +230,12 @@ impl Lane {
 
 const fn is_readable(access: Access) -> bool {
     match access {
-        Access::Mine | Access::Migrating | Access::Importing | Access::Paused | Access::Replica => true,
+        Access::Mine
+        | Access::Migrating
+        | Access::Importing
+        | Access::Paused
+        | Access::Following
+        | Access::Replica => true,
         Access::Unassigned | Access::Elsewhere | Access::Staged => false,
     }
 }
@@ -245,6 +250,6 @@ fn may_miss_changes(now: Access, next: Access) -> bool {
         // A key that a client cached as missing may be created on the migration's target, without this node
         // noticing.
         Access::Migrating => now == Access::Mine,
-        Access::Mine | Access::Paused => false,
+        Access::Mine | Access::Paused | Access::Following => false,
     }
 }

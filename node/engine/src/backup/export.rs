@@ -50,6 +50,7 @@ impl<'a> Export<'a> {
         let (copy, slots, epoch) =
             (core.engine.env.random.u64(), Arc::new(slots), core.engine.log.primary_epoch());
         has_lease(core).then_some(()).ok_or(Refusal::NotPrimary)?;
+        check_copied(core)?;
         tracing::info!(slots = slots.count(), "a backup is being taken");
         let taking = PieceTaker::new(&core.engine, copy, SlotSelection::Some(Arc::clone(&slots)));
         let (relay, position) =
@@ -112,7 +113,11 @@ impl<'a> Export<'a> {
         let lasted = tokio::task::spawn_blocking(move || {
             let (all, position) = core.engine.log.lock_all_and_seal();
             let leads = || core.engine.log.primary_epoch() == epoch && has_lease(&core);
-            let keys = if leads() { keys_of(&all, &slots) } else { Err(Refusal::NotPrimary) };
+            let keys = if leads() {
+                check_copied(&core).and_then(|()| keys_of(&all, &slots))
+            } else {
+                Err(Refusal::NotPrimary)
+            };
             tell.send((keys, position)).is_ok()
                 && going.recv_timeout(limit.min(CUT_PAUSE_MAX)).is_ok()
                 && leads()
@@ -131,15 +136,20 @@ impl<'a> Export<'a> {
     }
 }
 
+/// Fails on a standby that has no copy of some slots yet. A backup would show them as empty.
+fn check_copied(core: &Backups) -> Result<(), Refusal> {
+    if core.engine.view().lacks_copy(None) { Err(Refusal::Uncopied) } else { Ok(()) }
+}
+
 /// Counts the keys in `slots`. Fails unless the node has all keys of each of them, and neither serves nor
 /// imports any other slot.
 fn keys_of(all: &[LaneGuard<'_>], slots: &SlotSet) -> Result<u64, Refusal> {
     let keys = all.iter().flat_map(|lane| lane.slots()).map(|(slot, table)| match slots.has(slot) {
-        true if table.access() == Access::Mine => Ok(table.len() as u64),
+        true if matches!(table.access(), Access::Mine | Access::Following) => Ok(table.len() as u64),
         // A migration is copying this slot to this node. The keys that have already arrived would be neither
         // in the export nor in the log that follows it.
         false if table.access() == Access::Staged && !table.is_empty() => Err(Refusal::Slot(slot)),
-        false if !table.access().is_served() => Ok(0),
+        false if !table.access().serves_reads() => Ok(0),
         true | false => Err(Refusal::Slot(slot)),
     });
     keys.sum()

@@ -58,6 +58,12 @@ enum Refusal {
     NotPrimary,
     #[error("slot {0} is moving, has moved, or is not served (`capstan check`)")]
     Slot(Slot),
+    #[error("its cluster is a standby that has not copied all slots yet (`capstan standby`)")]
+    Uncopied,
+    #[error(
+        "its cluster takes no writes (`capstan standby`): restore into the active cluster, or detach this one"
+    )]
+    Following,
     #[error(
         "clients write faster than this is copied ({0}): raise repl-backlog-size, or choose a quieter time"
     )]
@@ -102,7 +108,9 @@ fn has_lease(core: &Backups) -> bool {
 /// `check-under-lane-lock`).
 fn check_serving(core: &Backups, lane: &Lane, slot: Slot) -> Result<(), Refusal> {
     has_lease(core).then_some(()).ok_or(Refusal::NotPrimary)?;
-    (lane.slot(slot).access() == Access::Mine).then_some(()).ok_or(Refusal::Slot(slot))
+    let access = lane.slot(slot).access();
+    (access != Access::Following).then_some(()).ok_or(Refusal::Following)?;
+    (access == Access::Mine).then_some(()).ok_or(Refusal::Slot(slot))
 }
 
 /// The state shared by backup and restore sessions.

@@ -64,6 +64,7 @@ impl Restoring {
         slots: SlotSet,
         catalog: Vec<u8>,
     ) -> Result<Self, Refusal> {
+        (!core.engine.is_following()).then_some(()).ok_or(Refusal::Following)?;
         // Wait briefly: the previous restore may have only just disconnected.
         let turn = tokio::time::timeout(PAUSE_MAX, Arc::clone(&core.restoring).lock_owned());
         let _alone = turn.await.map_err(|_| Refusal::Restoring)?;

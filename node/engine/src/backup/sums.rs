@@ -36,7 +36,7 @@ pub(super) fn next(core: &Backups, (number, mut at): Cursor) -> Result<(Reply, C
     has_lease(core).then_some(()).ok_or(Refusal::NotPrimary)?;
     let (mut sums, mut bytes) = (Vec::new(), 0);
     while let Some((slot, table)) = lane.slot_at(at).filter(|_| bytes < BYTES_PER_LOCK) {
-        if table.access().is_served() {
+        if table.access().serves_reads() {
             sums.push(of_slot(slot, table));
             bytes += table.bytes();
         }

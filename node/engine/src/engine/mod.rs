@@ -47,6 +47,7 @@ use parking_lot::Mutex;
 use release::ReleaseQueue;
 use slot_handoff::SlotHandoff;
 use stats::Stats;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 use stopping::Stopping;
 
@@ -83,6 +84,8 @@ pub struct Engine {
     /// This node's view of the cluster, including prepared replies to CLUSTER commands. `install` replaces
     /// it.
     view: ArcSwap<View>,
+    /// [`View::is_following`] of `view`, which every command tests.
+    is_following: AtomicBool,
     /// Wakes one task after the view has been replaced.
     view_changed: tokio::sync::Notify,
     /// The clients that are paused for a planned failover or a migration.
@@ -170,6 +173,7 @@ impl Engine {
             serving,
             topology: ArcSwap::default(),
             view: ArcSwap::from_pointee(view),
+            is_following: AtomicBool::new(false),
             view_changed: Default::default(),
             pauses: SlotPauses::default(),
             readers: readers::Readers::default(),
@@ -230,6 +234,10 @@ impl Engine {
             return self.role();
         }
         let view = self.view();
+        if view.is_read_only() && self.role() == Role::Primary {
+            // The node that takes this group's writes is in the other cluster.
+            return Role::Replica { host: "?".into(), port: 0 };
+        }
         if view.shard().is_some_and(|shard| view.leads(shard)) && self.serving.is_held_or_recent(self.now()) {
             return Role::Primary;
         }
@@ -298,11 +306,19 @@ impl Engine {
                 self.update_slot_access();
             }
         }
+        if self.view().demotion().is_none() {
+            // This comes last, so that the writes that wake up find the new access.
+            self.pauses.end_writes();
+        }
     }
 
     /// Replaces the view, but unlike `install` does not update which slots commands may access. Use it when
     /// the new view does not change that.
     pub fn publish_view(&self, view: View) {
+        if let Some(attempt) = view.demotion() {
+            // This comes first, so that no write is refused that should wait.
+            self.pauses.begin_writes(self.now(), slot_handoff::limit(view.topology()), attempt);
+        }
         self.replace_topology(view.topology().clone());
         self.replace_view(Arc::new(view.after(&self.view.load())));
         self.view_changed.notify_one();

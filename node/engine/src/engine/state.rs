@@ -9,6 +9,7 @@ use capstan_proto::ids::NodeId;
 use capstan_proto::topology::Topology;
 use parking_lot::MutexGuard;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::SeqCst;
 
 impl Engine {
     /// Reads the monotonic clock, which leases and timeouts use.
@@ -99,7 +100,15 @@ impl Engine {
     /// Replaces only the view, without waking the task in `view_changed`. Outside of tests, use
     /// [`install`](Self::install).
     pub fn replace_view(&self, view: Arc<View>) {
+        let is_following = view.is_following();
         self.view.store(view);
+        self.is_following.store(is_following, SeqCst);
+    }
+
+    /// Returns [`View::is_following`] of the current view, at the cost of one load.
+    #[inline]
+    pub fn is_following(&self) -> bool {
+        self.is_following.load(SeqCst)
     }
 
     /// Waits until a new view is installed. Each change wakes only one waiting task.

@@ -452,7 +452,9 @@ async fn settle(
     for lane in lanes {
         let ended = with_lane(&core.engine.lanes, lane, |lane| {
             let moving = lane.slots().filter(|(slot, _)| slots.has(*slot));
-            let keys = moving.map(|(_, table)| (table.access() != Access::Mine).then_some(table.len()));
+            let keys = moving.map(|(_, table)| {
+                (!matches!(table.access(), Access::Mine | Access::Following)).then_some(table.len())
+            });
             let keys = keys.sum::<Option<usize>>();
             put_mark(lane, (copy, FINAL_MARKER));
             keys

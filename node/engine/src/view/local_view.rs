@@ -10,7 +10,9 @@ use capstan_proto::backups::BACKUP_SETTINGS;
 use capstan_proto::ids::AttemptId;
 use capstan_proto::level::Level;
 use capstan_proto::migration::MigrationKind;
+use capstan_proto::pairing::{PairGeneration, PairRole};
 use capstan_proto::settings::{HOLD_LIMIT, MIGRATION_RATE, MIGRATIONS_PER_NODE};
+use capstan_proto::slot::SlotRange;
 use capstan_proto::topology::{NodeRow, ShardRow, ShardVersions, SlotRun};
 use std::collections::BTreeMap;
 
@@ -26,7 +28,7 @@ pub enum ViewChange {
     /// be updated, but the change needs no immediate heartbeat, except to report slots that this node has
     /// stopped serving.
     Slots,
-    /// The node's row, its shard or a setting has changed, or its shard is copying slots.
+    /// The node's row, its shard, a setting or the pairing has changed, or its shard is copying slots.
     Other,
 }
 
@@ -57,6 +59,16 @@ struct Standing {
     settings: BTreeMap<String, String>,
     level: Level,
     is_up: bool,
+    pairing: Option<LocalPairing>,
+}
+
+/// The part of the pairing that affects commands.
+#[derive(Debug, PartialEq, Eq)]
+struct LocalPairing {
+    role: PairRole,
+    generation: PairGeneration,
+    attempt: u64,
+    uncopied: Vec<SlotRange>,
 }
 
 impl LocalView {
@@ -84,7 +96,14 @@ impl LocalView {
         settings.retain(|name, _| {
             !PACING_SETTINGS.contains(&name.as_str()) && !BACKUP_SETTINGS.contains(&name.as_str())
         });
-        let standing = Standing { node, shard, settings, level: topology.level, is_up: view.is_up() };
+        let pairing = topology.pairing.as_ref().map(|pairing| LocalPairing {
+            role: pairing.role,
+            generation: pairing.generation,
+            attempt: pairing.attempt,
+            uncopied: pairing.uncopied.clone(),
+        });
+        let standing =
+            Standing { node, shard, settings, level: topology.level, is_up: view.is_up(), pairing };
         let versions = own.map(|shard| topology.slot_versions.of(shard));
         Self { standing, access, versions, is_copying, is_moving_slots }
     }

@@ -13,6 +13,7 @@ pub mod local_view;
 pub mod moves;
 pub mod notices;
 mod offsets;
+mod pairing;
 pub mod render;
 pub mod report;
 pub mod role;
@@ -347,15 +348,17 @@ impl View {
         }
     }
 
+    /// Returns whether this node is a primary that accepts writes.
     pub(super) fn serves_its_shard(&self) -> bool {
         let led = self.shard().filter(|shard| self.leads(shard));
-        self.is_up() && led.is_some_and(|shard| shard.phase == ShardPhase::Steady)
+        self.is_up() && !self.is_following() && led.is_some_and(|shard| shard.phase == ShardPhase::Steady)
     }
 
     fn access_if_closed(&self, slot: Slot) -> Access {
         match self.owner(slot) {
             None => Access::Unassigned,
             Some(shard) if self.leads(shard) && self.is_up() => match shard.phase {
+                ShardPhase::Steady if self.is_following() => Access::Following,
                 ShardPhase::Steady => Access::Mine,
                 ShardPhase::Planned { .. } | ShardPhase::Forced { .. } => Access::Paused,
             },

@@ -3,9 +3,10 @@
 use super::{View, ViewSource};
 use capstan_proto::env::UnixMs;
 use capstan_proto::ids::{
-    AttemptId, ConfigEpoch, Incarnation, NodeId, ShardEpoch, ShardId, SpawnToken, Version,
+    AttemptId, ConfigEpoch, GroupId, Incarnation, NodeId, ShardEpoch, ShardId, SpawnToken, Version,
 };
 use capstan_proto::migration::{Migration, MigrationId, MigrationKind};
+use capstan_proto::pairing::{PairGeneration, PairRole, Pairing};
 use capstan_proto::slot::{Slot, SlotRange};
 use capstan_proto::topology::{
     Addresses, EndpointType, NodeRow, ProcessPlace, Row, ShardPhase, ShardRow, SlotRun, Topology,
@@ -117,5 +118,28 @@ pub fn moving(attempt: u64) -> Topology {
 pub fn arrived() -> Topology {
     let mut topology = cluster();
     topology.set(Row::Slots(SlotRun { first: slot(200), last: slot(200), owner: Some(shard(2)) }));
+    topology
+}
+
+/// Returns a pairing in `role`, in which every slot has a copy.
+pub fn pairing(role: PairRole) -> Pairing {
+    Pairing {
+        generation: PairGeneration { pair: 7, number: 1 },
+        role,
+        peer_group: GroupId([9; 16]),
+        peer_addresses: Vec::new(),
+        attempt: 1,
+        losses: 0,
+        accepted_losses: 0,
+        uncopied: Vec::new(),
+        switchover: None,
+        handover: None,
+    }
+}
+
+/// Returns the cluster with `pairing`.
+pub fn paired(pairing: Pairing) -> Topology {
+    let mut topology = cluster();
+    topology.pairing = Some(Arc::new(pairing));
     topology
 }

@@ -4,7 +4,7 @@
 //! A command that finds its slot [`Paused`](capstan_node_store::Access::Paused) under the lane lock returns to its
 //! connection, which waits here and then runs the command again. After the time limit, commands fail instead
 //! of waiting, but the pause lasts until its reason ends. One pause can cover the whole node, and any number
-//! can cover specific slots.
+//! can cover specific slots. A switchover has a pause of its own, which only writes wait for.
 //!
 //! This module makes no decisions. Role changes begin and end the node-wide pause (`control/install.rs`,
 //! `control/handover/`, `control/incarnation.rs`), and migrations begin and end pauses of slots
@@ -34,6 +34,8 @@ pub enum PauseUntil {
     /// An external tool, such as `redis-cli --cluster fix`, has finished gathering a slot's keys on this
     /// node. The number identifies that operation (`engine/gathering.rs`).
     Gathered(u64),
+    /// The switchover with this attempt number has been decided or aborted.
+    SwitchedOver(u64),
 }
 
 /// A pause that is in effect.
@@ -57,6 +59,8 @@ struct ActivePauses {
     node_wide: Option<ActivePause>,
     /// The pauses of specific slots. Their number is bounded by the cluster's migrations.
     slots: Vec<(ActivePause, Arc<[SlotRange]>)>,
+    /// The pause of writes during a switchover.
+    writes: Option<ActivePause>,
 }
 
 /// Tracks which of this node's slots are paused.
@@ -105,6 +109,29 @@ impl SlotPauses {
             }
             fresh
         });
+    }
+
+    /// Makes writes wait for the switchover `attempt`, unless they do already.
+    pub(crate) fn begin_writes(&self, now: BootInstant, limit: Duration, attempt: u64) {
+        let until = PauseUntil::SwitchedOver(attempt);
+        self.active.send_if_modified(|on| {
+            let is_new = on.writes.is_none_or(|on| on.until != until);
+            if is_new {
+                on.writes = Some(ActivePause { since: now, limit: now.after(limit), until });
+            }
+            is_new
+        });
+    }
+
+    /// Ends the pause of writes, if there is one, and wakes its commands.
+    pub(crate) fn end_writes(&self) {
+        self.active.send_if_modified(|on| on.writes.take().is_some());
+    }
+
+    /// Returns what a write should do, considering only a switchover.
+    #[must_use]
+    pub fn action_for_writes(&self, now: BootInstant) -> PauseAction {
+        self.active.borrow().writes.map_or(PauseAction::NotPaused, |on| on.action(now))
     }
 
     /// Ends the pause that waits for `reached`, and wakes its commands. Returns when that pause began, or
@@ -158,7 +185,8 @@ impl SlotPauses {
             PauseUntil::HandedOver(_)
             | PauseUntil::FirstLease
             | PauseUntil::Announced(_)
-            | PauseUntil::Gathered(_) => None,
+            | PauseUntil::Gathered(_)
+            | PauseUntil::SwitchedOver(_) => None,
         });
         held.collect()
     }
@@ -171,8 +199,8 @@ impl SlotPauses {
             let now = clock.boot();
             let next = {
                 let on = on.borrow_and_update();
-                let limits = on.node_wide.iter().chain(on.slots.iter().map(|(on, _)| on)).map(|on| on.limit);
-                limits.filter(|limit| *limit > now).min()
+                let all = on.node_wide.iter().chain(&on.writes).chain(on.slots.iter().map(|(on, _)| on));
+                all.map(|on| on.limit).filter(|limit| *limit > now).min()
             };
             let Some(next) = next else { return };
             tokio::select! {

@@ -237,8 +237,9 @@ pub fn release_all(core: &Engine, blocking: &Blocking, why: ReleaseReason) {
 fn redirect(core: &Engine, slot: Slot, own_ip: &LocalEndpoint<'_>) -> Option<Error> {
     let access = core.lanes.lock(core.lanes.of(slot)).slot(slot).access();
     // The client keeps waiting if the slot is served here, even as an open slot, or is paused: a paused slot
-    // still belongs to this node, and may stay here.
-    if access.is_served() || access == Access::Paused {
+    // still belongs to this node, and may stay here. The clients of a cluster that has become a standby are
+    // disconnected (`departure.rs`).
+    if access.serves_reads() || access == Access::Paused {
         return None;
     }
     if core.is_in_plain_group() {

@@ -130,9 +130,14 @@ impl KeyPoller {
         let lane = lanes.enter(lanes.of(key.slot)).ok()?;
         let now = engine.serving.now(engine.env.clock.as_ref());
         let access = lane.slot(key.slot).access();
-        let under_lease = access.is_served() && engine.serving.covers(now) && !lane.is_stale();
+        let under_lease = access.serves_reads() && engine.serving.covers(now) && !lane.is_stale();
         let may_look = match self.writes {
-            true => under_lease && !(self.is_paused)(now) && lane.moving.transfer_of(key.hash, now).is_none(),
+            true => {
+                under_lease
+                    && access.is_served()
+                    && !(self.is_paused)(now)
+                    && lane.moving.transfer_of(key.hash, now).is_none()
+            }
             false => under_lease || access == Access::Replica && engine.readers.admit().is_ok(),
         };
         may_look.then_some(())?;

@@ -6,6 +6,7 @@ use capstan_node_engine::engine::Engine;
 use capstan_node_engine::engine::offload::Offload;
 use capstan_node_engine::engine::outbox::ReplyConditions;
 use capstan_node_engine::view::serving::Tenure;
+use capstan_node_engine::view::slot_pause::PauseAction;
 use capstan_node_resp::{Error, Reply};
 use capstan_node_store::object::Kind;
 use capstan_node_store::waiting::Ready;
@@ -106,6 +107,12 @@ fn try_across(engine: &Arc<Engine>, ready: &Ready, target: Slot) -> Attempt {
     for (slot, lane) in slots.into_iter().filter_map(|slot| Some((slot, locked.lane(lanes.of(slot))?))) {
         match lane.slot(slot).access() {
             Access::Paused => may_write = false,
+            // The switchover may be aborted, or may just have been.
+            Access::Following
+                if engine.pauses.action_for_writes(now) != PauseAction::NotPaused || lane.is_stale() =>
+            {
+                may_write = false;
+            }
             access if access.is_served() => may_write &= !lane.is_stale(),
             // The change of role ends the waits.
             _ => return Attempt::Finished,

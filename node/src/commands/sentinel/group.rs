@@ -82,7 +82,7 @@ impl Group {
         })
     }
 
-    /// Returns the group, or `None` if this node cannot tell who the primary is.
+    /// Returns the group, or `None` if this node cannot tell who the primary is, or if the group takes no writes.
     ///
     /// A primary can tell while its clients are served or wait for its lease. Any other node needs a recent
     /// confirmation of its state by the meta leader, or a recent request from the primary whose witness it is.
@@ -101,7 +101,7 @@ impl Group {
                 .iter()
                 .any(|seen| seen.is_within(contact_limit(core), now)),
         };
-        let mut group = (is_certain && view.source() == ViewSource::Live)
+        let mut group = (is_certain && view.source() == ViewSource::Live && !view.is_read_only())
             .then(|| Self::of(view.topology(), view.me()))??;
         if view.topology().users.stage() != Stage::Unused && !has_meta_leader(core) {
             // Replicas refuse their clients while no meta leader confirms the ACL users.

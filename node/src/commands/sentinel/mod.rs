@@ -98,6 +98,9 @@ fn current_group(ctx: &mut Ctx<'_>) -> Result<Group, Error> {
         Error::Custom(match ctx.core.engine.topology().shards.is_empty() {
             true => "LOADING This node knows no primary yet: has `capstan create --plain` formed the group?"
                 .into(),
+            false if ctx.core.engine.view().is_read_only() => {
+                "LOADING This group takes no writes (see `capstan standby`): ask a Sentinel of the active group".into()
+            }
             false => "LOADING This node cannot tell who the primary is now: ask another Sentinel".into(),
         })
     })

@@ -16,6 +16,7 @@ mod expiry;
 mod freed;
 mod gap;
 mod open;
+mod standby;
 mod stopped;
 mod vectors;
 mod work;

@@ -1,5 +1,6 @@
 //! The node's cluster metrics: slots, its shard, the lease, migrations and replication.
 
+use crate::commands::server::info::facts::StandbyFacts;
 use crate::core::NodeCore;
 use capstan_io::metrics::Page;
 use capstan_node_engine::config::Mode;
@@ -7,6 +8,7 @@ use capstan_node_engine::replication::facts::{FollowerFacts, ReplicationFacts};
 use capstan_node_engine::view::moves::{MoveState, Side};
 use capstan_node_engine::view::render::info::{self, Lease};
 use capstan_node_engine::view::render::lease::LeaseFacts;
+use capstan_proto::pairing::PairRole;
 use capstan_proto::refusal::{Refusal, Refusals};
 use std::time::Duration;
 
@@ -59,6 +61,18 @@ pub(super) fn state(page: &mut Page, core: &NodeCore) {
 pub(super) fn refusals(page: &mut Page, refusals: Refusals) {
     let samples = Refusal::ALL.map(|refusal| ([refusal.name().to_owned()], refusals.contains(refusal)));
     page.gauges("capstan_refusing", "1 while the node refuses clients for this reason", ["reason"], samples);
+}
+
+/// Adds the role of the node's cluster in its pair, and the lag behind its source.
+pub(super) fn standby(page: &mut Page, facts: Option<StandbyFacts>) {
+    let roles = [PairRole::Active, PairRole::Demoting, PairRole::Standby, PairRole::Fenced];
+    let samples = roles.map(|role| ([role.name().to_owned()], facts.is_some_and(|facts| facts.role == role)));
+    let help = "1 for the role of this node's cluster in its pair; all are 0 if it is not paired";
+    page.gauges("capstan_standby_role", help, ["role"], samples);
+    let following = facts.filter(|facts| !facts.role.is_source());
+    let lag = following.map_or(0.0, |facts| facts.lag.map_or(f64::INFINITY, |lag| lag.as_secs_f64()));
+    let help = "How far this node is behind the source cluster; +Inf if that is unknown, and 0 if there is no source";
+    page.gauge("capstan_standby_lag_seconds", help, lag);
 }
 
 /// Adds the metrics of the node's shard. A standalone node, or a node without a shard, has none.

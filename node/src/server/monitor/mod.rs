@@ -38,6 +38,7 @@ impl Source for Monitor {
         cluster::state(page, core);
         cluster::refusals(page, facts.refusals);
         cluster::shard(page, core);
+        cluster::standby(page, facts.standby);
         let now = core.now();
         cluster::replicas(page, &facts.replication, |acked| self.timeline.lock().lag(acked, now));
         cluster::link(page, &facts.replication);
@@ -55,6 +56,10 @@ impl Source for Monitor {
 
     fn not_primary(&self) -> Option<Vec<Reason>> {
         Some(ready::not_primary(&self.core))
+    }
+
+    fn not_active(&self) -> Option<Vec<Reason>> {
+        Some(ready::not_active(&self.core))
     }
 
     fn tick(&self) {

@@ -1,12 +1,14 @@
-//! The reasons for which `/readyz` and `/primary` fail. A primary is ready while it serves, and a replica while
+//! The reasons for which `/readyz`, `/primary` and `/active` fail. A primary is ready while it serves, and a replica while
 //! it follows its primary and could take over.
 
 use crate::acl::Trust;
 use crate::core::NodeCore;
 use capstan_io::metrics::Reason;
 use capstan_node_engine::config::Mode;
+use capstan_node_engine::view::ViewSource;
 use capstan_node_engine::view::role::Role;
 use capstan_proto::copy_state::CopyState;
+use capstan_proto::pairing::PairRole;
 
 pub(super) fn reasons(core: &NodeCore) -> Vec<Reason> {
     let stopping =
@@ -26,14 +28,37 @@ pub(super) fn reasons(core: &NodeCore) -> Vec<Reason> {
 }
 
 /// Returns why `/primary` fails. A primary passes while it has a lease, even if it is about to stop or refuses
-/// writes, because no other node could serve its clients.
+/// writes, because no other node could serve its clients. But writers must not settle on a standby.
 pub(super) fn not_primary(core: &NodeCore) -> Vec<Reason> {
     let reason = loading(core).or_else(|| match core.engine.role() {
+        _ if core.engine.view().is_read_only() => core.engine.view().pair_role().and_then(in_pair),
         _ if core.engine.serving.covers(core.now()) => None,
         Role::Replica { .. } => Some(Reason::new("replica", "this node is a replica")),
         Role::Primary => Some(Reason::new("no-lease", "this node holds no lease: see `capstan check`")),
     });
     Vec::from_iter(reason)
+}
+
+/// Returns why `/active` fails. It describes the cluster, so replicas pass too.
+pub(super) fn not_active(core: &NodeCore) -> Vec<Reason> {
+    let view = core.engine.view();
+    Vec::from_iter(match view.source() {
+        ViewSource::Saved => {
+            Some(Reason::new("registering", "the node has no state from the meta group yet"))
+        }
+        ViewSource::Alone | ViewSource::Live => view.pair_role().and_then(in_pair),
+    })
+}
+
+/// Returns why a cluster in `role` takes no writes.
+fn in_pair(role: PairRole) -> Option<Reason> {
+    let text = match role {
+        PairRole::Active => return None,
+        PairRole::Demoting => "this cluster has paused writes for a switchover",
+        PairRole::Standby => "this cluster is a standby: see `capstan standby`",
+        PairRole::Fenced => "the other cluster was promoted by force: see `capstan standby`",
+    };
+    Some(Reason::new(role.name(), text))
 }
 
 fn loading(core: &NodeCore) -> Option<Reason> {
@@ -90,5 +115,33 @@ fn in_cluster(core: &NodeCore) -> Option<Reason> {
             because("not-promotable", "this replica could not take over yet: see `capstan check`")
         }
         CopyState::Ready => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use capstan_node_engine::config::Config;
+    use capstan_node_engine::view::View;
+    use capstan_node_engine::view::samples::{cluster, node, paired, pairing, seen_by};
+    use capstan_proto::env::{Env, UnixMs};
+
+    #[test]
+    fn only_a_known_cluster_that_takes_writes_is_active() {
+        let core = NodeCore::new(Env::real(), Config::default());
+        let kinds = || Vec::from_iter(not_active(&core).iter().map(|reason| reason.kind));
+        assert!(kinds().is_empty(), "a standalone node");
+        let replica = |role| seen_by(4, paired(pairing(role)));
+        for (view, expected) in [
+            (View::unknown(node(4), UnixMs(0)), Some("registering")),
+            (seen_by(4, cluster()), None),
+            (replica(PairRole::Active), None),
+            (replica(PairRole::Demoting), Some("demoting")),
+            (replica(PairRole::Standby), Some("standby")),
+            (replica(PairRole::Fenced), Some("fenced")),
+        ] {
+            core.engine.install(view);
+            assert_eq!(kinds(), Vec::from_iter(expected));
+        }
     }
 }

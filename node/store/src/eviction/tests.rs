@@ -149,6 +149,7 @@ fn nothing_is_evicted_that_the_node_may_not_write() {
     assert_eq!(cache.step(0, false), Progress::Blocked, "no lease");
     for (access, progress) in [
         (Access::Replica, Progress::Exhausted),
+        (Access::Following, Progress::Exhausted),
         (Access::Staged, Progress::Exhausted),
         (Access::Elsewhere, Progress::Done),
         (Access::Unassigned, Progress::Done),

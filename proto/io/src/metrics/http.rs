@@ -174,7 +174,7 @@ struct Routes {
     reporter: Arc<Reporter>,
     /// Limits `/metrics` to one request at a time.
     scraping: Arc<Semaphore>,
-    /// Limits `/readyz` and `/primary` to one request at a time. It is separate from `scraping`, so that a
+    /// Limits `/readyz`, `/primary` and `/active` to one request at a time. It is separate from `scraping`, so that a
     /// probe does not wait for a scrape.
     probing: Arc<Semaphore>,
 }
@@ -182,7 +182,7 @@ struct Routes {
 impl Routes {
     async fn answer(&self, method: &Method, path: &str) -> Answer {
         // HAProxy checks with OPTIONS unless it is told otherwise.
-        let is_proxy_check = method == Method::OPTIONS && path == "/primary";
+        let is_proxy_check = method == Method::OPTIONS && matches!(path, "/primary" | "/active");
         if method != Method::GET && method != Method::HEAD && !is_proxy_check {
             let mut answer = text(StatusCode::METHOD_NOT_ALLOWED, PLAIN, "use GET\n");
             answer.headers_mut().insert(ALLOW, HeaderValue::from_static("GET, HEAD"));
@@ -192,11 +192,12 @@ impl Routes {
             "/healthz" => verdict(&self.reporter.unhealthy()),
             "/readyz" => self.off_thread(&self.probing, |reporter| verdict(&reporter.unready())).await,
             "/primary" => self.off_thread(&self.probing, primary).await,
+            "/active" => self.off_thread(&self.probing, active).await,
             "/metrics" => self.off_thread(&self.scraping, metrics).await,
             _ => text(
                 StatusCode::NOT_FOUND,
                 PLAIN,
-                "this port serves /metrics, /healthz, /readyz and, on a data node, /primary\n",
+                "this port serves /metrics, /healthz, /readyz and, on a data node, /primary and /active\n",
             ),
         }
     }
@@ -224,6 +225,13 @@ fn primary(reporter: &Reporter) -> Answer {
     match reporter.not_primary() {
         Some(reasons) => verdict(&reasons),
         None => text(StatusCode::NOT_FOUND, PLAIN, "only a data node serves /primary\n"),
+    }
+}
+
+fn active(reporter: &Reporter) -> Answer {
+    match reporter.source.not_active() {
+        Some(reasons) => verdict(&reasons),
+        None => text(StatusCode::NOT_FOUND, PLAIN, "only a data node serves /active\n"),
     }
 }
 

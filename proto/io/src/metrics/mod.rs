@@ -48,6 +48,11 @@ pub trait Source: Send + Sync + 'static {
     fn not_primary(&self) -> Option<Vec<Reason>> {
         None
     }
+    /// Returns the reasons why the server's cluster is not the one that takes writes; empty if it is. `None` for a
+    /// server that has no clients.
+    fn not_active(&self) -> Option<Vec<Reason>> {
+        None
+    }
     /// Called on a worker thread every [`TICK`].
     fn tick(&self) {}
 }
@@ -105,7 +110,7 @@ async fn tick(reporter: Arc<Reporter>) {
     }
 }
 
-/// Produces the contents of `/metrics`, `/healthz`, `/readyz` and `/primary`.
+/// Produces the contents of `/metrics`, `/healthz`, `/readyz`, `/primary` and `/active`.
 struct Reporter {
     env: Env,
     source: Arc<dyn Source>,

@@ -121,6 +121,7 @@ fn elsewhere(
         | Access::Migrating
         | Access::Importing
         | Access::Paused
+        | Access::Following
         | Access::Unassigned => Err(Refusal::Moved(shard.primary)),
     }
 }

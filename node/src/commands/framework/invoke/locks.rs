@@ -2,6 +2,7 @@
 //! slots: that its shard owns them, and that it has the right role and a lease (rule
 //! `check-under-lane-lock`).
 
+use super::following;
 use crate::commands::framework::session::{Session, own_ip};
 use crate::commands::framework::{Flags, Spec};
 use crate::core::NodeCore;
@@ -125,6 +126,11 @@ pub(crate) fn may_touch(
         Access::Mine if !core.engine.env.rules.on(Rule::CheckUnderLaneLock) => Ok(Access::Mine),
         Access::Mine | Access::Migrating => Err(without_lease(core, now, Some(key.slot))),
         Access::Paused => Err(unavailable(core, now, Some(key.slot))),
+        Access::Following => {
+            // A script starts as a read, and each of its commands is checked.
+            let intent = if spec.flags.contains(Flags::SCRIPT) { Intent::Read } else { intent_of(spec) };
+            following::may_touch(core, lane, key.slot, intent, now)
+        }
         // This node does not serve the slot, but the slot is paused: it was handed over and its new owner is
         // not ready for clients yet, or it is migrating to this node.
         Access::Replica | Access::Elsewhere | Access::Staged | Access::Importing
@@ -141,6 +147,7 @@ pub(crate) fn may_touch(
             let is_too_stale = access == Access::Replica && core.replication.is_too_stale(now.boot);
             if core.engine.is_in_plain_group() {
                 super::plain::route(&core.engine.view(), access, intent_of(spec), is_too_stale)?;
+                following::check_read(core, Some(key.slot))?;
                 core.engine.readers.admit()?;
                 return Ok(access);
             }
@@ -153,6 +160,7 @@ pub(crate) fn may_touch(
             let access =
                 if is_too_stale || table.is_empty() && may_have_left() { Access::Elsewhere } else { access };
             check_route(core, session, spec, key.slot, access)?;
+            following::check_read(core, Some(key.slot))?;
             core.engine.readers.admit()?;
             Ok(access)
         }
@@ -178,6 +186,7 @@ pub(crate) fn may_resume(
     now: Now,
 ) -> Result<(), Refused> {
     match lane.slot(slot).access() {
+        Access::Following => Err(following::refuse_write(core, [lane], now)),
         access
             if (access == before || access.is_served() && before.is_served())
                 && core.engine.serving.covers(now.boot) =>
@@ -205,7 +214,8 @@ pub(crate) fn unavailable(core: &NodeCore, now: Now, slot: Option<Slot>) -> Refu
             slot_pause::PauseUntil::HandedOver(_)
             | slot_pause::PauseUntil::Migrated(_)
             | slot_pause::PauseUntil::Announced(_)
-            | slot_pause::PauseUntil::Gathered(_),
+            | slot_pause::PauseUntil::Gathered(_)
+            | slot_pause::PauseUntil::SwitchedOver(_),
         ) => Error::StillPaused.into(),
         slot_pause::PauseAction::TimedOut(slot_pause::PauseUntil::FirstLease)
         | slot_pause::PauseAction::NotPaused => Error::ClusterDown.into(),
@@ -231,7 +241,7 @@ pub(crate) fn claim_all(core: &NodeCore, wait_policy: WaitPolicy) -> Result<Lock
 }
 
 /// Checks that a node-wide write such as FLUSHALL may run: the lease must be valid, and no slot may be
-/// paused. The write must also wait while a migration is about to hand a staged slot to this node, because
+/// paused or following. The write must also wait while a migration is about to hand a staged slot to this node, because
 /// that slot's keys still belong to another shard.
 pub(crate) fn may_write_node_wide(core: &NodeCore, locked: &Locked<'_>, now: Now) -> Result<(), Refused> {
     let has = |access| match locked {
@@ -240,6 +250,10 @@ pub(crate) fn may_write_node_wide(core: &NodeCore, locked: &Locked<'_>, now: Now
         }
         Locked::One(_) | Locked::Visiting(_) => false,
     };
+    // A primary without slots has no `Following` slot, but may have bookmarks and staged keys.
+    if has(Access::Following) || core.engine.is_following() && core.engine.view().shard().is_some() {
+        return Err(following::refuse_write(core, locked.all(), now));
+    }
     let arrives = || {
         core.engine.pauses.action_for_slot(now.boot, None) != slot_pause::PauseAction::NotPaused
             && has(Access::Staged)

@@ -3,6 +3,7 @@
 
 pub(crate) mod account;
 pub(crate) mod call;
+pub(crate) mod following;
 pub(crate) mod hotkeys;
 pub(crate) mod locks;
 mod monitor;

@@ -262,7 +262,7 @@ fn entries(lane: &Lane) -> impl Iterator<Item = &Entry> {
 /// Returns whether a scan includes the keys of `slot`. Paused slots are included: a pause delays only
 /// commands that name a key, so a scan runs during it, and must not mistake those slots for empty ones.
 fn readable(slot: &SlotTable) -> bool {
-    slot.access().is_served() || matches!(slot.access(), Access::Paused | Access::Replica)
+    slot.access().serves_reads() || matches!(slot.access(), Access::Paused | Access::Replica)
 }
 
 fn is_visible(entry: &Entry, db: u8, now: UnixMs) -> bool {

@@ -8,6 +8,7 @@ use capstan_node_engine::config::{Key, Mode};
 use capstan_node_engine::replication::facts::ReplicationFacts;
 use capstan_node_engine::view::render::lease::LeaseFacts;
 use capstan_node_store::lane::{DatabaseCount, LaneStats};
+use capstan_proto::pairing::PairRole;
 use capstan_proto::refusal::Refusals;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -103,6 +104,15 @@ pub(crate) struct TotalFacts {
     pub exceeded: (Duration, Duration),
 }
 
+/// The state of a node whose cluster is paired.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct StandbyFacts {
+    pub role: PairRole,
+    pub generation: u64,
+    /// The lag behind the source, or `None` if it is unknown or the cluster is not a standby.
+    pub lag: Option<Duration>,
+}
+
 /// All values that INFO reports.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Facts {
@@ -129,6 +139,7 @@ pub(crate) struct Facts {
     pub totals: TotalFacts,
     pub rates: Rates,
     pub replication: ReplicationFacts,
+    pub standby: Option<StandbyFacts>,
     pub lanes: LaneStats,
     /// The number of deleted values that are waiting to be freed in the background.
     pub objects_pending: u64,
@@ -192,6 +203,11 @@ impl Facts {
             totals: totals(core),
             rates: core.gauges.rates(),
             replication: ReplicationFacts::collect(&core.replication),
+            standby: core.engine.topology().pairing.as_ref().map(|pairing| StandbyFacts {
+                role: pairing.role,
+                generation: pairing.generation.number,
+                lag: core.control.services.standby.lag().filter(|_| pairing.role == PairRole::Standby),
+            }),
             lanes,
             objects_pending: core.lanes().objects_pending(),
             objects_freed: core.lanes().objects_freed(),

@@ -1,5 +1,6 @@
 //! The replication section of INFO.
 
+use super::facts::StandbyFacts;
 use super::text::Text;
 use capstan_node_engine::replication::facts::ReplicationFacts;
 use capstan_node_engine::replication::status::CopyProgress;
@@ -53,6 +54,14 @@ pub(super) fn print(text: &mut Text, facts: &ReplicationFacts) {
         text.field("in_sync_replicas", replicas);
         text.field("in_sync_offset", offset);
     }
+}
+
+/// Appends the fields of a paired cluster. The lag is -1 if there is none to report.
+pub(super) fn standby(text: &mut Text, facts: Option<StandbyFacts>) {
+    let Some(facts) = facts else { return };
+    text.field("standby_role", facts.role.name());
+    text.field("standby_generation", facts.generation);
+    text.field("standby_lag_ms", facts.lag.map_or(-1, |lag| lag.as_millis() as i64));
 }
 
 fn link(text: &mut Text, facts: &ReplicationFacts, host: &str, port: u16) {
@@ -110,6 +119,19 @@ mod tests {
         assert!(text.contains("slave0:ip=10.0.0.2,port=7001,state=online,offset=41,lag=1\r\n"), "{text}");
         assert!(text.contains("slave1:ip=10.0.0.2,port=7001,state=send_bulk,offset=41,lag=1\r\n"), "{text}");
         assert!(text.contains("master_repl_offset:42\r\n"), "{text}");
+    }
+
+    #[test]
+    fn only_a_paired_cluster_has_the_standby_fields() {
+        assert!(!printed(ReplicationFacts::default()).contains("standby_"));
+        for (lag, shown) in [(Some(Duration::from_millis(85)), 85), (None, -1)] {
+            let standby =
+                Some(StandbyFacts { role: capstan_proto::pairing::PairRole::Standby, generation: 2, lag });
+            let text = text::print(&Facts { standby, ..Facts::default() }, &[Section::Replication]);
+            let expected =
+                format!("standby_role:standby\r\nstandby_generation:2\r\nstandby_lag_ms:{shown}\r\n");
+            assert!(text.contains(&expected), "{text}");
+        }
     }
 
     #[test]

@@ -26,7 +26,10 @@ pub(crate) fn print(facts: &Facts, sections: &[Section]) -> String {
             Section::Memory => memory(&mut text, facts),
             Section::Persistence => persistence(&mut text, facts),
             Section::Stats => stats(&mut text, facts),
-            Section::Replication => replication::print(&mut text, &facts.replication),
+            Section::Replication => {
+                replication::print(&mut text, &facts.replication);
+                replication::standby(&mut text, facts.standby);
+            }
             Section::Cpu => cpu(&mut text, facts),
             Section::Modules => modules(&mut text),
             Section::Latencystats => facts.latencies.iter().for_each(|(name, value)| text.field(name, value)),

@@ -4,8 +4,8 @@
 //! again once it has written. So a lane is locked when a command first needs it, and is held until the script
 //! ends. Owner, role and lease are checked once for each slot, under its lane's lock (rule
 //! `check-under-lane-lock`). While a slot is paused or its keys are being moved, the script waits without
-//! holding that lane. A planned failover is the exception: it waits for any script that already holds a slot,
-//! so such a script continues.
+//! holding that lane. A planned failover and a switchover are the exceptions: they wait for any script that
+//! already holds a slot, so such a script continues.
 //!
 //! In a plain group, only the first slot is checked. All slots have the same owner there, and every change of
 //! role waits for a script that holds a lane, so a script or transaction that has begun on the primary always
@@ -22,6 +22,7 @@ use super::long;
 use super::run::Run;
 use crate::clients::peer::PeerState;
 use crate::clients::scripts::{GATE, GateGuard};
+use crate::commands::framework::invoke::following;
 use crate::commands::framework::invoke::locks::{self, Now, Refused, WaitReason};
 use crate::commands::framework::invoke::open_slot;
 use crate::commands::framework::invoke::pubsub;
@@ -89,6 +90,11 @@ impl Slots<'_, '_> {
     pub(super) fn is_primary_for(&self, ctx: &Ctx<'_>) -> bool {
         self.first.and_then(|slot| access(ctx, slot)).is_some_and(Access::is_served)
     }
+
+    /// Returns whether the script has begun on a slot that only the source of a standby may change.
+    pub(super) fn is_following(&self, ctx: &Ctx<'_>) -> bool {
+        self.first.and_then(|slot| access(ctx, slot)) == Some(Access::Following)
+    }
 }
 
 #[inline]
@@ -104,7 +110,7 @@ fn access(ctx: &Ctx<'_>, slot: Slot) -> Option<Access> {
 /// move to another node meanwhile. A paused slot is allowed only with `has_slot`: a planned failover locks
 /// all lanes to close the log, so it waits for the script, and the new primary gets all its writes. A
 /// migration locks only the lanes of its own slots, so a slot that it has paused may already be handed over,
-/// and is refused.
+/// and is refused. A switchover locks all lanes too, so a following slot counts as a paused one.
 #[cold]
 fn is_still_ours(core: &NodeCore, lane: &LaneGuard<'_>, slot: Slot, has_slot: bool, now: Now) -> bool {
     // Check the lease before loading the view, so that the view is at least as new as the state for which the
@@ -113,13 +119,13 @@ fn is_still_ours(core: &NodeCore, lane: &LaneGuard<'_>, slot: Slot, has_slot: bo
         return false;
     }
     let view = core.engine.view();
-    if !matches!(view.access(slot), Access::Mine | Access::Migrating | Access::Paused) {
+    if !matches!(view.access(slot), Access::Mine | Access::Migrating | Access::Paused | Access::Following) {
         return false;
     }
     let (table, topology) = (lane.slot(slot), view.topology());
     match (table.access(), view.shard()) {
         (Access::Mine | Access::Migrating, _) => true,
-        (Access::Paused, Some(shard)) if has_slot => {
+        (Access::Paused | Access::Following, Some(shard)) if has_slot => {
             let mut moving = topology.migrations.values().flat_map(|migration| &migration.slots);
             !moving.any(|range| range.has(slot))
                 && !topology.open.contains_key(&(slot, shard.id))
@@ -210,7 +216,7 @@ impl<'c> Run<'_, 'c> {
     fn add_slot(&mut self, spec: &'static Spec, key: &KeyAt) -> Result<(), Error> {
         match (self.slots.first, &self.slots.others) {
             (Some(_), None) => {
-                let is_local = self.ctx.core.engine.view().access(key.slot).is_served();
+                let is_local = self.ctx.core.engine.view().access(key.slot).serves_reads();
                 let text = "Script attempted to access keys that do not hash to the same slot";
                 return Err(if is_local { Error::err(text) } else { not_local() });
             }
@@ -219,8 +225,11 @@ impl<'c> Run<'_, 'c> {
             (None, _) => {}
         }
         self.take_slot(spec, key)?;
-        let must_borrow =
-            |access: &Access| *access == Access::Paused || self.runs_to_its_end() && !access.is_served();
+        let must_borrow = |access: &Access| {
+            *access == Access::Paused
+                || *access == Access::Following && self.slots.is_primary_for(self.ctx)
+                || self.runs_to_its_end() && !access.is_served()
+        };
         if let Some(access) = access(self.ctx, key.slot).filter(must_borrow) {
             // A slot that is not served does not remove expired keys, so a write would modify an expired
             // value instead of starting afresh.
@@ -235,7 +244,7 @@ impl<'c> Run<'_, 'c> {
             self.ctx.session.scripts.checked_slot =
                 self.ctx.session.scripts.checked_slot.or(self.slots.first);
         }
-        self.ctx.session.scripts.under_lease |= access(self.ctx, key.slot).is_some_and(Access::is_served);
+        self.ctx.session.scripts.under_lease |= access(self.ctx, key.slot).is_some_and(Access::serves_reads);
         Ok(())
     }
 
@@ -343,6 +352,9 @@ impl<'c> Run<'_, 'c> {
         if spec.flags.contains(Flags::WRITE) {
             locks::may_write_node_wide(core, self.ctx.data.locked(), Now::read(core))
                 .map_err(|refused| script_error(core, refused))?;
+        }
+        if spec.flags.contains(Flags::READONLY) {
+            following::check_read(core, None)?;
         }
         let is_leased = core.engine.serving.covers(core.now());
         self.ctx.session.scripts.under_lease |= is_leased;

@@ -335,7 +335,7 @@ fn is_promoted(ctx: &Ctx<'_>) -> bool {
     let copied = slots.find(|(_, table)| table.access() == Access::Replica);
     // Acquire: once the promotion has ended, the view that is read next must be the new one.
     ctx.core.control.promoting.load(Ordering::Acquire)
-        || copied.is_some_and(|(slot, _)| ctx.core.engine.view().access(slot).is_served())
+        || copied.is_some_and(|(slot, _)| ctx.core.engine.view().access(slot).serves_reads())
 }
 
 /// Marks the lanes and the gate that this command holds as long-held, so that no worker thread waits for

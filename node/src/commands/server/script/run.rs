@@ -90,7 +90,7 @@ impl<'r, 'c> Run<'r, 'c> {
             if is_out_of_memory {
                 return Err(Error::OutOfMemory);
             }
-            if args.key_count() == 0 && is_replica(ctx) {
+            if args.key_count() == 0 && is_read_only_node(ctx) {
                 return Err(Error::ReadOnly);
             }
             may_write(ctx, &[])?;
@@ -212,7 +212,9 @@ impl<'r, 'c> Run<'r, 'c> {
             return Ok(());
         }
         if flags.contains(Flags::WRITE) {
-            if !self.slots.is_primary_for(self.ctx) && is_replica(self.ctx) {
+            if !self.slots.is_primary_for(self.ctx)
+                && (self.slots.is_following(self.ctx) || is_read_only_node(self.ctx))
+            {
                 return Err(Error::ReadOnly);
             }
             may_write(self.ctx, keys)?;
@@ -306,8 +308,11 @@ const fn is_complete(spec: &Spec, args: Args<'_>) -> bool {
     spec.accepts_argc(args.len()) && (spec.subcommands.is_empty() || spec.runs_alone(args.len()))
 }
 
-fn is_replica(ctx: &Ctx<'_>) -> bool {
-    ctx.core.engine.mode == Mode::Cluster && ctx.core.engine.role() != Role::Primary
+/// Returns whether this node is a replica, or belongs to a cluster that takes no writes.
+fn is_read_only_node(ctx: &Ctx<'_>) -> bool {
+    let engine = &ctx.core.engine;
+    engine.mode == Mode::Cluster && engine.role() != Role::Primary
+        || engine.is_following() && engine.view().is_read_only()
 }
 
 /// Checks that the state of the disk and the number of replicas allow writes.

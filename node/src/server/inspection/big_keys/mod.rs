@@ -124,7 +124,10 @@ fn scan_slice(
 /// Returns why this node may not have all keys of `slot`. The slot's lane must be locked.
 fn reason_to_skip(core: &NodeCore, slot: Slot, access: Access) -> Option<&'static str> {
     let is_primary = match access {
-        Access::Mine | Access::Paused => true,
+        Access::Following if core.engine.view().lacks_copy(Some(slot)) => {
+            return Some("its cluster is a standby that has no copy of the slot yet");
+        }
+        Access::Mine | Access::Paused | Access::Following => true,
         Access::Migrating => return Some("it is handing the slot over key by key, with MIGRATE"),
         // While the cluster is down, a primary has its keys but does not serve them.
         Access::Elsewhere => {

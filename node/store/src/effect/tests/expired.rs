@@ -27,7 +27,7 @@ fn seen(lanes: &Lanes) -> Data<'_> {
 
 #[test]
 fn a_primary_removes_an_expired_key_and_a_replica_only_hides_it() {
-    for (access, stays) in [(Access::Mine, false), (Access::Replica, true)] {
+    for (access, stays) in [(Access::Mine, false), (Access::Replica, true), (Access::Following, true)] {
         let (lanes, brief) = expired(access);
         assert!(seen(&lanes).read(brief).is_none());
         assert_eq!(lanes.lock(0).find(0, brief).is_some(), stays, "{access:?}");
