@@ -27,6 +27,7 @@ const SERVER_GROUPS: &[Group] = &[
         "write-safety min-in-sync strict-reads stalled-member-timeout cluster-* failover-max-loss hold-limit \
          restart-wait min-replicas-* repl-* replica-* log-retention*",
     ),
+    ("Standby cluster", "standby-*"),
     ("Persistence", "append* auto-aof-* save dbfilename leave-out-unknown recover disk-* set-aside*"),
     ("Memory", "maxmemory* lfu-* lazyfree-* activedefrag active-defrag-*"),
     ("Search", "search-*"),

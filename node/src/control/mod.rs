@@ -45,6 +45,7 @@ mod refusals;
 pub(crate) mod register;
 mod settings;
 pub(crate) mod stall;
+pub(crate) mod standby;
 pub mod supervised;
 pub(crate) mod topology_cache;
 pub(crate) mod unexplained;
@@ -289,6 +290,8 @@ fn start_serving_tasks(
     tasks.start("usage reports", usage::run(Arc::clone(context)));
     tasks.start("questions", inspection::run(Arc::clone(context)));
     tasks.start("silence", isolation::run(Arc::clone(context)));
+    tasks.start("calls to the other cluster", standby::coordinator::run(Arc::clone(context)));
+    tasks.start("links to the source", standby::links::run(Arc::clone(context)));
 }
 
 /// Opens the data directory. Returns it with the node's identity, the cached cluster state and the process's
@@ -449,6 +452,7 @@ pub struct Control {
     /// The figures for the next usage report.
     pub(crate) usage: parking_lot::Mutex<UsageLog>,
     pub(crate) questions: inspection::Questions,
+    pub(crate) standby: standby::State,
     pub(crate) clients: Arc<Clients>,
     pub(crate) blocking: Arc<Blocking>,
     pub(crate) acl: Arc<crate::acl::Acl>,

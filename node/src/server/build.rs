@@ -57,6 +57,7 @@ impl NodeCore {
                 ending: Default::default(),
                 usage: Default::default(),
                 questions: Default::default(),
+                standby: Default::default(),
                 clients,
                 blocking,
                 acl,

@@ -116,6 +116,8 @@ const PER_NODE: &[Key] = &[
     Key::Logfile,
     Key::Pidfile,
     Key::SecretFile,
+    Key::StandbyPasswordFile,
+    Key::StandbyTlsCaCertFile,
     Key::TlsPort,
     Key::MetricsPort,
     Key::MetricsBind,

@@ -28,6 +28,7 @@ pub mod redis_conf;
 pub mod rows;
 mod sentinel_port;
 mod slot_stats;
+mod standby;
 mod tls;
 mod toml;
 pub mod units;
@@ -307,6 +308,9 @@ impl Config {
         }
         if key == Key::Appendonly && *value == Value::Number(1) && self.text(Key::Dir).is_empty() {
             return Err("this node has no data directory: start it with --dir".into());
+        }
+        if key == Key::StandbyPasswordFile {
+            self.check_standby_password_file(value)?;
         }
         if !self.in_cluster() && key.needs_cluster() && key.row().kind.show(value) != key.row().default {
             return Err("this node is standalone, and only a cluster obeys this setting".into());

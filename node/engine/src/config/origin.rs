@@ -75,6 +75,7 @@ pub(super) fn take_defaults(config: &Config, format: Format, working_dir: &Path)
     }
     let is_path = |name: &str| {
         ["aclfile", "logfile", "pidfile", "unixsocket"].contains(&name)
+            || name.starts_with("standby-") && name.ends_with("-file")
             || name.starts_with("tls-") && (name.ends_with("-file") || name.ends_with("-dir"))
     };
     for row in ROWS.iter().filter(|row| is_path(row.name) && !config.text(row.key).is_empty()) {

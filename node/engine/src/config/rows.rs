@@ -168,6 +168,11 @@ rows! {
         ReplBacklogSize "repl-backlog-size": Kind::Memory { min: 16384, max: i64::MAX }, "67108864", Node, Running, "Size of the in-memory backlog of recent writes, used for partial syncs of replicas";
         ReplWalSize "repl-wal-size": Kind::Memory { min: 0, max: i64::MAX }, "17179869184", Node, Running, "Most WAL that is kept and sent for a replica to catch up; the size of the data limits it too, and 0 disables it";
         ReplWalTtl "repl-wal-ttl": SECONDS, "3600" in "s", Node, Running, "How long old WAL segments are kept for an absent member of the shard";
+        StandbyUser "standby-user": Kind::Checked(super::standby::check_user), "", Node, Running, "ACL user as which this node logs in to the other cluster of a pair; empty means the default user";
+        StandbyPasswordFile "standby-password-file": Kind::Text, "", Node, Running, "File with the password of standby-user, read for each connection. CONFIG SET accepts only a file with 'standby' in its name";
+        StandbyTls "standby-tls": Kind::YesNo, "no", Node, Running, "Whether this node connects to the other cluster of a pair with TLS";
+        StandbyTlsCaCertFile "standby-tls-ca-cert-file": Kind::Text, "", Node, Running, "The CAs of the other cluster of a pair, whose certificates must then be valid for tls-peer-name or else for the dialled host; empty means this node's CAs";
+        StandbyAddressMap "standby-address-map": Kind::Checked(super::standby::check_address_map), "", Node, Running, "Where to reach the addresses that the other cluster of a pair announces: FROM=TO, separated by spaces or commas, each side as HOST or HOST:PORT";
         Requirepass "requirepass": Kind::Secret, "", Node, Running, "Password of the default user on this node; empty means none";
         Aclfile "aclfile": Kind::Text, "", Node, Start, "File with ACL users, read at startup and by ACL LOAD; a relative path starts at the data directory";
         User "user": Kind::Secret, "", Node, Start, "Name and rules of an ACL user, one entry per user. A cluster applies these entries only if it has never had users";

@@ -1,0 +1,338 @@
+//! A connection to a client port of the other cluster, with the `standby-*` settings.
+//!
+//! The other side is untrusted: every reply has a size limit and a timeout, and its text is escaped before it is
+//! shown. After an error, a connection must be dropped.
+
+use super::SILENCE_TIMEOUT;
+use crate::control::Control;
+use bytes::Bytes;
+use capstan_io::tls::{ClientOptions, Connector};
+use capstan_node_engine::config::Key;
+use capstan_node_engine::engine::offload::Offload;
+use capstan_node_engine::engine::{Engine, awake};
+use capstan_node_resp::{Reply, Resp};
+use capstan_proto::env::Stream;
+use capstan_proto::rpc::transport::MESSAGE_MAX;
+use capstan_proto::rpc::v1;
+use prost::Message;
+use std::io;
+use std::time::Duration;
+use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader, ReadHalf, WriteHalf};
+
+/// The time for connecting, the TLS handshake and AUTH together.
+const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
+/// The longest line of a reply.
+const LINE_BYTES_MAX: u64 = 4096;
+/// The most characters of the other cluster's text that are shown.
+const SHOWN_CHARS_MAX: usize = 400;
+const PASSWORD_BYTES_MAX: usize = 4096;
+/// The most memory that the announced length of a reply reserves before its bytes arrive.
+const RESERVED_BYTES_MAX: usize = 2 << 20;
+/// The code of the error with which a source refuses a link after it has lost data.
+pub(crate) const LOST_DATA_CODE: &str = "LOSTDATA";
+
+/// Why a node of the other cluster cannot be called.
+#[derive(Debug, thiserror::Error)]
+#[error("{address}: {failure}")]
+pub(crate) struct PeerError {
+    address: String,
+    pub(super) failure: Failure,
+}
+
+/// What has gone wrong in a [`PeerError`].
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum Failure {
+    #[error("{0}")]
+    Setting(String),
+    #[error("cannot connect ({0}): check the address, and standby-address-map")]
+    Connect(String),
+    #[error("the TLS handshake failed ({0}): check standby-tls and standby-tls-ca-cert-file")]
+    Tls(String),
+    #[error("the connection failed: {0}")]
+    Io(String),
+    #[error("the server closed the connection")]
+    Closed,
+    #[error(
+        "the server closed the connection without a reply: check that this is a client port, and that \
+         standby-tls matches it"
+    )]
+    NoReply,
+    #[error("no reply within {} s", .0.as_secs())]
+    TimedOut(Duration),
+    #[error("the server needs a password: set standby-password-file, and standby-user")]
+    NeedsPassword,
+    #[error("the user or the password is wrong: check standby-user and standby-password-file")]
+    WrongPassword,
+    #[error("the user lacks a permission: give standby-user the ACL rules +standby +info in that cluster")]
+    NoPermission,
+    #[error("the server is not a node of Capstan 0.6 or later: check the address, or upgrade that cluster")]
+    UnknownCommand,
+    #[error(
+        "the reply is not that of a Capstan node: check that this is a client port, and that standby-tls \
+         matches it"
+    )]
+    Garbled,
+    #[error("the reply has {len} bytes, and the limit is {bytes_max}")]
+    TooLarge { len: usize, bytes_max: usize },
+    #[error("{0}")]
+    LostData(String),
+    #[error("{0}")]
+    Refused(String),
+}
+
+impl Failure {
+    /// Classifies the text of an error reply.
+    fn of_error(text: &[u8]) -> Self {
+        let text = printable(text);
+        match text.split_once(' ').unwrap_or((&text, "")) {
+            ("NOAUTH", _) => Self::NeedsPassword,
+            ("WRONGPASS", _) => Self::WrongPassword,
+            ("NOPERM", _) => Self::NoPermission,
+            (LOST_DATA_CODE, why) => Self::LostData(why.to_owned()),
+            ("ERR", why) if why.starts_with("unknown command") => Self::UnknownCommand,
+            ("ERR", why) if why.starts_with("Protocol error: unauthenticated") => Self::NeedsPassword,
+            ("ERR", why) => Self::Refused(why.to_owned()),
+            _ => Self::Refused(text.clone()),
+        }
+    }
+}
+
+/// Returns the beginning of the other cluster's `text`, with control characters escaped.
+fn printable(text: &[u8]) -> String {
+    let mut shown = String::new();
+    for letter in String::from_utf8_lossy(text).chars().take(SHOWN_CHARS_MAX) {
+        if letter.is_control() {
+            shown.extend(letter.escape_default());
+        } else {
+            shown.push(letter);
+        }
+    }
+    shown
+}
+
+/// An authenticated connection to a node of the other cluster.
+pub(crate) struct PeerConnection {
+    replies: Replies,
+    writer: WriteHalf<Stream>,
+}
+
+/// The receiving half of a [`PeerConnection`].
+pub(super) struct Replies {
+    /// The address for messages.
+    address: String,
+    reader: BufReader<ReadHalf<Stream>>,
+    has_replied: bool,
+}
+
+impl PeerConnection {
+    /// Connects to the node that announces `address`, which is `HOST:PORT`, and logs in.
+    pub(crate) async fn open(core: &Control, address: &str) -> Result<Self, PeerError> {
+        let mapped = core.engine.config.standby_address(address);
+        let shown = if mapped == address { mapped.clone() } else { format!("{address} (mapped to {mapped})") };
+        let shown = printable(shown.as_bytes());
+        let opening = async {
+            let login = read_login(&core.engine).await?;
+            let (reader, writer) = tokio::io::split(connect(&core.engine, &mapped).await?);
+            let replies =
+                Replies { address: shown.clone(), reader: BufReader::new(reader), has_replied: false };
+            let mut connection = Self { replies, writer };
+            if let Some((user, password)) = login {
+                connection.log_in(&user, &password).await?;
+            }
+            Ok::<_, Failure>(connection)
+        };
+        let opened = awake::timeout(OPEN_TIMEOUT, opening).await;
+        let opened = opened.unwrap_or(Err(Failure::TimedOut(OPEN_TIMEOUT)));
+        opened.map_err(|failure| PeerError { address: shown, failure })
+    }
+
+    async fn log_in(&mut self, user: &str, password: &[u8]) -> Result<(), Failure> {
+        self.send(&[b"AUTH", user.as_bytes(), password]).await?;
+        match read_line(&mut self.replies.reader).await {
+            Ok(line) if line == b"+OK" => Ok(()),
+            Ok(_) => Err(Failure::Garbled),
+            Err(Failure::Closed | Failure::Io(_)) => Err(Failure::NoReply),
+            // The text of an unexpected error could repeat the password.
+            Err(Failure::Refused(_) | Failure::LostData(_)) => Err(Failure::WrongPassword),
+            Err(failure) => Err(failure),
+        }
+    }
+
+    /// Sends STANDBY CALL, and returns its reply.
+    pub(crate) async fn call(&mut self, call: &v1::PeerCall) -> Result<v1::PeerReply, PeerError> {
+        let reply = self.command(&[b"STANDBY", b"CALL", &call.encode_to_vec()]).await?;
+        v1::PeerReply::decode(reply).map_err(|_| self.replies.error(Failure::Garbled))
+    }
+
+    /// Sends a command whose reply is a bulk string, and returns that string.
+    pub(crate) async fn command(&mut self, words: &[&[u8]]) -> Result<Bytes, PeerError> {
+        let sent = self.send(words).await;
+        sent.map_err(|failure| self.replies.error(failure))?;
+        self.replies.next(MESSAGE_MAX).await
+    }
+
+    async fn send(&mut self, words: &[&[u8]]) -> Result<(), Failure> {
+        let mut out = Reply::over(Vec::new(), Resp::Two);
+        out.array(words.len());
+        words.iter().for_each(|word| out.bulk(word));
+        in_time(self.writer.write_all(&out.into_bytes())).await?;
+        in_time(self.writer.flush()).await
+    }
+
+    /// Splits the connection, for a link that reads and writes at the same time.
+    pub(super) fn into_halves(self) -> (Replies, WriteHalf<Stream>) {
+        (self.replies, self.writer)
+    }
+}
+
+impl Replies {
+    /// Reads a bulk string of at most `bytes_max` bytes.
+    pub(super) async fn next(&mut self, bytes_max: usize) -> Result<Bytes, PeerError> {
+        let reply = read_bulk(&mut self.reader, bytes_max).await;
+        let is_first = !std::mem::replace(&mut self.has_replied, true);
+        reply.map_err(|failure| {
+            self.error(if is_first && failure == Failure::Closed { Failure::NoReply } else { failure })
+        })
+    }
+
+    pub(super) fn error(&self, failure: Failure) -> PeerError {
+        PeerError { address: self.address.clone(), failure }
+    }
+}
+
+/// Returns the user and the password for AUTH, or `None` if neither is set.
+async fn read_login(engine: &Engine) -> Result<Option<(String, Vec<u8>)>, Failure> {
+    let named = engine.config.text(Key::StandbyUser);
+    let user = if named.is_empty() { "default" } else { named.as_str() }.to_owned();
+    let Some(path) = engine.config.path(Key::StandbyPasswordFile) else {
+        return Ok((!named.is_empty()).then(|| (user, Vec::new())));
+    };
+    let shown = path.display().to_string();
+    let invalid = |why: &str| Failure::Setting(format!("cannot read standby-password-file {shown}: {why}"));
+    let read = engine.env.on_disk(move |disk| disk.read(&path)).await;
+    let read = read.map_err(|error| invalid(&error.to_string()))?;
+    let mut password = read.ok_or_else(|| invalid("it does not exist"))?;
+    while matches!(password.last(), Some(b'\n' | b'\r')) {
+        password.pop();
+    }
+    if password.len() > PASSWORD_BYTES_MAX || password.contains(&b'\n') {
+        return Err(invalid(&format!("it must have one line of at most {PASSWORD_BYTES_MAX} bytes")));
+    }
+    Ok(Some((user, password)))
+}
+
+async fn connect(engine: &Engine, address: &str) -> Result<Stream, Failure> {
+    let is_tls = engine.config.number(Key::StandbyTls) != 0;
+    let connector = if is_tls { Some(tls_connector(engine).await?) } else { None };
+    let stream = engine.env.net.connect_plain(address).await;
+    let stream = stream.map_err(|error| Failure::Connect(error.to_string()))?;
+    let Some(connector) = connector else { return Ok(stream) };
+    let secured = connector.secure(address, stream).await;
+    secured.map_err(|error| Failure::Tls(printable(error.to_string().as_bytes())))
+}
+
+/// Returns the connector that this node uses for its own cluster, unless the other cluster has another CA. Such
+/// a CA may be a public one, so the certificate must then be for `tls-peer-name`, or else for the dialled host.
+async fn tls_connector(engine: &Engine) -> Result<Connector, Failure> {
+    let config = &engine.config;
+    let ca = config.path(Key::StandbyTlsCaCertFile);
+    if let Some(tls) = engine.env.net.tls().filter(|_| ca.is_none()) {
+        return Ok(tls.connector());
+    }
+    let options = ClientOptions {
+        ca: ca.or_else(|| config.path(Key::TlsCaCertFile)).or_else(|| config.path(Key::TlsCaCertDir)),
+        cert: config.path(Key::TlsClientCertFile).or_else(|| config.path(Key::TlsCertFile)),
+        key: config.path(Key::TlsClientKeyFile).or_else(|| config.path(Key::TlsKeyFile)),
+        server_name: Some(config.shown(Key::TlsPeerName)).filter(|name| !name.is_empty()),
+        insecure: false,
+    };
+    let loading = move || Connector::new(&options).map_err(|error| error.to_string());
+    let loaded = Offload::of(&engine.env).run(loading).await;
+    let loaded = loaded.unwrap_or_else(|| Err("this node is stopping".to_owned()));
+    loaded.map_err(|why| Failure::Setting(format!("cannot load the files for standby-tls: {why}")))
+}
+
+async fn in_time<T>(step: impl Future<Output = io::Result<T>>) -> Result<T, Failure> {
+    let done = awake::timeout(SILENCE_TIMEOUT, step).await.map_err(|_| Failure::TimedOut(SILENCE_TIMEOUT))?;
+    done.map_err(|error| match error.kind() {
+        io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset => Failure::Closed,
+        // With TLS 1.3, the first read reports that the server has rejected this node's certificate.
+        io::ErrorKind::PermissionDenied => Failure::Tls(printable(error.to_string().as_bytes())),
+        _ => Failure::Io(printable(error.to_string().as_bytes())),
+    })
+}
+
+/// Reads the first line of a reply, and returns it without its line ending. An error reply is a failure.
+async fn read_line(reader: &mut (impl AsyncBufRead + Unpin)) -> Result<Vec<u8>, Failure> {
+    let (mut line, mut limited) = (Vec::new(), reader.take(LINE_BYTES_MAX));
+    in_time(limited.read_until(b'\n', &mut line)).await?;
+    match line.strip_suffix(b"\r\n") {
+        Some([b'-', text @ ..]) => Err(Failure::of_error(text)),
+        Some(line) => Ok(line.to_vec()),
+        None if line.is_empty() => Err(Failure::Closed),
+        None => Err(Failure::Garbled),
+    }
+}
+
+/// Reads a bulk string. Each read has its own timeout, so that a large reply needs no faster network.
+async fn read_bulk(reader: &mut (impl AsyncBufRead + Unpin), bytes_max: usize) -> Result<Bytes, Failure> {
+    let line = read_line(reader).await?;
+    let digits = line.strip_prefix(b"$").and_then(|digits| str::from_utf8(digits).ok());
+    let len: usize = digits.and_then(|digits| digits.parse().ok()).ok_or(Failure::Garbled)?;
+    if len > bytes_max {
+        return Err(Failure::TooLarge { len, bytes_max });
+    }
+    let mut bytes = Vec::with_capacity(len.min(RESERVED_BYTES_MAX) + 2);
+    let mut limited = reader.take(len as u64 + 2);
+    while bytes.len() < len + 2 {
+        if in_time(limited.read_buf(&mut bytes)).await? == 0 {
+            return Err(Failure::Closed);
+        }
+    }
+    bytes.ends_with(b"\r\n").then_some(()).ok_or(Failure::Garbled)?;
+    bytes.truncate(len);
+    Ok(bytes.into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    async fn read(input: &str) -> Result<Bytes, Failure> {
+        read_bulk(&mut input.as_bytes(), 8).await
+    }
+
+    #[tokio::test]
+    async fn consecutive_bulk_strings_are_read_whole() {
+        let mut input: &[u8] = b"$0\r\n\r\n$4\r\na\r\nb\r\n";
+        assert_eq!(read_bulk(&mut input, 4).await, Ok(Bytes::new()));
+        assert_eq!(read_bulk(&mut input, 4).await, Ok(Bytes::from_static(b"a\r\nb")));
+        assert_eq!(read_bulk(&mut input, 4).await, Err(Failure::Closed));
+    }
+
+    #[tokio::test]
+    async fn malformed_and_oversized_replies_are_refused() {
+        assert_eq!(read("$9\r\n").await, Err(Failure::TooLarge { len: 9, bytes_max: 8 }));
+        assert_eq!(read("$3\r\nab").await, Err(Failure::Closed));
+        let endless = "$".repeat(5000);
+        for wrong in ["$-1\r\n", "+OK\r\n", "HTTP/1.1 400 Bad Request\r\n", "$1\r\nabc", endless.as_str()] {
+            assert_eq!(read(wrong).await, Err(Failure::Garbled), "{wrong}");
+        }
+    }
+
+    #[tokio::test]
+    async fn error_replies_are_named_and_their_text_is_escaped() {
+        for (reply, failure) in [
+            ("NOAUTH Authentication required.", Failure::NeedsPassword),
+            ("WRONGPASS invalid username-password pair", Failure::WrongPassword),
+            ("NOPERM User a has no permissions", Failure::NoPermission),
+            ("ERR unknown command 'STANDBY'", Failure::UnknownCommand),
+            ("LOSTDATA it is gone", Failure::LostData("it is gone".to_owned())),
+            ("ERR a\x1b[2Jb", Failure::Refused("a\\u{1b}[2Jb".to_owned())),
+            ("LOADING wait", Failure::Refused("LOADING wait".to_owned())),
+        ] {
+            assert_eq!(read(&format!("-{reply}\r\n")).await, Err(failure));
+        }
+        assert_eq!(printable(&[b'a'; 1000]).len(), SHOWN_CHARS_MAX);
+    }
+}

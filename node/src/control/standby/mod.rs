@@ -1,0 +1,69 @@
+//! The control path between the two clusters of a pair (`docs/internals/standby.md`). All traffic goes to the
+//! other cluster's client ports, as the command STANDBY.
+//!
+//! * `dial.rs` opens a connection to the other cluster.
+//! * `coordinator` exchanges summaries (`summary`) with it, and drives a switchover. `calls` answers at the
+//!   other end, and `questions` calls on an administrator's behalf.
+//! * `links.rs` keeps the links of a standby's primary, and reports their progress to the meta group. `link.rs`
+//!   runs one link, and `clock_line.rs` defines what it sends back to the source.
+//! * `status.rs` reports on all of this.
+
+pub(crate) mod calls;
+pub(crate) mod clock_line;
+pub(crate) mod coordinator;
+pub(crate) mod dial;
+mod link;
+pub(super) mod links;
+pub(crate) mod questions;
+pub(crate) mod status;
+pub(crate) mod summary;
+
+use capstan_proto::rpc::v1;
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+
+/// A connection between the clusters ends if an expected message makes no progress for this long.
+pub(crate) const SILENCE_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// A part of a node's work for its pair, which can fail independently of the others.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Part {
+    /// Calling the other cluster.
+    Calls,
+    /// Mirroring the source's function libraries, search indexes and ACL users.
+    Definitions,
+    /// Following the source's data, apart from the failures of single links.
+    Following,
+}
+
+/// What a node knows of the other cluster of its pair, and of its connections to that cluster.
+#[derive(Debug, Default)]
+pub(crate) struct State {
+    peer: watch::Sender<Option<Arc<v1::ClusterSummary>>>,
+    troubles: Mutex<BTreeMap<Part, String>>,
+    pub(crate) links: status::LinkRecords,
+}
+
+impl State {
+    /// Records why `part` fails, or with `None` that it works.
+    pub(crate) fn set_trouble(&self, part: Part, trouble: Option<String>) {
+        let mut troubles = self.troubles.lock();
+        match trouble {
+            Some(trouble) => troubles.insert(part, trouble),
+            None => troubles.remove(&part),
+        };
+    }
+
+    /// Records the newest summary of the other cluster. The links follow it at once.
+    pub(crate) fn set_peer(&self, summary: v1::ClusterSummary) {
+        self.peer.send_replace(Some(Arc::new(summary)));
+    }
+
+    /// Returns the newest summary of the other cluster. It may be from an earlier pair.
+    pub(crate) fn peer(&self) -> Option<Arc<v1::ClusterSummary>> {
+        self.peer.borrow().clone()
+    }
+}
