@@ -247,7 +247,7 @@ impl Client {
         self.is_subscriber() || self.monitor.load(Relaxed)
     }
 
-    /// Records that a feed has taken the connection over, which makes it a client of type `replica`.
+    /// Records that a feed or a standby's link has taken the connection over, which makes its type `replica`.
     pub fn note_feed(&self) {
         self.has_feed.store(true, Relaxed);
     }

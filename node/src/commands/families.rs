@@ -43,6 +43,7 @@ static FAMILIES: &[&[Spec]] = &[
     server::node::ROWS,
     types::set::ROWS,
     server::slow::ROWS,
+    server::standby::ROWS,
     types::stream::CONTAINER_ROWS,
     types::stream::GROUP_ROWS,
     types::stream::ROWS,

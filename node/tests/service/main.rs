@@ -22,6 +22,7 @@ mod redis_8;
 mod search;
 mod search_load;
 mod search_options;
+mod standby;
 mod wire;
 
 use wire::{Client, Node, Parts, Value, settings, wait_until};

@@ -20,4 +20,5 @@ pub(crate) mod replication;
 pub(crate) mod save;
 pub(crate) mod script;
 pub(crate) mod slow;
+pub(crate) mod standby;
 pub(crate) mod transaction;

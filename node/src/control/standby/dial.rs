@@ -84,7 +84,7 @@ impl Failure {
     /// Classifies the text of an error reply.
     fn of_error(text: &[u8]) -> Self {
         let text = printable(text);
-        match text.split_once(' ').unwrap_or((&text, "")) {
+        match text.split_once(' ').unwrap_or((text.as_str(), "")) {
             ("NOAUTH", _) => Self::NeedsPassword,
             ("WRONGPASS", _) => Self::WrongPassword,
             ("NOPERM", _) => Self::NoPermission,
@@ -98,7 +98,7 @@ impl Failure {
 }
 
 /// Returns the beginning of the other cluster's `text`, with control characters escaped.
-fn printable(text: &[u8]) -> String {
+pub(super) fn printable(text: &[u8]) -> String {
     let mut shown = String::new();
     for letter in String::from_utf8_lossy(text).chars().take(SHOWN_CHARS_MAX) {
         if letter.is_control() {
@@ -128,7 +128,8 @@ impl PeerConnection {
     /// Connects to the node that announces `address`, which is `HOST:PORT`, and logs in.
     pub(crate) async fn open(core: &Control, address: &str) -> Result<Self, PeerError> {
         let mapped = core.engine.config.standby_address(address);
-        let shown = if mapped == address { mapped.clone() } else { format!("{address} (mapped to {mapped})") };
+        let shown =
+            if mapped == address { mapped.clone() } else { format!("{address} (mapped to {mapped})") };
         let shown = printable(shown.as_bytes());
         let opening = async {
             let login = read_login(&core.engine).await?;

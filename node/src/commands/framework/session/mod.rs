@@ -84,6 +84,8 @@ pub struct Session {
     pub handshake: sync::Handshake,
     /// Set by PSYNC or SYNC, whose feed follows the last reply. Nothing else is sent after it.
     pub feed: Option<Box<sync::FeedRequest>>,
+    /// Set by STANDBY LINK, whose messages follow the last reply. Nothing else is sent after them.
+    pub standby_link: Option<Box<capstan_proto::rpc::v1::LinkRequest>>,
     /// The number of consecutive times that the next command could not run because a lane was locked.
     pub lock_attempts: u32,
     /// When the next command may run, if the client has written vectors faster than they are linked. Its replies are not
@@ -137,10 +139,10 @@ impl Session {
         self.later.is_some() || self.is_taken_over()
     }
 
-    /// Returns whether SYNC or PSYNC is about to take the connection over.
+    /// Returns whether SYNC, PSYNC or STANDBY LINK is about to take the connection over.
     #[inline]
     pub(crate) const fn is_taken_over(&self) -> bool {
-        self.rdb_transfer.is_some() || self.feed.is_some()
+        self.rdb_transfer.is_some() || self.feed.is_some() || self.standby_link.is_some()
     }
 
     /// Records that `batch` contains a write of this connection. A `batch` of 0 means that nothing was

@@ -1,0 +1,118 @@
+//! STANDBY, with which the nodes of one cluster of a pair reach those of the other. Its arguments and replies are
+//! the messages of `standby.proto`.
+
+use crate::clients::deferred_reply::{Answer, DeferredReply, OnDisconnect};
+use crate::commands::framework::help;
+use crate::commands::{Arg, Args, Ctx, Flags, Group, Handler, Outcome, Spec};
+use crate::control::standby::calls;
+use capstan_node_engine::config::Mode;
+use capstan_node_resp::{Error, Reply, Resp};
+use capstan_proto::rpc::v1;
+use prost::Message;
+use std::sync::Arc;
+
+/// The largest argument. A call has a summary with the addresses of all nodes of its cluster.
+const MESSAGE_BYTES_MAX: usize = 4 << 20;
+
+const BASE: Spec = Spec {
+    container: "standby",
+    arity: 3,
+    flags: Flags::ADMIN
+        .union(Flags::NOSCRIPT)
+        .union(Flags::NO_MULTI)
+        .union(Flags::STALE)
+        .union(Flags::SKIP_MONITOR)
+        .union(Flags::SKIP_SLOWLOG)
+        .union(Flags::SYSTEM),
+    group: Group::Server,
+    ..Spec::DEFAULT
+};
+
+pub(crate) static ROWS: &[Spec] = &[Spec {
+    name: "standby",
+    container: "",
+    arity: -2,
+    flags: Flags::empty(),
+    complexity: "That of the subcommand",
+    summary: "Connects a cluster and its standby; sent only by Capstan's nodes",
+    subcommands: SUBCOMMANDS,
+    ..BASE
+}];
+
+static SUBCOMMANDS: &[Spec] = &[
+    Spec {
+        name: "call",
+        complexity: "O(n), n = nodes",
+        summary: "Exchanges summaries with the other cluster, and carries out its request",
+        args: &[Arg::string("message")],
+        run: Handler::Node(call),
+        ..BASE
+    },
+    Spec {
+        name: "help",
+        arity: 2,
+        flags: Flags::LOADING.union(Flags::STALE),
+        summary: "Lists the subcommands",
+        run: Handler::Data(help::show),
+        ..BASE
+    },
+    Spec {
+        name: "link",
+        complexity: "O(n), n = keys to copy",
+        summary: "Sends a standby a copy of its slots, and then every change",
+        args: &[Arg::string("message")],
+        run: Handler::Node(link),
+        ..BASE
+    },
+];
+
+/// Returns the command's message, or an error on a standalone node.
+fn read_message<M: Message + Default>(ctx: &Ctx<'_>, args: Args<'_>) -> Result<M, Error> {
+    if ctx.core.engine.mode != Mode::Cluster {
+        return Err(Error::err(
+            "this node is standalone, and only a cluster or a plain group can have a standby: \
+             `capstan import` copies from a standalone node",
+        ));
+    }
+    if args.at(2).len() > MESSAGE_BYTES_MAX {
+        return Err(Error::err(format!("the message of STANDBY is larger than {MESSAGE_BYTES_MAX} bytes")));
+    }
+    M::decode(args.at(2))
+        .map_err(|_| Error::err("the message of STANDBY cannot be read: use `capstan standby` instead"))
+}
+
+fn call(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+    let call: v1::PeerCall = read_message(ctx, args)?;
+    let is_tls = ctx.session.client.as_ref().is_some_and(|client| client.is_tls());
+    let control = Arc::clone(&ctx.core.control);
+    ctx.session.later = Some(DeferredReply::new(OnDisconnect::Continue, async move {
+        let reply = calls::answer(control, call, is_tls).await;
+        let mut out = Reply::over(Vec::new(), Resp::Two);
+        out.bulk(&reply.encode_to_vec());
+        Answer::without_data(Ok(Some(out.into_bytes())))
+    }));
+    Ok(())
+}
+
+fn link(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+    let request: v1::LinkRequest = read_message(ctx, args)?;
+    ctx.session.standby_link = Some(Box::new(request));
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::commands::test_harness::TestNode;
+    use capstan_proto::level::Level;
+
+    #[test]
+    fn only_a_readable_message_takes_the_connection_over() {
+        let mut node = TestNode::at_level(Level::NEWEST);
+        for line in ["standby link ~", "standby call ~"] {
+            assert!(node.run_line(line).starts_with("-ERR the message of STANDBY cannot be read"), "{line}");
+            assert!(!node.session.answers_later());
+        }
+        assert_eq!(node.run_line("standby link ''"), "");
+        assert!(node.session.is_taken_over());
+    }
+}

@@ -1,0 +1,82 @@
+//! Finishes a command whose handler has left its reply for later, or has taken the connection over.
+
+use super::{Connection, End};
+use crate::clients::deferred_reply::{DeferredReply, OnDisconnect};
+use crate::clients::departure;
+use crate::dispatch;
+use capstan_node_engine::config::Key;
+use capstan_node_engine::engine::outbox::PENDING_BYTES_MAX;
+use capstan_node_engine::engine::output;
+use capstan_node_resp::Reply;
+use std::future::poll_fn;
+
+impl Connection {
+    /// Waits for the reply of a command that completes later, such as BLPOP, and sends it. If a disconnect
+    /// cancels the command, the socket is read meanwhile to detect one, so that no element is popped for a
+    /// client that is gone. Input that arrives meanwhile counts as one request against
+    /// `client-query-buffer-limit`.
+    pub(super) async fn await_deferred_reply(&mut self) -> Result<(), End> {
+        if let Some(pouring) = self.session.rdb_transfer.take() {
+            return self.send_rdb(pouring).await;
+        }
+        if let Some(request) = self.session.feed.take() {
+            return Box::pin(self.send_feed(request)).await;
+        }
+        if let Some(request) = self.session.standby_link.take() {
+            return Box::pin(self.serve_link(request)).await;
+        }
+        let Some(DeferredReply { mut answer, on_disconnect: if_left }) = self.session.later.take() else {
+            return Ok(());
+        };
+        self.client_guard.client().note_blocked(true);
+        let was_strict = self.core.engine.log.in_sync().is_strict();
+        let most = self.core.config().size(Key::ClientQueryBufferLimit);
+        let outbox = self.outbox.clone();
+        let mut answer = poll_fn(|context| outbox.poll_answer(answer.as_mut(), context));
+        let answer = loop {
+            if self.input.pending().len() as u64 > most {
+                break Err(self.exceeded_query_limit());
+            }
+            tokio::select! {
+                biased;
+                answer = &mut answer => break Ok(answer),
+                read = self.read(), if if_left == OnDisconnect::Cancel => {
+                    if let Err(end) = async { self.handle_read_ahead(read?).await }.await {
+                        break Err(end);
+                    }
+                }
+            }
+        };
+        // The slowest commands are those whose clients have given up.
+        if let Some(call) = self.session.timed_call.take() {
+            call.finish(&self.core, &self.session);
+        }
+        let answer = answer?;
+        self.client_guard.client().note_blocked(false);
+        if answer
+            .reply
+            .as_ref()
+            .is_err_and(|error| departure::closes_instead_of_replying(&self.core.engine, error))
+        {
+            return Err(End::Closed);
+        }
+        let conditions = answer.conditions_on(&self.core.engine, was_strict);
+        let mut out = Reply::over(output::borrow(), self.session.resp);
+        match answer.reply {
+            Ok(Some(bytes)) => out.raw(&bytes),
+            Ok(None) => out.null_array(),
+            Err(error) => {
+                dispatch::count_late_error(&self.core, self.client_guard.client().last_command(), &error);
+                out.error(&error);
+            }
+        }
+        if !self.session.wants_late_answer() {
+            out.truncate(0);
+        }
+        self.session.note_written(answer.conditions.tenure.epoch, answer.conditions.batch);
+        if outbox.answered(&self.core.engine, out.into_bytes(), conditions) {
+            return Ok(());
+        }
+        self.drain_output_to(PENDING_BYTES_MAX).await
+    }
+}
