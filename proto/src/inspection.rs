@@ -65,20 +65,24 @@ questions! {
     SettingChange: SettingChangeQuestion -> SettingChangeAnswer, Owner, "changing a node's setting";
     SlotLoad: SlotLoadQuestion -> SlotLoadAnswer, Viewer, "measuring the load of slots";
     Index: IndexQuestion -> IndexAnswer, Viewer, "reading the state of a search index";
+    Standby: StandbyQuestion -> StandbyAnswer, Viewer, "reading the state of a standby's links";
+    Peer: PeerQuestion -> PeerAnswer, Owner, "calling another cluster";
 }
 
-/// Returns how long `question` asks a node to measure before it answers, at most [`WORK_TIME_MAX`].
+/// Returns how long `question` asks a node to measure, or to wait for another cluster, before it answers, at most [`WORK_TIME_MAX`].
 #[must_use]
 pub fn measuring_time(question: &v1::Question) -> Duration {
     let millis = match &question.about {
         Some(question::About::HotKeys(asked)) => asked.duration_ms,
         Some(question::About::SlotLoad(asked)) => asked.duration_ms,
+        Some(question::About::Peer(_)) => return WORK_TIME_MAX,
         Some(
             question::About::BigKeys(_)
             | question::About::Commands(_)
             | question::About::Settings(_)
             | question::About::SettingChange(_)
-            | question::About::Index(_),
+            | question::About::Index(_)
+            | question::About::Standby(_),
         )
         | None => 0,
     };

@@ -18,7 +18,9 @@ pub(super) fn for_role(answer: &mut v1::Answer, role: Role) {
             index.last_error_key.clear();
         }
         // A viewer cannot ask for these.
-        Some(About::BigKeys(_) | About::HotKeys(_) | About::SettingChange(_)) => answer.about = None,
-        Some(About::Settings(_) | About::SlotLoad(_) | About::Refused(_)) | None => {}
+        Some(About::BigKeys(_) | About::HotKeys(_) | About::SettingChange(_) | About::Peer(_)) => {
+            answer.about = None
+        }
+        Some(About::Settings(_) | About::SlotLoad(_) | About::Standby(_) | About::Refused(_)) | None => {}
     }
 }

@@ -11,6 +11,7 @@ mod settings;
 mod slot_load;
 
 use crate::control::inspection::AskedQuestion;
+use crate::control::standby;
 use crate::core::NodeCore;
 use capstan_proto::inspection::{ANSWER_TIMEOUT, declined, measuring_time};
 use capstan_proto::rpc::v1::{self, question::About};
@@ -48,5 +49,7 @@ async fn work_out(core: &Arc<NodeCore>, question: v1::Question, author: &str) ->
         About::SettingChange(asked) => settings::change(core, &asked, author).await?.into(),
         About::SlotLoad(_) => slot_load::measure(core, duration).await.into(),
         About::Index(asked) => index::report(core, &asked)?.into(),
+        About::Standby(_) => standby::status::answer(&core.control).await.into(),
+        About::Peer(asked) => standby::questions::answer(&core.control, asked).await.into(),
     })
 }
