@@ -1,0 +1,118 @@
+//! Copies the source's definitions into a standby's cluster state. It has a connection of its own, because
+//! definitions can take megabytes, and a change of them waits for all nodes.
+
+use super::caller::Caller;
+use super::decision::{self, Duty, Mirror};
+use super::definitions::Definitions;
+use super::peer::Peer;
+use super::{Shared, propose};
+use crate::control::standby::{Part, summary};
+use capstan_proto::pairing::Pairing;
+use capstan_proto::rpc::v1;
+use capstan_proto::rpc::v1::pairing_change::Change;
+use capstan_proto::rpc::v1::peer_call::Request;
+use capstan_proto::topology::{Row, Topology};
+use std::sync::Arc;
+use std::time::Duration;
+
+const FETCH_TIMEOUT: Duration = Duration::from_secs(30);
+/// The pause after definitions were fetched, which limits the traffic while they keep changing.
+const FETCH_PAUSE: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_secs(2);
+
+/// Returns whether `topology` has the definitions that the summary of `peer` stands for.
+pub(super) async fn state(shared: &Shared, topology: &Topology, peer: &Peer) -> Mirror {
+    let own = summary::digest_of(&shared.incarnation.core, Definitions::of(topology)).await;
+    let is_current = own.is_some_and(|own| {
+        own == *peer.digest() || *shared.mirrored.borrow() == Some((peer.digest().clone(), own))
+    });
+    if is_current { Mirror::Current } else { Mirror::Behind }
+}
+
+/// Mirrors the definitions whenever this node is the coordinator of a standby. Never returns.
+pub(super) async fn run(shared: &Shared) {
+    let standby = &shared.incarnation.core.standby;
+    let (mut in_force, mut summaries) = (shared.incarnation.in_force.subscribe(), shared.peer.subscribe());
+    loop {
+        let Some((own, peer, address)) = due(shared).await else {
+            standby.set_trouble(Part::Definitions, None);
+            // The channels cannot close: `shared` owns their senders.
+            tokio::select! {
+                biased;
+                _ = in_force.changed() => {}
+                _ = summaries.changed() => {}
+            }
+            continue;
+        };
+        let failure = copy_definitions(shared, &own, &peer, &address).await.err();
+        let pause = if failure.is_some() { RETRY_DELAY } else { FETCH_PAUSE };
+        let trouble =
+            failure.map(|why| format!("cannot mirror the source's functions, indexes and users: {why}"));
+        standby.set_trouble(Part::Definitions, trouble);
+        tokio::time::sleep(pause).await;
+    }
+}
+
+/// Returns the pairing, the source and the address to call, if this node has to fetch the definitions.
+async fn due(shared: &Shared) -> Option<(Arc<Pairing>, Arc<Peer>, String)> {
+    let situation = shared.situation().filter(|it| it.duty == Duty::Coordinator)?;
+    let peer = shared.peer.borrow().clone().filter(|peer| is_source(&situation.own, peer))?;
+    let address = shared.address.borrow().clone()?;
+    let mirror = state(shared, &situation.topology, &peer).await;
+    (mirror == Mirror::Behind).then_some((situation.own, peer, address))
+}
+
+fn is_source(own: &Pairing, peer: &Peer) -> bool {
+    peer.side_of(own).is_some_and(|theirs| decision::is_followed(own, theirs))
+}
+
+async fn copy_definitions(shared: &Shared, own: &Pairing, seen: &Peer, address: &str) -> Result<(), String> {
+    let core = &*shared.incarnation.core;
+    let mut caller = Caller::open(core, address).await?;
+    let reply = caller.call_peer(core, own, Some(Request::Definitions(true)), FETCH_TIMEOUT).await?;
+    drop(caller);
+    if let Some(why) = reply.refused {
+        return Err(format!("{address} has refused: {why}"));
+    }
+    let newest = shared.peer.borrow().clone();
+    let is_overtaken =
+        |newer: &Peer| reply.peer.is_older_than(&newer.summary) && newer.digest() != reply.peer.digest();
+    if is_overtaken(seen) || newest.as_deref().is_some_and(is_overtaken) {
+        return Ok(());
+    }
+    // Without this, a summary with the old digest would make the new definitions look outdated.
+    if newest.is_some_and(|newest| !reply.peer.is_older_than(&newest.summary)) {
+        shared.peer.send_replace(Some(Arc::new(reply.peer.clone())));
+    }
+    if !is_source(own, &reply.peer) {
+        return Ok(());
+    }
+    let rows = reply.definitions;
+    let read = shared.incarnation.offload.run(move || Definitions::read(rows)).await;
+    let source = read.ok_or("this node is stopping")?.map_err(|bad| format!("{address} has sent {bad}"))?;
+    let mut first_error = None;
+    for rows in differences(shared, &source).await?.1 {
+        let change = Change::Mirror(v1::MirroredRows { rows: rows.iter().map(v1::Row::from).collect() });
+        first_error = first_error.or(propose(core, Some(own), change).await.err());
+    }
+    if let Some(error) = first_error {
+        return Err(error.to_string());
+    }
+    let (mirrored, remaining) = differences(shared, &source).await?;
+    if !remaining.is_empty() {
+        return Err("this node does not have the committed definitions yet".to_owned());
+    }
+    let digest = summary::digest_of(core, mirrored).await;
+    shared.mirrored.send_replace(digest.map(|digest| (reply.peer.digest().clone(), digest)));
+    Ok(())
+}
+
+/// Returns this cluster's definitions, and the proposals that make them mirror `source`.
+async fn differences(shared: &Shared, source: &Definitions) -> Result<(Definitions, Vec<Vec<Row>>), String> {
+    let (own, source) = (Definitions::of(&shared.incarnation.core.engine.topology()), source.clone());
+    let compared = shared.incarnation.offload.run(move || {
+        let proposals = own.proposals_to_mirror(&source);
+        (own, proposals)
+    });
+    compared.await.ok_or_else(|| "this node is stopping".to_owned())
+}

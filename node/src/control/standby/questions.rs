@@ -1,0 +1,140 @@
+//! Answers a `PeerQuestion`: this node calls another cluster for an administrator. The node uses its own
+//! credentials and address map, so the answer shows whether its links would work.
+
+use super::coordinator::caller::{CALL_TIMEOUT, Caller, Reply};
+use super::coordinator::peer::{Peer, candidates, is_valid_address, quote};
+use crate::control::Control;
+use capstan_proto::ids::GroupId;
+use capstan_proto::inspection::WORK_TIME_MAX;
+use capstan_proto::rpc::v1;
+use capstan_proto::rpc::v1::peer_call::Request;
+use capstan_proto::rpc::v1::peer_question::Request as Asked;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::task::JoinSet;
+
+const QUESTION_TIMEOUT: Duration = Duration::from_secs(9);
+const _: () = assert!(QUESTION_TIMEOUT.as_millis() < WORK_TIME_MAX.as_millis());
+/// The most primaries that a check calls at a time.
+const CONCURRENT_CHECKS_MAX: usize = 32;
+
+pub(crate) async fn answer(core: &Arc<Control>, question: v1::PeerQuestion) -> v1::PeerAnswer {
+    let answered = tokio::time::timeout(QUESTION_TIMEOUT, ask(core, question)).await.unwrap_or_else(|_| {
+        let seconds = QUESTION_TIMEOUT.as_secs();
+        Err(format!("the other cluster has not answered within {seconds} s: check it, and try again"))
+    });
+    answered.unwrap_or_else(|failure| v1::PeerAnswer { failure, ..Default::default() })
+}
+
+async fn ask(core: &Arc<Control>, question: v1::PeerQuestion) -> Result<v1::PeerAnswer, String> {
+    let request = match question.request.ok_or("the question has no request that this node knows")? {
+        Asked::Check(_) => None,
+        Asked::AcceptStandby(pair) => Some(Request::AcceptStandby(pair)),
+        Asked::Detach(_) => Some(Request::Detach(true)),
+    };
+    let (mut caller, mut reply) = reach(core, &question.address).await?;
+    let mut slot_bytes = Vec::new();
+    if request.is_some() {
+        reply = caller.call(core, request, QUESTION_TIMEOUT).await?;
+    } else if reply.refused.is_none() {
+        slot_bytes = check_primaries(core, &reply.peer).await?;
+    }
+    if let Some(why) = reply.refused {
+        return Err(format!("{} has refused: {why}", caller.address));
+    }
+    Ok(v1::PeerAnswer { summary: Some(reply.peer.summary), failure: String::new(), slot_bytes })
+}
+
+/// Exchanges summaries with the node at `address`. If that is empty, tries the other cluster's nodes in turn.
+async fn reach(core: &Control, address: &str) -> Result<(Caller, Reply), String> {
+    if is_valid_address(address) {
+        return greet(core, address).await;
+    }
+    if !address.is_empty() {
+        return Err(format!("'{}' is not an address of the form HOST:PORT", quote(address)));
+    }
+    let own = core.engine.topology().pairing.clone().ok_or("this cluster is not paired with another")?;
+    let heard = core.standby.peer().and_then(|summary| Peer::read((*summary).clone()).ok());
+    let mut failure = "no address of the other cluster is known".to_owned();
+    for address in candidates(&own, heard.as_ref().filter(|peer| peer.side_of(&own).is_some())) {
+        let called = async {
+            let mut caller = Caller::open(core, &address).await?;
+            let reply = caller.call_peer(core, &own, None, CALL_TIMEOUT).await?;
+            Ok::<_, String>((caller, reply))
+        };
+        match called.await {
+            Ok(reached) => return Ok(reached),
+            Err(why) => failure = why,
+        }
+    }
+    Err(failure)
+}
+
+async fn greet(core: &Control, address: &str) -> Result<(Caller, Reply), String> {
+    let mut caller = Caller::open(core, address).await?;
+    let reply = caller.call(core, None, CALL_TIMEOUT).await?;
+    Ok((caller, reply))
+}
+
+/// Calls each primary of `peer` that owns slots. Returns the sizes of their data, or no size unless all tell.
+async fn check_primaries(core: &Arc<Control>, peer: &Peer) -> Result<Vec<v1::SlotBytes>, String> {
+    let mut shards = peer.summary.shards.iter().filter(|shard| !shard.slots.is_empty());
+    let (mut checks, mut sizes) = (JoinSet::new(), Vec::new());
+    loop {
+        while checks.len() < CONCURRENT_CHECKS_MAX
+            && let Some(shard) = shards.next()
+        {
+            checks.spawn(check_primary(Arc::clone(core), peer.group, shard.clone()));
+        }
+        let Some(checked) = checks.join_next().await else { break };
+        sizes.push(checked.map_err(|_| "this node is stopping")??);
+    }
+    let mut sizes = sizes.into_iter().collect::<Option<Vec<_>>>().unwrap_or_default();
+    sizes.sort_by_key(|size| size.slots.first().map(|run| run.first));
+    Ok(sizes)
+}
+
+async fn check_primary(
+    core: Arc<Control>,
+    group: GroupId,
+    shard: v1::ShardSummary,
+) -> Result<Option<v1::SlotBytes>, String> {
+    let unreachable = |why: String| {
+        format!(
+            "cannot reach the primary of the other cluster's shard {}: {why}. If the address that it announces is \
+             not valid here, set `standby-address-map`",
+            shard.number
+        )
+    };
+    let address = shard.addresses.first().ok_or_else(|| unreachable("it announces no address".to_owned()))?;
+    let (mut caller, reply) = greet(&core, address).await.map_err(unreachable)?;
+    if reply.peer.group != group {
+        return Err(unreachable(format!("{address} leads to a different cluster")));
+    }
+    let bytes = caller.memory_info().await.ok().and_then(|info| dataset_bytes(&info));
+    Ok(bytes.map(|bytes| v1::SlotBytes { slots: shard.slots, bytes }))
+}
+
+/// Reads the memory that the keys take from the reply to `INFO memory`.
+fn dataset_bytes(info: &[u8]) -> Option<u64> {
+    str::from_utf8(info)
+        .ok()?
+        .lines()
+        .find_map(|line| line.strip_prefix("used_memory_dataset:"))?
+        .parse()
+        .ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn size_of_the_data_is_read_from_its_own_field() {
+        let info =
+            b"# Memory\r\nused_memory:900\r\nused_memory_dataset_perc:5%\r\nused_memory_dataset:45\r\n";
+        assert_eq!(dataset_bytes(info), Some(45));
+        assert_eq!(dataset_bytes(b"used_memory:900\r\n"), None);
+        assert_eq!(dataset_bytes(b"used_memory_dataset:-1\r\n"), None);
+    }
+}
