@@ -6,6 +6,7 @@ use super::coordinator::peer::{Peer, candidates, is_valid_address, quote};
 use crate::control::Control;
 use capstan_proto::ids::GroupId;
 use capstan_proto::inspection::WORK_TIME_MAX;
+use capstan_proto::pairing::Pairing;
 use capstan_proto::rpc::v1;
 use capstan_proto::rpc::v1::peer_call::Request;
 use capstan_proto::rpc::v1::peer_question::Request as Asked;
@@ -18,6 +19,7 @@ const _: () = assert!(QUESTION_TIMEOUT.as_millis() < WORK_TIME_MAX.as_millis());
 /// The most primaries that a check calls at a time.
 const CONCURRENT_CHECKS_MAX: usize = 32;
 
+/// Makes the call. The answer has the other cluster's summary if it has replied, even with a refusal.
 pub(crate) async fn answer(core: &Arc<Control>, question: v1::PeerQuestion) -> v1::PeerAnswer {
     let answered = tokio::time::timeout(QUESTION_TIMEOUT, ask(core, question)).await.unwrap_or_else(|_| {
         let seconds = QUESTION_TIMEOUT.as_secs();
@@ -27,22 +29,25 @@ pub(crate) async fn answer(core: &Arc<Control>, question: v1::PeerQuestion) -> v
 }
 
 async fn ask(core: &Arc<Control>, question: v1::PeerQuestion) -> Result<v1::PeerAnswer, String> {
-    let request = match question.request.ok_or("the question has no request that this node knows")? {
-        Asked::Check(_) => None,
-        Asked::AcceptStandby(pair) => Some(Request::AcceptStandby(pair)),
-        Asked::Detach(_) => Some(Request::Detach(true)),
-    };
     let (mut caller, mut reply) = reach(core, &question.address).await?;
-    let mut slot_bytes = Vec::new();
+    let request = match question.request {
+        None | Some(Asked::Check(_)) => None,
+        Some(Asked::AcceptStandby(pair)) => Some(Request::AcceptStandby(pair)),
+        Some(Asked::Detach(_)) => Some(Request::Detach(true)),
+    };
     if request.is_some() {
         reply = caller.call(core, request, QUESTION_TIMEOUT).await?;
-    } else if reply.refused.is_none() {
-        slot_bytes = check_primaries(core, &reply.peer).await?;
     }
-    if let Some(why) = reply.refused {
-        return Err(format!("{} has refused: {why}", caller.address));
-    }
-    Ok(v1::PeerAnswer { summary: Some(reply.peer.summary), failure: String::new(), slot_bytes })
+    let outcome = match reply.refused {
+        Some(why) => Err(format!("{} has refused: {why}", caller.address)),
+        None if matches!(question.request, Some(Asked::Check(_))) => check_primaries(core, &reply.peer).await,
+        None => Ok(Vec::new()),
+    };
+    let answer = v1::PeerAnswer { summary: Some(reply.peer.summary), ..Default::default() };
+    Ok(match outcome {
+        Ok(slot_bytes) => v1::PeerAnswer { slot_bytes, ..answer },
+        Err(failure) => v1::PeerAnswer { failure, ..answer },
+    })
 }
 
 /// Exchanges summaries with the node at `address`. If that is empty, tries the other cluster's nodes in turn.
@@ -57,17 +62,19 @@ async fn reach(core: &Control, address: &str) -> Result<(Caller, Reply), String>
     let heard = core.standby.peer().and_then(|summary| Peer::read((*summary).clone()).ok());
     let mut failure = "no address of the other cluster is known".to_owned();
     for address in candidates(&own, heard.as_ref().filter(|peer| peer.side_of(&own).is_some())) {
-        let called = async {
-            let mut caller = Caller::open(core, &address).await?;
-            let reply = caller.call_peer(core, &own, None, CALL_TIMEOUT).await?;
-            Ok::<_, String>((caller, reply))
-        };
-        match called.await {
-            Ok(reached) => return Ok(reached),
+        match greet(core, &address).await {
+            Ok((caller, reply)) if is_other_cluster(core, &own, &reply.peer) => return Ok((caller, reply)),
+            Ok(_) => failure = format!("{address} belongs to a cluster that is not paired with this one"),
             Err(why) => failure = why,
         }
     }
     Err(failure)
+}
+
+/// Returns whether `peer` is the other cluster of the pairing `own`, even if it was detached since.
+fn is_other_cluster(core: &Control, own: &Pairing, peer: &Peer) -> bool {
+    core.engine.topology().group != Some(peer.group)
+        && (peer.side_of(own).is_some() || peer.group == own.peer_group)
 }
 
 async fn greet(core: &Control, address: &str) -> Result<(Caller, Reply), String> {
@@ -78,11 +85,11 @@ async fn greet(core: &Control, address: &str) -> Result<(Caller, Reply), String>
 
 /// Calls each primary of `peer` that owns slots. Returns the sizes of their data, or no size unless all tell.
 async fn check_primaries(core: &Arc<Control>, peer: &Peer) -> Result<Vec<v1::SlotBytes>, String> {
-    let mut shards = peer.summary.shards.iter().filter(|shard| !shard.slots.is_empty());
+    let mut shards = Vec::from_iter(peer.summary.shards.iter().filter(|shard| !shard.slots.is_empty()));
     let (mut checks, mut sizes) = (JoinSet::new(), Vec::new());
     loop {
         while checks.len() < CONCURRENT_CHECKS_MAX
-            && let Some(shard) = shards.next()
+            && let Some(shard) = shards.pop()
         {
             checks.spawn(check_primary(Arc::clone(core), peer.group, shard.clone()));
         }

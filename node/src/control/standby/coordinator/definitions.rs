@@ -61,7 +61,7 @@ impl Definitions {
         for row in self.rows() {
             let encoded = Bytes::from(&row);
             hash.update((encoded.len() as u64).to_le_bytes());
-            hash.update(&encoded);
+            hash.update(encoded);
         }
         Bytes::copy_from_slice(&hash.finalize())
     }

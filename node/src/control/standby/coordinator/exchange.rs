@@ -56,6 +56,19 @@ pub(super) async fn run(shared: &Shared) {
     }
 }
 
+async fn next_action(shared: &Shared, situation: &Situation) -> Option<Action> {
+    let peer = shared.peer.borrow().clone().filter(|_| situation.duty == Duty::Coordinator)?;
+    let mirror = mirror::state(shared, &situation.topology, &peer).await;
+    decision::next_action(&situation.own, &peer, mirror)
+}
+
+/// Proposes `change`, but waits only briefly: the links need new summaries even while the meta group is down.
+async fn commit(core: &Control, own: &Pairing, change: Change) {
+    if let Ok(Err(error)) = tokio::time::timeout(CALL_TIMEOUT, propose(core, Some(own), change)).await {
+        tracing::debug!(%error, "cannot change the pairing");
+    }
+}
+
 /// The calls of one primary within one pair.
 struct Session<'a> {
     shared: &'a Shared,
@@ -66,6 +79,8 @@ struct Session<'a> {
     calls: u32,
     /// The number of connections that were attempted, which selects the next address.
     dials: usize,
+    /// The address that worked until the next one took over, and to which a failure leads back.
+    fallback: Option<String>,
     /// The number of calls that have failed in a row.
     failures: usize,
     /// The generation and role that the last call has told the other cluster.
@@ -84,6 +99,7 @@ impl<'a> Session<'a> {
             caller: None,
             calls: 0,
             dials: 0,
+            fallback: None,
             failures: 0,
             told: None,
             exchange_at: BootInstant::default(),
@@ -94,13 +110,13 @@ impl<'a> Session<'a> {
     /// Performs the next action or exchange. If none is due, returns how long to wait.
     async fn step(&mut self, situation: &Situation) -> Option<Duration> {
         let own = &*situation.own;
-        let action = self.next_action(situation).await;
+        let action = next_action(self.shared, situation).await;
         let now = self.core.engine.now();
         let repeat_at = self.last_action.as_ref().filter(|(last, _)| Some(last) == action.as_ref());
         let repeat_at = repeat_at.map(|(_, at)| *at).filter(|at| now < *at);
         if let Some(action) = action.filter(|_| repeat_at.is_none()) {
             match action.clone() {
-                Action::Propose(change) => self.commit(own, change).await,
+                Action::Propose(change) => commit(self.core, own, change).await,
                 Action::Call(request) => self.call(own, Some(request)).await,
             }
             self.last_action = Some((action, self.core.engine.now().after(SHORT_INTERVAL)));
@@ -111,12 +127,6 @@ impl<'a> Session<'a> {
             return None;
         }
         Some(repeat_at.map_or(self.exchange_at, |at| at.min(self.exchange_at)).since(now))
-    }
-
-    async fn next_action(&self, situation: &Situation) -> Option<Action> {
-        let peer = self.newest().filter(|_| situation.duty == Duty::Coordinator)?;
-        let mirror = mirror::state(self.shared, &situation.topology, &peer).await;
-        decision::next_action(&situation.own, &peer, mirror)
     }
 
     fn newest(&self) -> Option<Arc<Peer>> {
@@ -133,14 +143,6 @@ impl<'a> Session<'a> {
         is_fresh
     }
 
-    async fn commit(&self, own: &Pairing, change: Change) {
-        // The links need new summaries even while this cluster's meta group is down.
-        let proposed = tokio::time::timeout(CALL_TIMEOUT, propose(self.core, Some(own), change)).await;
-        if let Ok(Err(error)) = proposed {
-            tracing::debug!(%error, "cannot change the pairing");
-        }
-    }
-
     /// Calls the other cluster once, and schedules the next exchange.
     async fn call(&mut self, own: &Pairing, request: Option<Request>) {
         self.told = Some((own.generation, own.role));
@@ -151,10 +153,10 @@ impl<'a> Session<'a> {
             || peer.as_ref().and_then(|peer| peer.side_of(own)).is_some_and(is_behind);
         let wait = match called {
             Ok(()) => {
-                self.failures = 0;
+                (self.failures, self.fallback) = (0, None);
                 self.core.standby.set_trouble(Part::Calls, None);
                 if self.calls >= CALLS_PER_CONNECTION && !expects_change {
-                    self.caller = None;
+                    self.fallback = self.caller.take().map(|caller| caller.address);
                     Duration::ZERO
                 } else if expects_change {
                     SHORT_INTERVAL
@@ -192,7 +194,7 @@ impl<'a> Session<'a> {
         {
             tracing::info!(%why, "the source has refused a step of the switchover");
             if let Some(abort) = decision::after_refusal(own, theirs, request, why) {
-                self.commit(own, abort).await;
+                commit(self.core, own, abort).await;
             }
         }
         Ok(())
@@ -200,6 +202,11 @@ impl<'a> Session<'a> {
 
     /// Connects to the next address.
     async fn dial(&mut self, own: &Pairing) -> Result<Caller, String> {
+        self.calls = 0;
+        let has_failed = self.failures > 0;
+        if let Some(address) = self.fallback.take_if(|_| has_failed) {
+            return Caller::open(self.core, &address).await;
+        }
         // If all nodes of the other cluster have moved, only its own calls tell where they are.
         let heard = self.core.standby.peer().and_then(|summary| Peer::read((*summary).clone()).ok());
         if let Some(peer) = heard.filter(|peer| peer.side_of(own).is_some()) {
@@ -207,7 +214,7 @@ impl<'a> Session<'a> {
         }
         let addresses = candidates(own, self.newest().as_deref());
         let address = self.dials.checked_rem(addresses.len()).and_then(|index| addresses.get(index));
-        (self.dials, self.calls) = (self.dials.wrapping_add(1), 0);
+        self.dials = self.dials.wrapping_add(1);
         let address = address.ok_or("no address of the other cluster is known")?;
         Caller::open(self.core, address).await
     }

@@ -7,6 +7,7 @@ use super::definitions::Definitions;
 use super::peer::Peer;
 use super::{Shared, propose};
 use crate::control::standby::{Part, summary};
+use bytes::Bytes;
 use capstan_proto::pairing::Pairing;
 use capstan_proto::rpc::v1;
 use capstan_proto::rpc::v1::pairing_change::Change;
@@ -20,11 +21,27 @@ const FETCH_TIMEOUT: Duration = Duration::from_secs(30);
 const FETCH_PAUSE: Duration = Duration::from_millis(100);
 const RETRY_DELAY: Duration = Duration::from_secs(2);
 
+/// How far this node has come in mirroring.
+#[derive(Debug)]
+pub(super) enum Progress {
+    Unknown,
+    /// Proposals may be on their way, so the cluster state does not tell which definitions it will have.
+    Copying,
+    /// Nothing was left to mirror between the definitions with these digests. The digests can differ, because
+    /// a standby keeps some ACL users of its own.
+    Copied {
+        source: Bytes,
+        standby: Bytes,
+    },
+}
+
 /// Returns whether `topology` has the definitions that the summary of `peer` stands for.
 pub(super) async fn state(shared: &Shared, topology: &Topology, peer: &Peer) -> Mirror {
     let own = summary::digest_of(&shared.incarnation.core, Definitions::of(topology)).await;
-    let is_current = own.is_some_and(|own| {
-        own == *peer.digest() || *shared.mirrored.borrow() == Some((peer.digest().clone(), own))
+    let is_current = own.is_some_and(|own| match &*shared.mirrored.borrow() {
+        Progress::Copying => false,
+        Progress::Copied { source, standby } if source == peer.digest() && *standby == own => true,
+        Progress::Unknown | Progress::Copied { .. } => own == *peer.digest(),
     });
     if is_current { Mirror::Current } else { Mirror::Behind }
 }
@@ -34,7 +51,7 @@ pub(super) async fn run(shared: &Shared) {
     let standby = &shared.incarnation.core.standby;
     let (mut in_force, mut summaries) = (shared.incarnation.in_force.subscribe(), shared.peer.subscribe());
     loop {
-        let Some((own, peer, address)) = due(shared).await else {
+        let Some((own, address)) = due(shared).await else {
             standby.set_trouble(Part::Definitions, None);
             // The channels cannot close: `shared` owns their senders.
             tokio::select! {
@@ -44,7 +61,12 @@ pub(super) async fn run(shared: &Shared) {
             }
             continue;
         };
-        let failure = copy_definitions(shared, &own, &peer, &address).await.err();
+        shared.mirrored.send_replace(Progress::Copying);
+        let (progress, failure) = match copy_definitions(shared, &own, &address).await {
+            Ok(progress) => (progress, None),
+            Err(why) => (Progress::Unknown, Some(why)),
+        };
+        shared.mirrored.send_replace(progress);
         let pause = if failure.is_some() { RETRY_DELAY } else { FETCH_PAUSE };
         let trouble =
             failure.map(|why| format!("cannot mirror the source's functions, indexes and users: {why}"));
@@ -53,20 +75,20 @@ pub(super) async fn run(shared: &Shared) {
     }
 }
 
-/// Returns the pairing, the source and the address to call, if this node has to fetch the definitions.
-async fn due(shared: &Shared) -> Option<(Arc<Pairing>, Arc<Peer>, String)> {
+/// Returns the pairing and the address to call, if this node has to fetch the definitions.
+async fn due(shared: &Shared) -> Option<(Arc<Pairing>, String)> {
     let situation = shared.situation().filter(|it| it.duty == Duty::Coordinator)?;
     let peer = shared.peer.borrow().clone().filter(|peer| is_source(&situation.own, peer))?;
     let address = shared.address.borrow().clone()?;
     let mirror = state(shared, &situation.topology, &peer).await;
-    (mirror == Mirror::Behind).then_some((situation.own, peer, address))
+    (mirror == Mirror::Behind).then_some((situation.own, address))
 }
 
 fn is_source(own: &Pairing, peer: &Peer) -> bool {
     peer.side_of(own).is_some_and(|theirs| decision::is_followed(own, theirs))
 }
 
-async fn copy_definitions(shared: &Shared, own: &Pairing, seen: &Peer, address: &str) -> Result<(), String> {
+async fn copy_definitions(shared: &Shared, own: &Pairing, address: &str) -> Result<Progress, String> {
     let core = &*shared.incarnation.core;
     let mut caller = Caller::open(core, address).await?;
     let reply = caller.call_peer(core, own, Some(Request::Definitions(true)), FETCH_TIMEOUT).await?;
@@ -75,17 +97,15 @@ async fn copy_definitions(shared: &Shared, own: &Pairing, seen: &Peer, address: 
         return Err(format!("{address} has refused: {why}"));
     }
     let newest = shared.peer.borrow().clone();
-    let is_overtaken =
-        |newer: &Peer| reply.peer.is_older_than(&newer.summary) && newer.digest() != reply.peer.digest();
-    if is_overtaken(seen) || newest.as_deref().is_some_and(is_overtaken) {
-        return Ok(());
+    let newer = newest.filter(|newest| reply.peer.is_older_than(&newest.summary));
+    if !is_source(own, &reply.peer)
+        || newer.as_ref().is_some_and(|newer| newer.digest() != reply.peer.digest())
+    {
+        return Ok(Progress::Unknown);
     }
-    // Without this, a summary with the old digest would make the new definitions look outdated.
-    if newest.is_some_and(|newest| !reply.peer.is_older_than(&newest.summary)) {
+    if newer.is_none() {
+        // A summary with the old digest would make the new definitions look outdated.
         shared.peer.send_replace(Some(Arc::new(reply.peer.clone())));
-    }
-    if !is_source(own, &reply.peer) {
-        return Ok(());
     }
     let rows = reply.definitions;
     let read = shared.incarnation.offload.run(move || Definitions::read(rows)).await;
@@ -102,9 +122,8 @@ async fn copy_definitions(shared: &Shared, own: &Pairing, seen: &Peer, address: 
     if !remaining.is_empty() {
         return Err("this node does not have the committed definitions yet".to_owned());
     }
-    let digest = summary::digest_of(core, mirrored).await;
-    shared.mirrored.send_replace(digest.map(|digest| (reply.peer.digest().clone(), digest)));
-    Ok(())
+    let standby = summary::digest_of(core, mirrored).await.ok_or("this node is stopping")?;
+    Ok(Progress::Copied { source: reply.peer.digest().clone(), standby })
 }
 
 /// Returns this cluster's definitions, and the proposals that make them mirror `source`.

@@ -20,7 +20,6 @@ pub(super) mod tests;
 use crate::control::Control;
 use crate::control::admin::{AdminError, MetaRequest};
 use crate::control::incarnation::IncarnationContext;
-use bytes::Bytes;
 use capstan_proto::env::BootInstant;
 use capstan_proto::pairing::{PairGeneration, Pairing};
 use capstan_proto::rpc::v1;
@@ -42,9 +41,7 @@ struct Shared {
     peer: watch::Sender<Option<Arc<Peer>>>,
     /// The address of the node that has last sent a summary which was not stale.
     address: watch::Sender<Option<String>>,
-    /// The digests of the source's definitions and of this cluster's when nothing was left to mirror. They can
-    /// differ, because a standby keeps some ACL users of its own.
-    mirrored: watch::Sender<Option<(Bytes, Bytes)>>,
+    mirrored: watch::Sender<mirror::Progress>,
 }
 
 /// The cluster state as a primary of a paired cluster sees it.
@@ -70,7 +67,7 @@ pub(crate) async fn run(incarnation: Arc<IncarnationContext>) {
         incarnation,
         peer: watch::Sender::new(None),
         address: watch::Sender::new(None),
-        mirrored: watch::Sender::new(None),
+        mirrored: watch::Sender::new(mirror::Progress::Unknown),
     };
     tokio::join!(exchange::run(&shared), mirror::run(&shared), abort_overdue_switchovers(&shared));
 }

@@ -1,6 +1,7 @@
 //! What this cluster knows of the other one: its validated summaries, and the addresses at which to call it.
 //! It does no I/O.
 
+use crate::control::standby::dial::printable;
 use bytes::Bytes;
 use capstan_proto::ids::{GroupId, ShardId};
 use capstan_proto::pairing::{PEER_ADDRESSES_MAX, Pairing, read_slots};
@@ -11,8 +12,6 @@ use std::net::SocketAddr;
 
 const ADDRESS_BYTES_MAX: usize = 300;
 const DIGEST_BYTES_MAX: usize = 64;
-/// The most characters of the other cluster's text that a message quotes.
-const QUOTED_CHARS_MAX: usize = 500;
 
 /// The other cluster at one version of its state, which may be stale.
 #[derive(Debug, Clone)]
@@ -81,15 +80,7 @@ pub(crate) fn is_valid_address(address: &str) -> bool {
 
 /// Makes text from the other cluster fit for a log or a terminal.
 pub(crate) fn quote(text: &str) -> String {
-    let mut quoted = String::new();
-    for character in text.chars().take(QUOTED_CHARS_MAX) {
-        if character.is_control() {
-            quoted.extend(character.escape_default());
-        } else {
-            quoted.push(character);
-        }
-    }
-    quoted
+    printable(text.as_bytes())
 }
 
 /// Returns the addresses at which to call the other cluster, in the order in which to try them.
