@@ -40,7 +40,7 @@ async fn ask(core: &Arc<Control>, question: v1::PeerQuestion) -> Result<v1::Peer
     }
     let outcome = match reply.refused {
         Some(why) => Err(format!("{} has refused: {why}", caller.address)),
-        None if matches!(question.request, Some(Asked::Check(_))) => check_primaries(core, &reply.peer).await,
+        None if question.request == Some(Asked::Check(true)) => check_primaries(core, &reply.peer).await,
         None => Ok(Vec::new()),
     };
     let answer = v1::PeerAnswer { summary: Some(reply.peer.summary), ..Default::default() };
