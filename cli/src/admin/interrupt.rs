@@ -6,6 +6,7 @@ use crate::args::maintenance::MaintenanceCommand as Maintenance;
 use crate::args::monitoring::MonitoringCommand as Monitoring;
 use crate::args::recovery::{BackupCommand, RecoveryCommand as Recovery};
 use crate::args::scaling::ScalingCommand as Scaling;
+use crate::args::standby::StandbyCommand;
 use crate::output::{self, Code, Ended};
 use capstan_proto::env::UnixMs;
 use tokio::signal::unix::{SignalKind, signal};
@@ -75,6 +76,18 @@ pub(super) fn result_if_interrupted(command: &AdminCommand, now: UnixMs) -> Ende
         AdminCommand::Maintenance(Maintenance::ConfirmStopped(_)) => {
             "the statement has no effect unless `capstan history` shows it; run the same command again to resume"
         }
+        AdminCommand::Recovery(Recovery::Standby(args)) => match args.command {
+            None => return Ended::Reported { code: Code::Interrupted as u8 },
+            Some(StandbyCommand::Follow(_)) => {
+                "a copy that has started continues; run the same command again to resume"
+            }
+            Some(StandbyCommand::Switchover) => {
+                "a switchover that has started continues; `capstan standby` shows its outcome"
+            }
+            Some(StandbyCommand::Promote(_) | StandbyCommand::Detach) => {
+                "the change may have been applied: see `capstan standby`"
+            }
+        },
         AdminCommand::Recovery(Recovery::Backup(args)) => match args.command {
             BackupCommand::Schedule(ref schedule) if !schedule.once => return Ended::Success,
             BackupCommand::Create(_) | BackupCommand::Schedule(_) => {

@@ -37,6 +37,7 @@ mod recovery;
 mod resolve;
 mod scaling;
 mod stale;
+mod standby;
 mod unexplained;
 pub(crate) mod view;
 mod witnesses;

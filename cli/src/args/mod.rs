@@ -22,6 +22,7 @@ mod redis_style;
 mod reference;
 pub(crate) mod scaling;
 mod servers;
+pub(crate) mod standby;
 mod tls;
 pub(crate) mod transfer;
 

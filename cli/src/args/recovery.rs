@@ -4,6 +4,7 @@ use super::amounts::duration;
 use super::location::BackupLocation;
 use super::options::{AdminOptions, ConfirmOptions, DryRunOptions};
 use super::scaling::Password;
+use super::standby::StandbyArgs;
 use crate::time;
 use capstan_node::config::units::Unit;
 use capstan_proto::env::UnixMs;
@@ -14,6 +15,8 @@ use std::path::PathBuf;
 pub(crate) enum RecoveryCommand {
     /// Create, schedule, list, verify or restore backups of the cluster
     Backup(BackupArgs),
+    /// Show, set up, switch over to or promote a standby cluster in another region
+    Standby(StandbyArgs),
     /// Compare every replica with its primary, under load; exit with 1 on a difference
     Verify(AdminOptions),
     /// Attach running data nodes to a new meta group (--meta) after the old one is lost

@@ -261,6 +261,18 @@ fn head(info: &str) -> Option<(String, u64)> {
     ))
 }
 
+/// Fails if the target at `address` refuses writes because of its role in a pair of clusters, according to the
+/// `info` of a primary.
+fn refuse_standby(address: &str, info: &str) -> Result<()> {
+    match resp::field(info, "standby_role") {
+        Some(role @ ("standby" | "fenced")) => Err(Error::Refused(format!(
+            "the target {address} accepts no writes, because its cluster has the role {role} in a pair: import into \
+             the source, which `capstan standby` names"
+        ))),
+        _ => Ok(()),
+    }
+}
+
 /// An import that has connected to both sides, and has changed nothing yet.
 pub struct Import {
     options: Options,
@@ -277,6 +289,11 @@ impl Import {
     pub async fn prepare(options: Options) -> Result<Self> {
         let (mut source, mut target) =
             (Client::connect(&options.source).await?, Client::connect(&options.target).await?);
+        if let Some(node) = target.layout.serving().first() {
+            let info =
+                target.retry(async |target| target.ask(node, 0, &["INFO", "replication"]).await).await?;
+            refuse_standby(&options.target.address, &info.text())?;
+        }
         let databases =
             source.retry(async |source| walk::key_counts(source, &options.selection).await).await?;
         let backward = options.selection.reversed();

@@ -145,6 +145,21 @@ kinds! {
     "backup-overdue" {
         BackupOverdue = "backup-overdue", Warning, "A scheduled backup is half an interval late.";
     }
+    "standby-behind" {
+        StandbyLinkDown = "standby-link-down", Error, "A primary of a standby has no link to a shard of the source.";
+        StandbyTrouble = "standby-trouble", Warning,
+            "A primary cannot call the other cluster of its pair, or cannot follow it.";
+        StandbyLag = "standby-lag", Warning, "A standby's lag is over 30 s, or is unknown.";
+        StandbyAbsent = "standby-absent", Warning, "A shard of a source has no link from the standby.";
+        StandbyCopying = "standby-copying", Warning, "A standby has no copy of some slots yet.";
+    }
+    "standby-stopped" {
+        StandbyStopped = "standby-stopped", Error, "The standby has stopped following, because the source has lost data.";
+    }
+    "cluster-fenced" {
+        ClusterFenced = "cluster-fenced", Error,
+            "The cluster refuses writes, because the other cluster of its pair was promoted.";
+    }
     "certificate-expiry" {
         CertificateExpired = "certificate-expired", Error,
             "A server's TLS certificate, or its CA, has expired.";

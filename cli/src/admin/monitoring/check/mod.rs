@@ -19,7 +19,7 @@ use crate::admin::scaling::autopilot;
 use crate::admin::stale;
 use crate::admin::unexplained::{self, Unexplained};
 use crate::admin::view::{Role, View, address};
-use crate::admin::{admission, levels, witnesses};
+use crate::admin::{admission, levels, standby, witnesses};
 use crate::args::monitoring::CheckArgs;
 use crate::output::{self, Ended, counted};
 use capstan_proto::env::{Env, UnixMs};
@@ -49,8 +49,12 @@ pub(super) async fn run(args: CheckArgs) -> Result<Ended, Ended> {
     let mut view = if members.quorum { unexplained::wait_for_counts(&mut client, view).await? } else { view };
     let primaries = primaries::ask(&client, &args.data_nodes, &mut view).await;
     let now = Env::real().clock.wall();
-    let (wrong, mut soon) = findings(&view, &members, now);
+    let (mut wrong, mut soon) = findings(&view, &members, now);
     soon.extend(differences::fetch(&mut client, &view, &members).await);
+    for found in standby::findings::fetch(&mut client, &view, &members).await {
+        let list = if found.kind.severity() == Severity::Error { &mut wrong } else { &mut soon };
+        list.push(found);
+    }
     let report = CheckReport {
         wrong,
         soon,
@@ -75,7 +79,8 @@ pub(super) async fn run(args: CheckArgs) -> Result<Ended, Ended> {
     }
 }
 
-/// Returns the errors and the warnings, except those of [`differences`], which need the usage reports.
+/// Returns the errors and the warnings, except those of [`differences`] and of a pair, which need more than
+/// the view.
 pub(in crate::admin) fn findings(
     view: &View,
     members: &v1::MembersReply,

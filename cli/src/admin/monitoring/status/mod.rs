@@ -10,6 +10,7 @@ use crate::admin::finding::{Finding, Kind};
 use crate::admin::health;
 use crate::admin::migration::MigrationProgress;
 use crate::admin::stale::Stale;
+use crate::admin::standby::side::Side;
 use crate::admin::view::{Role, UNREACHABLE_AFTER_MS, View};
 use crate::admin::{in_sync, levels, names, witnesses};
 use crate::args::monitoring::{DataNodeOptions, StatusArgs};
@@ -157,6 +158,8 @@ pub(super) struct StatusReport {
     shards_without_witnesses: Option<Vec<u32>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     plain_group: Option<PlainGroup>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    standby: Option<Side>,
     /// The answers of the primaries that may be serving on promises.
     primaries: Vec<PrimaryLease>,
     #[serde(serialize_with = "as_lines")]
@@ -314,6 +317,7 @@ fn build_report(view: &View, members: &v1::MembersReply, now: UnixMs) -> StatusR
         safety: in_sync::summary(view),
         shards_without_witnesses: witnesses::shards_without(view),
         plain_group: PlainGroup::of(&view.topology),
+        standby: Side::of(view),
         primaries: Vec::new(),
         problems,
         stale: view.stale,
@@ -346,6 +350,7 @@ impl StatusReport {
             ("backup", self.backup.summary()),
         ];
         rows.extend(self.plain_group.iter().map(|group| ("kind", group.line())));
+        rows.extend(self.standby.iter().map(|side| ("pair", side.line())));
         rows.extend((self.autopilot != Mode::Off.name()).then(|| ("autopilot", self.autopilot.to_owned())));
         rows.extend(self.safety.clone().map(|line| ("writes", line)));
         rows.extend(self.witnesses_line().map(|line| ("witnesses", line)));

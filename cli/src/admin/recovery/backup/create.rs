@@ -12,6 +12,7 @@ use super::summary::print_summary;
 use crate::admin::client::{Client, connect_with_secret};
 use crate::admin::health::unfinished_restore;
 use crate::admin::peer::{self, Peer, Reply, Request, call_all};
+use crate::admin::standby::side::require_copy;
 use crate::admin::unexplained::Unexplained;
 use crate::admin::view::View;
 use crate::args::options::AdminOptions;
@@ -88,6 +89,7 @@ async fn take(
     let mut tries = 1;
     loop {
         let view = peer::wait_until_stable(client, options).await?;
+        require_copy(&view)?;
         if tries == 1 {
             warn_if_incomplete(&view, options);
         }

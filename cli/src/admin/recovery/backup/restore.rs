@@ -14,6 +14,7 @@ use super::summary::{check, print_summary};
 use super::{index_builds, libraries, replicas, search_indexes, shape, unfinished, until, users};
 use crate::admin::client::{Client, connect_with_secret};
 use crate::admin::peer::{self, ExistingKeys, Peer, Request, call_all, owners, slots_of};
+use crate::admin::standby::side::require_writable;
 use crate::admin::unexplained::{self, Unexplained};
 use crate::admin::view::{Role, View};
 use crate::admin::{admission, change, prompt};
@@ -39,6 +40,7 @@ pub(super) async fn run(args: &RestoreArgs, options: &AdminOptions) -> Result<()
     let _in_use = if args.steps.dry_run { None } else { InUse::mark(&folder, RealClock.wall()).await };
     let Some(time) = args.until else { return restore(&folder, args, options).await };
     let view = View::fetch(&mut connect_with_secret(options).await?).await?;
+    require_writable(&view)?;
     let built = until::backup(&folder, args.into.as_ref(), time, &view, options).await?;
     restore(&built, &RestoreArgs { keep_settings: true, ..args.clone() }, options).await
 }
@@ -46,6 +48,7 @@ pub(super) async fn run(args: &RestoreArgs, options: &AdminOptions) -> Result<()
 async fn restore(folder: &Folder, args: &RestoreArgs, options: &AdminOptions) -> Result<(), Ended> {
     let (manifest, mut client) = (stored::manifest(folder).await?, connect_with_secret(options).await?);
     let view = View::fetch(&mut client).await?;
+    require_writable(&view)?;
     let joining = shape::joining(&manifest, &view);
     let view = admission::wait_for_key_counts(&mut client, view, &joining, options).await?;
     let (requests, mut descriptions) = plan(&manifest, &view, args)?;

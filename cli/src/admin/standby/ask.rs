@@ -1,0 +1,84 @@
+//! Asks this cluster's nodes about the pair, and makes them call the other cluster.
+
+use super::report::{Answers, Report};
+use crate::admin::client::{Inspector, NoAnswer};
+use crate::admin::view::View;
+use crate::output::{Ended, printable};
+use capstan_proto::ids::NodeId;
+use capstan_proto::pairing::Pairing;
+use capstan_proto::rpc::v1::{self, peer_question::Request};
+
+/// How many primaries try a call before the other cluster counts as unreachable.
+const CALLERS_MAX: usize = 2;
+
+/// What a node has learned in a call of the other cluster.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Peer {
+    pub(super) summary: v1::ClusterSummary,
+    /// The other cluster's side of its pair, which need not be this cluster's pair.
+    pub(super) pairing: Option<Pairing>,
+    pub(super) slot_bytes: Vec<v1::SlotBytes>,
+    /// Why the request has failed although the cluster has answered. Empty if it has succeeded.
+    pub(super) failure: String,
+}
+
+impl Peer {
+    /// Reads the answer of the node at `caller`. Fails with a sentence if the other cluster has not answered.
+    pub(super) fn read(caller: &str, answer: v1::PeerAnswer) -> Result<Self, String> {
+        let failure = printable(&answer.failure);
+        let summary = answer.summary.ok_or_else(|| cannot_call(caller, &failure))?;
+        let pairing = summary.pairing.as_ref().filter(|pairing| pairing.id != 0).map(Pairing::try_from);
+        let pairing = pairing.transpose().map_err(|bad| cannot_call(caller, &bad.to_string()))?;
+        Ok(Self { summary, pairing, slot_bytes: answer.slot_bytes, failure })
+    }
+
+    /// Returns the other cluster's pairing if it belongs to the same pair as `own`.
+    pub(super) fn side_of(&self, own: &Pairing) -> Option<&Pairing> {
+        self.pairing.as_ref().filter(|theirs| theirs.generation.pair == own.generation.pair)
+    }
+}
+
+pub(super) fn cannot_call(caller: &str, why: &str) -> String {
+    format!("node {caller} cannot call the other cluster: {why}")
+}
+
+pub(super) fn primaries(view: &View) -> Vec<NodeId> {
+    view.shards().into_iter().map(|shard| shard.primary).collect()
+}
+
+/// Asks each of `nodes` for its part in the pair.
+pub(super) async fn answers(inspector: &Inspector, nodes: Vec<NodeId>) -> Answers {
+    inspector.ask_each(nodes, v1::StandbyQuestion {}).await.into_iter().collect()
+}
+
+/// Returns the state of the pair. It asks no node if the cluster is unpaired.
+pub(super) async fn report(inspector: &Inspector, view: &View) -> Report {
+    let nodes = if view.topology.pairing.is_some() { primaries(view) } else { Vec::new() };
+    Report::of(view, &answers(inspector, nodes).await)
+}
+
+/// Makes a primary call the cluster at `address`, or the paired one if that is empty. Without a `request`, the
+/// clusters only exchange their summaries. The inner error says why the call has failed, and the outer one
+/// that the user may not make calls.
+pub(super) async fn call(
+    inspector: &Inspector,
+    view: &View,
+    address: &str,
+    request: Option<Request>,
+) -> Result<Result<Peer, String>, Ended> {
+    let question = v1::PeerQuestion { address: address.to_owned(), request };
+    let mut callers = primaries(view);
+    callers.sort_by_key(|node| view.unreachable_for(*node).is_some());
+    let mut result = Err("this cluster has no primary that could call the other cluster".to_owned());
+    for node in callers.into_iter().take(CALLERS_MAX) {
+        result = match inspector.ask(node, question.clone()).await {
+            Ok(answer) => Peer::read(&view.address(node), answer),
+            Err(denied @ NoAnswer::Denied(_)) => return Err(Ended::refused(denied)),
+            Err(why) => Err(cannot_call(&view.address(node), &why.to_string())),
+        };
+        if result.is_ok() {
+            break;
+        }
+    }
+    Ok(result)
+}
