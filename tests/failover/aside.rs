@@ -31,7 +31,7 @@ fn listed(dir: &Path, field: &str) -> Vec<String> {
 }
 
 /// How many keys the only entry has for Redis or, where none is installed, for a node that is alone.
-fn exported(dir: &Path) -> String {
+pub(crate) fn exported(dir: &Path) -> String {
     let to = tempfile::tempdir().expect("a directory");
     let (names, file) = (listed(dir, "name"), to.path().join("dump.rdb").display().to_string());
     assert_eq!(names.len(), 1, "{names:?}");

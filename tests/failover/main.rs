@@ -81,6 +81,7 @@ mod scripts;
 mod search;
 mod silence;
 mod staleness;
+mod standby;
 mod streams;
 mod strict;
 mod strict_replies;

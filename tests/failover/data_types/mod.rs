@@ -8,7 +8,7 @@ mod feeds;
 mod lifecycle;
 mod plan;
 mod snapshot;
-mod workload;
+pub(crate) mod workload;
 
 use capstan_node_datatype::Samples;
 use capstan_tests::wire::{Value, Wire, encode};

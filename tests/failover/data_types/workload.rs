@@ -34,7 +34,7 @@ struct Subject {
     lines: Vec<&'static str>,
 }
 
-pub(super) struct Workload {
+pub(crate) struct Workload {
     subjects: Vec<Subject>,
     rng: SmallRng,
     /// The keys as the primary has acknowledged them.
@@ -44,7 +44,7 @@ pub(super) struct Workload {
 impl Workload {
     /// Creates three values of each type on the empty node at `port`: a small one, a large one, and a large one
     /// with a distant deadline.
-    pub(super) fn create(port: u16) -> Self {
+    pub(crate) fn create(port: u16) -> Self {
         let seed =
             std::env::var("SEED").map_or_else(|_| RealRandom.u64(), |seed| seed.parse().expect("a number"));
         println!("SEED={seed}");
@@ -83,7 +83,7 @@ impl Workload {
     }
 
     /// Sends several random writes to each value, and returns the connection, on which WAITAOF covers them.
-    pub(super) fn write_to_all(&mut self, port: u16) -> Wire {
+    pub(crate) fn write_to_all(&mut self, port: u16) -> Wire {
         let (Talk(mut wire), before) = (Talk::to(port), self.expected.clone());
         for index in (0..self.subjects.len()).flat_map(|index| [index; 6]) {
             self.write(&mut wire, index).unwrap_or_else(|why| panic!("node {port} takes no writes: {why}"));
