@@ -78,7 +78,7 @@ fn wal_bridges_an_outage_beyond_the_backlog_and_restarts_without_replicas() {
     pair.cut_until_links_end();
     run_all(source, (0..500).map(|number| format!("RPUSH missed {number:02000}")));
     // After a checkpoint, only the standby needs these segments of the WAL.
-    run_all(source, ["BGREWRITEAOF"]);
+    pair.source.wait("a checkpoint begins", || reply(source, "BGREWRITEAOF").starts_with('+'));
     pair.source.wait_for_checkpoint(source);
     assert_eq!(reply(standby, "LLEN missed"), ":0");
     pair.cuts.mend();

@@ -45,11 +45,11 @@ fn follow_names_each_refusal_and_changes_nothing_until_it_can_succeed() {
     run_all(standby, ["CONFIG SET maxmemory 0"]);
 
     run_all(source, [format!("ACL SETUSER link on >{PASSWORD} +info")]);
-    let file = pair.standby.fleet.path("password");
+    let file = pair.standby.fleet.path("standby-password");
     std::fs::write(&file, "another-password\n").expect("a file");
-    pair.standby.run(&format!("settings set standby-password-file {}", file.display()));
+    run_all(standby, [format!("CONFIG SET standby-password-file {}", file.display())]);
     pair.standby.run("settings set standby-user link");
-    assert_refused(&pair, source, &["cannot call", "password"]);
+    assert_refused(&pair, source, &["cannot call", "password is wrong"]);
     std::fs::write(&file, format!("{PASSWORD}\n")).expect("a file");
     assert_refused(&pair, source, &["cannot call", "+standby"]);
 
