@@ -264,6 +264,12 @@ impl Pair {
         self.exchange_sides();
         assert_eq!(self.source.status()["role"], "active");
         self.standby.wait_for_role("standby");
+        let primaries = Vec::from_iter(self.standby.shards().iter().map(|shard| shard.primary));
+        until("the old source follows", || {
+            let links = self.opened_links();
+            links.iter().all(|link| link["is_up"] == true)
+                && primaries.iter().all(|port| links.iter().any(|link| port_in(link, "node") == *port))
+        });
     }
 
     pub(super) const fn exchange_sides(&mut self) {
@@ -294,12 +300,20 @@ impl Pair {
         side.wait_until_ready();
     }
 
+    /// Returns the links that the standby has opened. After a switchover it also lists, for a moment, those
+    /// that it has served.
+    pub(super) fn opened_links(&self) -> Vec<Value> {
+        let is_of_source =
+            |peer: u16| self.source.ports.iter().any(|port| [*port, port + TLS_OFFSET].contains(&peer));
+        self.standby.links().into_iter().filter(|link| is_of_source(port_in(link, "peer"))).collect()
+    }
+
     /// Returns the number of slots that each primary of the standby has copied since it started, by port.
     pub(super) fn copied_slots(&self) -> BTreeMap<u16, u64> {
         let mut copied = BTreeMap::new();
-        for link in self.standby.links() {
-            let port = port_of(link["node"].as_str().expect("an address"));
-            *copied.entry(port).or_default() += link["copied_slots"].as_u64().expect("a number");
+        for link in self.opened_links() {
+            *copied.entry(port_in(&link, "node")).or_default() +=
+                link["copied_slots"].as_u64().expect("a number");
         }
         copied
     }
@@ -338,6 +352,11 @@ impl Drop for Pair {
         }
         self.cuts.mend();
     }
+}
+
+/// Returns the port of the address in a link's `field`, or 0 if the link has no address yet.
+fn port_in(link: &Value, field: &str) -> u16 {
+    link[field].as_str().filter(|address| !address.is_empty()).map_or(0, port_of)
 }
 
 /// Returns the subcommand that follows the node at `port`.

@@ -95,5 +95,5 @@ fn assert_follows_over_tls(pair: &Pair) {
     let source = pair.source.ports[0];
     run_all(source, ["RPUSH list followed"]);
     pair.assert_equal("TLS");
-    assert_eq!(pair.standby.links()[0]["peer"], local(source + TLS_OFFSET).to_string());
+    assert_eq!(pair.opened_links()[0]["peer"], local(source + TLS_OFFSET).to_string());
 }
