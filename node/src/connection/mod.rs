@@ -6,6 +6,14 @@
 //! client while too many replies wait for its socket, so its pending output is bounded (I12): a turn adds at
 //! most [`output::FLUSH_BYTES`] plus one reply. Buffers are borrowed from the worker thread for one turn, so
 //! an idle connection owns none.
+//!
+//! Without a pipeline, a GET costs two system calls, and about three quarters of its time is in the kernel. The
+//! ready connections of a worker thread already move in step: all read (`dispatch/prefetch.rs`), all execute, and
+//! all send (`engine/flush.rs`). One loop with its own epoll for all of them, in place of the tasks, took 12 to
+//! 16% less CPU time in a prototype. That prototype had no outbox, client list, TLS or second thread. A real one
+//! needs them, and must hand a socket back to a task whenever a command waits or the socket is full. So every
+//! connection would have two owners and two paths, and no idle thread could take over a busy one's clients.
+//! Revisit that if tokio gets a way to poll many sockets from one task.
 
 pub mod accept;
 mod deferred;

@@ -27,8 +27,9 @@ use crate::engine::Engine;
 use std::cell::{Cell, RefCell};
 use std::sync::Arc;
 
-/// A worker thread defers writing replies until it parks, or until this many outboxes are waiting.
-const GATHERED_OUTBOXES_MAX: usize = 32;
+/// A worker thread defers writing replies until it parks, or until this many outboxes are waiting. Its queue holds
+/// as many tasks, so the replies of one round of ready connections are written together.
+const GATHERED_OUTBOXES_MAX: usize = 256;
 /// The longest reply whose write is deferred until the worker thread parks. A longer one is written
 /// immediately, because copying it would cost more than deferring saves.
 const GATHERED_REPLY_BYTES_MAX: usize = 4096;
