@@ -142,10 +142,18 @@ pub enum AdminError {
 }
 
 impl AdminError {
+    /// Returns whether the cluster's role in its pair forbids the change. The text then has its own error code.
+    pub(crate) fn is_read_only(&self) -> bool {
+        matches!(self, Self::Rejected { redis: Some(words), .. } if words.starts_with("READONLY "))
+    }
+
     /// Returns the error reply for `command`. Redis' text is used where it exists, because tools match on it.
     #[must_use]
     pub fn reply(&self, command: &str) -> Error {
         match self {
+            Self::Rejected { redis: Some(words), .. } if self.is_read_only() => {
+                Error::Custom(words.as_str().into())
+            }
             Self::Rejected { redis: Some(words), .. } | Self::NotInForce(words) => Error::err(words),
             Self::Rejected { redis: None, .. } | Self::Outdated | Self::Unreachable(_) | Self::Unknown(_) => {
                 Error::err(format!("{command} failed: {self}"))

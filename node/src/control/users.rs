@@ -162,7 +162,8 @@ async fn offer(incarnation: &IncarnationContext, mut followed: watch::Receiver<A
     let Some(configured) = acl.configured.get() else { return std::future::pending().await };
     let is_due = |state: &Arc<Topology>| {
         let is_member = state.nodes.get(&incarnation.node).is_some_and(|row| row.shard.is_some());
-        state.users.stage() == Stage::InUse || is_member && state.level >= Level::SIXTH
+        let may_offer = is_member && state.level >= Level::SIXTH && state.owns_definitions();
+        state.users.stage() == Stage::InUse || may_offer
     };
     let mut has_warned = false;
     while followed.wait_for(is_due).await.is_ok() {

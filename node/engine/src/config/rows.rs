@@ -249,7 +249,7 @@ rows! {
         CommandlogReplyLargerThan "commandlog-reply-larger-than": Kind::Int { min: -1, max: i64::MAX }, "1048576" in "bytes", Node, Running, "Minimum size of a command's reply for it to enter the log of large replies; -1 disables it";
         CommandlogLargeReplyMaxLen "commandlog-large-reply-max-len": SIZE, "128", Node, Running, "Number of entries in the log of large replies";
         LatencyMonitorThreshold "latency-monitor-threshold": SIZE, "0" in "ms", Node, Running, "Minimum duration of an event that LATENCY records; 0 disables it";
-        MetricsPort "metrics-port": PORT, "0", Node, Start, "HTTP port of /metrics, /healthz, /readyz and /primary; 0 disables them";
+        MetricsPort "metrics-port": PORT, "0", Node, Start, "HTTP port of /metrics, /healthz, /readyz, /primary and /active; 0 disables them";
         MetricsTls "metrics-tls": one_of(&["no", "yes", "mutual"]), "no", Node, Start, "TLS on the metrics port; mutual also requires a client certificate";
         MetricsBind "metrics-bind": Kind::Text, "", Node, Start, "Addresses of the metrics port, which requires no password; empty means those of bind";
         LatencyTracking "latency-tracking": Kind::YesNo, "no", Node, Running, "Whether every command is timed for `INFO latencystats` and LATENCY HISTOGRAM";

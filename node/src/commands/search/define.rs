@@ -252,7 +252,9 @@ fn request_for(change: &IndexChange) -> MetaRequest {
 }
 
 fn reply_to(error: AdminError) -> Error {
-    if let AdminError::Rejected { redis: Some(why), .. } = error {
+    if !error.is_read_only()
+        && let AdminError::Rejected { redis: Some(why), .. } = &error
+    {
         refused(why)
     } else {
         error.reply("changing the index")

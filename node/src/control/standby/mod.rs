@@ -44,6 +44,7 @@ pub(crate) enum Part {
 pub(crate) struct State {
     peer: watch::Sender<Option<Arc<v1::ClusterSummary>>>,
     troubles: Mutex<BTreeMap<Part, String>>,
+    digest: summary::DigestCache,
     pub(crate) links: status::LinkRecords,
 }
 

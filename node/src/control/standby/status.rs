@@ -93,6 +93,7 @@ pub(crate) async fn answer(core: &Control) -> v1::StandbyAnswer {
         slots,
         links: core.standby.links.statuses(now_ms),
         trouble: troubles.join("; "),
+        peer_pairing: core.standby.peer().and_then(|peer| peer.pairing.clone()),
     }
 }
 

@@ -53,7 +53,8 @@ pub(super) fn dials_with_tls(core: &Control) -> bool {
 pub(super) async fn of(core: &Control, view: &View, is_tls: bool) -> Result<v1::ClusterSummary, NoSummary> {
     let summary = without_digest(view, is_tls)?;
     let digest = digest_of(core, Definitions::of(view.topology())).await;
-    Ok(v1::ClusterSummary { definitions_digest: digest.ok_or(NoSummary::NotLive)?, ..summary })
+    let call_trouble = core.standby.troubles.lock().get(&super::Part::Calls).cloned().unwrap_or_default();
+    Ok(v1::ClusterSummary { definitions_digest: digest.ok_or(NoSummary::NotLive)?, call_trouble, ..summary })
 }
 
 /// Returns a call from this node's cluster.
@@ -88,6 +89,7 @@ fn without_digest(view: &View, is_tls: bool) -> Result<v1::ClusterSummary, NoSum
         shards,
         is_moving_slots: !topology.migrations.is_empty() || !topology.open.is_empty(),
         definitions_digest: Bytes::new(),
+        call_trouble: String::new(),
     })
 }
 
