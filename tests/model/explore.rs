@@ -9,9 +9,30 @@ use std::hash::Hash;
 const TRANSITIONS_MAX: usize = 12_000_000;
 /// An exploration with fewer states than this proves too little.
 const STATES_MIN: usize = 100_000;
+/// The same for a model that is kept small, so that it runs in the first tier.
+const SMALL_STATES_MIN: usize = 1_000;
 
 /// Explores every schedule, prints how many states there were, and fails if a property breaks in one.
 pub(crate) fn holds<M>(name: &str, bounds: &impl Debug, model: M)
+where
+    M: Model + Send + Sync + 'static,
+    M::State: Clone + PartialEq + Debug + Hash + Send + Sync + 'static,
+    M::Action: Clone + PartialEq + Debug + Send + Sync,
+{
+    exhaust(name, bounds, model, STATES_MIN);
+}
+
+/// Like [`holds`], for a model that is kept small.
+pub(crate) fn small_model_holds<M>(name: &str, bounds: &impl Debug, model: M)
+where
+    M: Model + Send + Sync + 'static,
+    M::State: Clone + PartialEq + Debug + Hash + Send + Sync + 'static,
+    M::Action: Clone + PartialEq + Debug + Send + Sync,
+{
+    exhaust(name, bounds, model, SMALL_STATES_MIN);
+}
+
+fn exhaust<M>(name: &str, bounds: &impl Debug, model: M, states_min: usize)
 where
     M: Model + Send + Sync + 'static,
     M::State: Clone + PartialEq + Debug + Hash + Send + Sync + 'static,
@@ -28,7 +49,7 @@ where
     let (states, steps) = (checker.unique_state_count(), checker.state_count());
     println!("{name}: {states} distinct states, {steps} transitions, depth {}", checker.max_depth());
     checker.assert_properties();
-    assert!(states >= STATES_MIN, "only {states} distinct states");
+    assert!(states >= states_min, "only {states} distinct states");
     assert!(steps < TRANSITIONS_MAX, "not exhaustive");
 }
 

@@ -1,5 +1,5 @@
 //! Models that explore every schedule within stated bounds. All decisions are made by the product's own pure
-//! modules.
+//! modules, except in `standby`.
 //!
 //! Each model prints its bounds and the number of distinct states. Each rule that it covers is switched off
 //! once, and the schedule that then violates an invariant is printed.
@@ -13,4 +13,5 @@ mod failover;
 mod in_sync;
 mod leases;
 mod migrations;
+mod standby;
 mod witnesses;
