@@ -159,6 +159,8 @@ pub(super) struct World {
     /// Whether a failover has undone a batch below the watermark.
     is_watermark_undone: bool,
     has_diverged: bool,
+    /// Whether a copy has emptied the standby's list although no loss was accepted.
+    is_emptied: bool,
 }
 
 impl World {
@@ -195,6 +197,7 @@ impl World {
     fn apply(&mut self, at: usize) -> Option<()> {
         self.primary = match self.links[at].in_flight.take()? {
             Commit::Joined(list, bookmark) => {
+                self.is_emptied |= list == 0 && self.primary.list > Some(0) && self.accepted_losses == 0;
                 if let Some(displaced) = self.primary.bookmark.filter(|other| other.shard != at) {
                     self.links[displaced.shard] = Link::default();
                 }
@@ -316,6 +319,7 @@ impl Model for Following {
             history: vec![FIRST_LIST],
             is_watermark_undone: false,
             has_diverged: false,
+            is_emptied: false,
         }]
     }
 
@@ -358,9 +362,7 @@ impl Model for Following {
                 world.primary.list.is_none_or(|list| world.history.contains(&list))
             }),
             always(NO_NEW_COPY, |_: &Self, world: &World| !world.has_diverged || world.is_watermark_undone),
-            always(NOT_EMPTIED, |_: &Self, world: &World| {
-                world.primary.list != Some(0) || world.accepted_losses > 0
-            }),
+            always(NOT_EMPTIED, |_: &Self, world: &World| !world.is_emptied),
             always(FINAL_IS_COMPLETE, |_: &Self, world: &World| {
                 let is_final = world.primary.bookmark.is_some_and(|bookmark| bookmark.is_final);
                 !is_final || world.is_watermark_undone || world.primary.list == Some(world.list())

@@ -6,7 +6,7 @@ use super::generations::Generations;
 use super::switchover::{self, Switchover};
 use crate::explore;
 
-const FOLLOWING: Following = Following { pushes: 1, faults: 2, without: None };
+const FOLLOWING: Following = Following { pushes: 2, faults: 2, without: None };
 const SWITCHOVER: Switchover = Switchover { pushes: 2, faults: 1, without: None };
 
 #[test]
@@ -26,7 +26,8 @@ fn generations_order_the_sources_through_switchovers_and_forced_promotions() {
 }
 
 fn following_breaks(rule: Rule, property: &'static str) {
-    explore::breaks(&format!("without {rule:?}"), property, Following { without: Some(rule), ..FOLLOWING });
+    let model = Following { pushes: 1, without: Some(rule), ..FOLLOWING };
+    explore::breaks(&format!("without {rule:?}"), property, model);
 }
 
 fn switchover_breaks(rule: Rule, property: &'static str) {

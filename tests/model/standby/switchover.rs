@@ -1,6 +1,6 @@
 //! One switchover, from a source with two shards to a standby with one.
 //!
-//! A shard's data is its number of pushes, so a lost or repeated write changes it. Every write is acknowledged.
+//! A shard's data is its number of pushes, which shows a lost or repeated one. Every push is acknowledged.
 //! Each of the source's primaries learns of a commit at a time of its own, as does the successor of a failed
 //! one. A call stays in the network for ever: it can arrive late, twice or never, which also covers a
 //! coordinator that crashes, and two coordinators at a time. Either side can time out at any step.
@@ -261,7 +261,7 @@ impl Model for Switchover {
                 world.progress != Progress::Active
                     || world.primaries.iter().all(|primary| primary.installed.role != Role::Active)
             }),
-            // After a loss that the decision does not know of, the old source keeps its data and does not follow.
+            // After a loss that the decision lacks, the old source keeps its data and does not follow.
             always(WRITES_ARE_KEPT, |_: &Self, world: &World| {
                 world.progress != Progress::Active
                     || world.handover.is_some_and(|handover| handover.losses != world.losses)
