@@ -16,6 +16,7 @@ impl From<&PairingRequest> for v1::PairingChange {
                 source_group: source.group.0.to_vec().into(),
                 addresses: source.addresses.clone(),
                 losses: source.losses,
+                attempt: source.attempt,
             }),
             PairingStep::AcceptStandby { pair, standby, addresses } => {
                 Wire::AcceptStandby(v1::AcceptStandby {
@@ -66,6 +67,7 @@ impl TryFrom<v1::PairingChange> for PairingRequest {
                 group: GroupId::from_slice(&follow.source_group)?,
                 addresses: follow.addresses,
                 losses: follow.losses,
+                attempt: follow.attempt,
             }),
             Wire::AcceptStandby(v1::AcceptStandby { pair, standby_group, addresses }) => {
                 PairingStep::AcceptStandby { pair, standby: GroupId::from_slice(&standby_group)?, addresses }

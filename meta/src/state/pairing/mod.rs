@@ -80,6 +80,8 @@ pub struct Source {
     pub group: GroupId,
     pub addresses: Vec<String>,
     pub losses: u64,
+    /// The source accepts only later attempts of a switchover, also from a standby that was detached meanwhile.
+    pub attempt: u64,
 }
 
 impl PairingRequest {

@@ -59,6 +59,7 @@ pub(super) fn follow(topology: &Topology, source: &Source) -> Result<Change, Rej
         role: PairRole::Standby,
         losses: present.map_or(0, |present| present.losses),
         accepted_losses: source.losses,
+        attempt: source.attempt,
         uncopied: SlotSet::all().ranges(),
         ..new_pairing(topology, source.generation, source.group, &source.addresses)?
     };

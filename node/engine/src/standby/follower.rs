@@ -17,12 +17,12 @@ use capstan_proto::ids::{Position, ShardId};
 use capstan_proto::pairing::{Handover, LogEnd, PairGeneration, PairRole, Pairing};
 use capstan_proto::rpc::convert::BadMessage;
 use capstan_proto::slot::Slot;
-use capstan_proto::topology::ShardPhase;
+use capstan_proto::topology::{ShardPhase, ShardVersions};
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, Semaphore};
 
 /// Why a standby's primary has ended a link, or cannot follow.
 #[derive(Debug, thiserror::Error)]
@@ -55,6 +55,10 @@ pub struct Follower {
     /// The bookmarks that have lost a slot to another link. The source still takes that slot for followed, so
     /// their links must start again.
     pub(super) displaced: Mutex<BTreeSet<BookmarkId>>,
+    /// The cluster's `losses` and the shard's versions. They change if a slot leaves the shard and returns.
+    losses: u64,
+    versions: ShardVersions,
+    setting_aside: Semaphore,
     is_stopped: AtomicBool,
     /// Notified when slots have joined or left a link, or have got their last write of a switchover.
     pub coverage_changed: Notify,
@@ -75,6 +79,9 @@ impl Follower {
             accepted_losses: pairing.accepted_losses,
             slots: slots_of(view.topology(), shard.id),
             displaced: Mutex::default(),
+            losses: pairing.losses,
+            versions: view.topology().slot_versions.of(shard.id),
+            setting_aside: Semaphore::new(1),
             is_stopped: AtomicBool::new(false),
             coverage_changed: Notify::new(),
         }))
@@ -89,14 +96,17 @@ impl Follower {
     /// Returns whether the follower has not been stopped, and the newest cluster state still calls for it.
     #[must_use]
     pub fn is_current(&self) -> bool {
-        self.has_role() && slots_of(&self.core.engine.topology(), self.role.shard) == self.slots
+        let topology = self.core.engine.topology();
+        self.has_role()
+            && slots_of(&topology, self.role.shard) == self.slots
+            && topology.slot_versions.of(self.role.shard) == self.versions
     }
 
     fn has_role(&self) -> bool {
         let view = self.core.engine.view();
         let is_same = |pairing: &Arc<Pairing>| {
-            (pairing.role, pairing.generation, pairing.accepted_losses)
-                == (PairRole::Standby, self.generation, self.accepted_losses)
+            (pairing.role, pairing.generation, pairing.accepted_losses, pairing.losses)
+                == (PairRole::Standby, self.generation, self.accepted_losses, self.losses)
         };
         !self.is_stopped.load(SeqCst)
             && view.topology().pairing.as_ref().is_some_and(is_same)
@@ -110,32 +120,43 @@ impl Follower {
         self.is_stopped.store(true, SeqCst);
     }
 
-    /// Deals with keys that have no bookmark of this generation. After a switchover they are the source's, and
-    /// are followed from the ends in the handover. Otherwise they may exist nowhere else, and are set aside
-    /// (rule `set-aside-only-copy`). That can wait for an operator.
+    /// Gives every slot a bookmark that can be trusted.
     pub async fn prepare(self: &Arc<Self>) -> Result<(), FollowError> {
         let engine = &self.core.engine;
         until_logged(engine).await;
         let pairing = engine.topology().pairing.clone().ok_or(FollowError::Stopped)?;
-        if self.slots.is_empty() || !coverage::read_bookmarks(engine, self.generation).await.is_empty() {
-            return Ok(());
+        let uncopied = SlotSet::of(&pairing.uncopied).intersection(&self.slots);
+        if coverage::read_bookmarks(engine, self.generation).await.is_empty() {
+            if let Some(handover) = pairing.handover.as_ref().filter(|handover| self.has_end(handover)) {
+                // The new source may have had writes for any time already, so `as_of_ms` is not known.
+                let group = |end: &LogEnd| {
+                    let bookmark =
+                        Bookmark { source: Some((end.shard, end.position)), ..Bookmark::default() };
+                    (bookmark, SlotSet::of(&end.slots).intersection(&self.slots))
+                };
+                self.add_bookmarks(handover.standby_ends.iter().map(group).collect()).await?;
+            } else if !uncopied.is_empty() {
+                // These are the keys of a former source that rejoins.
+                self.set_keys_aside().await?;
+            }
         }
-        if let Some(handover) = pairing.handover.as_ref().filter(|handover| self.has_end(handover)) {
-            let as_of_ms = engine.wall_time().0;
-            let group = |end: &LogEnd| {
-                let bookmark =
-                    Bookmark { source: Some((end.shard, end.position)), as_of_ms, final_attempt: 0 };
-                (bookmark, SlotSet::of(&end.slots).intersection(&self.slots))
-            };
-            return self.add_bookmarks(handover.standby_ends.iter().map(group).collect()).await;
-        }
-        if engine.has_keys() && self.slots.slots().any(|slot| pairing.lacks_copy(slot)) {
-            aside::begin(&self.core.disk, Loss::All(Reason::Replaced));
-            self.core.disk.aside.until_safe_to_replace().await.then_some(()).ok_or(FollowError::Stopped)?;
-            self.core.disk.aside.mark_data_changed();
-            // This bookmark tells a later follower that the keys have been set aside.
-            self.add_bookmarks(vec![(Bookmark::default(), self.slots.clone())]).await?;
-        }
+        // The bookmark of an uncopied slot may be from before the cluster was detached, or the slot was lost. At
+        // worst, this repeats the last second of a first copy.
+        let coverage = self.coverage().await;
+        let mut unknown = coverage.followed().intersection(&uncopied);
+        unknown.add_all(&coverage.uncovered);
+        self.add_bookmarks(vec![(Bookmark::default(), unknown)]).await
+    }
+
+    /// Sets all keys aside, because the source may lack some of them (rule `set-aside-only-copy`). At the limit of
+    /// space, this waits for an operator.
+    pub(super) async fn set_keys_aside(&self) -> Result<(), FollowError> {
+        let disk = &self.core.disk;
+        // A second job would cancel the first. The semaphore is never closed.
+        let _turn = self.setting_aside.acquire().await;
+        aside::begin(disk, Loss::All(Reason::Replaced));
+        disk.aside.until_safe_to_replace().await.then_some(()).ok_or(FollowError::Stopped)?;
+        disk.aside.mark_data_changed();
         Ok(())
     }
 
@@ -146,6 +167,9 @@ impl Follower {
     }
 
     async fn add_bookmarks(self: &Arc<Self>, groups: Vec<(Bookmark, SlotSet)>) -> Result<(), FollowError> {
+        if groups.iter().all(|(_, slots)| slots.is_empty()) {
+            return Ok(());
+        }
         let adding = self.write(self.slots.clone(), move |follower, data| {
             for (bookmark, slots) in groups.iter().filter(|(_, slots)| !slots.is_empty()) {
                 follower.add_bookmark(data, *bookmark, slots);

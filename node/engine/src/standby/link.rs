@@ -81,6 +81,8 @@ impl Link {
         // Read the slots again, because another link may have taken one just before this.
         follower.displaced.lock().remove(&id);
         let (bookmark, followed) = follower.coverage().await.bookmarks.remove(&id).unwrap_or_default();
+        let serves_reads =
+            engine.topology().pairing.as_ref().is_some_and(|pairing| pairing.uncopied.is_empty());
         let request = v1::LinkRequest {
             pair: follower.generation.pair,
             generation: follower.generation.number,
@@ -90,7 +92,7 @@ impl Link {
             wanted: write_slot_set(&follower.slots),
             followed: write_slot_set(&followed),
             position: bookmark.source.map(|(_, position)| (&position).into()),
-            replaces_all_at_once: engine.is_in_plain_group() && engine.has_keys(),
+            replaces_all_at_once: engine.is_in_plain_group() && (engine.has_keys() || serves_reads),
         };
         let (effects, copy, shadow, copy_batch, copied_slots) = Default::default();
         let follower = Arc::clone(follower);
@@ -129,6 +131,9 @@ impl Link {
         self.effects.extend_from_slice(&update.effects);
         self.copy.extend_from_slice(&update.copy);
         let Some(commit) = update.commit else { return Ok(()) };
+        if commit.has_diverged {
+            self.follower.set_keys_aside().await?;
+        }
         if update.is_copy_of_all {
             self.fill_shadow().await?;
         }

@@ -113,6 +113,7 @@ struct Step {
     copy: Vec<u8>,
     left: SlotSet,
     as_of_ms: u64,
+    has_diverged: bool,
 }
 
 struct Session<'a> {
@@ -172,6 +173,7 @@ impl<'a> Session<'a> {
         {
             tracing::warn!(%why, slots = session.followed.count(), "a standby needs a new copy of its slots");
             session.step.left = std::mem::take(&mut session.followed);
+            session.step.has_diverged = !core.engine.log.holds(read_position(request.position));
         }
         session.relay.follow(&session.followed);
         session.is_copy_of_all = request.replaces_all_at_once && session.followed.is_empty();
@@ -231,7 +233,14 @@ impl<'a> Session<'a> {
     fn final_attempt(&self, demoting: Option<u64>) -> u64 {
         let sealed =
             self.sealed.filter(|(attempt, end)| Some(*attempt) == demoting && self.log.position() >= *end);
-        sealed.filter(|_| self.followed.is_subset(&self.complete)).map_or(0, |(attempt, _)| attempt)
+        sealed.filter(|_| self.has_all_writes()).map_or(0, |(attempt, _)| attempt)
+    }
+
+    /// Returns whether this log gets all writes to the slots that are followed or being copied. A paused slot may
+    /// already have a new owner.
+    fn has_all_writes(&self) -> bool {
+        self.followed.is_subset(&self.complete)
+            && self.copy.iter().all(|copy| copy.slots.is_subset(&self.complete))
     }
 
     /// Updates `owned` and `complete`, and notes the end of the log for the standby's newest clock reading.
@@ -247,8 +256,7 @@ impl<'a> Session<'a> {
             self.owned = slots_of(&engine.topology(), self.role.shard).intersection(&self.wanted);
             self.access = access;
         }
-        // A paused slot may already have a new owner, whose writes this log lacks.
-        if has_lease && clock_ms != 0 && self.followed.is_subset(&self.complete) {
+        if has_lease && clock_ms != 0 && self.has_all_writes() {
             self.clock_sample.get_or_insert_with(|| (clock_ms, engine.log.last()));
         }
     }
@@ -350,8 +358,8 @@ impl<'a> Session<'a> {
             (commit.ends_copy, commit.joined) = (true, write_slot_set(&copy.slots));
             self.is_copy_of_all &= copy.slots != self.wanted;
         }
-        let Step { effects, copy, left, as_of_ms } = std::mem::take(&mut self.step);
-        (commit.left, commit.as_of_ms) = (write_slot_set(&left), as_of_ms);
+        let Step { effects, copy, left, as_of_ms, has_diverged } = std::mem::take(&mut self.step);
+        (commit.left, commit.as_of_ms, commit.has_diverged) = (write_slot_set(&left), as_of_ms, has_diverged);
         let (mut effects, mut copy, mut updates) = (Bytes::from(effects), Bytes::from(copy), Vec::new());
         loop {
             let effects_part = effects.split_to(effects.len().min(UPDATE_BYTES_MAX));

@@ -74,6 +74,7 @@ pub(super) async fn run(mut client: Client, flags: &FollowArgs, args: &StandbyAr
         addresses: decide::addresses(address, &source.summary),
         source_group: source.summary.group,
         losses: theirs.losses,
+        attempt: theirs.attempt,
     };
     let own = view.topology.pairing.as_ref().map(|pairing| pairing.generation);
     commit(&mut client, own, Change::Follow(follow)).await?;

@@ -69,7 +69,13 @@ fn addresses() -> Vec<String> {
 }
 
 fn peer(number: u64, losses: u64) -> Source {
-    Source { generation: PairGeneration { pair: PAIR, number }, group: PEER, addresses: addresses(), losses }
+    Source {
+        generation: PairGeneration { pair: PAIR, number },
+        group: PEER,
+        addresses: addresses(),
+        losses,
+        attempt: 0,
+    }
 }
 
 fn accept(pair: u64, standby: GroupId) -> PairingStep {
