@@ -203,6 +203,7 @@ mod tests {
         let runs =
             Vec::from_iter((0..16_384).map(|slot| v1::SlotRun { first: slot, last: slot, owner: None }));
         let commit = v1::LinkCommit {
+            has_diverged: true,
             position: Some(v1::Position { epoch: u64::MAX, batch: u64::MAX }),
             left: runs.clone(),
             ends_copy: true,
