@@ -43,7 +43,8 @@ impl Layout {
     pub(crate) fn of_plain_group(&self, info: &str, asked: &str) -> Option<Self> {
         let epoch = field(info, PLAIN_GROUP_EPOCH)?.parse().ok().filter(|epoch| *epoch > 0)?;
         let address = |host: &str, port: &str| complete(&format!("{host}:{port}"), asked);
-        let primary = field(info, "master_host").zip(field(info, "master_port"));
+        // The primary of a standby calls itself a replica of port 0.
+        let primary = field(info, "master_host").zip(field(info, "master_port").filter(|port| *port != "0"));
         let primary = primary.map_or_else(|| asked.to_owned(), |(host, port)| address(host, port));
         let replica = |line: &str| {
             let (_, fields) = line.strip_prefix("slave")?.split_once(':')?;
