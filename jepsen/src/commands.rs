@@ -6,7 +6,7 @@ use crate::soak::{Series, soak};
 use crate::synthetic::{self, Shape};
 use crate::trial::faults::Kind;
 use crate::trial::flags::{self, Flags, Hosts};
-use crate::trial::{self, Interrupt};
+use crate::trial::{self, Interrupt, standby};
 use crate::verdict::{Judgement, Verdict, judge};
 use crate::{edn, html};
 use capstan_jepsen::hosts;
@@ -40,6 +40,10 @@ pub(crate) enum Command {
         #[command(flatten)]
         flags: Flags,
     },
+    /// Switch over between a cluster and its standby under load and faults, and then force promotions
+    ///
+    /// Exit codes: 0 no anomaly was found, 1 an anomaly was found, 2 an error, 3 gave up.
+    Standby(standby::Options),
     /// Check recorded histories
     Check(Check),
     /// List the faults and planned changes
@@ -79,6 +83,7 @@ pub(crate) fn execute(command: Command) -> ExitCode {
         Command::Soak { series, flags } => {
             on_runtime(async |interrupt| soak(&flags, series, &interrupt).await)
         }
+        Command::Standby(options) => on_runtime(async |interrupt| standby::run(&options, &interrupt).await),
         Command::Check(flags) => check(&flags),
         Command::Faults => {
             for kind in Kind::value_variants().iter().filter_map(Kind::to_possible_value) {
@@ -139,16 +144,21 @@ pub(crate) fn seed_and_dir(flags: &Flags) -> Result<(u64, PathBuf), String> {
     flags.validate()?;
     let seed = flags.seed.unwrap_or_else(|| RealRandom.u64() >> 32);
     let dir = flags.out.clone().unwrap_or_else(|| format!("jepsen-{seed}").into());
+    Ok((seed, create_empty_dir(&dir)?))
+}
+
+/// Creates the directory of a run, and returns its absolute path.
+pub(crate) fn create_empty_dir(dir: &Path) -> Result<PathBuf, String> {
     // The recording process finds its own log there.
     let is_recorder = std::env::var_os(RECORDER).is_some();
-    if !is_recorder && fs::read_dir(&dir).is_ok_and(|mut files| files.next().is_some()) {
+    if !is_recorder && fs::read_dir(dir).is_ok_and(|mut files| files.next().is_some()) {
         return Err(format!(
             "{} is not empty; remove it, or name another directory with --out",
             dir.display()
         ));
     }
-    fs::create_dir_all(&dir).map_err(about(&dir))?;
-    Ok((seed, fs::canonicalize(&dir).map_err(about(&dir))?))
+    fs::create_dir_all(dir).map_err(about(dir))?;
+    fs::canonicalize(dir).map_err(about(dir))
 }
 
 async fn run(flags: &Flags, interrupt: &Interrupt) -> Result<Verdict, String> {

@@ -2,7 +2,8 @@
 //! survive.
 //!
 //! `run`, `soak` and `check` record histories of many workloads under many faults (`trial/`), and check them
-//! (`check/`, `verdict.rs`).
+//! (`check/`, `verdict.rs`). `standby` checks switchovers and promotions between two clusters
+//! (`trial/standby/`).
 //!
 //! `increments` increments counters, and `kills` does so while it kills the primaries in turn. Both report
 //! how long each shard acknowledged nothing, and how many increments each key lost. Their load and reports

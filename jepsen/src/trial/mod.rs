@@ -14,6 +14,7 @@ pub(crate) mod redis_cluster;
 mod sentinel;
 mod sequences;
 mod site;
+pub(crate) mod standby;
 mod target;
 mod timing;
 mod traces;

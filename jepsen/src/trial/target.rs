@@ -18,6 +18,7 @@ use capstan_testkit::ports::PEER_OFFSET;
 use capstan_testkit::process::{on_path, run};
 use std::fs;
 use std::io::{self, Write};
+use std::ops::Range;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -148,6 +149,24 @@ pub(super) fn with_needed_settings(flags: &Flags, kinds: &[Kind]) -> Flags {
     flags
 }
 
+fn node_count(flags: &Flags) -> usize {
+    let (replicas, more) = flags.replicas();
+    usize::from(flags.shards()) * (replicas + 1) + more
+}
+
+fn sentinel_port_count(flags: &Flags, means: Capabilities) -> usize {
+    if flags.plain && means.is_capstan { node_count(flags) } else { 0 }
+}
+
+/// Returns the names of a cluster's hosts, data nodes first.
+pub(super) fn host_names(flags: &Flags, means: Capabilities) -> Vec<String> {
+    let metas = (1..=META_SERVERS).filter(|_| means.is_capstan).map(|number| format!("meta-{number}"));
+    let sentinels = (1..=SENTINELS)
+        .filter(|_| flags.plain && !means.is_capstan)
+        .map(|number| format!("sentinel-{number}"));
+    (1..=node_count(flags)).map(|number| format!("node-{number}")).chain(metas).chain(sentinels).collect()
+}
+
 /// Starts all servers. The data nodes are the first hosts.
 pub(super) fn start(
     flags: &Flags,
@@ -156,17 +175,25 @@ pub(super) fn start(
     dir: &Path,
 ) -> io::Result<(Site, Cluster)> {
     let program = program(flags).map_err(io::Error::other)?;
-    let (replicas, more) = flags.replicas();
-    let shards = usize::from(flags.shards());
-    let count = shards * (replicas + 1) + more;
-    let metas = (1..=META_SERVERS).filter(|_| means.is_capstan).map(|number| format!("meta-{number}"));
-    let sentinels = (1..=SENTINELS)
-        .filter(|_| flags.plain && !means.is_capstan)
-        .map(|number| format!("sentinel-{number}"));
-    let names = (1..=count).map(|number| format!("node-{number}")).chain(metas).chain(sentinels).collect();
-    let sentinel_ports = if flags.plain && means.is_capstan { count } else { 0 };
-    let mut site = Site::new(names, program.clone(), dir, flags.port, sentinel_ports)?;
-    let (nodes, others) = site.hosts.split_at_mut(count);
+    let mut site =
+        Site::new(host_names(flags, means), program, dir, flags.port, sentinel_port_count(flags, means))?;
+    let hosts = 0..site.hosts.len();
+    let cluster = start_on(flags, means, kinds, &mut site, hosts, dir)?;
+    Ok((site, cluster))
+}
+
+/// Starts a cluster's servers on `hosts`, which correspond to [`host_names`].
+pub(super) fn start_on(
+    flags: &Flags,
+    means: Capabilities,
+    kinds: &[Kind],
+    site: &mut Site,
+    hosts: Range<usize>,
+    dir: &Path,
+) -> io::Result<Cluster> {
+    let program = program(flags).map_err(io::Error::other)?;
+    let (shards, sentinel_ports) = (usize::from(flags.shards()), sentinel_port_count(flags, means));
+    let (nodes, others) = site.hosts[hosts.clone()].split_at_mut(node_count(flags));
     let addresses = nodes.iter().map(Host::address).collect();
     let mut cluster = Cluster {
         nodes: addresses,
@@ -199,11 +226,11 @@ pub(super) fn start(
         );
         prepare_faults(node, means, kinds)?;
     }
-    for at in (0..site.hosts.len()).rev() {
+    for at in hosts.rev() {
         site.hosts[at].env.extend(flags.env.iter().cloned());
         site.start(at)?;
     }
-    Ok((site, cluster))
+    Ok(cluster)
 }
 
 /// Gives Redis or Valkey servers and their Sentinels configuration files, with the first node as the primary.
