@@ -7,9 +7,12 @@
 //!
 //! The caller gives each server a number, such as its client port, and uses that number in every rule.
 
+mod long_link;
 mod sockets;
 #[cfg(test)]
 mod tests;
+
+pub use long_link::LongLink;
 
 use parking_lot::{Condvar, Mutex};
 use std::collections::{BTreeMap, BTreeSet};
