@@ -1,7 +1,7 @@
 //! The command line: the scenarios and their options.
 
 use crate::scenarios::{
-    big_keys, control, disk, import, large_shard, memory, moves, one_slot, thousand, types,
+    big_keys, control, disk, import, large_shard, memory, moves, one_slot, standby, thousand, types,
 };
 use clap::{Parser, Subcommand};
 use std::path::PathBuf;
@@ -177,6 +177,9 @@ pub(crate) enum Scenario {
     Moves(moves::Plan),
     /// `capstan import` compared with `redis-cli --cluster import`, and the pause of its cutover.
     Import(import::Plan),
+    /// A standby at a round trip of 80 ms (Capstan only). `--only` takes `lag` or `bytes` (one run gives both),
+    /// `cpu`, `switchover` or `copy`.
+    Standby(standby::Plan),
     /// The control plane: a committed change, a key-by-key reshard, an atomic slot migration, and a lost host.
     Control { part: control::Part },
     /// Writes Markdown tables and SVG charts into `--out`, from the JSON files of earlier runs.

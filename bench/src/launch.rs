@@ -6,8 +6,8 @@ use crate::report::{Report, Row};
 use crate::scenarios::tails::Phase;
 use crate::scenarios::{
     applications, big_keys, collections, control, disk, failovers, held, import, kills, large_shard, memory,
-    modules, moves, one_slot, ratios, replica, resync, search, security, standalone, strict, tails, thousand,
-    types, unpipelined, vectors,
+    modules, moves, one_slot, ratios, replica, resync, search, security, standalone, standby, strict, tails,
+    thousand, types, unpipelined, vectors,
 };
 use crate::servers::{Configuration, Kind};
 use crate::{floor, page, servers, smoke};
@@ -46,6 +46,7 @@ pub(crate) fn run(args: &Args) -> io::Result<bool> {
         Scenario::Thousand(plan) => return many_nodes(args, plan),
         Scenario::StandIns(plan) => return stand_ins(args, plan),
         Scenario::Console => return open_console(args),
+        Scenario::Standby(plan) => return distant_standby(args, plan),
         Scenario::Failovers => return failover_times(args),
         _ => {}
     }
@@ -159,6 +160,7 @@ fn measure(args: &Args, kinds: [&Kind; 2], scenario: Scenario) -> io::Result<boo
         Scenario::Held { seconds, rate } => held_lane(args, kinds[0], seconds, rate),
         Scenario::Import(plan) => live_import(args, plan),
         Scenario::Failovers => failover_times(args),
+        Scenario::Standby(plan) => distant_standby(args, plan),
         Scenario::Control { part } => control::run(args, part),
         Scenario::Disk(plan) => on_disk(args, kinds, plan),
         Scenario::Thousand(plan) => many_nodes(args, plan),
@@ -241,6 +243,12 @@ fn live_import(args: &Args, plan: import::Plan) -> io::Result<bool> {
     let redis = Kind::redis_binary(args.redis.clone())?;
     let rows = import::run(&own_binary(args)?, &std::path::absolute(redis)?, plan, args.rounds, &mut say)?;
     finish(args, "import", Vec::new(), rows)
+}
+
+fn distant_standby(args: &Args, plan: standby::Plan) -> io::Result<bool> {
+    let kind = capstan(args, args.capstan.as_ref())?;
+    let (servers, rows) = plan.run(&kind, args.rounds, args.scale, &args.only)?;
+    finish(args, "standby", servers, rows)
 }
 
 fn failover_times(args: &Args) -> io::Result<bool> {

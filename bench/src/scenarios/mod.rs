@@ -22,6 +22,7 @@ pub(crate) mod resync;
 pub(crate) mod search;
 pub(crate) mod security;
 pub(crate) mod standalone;
+pub(crate) mod standby;
 mod steady;
 pub(crate) mod strict;
 pub(crate) mod tails;
