@@ -4,8 +4,10 @@
 
 use super::refusals;
 use crate::admin::live::figures::exact;
+use crate::admin::standby::side::uncopied_slots;
 use crate::admin::view::View;
 use capstan_meta::monitor::service::{Lease, Service, ShardService};
+use capstan_proto::pairing::PairRole;
 use capstan_proto::refusal::Refusal;
 use capstan_proto::rpc::v1;
 use capstan_proto::slot::SLOTS;
@@ -37,11 +39,14 @@ pub(in crate::admin) fn verdict(
         let is_outage = matches!(refusal, Refusal::ClusterDown | Refusal::NoLease);
         (!is_outage && !shards.is_empty()).then(|| refusals::effect(&shards, refusal))
     };
-    let clauses = Vec::from_iter(outage.into_iter().chain(Refusal::ALL.into_iter().filter_map(of_refusal)));
+    let is_fenced = view.topology.pairing.as_ref().is_some_and(|pairing| pairing.role == PairRole::Fenced);
+    let fenced = is_fenced.then(|| "the cluster is fenced, and refuses writes (READONLY)".to_owned());
+    let refused = Refusal::ALL.into_iter().filter_map(of_refusal);
+    let clauses = Vec::from_iter(outage.into_iter().chain(fenced).chain(refused));
     if !clauses.is_empty() {
         return Some((Health::Bad, clauses.join("; ")));
     }
-    describe_doubt(view, service).or_else(|| {
+    describe_doubt(view, service).or_else(|| not_copied(view)).or_else(|| {
         let on_promises = service.count_slots(|shard| shard.lease == Lease::Promises) > 0;
         let caveat = match members.quorum {
             false => Some("no failover is possible".to_owned()),
@@ -76,6 +81,13 @@ fn not_served(view: &View, service: &Service) -> Option<String> {
         0 => format!("{down} are not served (CLUSTERDOWN)"),
         more => format!("{down} are not served (CLUSTERDOWN), and {} more may not be", exact(more as u64)),
     })
+}
+
+/// Describes the slots of which a standby has no copy yet.
+fn not_copied(view: &View) -> Option<(Health, String)> {
+    let slots = view.topology.pairing.as_deref().map(uncopied_slots).filter(|slots| *slots > 0)?;
+    let slots = out_of_all_slots(slots as usize);
+    Some((Health::Warning, format!("{slots} are not copied from the source yet (LOADING)")))
 }
 
 fn describe_doubt(view: &View, service: &Service) -> Option<(Health, String)> {

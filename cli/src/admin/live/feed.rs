@@ -1,11 +1,13 @@
-//! Asks the meta group for the cluster's state, its members and the nodes' usage, again and again.
+//! Asks the meta group for the cluster's state, its members, the nodes' usage and the state of its pair, again and
+//! again.
 //!
-//! Each of the three has its own loop, so that a server which is slow to answer one question does not delay
+//! Each of the four has its own loop, so that a server which is slow to answer one question does not delay
 //! the others. Only the loop of the state publishes.
 
 use super::{MetaReplies, Picture, ReadFailure, timeline};
 use crate::admin::client::{AskError, Client, Patience};
 use crate::admin::monitoring::status;
+use crate::admin::standby::findings::Observation;
 use crate::admin::view::View;
 use capstan_proto::env::{Clock, RealClock};
 use capstan_proto::rpc::v1;
@@ -23,6 +25,9 @@ const READ_INTERVAL_MIN: Duration = Duration::from_millis(50);
 const READ_INTERVAL_PER_NODE: Duration = Duration::from_micros(250);
 /// The delay of a second read after a change, by which time the nodes have reported that they applied it.
 const FOLLOW_UP: Duration = Duration::from_millis(250);
+/// The pause between two questions to the primaries of a paired cluster is the larger of these two.
+const PAIR_INTERVAL_MIN: Duration = Duration::from_secs(2);
+const PAIR_INTERVAL_PER_SHARD: Duration = Duration::from_millis(10);
 /// How many of the newest known events are read again, because the history may merge them with later ones.
 const REREAD_EVENTS: usize = 16;
 
@@ -60,19 +65,33 @@ impl Feed<'_> {
                 read_usage(&mut usage_client, &replies).await;
             }
         };
+        let following_pair = async {
+            let mut client = self.client.clone();
+            loop {
+                let shards = replies.borrow().view.topology.shards.len() as u32;
+                tokio::time::sleep(PAIR_INTERVAL_MIN.max(PAIR_INTERVAL_PER_SHARD * shards)).await;
+                read_pair(&mut client, &replies).await;
+            }
+        };
         tokio::select! {
             biased;
             never = self.follow_state(&replies, publish) => never,
             never = following_members => never,
             never = following_usage => never,
+            never = following_pair => never,
         }
     }
 
     async fn follow_state(&self, replies: &RefCell<MetaReplies>, publish: impl Fn(Picture)) -> Infallible {
         let (mut client, mut read_at) = (self.client.clone(), RealClock.boot());
+        let mut is_first = true;
         loop {
             let version_before = replies.borrow().view.topology.version;
             let failure = self.read_state(&mut client, replies).await.err();
+            // A front end may print only the first picture.
+            if std::mem::take(&mut is_first) {
+                read_pair(&mut client, replies).await;
+            }
             let now = RealClock.boot();
             read_at = if failure.is_none() { now } else { read_at };
             let failure = failure.map(|error| ReadFailure::new(&error, now.since(read_at)));
@@ -152,4 +171,13 @@ async fn read_usage(client: &mut Client, replies: &RefCell<MetaReplies>) {
     let group = replies.borrow().group.clone();
     let usage = client.usage(&group, &[]).await;
     replies.borrow_mut().usage = Arc::new(usage);
+}
+
+async fn read_pair(client: &mut Client, replies: &RefCell<MetaReplies>) {
+    if replies.borrow().view.topology.pairing.is_none() {
+        return;
+    }
+    let MetaReplies { view, group, .. } = replies.borrow().clone();
+    let pair = Observation::fetch(client, &view, &group).await;
+    replies.borrow_mut().pair = pair;
 }

@@ -15,9 +15,10 @@ pub(super) mod timeline;
 pub(super) use super::health::Health;
 
 use super::client::AskError;
-use super::finding::Finding;
+use super::finding::{Finding, Severity};
 use super::health;
 use super::monitoring::check;
+use super::standby::findings::Observation;
 use super::view::View;
 use crate::output::{self, counted};
 use capstan_meta::monitor::service::{Lease, Service, ShardService};
@@ -42,6 +43,7 @@ pub(super) struct MetaReplies {
     pub(super) view: View,
     pub(super) group: v1::MembersReply,
     pub(super) usage: Arc<BTreeMap<NodeId, v1::NodeUsage>>,
+    pub(super) pair: Observation,
     /// The newest events, oldest first.
     pub(super) events: Arc<Vec<v1::HistoryEvent>>,
     /// The text by which each of `events` is found. It is made by the first search.
@@ -81,6 +83,8 @@ pub(super) struct Picture {
     pub(super) findings: Vec<(Health, Finding)>,
     /// The cluster's health in one sentence.
     pub(super) verdict: (Health, String),
+    /// The cluster's role in its pair and the standby's lag, if it is paired.
+    pub(super) pair: Option<String>,
     /// A sentence on the age of the state, if it is not the current one.
     pub(super) staleness: Option<String>,
     pub(super) failure: Option<ReadFailure>,
@@ -90,7 +94,7 @@ pub(super) struct Picture {
 
 impl Picture {
     pub(super) fn new(replies: MetaReplies, now: UnixMs) -> Self {
-        let MetaReplies { mut view, group, usage, events, search_texts, failure } = replies;
+        let MetaReplies { mut view, group, usage, pair, events, search_texts, failure } = replies;
         // The meta group cannot know whether a primary without a grant serves, but its report tells.
         let is_in_doubt = |shard: &&ShardRow| view.stale.is_some() || view.may_be_serving(shard);
         let says = |shard: &ShardRow| {
@@ -117,6 +121,7 @@ impl Picture {
         let (nodes, findings, service) = (Vec::new(), Vec::new(), health::service(&view));
         let mut picture = Self {
             now,
+            pair: pair.line(&view),
             view,
             group,
             events,
@@ -133,7 +138,9 @@ impl Picture {
             return picture;
         }
         picture.nodes = nodes::all(&picture);
-        let (errors, mut warnings) = check::findings(&picture.view, &picture.group, now);
+        let (mut errors, mut warnings) = check::findings(&picture.view, &picture.group, now);
+        errors.extend(pair.findings(&picture.view, Severity::Error));
+        warnings.extend(pair.findings(&picture.view, Severity::Warning));
         warnings.extend(check::differences::findings(&picture.view, &picture.usage));
         let errors =
             notices::lost_hosts(&picture).into_iter().chain(errors).map(|finding| (Health::Bad, finding));

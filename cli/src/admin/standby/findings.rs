@@ -1,28 +1,61 @@
-//! The findings of `capstan check` about the pair.
+//! The findings about the pair, and its lag, for `capstan check`, `status`, `top` and the console.
 
 use super::ask;
 use super::report::{Report, STOPPED, STOPPED_ADVICE, lag_text};
+use super::side::Side;
 use crate::admin::client::Client;
-use crate::admin::finding::{Finding, Kind, Subject};
+use crate::admin::finding::{Finding, Kind, Severity, Subject};
 use crate::admin::view::View;
 use crate::output::counted;
-use capstan_proto::pairing::PairRole;
+use capstan_proto::pairing::{PairGeneration, PairRole};
 use capstan_proto::rpc::v1;
 
 /// A standby that lags by more than this is reported.
 const LAG_MS_MAX: u64 = 30_000;
 const LINK_ADVICE: &str = "check the other cluster, the network, and the `standby-*` settings";
 
-/// Asks the primaries, and returns the errors and warnings. It asks nothing if the cluster is unpaired.
-pub(in crate::admin) async fn fetch(
-    client: &mut Client,
-    view: &View,
-    group: &v1::MembersReply,
-) -> Vec<Finding> {
-    if view.topology.pairing.is_none() {
-        return Vec::new();
+/// What the primaries have said about the pair. It describes only the generation and role in which they were asked.
+#[derive(Debug, Clone, Default)]
+pub(in crate::admin) struct Observation {
+    asked_in: Option<(PairGeneration, PairRole)>,
+    lag_ms: Option<u64>,
+    findings: Vec<Finding>,
+}
+
+impl Observation {
+    /// Asks the primaries. It asks nothing if the cluster is unpaired.
+    pub(in crate::admin) async fn fetch(client: &mut Client, view: &View, group: &v1::MembersReply) -> Self {
+        if view.topology.pairing.is_none() {
+            return Self::default();
+        }
+        Self::of(view, &ask::report(&client.inspector_of(group), view).await)
     }
-    findings(view, &ask::report(&client.inspector_of(group), view).await)
+
+    fn of(view: &View, report: &Report) -> Self {
+        Self { asked_in: generation_and_role(view), lag_ms: report.lag_ms, findings: findings(view, report) }
+    }
+
+    fn describes(&self, view: &View) -> bool {
+        self.asked_in == generation_and_role(view)
+    }
+
+    /// Returns the findings of this severity that apply to `view`.
+    pub(in crate::admin) fn findings(&self, view: &View, severity: Severity) -> Vec<Finding> {
+        let applies = |found: &&Finding| self.describes(view) && found.kind.severity() == severity;
+        self.findings.iter().filter(applies).cloned().collect()
+    }
+
+    /// Describes the role and the lag in one line. Returns `None` if the cluster is unpaired.
+    pub(in crate::admin) fn line(&self, view: &View) -> Option<String> {
+        let side = Side::of(view)?;
+        let lag = lag_text(self.lag_ms.filter(|_| self.describes(view)));
+        let is_fenced = side.role == Some(PairRole::Fenced);
+        Some(if is_fenced { side.line() } else { format!("{}; lag {lag}", side.line()) })
+    }
+}
+
+fn generation_and_role(view: &View) -> Option<(PairGeneration, PairRole)> {
+    view.topology.pairing.as_ref().map(|pairing| (pairing.generation, pairing.role))
 }
 
 fn findings(view: &View, report: &Report) -> Vec<Finding> {
@@ -73,7 +106,50 @@ fn findings(view: &View, report: &Report) -> Vec<Finding> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::admin::live::tests::{healthy, picture};
+    use crate::admin::live::{Health, MetaReplies, Picture};
     use crate::admin::standby::fixtures::{following, own, paired, peer, range, report, theirs};
+
+    /// Returns the picture of a healthy cluster in `role`, whose primary gave `answer` in the role `asked_in`.
+    fn live(role: PairRole, asked_in: PairRole, answer: v1::StandbyAnswer) -> Picture {
+        let (mut replies, before) = (healthy(), paired(asked_in));
+        replies.view.topology.pairing = paired(role).topology.pairing;
+        picture(MetaReplies { pair: Observation::of(&before, &report(&before, answer)), ..replies })
+    }
+
+    #[test]
+    fn live_picture_has_the_role_the_lag_and_the_findings() {
+        assert_eq!(picture(healthy()).pair, None);
+        let well = live(PairRole::Standby, PairRole::Standby, following(5));
+        let line = format!("standby: follows east:7000, and refuses writes; lag {}", lag_text(Some(5)));
+        assert_eq!((well.pair, well.verdict.0), (Some(line), Health::Good));
+        let mut answer = following(5);
+        answer.links[0].is_up = false;
+        let cut_off = live(PairRole::Standby, PairRole::Standby, answer);
+        assert_eq!((cut_off.findings[0].0, cut_off.findings[0].1.kind), (Health::Bad, Kind::StandbyLinkDown));
+    }
+
+    #[test]
+    fn answers_from_before_a_change_of_role_are_not_shown() {
+        let promoted = live(PairRole::Active, PairRole::Standby, following(LAG_MS_MAX + 1));
+        assert!(promoted.findings.is_empty());
+        assert!(
+            promoted.pair.is_some_and(|line| line.starts_with("source") && line.ends_with("lag unknown"))
+        );
+    }
+
+    #[test]
+    fn verdict_names_the_errors_that_clients_get() {
+        let fenced = live(PairRole::Fenced, PairRole::Fenced, following(5));
+        assert!(fenced.verdict.0 == Health::Bad && fenced.verdict.1.contains("READONLY"));
+        let mut replies = healthy();
+        replies.view.topology.pairing = paired(PairRole::Standby).topology.pairing;
+        own(&mut replies.view).uncopied = vec![range(0, 9)];
+        assert_eq!(
+            picture(replies).verdict.1,
+            "10 of 16,384 slots are not copied from the source yet (LOADING)."
+        );
+    }
 
     fn kinds(view: &View, answer: v1::StandbyAnswer) -> Vec<Kind> {
         findings(view, &report(view, answer)).into_iter().map(|found| found.kind).collect()

@@ -75,6 +75,7 @@ fn verdict(context: Context<'_>) -> Markup {
                     (counted(topology.nodes.len() as u64, "node")) " on "
                     (counted(nodes::by_host(picture).len() as u64, "host"))
                 }
+                @if let Some(pair) = &picture.pair { p { (printable(pair)) } }
             }
         }
     }

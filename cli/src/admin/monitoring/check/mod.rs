@@ -51,10 +51,9 @@ pub(super) async fn run(args: CheckArgs) -> Result<Ended, Ended> {
     let now = Env::real().clock.wall();
     let (mut wrong, mut soon) = findings(&view, &members, now);
     soon.extend(differences::fetch(&mut client, &view, &members).await);
-    for found in standby::findings::fetch(&mut client, &view, &members).await {
-        let list = if found.kind.severity() == Severity::Error { &mut wrong } else { &mut soon };
-        list.push(found);
-    }
+    let pair = standby::findings::Observation::fetch(&mut client, &view, &members).await;
+    wrong.extend(pair.findings(&view, Severity::Error));
+    soon.extend(pair.findings(&view, Severity::Warning));
     let report = CheckReport {
         wrong,
         soon,

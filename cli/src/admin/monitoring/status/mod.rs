@@ -6,10 +6,11 @@ use super::check::backups::BackupReport;
 use super::primaries::{self, NoReport, PrimaryLease};
 use super::sentinels::PlainGroup;
 use crate::admin::client::{AskError, Client};
-use crate::admin::finding::{Finding, Kind};
+use crate::admin::finding::{Finding, Kind, Severity};
 use crate::admin::health;
 use crate::admin::migration::MigrationProgress;
 use crate::admin::stale::Stale;
+use crate::admin::standby::findings::Observation;
 use crate::admin::standby::side::Side;
 use crate::admin::view::{Role, UNREACHABLE_AFTER_MS, View};
 use crate::admin::{in_sync, levels, names, witnesses};
@@ -267,7 +268,9 @@ pub(super) async fn fetch(
         Err(error) => return Err(NoReport::of(error, client, data_nodes).await),
     };
     let primaries = primaries::ask(client, data_nodes, &mut view).await;
-    Ok(StatusReport { primaries, ..build_report(&view, &members, Env::real().clock.wall()) })
+    let mut report = StatusReport { primaries, ..build_report(&view, &members, Env::real().clock.wall()) };
+    report.add_problems(Observation::fetch(client, &view, &members).await.findings(&view, Severity::Error));
+    Ok(report)
 }
 
 const OK: &str = "ok";
@@ -330,6 +333,14 @@ fn via(members: &v1::MembersReply) -> String {
 }
 
 impl StatusReport {
+    /// Adds problems that the cluster state does not show, and that leave all slots readable.
+    fn add_problems(&mut self, problems: Vec<Finding>) {
+        if self.state == OK && !problems.is_empty() {
+            self.state = DEGRADED;
+        }
+        self.problems.extend(problems);
+    }
+
     pub(super) fn lines(&self) -> Vec<String> {
         let Self { meta, nodes, slots, .. } = self;
         let leader = if meta.quorum { format!("leader {}", meta.leader) } else { "no quorum".to_owned() };

@@ -214,3 +214,15 @@ fn overdue_backup_is_shown_but_leaves_the_state_ok() {
         json["state"] == "ok" && json["backup"]["age_ms"] == 300_000 && json["backup"]["overdue"] == true
     );
 }
+
+#[test]
+fn error_of_the_pair_fails_the_check() {
+    let replies = crate::admin::live::tests::healthy();
+    let mut report = build_report(&replies.view, &replies.group);
+    report.add_problems(Vec::new());
+    assert_eq!(report.state, OK);
+    let subject = crate::admin::finding::Subject::Cluster;
+    report.add_problems(vec![Finding::new(Kind::StandbyLinkDown, subject, "the link is down")]);
+    assert_eq!((report.state, report.is_only_at_limits()), (DEGRADED, false));
+    assert!(report.lines().iter().any(|line| line.contains("the link is down")));
+}

@@ -155,6 +155,9 @@ impl Screen {
         let verdict = Renamer::of(picture).apply(&printable(verdict));
         let mut lines = Vec::from_iter(sentence(&verdict, self.colours.of_health(*health).bold()));
         lines.extend(sentence(&summary, Style::new()));
+        if let Some(text) = &picture.pair {
+            lines.extend(sentence(&printable(text), Style::new()));
+        }
         if let Some(text) = &picture.staleness {
             lines.extend(sentence(&printable(text), self.colours.of_health(Health::Bad)));
         }
