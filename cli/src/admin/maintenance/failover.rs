@@ -9,6 +9,7 @@ use crate::admin::change::{
 };
 use crate::admin::client::Client;
 use crate::admin::names;
+use crate::admin::standby::side;
 use crate::admin::view::View;
 use crate::args::maintenance::FailoverArgs;
 use crate::output::{self, Code, Ended};
@@ -72,6 +73,10 @@ pub(in crate::admin) async fn run(mut client: Client, args: FailoverArgs) -> Res
     };
     if args.end {
         return cancel(&mut client, &before, args).await;
+    }
+    if args.force && !args.request.options.json {
+        let is_candidate = |node: NodeId| to.map_or(node != before.primary, |to| to == node);
+        side::warning_of_loss(&view, &before, is_candidate).iter().for_each(output::line);
     }
     if args.step.dry_run {
         let said = preview(&view, &before, to, &args).map_err(Ended::refused)?;

@@ -9,6 +9,7 @@
 use crate::admin::change::{author, print_dry_run, print_reply, request_id, with_readable_names};
 use crate::admin::client::{Client, connect};
 use crate::admin::client_port::NodeCredentials;
+use crate::admin::standby::side;
 use crate::admin::view::View;
 use crate::admin::{names, powered_off};
 use crate::args::maintenance::{ConfirmStoppedArgs, LostArgs};
@@ -42,6 +43,9 @@ pub(super) async fn run(args: LostArgs) -> Result<Ended, Ended> {
         powered_off::refuse_needless_loss(&args.request.options, &view, node).await?;
         powered_off::require_silence(&args.request.options, &credentials, &view, node).await?;
     }
+    let shard = view.topology.nodes.get(&node).and_then(|row| view.topology.shards.get(&row.shard?));
+    let warning = shard.and_then(|shard| side::warning_of_loss(&view, shard, |other| other != node));
+    warning.iter().filter(|_| !json).for_each(output::line);
     if args.step.dry_run {
         let is_dead = view.topology.nodes.get(&node).is_some_and(|row| row.dead);
         return match is_dead || view.unreachable_for(node).is_some() {

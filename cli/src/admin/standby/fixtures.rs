@@ -45,7 +45,7 @@ pub(super) fn unpaired() -> View {
 }
 
 /// Returns a cluster that has `role` in generation 1.
-pub(super) fn paired(role: PairRole) -> View {
+pub(in crate::admin) fn paired(role: PairRole) -> View {
     let mut view = unpaired();
     view.topology.pairing = Some(Arc::new(pairing(role, 1, PEER_GROUP)));
     view

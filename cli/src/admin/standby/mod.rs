@@ -9,7 +9,7 @@ mod ask;
 mod detach;
 pub(super) mod findings;
 #[cfg(test)]
-mod fixtures;
+pub(super) mod fixtures;
 mod follow;
 mod promote;
 mod report;

@@ -2,8 +2,10 @@
 
 use crate::admin::view::View;
 use crate::output::{Ended, counted};
+use capstan_proto::ids::NodeId;
 use capstan_proto::pairing::{PairRole, Pairing};
 use capstan_proto::slot::{SLOTS, SlotRange};
+use capstan_proto::topology::ShardRow;
 use serde::{Serialize, Serializer};
 
 #[derive(Debug, Default, Serialize)]
@@ -56,7 +58,7 @@ impl Side {
     }
 }
 
-pub(super) fn uncopied_slots(pairing: &Pairing) -> u32 {
+pub(in crate::admin) fn uncopied_slots(pairing: &Pairing) -> u32 {
     pairing.uncopied.iter().map(SlotRange::count).sum()
 }
 
@@ -85,10 +87,32 @@ pub(in crate::admin) fn require_copy(view: &View) -> Result<(), Ended> {
     }
 }
 
+/// Says what follows if a source serves slots without their data (rule `loss-stops-standby`). Returns `None` if
+/// the cluster is not a source.
+pub(in crate::admin) fn consequence_of_loss(view: &View) -> Option<&'static str> {
+    view.topology.pairing.as_ref().filter(|pairing| pairing.role.is_source()).map(|_| {
+        "the standby stops following, and keeps its data. To serve that data instead, run `capstan standby \
+         promote --force` on the standby"
+    })
+}
+
+/// Returns a warning if the cluster is a source, and no candidate for the primary of `shard` has a complete copy.
+pub(in crate::admin) fn warning_of_loss(
+    view: &View,
+    shard: &ShardRow,
+    is_candidate: impl Fn(NodeId) -> bool,
+) -> Option<String> {
+    let consequence = consequence_of_loss(view)?;
+    let members = shard.replicas.iter().chain([&shard.primary]).filter_map(|id| view.topology.nodes.get(id));
+    let has_copy = members.filter(|row| is_candidate(row.id)).any(|row| row.whole && !row.dead);
+    (!has_copy && !view.topology.runs_of(shard.id).is_empty())
+        .then(|| format!("warning: if shard {} goes on without its data, {consequence}", shard.number))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::admin::fixtures::well;
+    use crate::admin::fixtures::{REPLICA, SHARD, node, well};
     use crate::admin::standby::fixtures::{own, paired, range};
 
     #[test]
@@ -97,6 +121,16 @@ mod tests {
         for role in [PairRole::Demoting, PairRole::Standby, PairRole::Fenced] {
             assert!(require_writable(&paired(role)).is_err(), "{role:?}");
         }
+    }
+
+    #[test]
+    fn only_a_source_without_another_copy_is_warned_of_a_loss() {
+        let warns = |mut view: View, whole| {
+            node(&mut view, REPLICA).whole = whole;
+            warning_of_loss(&view, &view.topology.shards[&SHARD], |id| id == REPLICA).is_some()
+        };
+        assert!(warns(paired(PairRole::Active), false) && !warns(paired(PairRole::Active), true));
+        assert!(!warns(paired(PairRole::Standby), false) && !warns(well(), false));
     }
 
     #[test]

@@ -1,9 +1,10 @@
 //! The effect of a plan on strict shards: which of them refuse writes afterwards, and which slots leave
-//! strict mode. This module does no I/O.
+//! strict mode. Also whether the plan stops a standby. This module does no I/O.
 
 use super::plan::Plan;
 use super::step::{Step, is_running};
 use crate::admin::in_sync;
+use crate::admin::standby::side;
 use crate::output::counted;
 use capstan_proto::ids::{NodeId, ShardId};
 use capstan_proto::in_sync::WriteSafety;
@@ -48,5 +49,33 @@ pub(super) fn notes(plan: &Plan<'_>, name: impl Fn(&ShardId) -> String) -> Vec<S
             format!("strict mode ends for {slots} of {}: {} is asynchronous", name(from), name(to))
         })
     });
-    refusing.chain(weakened).collect()
+    refusing.chain(weakened).chain(stopped_standby(plan)).collect()
+}
+
+/// Returns a note if a step counts as a loss of a source's data.
+fn stopped_standby(plan: &Plan<'_>) -> Option<String> {
+    let is_loss = |step: &Step| matches!(step, Step::PromoteEmpty { .. } | Step::Move { from: None, .. });
+    let consequence = side::consequence_of_loss(plan.view).filter(|_| plan.steps.iter().any(is_loss))?;
+    Some(format!("some slots may be served without their data, so {consequence}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::admin::fixtures::{REPLICA, SHARD};
+    use crate::admin::standby::fixtures::paired;
+    use capstan_proto::pairing::PairRole;
+
+    #[test]
+    fn plan_says_that_an_empty_primary_stops_the_standby() {
+        let warns = |role, step| {
+            let view = paired(role);
+            let mut plan = Plan::new(&view);
+            plan.steps.push(step);
+            notes(&plan, |_| String::new()).iter().any(|note| note.contains("standby stops following"))
+        };
+        let empty = Step::PromoteEmpty { node: REPLICA, shard: SHARD };
+        assert!(warns(PairRole::Active, empty.clone()) && !warns(PairRole::Standby, empty));
+        assert!(!warns(PairRole::Active, Step::Promote { node: REPLICA, shard: SHARD }));
+    }
 }

@@ -337,6 +337,15 @@ mod tests {
         assert_refused(with(PairRole::Standby, unpaired_peer()), "is paired with another cluster");
     }
 
+    /// Only `Start::Pair` asks the source to accept the group, which the source does not know after an adoption.
+    #[test]
+    fn adopted_cluster_is_recognised_by_its_pair() {
+        let mut source = peer(PairRole::Active, 1);
+        (theirs(&mut source).peer_group, theirs(&mut source).losses) = (GroupId([3; 16]), 1);
+        assert_eq!(decide(&paired(PairRole::Standby), &with_keys(9), &source), Ok(Start::AcceptLoss));
+        assert_eq!(decide(&paired(PairRole::Fenced), &with_keys(9), &source), Ok(Start::Rejoin));
+    }
+
     #[test]
     fn loss_at_the_source_needs_consent_once() {
         let (mut view, mut source) = (paired(PairRole::Standby), peer(PairRole::Active, 1));
