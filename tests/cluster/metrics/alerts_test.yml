@@ -285,3 +285,39 @@ tests:
             exp_annotations:
               summary: Index mistyped on n1 keeps leaving out keys
               description: FT.INFO names the last key and the reason under Index Errors.
+
+  - name: a pair reports its lag, a primary without a link and a fence, but no replica
+    interval: 1m
+    input_series:
+      - { series: 'capstan_standby_role{job="east", instance="linked", role="active"}', values: 1x6 }
+      - { series: 'capstan_primary{job="east", instance="linked"}', values: 1x6 }
+      - { series: 'capstan_standby_links{job="east", instance="linked"}', values: 1x6 }
+      - { series: 'capstan_standby_lag_seconds{job="east", instance="linked"}', values: 45x6 }
+      - { series: 'capstan_standby_role{job="east", instance="alone", role="active"}', values: 1x6 }
+      - { series: 'capstan_primary{job="east", instance="alone"}', values: 1x6 }
+      - { series: 'capstan_standby_links{job="east", instance="alone"}', values: 0x6 }
+      - { series: 'capstan_standby_lag_seconds{job="east", instance="alone"}', values: Inf Inf Inf Inf Inf Inf Inf }
+      - { series: 'capstan_standby_role{job="east", instance="slotless", role="active"}', values: 1x6 }
+      - { series: 'capstan_primary{job="east", instance="slotless"}', values: 1x6 }
+      - { series: 'capstan_standby_links{job="east", instance="slotless"}', values: 0x6 }
+      - { series: 'capstan_standby_lag_seconds{job="east", instance="slotless"}', values: 0x6 }
+      - { series: 'capstan_standby_role{job="west", instance="cut-off", role="standby"}', values: 1x6 }
+      - { series: 'capstan_primary{job="west", instance="cut-off"}', values: 1x6 }
+      - { series: 'capstan_standby_links{job="west", instance="cut-off"}', values: 0x6 }
+      - { series: 'capstan_standby_lag_seconds{job="west", instance="cut-off"}', values: 90x6 }
+      - { series: 'capstan_standby_role{job="west", instance="replica", role="standby"}', values: 1x6 }
+      - { series: 'capstan_primary{job="west", instance="replica"}', values: 0x6 }
+      - { series: 'capstan_standby_links{job="west", instance="replica"}', values: 0x6 }
+      - { series: 'capstan_standby_lag_seconds{job="west", instance="replica"}', values: 90x6 }
+      - { series: 'capstan_standby_role{job="north", instance="old", role="fenced"}', values: 1x6 }
+      - { series: 'capstan_primary{job="north", instance="old"}', values: 1x6 }
+      - { series: 'capstan_standby_links{job="north", instance="old"}', values: 0x6 }
+      - { series: 'capstan_standby_lag_seconds{job="north", instance="old"}', values: Inf Inf Inf Inf Inf Inf Inf }
+    promql_expr_test:
+      - expr: count by (alertname, job, instance) (ALERTS{alertstate="firing"})
+        eval_time: 6m
+        exp_samples:
+          - { labels: '{alertname="CapstanStandbyLags", job="east", instance="linked"}', value: 1 }
+          - { labels: '{alertname="CapstanStandbyAbsent", job="east", instance="alone"}', value: 1 }
+          - { labels: '{alertname="CapstanStandbyLags", job="west", instance="cut-off"}', value: 1 }
+          - { labels: '{alertname="CapstanClusterFenced", job="north"}', value: 1 }

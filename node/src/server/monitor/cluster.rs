@@ -10,6 +10,7 @@ use capstan_node_engine::view::render::info::{self, Lease};
 use capstan_node_engine::view::render::lease::LeaseFacts;
 use capstan_proto::pairing::PairRole;
 use capstan_proto::refusal::{Refusal, Refusals};
+use capstan_proto::rpc::v1;
 use std::time::Duration;
 
 /// Fields of CLUSTER INFO, with the name and the help of their metrics.
@@ -63,16 +64,35 @@ pub(super) fn refusals(page: &mut Page, refusals: Refusals) {
     page.gauges("capstan_refusing", "1 while the node refuses clients for this reason", ["reason"], samples);
 }
 
-/// Adds the role of the node's cluster in its pair, and the lag behind its source.
-pub(super) fn standby(page: &mut Page, facts: Option<StandbyFacts>) {
+/// Adds the role of the node's cluster in its pair, the node's links, and the standby's lag.
+pub(super) fn standby(page: &mut Page, core: &NodeCore, facts: Option<StandbyFacts>) {
     let roles = [PairRole::Active, PairRole::Demoting, PairRole::Standby, PairRole::Fenced];
     let samples = roles.map(|role| ([role.name().to_owned()], facts.is_some_and(|facts| facts.role == role)));
     let help = "1 for the role of this node's cluster in its pair; all are 0 if it is not paired";
     page.gauges("capstan_standby_role", help, ["role"], samples);
-    let following = facts.filter(|facts| !facts.role.is_source());
-    let lag = following.map_or(0.0, |facts| facts.lag.map_or(f64::INFINITY, |lag| lag.as_secs_f64()));
-    let help = "How far this node is behind the source cluster; +Inf if that is unknown, and 0 if there is no source";
-    page.gauge("capstan_standby_lag_seconds", help, lag);
+    let mut links = core.control.standby.links.statuses(core.engine.wall_time().0);
+    links.retain(|link| link.is_up);
+    page.gauge(
+        "capstan_standby_links",
+        "Links between this node and the other cluster of its pair that are up",
+        links.len(),
+    );
+    let (view, topology) = (core.engine.view(), core.engine.topology());
+    // A shard without slots has no links, and nothing to follow.
+    let shard = view.shard().filter(|shard| facts.is_some() && !topology.runs_of(shard.id).is_empty());
+    let lag = match facts.zip(shard) {
+        Some((facts, _)) if !facts.role.is_source() => facts.lag,
+        Some((_, shard)) if shard.primary == view.me() => slowest(&links),
+        Some(_) | None => Some(Duration::ZERO),
+    };
+    let help = "How far the standby is behind, on its nodes and on the source's primaries; +Inf if that is unknown, and 0 on other nodes";
+    page.gauge("capstan_standby_lag_seconds", help, lag.map_or(f64::INFINITY, |lag| lag.as_secs_f64()));
+}
+
+/// Returns the greatest lag of `links`, or `None` if there is no link or a lag is unknown.
+fn slowest(links: &[v1::LinkStatus]) -> Option<Duration> {
+    let lags_ms = links.iter().map(|link| link.lag_ms).collect::<Option<Vec<u64>>>()?;
+    lags_ms.into_iter().max().map(Duration::from_millis)
 }
 
 /// Adds the metrics of the node's shard. A standalone node, or a node without a shard, has none.

@@ -38,7 +38,7 @@ impl Source for Monitor {
         cluster::state(page, core);
         cluster::refusals(page, facts.refusals);
         cluster::shard(page, core);
-        cluster::standby(page, facts.standby);
+        cluster::standby(page, core, facts.standby);
         let now = core.now();
         cluster::replicas(page, &facts.replication, |acked| self.timeline.lock().lag(acked, now));
         cluster::link(page, &facts.replication);

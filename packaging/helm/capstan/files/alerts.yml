@@ -245,6 +245,28 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has reached maxclients"
           description: "Look for leaked connections, or raise maxclients."
+  - name: capstan-standby
+    rules:
+      - alert: CapstanStandbyLags
+        expr: capstan_standby_lag_seconds > 30 and capstan_primary == 1 and ignoring (role) (capstan_standby_role{role="standby"} == 1 or capstan_standby_links > 0)
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The standby's lag at {{ $labels.instance }} is over 30 s, or is unknown"
+          description: "A promotion would lose those writes. Run `capstan standby` on the standby."
+      - alert: CapstanStandbyAbsent
+        expr: capstan_standby_links == 0 and capstan_standby_lag_seconds > 0 and ignoring (role) capstan_standby_role{role="active"} == 1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The standby has no link to {{ $labels.instance }}"
+          description: "Run `capstan check` on both clusters."
+      - alert: CapstanClusterFenced
+        expr: max without (instance, role) (capstan_standby_role{role="fenced"}) == 1
+        labels: { severity: critical }
+        annotations:
+          summary: "The cluster refuses writes, because the other cluster of its pair was promoted"
+          description: "Send all clients to the other cluster. Then rejoin with `capstan standby follow`."
   - name: capstan-search
     rules:
       - alert: CapstanSearchesRefused
