@@ -232,6 +232,21 @@ class Chart(unittest.TestCase):
         self.assertEqual(monitor["metadata"]["labels"]["release"], "prometheus")
         self.assertEqual(monitor["spec"]["endpoints"][0]["relabelings"][0]["replacement"], "capstan/shop/cache")
 
+    def test_only_data_pods_get_the_login_for_the_other_cluster(self) -> None:
+        self.assertNotIn("standby", json.dumps(default.all("StatefulSet")))
+        standby = {"user": "link", "existingSecret": "link", "passwordKey": "word", "tls": True, "caSecret": "east-ca"}
+        paired = Release({"standby": standby | {"addressMap": {"a:6379": "b:7000", "c": "d"}}})
+        node, folder = paired.container("node"), "/run/secrets/capstan-standby"
+        flags = dict(word.removeprefix("--standby-").split("=", 1) for word in node["args"] if word.startswith("--standby-"))
+        files = {"password-file": f"{folder}/standby-password", "tls-ca-cert-file": f"{folder}/ca.crt"}
+        self.assertEqual(flags, files | {"user": "link", "tls": "yes", "address-map": "a:6379=b:7000,c=d"})
+        self.assertIn({"name": "standby", "mountPath": folder, "readOnly": True}, node["volumeMounts"])
+        (volume,) = (found for found in paired.pod("data")["volumes"] if found["name"] == "standby")
+        password = {"name": "link", "items": [{"key": "word", "path": "standby-password"}]}
+        ca = {"name": "east-ca", "items": [{"key": "ca.crt", "path": "ca.crt"}]}
+        self.assertEqual(volume["projected"]["sources"], [{"secret": password}, {"secret": ca}])
+        self.assertNotIn("standby", json.dumps([paired.pod("meta"), paired.pod("shape"), paired.pod("test")]))
+
     def test_bad_values_are_refused(self) -> None:
         cases: list[tuple[dict[str, Any], str]] = [
             ({"shards": 0}, "shards"),
@@ -246,6 +261,9 @@ class Chart(unittest.TestCase):
             ({"nodeSettings": {"maxmemory": "1Gi"}}, "1gb"),
             ({"nodeSettings": {"requirepass": "visible"}}, "auth.existingSecret"),
             ({"clusterSettings": {"maxmemory-policy": "allkeys-lru"}}, "move it to nodeSettings"),
+            ({"nodeSettings": {"standby-user": "link"}}, "values under standby"),
+            ({"standby": {"password": "visible"}}, "password"),
+            ({"standby": {"caSecret": "east-ca"}}, "standby.tls"),
             ({"auth": {"passwordKey": "pass"}}, "auth.existingSecret"),
             ({"tls": {"caKey": "ca"}}, "tls.existingSecret"),
             ({"storage": {"enabled": False}, "replicas": 0}, "lose a shard"),

@@ -132,6 +132,20 @@ tls:
   # Whether clients must present a certificate: "no", "optional" or "yes".
   authClients: "no"
 
+# How the data pods call the other cluster of a pair (docs/operate/standby.md). Set these in both releases.
+standby:
+  # An ACL user of the other cluster. Empty means the default user.
+  user: ""
+  # A Secret with that user's password, and its key.
+  existingSecret: ""
+  passwordKey: password
+  tls: false
+  # A Secret with the CA of the other cluster's certificates, and its key. Empty means this cluster's CA.
+  caSecret: ""
+  caKey: ca.crt
+  # Where to reach the addresses that the other cluster announces, as FROM: TO. Each is HOST or HOST:PORT.
+  addressMap: {}
+
 # The Service at which clients start.
 service:
   type: ClusterIP

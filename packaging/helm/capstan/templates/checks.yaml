@@ -5,6 +5,8 @@
 {{- range $name := concat (keys .Values.nodeSettings) (keys .Values.clusterSettings) -}}
   {{- if has $name $owned -}}
     {{- fail (printf "the chart sets %s itself: remove it from nodeSettings and clusterSettings" $name) -}}
+  {{- else if has $name (list "standby-user" "standby-password-file" "standby-tls" "standby-tls-ca-cert-file" "standby-address-map") -}}
+    {{- fail (printf "the chart sets %s itself: use the values under standby" $name) -}}
   {{- else if has $name (list "requirepass" "masterauth" "user") -}}
     {{- fail (printf "%s would show a password in the manifests: use auth.existingSecret, or extraEnv with a secretKeyRef" $name) -}}
   {{- end -}}
@@ -57,6 +59,10 @@
   {{- if and (lt (int $.Values.replicas) $needed) (gt (int .spec.replicas) (int (include "capstan.dataPods" $))) -}}
     {{- fail (printf "writes need %d replicas with the installed settings: change those in one upgrade, and lower replicas in the next" $needed) -}}
   {{- end -}}
+{{- end -}}
+
+{{- if and (.Values.standby).caSecret (not (.Values.standby).tls) -}}
+  {{- fail "standby.caSecret has no effect without TLS: set standby.tls too" -}}
 {{- end -}}
 
 {{- if and .Values.backup.enabled (not .Values.backup.url) -}}

@@ -1,5 +1,6 @@
 {{- $name := include "capstan.name" . }}
 {{- $selector := include "capstan.selector" (list . "data") | fromYaml | toJson }}
+{{- $standby := .Values.standby | default dict }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -39,6 +40,24 @@ spec:
             items:
               - {key: {{ $.Values.auth.usersKey | default "users.acl" | quote }}, path: users.acl}
         {{- end }}
+        {{- if or $standby.existingSecret $standby.caSecret }}
+        - name: standby
+          projected:
+            defaultMode: 0440
+            sources:
+              {{- with $standby.existingSecret }}
+              - secret:
+                  name: {{ quote . }}
+                  items:
+                    - {key: {{ $standby.passwordKey | default "password" | quote }}, path: standby-password}
+              {{- end }}
+              {{- with $standby.caSecret }}
+              - secret:
+                  name: {{ quote . }}
+                  items:
+                    - {key: {{ $standby.caKey | default "ca.crt" | quote }}, path: ca.crt}
+              {{- end }}
+        {{- end }}
       {{- with .Values.affinity }}
       affinity: {{ toJson . }}
       {{- end }}
@@ -77,6 +96,25 @@ spec:
             {{- if .Values.auth.usersSecret }}
             - --aclfile=/run/secrets/capstan-users/users.acl
             {{- end }}
+            {{- with $standby.user }}
+            - {{ printf "--standby-user=%s" . | quote }}
+            {{- end }}
+            {{- if $standby.existingSecret }}
+            - --standby-password-file=/run/secrets/capstan-standby/standby-password
+            {{- end }}
+            {{- if $standby.tls }}
+            - --standby-tls=yes
+            {{- end }}
+            {{- if $standby.caSecret }}
+            - --standby-tls-ca-cert-file=/run/secrets/capstan-standby/ca.crt
+            {{- end }}
+            {{- with $standby.addressMap }}
+            {{- $pairs := list }}
+            {{- range $from, $to := . }}
+              {{- $pairs = append $pairs (printf "%s=%s" $from $to) }}
+            {{- end }}
+            - {{ join "," $pairs | printf "--standby-address-map=%s" | quote }}
+            {{- end }}
             {{- if .Values.tls.enabled }}
             - --port=0
             - --tls-port=6379
@@ -88,6 +126,9 @@ spec:
             - {name: data, mountPath: /data}
             {{- if .Values.auth.usersSecret }}
             - {name: users, mountPath: /run/secrets/capstan-users, readOnly: true}
+            {{- end }}
+            {{- if or $standby.existingSecret $standby.caSecret }}
+            - {name: standby, mountPath: /run/secrets/capstan-standby, readOnly: true}
             {{- end }}
             {{- include "capstan.items" (list 12 .Values.extraVolumeMounts) }}
           env:
