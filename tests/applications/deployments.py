@@ -22,8 +22,8 @@ class Standalone(capstan.Standalone):
 class Cluster(capstan.Dev):
     mode = "cluster"
 
-    def __init__(self, binary: str, folder: pathlib.Path) -> None:
-        super().__init__(binary, folder, Shape(shards=2, replicas=1, meta=1))
+    def __init__(self, binary: str, folder: pathlib.Path, shards: int = 2) -> None:
+        super().__init__(binary, folder, Shape(shards=shards, replicas=1, meta=1))
         self.port = self.base
 
     def start(self) -> None:
