@@ -20,8 +20,8 @@ use capstan_node_store::entries::PrefetchDepth;
 use capstan_proto::slot::Slot;
 use std::cell::RefCell;
 
-/// Maximum number of keys that wait on one thread to be prefetched together. A worker thread's queue holds
-/// this many tasks, and the commands beyond this limit run without a prefetch.
+/// Maximum number of keys that wait on one thread to be prefetched together. Tokio's run queue of a thread
+/// holds as many tasks. The commands beyond this limit run without a prefetch.
 const ANNOUNCED_KEYS_MAX: usize = 256;
 /// A prefetch of fewer keys is *small*: it saves less than the yields cost. With several worker threads, a
 /// yield also wakes an idle one.

@@ -56,7 +56,7 @@ fn consequence(own: &Pairing) -> String {
     }
     let missing = match side::uncopied_slots(own) {
         0 => String::new(),
-        slots => format!(", which lacks the keys of {}", counted(slots.into(), "slot")),
+        slots => format!(", which lacks the source's keys of {}", counted(slots.into(), "slot")),
     };
     format!(
         "this cluster keeps its data{missing}, and accepts writes, independently of the other cluster. To follow \
@@ -75,7 +75,7 @@ mod tests {
         let mut view = paired(PairRole::Standby);
         assert!(consequence(own(&mut view)).contains("keeps its data, and accepts writes"));
         own(&mut view).uncopied = vec![range(0, 1)];
-        assert!(consequence(own(&mut view)).contains("lacks the keys of 2 slots"));
+        assert!(consequence(own(&mut view)).contains("lacks the source's keys of 2 slots"));
         assert!(consequence(own(&mut paired(PairRole::Active))).contains("no longer has a standby"));
     }
 }

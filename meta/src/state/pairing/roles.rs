@@ -102,7 +102,7 @@ pub(super) fn set_addresses(present: &Pairing, addresses: &[String]) -> Result<C
     Ok(silently(Pairing { peer_addresses: addresses.to_vec(), ..present.clone() }))
 }
 
-/// Makes the cluster active by force. Slots without a copy are served empty, which is a loss.
+/// Makes the cluster active by force. Slots without a copy are served with whatever keys they have, which is a loss.
 pub(super) fn promote(present: &Pairing) -> Result<Change, Rejection> {
     if present.role.is_source() {
         return Err(refusal("this cluster is already the source: run the command on its standby"));

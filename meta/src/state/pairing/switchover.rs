@@ -81,7 +81,11 @@ pub(super) fn activate(present: &Pairing) -> Result<Change, Rejection> {
     check_standby(present, "complete a switchover")?;
     let pairing = begin_generation(present, next_generation(present.generation), PairRole::Active);
     let number = pairing.generation.number;
-    let what = format!("completed the switchover, and became the source in generation {number}");
+    let mut what = format!("completed the switchover, and became the source in generation {number}");
+    // The standby has lost these after the decision. That loss is counted, so the other cluster keeps its data.
+    if let missing @ 1.. = SlotSet::of(&present.uncopied).count() {
+        what = format!("{what}, without the data of {missing} slots");
+    }
     Ok(recorded(pairing, Kind::SwitchoverCompleted, what))
 }
 

@@ -11,8 +11,8 @@
 //! affects timing. Only threads whose runtime calls [`flush_gathered`] before parking gather replies. Other
 //! threads write them immediately.
 //!
-//! Without pipelining, about four fifths of a command's cost is in the kernel, much of it for wake-ups.
-//! Gathering delays a reply by tens of microseconds. The other ways to save wake-ups are worse:
+//! Without pipelining, most of a command's cost is in the kernel, much of it for wake-ups. Gathering delays a
+//! reply by a few microseconds for each other ready connection. The other ways to save wake-ups are worse:
 //!
 //! * Polling at most every 100 us saves 4 to 16% of the CPU time, but raises the median latency of
 //!   independent requests from 22 to 110 us. Flushing on a timer also adds latency when there is nothing to
@@ -27,9 +27,9 @@ use crate::engine::Engine;
 use std::cell::{Cell, RefCell};
 use std::sync::Arc;
 
-/// A worker thread defers writing replies until it parks, or until this many outboxes are waiting. Its queue holds
-/// as many tasks, so the replies of one round of ready connections are written together.
-const GATHERED_OUTBOXES_MAX: usize = 256;
+/// A worker thread defers writing replies until it parks, or until this many outboxes are waiting. Tokio's run
+/// queue of a thread holds as many tasks, so the replies of all its ready connections are written together.
+pub(super) const GATHERED_OUTBOXES_MAX: usize = 256;
 /// The longest reply whose write is deferred until the worker thread parks. A longer one is written
 /// immediately, because copying it would cost more than deferring saves.
 const GATHERED_REPLY_BYTES_MAX: usize = 4096;

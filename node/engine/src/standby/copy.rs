@@ -19,6 +19,8 @@ pub(super) const COPY_BYTES: usize = 2 << 20;
 pub(super) struct SlotCopy<'a> {
     /// The slots that are being copied. A slot is removed if it leaves the shard meanwhile.
     pub(super) slots: SlotSet,
+    /// The memory that the slots occupied when the copy began.
+    pub(super) bytes: usize,
     pub(super) relay: Relay,
     taker: PieceTaker<'a>,
     /// The lanes that still have pieces. `cursor` is in the first.
@@ -60,6 +62,7 @@ impl<'a> SlotCopy<'a> {
         let (id, shared) = (engine.env.random.u64(), Arc::new(slots.clone()));
         (!slots.is_empty()).then(|| Self {
             slots,
+            bytes,
             relay: Relay::new(id, Arc::clone(&shared), engine.lanes.databases()),
             taker: PieceTaker::new(engine, id, SlotSelection::Some(shared)),
             lanes,

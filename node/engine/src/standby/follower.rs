@@ -8,6 +8,7 @@ use super::{POLL_INTERVAL, Standby, slots_of, until_logged, watermark};
 use crate::engine::offload::Offload;
 use crate::persistence::aside::entries::Reason;
 use crate::persistence::aside::{self, Loss};
+use crate::replication::snapshot::with_lane;
 use crate::view::lease::PrimaryRole;
 use capstan_node_store::bookmarks::{BOOKMARK_LANE, BookmarkId};
 use capstan_node_store::codec::DecodeError;
@@ -19,7 +20,7 @@ use capstan_proto::rpc::convert::BadMessage;
 use capstan_proto::slot::Slot;
 use capstan_proto::topology::{ShardPhase, ShardVersions};
 use parking_lot::Mutex;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use tokio::sync::{Notify, Semaphore};
@@ -59,6 +60,8 @@ pub struct Follower {
     losses: u64,
     versions: ShardVersions,
     setting_aside: Semaphore,
+    /// The bookmarks of the keys that were last set aside.
+    set_aside: Mutex<BTreeMap<BookmarkId, Bookmark>>,
     is_stopped: AtomicBool,
     /// Notified when slots have joined or left a link, or have got their last write of a switchover.
     pub coverage_changed: Notify,
@@ -82,6 +85,7 @@ impl Follower {
             losses: pairing.losses,
             versions: view.topology().slot_versions.of(shard.id),
             setting_aside: Semaphore::new(1),
+            set_aside: Mutex::default(),
             is_stopped: AtomicBool::new(false),
             coverage_changed: Notify::new(),
         }))
@@ -126,37 +130,56 @@ impl Follower {
         until_logged(engine).await;
         let pairing = engine.topology().pairing.clone().ok_or(FollowError::Stopped)?;
         let uncopied = SlotSet::of(&pairing.uncopied).intersection(&self.slots);
-        if coverage::read_bookmarks(engine, self.generation).await.is_empty() {
-            if let Some(handover) = pairing.handover.as_ref().filter(|handover| self.has_end(handover)) {
-                // The new source may have had writes for any time already, so `as_of_ms` is not known.
-                let group = |end: &LogEnd| {
-                    let bookmark =
-                        Bookmark { source: Some((end.shard, end.position)), ..Bookmark::default() };
-                    (bookmark, SlotSet::of(&end.slots).intersection(&self.slots))
-                };
-                self.add_bookmarks(handover.standby_ends.iter().map(group).collect()).await?;
-            } else if !uncopied.is_empty() {
-                // These are the keys of a former source that rejoins.
-                self.set_keys_aside().await?;
-            }
+        if let Some(handover) = pairing.handover.as_ref().filter(|handover| self.has_end(handover))
+            && coverage::read_bookmarks(engine, self.generation).await.is_empty()
+        {
+            // The new source may have had writes for any time already, so `as_of_ms` is not known.
+            let group = |end: &LogEnd| {
+                let bookmark = Bookmark { source: Some((end.shard, end.position)), ..Bookmark::default() };
+                (bookmark, SlotSet::of(&end.slots).intersection(&self.slots))
+            };
+            self.add_bookmarks(handover.standby_ends.iter().map(group).collect()).await?;
+        }
+        let coverage = self.coverage().await;
+        // Keys in such a slot are those of a former source that rejoins.
+        if self.has_keys_in(&coverage.uncovered.intersection(&uncopied)).await {
+            self.set_keys_aside(None).await?;
         }
         // The bookmark of an uncopied slot may be from before the cluster was detached, or the slot was lost. At
         // worst, this repeats the last second of a first copy.
-        let coverage = self.coverage().await;
         let mut unknown = coverage.followed().intersection(&uncopied);
         unknown.add_all(&coverage.uncovered);
         self.add_bookmarks(vec![(Bookmark::default(), unknown)]).await
     }
 
-    /// Sets all keys aside, because the source may lack some of them (rule `set-aside-only-copy`). At the limit of
-    /// space, this waits for an operator.
-    pub(super) async fn set_keys_aside(&self) -> Result<(), FollowError> {
+    async fn has_keys_in(&self, slots: &SlotSet) -> bool {
+        let lanes = &self.core.engine.lanes;
+        for slot in slots.slots() {
+            if with_lane(lanes, lanes.of(slot), |lane| !lane.slot(slot).is_empty()).await {
+                return true;
+            }
+        }
+        false
+    }
+
+    /// Sets all keys aside, because the source may lack some of them (rule `set-aside-only-copy`). Does nothing if
+    /// the last file already has the slots of the bookmark `diverged`. At the limit of space, this waits for an
+    /// operator.
+    pub(super) async fn set_keys_aside(
+        &self,
+        diverged: Option<(BookmarkId, Bookmark)>,
+    ) -> Result<(), FollowError> {
         let disk = &self.core.disk;
         // A second job would cancel the first. The semaphore is never closed.
         let _turn = self.setting_aside.acquire().await;
+        if diverged.is_some_and(|(id, bookmark)| self.set_aside.lock().get(&id) == Some(&bookmark)) {
+            return Ok(());
+        }
+        let bookmarks = coverage::read_bookmarks(&self.core.engine, self.generation).await;
         aside::begin(disk, Loss::All(Reason::Replaced));
         disk.aside.until_safe_to_replace().await.then_some(()).ok_or(FollowError::Stopped)?;
         disk.aside.mark_data_changed();
+        *self.set_aside.lock() = bookmarks;
         Ok(())
     }
 

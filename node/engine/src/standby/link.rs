@@ -10,6 +10,7 @@ use super::coverage::{self, Bookmark};
 use super::follower::{FollowError, Follower};
 use super::{POLL_INTERVAL, read_slot_set, watermark, write_slot_set};
 use crate::engine::offload::Offload;
+use crate::replication::snapshot::with_lane;
 use bytes::Bytes;
 use capstan_node_store::bookmarks::BookmarkId;
 use capstan_node_store::effect::KeyChange;
@@ -131,8 +132,9 @@ impl Link {
         self.effects.extend_from_slice(&update.effects);
         self.copy.extend_from_slice(&update.copy);
         let Some(commit) = update.commit else { return Ok(()) };
+        self.admit_copy(&commit).await?;
         if commit.has_diverged {
-            self.follower.set_keys_aside().await?;
+            self.follower.set_keys_aside(Some((self.id, self.bookmark))).await?;
         }
         if update.is_copy_of_all {
             self.fill_shadow().await?;
@@ -158,23 +160,37 @@ impl Link {
         Ok(())
     }
 
-    /// Fails if this node cannot store more. It never evicts, so it may exceed `maxmemory` by as much as a source
-    /// that does.
+    /// Returns `maxmemory`, and the most bytes that the node may store. It never evicts, so it may exceed
+    /// `maxmemory` by as much as a source that does.
+    fn memory_limits(&self) -> Option<(usize, usize)> {
+        let memory = &self.follower.core.engine.memory;
+        memory.limit().map(|limit| (limit, limit.saturating_add(memory.excess_max())))
+    }
+
+    /// Fails if this node cannot store more effects.
     fn check_room(&self, update: &v1::LinkUpdate) -> Result<(), FollowError> {
-        let (core, memory) = (&self.follower.core, &self.follower.core.engine.memory);
-        if core.disk.has_disk_failed() {
+        if self.follower.core.disk.has_disk_failed() {
             return Err(FollowError::Disk);
         }
-        let Some(limit) = memory.limit().filter(|_| !(update.effects.is_empty() && update.copy.is_empty()))
-        else {
+        let Some((limit, bytes_max)) = self.memory_limits() else { return Ok(()) };
+        let is_full = !update.effects.is_empty() && self.follower.core.engine.memory.counted() > bytes_max;
+        // Encoded effects repeat their key, so they can be several times as large as the value that they build.
+        let is_endless = (self.effects.len() + self.copy.len()) / 4 > bytes_max;
+        if is_full || is_endless { Err(FollowError::Memory { limit }) } else { Ok(()) }
+    }
+
+    /// Fails if the copy that has begun with `commit` would take the node beyond its limit, or further beyond.
+    async fn admit_copy(&mut self, commit: &v1::LinkCommit) -> Result<(), FollowError> {
+        let Some((limit, bytes_max)) = self.memory_limits().filter(|_| commit.begun_bytes > 0) else {
             return Ok(());
         };
-        let shadow_bytes = if self.shadow.is_some() { memory.transient() } else { 0 };
-        let unapplied_bytes = self.effects.len() + self.copy.len() + shadow_bytes;
-        let bytes_max = limit.saturating_add(memory.excess_max());
-        // Encoded effects repeat their key, so they can be several times as large as the value that they build.
-        let fits =
-            memory.counted() <= bytes_max && unapplied_bytes / 4 <= bytes_max && shadow_bytes <= bytes_max;
+        let (engine, mut replaced_bytes) = (&self.follower.core.engine, 0);
+        for slot in read_slot_set(&commit.begun)?.slots() {
+            replaced_bytes +=
+                with_lane(&engine.lanes, engine.lanes.of(slot), |lane| lane.slot(slot).occupied()).await;
+        }
+        let growth = usize::try_from(commit.begun_bytes).unwrap_or(usize::MAX).saturating_sub(replaced_bytes);
+        let fits = growth == 0 || engine.memory.counted().saturating_add(growth) <= bytes_max;
         fits.then_some(()).ok_or(FollowError::Memory { limit })
     }
 

@@ -79,7 +79,12 @@ impl Standby {
     pub fn is_too_stale(&self) -> bool {
         let bound_ms = self.engine.config.size(Key::ReplicaMaxLag);
         bound_ms != 0
-            && self.engine.topology().pairing.as_ref().is_some_and(|pairing| !pairing.role.is_source())
+            && self
+                .engine
+                .topology()
+                .pairing
+                .as_ref()
+                .is_some_and(|pairing| pairing.role == PairRole::Standby)
             && self.lag().is_none_or(|lag| lag > Duration::from_millis(bound_ms))
     }
 }

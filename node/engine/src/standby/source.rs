@@ -114,6 +114,8 @@ struct Step {
     left: SlotSet,
     as_of_ms: u64,
     has_diverged: bool,
+    /// The slots of the copy that has begun in this step, and their size in bytes.
+    begun: (SlotSet, usize),
 }
 
 struct Session<'a> {
@@ -303,6 +305,8 @@ impl<'a> Session<'a> {
         if !candidates.is_empty() {
             let bytes_max = if self.is_copy_of_all { usize::MAX } else { COPY_BYTES };
             self.copy = SlotCopy::begin(&self.core.engine, &candidates, bytes_max).await;
+            self.step.begun =
+                self.copy.as_ref().map(|copy| (copy.slots.clone(), copy.bytes)).unwrap_or_default();
         }
     }
 
@@ -358,7 +362,8 @@ impl<'a> Session<'a> {
             (commit.ends_copy, commit.joined) = (true, write_slot_set(&copy.slots));
             self.is_copy_of_all &= copy.slots != self.wanted;
         }
-        let Step { effects, copy, left, as_of_ms, has_diverged } = std::mem::take(&mut self.step);
+        let Step { effects, copy, left, as_of_ms, has_diverged, begun } = std::mem::take(&mut self.step);
+        (commit.begun, commit.begun_bytes) = (write_slot_set(&begun.0), begun.1 as u64);
         (commit.left, commit.as_of_ms, commit.has_diverged) = (write_slot_set(&left), as_of_ms, has_diverged);
         let (mut effects, mut copy, mut updates) = (Bytes::from(effects), Bytes::from(copy), Vec::new());
         loop {

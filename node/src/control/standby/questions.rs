@@ -34,6 +34,10 @@ async fn ask(core: &Arc<Control>, question: v1::PeerQuestion) -> Result<v1::Peer
         None | Some(Asked::Check(_)) => None,
         Some(Asked::AcceptStandby(pair)) => Some(Request::AcceptStandby(pair)),
         Some(Asked::Detach(_)) => Some(Request::Detach(true)),
+        Some(Asked::AbortSwitchover(attempt)) => {
+            let why = "the standby has given it up".to_owned();
+            Some(Request::AbortSwitchover(v1::AbortSwitchover { attempt, why }))
+        }
     };
     if request.is_some() {
         reply = caller.call(core, request, QUESTION_TIMEOUT).await?;

@@ -63,7 +63,8 @@ impl LinkRecords {
         Some(record)
     }
 
-    fn statuses(&self, now_ms: u64) -> Vec<v1::LinkStatus> {
+    /// Returns the state of each link, in either direction.
+    pub(crate) fn statuses(&self, now_ms: u64) -> Vec<v1::LinkStatus> {
         let mut records = Vec::from_iter(self.served.lock().iter().filter_map(Weak::upgrade));
         records.extend(self.opened.lock().values().filter(|record| Arc::strong_count(record) > 1).cloned());
         let status = |record: &SharedRecord| {

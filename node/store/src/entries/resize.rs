@@ -185,7 +185,7 @@ impl Entries {
                 self.take_in(&mut old.groups, 0, hash_of, moved);
             }
             Resize::Extend => {
-                // The upper half is not written here, so its pages are faulted in by later steps.
+                // If the memory is new to the process, later steps fault in the pages of the upper half.
                 let mut groups = empty_places(2 * count);
                 groups[..count].swap_with_slice(&mut self.groups);
                 (self.groups, self.absent_groups) = (groups, count as u32);

@@ -59,7 +59,16 @@ pub(super) async fn run(mut client: Client, args: &StandbyArgs) -> Result<Ended,
         }
     };
     // Either cluster may take its whole timeout to give up.
+    let losses_of = |view: &View| view.topology.pairing.as_ref().map(|own| own.losses);
+    let losses_before = losses_of(&view);
     let view = await_outcome(&mut client, &view, from, 2 * SWITCHOVER_TIMEOUT + timeout).await?;
+    if losses_of(&view) != losses_before {
+        let message =
+            "this cluster is now the source, but has lost the data of some slots meanwhile (see `capstan \
+                       history`). The other cluster still has it: run `capstan standby promote --force` there"
+                .to_owned();
+        return Err(Ended::Failure { code: Code::Unknown, message });
+    }
     let said = "this cluster is now the source, and the other one its standby: send the clients here";
     finish(&mut client, &view, said, json).await
 }
@@ -162,7 +171,9 @@ async fn await_outcome(
 /// Succeeds if the source confirms that it accepts writes again. Otherwise returns why that is in doubt.
 async fn ask_if_aborted(client: &mut Client, view: &View, from: PairGeneration) -> Result<(), String> {
     let inspector = client.inspector().await.map_err(|error| error.to_string())?;
-    let called = ask::call(&inspector, view, "", None).await.map_err(|ended| ended.why().to_owned())?;
+    // A summary alone could be from before the attempt. The source commits the abort, unless it has decided.
+    let abort = view.topology.pairing.as_ref().map(|own| Request::AbortSwitchover(own.attempt));
+    let called = ask::call(&inspector, view, "", abort).await.map_err(|ended| ended.why().to_owned())?;
     let source = called.map_err(|why| format!("this cluster has given it up, and {why}"))?;
     if decide::is_still_source(from, &source) {
         return Ok(());

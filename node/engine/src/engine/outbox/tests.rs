@@ -310,7 +310,9 @@ async fn gathered_replies_leave_together_when_the_worker_parks_or_when_many_wait
     assert!(flush::gathers(10, 0) && !flush::gathers(100_000, 0));
     assert!(flush::gathers(10, 10_000) && !flush::gathers(10, 100_000));
     let conditions = ReplyConditions { batch: 0, under_lease: true, tenure: FIRST };
-    let outboxes: Vec<_> = (0..34).map(|_| Arc::new(Outbox::new(scene.outbox.stream.clone()))).collect();
+    let outboxes: Vec<_> = (0..2 + flush::GATHERED_OUTBOXES_MAX)
+        .map(|_| Arc::new(Outbox::new(scene.outbox.stream.clone())))
+        .collect();
     let waiting = || outboxes.iter().map(|outbox| outbox.waiting()).sum::<usize>();
     for outbox in &outboxes[..2] {
         assert!(outbox.put(&scene.core, b"+1\r\n".to_vec(), conditions));
@@ -322,7 +324,7 @@ async fn gathered_replies_leave_together_when_the_worker_parks_or_when_many_wait
         assert!(outbox.put(&scene.core, b"+2\r\n".to_vec(), conditions));
     }
     assert_eq!(waiting(), 0, "they do not wait for ever");
-    scene.reads(&b"+2\r\n".repeat(32)).await;
+    scene.reads(&b"+2\r\n".repeat(flush::GATHERED_OUTBOXES_MAX)).await;
 }
 
 #[tokio::test]
