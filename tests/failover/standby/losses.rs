@@ -55,6 +55,11 @@ fn source_shard_that_returns_empty_does_not_empty_the_standby() {
     assert_eq!(found(), [":1", ":0", ":1"]);
     assert_eq!(pair.standby.status()["source_has_lost_data"], false);
     pair.assert_equal("accepted loss");
+    assert_eq!(
+        exported(&pair.standby.fleet.path(&node_name(standby))),
+        ":2",
+        "the replaced keys are set aside"
+    );
 }
 
 #[test]
@@ -118,6 +123,47 @@ fn detach_frees_both_sides_from_the_standby_and_only_the_source_from_the_source(
     assert_contains(&reply(standby, "DEL shared"), "-READONLY");
     pair.standby.run("standby detach --yes");
     assert_is_free(&pair.standby);
+}
+
+#[test]
+#[ignore = "slow"]
+fn standby_that_was_detached_alone_copies_everything_when_it_follows_again() {
+    let size = Size::without_replicas(1);
+    let mut pair = Pair::start(size, size, Links::Direct, &[]);
+    let (source, standby) = (pair.source.ports[0], pair.standby.ports[0]);
+    run_all(source, ["SET shared value"]);
+    pair.follow();
+
+    run_all(source, ["ACL SETUSER default -standby"]);
+    assert_contains(&pair.standby.run("standby detach --yes"), "the source was not told");
+    write_when_possible(standby, "shared");
+    // Unlike FLUSHALL, this leaves the bookmarks of the same pair and generation.
+    run_all(standby, ["DEL shared"]);
+    run_all(source, ["ACL SETUSER default +@all"]);
+    pair.follow();
+    assert_eq!(reply(standby, "GET shared"), "value");
+}
+
+#[test]
+#[ignore = "slow"]
+fn full_standby_evicts_nothing_and_resumes_when_it_gets_more_memory() {
+    let size = Size::without_replicas(1);
+    let mut pair = Pair::start(size, size, Links::Direct, &[]);
+    let (source, standby) = (pair.source.ports[0], pair.standby.ports[0]);
+    pair.follow();
+    run_all(standby, ["CONFIG SET maxmemory-policy allkeys-lru", "CONFIG SET maxmemory 2mb"]);
+    run_all(source, (0..100).map(|number| format!("SETRANGE key:{number} 100000 end")));
+    // The standby notices its size at the next write.
+    until("the standby stops", || {
+        run_all(source, ["INCR writes"]);
+        let is_full = |trouble: &str| trouble.contains("does not fit into maxmemory");
+        pair.standby.links().iter().any(|link| link["trouble"].as_str().is_some_and(is_full))
+    });
+    assert_eq!(reply(standby, "STRLEN key:0"), ":100003");
+
+    run_all(standby, ["CONFIG SET maxmemory 0"]);
+    pair.assert_equal("more memory");
+    pair.assert_resumes("more memory");
 }
 
 /// Asserts that `side` is unpaired, accepts writes, and has kept its data.
