@@ -17,7 +17,7 @@
 //! would cost every lookup a test for the second table, and every slot a second cache line.
 
 use super::{Entries, GROUP_BUCKETS, Group, STRIDE, capacity_of};
-use crate::raw::{Entry, empty_places};
+use crate::raw::Entry;
 use std::ops::Range;
 
 /// The number of groups in a segment.
@@ -185,10 +185,10 @@ impl Entries {
                 self.take_in(&mut old.groups, 0, hash_of, moved);
             }
             Resize::Extend => {
-                // If the memory is new to the process, later steps fault in the pages of the upper half.
-                let mut groups = empty_places(2 * count);
-                groups[..count].swap_with_slice(&mut self.groups);
-                (self.groups, self.absent_groups) = (groups, count as u32);
+                let mut groups = std::mem::take(&mut self.groups).into_vec();
+                groups.reserve_exact(count);
+                groups.resize_with(2 * count, || None);
+                (self.groups, self.absent_groups) = (groups.into(), count as u32);
             }
             Resize::Split => self.split(segment_of(present.end), hash_of, moved),
             Resize::Merge => {

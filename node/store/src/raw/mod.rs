@@ -57,7 +57,6 @@ pub use shape::LENGTH_MAX;
 pub(super) use shape::class;
 use shape::{ALIGN, EXPIRES, HEADER, POINTS, Shape, TYPE, WIDE, WRITTEN, form};
 pub use shared::SharedText;
-pub(crate) use zeros::empty_places;
 
 const _: () = assert!(size_of::<u64>() == HEADER && align_of::<u64>() <= ALIGN);
 

@@ -1,8 +1,7 @@
-//! Creates large blocks of zeros without monopolizing a CPU core. Faulting in their pages can take a second.
+//! Creates a long string of zeros without monopolizing a CPU core. Faulting in its pages can take a second.
 //!
-//! While the kernel clears a huge page, no other thread gets the core, and in a virtual machine that must
-//! first obtain the memory from its host, this takes 4 ms. So a long string is faulted in as small pages, and
-//! an array of empty places only as it is used.
+//! The memory is faulted in as small pages. While the kernel clears a huge page, no other thread gets the
+//! core, and in a virtual machine that must first obtain the memory from its host, this takes 4 ms.
 
 use super::pages::{self, HUGE_PAGE_BYTES, PageSize};
 use super::{Entry, Shape};
@@ -12,12 +11,6 @@ use capstan_base::time::UnixMs;
 static ZERO_BLOCK: [u8; 4096] = [0; 4096];
 /// The thread yields the core each time it has written this many bytes.
 const YIELD_INTERVAL_BYTES: usize = 128 * 1024;
-
-/// Returns `len` times `None`. Memory that is new to the process is not touched.
-pub(crate) fn empty_places<T>(len: usize) -> Box<[Option<Box<T>>]> {
-    // SAFETY: Rust guarantees that zero bytes are a valid `None` of `Option<Box<T>>` for a sized `T`.
-    unsafe { Box::new_zeroed_slice(len).assume_init() }
-}
 
 impl Entry {
     /// Creates a string entry whose value is `len` zero bytes.
