@@ -63,7 +63,7 @@ pub(crate) fn make_room(core: &NodeCore) -> bool {
 #[inline(never)]
 fn make_room_within_limit(core: &NodeCore) -> bool {
     if core.engine.is_following() {
-        // Nothing may be removed, and a write will wait or get READONLY, which says more than OOM.
+        // No key may be removed. A write waits or gets READONLY, which is a more useful error than OOM.
         return true;
     }
     let limit = core.engine.memory.eviction_threshold();

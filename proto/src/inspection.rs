@@ -69,7 +69,8 @@ questions! {
     Peer: PeerQuestion -> PeerAnswer, Owner, "calling another cluster";
 }
 
-/// Returns how long `question` asks a node to measure, or to wait for another cluster, before it answers, at most [`WORK_TIME_MAX`].
+/// Returns how long `question` asks a node to measure, or to wait for another cluster, before it answers. The
+/// result is at most [`WORK_TIME_MAX`].
 #[must_use]
 pub fn measuring_time(question: &v1::Question) -> Duration {
     let millis = match &question.about {

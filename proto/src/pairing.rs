@@ -63,13 +63,15 @@ pub struct Pairing {
     pub peer_group: GroupId,
     /// Client addresses of the other cluster's nodes, as `HOST:PORT`.
     pub peer_addresses: Vec<String>,
-    /// The number of the newest switchover that this cluster has begun in this generation, or 0.
+    /// The number of the newest attempt of a switchover that this cluster knows of in this generation, or 0.
     pub attempt: u64,
     /// How often this cluster has lost the data of some slots, and has gone on to serve them.
     pub losses: u64,
-    /// On a standby: the source's `losses` when the standby began to follow (rule `loss-stops-standby`).
+    /// On a standby: the source's `losses` when the standby began to follow, or when an operator last accepted a
+    /// loss (rule `loss-stops-standby`).
     pub accepted_losses: u64,
-    /// On a standby: the slots of which it has no copy yet, in ascending order.
+    /// On a standby: the slots of which it has no copy yet, in ascending order. A standby that is fenced keeps the
+    /// list.
     pub uncopied: Vec<SlotRange>,
     /// On a standby, during a switchover: the ends that its shards have reported so far.
     pub switchover: Option<Handover>,
@@ -78,7 +80,7 @@ pub struct Pairing {
 }
 
 impl Pairing {
-    /// Returns whether this cluster is a standby that has no copy of `slot` yet.
+    /// Returns whether `slot` is in `uncopied`.
     #[must_use]
     pub fn lacks_copy(&self, slot: Slot) -> bool {
         let next = self.uncopied.partition_point(|range| range.last < slot);
@@ -104,6 +106,7 @@ pub struct LogEnd {
     pub slots: Vec<SlotRange>,
 }
 
+/// Encodes ranges of slots as runs without an owner.
 #[must_use]
 pub fn write_slots(ranges: &[SlotRange]) -> Vec<v1::SlotRun> {
     let run = |range: &SlotRange| v1::SlotRun {

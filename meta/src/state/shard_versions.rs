@@ -120,8 +120,9 @@ fn changes_only_lag_counter(before: &Topology, node: &NodeRow) -> bool {
     })
 }
 
-/// Returns whether a primary that misses the change to `new` refuses at least what it must refuse. Slots lose
-/// their copy only together with a change of the role or of `losses`.
+/// Returns whether `new` only records progress or addresses, so that a primary which misses the change still
+/// refuses every command that it must refuse. Slots become uncopied only together with a change of the role or of
+/// `losses`.
 fn changes_only_progress(before: &Topology, new: &Pairing) -> bool {
     let essence = |it: &Pairing| (it.generation, it.role, it.attempt, it.losses, it.accepted_losses);
     before.pairing.as_deref().is_some_and(|old| essence(old) == essence(new))

@@ -46,8 +46,9 @@ pub(crate) fn follow_pairing(clients: &Clients, before: &View, after: &View, now
     }
 }
 
-/// Closes the connections that were made before the cluster became read-only, except those that `stays` selects. Must
-/// be called periodically, because a write that has waited for the switchover gets its READONLY first.
+/// Closes the connections that were made before the cluster became read-only, except those that `stays` selects.
+/// Must be called periodically: a connection whose write has waited for the switchover stays open until it has got
+/// READONLY, for at most [`LAST_REPLY_PERIOD`].
 pub(crate) fn close_former_writers(clients: &Clients, now: BootInstant, stays: impl Fn(&Client) -> bool) {
     let mut pending = clients.read_only_at.lock();
     let Some(read_only_at) = *pending else { return };

@@ -287,7 +287,7 @@ pub struct Clients {
     left: Notify,
     /// When a primary of a plain group last closed its clients' connections, or `None` if it never has.
     demoted_at: Mutex<Option<BootInstant>>,
-    /// When the cluster became read-only, until the clients of that time have been sent away.
+    /// The time at which the cluster became read-only. It is reset once all older connections have been closed.
     read_only_at: Mutex<Option<BootInstant>>,
     /// When a connection was last refused, and the value of `maxclients` then.
     last_refusal: Mutex<Option<(BootInstant, u64)>>,

@@ -1,7 +1,7 @@
 //! The checks that a command gets only while its cluster is a standby, is fenced, or is being demoted.
 //!
-//! [`check`] comes before `refusals.rs`, so that a write is told what really stops it, and evicts nothing. What keeps
-//! the keys unchanged is the check under the lane lock, in `invoke/following.rs`.
+//! [`check`] runs before `refusals.rs`, so that a write gets READONLY instead of another error, and evicts nothing.
+//! It does not protect the keys: the check under the lane lock in `invoke/following.rs` does.
 
 use super::execute::Runner;
 use super::queue;
@@ -17,7 +17,8 @@ use capstan_node_resp::Error;
 /// The commands that dump all keys. They may dump an old copy, but no incomplete one.
 const DUMPS: [&str; 4] = ["save", "bgsave", "sync", "psync"];
 
-/// Refuses or delays a write, and refuses a read of the whole node that has no complete and recent copy.
+/// Refuses or delays a write. Also refuses a read of the whole node, unless the node has a complete and recent
+/// copy.
 #[inline(never)]
 pub(super) fn check(
     core: &NodeCore,

@@ -28,8 +28,8 @@ const _: () = assert!(2 * TICK.as_millis() < SILENCE_MAX.as_millis());
 /// How many bytes of the replication log are kept in memory while it has no reader, such as a replica.
 const UNREAD_LOG_BYTES: usize = 1 << 20;
 
-/// Returns whether `client` uses the Sentinel port, or is the other cluster of a pair, which must learn the outcome of
-/// its switchover.
+/// Returns whether `client` stays connected when the cluster becomes read-only. That holds for a client of the
+/// Sentinel port, and for the other cluster of the pair, which must learn the outcome of its switchover.
 fn is_no_writer(core: &NodeCore, client: &Client) -> bool {
     let last = client.last_command().and_then(|id| crate::commands::table().all().get(id).copied());
     Some(client.to.port()) == core.config().sentinel_port()

@@ -17,8 +17,8 @@ pub enum Access {
     /// This node is the primary, but a planned failover or migration has paused the slot: no command executes
     /// (rule `commit-ends-attempt`).
     Paused,
-    /// This node is the primary, but its cluster is a standby, or is becoming one. Clients may read the slot, and
-    /// only the source changes it.
+    /// This node is the primary, but its cluster is a standby, is fenced, or is demoting in a switchover. Clients
+    /// may read the slot, and only a link from the source changes it.
     Following,
     /// This node is a replica of the slot's shard.
     Replica,

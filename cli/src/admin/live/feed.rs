@@ -1,5 +1,5 @@
-//! Asks the meta group for the cluster's state, its members, the nodes' usage and the state of its pair, again and
-//! again.
+//! Repeatedly asks the meta group for the cluster's state, its members and the nodes' usage, and the primaries for
+//! the state of the pair.
 //!
 //! Each of the four has its own loop, so that a server which is slow to answer one question does not delay
 //! the others. Only the loop of the state publishes.

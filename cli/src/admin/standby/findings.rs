@@ -66,7 +66,7 @@ fn findings(view: &View, report: &Report) -> Vec<Finding> {
         let advice = "send clients to the other cluster; `capstan standby follow HOST:PORT` makes this one its standby";
         return vec![about_cluster(Kind::ClusterFenced, what.to_owned()).advise(advice)];
     }
-    // The links are down as a consequence of either.
+    // A loss or a switchover takes the links down, so they are not reported separately.
     if report.source_has_lost_data {
         return vec![about_cluster(Kind::StandbyStopped, STOPPED.to_owned()).advise(STOPPED_ADVICE)];
     }

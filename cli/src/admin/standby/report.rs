@@ -1,4 +1,4 @@
-//! The state of the pair, from the cluster state and the primaries' answers. It only prints, and asks nothing.
+//! The state of the pair, from the cluster state and the primaries' answers. This module makes no requests.
 //!
 //! A slot's lag is unknown unless its primary has reported one. The lag of the cluster is that of its worst
 //! slot, so one unknown slot makes it unknown.

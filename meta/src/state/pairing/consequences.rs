@@ -1,8 +1,9 @@
-//! What all other commands mean for the pairing.
+//! Derives the effect on the pairing of every command that changes other rows.
 //!
-//! A cluster that goes on to serve slots without their data counts a loss, so that its standby does not copy
-//! the emptiness (rule `loss-stops-standby`). The ends of a switchover describe fixed owners of the slots, so
-//! any move aborts it. Both are derived from a command's rows, so a new command cannot forget them.
+//! A cluster that goes on to serve slots without their data counts a loss, so that its standby does not replace its
+//! own data with the empty slots (rule `loss-stops-standby`). The log ends of a switchover are valid only while the
+//! slots keep their owners, so any move aborts it. Both are derived from a command's `Change`, in one place for all
+//! commands.
 
 use super::{event, refusal, row, slots_of, switchover};
 use crate::state::change::Change;

@@ -30,7 +30,8 @@ pub(super) fn copied(state: &State, present: &Pairing, end: &LogEnd) -> Result<C
     Ok(Change { rows: vec![raise_floor(shard, end.position), row(pairing)], event, ..unchanged() })
 }
 
-/// Adds a shard's ends to the switchover. Its first report counts, because the source may already have it.
+/// Adds a shard's log ends to the switchover. Later reports of that shard are ignored, because the first may
+/// already have been sent to the source.
 pub(super) fn caught_up(
     state: &State,
     present: &Pairing,

@@ -22,7 +22,8 @@ pub(super) fn judge(before: &Topology, present: &Pairing, mirrored: &[Row]) -> R
     check_standby(present, "mirror definitions")?;
     check_rows(mirrored)?;
     let mut rows = release_aliases(&before.search_indexes, mirrored);
-    // A stage never goes back, and only the Admin service knows when the nodes must be told in advance.
+    // Stages before `InUse` are not mirrored. A stage never goes back, and the Admin service commits the earlier
+    // stage itself when the nodes must be told in advance.
     let is_early_stage = |row: &Row| matches!(row, Row::User(UserRow::Stage(stage)) if *stage < Stage::InUse);
     rows.extend(mirrored.iter().filter(|row| !is_early_stage(row)).cloned());
     if rows.iter().any(|row| matches!(row, Row::User(UserRow::User(_, Some(_))))) {
@@ -51,7 +52,7 @@ fn describe(row: &Row) -> Option<String> {
         Row::User(UserRow::User(name, Some(_))) => format!("ACL user {}", name.escape_debug()),
         Row::User(UserRow::User(name, None)) => format!("deletion of ACL user {}", name.escape_debug()),
         Row::User(UserRow::Stage(_)) => "the use of cluster-wide ACL users".to_owned(),
-        // Whatever kinds of row are added, another cluster must not write them.
+        // This catch-all is deliberate: another cluster must not be able to write a new kind of row.
         _ => return None,
     })
 }
@@ -74,8 +75,8 @@ fn check_rows(rows: &[Row]) -> Result<(), Rejection> {
     Ok(())
 }
 
-/// Returns the rows that take from other indexes the aliases that `mirrored` uses. A large catalog arrives in
-/// several changes, so the new row of an alias's earlier index may come later.
+/// Returns the rows that remove the names in `mirrored` from the aliases of other indexes. A large catalog arrives
+/// in several changes, so the index that had an alias may be updated only in a later change.
 fn release_aliases(catalog: &Catalog, mirrored: &[Row]) -> Vec<Row> {
     let (mut replaced, mut claimed) = (BTreeSet::<&str>::new(), BTreeSet::<&str>::new());
     for row in mirrored {
@@ -126,7 +127,7 @@ fn check_users(all: &Users) -> Result<(), Rejection> {
     }
 }
 
-/// Returns the rejection of mirrored rows. It is remembered, so its text is truncated.
+/// Returns the rejection of mirrored rows. Its text is truncated, because the cluster state stores the outcome.
 fn invalid(why: impl std::fmt::Display) -> Rejection {
     refusal(clip(&format!("the source's definitions cannot be mirrored: {why}"), WHY_MAX))
 }

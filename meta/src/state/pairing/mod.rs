@@ -80,7 +80,8 @@ pub struct Source {
     pub group: GroupId,
     pub addresses: Vec<String>,
     pub losses: u64,
-    /// The source accepts only later attempts of a switchover, also from a standby that was detached meanwhile.
+    /// The source's last attempt of a switchover. The standby continues from this number, because the source
+    /// accepts only later attempts, even from a standby that was detached meanwhile.
     pub attempt: u64,
 }
 

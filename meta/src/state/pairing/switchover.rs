@@ -82,7 +82,8 @@ pub(super) fn activate(present: &Pairing) -> Result<Change, Rejection> {
     let pairing = begin_generation(present, next_generation(present.generation), PairRole::Active);
     let number = pairing.generation.number;
     let mut what = format!("completed the switchover, and became the source in generation {number}");
-    // The standby has lost these after the decision. That loss is counted, so the other cluster keeps its data.
+    // The standby has lost the data of these slots after the decision. That loss is counted in `losses`, so the
+    // other cluster does not follow, and keeps its data.
     if let missing @ 1.. = SlotSet::of(&present.uncopied).count() {
         what = format!("{what}, without the data of {missing} slots");
     }

@@ -43,8 +43,8 @@ pub(super) fn bytes_max(disk: &Persistence) -> u64 {
     data_bytes.max(ALWAYS_WORTH_SENDING_BYTES).min(disk.engine.config.size(Key::ReplWalSize))
 }
 
-/// Updates the list of members that are behind. Returns whether one of them is connected, or has been away for
-/// less than `repl-wal-ttl`. A standby always counts, because no replica knows how far it has come.
+/// Updates the list of members that are behind. Returns whether one of them is connected, or has been away for less
+/// than `repl-wal-ttl`. Always returns `true` in a source, whose replicas do not know the standby's position.
 fn observe_members(disk: &Persistence) -> bool {
     let (engine, view) = (&disk.engine, disk.engine.view());
     let (now, followers) = (engine.now(), engine.log.followers());

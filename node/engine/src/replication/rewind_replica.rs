@@ -62,7 +62,7 @@ impl Rewinding {
                     // because the primary logs the same change itself. If it freed the slot's keys, that
                     // appears as `Clear` below.
                     Change::Key(KeyChange::Marker { .. } | KeyChange::Version(_)) => continue,
-                    // A bookmark is no key that the primary could be asked for.
+                    // A rewind fetches keys from the primary, and cannot fetch a bookmark.
                     Change::Key(KeyChange::Clear | KeyChange::Bookmark(_)) => return None,
                     Change::Key(KeyChange::Rename { to }) => Some(to),
                     Change::Key(_)

@@ -28,7 +28,7 @@ pub(super) struct SlotCopy<'a> {
     cursor: StreamCursor,
 }
 
-/// Returns whether a slot with this access has all its keys here, and can get writes nowhere else.
+/// Returns whether this node has all keys of a slot with this access, and no other node can accept writes to it.
 pub(super) fn is_complete_here(access: Access) -> bool {
     matches!(access, Access::Mine | Access::Following)
 }
@@ -83,7 +83,7 @@ impl<'a> SlotCopy<'a> {
         }
     }
 
-    /// Returns whether the relay has put out every piece.
+    /// Returns whether every piece has been taken, and the relay has emitted it.
     pub(super) fn is_complete(&self) -> bool {
         self.lanes.is_empty() && !self.relay.is_waiting()
     }

@@ -14,13 +14,13 @@ use std::collections::BTreeMap;
 /// How far some slots have followed the source.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Bookmark {
-    /// The source's shard, and the position in its log as of which the slots are here. `None` if the slots are
-    /// no longer followed, and wait for a new copy.
+    /// The source's shard, and the position in its log up to which the slots have all writes. `None` if the slots
+    /// are not followed, and wait for a copy.
     pub source: Option<(ShardId, Position)>,
     /// The slots have every write that the source acknowledged before this Unix time in milliseconds, on the
     /// clock of the standby's primary. 0 if no such time is known.
     pub as_of_ms: u64,
-    /// The switchover in which the slots have got their last write, or 0.
+    /// The attempt of the switchover in which the slots have received their last write, or 0.
     pub final_attempt: u64,
 }
 
@@ -63,7 +63,7 @@ pub(super) async fn read_bookmarks(
 /// The bookmarks of a shard, with their slots.
 #[derive(Debug, Clone, Default)]
 pub struct Coverage {
-    /// A bookmark may cover no slot any more.
+    /// Each bookmark with the slots that it covers, which may be none.
     pub(super) bookmarks: BTreeMap<BookmarkId, (Bookmark, SlotSet)>,
     /// The shard's slots that have no bookmark.
     pub uncovered: SlotSet,

@@ -1,7 +1,9 @@
-//! A primary of the standby, for as long as its role, its slots and the pair's generation stay the same.
+//! The state that the links of a standby's primary share. A [`Follower`] is valid until the node's role, its slots,
+//! the pair's generation or a count of losses changes.
 //!
-//! The follower changes data only in [`Follower::write`], which checks under the lane locks that the cluster is
-//! still the standby, and logs all changes in one batch (rules `check-under-lane-lock`, `bookmark-with-data`).
+//! Every change of data first passes [`Follower::may_write`] under the lane locks (rule `check-under-lane-lock`).
+//! [`Follower::write`] logs its changes in one batch (rule `bookmark-with-data`). Only the swap of a plain group's
+//! shadow, in `link.rs`, bypasses the log.
 
 use super::coverage::{self, Bookmark, Coverage};
 use super::{POLL_INTERVAL, Standby, slots_of, until_logged, watermark};
@@ -53,12 +55,14 @@ pub struct Follower {
     pub(super) accepted_losses: u64,
     /// The slots of this node's shard.
     pub(super) slots: SlotSet,
-    /// The bookmarks that have lost a slot to another link. The source still takes that slot for followed, so
-    /// their links must start again.
+    /// The bookmarks that have lost a slot to another link. The source still treats that slot as followed, so the
+    /// links of these bookmarks must start again.
     pub(super) displaced: Mutex<BTreeSet<BookmarkId>>,
-    /// The cluster's `losses` and the shard's versions. They change if a slot leaves the shard and returns.
+    /// This cluster's `losses` when the follower was created.
     losses: u64,
+    /// The shard's slot versions at that time. They change even if a slot leaves the shard and returns.
     versions: ShardVersions,
+    /// Lets only one link at a time set the keys aside.
     setting_aside: Semaphore,
     /// The bookmarks of the keys that were last set aside.
     set_aside: Mutex<BTreeMap<BookmarkId, Bookmark>>,
@@ -124,7 +128,8 @@ impl Follower {
         self.is_stopped.store(true, SeqCst);
     }
 
-    /// Gives every slot a bookmark that can be trusted.
+    /// Gives every slot a bookmark of this generation. After a switchover, the bookmarks come from the handover. A
+    /// slot whose position is unknown gets a bookmark without a source, so that a link copies it.
     pub async fn prepare(self: &Arc<Self>) -> Result<(), FollowError> {
         let engine = &self.core.engine;
         until_logged(engine).await;
@@ -141,12 +146,12 @@ impl Follower {
             self.add_bookmarks(handover.standby_ends.iter().map(group).collect()).await?;
         }
         let coverage = self.coverage().await;
-        // Keys in such a slot are those of a former source that rejoins.
+        // An uncopied slot without a bookmark has keys only on a former source that rejoins.
         if self.has_keys_in(&coverage.uncovered.intersection(&uncopied)).await {
             self.set_keys_aside(None).await?;
         }
-        // The bookmark of an uncopied slot may be from before the cluster was detached, or the slot was lost. At
-        // worst, this repeats the last second of a first copy.
+        // The bookmark of an uncopied slot cannot be trusted: it may date from before a detach, or from before the
+        // slot's data was lost. If the slot was only not yet reported as copied, it is copied once more.
         let mut unknown = coverage.followed().intersection(&uncopied);
         unknown.add_all(&coverage.uncovered);
         self.add_bookmarks(vec![(Bookmark::default(), unknown)]).await
@@ -163,8 +168,8 @@ impl Follower {
     }
 
     /// Sets all keys aside, because the source may lack some of them (rule `set-aside-only-copy`). Does nothing if
-    /// the last file already has the slots of the bookmark `diverged`. At the limit of space, this waits for an
-    /// operator.
+    /// the bookmark `diverged` has not changed since this follower last set the keys aside. If the space for such
+    /// keys is used up, this waits for an operator.
     pub(super) async fn set_keys_aside(
         &self,
         diverged: Option<(BookmarkId, Bookmark)>,
@@ -244,7 +249,7 @@ impl Follower {
     }
 
     /// Waits until all changes so far are on the disk, and on every replica that could be promoted. Returns the
-    /// shard's log end with them, for `slots`.
+    /// position of the last change, as the `LogEnd` of `slots`.
     pub async fn until_stored(&self, slots: &SlotSet) -> Result<LogEnd, FollowError> {
         let (engine, sealed) = (&self.core.engine, Arc::clone(&self.core.engine));
         let position: Position =

@@ -1,7 +1,7 @@
 //! The standby's side of one link: applies each commit together with its bookmark (rule `bookmark-with-data`).
 //!
-//! A copy stays encoded in memory until it is complete, and then replaces its slots in the same batch. The old
-//! keys are served until then, and a promotion finds no half of a value.
+//! A copy stays encoded in memory until it is complete, and then replaces its slots in one batch. The old keys are
+//! served until then, so a promotion never finds a partly copied value.
 //!
 //! A plain group has transactions over all slots, so it must not replace them one by one. It builds a shadow,
 //! and swaps that in. Its log cannot express the swap, so its replicas get a full sync.
@@ -36,7 +36,7 @@ pub struct Link {
     /// The effects of the present copy that are not in `shadow`.
     copy: Vec<u8>,
     shadow: Option<Shadow>,
-    /// The batch of this node's log with the previous copy.
+    /// The batch of this node's log that contains the previous copy, or 0.
     copy_batch: u64,
     copied_slots: u64,
 }
@@ -51,8 +51,10 @@ struct Commit {
     /// The slots that `effects` change, and those that leave.
     touched: SlotSet,
     left: SlotSet,
+    /// The copy that ends with this commit, and the slots that it replaces.
     copy: Bytes,
     joined: SlotSet,
+    /// Whether the link follows any slot after the commit. Otherwise its bookmark is deleted.
     follows_any: bool,
 }
 
@@ -126,7 +128,7 @@ impl Link {
         self.copied_slots
     }
 
-    /// Takes the next message of the source.
+    /// Buffers the next message of the source, and applies the buffered effects if the message has a commit.
     pub async fn receive(&mut self, update: v1::LinkUpdate) -> Result<(), FollowError> {
         self.check_room(&update)?;
         self.effects.extend_from_slice(&update.effects);
@@ -160,8 +162,8 @@ impl Link {
         Ok(())
     }
 
-    /// Returns `maxmemory`, and the most bytes that the node may store. It never evicts, so it may exceed
-    /// `maxmemory` by as much as a source that does.
+    /// Returns `maxmemory`, and the most bytes that the node may store. A standby never evicts, so it is allowed
+    /// the same excess over `maxmemory` as a source that is evicting.
     fn memory_limits(&self) -> Option<(usize, usize)> {
         let memory = &self.follower.core.engine.memory;
         memory.limit().map(|limit| (limit, limit.saturating_add(memory.excess_max())))
@@ -179,7 +181,8 @@ impl Link {
         if is_full || is_endless { Err(FollowError::Memory { limit }) } else { Ok(()) }
     }
 
-    /// Fails if the copy that has begun with `commit` would take the node beyond its limit, or further beyond.
+    /// Fails if `commit` announces a copy that is larger than the slots which it replaces, and the growth would
+    /// exceed the memory limit.
     async fn admit_copy(&mut self, commit: &v1::LinkCommit) -> Result<(), FollowError> {
         let Some((limit, bytes_max)) = self.memory_limits().filter(|_| commit.begun_bytes > 0) else {
             return Ok(());
@@ -321,7 +324,8 @@ fn apply_effect(lane: &mut Lane, effect: &Effect<'_>) {
         effect.change,
         Change::Key(KeyChange::Clear | KeyChange::ClearDatabase | KeyChange::SwapDatabases { .. })
     );
-    // The source sends these for every slot that may have keys.
+    // The source sends these changes for every slot that may have keys. Skipping empty slots keeps them out of the
+    // log.
     if !(is_on_slot && lane.slot(effect.slot).is_empty()) {
         lane.apply(effect);
     }

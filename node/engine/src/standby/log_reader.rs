@@ -55,7 +55,7 @@ impl<'a> LogReader<'a> {
     /// Returns the next frames, or none after a short wait.
     pub(super) async fn read(&mut self) -> Result<Vec<Frame>, SourceError> {
         let (log, position) = (&self.core.engine.log, self.position);
-        // After a timeout, the read finds nothing.
+        // A timeout needs no handling: the read below then returns no frames.
         let _ =
             tokio::time::timeout(BATCH_WAIT, log.until(|log| (log.last() != position).then_some(()))).await;
         let frames = match log.read_after(position, READ_BYTES) {

@@ -38,7 +38,7 @@ use std::time::Duration;
 
 /// The most bytes of effects in one message of a link.
 pub const UPDATE_BYTES_MAX: usize = 1 << 20;
-/// How often a wait that the cluster state can end looks at that state.
+/// The interval at which a task checks again whether it may write, or whether the log records effects.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// A node's part in a pair of clusters.
@@ -55,7 +55,7 @@ impl Standby {
         Arc::new(Self { engine: Arc::clone(&disk.engine), disk, as_of_ms: AtomicU64::new(0) })
     }
 
-    /// Reads the bookmarks again for [`Self::lag`]. A replica has them too, so its lag includes both hops.
+    /// Reads the bookmarks again for [`Self::lag`]. On a replica, the lag includes that behind its own primary.
     pub async fn refresh_lag(&self) {
         let pairing = self.engine.topology().pairing.clone();
         let mut oldest_ms = None;

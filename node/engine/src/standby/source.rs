@@ -1,9 +1,9 @@
 //! The source's side of a link: one primary sends one of the standby's primaries the slots that both own.
 //!
-//! The link works in *steps*. A step reads the log, takes pieces of a copy, waits for the watermark, and ends
-//! with a commit. A slot is *followed* from the commit that completes its copy. It *leaves* when the log shows
-//! that its keys may be moving to another shard, because their removal here is no deletion (rule
-//! `move-ends-following`). If the slot is still here afterwards, it is copied again.
+//! The link works in *steps*. A step reads the log, takes pieces of a copy, waits for the watermark, and ends with
+//! a commit. A slot is *followed* from the commit that completes its copy. It *leaves* the link when the log shows
+//! that its keys may be moving to another shard, because the standby must not apply their removal as a deletion
+//! (rule `move-ends-following`). If the slot stays in this shard, it is copied again.
 //!
 //! No client waits for a link. A standby that reads slowly only falls behind, and gets a new copy once the log
 //! no longer reaches back to its position.
@@ -35,7 +35,8 @@ const STEP_BYTES: usize = 256 * 1024;
 const STEP_TIME: Duration = Duration::from_millis(50);
 /// The pause between steps of a link that has caught up. Each step asks the replicas for an acknowledgement.
 const STEP_INTERVAL: Duration = Duration::from_millis(10);
-/// The interval between the commits of an idle link. They keep its lag short and its position in the log.
+/// The interval between the commits of an idle link. They keep the reported lag low, and keep the bookmark within
+/// the retained log.
 const IDLE_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Why the source has ended or refused a link. The standby shows the text to its operator.
@@ -125,13 +126,15 @@ struct Session<'a> {
     log: LogReader<'a>,
     wanted: SlotSet,
     followed: SlotSet,
-    /// The wanted slots that the shard owns, and those of them that are complete here, as of `access`.
+    /// The wanted slots that the shard owns, as of `access`.
     owned: SlotSet,
+    /// The wanted slots for which [`is_complete_here`] holds, as of `access`.
     complete: SlotSet,
     access: Arc<[Access]>,
     /// Relays the log for `followed`.
     relay: Relay,
     copy: Option<SlotCopy<'a>>,
+    /// Whether the standby waits for a single copy of all wanted slots, as a plain group does.
     is_copy_of_all: bool,
     step: Step,
     clock_ms: &'a AtomicU64,
@@ -231,7 +234,8 @@ impl<'a> Session<'a> {
         self.sealed = sealing.await.flatten();
     }
 
-    /// Returns `demoting`, the present attempt, if the standby has all that it will get in it. Otherwise 0.
+    /// Returns the attempt `demoting` if the link has read the log up to its sealed end in that attempt, and no
+    /// write can reach its slots elsewhere. Otherwise returns 0.
     fn final_attempt(&self, demoting: Option<u64>) -> u64 {
         let sealed =
             self.sealed.filter(|(attempt, end)| Some(*attempt) == demoting && self.log.position() >= *end);
@@ -248,7 +252,7 @@ impl<'a> Session<'a> {
     /// Updates `owned` and `complete`, and notes the end of the log for the standby's newest clock reading.
     fn sample_clock(&mut self) {
         let engine = &self.core.engine;
-        // The reading must be older than the check of the lease, and the lease older than the access.
+        // The order matters: read the clock, then check the lease, and then read the access of the slots.
         let clock_ms = self.clock_ms.load(SeqCst);
         let has_lease = engine.serving.covers(engine.now());
         let access = engine.lanes.access_by_slot();

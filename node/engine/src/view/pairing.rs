@@ -13,7 +13,8 @@ impl View {
         self.topology.pairing.as_ref().map(|pairing| pairing.role)
     }
 
-    /// Returns whether the pairing keeps clients, expiry and eviction from changing keys, for now or for good.
+    /// Returns whether the pairing keeps clients, expiry and eviction from changing keys. That holds for a standby,
+    /// and also for a fenced or demoting cluster, which follows nothing.
     #[must_use]
     pub fn is_following(&self) -> bool {
         self.pair_role().is_some_and(|role| role != PairRole::Active)
@@ -31,8 +32,7 @@ impl View {
         self.shard().is_some_and(|shard| self.leads(shard)).then_some(pairing.attempt)
     }
 
-    /// Returns whether the cluster is a standby without a copy of `slot`. `None` stands for any slot of this node's
-    /// shard.
+    /// Returns whether the pairing lists `slot` as uncopied. `None` stands for any slot of this node's shard.
     #[must_use]
     pub fn lacks_copy(&self, slot: Option<Slot>) -> bool {
         let Some(pairing) = &self.topology.pairing else { return false };

@@ -1,6 +1,6 @@
 //! The callee's side of `STANDBY CALL`. Any node answers: it checks the request against its own cluster state,
-//! proposes the change, and replies with its summary once the change is in force. The meta group checks the
-//! change again, so a stale node can refuse too much, but cannot allow too much.
+//! proposes the change, and replies with its summary once the change is committed. The meta group checks the change
+//! again, so a stale node may refuse a valid request, but cannot commit an invalid one.
 
 use super::coordinator::decision::after_later_generation;
 use super::coordinator::definitions::Definitions;
@@ -51,7 +51,8 @@ async fn obey(core: &Control, call: v1::PeerCall, is_tls: bool) -> Result<(), St
     if let Some(own) = before.pairing.as_deref().filter(|_| before.group != Some(caller.group))
         && let Some(theirs) = caller.side_of(own)
     {
-        // The caller's ports are of use only if this node dials in the same way.
+        // The caller's summary lists TLS ports only if it has called with TLS, so it fits only if this node dials
+        // in the same way.
         if is_tls == summary::dials_with_tls(core) {
             publish(core, &caller);
         }

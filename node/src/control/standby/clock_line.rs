@@ -1,7 +1,7 @@
 //! The lines that a standby sends on a link: `CLOCK LAG`, both in milliseconds, with `-` for an unknown lag.
 //!
-//! The source returns a reading of the clock once it has sent every write from before it. So the lag is
-//! measured on one clock. The lines also show the source that the standby is alive.
+//! The source echoes a reading of the standby's clock once it has sent every write that was acknowledged before
+//! that reading. So the lag is measured on one clock. The lines also show the source that the standby is alive.
 
 /// The longest line, with its line feed.
 const LINE_BYTES_MAX: usize = 64;

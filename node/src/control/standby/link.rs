@@ -25,7 +25,8 @@ const CLOCK_INTERVAL: Duration = Duration::from_millis(25);
 /// The delay after a failure doubles from the first of these to the second.
 const RETRY_DELAY_MIN: Duration = Duration::from_millis(20);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(1);
-/// The delay after a failure that only an operator can end. Each try may make the source begin a copy.
+/// The delay after a failure that only an operator can resolve. It is long, because each retry may make the source
+/// begin a copy.
 const OPERATOR_DELAY: Duration = Duration::from_secs(5);
 /// The largest commit: three lists of up to 16,384 ranges of slots, at 8 bytes each, and a few numbers.
 const COMMIT_BYTES_MAX: usize = 3 * 16_384 * 8 + 1024;
@@ -61,7 +62,8 @@ impl LinkError {
     }
 }
 
-/// Returns the delay after `error`. `previous` is the delay before the failed try, which has lasted for `lasted`.
+/// Returns the delay after `error`. `previous` is the delay before the failed link, and `lasted` is how long that
+/// link ran.
 fn retry_delay(error: &LinkError, previous: Duration, lasted: Duration) -> Duration {
     if error.needs_operator() {
         OPERATOR_DELAY

@@ -23,13 +23,13 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-/// The longest interval between two readings of the coverage, and the delay after a follower has failed.
+/// The longest interval between two readings of the coverage.
 const REVIEW_INTERVAL: Duration = Duration::from_millis(250);
 /// The interval between the reports of copied slots, while other slots are still being copied.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// The interval at which every node of a standby reads its lag.
 const LAG_INTERVAL: Duration = Duration::from_millis(50);
-/// The delay before a failed report of a switchover is repeated.
+/// The delay before a failed follower is replaced, or a failed report of a switchover is repeated.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// A task that ends when this is dropped.
@@ -79,7 +79,7 @@ async fn refresh_lag(incarnation: &IncarnationContext) {
     loop {
         until(incarnation, || standby_pairing(core).is_some()).await;
         tokio::time::sleep(LAG_INTERVAL).await;
-        // The last call on a former standby makes it forget its lag.
+        // If the cluster has stopped being a standby during the sleep, this call resets the lag.
         core.services.standby.refresh_lag().await;
     }
 }
@@ -110,8 +110,8 @@ fn has_reported(pairing: &Pairing, shard: ShardId) -> bool {
     pairing.switchover.iter().flat_map(|ends| &ends.standby_ends).any(|end| end.shard == shard)
 }
 
-/// Returns the shards of `peer` that need a link: those that own any of `slots`, and those that are `followed`.
-/// A shard that has lost its slots still has to say that they have left.
+/// Returns the shards of `peer` that need a link: those that own any of `slots`, and those that are `followed`. A
+/// shard that no longer owns the slots keeps its link, which has to report that they have left.
 fn wanted_links(
     peer: &v1::ClusterSummary,
     slots: &SlotSet,
@@ -184,7 +184,8 @@ impl<'a> Supervisor<'a> {
         // The view changes before the node has taken its role, and before the lanes refuse clients' writes.
         let is_in_force = || *self.incarnation.in_force.borrow() >= self.core.engine.topology().version;
         until(self.incarnation, is_in_force).await;
-        // An earlier primary of this shard may have reported its end.
+        // If an earlier primary of this shard has reported its end, the data must not change until the attempt
+        // ends.
         let may_link = || standby_pairing(self.core).is_none_or(|it| !has_reported(&it, self.shard));
         until(self.incarnation, may_link).await;
         self.follower.prepare().await?;
@@ -198,7 +199,8 @@ impl<'a> Supervisor<'a> {
         Err(error)
     }
 
-    /// Keeps the links that are needed, and publishes each reading of the coverage. Returns as [`Self::follow`].
+    /// Runs the links that are needed, and publishes each reading of the coverage. Returns the attempt of a
+    /// switchover once all slots have their last write in it.
     async fn keep_links(&self, coverages: &watch::Sender<Arc<Coverage>>) -> u64 {
         let (mut in_force, mut peers) =
             (self.incarnation.in_force.subscribe(), self.core.standby.peer.subscribe());

@@ -87,7 +87,8 @@ async fn greet(core: &Control, address: &str) -> Result<(Caller, Reply), String>
     Ok((caller, reply))
 }
 
-/// Calls each primary of `peer` that owns slots. Returns the sizes of their data, or no size unless all tell.
+/// Calls each primary of `peer` that owns slots. Returns the sizes of their data, or an empty list if any primary
+/// does not report its size.
 async fn check_primaries(core: &Arc<Control>, peer: &Peer) -> Result<Vec<v1::SlotBytes>, String> {
     let mut shards = Vec::from_iter(peer.summary.shards.iter().filter(|shard| !shard.slots.is_empty()));
     let (mut checks, mut sizes) = (JoinSet::new(), Vec::new());

@@ -18,13 +18,13 @@ pub(super) const OPENED_LINKS_MAX: usize = 1024;
 /// The state of one link.
 #[derive(Debug, Default)]
 pub(crate) struct LinkRecord {
-    /// The lag in it is not set, because it is derived from `as_of_ms`.
+    /// The status without `lag_ms`, which is derived from `as_of_ms`.
     pub(crate) status: v1::LinkStatus,
     /// The standby has every write from before this time on this node's clock. So the lag of a silent link grows.
     pub(crate) as_of_ms: Option<u64>,
 }
 
-/// A link is listed for as long as its task holds this.
+/// A link's record. [`LinkRecords::statuses`] lists the link for as long as its task holds a clone.
 pub(crate) type SharedRecord = Arc<Mutex<LinkRecord>>;
 
 impl LinkRecord {

@@ -1,5 +1,5 @@
-//! The reasons for which `/readyz`, `/primary` and `/active` fail. A primary is ready while it serves, and a replica while
-//! it follows its primary and could take over.
+//! The reasons for which `/readyz`, `/primary` and `/active` fail. A primary is ready while it serves, and a
+//! replica while it follows its primary and could take over.
 
 use crate::acl::Trust;
 use crate::core::NodeCore;

@@ -23,8 +23,8 @@ mod slot_databases;
 
 use places::KeyLocation;
 
-/// The `copy` of a marker which records that MIGRATE may remove keys of the marker's slot from now on. A standby
-/// must not take that for their deletion.
+/// The value of `copy` in a marker which records that its slot was marked as MIGRATING. From then on, the log
+/// removes keys that MIGRATE has moved, and a standby must not apply that as their deletion.
 pub const SLOT_OPENED: u64 = 1;
 
 /// A change to one key.

@@ -41,8 +41,8 @@ pub(super) fn swap(lane: &mut Lane, slot: Slot, first: u8, second: u8) {
     lane.publish_counts();
 }
 
-/// Tells watchers, tracking clients, indexes and blocked clients that the slot's keys in `databases` change, in
-/// both of those databases.
+/// Notifies watchers, tracking clients, indexes and blocked clients of a change to the slot's keys in `databases`.
+/// Each key is reported in both databases, because a swap moves it from one to the other.
 fn announce(lane: &mut Lane, slot: Slot, databases: [u8; 2]) {
     lane.waiting.nudge_all();
     if lane.watchers.is_idle() {

@@ -37,7 +37,7 @@ struct Checked {
 }
 
 impl Checked {
-    /// Returns everything to which the operator's consent refers.
+    /// Returns what the operator confirms: the consequences, and the source's count of losses.
     fn stakes(&self) -> (Vec<String>, Option<u64>) {
         (decide::consequences(&self.view, self.start), self.source.pairing.as_ref().map(|it| it.losses))
     }
@@ -131,7 +131,7 @@ async fn check(client: &mut Client, address: &str) -> Result<Checked, Ended> {
     }
     let source = source.ok_or_else(|| refused("no node of this cluster has answered".to_owned()))?;
     let start = decide::decide(&view, &ask::answers(&inspector, members).await, &source).map_err(refused)?;
-    // An unsuitable source is named first, because repairing the calls would not help then.
+    // An unsuitable source is reported before a failed call, because repairing the call would not help then.
     match failure {
         Some(why) => Err(refused(why)),
         None => Ok(Checked { view, source, start, unchecked }),

@@ -20,9 +20,9 @@ const _: () = assert!((LAG_MS_MAX as u128) < SWITCHOVER_TIMEOUT.as_millis());
 /// The reason that a switchover may not begin.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Obstacle {
-    /// It needs an operator, or much time.
+    /// The obstacle needs an operator or much time, so the checks are not repeated.
     Lasting(String),
-    /// It may be gone in a moment, as after a failover.
+    /// The obstacle may be gone in a moment, as after a failover, so the checks are repeated.
     Passing(String),
 }
 

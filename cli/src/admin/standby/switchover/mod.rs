@@ -58,9 +58,9 @@ pub(super) async fn run(mut client: Client, args: &StandbyArgs) -> Result<Ended,
             from
         }
     };
-    // Either cluster may take its whole timeout to give up.
     let losses_of = |view: &View| view.topology.pairing.as_ref().map(|own| own.losses);
     let losses_before = losses_of(&view);
+    // Either cluster may take its whole timeout to give up.
     let view = await_outcome(&mut client, &view, from, 2 * SWITCHOVER_TIMEOUT + timeout).await?;
     if losses_of(&view) != losses_before {
         let message =

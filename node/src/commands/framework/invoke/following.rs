@@ -44,7 +44,8 @@ pub(super) fn refuse_write<'h, 'l: 'h>(
     if let Err(refused) = check_switchover(core, now) {
         return refused;
     }
-    // A switchover may just have been aborted. Its pause ends only after the lanes have become stale.
+    // A switchover may just have been aborted. The lanes become stale before its pause ends, so a write that finds
+    // a stale lane is retried instead of refused.
     let stale = lanes.into_iter().find(|lane| lane.is_stale());
     stale.map_or(Error::ReadOnly.into(), |lane| Busy { lane: lane.number() }.into())
 }

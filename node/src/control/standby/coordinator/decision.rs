@@ -26,7 +26,7 @@ pub(super) enum Action {
     Call(Request),
 }
 
-/// Whether a standby has the definitions that the source's newest summary stands for.
+/// Whether a standby's definitions match the digest in the source's newest summary.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Mirror {
     Current,
@@ -140,8 +140,9 @@ fn abort(own: &Pairing, why: &str) -> Change {
 
 /// Returns the change that follows when the node with the pairing `theirs` has refused `request`.
 ///
-/// A node that has not reached this generation yet does not speak for the source. A refused decision aborts
-/// nothing either, because another coordinator's may have been committed: the next summary tells.
+/// Only a refused demotion aborts the attempt, and only if the node is active in this generation, because an older
+/// state may be outdated. A refused decision aborts nothing, because the decision of another coordinator may have
+/// been committed. The next summary shows that.
 pub(super) fn after_refusal(own: &Pairing, theirs: &Pairing, request: &Request, why: &str) -> Option<Change> {
     let is_final = *request == Request::Demote(own.attempt)
         && is_source_of(own, theirs)

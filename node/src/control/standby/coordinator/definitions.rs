@@ -11,7 +11,8 @@ use capstan_proto::users::{DEFAULT_USER, Stage, UserRow, Users};
 use sha2::{Digest, Sha256};
 use std::sync::Arc;
 
-/// The most bytes of index definitions in one proposal. The libraries and the users have this limit anyway.
+/// The most bytes of index definitions in one proposal. Libraries and users are not split, because their own limits
+/// are no higher.
 pub(super) const PROPOSAL_BYTES_MAX: usize = 1 << 20;
 /// The bytes that count for each row of a proposal in addition to its contents.
 const ROW_OVERHEAD_BYTES: usize = 16;
@@ -106,8 +107,9 @@ impl Definitions {
         proposals
     }
 
-    /// A standby keeps its own users if the source's are in its nodes' configurations, and its own default
-    /// user if the source has stored none. Deleting them could open the standby to everyone.
+    /// Returns the rows that mirror the ACL users of `source`. A standby keeps its own users if the source has no
+    /// cluster-wide users, and its own default user if the source has stored none. Deleting them could open the
+    /// standby to everyone.
     fn user_changes(&self, source: &Users) -> Vec<Row> {
         if source.stage() != Stage::InUse {
             return Vec::new();

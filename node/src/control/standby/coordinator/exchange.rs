@@ -1,8 +1,8 @@
 //! A primary's connection to the other cluster. It exchanges summaries, and on the coordinator performs the
 //! actions of `decision.rs`.
 //!
-//! The pause of a switchover is counted in round trips. The connection therefore stays open, and the next
-//! action is decided as soon as a reply arrives or a cluster state comes in force.
+//! Every round trip lengthens the pause of writes in a switchover. The connection therefore stays open, and the
+//! next action is decided as soon as a reply arrives or a cluster state comes in force.
 
 use super::caller::{CALL_TIMEOUT, Caller};
 use super::decision::{self, Action, Duty};
@@ -20,8 +20,8 @@ use std::time::Duration;
 const EXCHANGE_INTERVAL: Duration = Duration::from_secs(1);
 /// The interval while the other cluster is expected to change, and before an action is repeated.
 const SHORT_INTERVAL: Duration = Duration::from_millis(250);
-/// After this many calls, the next address takes over. A node that is cut off from its meta group keeps
-/// answering with an old state, which only another node's answer reveals.
+/// After this many calls, the session connects to the next address. A node that is cut off from its meta group
+/// keeps answering with an old state, which only another node's answer reveals.
 const CALLS_PER_CONNECTION: u32 = 20;
 /// After this many failed calls in a row, the failure is reported, and further addresses are tried more slowly.
 const QUIET_FAILURES_MAX: usize = 3;
@@ -79,7 +79,7 @@ struct Session<'a> {
     calls: u32,
     /// The number of connections that were attempted, which selects the next address.
     dials: usize,
-    /// The address that worked until the next one took over, and to which a failure leads back.
+    /// The last working address before the session moved on to the next one. It is dialled again if that one fails.
     fallback: Option<String>,
     /// The number of calls that have failed in a row.
     failures: usize,

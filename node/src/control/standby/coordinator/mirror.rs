@@ -25,7 +25,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(2);
 #[derive(Debug)]
 pub(super) enum Progress {
     Unknown,
-    /// Proposals may be on their way, so the cluster state does not tell which definitions it will have.
+    /// Proposals may be in flight, so the definitions in the cluster state may be about to change.
     Copying,
     /// Nothing was left to mirror between the definitions with these digests. The digests can differ, because
     /// a standby keeps some ACL users of its own.
@@ -35,7 +35,7 @@ pub(super) enum Progress {
     },
 }
 
-/// Returns whether `topology` has the definitions that the summary of `peer` stands for.
+/// Returns whether the definitions in `topology` mirror those whose digest is in the summary of `peer`.
 pub(super) async fn state(shared: &Shared, topology: &Topology, peer: &Peer) -> Mirror {
     let own = summary::digest_of(&shared.incarnation.core, Definitions::of(topology)).await;
     let is_current = own.is_some_and(|own| match &*shared.mirrored.borrow() {

@@ -5,8 +5,8 @@
 //! * `mirror.rs` copies the source's definitions.
 //! * [`abort_overdue_switchovers`] needs no contact with the other cluster.
 //!
-//! The coordinator is the primary of the shard that owns slot 0. It needs no lease: every step is a commit that
-//! may be repeated, so two coordinators at a time do no harm.
+//! The coordinator is the primary of the shard that owns slot 0, or else of the shard with the lowest number. It
+//! needs no lease: every step is a commit that may be repeated, so two coordinators at a time do no harm.
 
 pub(super) mod caller;
 pub(super) mod decision;
@@ -39,7 +39,7 @@ struct Shared {
     incarnation: Arc<IncarnationContext>,
     /// The newest summary of the other cluster.
     peer: watch::Sender<Option<Arc<Peer>>>,
-    /// The address of the node that has last sent a summary which was not stale.
+    /// The address of the other cluster's node that has most recently answered with a summary that was not stale.
     address: watch::Sender<Option<String>>,
     mirrored: watch::Sender<mirror::Progress>,
 }
@@ -96,7 +96,8 @@ async fn abort_overdue_switchovers(shared: &Shared) {
     }
 }
 
-/// Proposes `change` to the pairing `own`, and returns once it is committed and in force on this node.
+/// Proposes `change` to the pairing `own`, and waits for it to come in force. A change that is committed but not
+/// yet in force also counts as a success.
 pub(super) async fn propose(core: &Control, own: Option<&Pairing>, change: Change) -> Result<(), AdminError> {
     let unregistered = || AdminError::Unreachable("this node has not registered yet".to_owned());
     let proposer = core.admin.get().ok_or_else(unregistered)?;
