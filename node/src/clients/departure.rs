@@ -52,12 +52,12 @@ pub(crate) fn follow_pairing(clients: &Clients, before: &View, after: &View, now
 pub(crate) fn close_former_writers(clients: &Clients, now: BootInstant, stays: impl Fn(&Client) -> bool) {
     let mut pending = clients.read_only_at.lock();
     let Some(read_only_at) = *pending else { return };
-    let is_last_call = now.since(read_only_at) >= LAST_REPLY_PERIOD;
-    *pending = pending.filter(|_| !is_last_call);
+    let is_period_over = now.since(read_only_at) >= LAST_REPLY_PERIOD;
+    *pending = pending.filter(|_| !is_period_over);
     drop(pending);
     for client in clients.list() {
         let expects_reply = client.awaits_reply.load(Relaxed) && !client.blocked.load(Relaxed);
-        if client.since <= read_only_at && (is_last_call || !expects_reply) && !stays(&client) {
+        if client.since <= read_only_at && (is_period_over || !expects_reply) && !stays(&client) {
             client.finish();
         }
     }

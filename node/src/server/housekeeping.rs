@@ -30,7 +30,7 @@ const UNREAD_LOG_BYTES: usize = 1 << 20;
 
 /// Returns whether `client` stays connected when the cluster becomes read-only. That holds for a client of the
 /// Sentinel port, and for the other cluster of the pair, which must learn the outcome of its switchover.
-fn is_no_writer(core: &NodeCore, client: &Client) -> bool {
+fn stays_connected(core: &NodeCore, client: &Client) -> bool {
     let last = client.last_command().and_then(|id| crate::commands::table().all().get(id).copied());
     Some(client.to.port()) == core.config().sentinel_port()
         || last.is_some_and(|command| [command.spec.container, command.spec.name].contains(&"standby"))
@@ -64,7 +64,7 @@ pub(super) async fn run(core: Arc<NodeCore>) {
         limit_backlog(&core, &clock);
         evict_clients(&core);
         lease_watch.tick(&core.engine, &core.clients);
-        departure::close_former_writers(&core.clients, core.now(), |client| is_no_writer(&core, client));
+        departure::close_former_writers(&core.clients, core.now(), |client| stays_connected(&core, client));
         core.acl.tick(core.now());
         core.engine.log.follow_required(core.config());
         count = count.wrapping_add(1);

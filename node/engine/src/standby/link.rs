@@ -177,8 +177,8 @@ impl Link {
         let Some((limit, bytes_max)) = self.memory_limits() else { return Ok(()) };
         let is_full = !update.effects.is_empty() && self.follower.core.engine.memory.counted() > bytes_max;
         // Encoded effects repeat their key, so they can be several times as large as the value that they build.
-        let is_endless = (self.effects.len() + self.copy.len()) / 4 > bytes_max;
-        if is_full || is_endless { Err(FollowError::Memory { limit }) } else { Ok(()) }
+        let is_buffer_too_large = (self.effects.len() + self.copy.len()) / 4 > bytes_max;
+        if is_full || is_buffer_too_large { Err(FollowError::Memory { limit }) } else { Ok(()) }
     }
 
     /// Fails if `commit` announces a copy that is larger than the slots which it replaces, and the growth would

@@ -129,7 +129,7 @@ fn judge_standby(topology: &Topology, caller: &Peer, pair: u64) -> Result<Option
         ));
     }
     if let Some(own) = topology.pairing.as_deref() {
-        return judge_return(own, caller).map(|()| None);
+        return check_existing_pairing(own, caller).map(|()| None);
     }
     if caller.pairing.is_some() {
         let why = "the standby still has a pairing, which this source is not part of: run `capstan standby detach` \
@@ -149,7 +149,7 @@ fn judge_standby(topology: &Topology, caller: &Peer, pair: u64) -> Result<Option
 }
 
 /// Checks that `caller` may follow a cluster that has the pairing `own` already, which then stays as it is.
-fn judge_return(own: &Pairing, caller: &Peer) -> Result<(), String> {
+fn check_existing_pairing(own: &Pairing, caller: &Peer) -> Result<(), String> {
     let theirs = caller.side_of(own);
     if theirs.is_none() && own.peer_group != caller.group {
         return Err(format!(

@@ -31,7 +31,7 @@ pub(super) fn reasons(core: &NodeCore) -> Vec<Reason> {
 /// writes, because no other node could serve its clients. But writers must not settle on a standby.
 pub(super) fn not_primary(core: &NodeCore) -> Vec<Reason> {
     let reason = loading(core).or_else(|| match core.engine.role() {
-        _ if core.engine.view().is_read_only() => core.engine.view().pair_role().and_then(in_pair),
+        _ if core.engine.view().is_read_only() => core.engine.view().pair_role().and_then(why_no_writes),
         _ if core.engine.serving.covers(core.now()) => None,
         Role::Replica { .. } => Some(Reason::new("replica", "this node is a replica")),
         Role::Primary => Some(Reason::new("no-lease", "this node holds no lease: see `capstan check`")),
@@ -46,12 +46,12 @@ pub(super) fn not_active(core: &NodeCore) -> Vec<Reason> {
         ViewSource::Saved => {
             Some(Reason::new("registering", "the node has no state from the meta group yet"))
         }
-        ViewSource::Alone | ViewSource::Live => view.pair_role().and_then(in_pair),
+        ViewSource::Alone | ViewSource::Live => view.pair_role().and_then(why_no_writes),
     })
 }
 
 /// Returns why a cluster in `role` takes no writes.
-fn in_pair(role: PairRole) -> Option<Reason> {
+fn why_no_writes(role: PairRole) -> Option<Reason> {
     let text = match role {
         PairRole::Active => return None,
         PairRole::Demoting => "this cluster has paused writes for a switchover",

@@ -38,7 +38,7 @@ struct Checked {
 
 impl Checked {
     /// Returns what the operator confirms: the consequences, and the source's count of losses.
-    fn stakes(&self) -> (Vec<String>, Option<u64>) {
+    fn consent_terms(&self) -> (Vec<String>, Option<u64>) {
         (decide::consequences(&self.view, self.start), self.source.pairing.as_ref().map(|it| it.losses))
     }
 }
@@ -57,7 +57,7 @@ pub(super) async fn run(mut client: Client, flags: &FollowArgs, args: &StandbyAr
     if !consequences.is_empty() && !steps.yes {
         prompt::confirm(steps, &format!("Follow {address}?")).await?;
         let confirmed = std::mem::replace(&mut checked, check(&mut client, address).await?);
-        if confirmed.stakes() != checked.stakes() {
+        if confirmed.consent_terms() != checked.consent_terms() {
             return Err(Ended::refused(
                 "nothing was done: a cluster has changed since this was shown; try again",
             ));

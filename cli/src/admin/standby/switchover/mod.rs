@@ -33,10 +33,10 @@ enum Next {
 pub(super) async fn run(mut client: Client, args: &StandbyArgs) -> Result<Ended, Ended> {
     let (steps, json) = (args.confirm_options(), args.options.json);
     let timeout = Duration::from_secs(args.options.timeout);
-    let (mut view, mut next) = check_patiently(&mut client, timeout).await?;
+    let (mut view, mut next) = check_with_retries(&mut client, timeout).await?;
     if matches!(next, Next::Begin(_)) && !steps.dry_run && !steps.yes {
         prompt::confirm(steps, "Pause the source's writes, and make this cluster the source?").await?;
-        (view, next) = check_patiently(&mut client, timeout).await?;
+        (view, next) = check_with_retries(&mut client, timeout).await?;
     }
     let from = match next {
         Next::Nothing => {
@@ -74,7 +74,7 @@ pub(super) async fn run(mut client: Client, args: &StandbyArgs) -> Result<Ended,
 }
 
 /// Repeats the checks for up to `timeout` while their obstacle may pass.
-async fn check_patiently(client: &mut Client, timeout: Duration) -> Result<(View, Next), Ended> {
+async fn check_with_retries(client: &mut Client, timeout: Duration) -> Result<(View, Next), Ended> {
     let clock = Env::real().clock;
     let deadline = clock.boot().after(timeout);
     loop {
