@@ -37,8 +37,8 @@ struct Checked {
 }
 
 impl Checked {
-    /// Returns everything to which the operator's consent refers.
-    fn stakes(&self) -> (Vec<String>, Option<u64>) {
+    /// Returns what the operator confirms: the consequences, and the source's count of losses.
+    fn consent_terms(&self) -> (Vec<String>, Option<u64>) {
         (decide::consequences(&self.view, self.start), self.source.pairing.as_ref().map(|it| it.losses))
     }
 }
@@ -57,7 +57,7 @@ pub(super) async fn run(mut client: Client, flags: &FollowArgs, args: &StandbyAr
     if !consequences.is_empty() && !steps.yes {
         prompt::confirm(steps, &format!("Follow {address}?")).await?;
         let confirmed = std::mem::replace(&mut checked, check(&mut client, address).await?);
-        if confirmed.stakes() != checked.stakes() {
+        if confirmed.consent_terms() != checked.consent_terms() {
             return Err(Ended::refused(
                 "nothing was done: a cluster has changed since this was shown; try again",
             ));
@@ -131,7 +131,7 @@ async fn check(client: &mut Client, address: &str) -> Result<Checked, Ended> {
     }
     let source = source.ok_or_else(|| refused("no node of this cluster has answered".to_owned()))?;
     let start = decide::decide(&view, &ask::answers(&inspector, members).await, &source).map_err(refused)?;
-    // An unsuitable source is named first, because repairing the calls would not help then.
+    // An unsuitable source is reported before a failed call, because repairing the call would not help then.
     match failure {
         Some(why) => Err(refused(why)),
         None => Ok(Checked { view, source, start, unchecked }),
