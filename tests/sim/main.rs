@@ -50,6 +50,7 @@ mod run;
 mod seeds;
 mod sim_env;
 mod stage;
+mod standby;
 mod undisturbed;
 mod world;
 

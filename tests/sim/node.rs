@@ -23,7 +23,7 @@ pub(crate) fn secret() -> Secret {
     Secret::from_text("simulated").unwrap_or_default()
 }
 
-/// The client port of a node. Nobody listens on it; the peer port is counted from it.
+/// The client port of a node. Only the standby scenario listens on it; the peer port is counted from it.
 pub(crate) fn port(node: usize) -> u16 {
     FIRST_PORT + node as u16
 }

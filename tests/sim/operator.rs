@@ -84,6 +84,10 @@ pub(crate) struct OperatorTasks {
     pub(crate) migration: Option<Migration>,
     /// CLUSTER subcommands to request, in order.
     pub(crate) cluster_commands: VecDeque<v1::Asked>,
+    /// Other changes to request, in order.
+    pub(crate) verbs: VecDeque<Verb>,
+    /// Whether a change was sent whose outcome is not known yet.
+    is_waiting: bool,
     /// Promotions by shard number and epoch.
     pub(crate) kinds: BTreeMap<(u32, u64), Kind>,
     /// The promotions for which the history says `possible loss`.
@@ -128,11 +132,13 @@ pub(crate) async fn operate(stage: Stage, env: Env, metas: String) -> Result<(),
             }
         });
         if let Some(change) = verb {
+            stage.wishes(|wishes| wishes.is_waiting = true);
             match propose(&group, &change).await {
                 Ok(said) => stage.event(&format!("operator: {said}")),
                 // Unknown: the same request id asks again.
                 Err(_) => open = Some(change),
             }
+            stage.wishes(|wishes| wishes.is_waiting = open.is_some());
         }
     }
 }
@@ -195,8 +201,14 @@ fn fresh(env: &Env, verb: Verb) -> PendingChange {
 }
 
 impl OperatorTasks {
+    /// Returns whether every request has been answered.
+    pub(crate) fn is_idle(&self) -> bool {
+        !self.wants() && !self.is_waiting
+    }
+
     fn wants(&self) -> bool {
         !self.settings.is_empty()
+            || !self.verbs.is_empty()
             || self.migration.is_some()
             || !self.failovers.is_empty()
             || !self.cluster_commands.is_empty()
@@ -211,6 +223,9 @@ impl OperatorTasks {
     fn next(&mut self, topology: &Topology) -> Option<Verb> {
         if let Some(node) = topology.drained.first() {
             return Some(Verb::Drain(v1::DrainVerb { node: node.0.to_vec().into(), end: true }));
+        }
+        if let Some(verb) = self.verbs.pop_front() {
+            return Some(verb);
         }
         if let Some(migration) = self.migration.take() {
             return Some(Verb::BeginMigration((&migration).into()));

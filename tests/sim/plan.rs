@@ -35,18 +35,25 @@ pub(crate) enum Layout {
     Even,
     /// The shards have two replicas, one, and none. The last primary must borrow its witness.
     Uneven,
+    /// Two shards with one replica each.
+    Small,
     /// A plain group, whose one shard has all nodes.
     Plain { nodes: usize, safety: WriteSafety },
 }
 
 impl Layout {
     pub(crate) const fn shards(self) -> usize {
-        if self.is_plain() { 1 } else { SHARDS }
+        match self {
+            Self::Even | Self::Uneven => SHARDS,
+            Self::Small => 2,
+            Self::Plain { .. } => 1,
+        }
     }
 
     pub(crate) const fn nodes(self) -> usize {
         match self {
             Self::Even | Self::Uneven => NODES,
+            Self::Small => 4,
             Self::Plain { nodes, .. } => nodes,
         }
     }
@@ -63,7 +70,7 @@ impl Layout {
     pub(crate) const fn shard_of(self, node: usize) -> usize {
         match self {
             Self::Uneven if node == NODES - 1 => 0,
-            Self::Even | Self::Uneven | Self::Plain { .. } => node % self.shards(),
+            Self::Even | Self::Uneven | Self::Small | Self::Plain { .. } => node % self.shards(),
         }
     }
 

@@ -138,8 +138,21 @@ pub(crate) fn add_meta(
     disk: MemDisk,
     rules: Rules,
 ) {
-    let stage = stage.clone();
-    let peers: Vec<Peer> = (0..of).map(|at| Peer { id: at as u64 + 1, address: meta_address(at) }).collect();
+    add_meta_of(sim, stage, meta, 0..of, machine, disk, rules);
+}
+
+/// Starts one of the meta servers with the numbers in `group`.
+pub(crate) fn add_meta_of(
+    sim: &mut Sim<'static>,
+    stage: &Stage,
+    meta: usize,
+    group: std::ops::Range<usize>,
+    machine: Machine,
+    disk: MemDisk,
+    rules: Rules,
+) {
+    let (stage, id) = (stage.clone(), (meta - group.start) as u64 + 1);
+    let peers: Vec<Peer> = group.zip(1..).map(|(at, id)| Peer { id, address: meta_address(at) }).collect();
     let name = machine.name.clone();
     let incarnations = Arc::new(Mutex::new(0u64));
     sim.host(name.clone(), move || {
@@ -150,7 +163,7 @@ pub(crate) fn add_meta(
         };
         let env = machine.env(&stage.now, &disk, incarnation, rules);
         let config = MetaConfig {
-            id: meta as u64 + 1,
+            id,
             listen: meta_address(meta),
             announce: None,
             monitor: Default::default(),

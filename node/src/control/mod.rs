@@ -44,6 +44,8 @@ pub(crate) mod propose;
 mod refusals;
 pub(crate) mod register;
 mod settings;
+#[doc(hidden)]
+pub mod simulated;
 pub(crate) mod stall;
 pub(crate) mod standby;
 pub mod supervised;
