@@ -6,6 +6,7 @@ use crate::admin::in_sync;
 use crate::admin::view::View;
 use capstan_meta::monitor::service::{Refused, Service, ShardService, min_replicas_to_write};
 use capstan_proto::ids::NodeId;
+use capstan_proto::pairing::PairRole;
 use capstan_proto::refusal::Refusal;
 use capstan_proto::settings::{FULL_COVERAGE, MIN_IN_SYNC, MIN_REPLICAS_TO_WRITE};
 
@@ -66,6 +67,7 @@ pub(super) fn shards_that(shards: &[&ShardService], singular: &str, plural: &str
 fn of_node(view: &View, shard: &ShardService, node: NodeId, refusal: Refusal) -> Option<Finding> {
     let (at, subject) = (view.address(node), Subject::node(view, node));
     let effect = effect(&[shard], refusal);
+    let is_standby = view.topology.pairing.as_ref().is_some_and(|pairing| pairing.role == PairRole::Standby);
     let has_disk_finding =
         || view.topology.nodes.get(&node).and_then(|row| disk_finding(view, row)).is_some();
     let (kind, what, advice) = match refusal {
@@ -86,6 +88,7 @@ fn of_node(view: &View, shard: &ShardService, node: NodeId, refusal: Refusal) ->
             Kind::OutOfMemory,
             format!("{effect}: its primary {at} is at maxmemory, and can evict no key"),
             match view.topology.is_plain() {
+                _ if is_standby => "raise the limit with `capstan settings set maxmemory BYTES`: a standby needs room for all of the source's data",
                 true => "raise the limit with `capstan settings set maxmemory BYTES`, or delete keys; `capstan keys --big` finds the largest",
                 false => "raise the limit with `capstan settings set maxmemory BYTES`, add a shard, or delete keys; `capstan keys --big` finds the largest",
             }

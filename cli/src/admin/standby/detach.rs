@@ -52,7 +52,8 @@ async fn tell_source(client: &mut Client, view: &View, own: &Pairing) -> Result<
 /// Says what the end of the pairing means for this cluster.
 fn consequence(own: &Pairing) -> String {
     if own.role.is_source() {
-        return "this cluster goes on accepting writes, and no longer has a standby".to_owned();
+        return "this cluster goes on accepting writes, and no longer has a standby. The standby can follow again \
+                only after it is detached and emptied".to_owned();
     }
     let missing = match side::uncopied_slots(own) {
         0 => String::new(),

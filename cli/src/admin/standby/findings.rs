@@ -2,7 +2,7 @@
 
 use super::ask;
 use super::report::{Report, STOPPED, STOPPED_ADVICE, lag_text};
-use super::side::Side;
+use super::side::{OtherCluster, Side};
 use crate::admin::client::Client;
 use crate::admin::finding::{Finding, Kind, Severity, Subject};
 use crate::admin::view::View;
@@ -13,12 +13,14 @@ use capstan_proto::rpc::v1;
 /// A standby that lags by more than this is reported.
 const LAG_MS_MAX: u64 = 30_000;
 const LINK_ADVICE: &str = "check the other cluster, the network, and the `standby-*` settings";
+const MEMORY_ADVICE: &str = "raise the standby's limit with `capstan settings set maxmemory BYTES`";
 
 /// What the primaries have said about the pair. It describes only the generation and role in which they were asked.
 #[derive(Debug, Clone, Default)]
 pub(in crate::admin) struct Observation {
     asked_in: Option<(PairGeneration, PairRole)>,
     lag_ms: Option<u64>,
+    other: Option<OtherCluster>,
     findings: Vec<Finding>,
 }
 
@@ -32,7 +34,12 @@ impl Observation {
     }
 
     fn of(view: &View, report: &Report) -> Self {
-        Self { asked_in: generation_and_role(view), lag_ms: report.lag_ms, findings: findings(view, report) }
+        Self {
+            asked_in: generation_and_role(view),
+            lag_ms: report.lag_ms,
+            other: report.other,
+            findings: findings(view, report),
+        }
     }
 
     fn describes(&self, view: &View) -> bool {
@@ -50,7 +57,9 @@ impl Observation {
         let side = Side::of(view)?;
         let lag = lag_text(self.lag_ms.filter(|_| self.describes(view)));
         let is_fenced = side.role == Some(PairRole::Fenced);
-        Some(if is_fenced { side.line() } else { format!("{}; lag {lag}", side.line()) })
+        let other = self.other.filter(|_| self.describes(view));
+        let role = side.line_with(other);
+        Some(if is_fenced || other.is_some() { role } else { format!("{role}; lag {lag}") })
     }
 }
 
@@ -77,7 +86,12 @@ fn findings(view: &View, report: &Report) -> Vec<Finding> {
     for link in &report.links {
         let kind = if is_standby && !link.is_up { Kind::StandbyLinkDown } else { Kind::StandbyTrouble };
         let found = link.problem().map(|what| Finding::new(kind, Subject::node(view, link.id), what));
-        findings.extend(found.map(|found| found.advise(LINK_ADVICE)));
+        let advice = if link.trouble.contains("maxmemory") { MEMORY_ADVICE } else { LINK_ADVICE };
+        findings.extend(found.map(|found| found.advise(advice)));
+    }
+    for &id in &report.primaries_without_link {
+        let what = format!("node {} has no link to the source", view.address(id));
+        findings.push(Finding::new(Kind::StandbyLinkDown, Subject::node(view, id), what).advise(LINK_ADVICE));
     }
     for trouble in &report.trouble {
         let what = format!("the standby may fall behind: {}", trouble.sentence());
@@ -85,7 +99,10 @@ fn findings(view: &View, report: &Report) -> Vec<Finding> {
     }
     if let Some(what) = report.absence() {
         let advice = "run `capstan standby` on the standby; if that is gone for good, run `capstan standby detach` here";
-        findings.push(about_cluster(Kind::StandbyAbsent, what).advise(advice));
+        findings.push(
+            about_cluster(Kind::StandbyAbsent, what)
+                .advise(report.other.map_or(advice, OtherCluster::advice)),
+        );
     }
     if report.side.uncopied_slots > 0 {
         let slots = counted(report.side.uncopied_slots.into(), "slot");
@@ -160,7 +177,8 @@ mod tests {
         let mut view = paired(PairRole::Standby);
         assert!(kinds(&view, following(LAG_MS_MAX)).is_empty());
         assert_eq!(kinds(&view, following(LAG_MS_MAX + 1)), [Kind::StandbyLag]);
-        assert_eq!(kinds(&view, v1::StandbyAnswer::default()), [Kind::StandbyLag]);
+        assert_eq!(kinds(&view, v1::StandbyAnswer::default()), [Kind::StandbyLinkDown]);
+        assert_eq!(kinds(&view, v1::StandbyAnswer { slots: Vec::new(), ..following(5) }), [Kind::StandbyLag]);
         let mut answer = following(5);
         answer.links[0].trouble = "out of memory".to_owned();
         assert_eq!(kinds(&view, answer.clone()), [Kind::StandbyTrouble]);
@@ -189,5 +207,19 @@ mod tests {
         assert_eq!(kinds(&active, hearing(v1::Pairing::from(&*own(&mut standby)))), [Kind::StandbyStopped]);
         own(&mut standby).accepted_losses = 1;
         assert!(kinds(&standby, answer).is_empty());
+    }
+
+    #[test]
+    fn promoted_cluster_says_whether_the_old_source_is_fenced() {
+        let mut view = paired(PairRole::Active);
+        own(&mut view).generation.number = 2;
+        let line = |role, generation| {
+            let peer_pairing = Some(v1::Pairing::from(&*theirs(&mut peer(role, generation))));
+            let answer = v1::StandbyAnswer { peer_pairing, ..Default::default() };
+            Observation::of(&view, &report(&view, answer)).line(&view).expect("paired")
+        };
+        assert!(line(PairRole::Active, 1).ends_with("has not been reached"));
+        assert!(line(PairRole::Fenced, 2).ends_with("is fenced"));
+        assert!(line(PairRole::Standby, 2).contains("has a standby"));
     }
 }

@@ -24,7 +24,8 @@ pub(super) async fn run(mut client: Client, flags: &PromoteArgs, args: &StandbyA
     let (steps, json) = (args.confirm_options(), args.options.json);
     let view = View::fetch(&mut client).await?;
     let own = view.topology.pairing.as_deref().ok_or_else(|| Ended::refused(UNPAIRED))?;
-    if own.role == PairRole::Active {
+    // In a later generation, this may be a repeat of a promotion that has succeeded.
+    if own.role == PairRole::Active && own.generation.number > 1 {
         return Ok(print_nothing_to_do("this cluster is already the source", json));
     }
     check(own, flags).map_err(Ended::refused)?;
@@ -77,7 +78,9 @@ pub(super) async fn run(mut client: Client, flags: &PromoteArgs, args: &StandbyA
 /// Fails unless `flags` consent to everything that a promotion of this cluster loses.
 fn check(own: &Pairing, flags: &PromoteArgs) -> Result<(), String> {
     if own.role.is_source() {
-        return Err("nothing was changed: this cluster is the source; promote the standby".to_owned());
+        return Err(
+            "nothing was changed: this cluster is the source; run the command on the standby".to_owned()
+        );
     }
     if !flags.force {
         return Err(NEEDS_FORCE.to_owned());
@@ -112,7 +115,9 @@ mod tests {
         pairing.uncopied = vec![range(0, 9)];
         assert!(check(&pairing, &flags(true, false)).is_err_and(|why| why.contains("10 of the slots")));
         assert_eq!(check(&pairing, &flags(true, true)), Ok(()));
-        pairing.role = PairRole::Demoting;
-        assert!(check(&pairing, &flags(true, true)).is_err());
+        for role in [PairRole::Active, PairRole::Demoting] {
+            pairing.role = role;
+            assert!(check(&pairing, &flags(true, true)).is_err_and(|why| why.contains("on the standby")));
+        }
     }
 }

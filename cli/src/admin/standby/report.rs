@@ -3,7 +3,7 @@
 //! A slot's lag is unknown unless its primary has reported one. The lag of the cluster is that of its worst
 //! slot, so one unknown slot makes it unknown.
 
-use super::side::Side;
+use super::side::{OtherCluster, Side};
 use crate::admin::client::NoAnswer;
 use crate::admin::view::View;
 use crate::output::{self, printable};
@@ -34,6 +34,11 @@ pub(super) struct Report {
     pub(super) links: Vec<Link>,
     /// On a source: the shards whose primary has answered, and serves no link.
     pub(super) shards_without_link: Vec<u32>,
+    /// On a standby: the primaries that own slots, have answered, and have opened no link.
+    #[serde(skip)]
+    pub(super) primaries_without_link: Vec<NodeId>,
+    #[serde(skip)]
+    pub(super) other: Option<OtherCluster>,
     pub(super) trouble: Vec<Trouble>,
 }
 
@@ -83,7 +88,13 @@ pub(super) struct Trouble {
 
 impl Trouble {
     pub(super) fn sentence(&self) -> String {
-        format!("node {}: {}", self.node, self.what)
+        // The error of a failed call begins with the HOST:PORT that was called.
+        let verb = match self.what.split_once(": ") {
+            Some(("no answer", _)) => "gives",
+            Some((start, _)) if start.contains(':') && !start.contains(' ') => "cannot call",
+            _ => "reports:",
+        };
+        format!("node {} {verb} {}", self.node, self.what)
     }
 }
 
@@ -92,6 +103,7 @@ impl Report {
         let Some(pairing) = view.topology.pairing.as_deref() else { return Self::default() };
         let mut report = Self { side: Side::of(view).unwrap_or_default(), ..Self::default() };
         let mut have_all_answered = true;
+        let mut heard = Vec::new();
         for shard in view.shards() {
             let result = answers.get(&shard.primary);
             let answer = result.and_then(|result| result.as_ref().ok());
@@ -101,10 +113,15 @@ impl Report {
             }
             if let Some(answer) = answer {
                 report.add_answer(view, pairing, shard, answer);
+                heard.extend(answer.peer_pairing.as_ref().and_then(|theirs| Pairing::try_from(theirs).ok()));
             }
             if pairing.role == PairRole::Standby {
                 report.ranges.extend(ranges(view, pairing, shard, answer));
             }
+        }
+        report.source_has_lost_data = heard.iter().any(|theirs| is_stopped_by_loss(pairing, theirs));
+        if !report.links.iter().any(|link| link.is_up) {
+            report.other = OtherCluster::of(pairing, &heard);
         }
         if pairing.role.is_source() && have_all_answered && report.shards_without_link.is_empty() {
             let lags = all_known(report.links.iter().map(|link| link.lag_ms.filter(|_| link.is_up)));
@@ -126,11 +143,12 @@ impl Report {
         if !answer.trouble.is_empty() {
             self.add_trouble(view, shard.primary, &answer.trouble);
         }
-        let theirs = answer.peer_pairing.as_ref().and_then(|theirs| Pairing::try_from(theirs).ok());
-        self.source_has_lost_data |= theirs.is_some_and(|theirs| is_stopped_by_loss(pairing, &theirs));
         let has_slots = !view.topology.runs_of(shard.id).is_empty();
         if pairing.role.is_source() && has_slots && !answer.links.iter().any(|link| link.is_up) {
             self.shards_without_link.push(shard.number);
+        }
+        if pairing.role == PairRole::Standby && has_slots && answer.links.is_empty() {
+            self.primaries_without_link.push(shard.primary);
         }
         self.links.extend(answer.links.iter().map(|link| Link {
             id: shard.primary,
@@ -150,13 +168,19 @@ impl Report {
         let mut problems =
             Vec::from_iter(self.source_has_lost_data.then(|| format!("{STOPPED}; {STOPPED_ADVICE}")));
         problems.extend(self.links.iter().filter_map(Link::problem));
-        problems.extend(self.absence());
+        problems.extend(self.absence().map(|what| match self.other {
+            Some(other) => format!("{what}; {}", other.advice()),
+            None => what,
+        }));
         problems.extend(self.trouble.iter().map(Trouble::sentence));
         problems
     }
 
-    /// Names the source's shards that the standby does not follow, if there are any.
+    /// Says that no standby follows this source, or names the shards that it does not follow.
     pub(super) fn absence(&self) -> Option<String> {
+        if let Some(other) = self.other {
+            return Some(format!("no standby follows this cluster: the other cluster {}", other.state()));
+        }
         let numbers = Vec::from_iter(self.shards_without_link.iter().map(u32::to_string));
         let shards = if numbers.len() == 1 { "shard" } else { "shards" };
         (!numbers.is_empty()).then(|| format!("the standby has no link to {shards} {}", numbers.join(", ")))
@@ -164,29 +188,33 @@ impl Report {
 
     /// Says what a forced promotion of this standby would lose.
     pub(super) fn loss(&self) -> String {
-        match self.complete_before_ms {
+        let writes = |complete_before_ms: Option<u64>| match complete_before_ms {
             Some(ms) => format!("no write that was acknowledged before {}", time::date_and_time(ms)),
-            None if self.side.uncopied_slots > 0 => {
-                format!(
-                    "the keys of {} without a copy",
-                    output::counted(self.side.uncopied_slots.into(), "slot")
-                )
-            }
             None => "an unknown number of writes, because the lag of some slots is unknown".to_owned(),
+        };
+        if self.side.uncopied_slots == 0 {
+            return writes(self.complete_before_ms);
+        }
+        let slots = output::counted(self.side.uncopied_slots.into(), "slot");
+        let keys = format!("the keys of {slots} without a copy");
+        // An unknown time is less than any known one.
+        match self.ranges.iter().filter(|range| range.has_copy).map(|range| range.complete_before_ms).min() {
+            Some(oldest_ms) => format!("{keys} and, in the other slots, {}", writes(oldest_ms)),
+            None => keys,
         }
     }
 
     pub(super) fn print(&self) {
-        let mut rows = vec![("role", self.side.line())];
+        let mut rows = vec![("role", self.side.line_with(self.other))];
         rows.extend(self.side.generation.map(|number| ("generation", number.to_string())));
         match self.side.role {
             None | Some(PairRole::Fenced) => {}
             Some(PairRole::Active | PairRole::Demoting) => rows.push((
                 "lag",
-                format!(
-                    "{} on the slowest link; the standby knows the lag of each slot",
-                    lag_text(self.lag_ms)
-                ),
+                match self.lag_ms {
+                    Some(ms) => format!("{} on the slowest link", output::duration(ms)),
+                    None => "unknown here; run `capstan standby` on the standby to see it".to_owned(),
+                },
             )),
             Some(PairRole::Standby) => {
                 rows.push(("lag", lag_text(self.lag_ms)));
@@ -238,7 +266,7 @@ pub(super) fn is_stopped_by_loss(own: &Pairing, theirs: &Pairing) -> bool {
     own.generation == theirs.generation
         && source.role.is_source()
         && standby.role == PairRole::Standby
-        && source.losses > standby.accepted_losses
+        && source.losses != standby.accepted_losses
 }
 
 pub(super) fn lag_text(lag_ms: Option<u64>) -> String {
@@ -306,7 +334,7 @@ mod tests {
             assert_eq!(report(&paired(role), following(20)).lag_ms, Some(20));
             let report = Report::of(&paired(role), &Answers::from([(PRIMARY, Err(NoAnswer::NotConnected))]));
             assert_eq!((report.lag_ms, report.complete_before_ms), (None, None));
-            assert!(report.problems()[0].starts_with("node 127.0.0.1:7001: no answer"), "{report:?}");
+            assert!(report.problems()[0].starts_with("node 127.0.0.1:7001 gives no answer"), "{report:?}");
         }
     }
 
@@ -319,7 +347,12 @@ mod tests {
         assert_eq!((report(&view, unlisted).lag_ms, report(&view, untimed).lag_ms), (None, None));
         own(&mut view).uncopied = vec![range(5, 5)];
         let report = report(&view, following(20));
-        assert_eq!((report.lag_ms, report.loss().as_str()), (None, "the keys of 1 slot without a copy"));
+        let others = format!("no write that was acknowledged before {}", time::date_and_time(NOW_MS - 20));
+        assert_eq!(report.lag_ms, None);
+        assert_eq!(
+            report.loss(),
+            format!("the keys of 1 slot without a copy and, in the other slots, {others}")
+        );
     }
 
     #[test]
@@ -329,5 +362,23 @@ mod tests {
         let standby = json(&paired(PairRole::Standby));
         assert_eq!((standby["role"].as_str(), standby["generation"].as_u64()), (Some("standby"), Some(1)));
         assert_eq!(standby["links"][0]["node"], "127.0.0.1:7001");
+    }
+
+    #[test]
+    fn trouble_has_a_verb() {
+        let sentence =
+            |what: &str| Trouble { id: PRIMARY, node: "a:1".to_owned(), what: what.to_owned() }.sentence();
+        assert_eq!(sentence("b:2: cannot connect"), "node a:1 cannot call b:2: cannot connect");
+        assert_eq!(sentence("it is full: wait"), "node a:1 reports: it is full: wait");
+    }
+
+    #[test]
+    fn any_difference_in_losses_stops_the_standby() {
+        let standby = Pairing { accepted_losses: 1, ..own(&mut paired(PairRole::Standby)).clone() };
+        let source = |losses| Pairing { losses, role: PairRole::Active, ..standby.clone() };
+        assert_eq!(
+            [0, 1, 2].map(|losses| is_stopped_by_loss(&standby, &source(losses))),
+            [true, false, true]
+        );
     }
 }

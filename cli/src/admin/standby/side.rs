@@ -19,6 +19,43 @@ pub(in crate::admin) struct Side {
     pub(super) is_switching_over: bool,
 }
 
+/// Why the other cluster is not the standby of this source, as after a promotion.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum OtherCluster {
+    Unreached,
+    Fenced,
+}
+
+impl OtherCluster {
+    /// Decides from the pairings of the other cluster that the primaries have `heard`, some of which may be stale.
+    pub(super) fn of(own: &Pairing, heard: &[Pairing]) -> Option<Self> {
+        if own.role != PairRole::Active || own.generation.number <= 1 {
+            return None;
+        }
+        let current = Vec::from_iter(heard.iter().filter(|theirs| theirs.generation == own.generation));
+        if current.is_empty() {
+            return Some(Self::Unreached);
+        }
+        current.iter().all(|theirs| theirs.role == PairRole::Fenced).then_some(Self::Fenced)
+    }
+
+    pub(super) fn state(self) -> &'static str {
+        match self {
+            Self::Unreached => "has not been reached",
+            Self::Fenced => "is fenced",
+        }
+    }
+
+    pub(super) fn advice(self) -> &'static str {
+        match self {
+            Self::Unreached => {
+                "after a promotion, keep its clients cut off until it is fenced; if it is gone for good, run `capstan standby detach` here"
+            }
+            Self::Fenced => "run `capstan standby follow HOST:PORT` there, so that it rejoins as the standby",
+        }
+    }
+}
+
 fn role_name<S: Serializer>(role: &Option<PairRole>, serializer: S) -> Result<S::Ok, S::Error> {
     serializer.serialize_str(role.map_or("unpaired", PairRole::name))
 }
@@ -34,6 +71,16 @@ impl Side {
             uncopied_slots: uncopied_slots(pairing),
             is_switching_over: pairing.switchover.is_some() || pairing.role == PairRole::Demoting,
         })
+    }
+
+    /// Describes the role in one line, and the `other` cluster if that is not a standby.
+    pub(super) fn line_with(&self, other: Option<OtherCluster>) -> String {
+        match (other, self.peer_addresses.first()) {
+            (Some(other), Some(peer)) => {
+                format!("source: accepts writes; the other cluster at {peer} {}", other.state())
+            }
+            _ => self.line(),
+        }
     }
 
     /// Describes the role in one line.

@@ -85,8 +85,19 @@ impl Standby {
                 .pairing
                 .as_ref()
                 .is_some_and(|pairing| pairing.role == PairRole::Standby)
-            && self.lag().is_none_or(|lag| lag > Duration::from_millis(bound_ms))
+            && is_stale(self.lag(), Duration::from_millis(bound_ms), || self.has_slots())
     }
+
+    /// Returns false if this node's shard is known to own no slot.
+    fn has_slots(&self) -> bool {
+        let view = self.engine.view();
+        view.shard().is_none_or(|shard| !view.topology().runs_of(shard.id).is_empty())
+    }
+}
+
+/// A shard without slots has no bookmarks, and so no known lag, but it has no stale data either.
+fn is_stale(lag: Option<Duration>, bound: Duration, has_slots: impl FnOnce() -> bool) -> bool {
+    lag.is_none_or(|lag| lag > bound) && has_slots()
 }
 
 /// Returns the slots that `shard` owns.
@@ -108,5 +119,18 @@ fn write_slot_set(slots: &SlotSet) -> Vec<v1::SlotRun> {
 async fn until_logged(engine: &Engine) {
     while !with_lane(&engine.lanes, 0, |lane| lane.gathered().is_enabled()).await {
         tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_shard_with_slots_can_be_stale() {
+        let bound = Duration::from_secs(1);
+        let lags = [None, Some(bound), Some(bound * 2)];
+        assert_eq!(lags.map(|lag| is_stale(lag, bound, || true)), [true, false, true]);
+        assert!(!is_stale(None, bound, || false));
     }
 }

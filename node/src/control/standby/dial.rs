@@ -44,7 +44,9 @@ pub(crate) struct PeerError {
 pub(super) enum Failure {
     #[error("{0}")]
     Setting(String),
-    #[error("cannot connect ({0}): check the address, and standby-address-map")]
+    #[error(
+        "cannot connect ({0}): is the other cluster running? If so, check the address, and standby-address-map"
+    )]
     Connect(String),
     #[error("the TLS handshake failed ({0}): check standby-tls and standby-tls-ca-cert-file")]
     Tls(String),

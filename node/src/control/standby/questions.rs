@@ -16,6 +16,9 @@ use tokio::task::JoinSet;
 
 const QUESTION_TIMEOUT: Duration = Duration::from_secs(9);
 const _: () = assert!(QUESTION_TIMEOUT.as_millis() < WORK_TIME_MAX.as_millis());
+/// How long an address may stay silent before the next is tried too. With [`QUESTION_TIMEOUT`], this limits the
+/// number of open connections.
+const NEXT_ADDRESS_DELAY: Duration = Duration::from_millis(250);
 /// The most primaries that a check calls at a time.
 const CONCURRENT_CHECKS_MAX: usize = 32;
 
@@ -54,8 +57,8 @@ async fn ask(core: &Arc<Control>, question: v1::PeerQuestion) -> Result<v1::Peer
     })
 }
 
-/// Exchanges summaries with the node at `address`. If that is empty, tries the other cluster's nodes in turn.
-async fn reach(core: &Control, address: &str) -> Result<(Caller, Reply), String> {
+/// Exchanges summaries with the node at `address`. If that is empty, tries the other cluster's nodes.
+async fn reach(core: &Arc<Control>, address: &str) -> Result<(Caller, Reply), String> {
     if is_valid_address(address) {
         return greet(core, address).await;
     }
@@ -64,15 +67,45 @@ async fn reach(core: &Control, address: &str) -> Result<(Caller, Reply), String>
     }
     let own = core.engine.topology().pairing.clone().ok_or("this cluster is not paired with another")?;
     let heard = core.standby.peer().and_then(|summary| Peer::read((*summary).clone()).ok());
-    let mut failure = "no address of the other cluster is known".to_owned();
+    let mut attempts = Vec::new();
     for address in candidates(&own, heard.as_ref().filter(|peer| peer.side_of(&own).is_some())) {
-        match greet(core, &address).await {
-            Ok((caller, reply)) if is_other_cluster(core, &own, &reply.peer) => return Ok((caller, reply)),
-            Ok(_) => failure = format!("{address} belongs to a cluster that is not paired with this one"),
-            Err(why) => failure = why,
+        attempts.push(greet_other_cluster(Arc::clone(core), Arc::clone(&own), address));
+    }
+    first_success(attempts).await
+}
+
+/// Starts each attempt when an earlier one fails, or after [`NEXT_ADDRESS_DELAY`]. Returns the first success, or
+/// the last failure.
+async fn first_success<T, F>(attempts: Vec<F>) -> Result<T, String>
+where
+    T: Send + 'static,
+    F: Future<Output = Result<T, String>> + Send + 'static,
+{
+    let (mut waiting, mut running) = (attempts.into_iter(), JoinSet::new());
+    let mut failure = "no address of the other cluster is known".to_owned();
+    loop {
+        if let Some(attempt) = waiting.next() {
+            running.spawn(attempt);
+        }
+        match tokio::time::timeout(NEXT_ADDRESS_DELAY, running.join_next()).await {
+            Ok(Some(Ok(Ok(reached)))) => return Ok(reached),
+            Ok(Some(Ok(Err(why)))) => failure = why,
+            Ok(None) => return Err(failure),
+            Ok(Some(Err(_))) | Err(_) => {}
         }
     }
-    Err(failure)
+}
+
+async fn greet_other_cluster(
+    core: Arc<Control>,
+    own: Arc<Pairing>,
+    address: String,
+) -> Result<(Caller, Reply), String> {
+    let (caller, reply) = greet(&core, &address).await?;
+    if !is_other_cluster(&core, &own, &reply.peer) {
+        return Err(format!("{address} belongs to a cluster that is not paired with this one"));
+    }
+    Ok((caller, reply))
 }
 
 /// Returns whether `peer` is the other cluster of the pairing `own`, even if it was detached since.
@@ -148,5 +181,19 @@ mod tests {
         assert_eq!(dataset_bytes(info), Some(45));
         assert_eq!(dataset_bytes(b"used_memory:900\r\n"), None);
         assert_eq!(dataset_bytes(b"used_memory_dataset:-1\r\n"), None);
+    }
+
+    async fn attempt(outcome: Option<Result<u8, String>>) -> Result<u8, String> {
+        match outcome {
+            Some(outcome) => outcome,
+            None => std::future::pending().await,
+        }
+    }
+
+    #[tokio::test]
+    async fn silent_addresses_do_not_hide_a_live_one() {
+        assert_eq!(first_success(Vec::from([None, None, None, Some(Ok(4))].map(attempt))).await, Ok(4));
+        let refused = Err("refused".to_owned());
+        assert_eq!(first_success(vec![attempt(Some(refused.clone()))]).await, refused);
     }
 }

@@ -126,7 +126,7 @@ fn within_pair(own: &Pairing, source: &Peer) -> Result<Start, String> {
     let Some(theirs) = source.side_of(own) else {
         return Err(format!(
             "this cluster is paired with another cluster, at {}, or its source has since been detached or \
-             founded anew. To follow this one, run `capstan standby detach`, and delete all keys",
+             replaced by a new cluster. To follow this one, run `capstan standby detach`, and delete all keys",
             peer_address(own)
         ));
     };

@@ -46,7 +46,7 @@ pub(super) fn check_standby(view: &View, own: &Pairing, errors: &[Finding]) -> R
 pub(super) fn check_source(view: &View, own: &Pairing, source: &Peer) -> Result<(), Obstacle> {
     let Some(theirs) = source.side_of(own) else {
         return Err(Obstacle::Lasting(
-            "the other cluster is no longer the source of this one: it was detached, or founded anew. \
+            "the other cluster is no longer the source of this one: it was detached, or replaced by a new cluster. \
              `capstan standby detach` makes this cluster writable"
                 .to_owned(),
         ));
