@@ -86,6 +86,14 @@ impl Pairing {
         let next = self.uncopied.partition_point(|range| range.last < slot);
         self.uncopied.get(next).is_some_and(|range| range.has(slot))
     }
+
+    /// On a standby: returns a number that grows when an attempt of a switchover begins, when its first shard has
+    /// caught up, and when it ends.
+    #[must_use]
+    pub fn switchover_stage(&self) -> u64 {
+        let stage = self.switchover.as_ref().map_or(2, |ends| u64::from(!ends.standby_ends.is_empty()));
+        self.attempt.saturating_mul(3).saturating_add(stage)
+    }
 }
 
 /// The ends of both clusters' logs in a switchover, at which the clusters have the same data.

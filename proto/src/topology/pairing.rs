@@ -1,12 +1,22 @@
 //! What the pairing means for the rest of the cluster state, and its row as a message.
 
 use super::Topology;
+use crate::ids::ShardId;
 use crate::pairing::{PairRole, Pairing};
 use crate::rpc::convert::BadMessage;
 use crate::rpc::v1;
+use crate::slot::SlotRange;
+use crate::slot_set::SlotSet;
 use std::sync::Arc;
 
 impl Topology {
+    /// Returns the slots that `shard` owns.
+    #[must_use]
+    pub fn slot_set_of(&self, shard: ShardId) -> SlotSet {
+        let runs = self.runs_of(shard);
+        SlotSet::of(&Vec::from_iter(runs.iter().map(|run| SlotRange { first: run.first, last: run.last })))
+    }
+
     /// Returns whether a switchover is in progress, in which this cluster is the source or the standby.
     #[must_use]
     pub fn is_switching_over(&self) -> bool {

@@ -5,7 +5,7 @@
 //! slots keep their owners, so any move aborts it. Both are derived from a command's `Change`, in one place for all
 //! commands.
 
-use super::{event, refusal, row, slots_of, switchover};
+use super::{event, refusal, row, switchover};
 use crate::state::change::Change;
 use crate::state::promotion::{Consent, Promote};
 use crate::state::rejection::Rejection;
@@ -113,7 +113,7 @@ fn lost_slots(before: &Topology, change: &Change) -> SlotSet {
         }
     }
     if let Some(shard) = change.lost_shard {
-        lost.add_all(&slots_of(before, shard));
+        lost.add_all(&before.slot_set_of(shard));
         // A shard that imports an open slot had the keys that were moved so far.
         before.open.keys().filter(|(_, at)| *at == shard).for_each(|(slot, _)| lost.add(*slot));
     }

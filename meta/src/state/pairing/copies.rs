@@ -3,7 +3,7 @@
 //! Each report raises the shard's floor, so that a member without the reported data is not promoted as if it
 //! had it. A report names the epoch of its primary, so a promotion in between invalidates it.
 
-use super::{check_standby, event, refusal, row, slots_of, switchover, unchanged};
+use super::{check_standby, event, refusal, row, switchover, unchanged};
 use crate::state::change::Change;
 use crate::state::rejection::Rejection;
 use crate::state::{SHARDS_MAX, State};
@@ -42,7 +42,7 @@ pub(super) fn caught_up(
     let known = present.switchover.as_ref().filter(|_| present.attempt == attempt);
     let known = known.ok_or_else(|| switchover::not_in_progress(present, attempt))?;
     let shard = reporting_shard(state, end)?;
-    if SlotSet::of(&end.slots) != slots_of(&state.topology, shard.id) {
+    if SlotSet::of(&end.slots) != state.topology.slot_set_of(shard.id) {
         return Err(refusal(format!("shard {} has caught up on only some of its slots", shard.number)));
     }
     if end.slots.is_empty() || known.standby_ends.iter().any(|listed| listed.shard == shard.id) {
@@ -78,7 +78,7 @@ fn reporting_shard<'a>(state: &'a State, end: &LogEnd) -> Result<&'a ShardRow, R
         let (expected, current) = (end.position.epoch, shard.epoch);
         return Err(Rejection::StaleEpoch { shard: shard.id, expected, current });
     }
-    let owned = slots_of(&state.topology, shard.id);
+    let owned = state.topology.slot_set_of(shard.id);
     match end.slots.iter().flat_map(SlotRange::slots).find(|slot| !owned.has(*slot)) {
         Some(slot) => Err(Rejection::NotOwner { slot, shard: shard.id }),
         None => Ok(shard),

@@ -48,9 +48,10 @@ impl From<&PairingRequest> for v1::PairingChange {
                 Wire::AbortSwitchover(v1::AbortSwitchover { attempt: *attempt, why: why.clone() })
             }
             PairingStep::Copied(end) => Wire::Copied(v1::CopiedSlots { end: Some(end.into()) }),
-            PairingStep::Mirror(rows) => {
-                Wire::Mirror(v1::MirroredRows { rows: rows.iter().map(v1::Row::from).collect() })
-            }
+            PairingStep::Mirror { rows, switchover_stage } => Wire::Mirror(v1::MirroredRows {
+                rows: rows.iter().map(v1::Row::from).collect(),
+                switchover_stage: *switchover_stage,
+            }),
         };
         let (pair, generation) = request.expected.map_or((0, 0), |it| (it.pair, it.number));
         Self { pair, generation, change: Some(change) }
@@ -92,9 +93,10 @@ impl TryFrom<v1::PairingChange> for PairingRequest {
                 PairingStep::AbortSwitchover { attempt, why }
             }
             Wire::Copied(report) => PairingStep::Copied(read_end(report.end.as_ref())?),
-            Wire::Mirror(mirrored) => {
-                PairingStep::Mirror(mirrored.rows.into_iter().map(Row::try_from).collect::<Result<_, _>>()?)
-            }
+            Wire::Mirror(mirrored) => PairingStep::Mirror {
+                rows: mirrored.rows.into_iter().map(Row::try_from).collect::<Result<_, _>>()?,
+                switchover_stage: mirrored.switchover_stage,
+            },
             Wire::Promote(false)
             | Wire::Detach(false)
             | Wire::BeginSwitchover(false)

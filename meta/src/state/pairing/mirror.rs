@@ -18,8 +18,18 @@ use capstan_proto::users::{self, DEFAULT_USER, Stage, UserRow, Users};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-pub(super) fn judge(before: &Topology, present: &Pairing, mirrored: &[Row]) -> Result<Change, Rejection> {
+pub(super) fn judge(
+    before: &Topology,
+    present: &Pairing,
+    mirrored: &[Row],
+    switchover_stage: u64,
+) -> Result<Change, Rejection> {
     check_standby(present, "mirror definitions")?;
+    // Once a shard has caught up, the source's definitions are final. Rows that were fetched earlier could replace
+    // them after the coordinator's last comparison, and the standby would become the source with outdated ones.
+    if switchover_stage != present.switchover_stage() {
+        return Err(invalid("a switchover has advanced since they were fetched, so they are fetched again"));
+    }
     check_rows(mirrored)?;
     let mut rows = release_aliases(&before.search_indexes, mirrored);
     // Stages before `InUse` are not mirrored. A stage never goes back, and the Admin service commits the earlier

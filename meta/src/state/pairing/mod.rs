@@ -25,10 +25,9 @@ use super::change::{Change, EventText};
 use super::outcome::Done;
 use super::rejection::Rejection;
 use capstan_proto::event::{Kind, Subject};
-use capstan_proto::ids::{GroupId, ShardId};
+use capstan_proto::ids::GroupId;
 use capstan_proto::pairing::{Handover, LogEnd, PairGeneration, PairRole, Pairing};
 use capstan_proto::slot::{SLOTS, SlotRange};
-use capstan_proto::slot_set::SlotSet;
 use capstan_proto::topology::{Row, Topology};
 use std::sync::Arc;
 
@@ -69,8 +68,9 @@ pub enum PairingStep {
     AbortSwitchover { attempt: u64, why: String },
     /// Records that a shard of the standby has a copy of some of its slots.
     Copied(LogEnd),
-    /// Writes the source's function libraries, search indexes and ACL users.
-    Mirror(Vec<Row>),
+    /// Writes the source's function libraries, search indexes and ACL users. `switchover_stage` is the standby's
+    /// before they were fetched.
+    Mirror { rows: Vec<Row>, switchover_stage: u64 },
 }
 
 /// The cluster that a standby follows, as it has described itself.
@@ -89,7 +89,7 @@ impl PairingRequest {
     /// Returns the rows that the request mirrors from the source.
     #[must_use]
     pub fn mirrored_rows(&self) -> &[Row] {
-        if let PairingStep::Mirror(rows) = &self.step { rows } else { &[] }
+        if let PairingStep::Mirror { rows, .. } = &self.step { rows } else { &[] }
     }
 }
 
@@ -120,7 +120,9 @@ pub(super) fn judge(state: &State, request: &PairingRequest) -> Result<Change, R
         PairingStep::Activate => switchover::activate(paired()?),
         PairingStep::AbortSwitchover { attempt, why } => Ok(switchover::abort(paired()?, *attempt, why)),
         PairingStep::Copied(end) => copies::copied(state, paired()?, end),
-        PairingStep::Mirror(rows) => mirror::judge(topology, paired()?, rows),
+        PairingStep::Mirror { rows, switchover_stage } => {
+            mirror::judge(topology, paired()?, rows, *switchover_stage)
+        }
     }
 }
 
@@ -149,7 +151,7 @@ fn is_repeated(present: Option<&Pairing>, request: &PairingRequest) -> bool {
         | PairingStep::CaughtUp { .. }
         | PairingStep::AbortSwitchover { .. }
         | PairingStep::Copied(_)
-        | PairingStep::Mirror(_) => false,
+        | PairingStep::Mirror { .. } => false,
     }
 }
 
@@ -187,11 +189,6 @@ fn begin_generation(pairing: &Pairing, generation: PairGeneration, role: PairRol
         switchover: None,
         handover: None,
     }
-}
-
-fn slots_of(topology: &Topology, shard: ShardId) -> SlotSet {
-    let runs = topology.runs_of(shard);
-    SlotSet::of(&Vec::from_iter(runs.iter().map(|run| SlotRange { first: run.first, last: run.last })))
 }
 
 fn check_all_assigned(topology: &Topology) -> Result<(), Rejection> {

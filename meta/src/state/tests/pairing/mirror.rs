@@ -1,7 +1,7 @@
 //! Function libraries, search indexes and ACL users on a standby.
 
-use super::switchover::demoting;
-use super::{last_kind, refuses, source, standby, take};
+use super::switchover::{caught_up, demoting};
+use super::{abort, end, last_kind, present, refuses, source, standby, take};
 use crate::state::{Operation, PairingStep};
 use capstan_proto::event::Kind;
 use capstan_proto::level::Level;
@@ -29,8 +29,9 @@ fn user(name: &str, rules: &str, serial: u64) -> Row {
     Row::User(UserRow::User(name.into(), Some(StoredUser { rules, serial })))
 }
 
+/// Returns the step that mirrors `rows` on a standby that has never begun a switchover.
 fn mirror<const N: usize>(rows: [Row; N]) -> PairingStep {
-    PairingStep::Mirror(rows.into())
+    PairingStep::Mirror { rows: rows.into(), switchover_stage: present(&standby()).switchover_stage() }
 }
 
 #[test]
@@ -116,4 +117,16 @@ fn mirrored_rows_keep_the_rules_and_limits_of_direct_changes() {
         refuses(&mut bench, mirror([row]), words);
     }
     refuses(&mut bench, mirror([user("u", "on", 1), user("u", "off", 1)]), "each once");
+}
+
+#[test]
+fn definitions_that_were_fetched_before_a_stage_of_a_switchover_are_refused() {
+    let mut bench = standby();
+    for step in [PairingStep::BeginSwitchover, caught_up(1, 1, vec![end(7, 20, Vec::new())]), abort(1)] {
+        let switchover_stage = present(&bench).switchover_stage();
+        let mirror = |rules| PairingStep::Mirror { rows: vec![user("u", rules, 1)], switchover_stage };
+        take(&mut bench, mirror("on"));
+        take(&mut bench, step);
+        refuses(&mut bench, mirror("off"), "a switchover has advanced");
+    }
 }

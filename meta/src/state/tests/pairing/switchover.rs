@@ -34,7 +34,7 @@ pub(super) fn decide(attempt: u64, handover: Handover) -> PairingStep {
     PairingStep::Decide { attempt, handover, losses: 3 }
 }
 
-fn caught_up(attempt: u64, n: u8, source_ends: Vec<LogEnd>) -> PairingStep {
+pub(super) fn caught_up(attempt: u64, n: u8, source_ends: Vec<LogEnd>) -> PairingStep {
     PairingStep::CaughtUp { attempt, end: end(n, 8, half(n)), source_ends }
 }
 

@@ -112,7 +112,8 @@ async fn copy_definitions(shared: &Shared, own: &Pairing, address: &str) -> Resu
     let source = read.ok_or("this node is stopping")?.map_err(|bad| format!("{address} has sent {bad}"))?;
     let mut first_error = None;
     for rows in differences(shared, &source).await?.1 {
-        let change = Change::Mirror(v1::MirroredRows { rows: rows.iter().map(v1::Row::from).collect() });
+        let rows = rows.iter().map(v1::Row::from).collect();
+        let change = Change::Mirror(v1::MirroredRows { rows, switchover_stage: own.switchover_stage() });
         first_error = first_error.or(propose(core, Some(own), change).await.err());
     }
     if let Some(error) = first_error {
