@@ -82,7 +82,7 @@ const EXECUTED_FLOOR: u64 = 10_000;
 const BUDGET: u64 = 100;
 
 /// The rules that the simulation can switch off.
-const SWITCHABLE: [Rule; 23] = [
+const SWITCHABLE: [Rule; 30] = [
     Rule::DecisionsNameTheirLeader,
     Rule::PromotionIsJudged,
     Rule::LeaderCountsLonger,
@@ -106,6 +106,13 @@ const SWITCHABLE: [Rule; 23] = [
     Rule::RecordLagFirst,
     Rule::RepliesWaitForInSync,
     Rule::ReadsWaitForInSync,
+    Rule::BookmarkWithData,
+    Rule::SendBelowWatermark,
+    Rule::MoveEndsFollowing,
+    Rule::LossStopsStandby,
+    Rule::EveryPrimaryStops,
+    Rule::SourceDecides,
+    Rule::ResumeFromSameData,
 ];
 
 fn rules(without: Option<Rule>) -> Rules {

@@ -108,6 +108,22 @@ pub enum Rule {
     /// Rule `record-lag-first`: a primary acknowledges a write that no replica was sent only while the
     /// cluster state records that its replicas lag. A silent primary then gets the failure timeout.
     RecordLagFirst = 35,
+    /// Rule `bookmark-with-data`: a standby logs the source's effects in the same batch as their bookmark.
+    BookmarkWithData = 36,
+    /// Rule `send-below-watermark`: a source sends its standby only batches that a failover cannot undo.
+    SendBelowWatermark = 37,
+    /// Rule `move-ends-following`: a link stops following a slot before the slot's keys leave the shard.
+    MoveEndsFollowing = 38,
+    /// Rule `loss-stops-standby`: a source that has lost data refuses links until an operator accepts the loss.
+    LossStopsStandby = 39,
+    /// Rule `every-primary-stops`: a standby has caught up only once each primary of the source has reported
+    /// the end of its log.
+    EveryPrimaryStops = 40,
+    /// Rule `source-decides`: a standby becomes active only after it has seen the source's decision.
+    SourceDecides = 41,
+    /// Rule `resume-from-same-data`: after a switchover, the old source follows without a copy only if its log
+    /// contains the ends in the handover.
+    ResumeFromSameData = 42,
 }
 
 impl Rule {
@@ -148,6 +164,13 @@ impl Rule {
             Self::FenceEndsPromises => "fence-ends-promises",
             Self::DroppedReplicaIsOutdated => "dropped-replica-is-outdated",
             Self::RecordLagFirst => "record-lag-first",
+            Self::BookmarkWithData => "bookmark-with-data",
+            Self::SendBelowWatermark => "send-below-watermark",
+            Self::MoveEndsFollowing => "move-ends-following",
+            Self::LossStopsStandby => "loss-stops-standby",
+            Self::EveryPrimaryStops => "every-primary-stops",
+            Self::SourceDecides => "source-decides",
+            Self::ResumeFromSameData => "resume-from-same-data",
         }
     }
 }

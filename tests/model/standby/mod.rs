@@ -12,17 +12,7 @@ mod generations;
 mod runs;
 mod switchover;
 
-/// A rule that a model can be run without.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Rule {
-    BookmarkWithData,
-    SendBelowWatermark,
-    MoveEndsFollowing,
-    LossStopsStandby,
-    EveryPrimaryStops,
-    SourceDecides,
-    ResumeFromSameData,
-}
+use capstan_proto::rules::Rule;
 
 /// A cluster's role in its pair.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]

@@ -25,6 +25,8 @@ pub(super) struct Book {
     pub(super) acknowledged: BTreeMap<usize, u64>,
     /// For each tag, a number that it had before the pairing.
     pub(super) before_pairing: BTreeMap<usize, u64>,
+    /// The side that has lost the data of a shard, until it has a new copy.
+    pub(super) emptied_side: Option<usize>,
     /// The newest generation with a write, and the side that executed it.
     writer: (u64, usize),
     /// The generation of the last forced promotion. Writes of earlier ones may continue, and may be lost.
@@ -32,8 +34,8 @@ pub(super) struct Book {
 }
 
 impl Book {
-    /// Judges the two lists of `tag`, which were read at one instant.
-    pub(super) fn read(&self, tag: usize, first: &[u64], second: &[u64]) -> Result<(), String> {
+    /// Judges the two lists of `tag`, which were read on `side` at one instant.
+    pub(super) fn read(&self, side: usize, tag: usize, first: &[u64], second: &[u64]) -> Result<(), String> {
         if first != second {
             return Err(format!("state: the lists of one transaction differ: {first:?} and {second:?}"));
         }
@@ -47,7 +49,7 @@ impl Book {
             }
             previous = *number;
         }
-        match self.before_pairing.get(&tag) {
+        match self.before_pairing.get(&tag).filter(|_| self.emptied_side != Some(side)) {
             Some(old) if !first.contains(old) => Err(format!("partial: {old} is missing in {first:?}")),
             _ => Ok(()),
         }
@@ -112,10 +114,10 @@ fn torn_repeated_empty_and_lost_lists_and_a_second_source_are_noticed() {
     assert_eq!(book.wrote(write(1, 0, 1), &[]), Ok(()));
     assert_eq!(book.wrote(write(2, 0, 1), &[1]), Ok(()));
     assert_eq!(book.acknowledge(write(2, 0, 1)), Ok(()));
-    assert_eq!(book.read(0, &[1], &[1]), Ok(()));
-    assert_eq!(sign(book.read(0, &[1, 2], &[1])).as_deref(), Some("state"));
-    assert_eq!(sign(book.read(0, &[1, 2, 2], &[1, 2, 2])).as_deref(), Some("state"));
-    assert_eq!(sign(book.read(0, &[], &[])).as_deref(), Some("partial"));
+    assert_eq!(book.read(0, 0, &[1], &[1]), Ok(()));
+    assert_eq!(sign(book.read(0, 0, &[1, 2], &[1])).as_deref(), Some("state"));
+    assert_eq!(sign(book.read(0, 0, &[1, 2, 2], &[1, 2, 2])).as_deref(), Some("state"));
+    assert_eq!(sign(book.read(0, 0, &[], &[])).as_deref(), Some("partial"));
     assert_eq!(sign(book.wrote(write(3, 1, 2), &[1])).as_deref(), Some("lost"));
     assert_eq!(sign(book.wrote(write(4, 0, 1), &[1, 2])).as_deref(), Some("two sources"));
     book.force(3);

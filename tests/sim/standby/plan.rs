@@ -11,6 +11,8 @@ pub(super) enum Kind {
     Kill,
     /// A node is cut from every other machine.
     Isolate,
+    /// A node is cut from its own cluster, and still reaches the other.
+    Strand,
     /// An operator asks for a failover.
     Failover,
     KillMeta,
@@ -39,7 +41,17 @@ pub(super) enum Episode {
     CutOff,
     /// The standby is cut off and promoted by force. The old source then rejoins as the standby.
     Promotion,
+    /// A shard of the source loses its data. The standby is promoted by force, and the old source rejoins.
+    Loss,
+    /// The clusters are cut from each other just before a switchover is decided, for longer than its timeout.
+    CutAtDecision,
+    /// A replica of the source is cut off before a switchover, and replaces its primary afterwards.
+    OutdatedReplica,
 }
+
+/// Each seed has one of these.
+const RARE_EPISODES: [Episode; 5] =
+    [Episode::Promotion, Episode::CutOff, Episode::Loss, Episode::CutAtDecision, Episode::OutdatedReplica];
 
 #[derive(Debug)]
 pub(super) struct Plan {
@@ -54,14 +66,14 @@ pub(super) fn plan(seed: u64) -> Plan {
     let changes = [(None, false), (None, true), (Some(side), false), (also_moves, rng.gen_bool(0.5))];
     let mut episodes =
         Vec::from(changes.map(|(moves, switches)| Episode::Change { moves, switches, faults: faults(rng) }));
-    episodes.push(if seed.is_multiple_of(3) { Episode::Promotion } else { Episode::CutOff });
+    episodes.push(RARE_EPISODES[seed as usize % RARE_EPISODES.len()].clone());
     episodes.shuffle(rng);
     Plan { is_strict: !seed.is_multiple_of(4), episodes }
 }
 
 /// Draws at most one fault for each cluster, so that no shard loses all its data, and one between them.
 fn faults(rng: &mut SmallRng) -> Vec<Fault> {
-    let kinds = [Kind::Kill, Kind::Kill, Kind::Isolate, Kind::Failover, Kind::KillMeta];
+    let kinds = [Kind::Kill, Kind::Kill, Kind::Isolate, Kind::Strand, Kind::Failover, Kind::KillMeta];
     let mut faults = Vec::new();
     for place in 0..3 {
         let kind = if place == 2 { Kind::Separate } else { kinds[rng.gen_range(0..kinds.len())] };

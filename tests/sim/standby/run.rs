@@ -1,6 +1,6 @@
 //! One run: pairs the clusters, plays the episodes, and compares the clusters in the end.
 
-use super::plan::{Episode, Fault, Kind, Plan, plan};
+use super::plan::{Episode, Fault, Plan, plan};
 use super::world::{LAYOUT, World, moving, node_name};
 use crate::stage::Outcome;
 use capstan_proto::ids::{AttemptId, ShardId};
@@ -20,10 +20,8 @@ const WAIT_MS: u64 = 90_000;
 const CHECK_INTERVAL_MS: u64 = 200;
 /// How often a move or a switchover is requested. Only the first request meets faults.
 const TRIES: usize = 4;
-const SEPARATION: Fault =
-    Fault { kind: Kind::Separate, side: 0, index: 0, at_ms: 0, for_ms: 0, drops: false };
 
-type Checked = Result<(), String>;
+pub(super) type Checked = Result<(), String>;
 
 pub(super) fn run(seed: u64, rules: Rules, aloud: bool) -> Outcome {
     let plan = plan(seed);
@@ -39,7 +37,7 @@ pub(super) fn run(seed: u64, rules: Rules, aloud: bool) -> Outcome {
     outcome
 }
 
-fn require(holds: bool, why: &str) -> Checked {
+pub(super) fn require(holds: bool, why: &str) -> Checked {
     if holds { Ok(()) } else { Err(why.to_owned()) }
 }
 
@@ -52,7 +50,10 @@ impl World {
             let played = match episode {
                 Episode::Change { moves, switches, faults } => self.change(*moves, *switches, faults),
                 Episode::CutOff => self.cut_off(),
-                Episode::Promotion => self.promote(),
+                Episode::Promotion => self.cut_off_and_promote(),
+                Episode::Loss => self.lose_shard(),
+                Episode::CutAtDecision => self.cut_at_decision(),
+                Episode::OutdatedReplica => self.promote_outdated_replica(),
             };
             played.map_err(|why| format!("{why}\n    in episode {index}: {episode:?}"))?;
         }
@@ -81,7 +82,7 @@ impl World {
     }
 
     /// Does what `capstan standby follow` does on `side` once the source has accepted it.
-    fn follow(&mut self, side: usize) -> Checked {
+    pub(super) fn follow(&mut self, side: usize) -> Checked {
         let theirs = self.pairing(1 - side)?;
         let group = self.state(1 - side).group.ok_or("the source has no group id")?;
         let follow = v1::Follow {
@@ -131,33 +132,6 @@ impl World {
         Ok(())
     }
 
-    fn cut_off(&mut self) -> Checked {
-        self.begin(&SEPARATION);
-        self.pass(1_000)?;
-        let serial = self.users.book.lock().serial;
-        self.pass(2_000)?;
-        self.check_acknowledged(serial).map_err(|why| format!("cut off: {why}"))?;
-        self.end(&SEPARATION);
-        self.settle()?;
-        self.stages[0].count("cut off");
-        self.check_copies(None)
-    }
-
-    fn promote(&mut self) -> Checked {
-        let old = self.source()?;
-        self.begin(&SEPARATION);
-        self.pass(500)?;
-        let generation = self.pairing(old)?.generation.number + 1;
-        self.users.book.lock().force(generation);
-        self.request(1 - old, Change::Promote(true));
-        self.until(|world| require(world.pairing(1 - old)?.role == PairRole::Active, "nobody is promoted"))?;
-        self.pass(1_000)?;
-        self.end(&SEPARATION);
-        self.until(|world| require(world.pairing(old)?.role == PairRole::Fenced, "nobody is fenced"))?;
-        self.stages[0].count("forced promotions");
-        self.follow(old)
-    }
-
     /// Steps until all `faults` have begun and ended.
     fn strike(&mut self, faults: &[Fault]) -> Checked {
         let edges = faults.iter().flat_map(|it| [(it.at_ms, true, it), (it.at_ms + it.for_ms, false, it)]);
@@ -170,7 +144,7 @@ impl World {
         Ok(())
     }
 
-    fn request(&self, side: usize, change: Change) {
+    pub(super) fn request(&self, side: usize, change: Change) {
         let own = self.pairing(side).ok();
         let (pair, generation) = own.map_or((0, 0), |own| (own.generation.pair, own.generation.number));
         let verb = Verb::Pairing(v1::PairingChange { pair, generation, change: Some(change) });
@@ -186,7 +160,7 @@ impl World {
         Ok(())
     }
 
-    fn pass(&mut self, ms: u64) -> Checked {
+    pub(super) fn pass(&mut self, ms: u64) -> Checked {
         let until_ms = self.ms + ms;
         while self.ms < until_ms {
             self.step()?;
@@ -195,7 +169,7 @@ impl World {
     }
 
     /// Steps until `check` succeeds.
-    fn until(&mut self, mut check: impl FnMut(&Self) -> Checked) -> Checked {
+    pub(super) fn until(&mut self, mut check: impl FnMut(&Self) -> Checked) -> Checked {
         let until_ms = self.ms + WAIT_MS;
         loop {
             self.pass(CHECK_INTERVAL_MS)?;
@@ -208,7 +182,7 @@ impl World {
     }
 
     /// Waits until both clusters are at rest, and every node has a write to each of its tags from since then.
-    fn settle(&mut self) -> Checked {
+    pub(super) fn settle(&mut self) -> Checked {
         let mut at_rest_since = None;
         self.until(|world| {
             if let Err(why) = world.check_healthy().and_then(|()| world.source()) {
@@ -231,11 +205,11 @@ impl World {
     }
 
     /// Returns the newest cluster state of `side` that anybody has seen.
-    fn state(&self, side: usize) -> Topology {
+    pub(super) fn state(&self, side: usize) -> Topology {
         self.stages[side].shared.lock().checks.newest().cloned().unwrap_or_default()
     }
 
-    fn pairing(&self, side: usize) -> Result<Arc<Pairing>, String> {
+    pub(super) fn pairing(&self, side: usize) -> Result<Arc<Pairing>, String> {
         self.state(side).pairing.clone().ok_or_else(|| format!("side {side} is not paired"))
     }
 
@@ -244,7 +218,7 @@ impl World {
     }
 
     /// Returns the active side, if the other has a complete copy and no switchover is in progress.
-    fn source(&self) -> Result<usize, String> {
+    pub(super) fn source(&self) -> Result<usize, String> {
         let source = usize::from(self.pairing(1)?.role == PairRole::Active);
         let (active, standby) = (self.pairing(source)?, self.pairing(1 - source)?);
         let has_roles = active.role == PairRole::Active && standby.role == PairRole::Standby;
@@ -255,7 +229,7 @@ impl World {
     }
 
     /// Checks that no request or move is in progress, and that each shard could lose a node.
-    fn check_healthy(&self) -> Checked {
+    pub(super) fn check_healthy(&self) -> Checked {
         let is_strict = self.users.book.lock().is_strict;
         for (side, stage) in self.stages.iter().enumerate() {
             let state = self.state(side);
@@ -278,7 +252,7 @@ impl World {
     }
 
     /// Checks that every tag has an acknowledged write with a number above `serial`.
-    fn check_acknowledged(&self, serial: u64) -> Checked {
+    pub(super) fn check_acknowledged(&self, serial: u64) -> Checked {
         let count = self.users.book.lock().acknowledged.values().filter(|number| **number > serial).count();
         require(count == self.users.tags.len(), "the source acknowledges no writes to some slots")
     }
@@ -294,7 +268,7 @@ impl World {
                         continue;
                     }
                     let read =
-                        self.users.read(&name, &core, tag).inspect_err(|why| stage.broken(why.clone()));
+                        self.users.read(side, &name, &core, tag).inspect_err(|why| stage.broken(why.clone()));
                     if let Some(list) = read? {
                         ends.push((name, list.last().copied()));
                         lists.push(list);
@@ -309,7 +283,7 @@ impl World {
     }
 
     /// Checks that this episode has copied no slot outside `moved`.
-    fn check_copies(&self, moved: Option<SlotRange>) -> Checked {
+    pub(super) fn check_copies(&self, moved: Option<SlotRange>) -> Checked {
         let has_moved = |range: &SlotRange| moved.is_some_and(|it| it.has(range.first) && it.has(range.last));
         let copies = self.users.copies.lock();
         let needless = copies.iter().find(|(slots, _)| !slots.iter().all(has_moved));

@@ -47,14 +47,20 @@ impl Users {
     }
 
     /// Reads and judges the lists of `tag`. Returns `None` if the node redirects, refuses or waits.
-    pub(super) fn read(&self, name: &str, core: &NodeCore, tag: usize) -> Result<Option<Vec<u64>>, String> {
+    pub(super) fn read(
+        &self,
+        side: usize,
+        name: &str,
+        core: &NodeCore,
+        tag: usize,
+    ) -> Result<Option<Vec<u64>>, String> {
         let mut session = Session { authenticated: true, readonly: true, ..Session::default() };
         let lists = ["a", "b"].map(|key| {
             let (_, reply) = say(core, &mut session, &format!("LRANGE {}{key} 0 -1", self.tags[tag]));
             reply.starts_with(b"*").then(|| numbers(&reply))
         });
         let [Some(first), Some(second)] = lists else { return Ok(None) };
-        let judged = self.book.lock().read(tag, &first, &second);
+        let judged = self.book.lock().read(side, tag, &first, &second);
         judged.map_err(|why| self.locate(&why, name, tag))?;
         Ok(Some(first))
     }
@@ -101,7 +107,7 @@ fn read_and_write(port: &Port, side: usize, tag: usize) -> Result<Option<(Write,
     if side == 1 && pairing.is_none() {
         return Ok(None);
     }
-    let Some(before) = users.read(name, core, tag)? else { return Ok(None) };
+    let Some(before) = users.read(side, name, core, tag)? else { return Ok(None) };
     if pairing.as_ref().is_some_and(|pairing| pairing.role == PairRole::Standby) {
         stage.count("reads at the standby");
     }

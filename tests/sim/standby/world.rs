@@ -60,6 +60,7 @@ fn cut_links(fault: &Fault) -> Vec<(String, String)> {
     let (inside, outside) = match fault.kind {
         Kind::Separate => (servers(0), servers(1)),
         Kind::Isolate => (vec![node_name(fault.side, fault.index)], [servers(0), servers(1)].concat()),
+        Kind::Strand => (vec![node_name(fault.side, fault.index)], servers(fault.side)),
         Kind::Kill | Kind::KillMeta | Kind::Failover => return Vec::new(),
     };
     let pairs = inside.iter().flat_map(|a| outside.iter().map(move |b| (a.clone(), b.clone())));
@@ -71,7 +72,7 @@ fn victim(fault: &Fault) -> Option<String> {
     match fault.kind {
         Kind::Kill => Some(node_name(fault.side, fault.index)),
         Kind::KillMeta => Some(meta_name(metas(fault.side).start + fault.index)),
-        Kind::Isolate | Kind::Separate | Kind::Failover => None,
+        Kind::Isolate | Kind::Strand | Kind::Separate | Kind::Failover => None,
     }
 }
 

@@ -6,7 +6,7 @@
 //! shadow, in `link.rs`, bypasses the log.
 
 use super::coverage::{self, Bookmark, Coverage};
-use super::{POLL_INTERVAL, Standby, slots_of, until_logged, watermark};
+use super::{POLL_INTERVAL, Standby, until_logged, watermark};
 use crate::engine::offload::Offload;
 use crate::persistence::aside::entries::Reason;
 use crate::persistence::aside::{self, Loss};
@@ -19,6 +19,7 @@ use capstan_node_store::{Access, Data, Lane, LaneGuard, Locked};
 use capstan_proto::ids::{Position, ShardId};
 use capstan_proto::pairing::{Handover, LogEnd, PairGeneration, PairRole, Pairing};
 use capstan_proto::rpc::convert::BadMessage;
+use capstan_proto::rules::Rule;
 use capstan_proto::slot::Slot;
 use capstan_proto::topology::{ShardPhase, ShardVersions};
 use parking_lot::Mutex;
@@ -84,7 +85,7 @@ impl Follower {
             role: PrimaryRole { shard: shard.id, epoch: shard.epoch },
             generation: pairing.generation,
             accepted_losses: pairing.accepted_losses,
-            slots: slots_of(view.topology(), shard.id),
+            slots: view.topology().slot_set_of(shard.id),
             displaced: Mutex::default(),
             losses: pairing.losses,
             versions: view.topology().slot_versions.of(shard.id),
@@ -106,7 +107,7 @@ impl Follower {
     pub fn is_current(&self) -> bool {
         let topology = self.core.engine.topology();
         self.has_role()
-            && slots_of(&topology, self.role.shard) == self.slots
+            && topology.slot_set_of(self.role.shard) == self.slots
             && topology.slot_versions.of(self.role.shard) == self.versions
     }
 
@@ -191,7 +192,9 @@ impl Follower {
     /// Returns whether this node's data is that of its shard at the switchover (rule `resume-from-same-data`).
     fn has_end(&self, handover: &Handover) -> bool {
         let mut ends = handover.source_ends.iter().filter(|end| end.shard == self.role.shard).peekable();
-        ends.peek().is_some() && ends.all(|end| self.core.engine.log.holds(end.position))
+        let engine = &self.core.engine;
+        ends.peek().is_some() && ends.all(|end| engine.log.holds(end.position))
+            || !engine.env.rules.on(Rule::ResumeFromSameData)
     }
 
     async fn add_bookmarks(self: &Arc<Self>, groups: Vec<(Bookmark, SlotSet)>) -> Result<(), FollowError> {

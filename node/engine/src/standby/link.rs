@@ -20,6 +20,7 @@ use capstan_node_store::{Change, Data, Effect, Lane, codec};
 use capstan_proto::ids::ShardId;
 use capstan_proto::pairing::read_position;
 use capstan_proto::rpc::v1;
+use capstan_proto::rules::Rule;
 use capstan_proto::slot::Slot;
 use std::sync::Arc;
 
@@ -215,7 +216,8 @@ impl Link {
         let (left, joined) = (read_slot_set(&commit.left)?, read_slot_set(&commit.joined)?);
         let effects = Bytes::from(std::mem::take(&mut self.effects));
         let copy = if commit.ends_copy { Bytes::from(std::mem::take(&mut self.copy)) } else { Bytes::new() };
-        let mut touched = check_effects(&effects, self.follower.core.engine.lanes.databases())?;
+        let engine = &self.follower.core.engine;
+        let mut touched = check_effects(&effects, engine.lanes.databases())?;
         touched.add_all(&left);
         if !touched.is_subset(&self.followed) || !joined.is_subset(&self.follower.slots) {
             return Err(FollowError::Unexpected("a slot that was not requested"));
@@ -227,7 +229,10 @@ impl Link {
         let after = Bookmark {
             source: Some((self.source, read_position(commit.position))),
             as_of_ms: if commit.as_of_ms == 0 { known_ms } else { commit.as_of_ms },
-            final_attempt: commit.final_attempt,
+            final_attempt: match engine.env.rules.on(Rule::EveryPrimaryStops) {
+                true => commit.final_attempt,
+                false => engine.topology().pairing.as_ref().map_or(0, |pairing| pairing.attempt),
+            },
         };
         let follows_any = !self.followed.is_empty();
         Ok(Commit {
@@ -251,10 +256,21 @@ impl Link {
             watermark::until_safe(engine, follower.shard(), self.copy_batch).await;
         }
         slots.add_all(&commit.joined);
+        let late_bookmark =
+            (!engine.env.rules.on(Rule::BookmarkWithData)).then(|| commit.stored_bookmark(follower));
         if !slots.is_empty() || commit.follows_any {
             let (batch, ()) =
                 follower.write(slots, move |follower, data| commit.apply(follower, data)).await?;
             self.copy_batch = if is_copy { batch } else { self.copy_batch };
+        }
+        if let Some(value) = late_bookmark {
+            tokio::time::sleep(POLL_INTERVAL).await;
+            let id = self.id;
+            let writing = follower.write(SlotSet::default(), move |_, data| {
+                data.lane(Slot::FIRST).set_bookmark(id, &value);
+                Ok(())
+            });
+            writing.await?;
         }
         Ok(())
     }
@@ -313,9 +329,15 @@ impl Commit {
             follower.displaced.lock().extend(other);
             data.lane(slot).cover(slot, self.id);
         }
-        let value = if self.follows_any { self.after.encode(follower.generation) } else { Vec::new() };
-        data.lane(Slot::FIRST).set_bookmark(self.id, &value);
+        if follower.core.engine.env.rules.on(Rule::BookmarkWithData) {
+            data.lane(Slot::FIRST).set_bookmark(self.id, &self.stored_bookmark(follower));
+        }
         Ok(())
+    }
+
+    /// Returns the value of the link's bookmark after the commit. An empty value deletes it.
+    fn stored_bookmark(&self, follower: &Follower) -> Vec<u8> {
+        if self.follows_any { self.after.encode(follower.generation) } else { Vec::new() }
     }
 }
 

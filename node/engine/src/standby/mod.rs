@@ -26,12 +26,9 @@ use crate::engine::Engine;
 use crate::persistence::Persistence;
 use crate::replication::snapshot::with_lane;
 use capstan_node_store::slot_set::SlotSet;
-use capstan_proto::ids::ShardId;
 use capstan_proto::pairing::{PairRole, read_slots, write_slots};
 use capstan_proto::rpc::convert::BadMessage;
 use capstan_proto::rpc::v1;
-use capstan_proto::slot::SlotRange;
-use capstan_proto::topology::Topology;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
@@ -98,13 +95,6 @@ impl Standby {
 /// A shard without slots has no bookmarks, and so no known lag, but it has no stale data either.
 fn is_stale(lag: Option<Duration>, bound: Duration, has_slots: impl FnOnce() -> bool) -> bool {
     lag.is_none_or(|lag| lag > bound) && has_slots()
-}
-
-/// Returns the slots that `shard` owns.
-#[must_use]
-pub fn slots_of(topology: &Topology, shard: ShardId) -> SlotSet {
-    let runs = topology.runs_of(shard);
-    SlotSet::of(&Vec::from_iter(runs.iter().map(|run| SlotRange { first: run.first, last: run.last })))
 }
 
 fn read_slot_set(runs: &[v1::SlotRun]) -> Result<SlotSet, BadMessage> {

@@ -10,7 +10,7 @@
 
 use super::copy::{COPY_BYTES, SlotCopy, is_complete_here};
 use super::log_reader::LogReader;
-use super::{Standby, UPDATE_BYTES_MAX, read_slot_set, slots_of, until_logged, watermark, write_slot_set};
+use super::{Standby, UPDATE_BYTES_MAX, read_slot_set, until_logged, watermark, write_slot_set};
 use crate::engine::offload::Offload;
 use crate::log::{Frame, FrameError};
 use crate::migration::relay::Relay;
@@ -23,6 +23,7 @@ use capstan_proto::ids::{Position, ShardId};
 use capstan_proto::pairing::{PairGeneration, PairRole, read_position};
 use capstan_proto::rpc::convert::BadMessage;
 use capstan_proto::rpc::v1;
+use capstan_proto::rules::Rule;
 use capstan_proto::slot::Slot;
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -90,8 +91,7 @@ fn admit(core: &Standby, request: &v1::LinkRequest) -> Result<(PrimaryRole, Opti
     if pairing.generation != generation || !pairing.role.is_source() {
         return Err(SourceError::NotSource);
     }
-    // Rule `loss-stops-standby`.
-    if pairing.losses != request.accepted_losses {
+    if pairing.losses != request.accepted_losses && core.engine.env.rules.on(Rule::LossStopsStandby) {
         return Err(SourceError::LostData);
     }
     if topology.level.0 > request.level {
@@ -259,7 +259,7 @@ impl<'a> Session<'a> {
         if !Arc::ptr_eq(&access, &self.access) {
             let is_complete = |slot: &Slot| access.get(slot.index()).copied().is_some_and(is_complete_here);
             self.complete = self.wanted.slots().filter(is_complete).collect();
-            self.owned = slots_of(&engine.topology(), self.role.shard).intersection(&self.wanted);
+            self.owned = engine.topology().slot_set_of(self.role.shard).intersection(&self.wanted);
             self.access = access;
         }
         if has_lease && clock_ms != 0 && self.has_all_writes() {
@@ -330,7 +330,7 @@ impl<'a> Session<'a> {
     }
 
     fn leave(&mut self, slot: Slot) {
-        if self.followed.has(slot) {
+        if self.followed.has(slot) && self.core.engine.env.rules.on(Rule::MoveEndsFollowing) {
             self.followed.remove(slot);
             self.relay.emit_pending_swaps(&mut self.step.effects);
             self.relay.forget(slot);
@@ -344,7 +344,7 @@ impl<'a> Session<'a> {
     /// Waits until all that has been read is below the watermark.
     async fn until_safe(&mut self) -> Result<(), SourceError> {
         let position = self.log.position();
-        while self.safe < position {
+        while self.safe < position && self.core.engine.env.rules.on(Rule::SendBelowWatermark) {
             let waiting = watermark::until_safe(&self.core.engine, self.role.shard, position.batch.0);
             match tokio::time::timeout(IDLE_INTERVAL, waiting).await {
                 Ok(()) => self.safe = position,

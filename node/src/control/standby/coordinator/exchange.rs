@@ -14,6 +14,7 @@ use capstan_proto::env::BootInstant;
 use capstan_proto::pairing::{PairGeneration, PairRole, Pairing};
 use capstan_proto::rpc::v1::pairing_change::Change;
 use capstan_proto::rpc::v1::peer_call::Request;
+use capstan_proto::rules::Rule;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -118,6 +119,11 @@ impl<'a> Session<'a> {
             match action.clone() {
                 Action::Propose(change) => commit(self.core, own, change).await,
                 Action::Call(request) => self.call(own, Some(request)).await,
+            }
+            if matches!(action, Action::Call(Request::Decide(_)))
+                && !self.core.engine.env.rules.on(Rule::SourceDecides)
+            {
+                commit(self.core, own, Change::Activate(true)).await;
             }
             self.last_action = Some((action, self.core.engine.now().after(SHORT_INTERVAL)));
             return None;
