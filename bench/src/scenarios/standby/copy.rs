@@ -11,6 +11,7 @@ use crate::proc::peak_resident_bytes;
 use crate::report::Row;
 use crate::scenarios::load;
 use crate::servers::{Configuration, Kind, POLL_TIMEOUT, Server};
+use capstan_node::store::raw::Heap;
 use std::io;
 use std::time::Duration;
 
@@ -77,6 +78,7 @@ pub(super) fn run(
 fn first_copy(kind: &Kind, keys: u64) -> io::Result<(Measurement, Configuration)> {
     let (source, standby) = (Cluster::start(kind, 0, Wal::Off)?, Cluster::start(kind, 0, Wal::Off)?);
     load(source.primary(), "key:", keys, VALUE_BYTES)?;
+    warm_free_memory(keys);
     standby.follow(&source)?;
     let began = now();
     poll("the first copy has not ended", || {
@@ -94,6 +96,7 @@ fn full_sync(kind: &Kind, keys: u64) -> io::Result<Measurement> {
     let mut pair = Pair::start(kind)?;
     load(&pair.primary, "key:", keys, VALUE_BYTES)?;
     pair.level()?;
+    warm_free_memory(keys);
     pair.kill_replica()?;
     poll("the replica has not restarted", || {
         Ok(Admin::patient(pair.replica.address, POLL_TIMEOUT)?.pid()? != pair.replica.pid)
@@ -101,6 +104,15 @@ fn full_sync(kind: &Kind, keys: u64) -> io::Result<Measurement> {
     let began = now();
     poll("the full sync has not ended", || pair.look_if_whole(keys))?;
     Measurement::ending_now(began, &pair.primary, &pair.replica)
+}
+
+/// Fills and frees enough memory for a copy of `keys`. A virtual machine may have returned its free pages to the
+/// host, which makes their first use several times slower. Without this only the standby would pay for that,
+/// because a restarted replica reuses the pages of its previous process.
+fn warm_free_memory(keys: u64) {
+    const BYTES_PER_KEY: usize = 1200;
+    drop(std::hint::black_box(vec![1_u8; keys as usize * BYTES_PER_KEY]));
+    Heap::release_free_memory_blocking();
 }
 
 /// Waits for a condition. Unlike `try_until`, it keeps its interval, so that a long wait is timed as exactly.
