@@ -125,9 +125,8 @@ impl Connection {
         let serving = async move { Ok::<_, End>(source::serve(&standby, request, clock_ms, &sender).await) };
         let sending = async {
             while let Some(update) = updates.recv().await {
-                let message = update.encode_to_vec();
-                note_update(record, &update, message.len());
-                self.send_now(|out| out.bulk(&message)).await?;
+                note_update(record, &update);
+                self.send_bytes_now(encode_as_bulk(&update)).await?;
             }
             Ok::<_, End>(())
         };
@@ -144,16 +143,31 @@ impl Connection {
     async fn send_now(&mut self, write: impl FnOnce(&mut Reply)) -> Result<(), End> {
         let mut out = Reply::over(Vec::new(), Resp::Two);
         write(&mut out);
-        self.send(out.into_bytes(), ReplyConditions::default()).await?;
+        self.send_bytes_now(out.into_bytes()).await
+    }
+
+    async fn send_bytes_now(&mut self, bytes: Vec<u8>) -> Result<(), End> {
+        self.send(bytes, ReplyConditions::default()).await?;
         flush::flush_gathered();
         self.drain_output_to(0).await
     }
 }
 
-fn note_update(record: &SharedRecord, update: &v1::LinkUpdate, bytes: usize) {
+/// Encodes `update` directly into a bulk string, which saves a copy of its effects.
+fn encode_as_bulk(update: &v1::LinkUpdate) -> Vec<u8> {
+    let len = update.encoded_len();
+    let mut bytes = format!("${len}\r\n").into_bytes();
+    bytes.reserve_exact(len + 2);
+    // This cannot fail: a `Vec` always has room.
+    let _ = update.encode(&mut bytes);
+    bytes.extend_from_slice(b"\r\n");
+    bytes
+}
+
+fn note_update(record: &SharedRecord, update: &v1::LinkUpdate) {
     let joined = update.commit.iter().flat_map(|commit| &commit.joined);
     let status = &mut record.lock().status;
-    status.bytes += bytes as u64;
+    status.bytes += update.encoded_len() as u64;
     status.copied_slots += joined.map(|run| u64::from(run.last - run.first) + 1).sum::<u64>();
     if !std::mem::replace(&mut status.is_up, true) {
         tracing::info!(standby = %status.peer, "a standby follows this node");

@@ -58,16 +58,27 @@ pub(crate) struct PieceTaker<'a> {
     core: &'a Arc<Engine>,
     copy: u64,
     slots: SlotSelection,
-    /// When the current stretch of work began.
+    stretch: WorkStretch,
+}
+
+/// The work of a slot stream since it last had the chance to rest.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct WorkStretch {
     since: BootInstant,
     /// The number of commands that the node had processed at `since`.
     processed: u64,
 }
 
+impl WorkStretch {
+    pub(crate) fn begin(core: &Engine) -> Self {
+        Self { since: core.env.clock.boot(), processed: core.stats.processed.load(Relaxed) }
+    }
+}
+
 impl<'a> PieceTaker<'a> {
     #[must_use]
     pub(crate) fn new(core: &'a Arc<Engine>, copy: u64, which: SlotSelection) -> Self {
-        Self { core, copy, slots: which, since: core.env.clock.boot(), processed: 0 }
+        Self { core, copy, slots: which, stretch: WorkStretch::begin(core) }
     }
 
     /// Takes the next piece of `lane` and, before unlocking the lane, logs its marker with the number
@@ -120,17 +131,24 @@ impl<'a> PieceTaker<'a> {
     /// Sleeps for twice the time worked, up to `REST_MAX`, once the copy has worked for its slice and if
     /// clients ran commands meanwhile. Without this the copy would finish sooner, but would delay clients.
     pub(crate) async fn rest(&mut self) {
+        let mut stretch = self.stretch;
+        self.rest_in(&mut stretch).await;
+        self.stretch = stretch;
+    }
+
+    /// Like [`Self::rest`], for one of a series of small copies, which together rest like one large copy.
+    pub(crate) async fn rest_in(&self, stretch: &mut WorkStretch) {
         // A worker thread writes its deferred replies when it parks, which the copy keeps it from.
         flush::flush_gathered();
         let (clock, stats) = (&self.core.env.clock, &self.core.stats);
-        let worked = clock.boot().since(self.since);
+        let worked = clock.boot().since(stretch.since);
         if worked < self.slots.work_slice() {
             return;
         }
-        if stats.processed.load(Relaxed) != self.processed {
+        if stats.processed.load(Relaxed) != stretch.processed {
             tokio::time::sleep((2 * worked).min(REST_MAX)).await;
         }
-        (self.since, self.processed) = (clock.boot(), stats.processed.load(Relaxed));
+        *stretch = WorkStretch::begin(self.core);
     }
 }
 

@@ -6,7 +6,7 @@
 use crate::engine::Engine;
 use crate::migration::relay::Relay;
 use crate::migration::yield_to_clients;
-use crate::replication::snapshot::{PieceTaker, SlotSelection, with_lane};
+use crate::replication::snapshot::{PieceTaker, SlotSelection, WorkStretch, with_lane};
 use capstan_node_store::slot_set::SlotSet;
 use capstan_node_store::slot_stream::StreamCursor;
 use capstan_node_store::{Access, SlotTable};
@@ -71,11 +71,12 @@ impl<'a> SlotCopy<'a> {
     }
 
     /// Takes the next piece, if there is one. The relay must not be waiting for the marker of another.
-    pub(super) async fn take_piece(&mut self) {
+    /// `stretch` covers all copies of the link.
+    pub(super) async fn take_piece(&mut self, stretch: &mut WorkStretch) {
         let Some(&lane) = self.lanes.first() else { return };
         if let Some(piece) = self.taker.next(lane, &mut self.cursor, 0).await {
             self.relay.wait_for(piece);
-            self.taker.rest().await;
+            self.taker.rest_in(stretch).await;
             yield_to_clients().await;
         } else {
             self.lanes.remove(&lane);

@@ -6,6 +6,7 @@
 //! A plain group has transactions over all slots, so it must not replace them one by one. It builds a shadow,
 //! and swaps that in. Its log cannot express the swap, so its replicas get a full sync.
 
+use super::copy_buffer::CopyBuffer;
 use super::coverage::{self, Bookmark};
 use super::follower::{FollowError, Follower};
 use super::{POLL_INTERVAL, read_slot_set, watermark, write_slot_set};
@@ -35,7 +36,7 @@ pub struct Link {
     /// The effects that have arrived since the last commit.
     effects: Vec<u8>,
     /// The effects of the present copy that are not in `shadow`.
-    copy: Vec<u8>,
+    copy: CopyBuffer,
     shadow: Option<Shadow>,
     /// The batch of this node's log that contains the previous copy, or 0.
     copy_batch: u64,
@@ -53,7 +54,7 @@ struct Commit {
     touched: SlotSet,
     left: SlotSet,
     /// The copy that ends with this commit, and the slots that it replaces.
-    copy: Bytes,
+    copy: Vec<Bytes>,
     joined: SlotSet,
     /// Whether the link follows any slot after the commit. Otherwise its bookmark is deleted.
     follows_any: bool,
@@ -133,7 +134,7 @@ impl Link {
     pub async fn receive(&mut self, update: v1::LinkUpdate) -> Result<(), FollowError> {
         self.check_room(&update)?;
         self.effects.extend_from_slice(&update.effects);
-        self.copy.extend_from_slice(&update.copy);
+        self.copy.add(&update);
         let Some(commit) = update.commit else { return Ok(()) };
         self.admit_copy(&commit).await?;
         if commit.has_diverged {
@@ -199,12 +200,14 @@ impl Link {
     }
 
     async fn fill_shadow(&mut self) -> Result<(), FollowError> {
-        let (engine, copy) = (Arc::clone(&self.follower.core.engine), std::mem::take(&mut self.copy));
+        let (engine, copy) = (Arc::clone(&self.follower.core.engine), self.copy.take());
         let shadow = self.shadow.take();
         let filling = Offload::of(&engine.env).run(move || {
             let mut shadow = shadow.unwrap_or_else(|| Shadow::of(&engine.lanes));
-            check_effects(&copy, engine.lanes.databases())?;
-            effects_in(&copy).for_each(|effect| shadow.lane(effect.slot).apply(&effect));
+            for part in &copy {
+                check_effects(part, engine.lanes.databases())?;
+                effects_in(part).for_each(|effect| shadow.lane(effect.slot).apply(&effect));
+            }
             Ok::<_, FollowError>(shadow)
         });
         self.shadow = Some(filling.await.ok_or(FollowError::Stopped)??);
@@ -215,7 +218,7 @@ impl Link {
     fn validate(&mut self, commit: &v1::LinkCommit) -> Result<Commit, FollowError> {
         let (left, joined) = (read_slot_set(&commit.left)?, read_slot_set(&commit.joined)?);
         let effects = Bytes::from(std::mem::take(&mut self.effects));
-        let copy = if commit.ends_copy { Bytes::from(std::mem::take(&mut self.copy)) } else { Bytes::new() };
+        let copy = if commit.ends_copy { self.copy.take() } else { Vec::new() };
         let engine = &self.follower.core.engine;
         let mut touched = check_effects(&effects, engine.lanes.databases())?;
         touched.add_all(&left);
@@ -305,7 +308,9 @@ impl Link {
 impl Commit {
     /// Applies the commit, or nothing of it.
     fn apply(self, follower: &Follower, data: &mut Data<'_>) -> Result<(), FollowError> {
-        check_effects(&self.copy, data.lanes().databases())?;
+        for part in &self.copy {
+            check_effects(part, data.lanes().databases())?;
+        }
         let bookmarks = coverage::bookmarks_in(data.lane(Slot::FIRST), follower.generation);
         // An earlier link to the same shard may have applied a commit after this one was opened.
         let is_outdated = bookmarks.get(&self.id).is_some_and(|stored| *stored != self.before);
@@ -320,7 +325,8 @@ impl Commit {
             let frozen = Bookmark { as_of_ms: self.before.as_of_ms, ..Bookmark::default() };
             follower.add_bookmark(data, frozen, &self.left);
         }
-        for effect in effects_in(&self.copy).filter(|effect| self.joined.has(effect.slot)) {
+        let copied = self.copy.iter().flat_map(|part| effects_in(part));
+        for effect in copied.filter(|effect| self.joined.has(effect.slot)) {
             apply_effect(data.lane(effect.slot), &effect);
         }
         for slot in self.joined.slots() {

@@ -10,6 +10,7 @@
 //! * [`Link`] applies the messages of one link, each commit as one batch of the standby's own log.
 
 mod copy;
+mod copy_buffer;
 mod coverage;
 mod follower;
 mod link;

@@ -14,6 +14,7 @@ use super::{Standby, UPDATE_BYTES_MAX, read_slot_set, until_logged, watermark, w
 use crate::engine::offload::Offload;
 use crate::log::{Frame, FrameError};
 use crate::migration::relay::Relay;
+use crate::replication::snapshot::WorkStretch;
 use crate::view::lease::PrimaryRole;
 use bytes::Bytes;
 use capstan_node_store::effect::{KeyChange, SLOT_OPENED};
@@ -31,8 +32,12 @@ use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::time::Duration;
 use tokio::sync::mpsc;
 
-/// A step ends once it has this many bytes of effects, or has run for this time.
+/// A step ends once it has this many bytes of effects, which the standby applies under its lane locks.
 const STEP_BYTES: usize = 256 * 1024;
+/// A step also ends once it has this many bytes together with its part of a copy. The standby only buffers that part,
+/// and each commit costs it a write. With its last piece, such a step usually still fits into one message.
+const COPY_STEP_BYTES: usize = UPDATE_BYTES_MAX / 8 * 7;
+/// The longest that a step gathers effects and pieces.
 const STEP_TIME: Duration = Duration::from_millis(50);
 /// The pause between steps of a link that has caught up. Each step asks the replicas for an acknowledgement.
 const STEP_INTERVAL: Duration = Duration::from_millis(10);
@@ -134,6 +139,7 @@ struct Session<'a> {
     /// Relays the log for `followed`.
     relay: Relay,
     copy: Option<SlotCopy<'a>>,
+    stretch: WorkStretch,
     /// Whether the standby waits for a single copy of all wanted slots, as a plain group does.
     is_copy_of_all: bool,
     step: Step,
@@ -166,6 +172,7 @@ impl<'a> Session<'a> {
             access: Arc::default(),
             relay: Relay::new(core.engine.env.random.u64(), Arc::default(), core.engine.lanes.databases()),
             copy: None,
+            stretch: WorkStretch::begin(&core.engine),
             is_copy_of_all: false,
             step: Step::default(),
             clock_ms,
@@ -273,7 +280,8 @@ impl<'a> Session<'a> {
         let (end, until) = (engine.log.last(), engine.now().after(STEP_TIME));
         let mut is_caught_up = false;
         while !is_caught_up
-            && self.step.effects.len() + self.step.copy.len() < STEP_BYTES
+            && self.step.effects.len() < STEP_BYTES
+            && self.step.effects.len() + self.step.copy.len() < COPY_STEP_BYTES
             && engine.now() < until
         {
             if self.log.position() < end || self.copy.as_ref().is_some_and(|copy| copy.relay.is_waiting()) {
@@ -284,7 +292,9 @@ impl<'a> Session<'a> {
                 if copy.is_complete() {
                     break;
                 }
-                copy.take_piece().await;
+                // Growing the buffer piece by piece would move its bytes several times.
+                self.step.copy.reserve(UPDATE_BYTES_MAX.saturating_sub(self.step.copy.len()));
+                copy.take_piece(&mut self.stretch).await;
             } else {
                 self.begin_copy().await;
                 is_caught_up = self.copy.is_none();
