@@ -87,12 +87,17 @@ impl Pairing {
         self.uncopied.get(next).is_some_and(|range| range.has(slot))
     }
 
-    /// On a standby: returns a number that grows when an attempt of a switchover begins, when its first shard has
-    /// caught up, and when it ends.
+    /// On a standby: counts three events for each attempt of a switchover. The attempt begins, its first shard
+    /// catches up, and it ends.
     #[must_use]
-    pub fn switchover_stage(&self) -> u64 {
-        let stage = self.switchover.as_ref().map_or(2, |ends| u64::from(!ends.standby_ends.is_empty()));
-        self.attempt.saturating_mul(3).saturating_add(stage)
+    pub fn switchover_progress(&self) -> u64 {
+        const EVENTS_PER_ATTEMPT: u64 = 3;
+        let events_left = match &self.switchover {
+            Some(ends) if ends.standby_ends.is_empty() => 2,
+            Some(_) => 1,
+            None => 0,
+        };
+        self.attempt.saturating_mul(EVENTS_PER_ATTEMPT).saturating_sub(events_left)
     }
 }
 

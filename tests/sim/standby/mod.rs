@@ -66,13 +66,15 @@ fn every_seed_keeps_the_promises_of_a_standby() {
     }
 }
 
-/// Asserts that one of the seeds whose first episode `could_show_it` finds a violation with one of `signs`.
+/// Asserts that some seed finds a violation with one of `signs` while `rule` is off. It tries only the seeds in
+/// strict mode whose first episode passes `could_show_it`.
 fn finds(rule: Rule, signs: &[&str], could_show_it: impl Fn(&Episode) -> bool + Send) {
     let fits = move |plan: Plan| plan.is_strict && could_show_it(&plan.episodes[0]);
     STANDBY.finds(rule, (1..).filter(move |seed| fits(plan(*seed))).take(BUDGET), signs);
 }
 
-/// Returns whether nothing happens in `episode` but one fault of `kind`, to a first primary of `side`.
+/// Returns whether nothing happens in `episode` but one long fault of `kind`, to a node of `side` that starts as a
+/// primary.
 fn strikes_primary(episode: &Episode, kind: Kind, side: usize) -> bool {
     let Episode::Change { moves: None, switches: false, faults } = episode else { return false };
     let is_primary = |index| index < world::LAYOUT.shards();

@@ -48,9 +48,9 @@ impl From<&PairingRequest> for v1::PairingChange {
                 Wire::AbortSwitchover(v1::AbortSwitchover { attempt: *attempt, why: why.clone() })
             }
             PairingStep::Copied(end) => Wire::Copied(v1::CopiedSlots { end: Some(end.into()) }),
-            PairingStep::Mirror { rows, switchover_stage } => Wire::Mirror(v1::MirroredRows {
+            PairingStep::Mirror { rows, switchover_progress } => Wire::Mirror(v1::MirroredRows {
                 rows: rows.iter().map(v1::Row::from).collect(),
-                switchover_stage: *switchover_stage,
+                switchover_progress: *switchover_progress,
             }),
         };
         let (pair, generation) = request.expected.map_or((0, 0), |it| (it.pair, it.number));
@@ -95,7 +95,7 @@ impl TryFrom<v1::PairingChange> for PairingRequest {
             Wire::Copied(report) => PairingStep::Copied(read_end(report.end.as_ref())?),
             Wire::Mirror(mirrored) => PairingStep::Mirror {
                 rows: mirrored.rows.into_iter().map(Row::try_from).collect::<Result<_, _>>()?,
-                switchover_stage: mirrored.switchover_stage,
+                switchover_progress: mirrored.switchover_progress,
             },
             Wire::Promote(false)
             | Wire::Detach(false)

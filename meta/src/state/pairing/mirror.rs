@@ -22,13 +22,13 @@ pub(super) fn judge(
     before: &Topology,
     present: &Pairing,
     mirrored: &[Row],
-    switchover_stage: u64,
+    switchover_progress: u64,
 ) -> Result<Change, Rejection> {
     check_standby(present, "mirror definitions")?;
     // Once a shard has caught up, the source's definitions are final. Rows that were fetched earlier could replace
     // them after the coordinator's last comparison, and the standby would become the source with outdated ones.
-    if switchover_stage != present.switchover_stage() {
-        return Err(invalid("a switchover has advanced since they were fetched, so they are fetched again"));
+    if switchover_progress != present.switchover_progress() {
+        return Err(invalid("a switchover has advanced since they were fetched"));
     }
     check_rows(mirrored)?;
     let mut rows = release_aliases(&before.search_indexes, mirrored);

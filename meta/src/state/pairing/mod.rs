@@ -68,9 +68,9 @@ pub enum PairingStep {
     AbortSwitchover { attempt: u64, why: String },
     /// Records that a shard of the standby has a copy of some of its slots.
     Copied(LogEnd),
-    /// Writes the source's function libraries, search indexes and ACL users. `switchover_stage` is the standby's
-    /// before they were fetched.
-    Mirror { rows: Vec<Row>, switchover_stage: u64 },
+    /// Writes the source's function libraries, search indexes and ACL users. `switchover_progress` is the
+    /// standby's [`Pairing::switchover_progress`] when it began to fetch them.
+    Mirror { rows: Vec<Row>, switchover_progress: u64 },
 }
 
 /// The cluster that a standby follows, as it has described itself.
@@ -120,8 +120,8 @@ pub(super) fn judge(state: &State, request: &PairingRequest) -> Result<Change, R
         PairingStep::Activate => switchover::activate(paired()?),
         PairingStep::AbortSwitchover { attempt, why } => Ok(switchover::abort(paired()?, *attempt, why)),
         PairingStep::Copied(end) => copies::copied(state, paired()?, end),
-        PairingStep::Mirror { rows, switchover_stage } => {
-            mirror::judge(topology, paired()?, rows, *switchover_stage)
+        PairingStep::Mirror { rows, switchover_progress } => {
+            mirror::judge(topology, paired()?, rows, *switchover_progress)
         }
     }
 }

@@ -61,7 +61,7 @@ pub(crate) struct PieceTaker<'a> {
     stretch: WorkStretch,
 }
 
-/// The work of a slot stream since it last had the chance to rest.
+/// The period since a slot stream last had the chance to rest. All of it counts as work, also its waits.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct WorkStretch {
     since: BootInstant,
@@ -132,12 +132,12 @@ impl<'a> PieceTaker<'a> {
     /// clients ran commands meanwhile. Without this the copy would finish sooner, but would delay clients.
     pub(crate) async fn rest(&mut self) {
         let mut stretch = self.stretch;
-        self.rest_in(&mut stretch).await;
+        self.rest_if_due(&mut stretch).await;
         self.stretch = stretch;
     }
 
     /// Like [`Self::rest`], for one of a series of small copies, which together rest like one large copy.
-    pub(crate) async fn rest_in(&self, stretch: &mut WorkStretch) {
+    pub(crate) async fn rest_if_due(&self, stretch: &mut WorkStretch) {
         // A worker thread writes its deferred replies when it parks, which the copy keeps it from.
         flush::flush_gathered();
         let (clock, stats) = (&self.core.env.clock, &self.core.stats);

@@ -71,12 +71,12 @@ impl<'a> SlotCopy<'a> {
     }
 
     /// Takes the next piece, if there is one. The relay must not be waiting for the marker of another.
-    /// `stretch` covers all copies of the link.
+    /// `stretch` paces the copy, and is shared by all copies of the link.
     pub(super) async fn take_piece(&mut self, stretch: &mut WorkStretch) {
         let Some(&lane) = self.lanes.first() else { return };
         if let Some(piece) = self.taker.next(lane, &mut self.cursor, 0).await {
             self.relay.wait_for(piece);
-            self.taker.rest_in(stretch).await;
+            self.taker.rest_if_due(stretch).await;
             yield_to_clients().await;
         } else {
             self.lanes.remove(&lane);

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use capstan_proto::rpc::v1;
 
-/// A smaller part is copied out of its message, so that it keeps no larger buffer alive.
+/// Fewer bytes than this are moved out of their message, so that they keep no larger buffer alive.
 const SHARED_BYTES_MIN: usize = 64 << 10;
 
 #[derive(Debug, Default)]
@@ -16,11 +16,11 @@ pub(super) struct CopyBuffer {
 }
 
 impl CopyBuffer {
-    /// Adds the bytes of the copy in `update`. A message that consists mostly of them is kept without copying.
+    /// Adds `update.copy`. The message's buffer is shared if it has a whole step, which is large and mostly `copy`.
     pub(super) fn add(&mut self, update: &v1::LinkUpdate) {
         self.len += update.copy.len();
-        let is_whole = update.commit.is_some() && self.unfinished.is_empty();
-        if is_whole && update.copy.len() >= SHARED_BYTES_MIN.max(update.effects.len()) {
+        let is_whole_step = update.commit.is_some() && self.unfinished.is_empty();
+        if is_whole_step && update.copy.len() >= SHARED_BYTES_MIN.max(update.effects.len()) {
             self.parts.push(update.copy.clone());
             return;
         }

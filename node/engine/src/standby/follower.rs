@@ -193,8 +193,8 @@ impl Follower {
     fn has_end(&self, handover: &Handover) -> bool {
         let mut ends = handover.source_ends.iter().filter(|end| end.shard == self.role.shard).peekable();
         let engine = &self.core.engine;
-        ends.peek().is_some() && ends.all(|end| engine.log.holds(end.position))
-            || !engine.env.rules.on(Rule::ResumeFromSameData)
+        let has_all = ends.peek().is_some() && ends.all(|end| engine.log.holds(end.position));
+        has_all || !engine.env.rules.on(Rule::ResumeFromSameData)
     }
 
     async fn add_bookmarks(self: &Arc<Self>, groups: Vec<(Bookmark, SlotSet)>) -> Result<(), FollowError> {

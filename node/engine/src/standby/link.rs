@@ -234,6 +234,7 @@ impl Link {
             as_of_ms: if commit.as_of_ms == 0 { known_ms } else { commit.as_of_ms },
             final_attempt: match engine.env.rules.on(Rule::EveryPrimaryStops) {
                 true => commit.final_attempt,
+                // Only in a test: any commit counts as the last.
                 false => engine.topology().pairing.as_ref().map_or(0, |pairing| pairing.attempt),
             },
         };
@@ -259,6 +260,7 @@ impl Link {
             watermark::until_safe(engine, follower.shard(), self.copy_batch).await;
         }
         slots.add_all(&commit.joined);
+        // Only a test switches the rule off, and the bookmark then gets a later batch.
         let late_bookmark =
             (!engine.env.rules.on(Rule::BookmarkWithData)).then(|| commit.stored_bookmark(follower));
         if !slots.is_empty() || commit.follows_any {

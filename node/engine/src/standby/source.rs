@@ -34,10 +34,10 @@ use tokio::sync::mpsc;
 
 /// A step ends once it has this many bytes of effects, which the standby applies under its lane locks.
 const STEP_BYTES: usize = 256 * 1024;
-/// A step also ends once it has this many bytes together with its part of a copy. The standby only buffers that part,
-/// and each commit costs it a write. With its last piece, such a step usually still fits into one message.
+/// A step also ends once its effects and its pieces of a copy add up to this many bytes. Large steps make a copy
+/// faster, because each commit costs the standby a write. The limit leaves room in one message for a last piece.
 const COPY_STEP_BYTES: usize = UPDATE_BYTES_MAX / 8 * 7;
-/// The longest that a step gathers effects and pieces.
+/// A step takes no further frames or pieces after this time.
 const STEP_TIME: Duration = Duration::from_millis(50);
 /// The pause between steps of a link that has caught up. Each step asks the replicas for an acknowledgement.
 const STEP_INTERVAL: Duration = Duration::from_millis(10);

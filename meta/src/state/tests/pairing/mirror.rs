@@ -31,7 +31,7 @@ fn user(name: &str, rules: &str, serial: u64) -> Row {
 
 /// Returns the step that mirrors `rows` on a standby that has never begun a switchover.
 fn mirror<const N: usize>(rows: [Row; N]) -> PairingStep {
-    PairingStep::Mirror { rows: rows.into(), switchover_stage: present(&standby()).switchover_stage() }
+    PairingStep::Mirror { rows: rows.into(), switchover_progress: present(&standby()).switchover_progress() }
 }
 
 #[test]
@@ -120,11 +120,11 @@ fn mirrored_rows_keep_the_rules_and_limits_of_direct_changes() {
 }
 
 #[test]
-fn definitions_that_were_fetched_before_a_stage_of_a_switchover_are_refused() {
+fn definitions_that_were_fetched_before_a_switchover_advanced_are_refused() {
     let mut bench = standby();
     for step in [PairingStep::BeginSwitchover, caught_up(1, 1, vec![end(7, 20, Vec::new())]), abort(1)] {
-        let switchover_stage = present(&bench).switchover_stage();
-        let mirror = |rules| PairingStep::Mirror { rows: vec![user("u", rules, 1)], switchover_stage };
+        let switchover_progress = present(&bench).switchover_progress();
+        let mirror = |rules| PairingStep::Mirror { rows: vec![user("u", rules, 1)], switchover_progress };
         take(&mut bench, mirror("on"));
         take(&mut bench, step);
         refuses(&mut bench, mirror("off"), "a switchover has advanced");

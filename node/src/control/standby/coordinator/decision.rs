@@ -71,8 +71,15 @@ pub(crate) fn after_later_generation(own: &Pairing, theirs: &Pairing) -> Option<
 
 /// Returns whether `theirs` is the source of the standby `own`, and has lost no data that `own` may still have
 /// (rule `loss-stops-standby`).
-pub(super) fn is_followed(own: &Pairing, theirs: &Pairing) -> bool {
+fn is_followed(own: &Pairing, theirs: &Pairing) -> bool {
     is_source_of(own, theirs) && theirs.losses == own.accepted_losses
+}
+
+/// Returns whether `own` may take its definitions from a node with the pairing `theirs`. Once a shard has caught up
+/// in a switchover, a node that does not know of that attempt is outdated, and so may be its definitions.
+pub(super) fn may_mirror(own: &Pairing, theirs: &Pairing) -> bool {
+    let has_caught_up = own.switchover.as_ref().is_some_and(|ends| !ends.standby_ends.is_empty());
+    is_followed(own, theirs) && !(has_caught_up && theirs.attempt < own.attempt)
 }
 
 fn is_source_of(own: &Pairing, theirs: &Pairing) -> bool {

@@ -120,6 +120,7 @@ impl<'a> Session<'a> {
                 Action::Propose(change) => commit(self.core, own, change).await,
                 Action::Call(request) => self.call(own, Some(request)).await,
             }
+            // Only in a test: the standby becomes active without knowing the decision.
             if matches!(action, Action::Call(Request::Decide(_)))
                 && !self.core.engine.env.rules.on(Rule::SourceDecides)
             {

@@ -64,6 +64,8 @@ pub(super) async fn run(shared: &Shared) {
         shared.mirrored.send_replace(Progress::Copying);
         let (progress, failure) = match copy_definitions(shared, &own, &address).await {
             Ok(progress) => (progress, None),
+            // The meta group rejects such definitions. Writes may be paused, so fetch them again soon.
+            Err(_) if has_switchover_advanced(shared, &own) => (Progress::Unknown, None),
             Err(why) => (Progress::Unknown, Some(why)),
         };
         shared.mirrored.send_replace(progress);
@@ -84,8 +86,12 @@ async fn due(shared: &Shared) -> Option<(Arc<Pairing>, String)> {
     (mirror == Mirror::Behind).then_some((situation.own, address))
 }
 
+fn has_switchover_advanced(shared: &Shared, since: &Pairing) -> bool {
+    shared.situation().is_some_and(|now| now.own.switchover_progress() != since.switchover_progress())
+}
+
 fn is_source(own: &Pairing, peer: &Peer) -> bool {
-    peer.side_of(own).is_some_and(|theirs| decision::is_followed(own, theirs))
+    peer.side_of(own).is_some_and(|theirs| decision::may_mirror(own, theirs))
 }
 
 async fn copy_definitions(shared: &Shared, own: &Pairing, address: &str) -> Result<Progress, String> {
@@ -113,7 +119,8 @@ async fn copy_definitions(shared: &Shared, own: &Pairing, address: &str) -> Resu
     let mut first_error = None;
     for rows in differences(shared, &source).await?.1 {
         let rows = rows.iter().map(v1::Row::from).collect();
-        let change = Change::Mirror(v1::MirroredRows { rows, switchover_stage: own.switchover_stage() });
+        let change =
+            Change::Mirror(v1::MirroredRows { rows, switchover_progress: own.switchover_progress() });
         first_error = first_error.or(propose(core, Some(own), change).await.err());
     }
     if let Some(error) = first_error {

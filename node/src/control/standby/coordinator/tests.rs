@@ -175,10 +175,18 @@ fn coordinator_owns_slot_0_or_else_has_the_lowest_number() {
 #[test]
 fn definitions_come_only_from_the_source_of_this_generation_without_new_losses() {
     let own = pairing(Standby, 1);
-    assert!(decision::is_followed(&own, &pairing(Demoting, 1)));
+    assert!(decision::may_mirror(&own, &pairing(Demoting, 1)));
     for theirs in [pairing(Active, 2), pairing(Fenced, 1), Pairing { losses: 1, ..pairing(Active, 1) }] {
-        assert!(!decision::is_followed(&own, &theirs));
+        assert!(!decision::may_mirror(&own, &theirs));
     }
+}
+
+#[test]
+fn after_a_shard_has_caught_up_definitions_come_only_from_a_node_that_knows_the_attempt() {
+    assert!(decision::may_mirror(&switching(&[]), &source(Active, 1)));
+    let own = switching(&[(0, 9)]);
+    assert!(decision::may_mirror(&own, &source(Demoting, 2)));
+    assert!(!decision::may_mirror(&own, &source(Active, 1)));
 }
 
 #[test]
