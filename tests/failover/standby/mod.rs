@@ -2,6 +2,7 @@
 //!
 //! A failing test prints the standby status, the findings and the history of both clusters, and their logs.
 
+mod aborts;
 mod following;
 mod interruptions;
 mod losses;

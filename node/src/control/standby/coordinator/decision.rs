@@ -75,11 +75,17 @@ fn is_followed(own: &Pairing, theirs: &Pairing) -> bool {
     is_source_of(own, theirs) && theirs.losses == own.accepted_losses
 }
 
-/// Returns whether `own` may take its definitions from a node with the pairing `theirs`. Once a shard has caught up
-/// in a switchover, a node that does not know of that attempt is outdated, and so may be its definitions.
+/// Returns whether `own` may take its definitions from a node with the pairing `theirs`. A node that does not know
+/// of an attempt that the source may decide can lack the source's final definitions.
 pub(super) fn may_mirror(own: &Pairing, theirs: &Pairing) -> bool {
-    let has_caught_up = own.switchover.as_ref().is_some_and(|ends| !ends.standby_ends.is_empty());
-    is_followed(own, theirs) && !(has_caught_up && theirs.attempt < own.attempt)
+    is_followed(own, theirs) && theirs.attempt >= last_decidable_attempt(own)
+}
+
+/// Returns the newest attempt that the source may decide, as far as the standby `own` can tell. That excludes an
+/// attempt in which no shard has caught up yet, but not one that the standby has given up.
+fn last_decidable_attempt(own: &Pairing) -> u64 {
+    let has_only_begun = own.switchover.as_ref().is_some_and(|ends| ends.standby_ends.is_empty());
+    own.attempt.saturating_sub(u64::from(has_only_begun))
 }
 
 fn is_source_of(own: &Pairing, theirs: &Pairing) -> bool {
@@ -109,11 +115,12 @@ fn switchover_step(own: &Pairing, source: &Pairing, mirror: Mirror) -> Option<Ac
     let is_given_up =
         source.attempt < own.attempt || (source.attempt == own.attempt && own.switchover.is_none());
     if is_demoting && is_given_up {
-        let why = "the standby has given the switchover up".to_owned();
-        return Some(Action::Call(Request::AbortSwitchover(v1::AbortSwitchover {
-            attempt: source.attempt,
-            why,
-        })));
+        return Some(abort_at_source(source.attempt));
+    }
+    // The source may never have heard of an aborted attempt. It must, before its definitions are mirrored again.
+    let last_ended = own.attempt.saturating_sub(u64::from(own.switchover.is_some()));
+    if mirror == Mirror::Behind && is_followed(own, source) && source.attempt < last_ended {
+        return Some(abort_at_source(last_ended));
     }
     let handover = own.switchover.as_ref()?;
     if source.losses > own.accepted_losses {
@@ -139,6 +146,11 @@ fn switchover_step(own: &Pairing, source: &Pairing, mirror: Mirror) -> Option<Ac
 fn slots_caught_up(handover: &Handover) -> u32 {
     let ranges = Vec::from_iter(handover.standby_ends.iter().flat_map(|end| end.slots.iter().copied()));
     SlotSet::of(&ranges).count()
+}
+
+fn abort_at_source(attempt: u64) -> Action {
+    let why = "the standby has given the switchover up".to_owned();
+    Action::Call(Request::AbortSwitchover(v1::AbortSwitchover { attempt, why }))
 }
 
 fn abort(own: &Pairing, why: &str) -> Change {

@@ -190,6 +190,36 @@ fn after_a_shard_has_caught_up_definitions_come_only_from_a_node_that_knows_the_
 }
 
 #[test]
+fn after_an_abort_definitions_come_only_from_a_node_that_knows_the_attempt() {
+    let given_up = Pairing { switchover: None, ..switching(&[]) };
+    let next_attempt = Pairing { attempt: 3, ..switching(&[]) };
+    for own in [given_up, next_attempt] {
+        assert!(!decision::may_mirror(&own, &source(Active, 1)));
+        assert!(decision::may_mirror(&own, &source(Active, 2)));
+        assert!(decision::may_mirror(&own, &source(Demoting, 2)));
+    }
+}
+
+#[test]
+fn source_is_told_of_an_attempt_that_it_has_missed_when_definitions_must_be_mirrored() {
+    let told = |own: &Pairing, attempt, mirror| match decision::next_action(
+        own,
+        &peer(Some(source(Active, attempt))),
+        mirror,
+    ) {
+        Some(Action::Call(Request::AbortSwitchover(abort))) => Some(abort.attempt),
+        _ => None,
+    };
+    let given_up = Pairing { switchover: None, ..switching(&[]) };
+    assert_eq!(told(&given_up, 1, Mirror::Behind), Some(2));
+    assert_eq!(told(&given_up, 1, Mirror::Current), None);
+    assert_eq!(told(&given_up, 2, Mirror::Behind), None);
+    assert_eq!(told(&switching(&[]), 0, Mirror::Behind), Some(1));
+    // An outdated summary does not abort the attempt that is in progress.
+    assert_eq!(told(&switching(&[(0, 9)]), 1, Mirror::Behind), None);
+}
+
+#[test]
 fn versions_are_compared_only_within_a_meta_group() {
     let (old, mut seen) = (peer(None), peer(None).summary);
     assert!(!old.is_older_than(&seen));
