@@ -10,6 +10,7 @@ use capstan_tests::process::{signal, utility, wait_until};
 use fixture::Machines;
 use rustix::process::Signal;
 use serde_json::Value;
+use std::net::TcpStream;
 use std::process::Command;
 
 const ALL: [u8; 3] = [1, 2, 3];
@@ -86,7 +87,9 @@ fn rolling_restart_upgrades_a_machine_and_its_keeper_still_supervises() {
     }
     std::fs::remove_dir_all(machines.path(3)).expect("its directory");
     machines.start(&[3], &["--join"]);
-    machines.does(&["meta", "members", "replace", "3", "4", &machines.node(3, 50).to_string()]);
+    let new_meta = machines.node(3, 50);
+    assert!(wait_until(LIMIT, || TcpStream::connect(new_meta).is_ok()), "the meta server does not listen");
+    machines.does(&["meta", "members", "replace", "3", "4", &new_meta.to_string()]);
     let is_ready = || machines.keeper(3).output().contains("ready after");
     assert!(!is_ready(), "it holds nothing yet");
     for place in [0, 1] {
