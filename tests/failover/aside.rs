@@ -21,7 +21,7 @@ fn aside(verb: &str, dir: &Path, more: &[&str]) -> (Option<i32>, Value) {
 }
 
 /// One field of each entry.
-fn listed(dir: &Path, field: &str) -> Vec<String> {
+pub(crate) fn listed(dir: &Path, field: &str) -> Vec<String> {
     let (_, all) = aside("list", dir, &[]);
     all.as_array()
         .expect("a list")

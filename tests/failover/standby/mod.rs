@@ -6,6 +6,7 @@ mod aborts;
 mod following;
 mod interruptions;
 mod losses;
+mod lost_writes;
 mod pair;
 mod plain;
 mod pushes;

@@ -14,13 +14,15 @@ use super::room::{NoRoom, Room};
 use super::{release, replica_acks, yield_to_clients};
 use crate::engine::awake;
 use crate::migration::Migrations;
-use crate::replication::snapshot::with_lane;
+use crate::replication::snapshot::{with_lane, write_in_lane};
 use crate::replication::wire::migration::{MigrationMessage, MigrationRequest, Refusal};
 use crate::replication::wire::{Inbox, Message, Received, Side, WireError};
 use crate::replication::{ECHO_INTERVAL, LINK_TIMEOUT, apply, receiver};
+use crate::standby::FrozenSlots;
 use crate::view::lease::PrimaryRole;
 use crate::view::report::ImportProgress;
 use crate::view::slot_pause::PauseUntil;
+use capstan_node_store::bookmarks::BOOKMARK_LANE;
 use capstan_node_store::codec::DecodeError;
 use capstan_node_store::slot_set::SlotSet;
 use capstan_node_store::{Access, Lane};
@@ -289,6 +291,7 @@ impl Import<'_> {
                         (status.keys, status.bytes) = (keys, status.bytes + effects.len() as u64);
                     }
                     MigrationMessage::Keepalive => {}
+                    MigrationMessage::Frozen(record) => self.store_frozen(&record).await?,
                     MigrationMessage::End { bytes } => return self.end(bytes, status).await,
                     MigrationMessage::Request(_) | MigrationMessage::Taken { .. } => {
                         return Err(TargetError::UnexpectedMessage);
@@ -337,14 +340,29 @@ impl Import<'_> {
         Ok(())
     }
 
+    async fn store_frozen(&self, record: &FrozenSlots) -> Result<(), TargetError> {
+        let engine = &self.core.engine;
+        let storing = write_in_lane(&engine.lanes, BOOKMARK_LANE, |lane| {
+            self.has_lease().then(|| record.import(engine, lane))
+        });
+        let (stored, written) = storing.await;
+        let mut progress = self.progress.lock();
+        progress.batch = progress.batch.max(written.batch);
+        stored.ok_or(TargetError::Interrupted)
+    }
+
+    /// Returns whether this node holds a lease in the import's epoch.
+    fn has_lease(&self) -> bool {
+        let serving = &self.core.engine.serving;
+        let now = serving.now(&*self.core.engine.env.clock);
+        serving.covers(now) && serving.tenure(now).epoch == self.primary_role.epoch
+    }
+
     /// Returns whether the import may still write to `slot`. This node must hold a lease in the import's
     /// epoch, no change such as FLUSHALL may have occurred, and the slot must be staged and not about to be
     /// freed (rule `free-on-release`). Called under the lane lock (rule `check-under-lane-lock`).
     fn may_change(&self, lane: &Lane, slot: Slot) -> bool {
-        let serving = &self.core.engine.serving;
-        let now = serving.now(&*self.core.engine.env.clock);
-        serving.covers(now)
-            && serving.tenure(now).epoch == self.primary_role.epoch
+        self.has_lease()
             && lane.slot(slot).access() == Access::Staged
             && !release::is_due(&self.core.engine, self.primary_role.shard, slot, lane.slot(slot))
             && self.node_wide_changes.get(lane.number()) == Some(&lane.node_wide_changes())

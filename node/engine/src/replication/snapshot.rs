@@ -158,7 +158,7 @@ pub async fn with_lane<T>(lanes: &Lanes, number: usize, act: impl FnOnce(&mut La
 }
 
 /// Like [`with_lane`], but also returns what `act` has written.
-pub(super) async fn write_in_lane<T>(
+pub(crate) async fn write_in_lane<T>(
     lanes: &Lanes,
     number: usize,
     act: impl FnOnce(&mut Lane) -> T,

@@ -6,10 +6,11 @@
 //! shadow, in `link.rs`, bypasses the log.
 
 use super::coverage::{self, Bookmark, Coverage};
+use super::frozen;
+use super::replacing::Replacing;
 use super::{POLL_INTERVAL, Standby, until_logged, watermark};
 use crate::engine::offload::Offload;
-use crate::persistence::aside::entries::Reason;
-use crate::persistence::aside::{self, Loss};
+use crate::migration::release::is_explained;
 use crate::replication::snapshot::with_lane;
 use crate::view::lease::PrimaryRole;
 use capstan_node_store::bookmarks::{BOOKMARK_LANE, BookmarkId};
@@ -23,10 +24,10 @@ use capstan_proto::rules::Rule;
 use capstan_proto::slot::Slot;
 use capstan_proto::topology::{ShardPhase, ShardVersions};
 use parking_lot::Mutex;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
-use tokio::sync::{Notify, Semaphore};
+use tokio::sync::Notify;
 
 /// Why a standby's primary has ended a link, or cannot follow.
 #[derive(Debug, thiserror::Error)]
@@ -63,12 +64,9 @@ pub struct Follower {
     losses: u64,
     /// The shard's slot versions at that time. They change even if a slot leaves the shard and returns.
     versions: ShardVersions,
-    /// Lets only one link at a time set the keys aside.
-    setting_aside: Semaphore,
-    /// The bookmarks of the keys that were last set aside.
-    set_aside: Mutex<BTreeMap<BookmarkId, Bookmark>>,
+    pub(super) replacing: Replacing,
     is_stopped: AtomicBool,
-    /// Notified when slots have joined or left a link, or have got their last write of a switchover.
+    /// Notified when slots have joined or left a link, are released, or have got their last write of a switchover.
     pub coverage_changed: Notify,
 }
 
@@ -89,8 +87,7 @@ impl Follower {
             displaced: Mutex::default(),
             losses: pairing.losses,
             versions: view.topology().slot_versions.of(shard.id),
-            setting_aside: Semaphore::new(1),
-            set_aside: Mutex::default(),
+            replacing: Replacing::default(),
             is_stopped: AtomicBool::new(false),
             coverage_changed: Notify::new(),
         }))
@@ -149,7 +146,7 @@ impl Follower {
         let coverage = self.coverage().await;
         // An uncopied slot without a bookmark has keys only on a former source that rejoins.
         if self.has_keys_in(&coverage.uncovered.intersection(&uncopied)).await {
-            self.set_keys_aside(None).await?;
+            self.set_keys_aside().await?;
         }
         // The bookmark of an uncopied slot cannot be trusted: it may date from before a detach, or from before the
         // slot's data was lost. If the slot was only not yet reported as copied, it is copied once more.
@@ -158,7 +155,7 @@ impl Follower {
         self.add_bookmarks(vec![(Bookmark::default(), unknown)]).await
     }
 
-    async fn has_keys_in(&self, slots: &SlotSet) -> bool {
+    pub(super) async fn has_keys_in(&self, slots: &SlotSet) -> bool {
         let lanes = &self.core.engine.lanes;
         for slot in slots.slots() {
             if with_lane(lanes, lanes.of(slot), |lane| !lane.slot(slot).is_empty()).await {
@@ -166,27 +163,6 @@ impl Follower {
             }
         }
         false
-    }
-
-    /// Sets all keys aside, because the source may lack some of them (rule `set-aside-only-copy`). Does nothing if
-    /// the bookmark `diverged` has not changed since this follower last set the keys aside. If the space for such
-    /// keys is used up, this waits for an operator.
-    pub(super) async fn set_keys_aside(
-        &self,
-        diverged: Option<(BookmarkId, Bookmark)>,
-    ) -> Result<(), FollowError> {
-        let disk = &self.core.disk;
-        // A second job would cancel the first. The semaphore is never closed.
-        let _turn = self.setting_aside.acquire().await;
-        if diverged.is_some_and(|(id, bookmark)| self.set_aside.lock().get(&id) == Some(&bookmark)) {
-            return Ok(());
-        }
-        let bookmarks = coverage::read_bookmarks(&self.core.engine, self.generation).await;
-        aside::begin(disk, Loss::All(Reason::Replaced));
-        disk.aside.until_safe_to_replace().await.then_some(()).ok_or(FollowError::Stopped)?;
-        disk.aside.mark_data_changed();
-        *self.set_aside.lock() = bookmarks;
-        Ok(())
     }
 
     /// Returns whether this node's data is that of its shard at the switchover (rule `resume-from-same-data`).
@@ -241,11 +217,19 @@ impl Follower {
         deleting.await.map(drop)
     }
 
-    /// Deletes the `unused` bookmarks, and all of other generations.
+    /// Deletes the `unused` bookmarks, and all of other generations. Also forgets the frozen slots that have left
+    /// this shard.
     pub(super) fn delete_bookmarks(&self, lane: &mut Lane, unused: &[(BookmarkId, Bookmark)]) {
         let current = coverage::bookmarks_in(lane, self.generation);
-        let is_obsolete =
-            |id: &BookmarkId| current.get(id).is_none_or(|value| unused.contains(&(*id, *value)));
+        let topology = self.core.engine.topology();
+        frozen::remove_slots(lane, self.generation, |record| {
+            record.slots.slots().filter(|slot| !is_explained(&topology, self.role.shard, *slot)).collect()
+        });
+        let frozen =
+            BTreeSet::from_iter(frozen::records_in(lane, self.generation).into_iter().map(|(id, _)| id));
+        let is_obsolete = |id: &BookmarkId| {
+            !frozen.contains(id) && current.get(id).is_none_or(|value| unused.contains(&(*id, *value)))
+        };
         for id in Vec::from_iter(lane.bookmarks().map(|(id, _)| id).filter(is_obsolete)) {
             lane.set_bookmark(id, b"");
         }

@@ -9,6 +9,7 @@
 use super::copy_buffer::CopyBuffer;
 use super::coverage::{self, Bookmark};
 use super::follower::{FollowError, Follower};
+use super::frozen::{self, FrozenSlots};
 use super::{POLL_INTERVAL, read_slot_set, watermark, write_slot_set};
 use crate::engine::offload::Offload;
 use crate::replication::snapshot::with_lane;
@@ -33,6 +34,8 @@ pub struct Link {
     id: BookmarkId,
     bookmark: Bookmark,
     followed: SlotSet,
+    /// Where the keys from `source` had come from when the link began. The source checks these positions.
+    origins: Vec<FrozenSlots>,
     /// The effects that have arrived since the last commit.
     effects: Vec<u8>,
     /// The effects of the present copy that are not in `shadow`.
@@ -45,6 +48,7 @@ pub struct Link {
 
 /// A validated commit.
 struct Commit {
+    source: ShardId,
     id: BookmarkId,
     /// The link's bookmark before and after the commit.
     before: Bookmark,
@@ -53,6 +57,8 @@ struct Commit {
     /// The slots that `effects` change, and those that leave.
     touched: SlotSet,
     left: SlotSet,
+    /// The slots whose keys a copy from any shard may now replace.
+    released: SlotSet,
     /// The copy that ends with this commit, and the slots that it replaces.
     copy: Vec<Bytes>,
     joined: SlotSet,
@@ -85,7 +91,10 @@ impl Link {
         let id = found.as_ref().map_or_else(|| follower.new_bookmark_id(), |(id, _)| *id);
         // Read the slots again, because another link may have taken one just before this.
         follower.displaced.lock().remove(&id);
-        let (bookmark, followed) = follower.coverage().await.bookmarks.remove(&id).unwrap_or_default();
+        let mut coverage = follower.coverage().await;
+        let origins = Vec::from_iter(coverage.origins().filter(|origin| origin.shard == source));
+        let (bookmark, followed) = coverage.bookmarks.remove(&id).unwrap_or_default();
+        let (frozen, positions) = frozen::summarize(&origins, &followed);
         let serves_reads =
             engine.topology().pairing.as_ref().is_some_and(|pairing| pairing.uncopied.is_empty());
         let request = v1::LinkRequest {
@@ -97,6 +106,8 @@ impl Link {
             wanted: write_slot_set(&follower.slots),
             followed: write_slot_set(&followed),
             position: bookmark.source.map(|(_, position)| (&position).into()),
+            frozen: write_slot_set(&frozen),
+            positions: positions.iter().map(v1::Position::from).collect(),
             replaces_all_at_once: engine.is_in_plain_group() && (engine.has_keys() || serves_reads),
         };
         let (effects, copy, shadow, copy_batch, copied_slots) = Default::default();
@@ -108,6 +119,7 @@ impl Link {
                 id,
                 bookmark,
                 followed,
+                origins,
                 effects,
                 copy,
                 shadow,
@@ -137,15 +149,20 @@ impl Link {
         self.copy.add(&update);
         let Some(commit) = update.commit else { return Ok(()) };
         self.admit_copy(&commit).await?;
+        self.follower.note_commit(self.source);
         if commit.has_diverged {
-            self.follower.set_keys_aside(Some((self.id, self.bookmark))).await?;
+            self.follower.set_keys_aside_once(&self.origins).await?;
         }
         if update.is_copy_of_all {
             self.fill_shadow().await?;
         }
         let (ends_copy, commit) = (commit.ends_copy, self.validate(&commit)?);
-        let changes_coverage =
-            ends_copy || !commit.left.is_empty() || commit.after.final_attempt != commit.before.final_attempt;
+        if ends_copy {
+            self.follower.until_replaceable(self.source, &commit.joined).await?;
+        }
+        let changes_coverage = ends_copy
+            || !(commit.left.is_empty() && commit.released.is_empty())
+            || commit.after.final_attempt != commit.before.final_attempt;
         (self.bookmark, self.copied_slots) =
             (commit.after, self.copied_slots + u64::from(commit.joined.count()));
         match self.shadow.take_if(|_| ends_copy) {
@@ -239,13 +256,18 @@ impl Link {
             },
         };
         let follows_any = !self.followed.is_empty();
+        // The keys of a shard that has diverged are set aside by now.
+        let released =
+            if commit.has_diverged { self.follower.slots.clone() } else { read_slot_set(&commit.released)? };
         Ok(Commit {
+            source: self.source,
             id: self.id,
             before: self.bookmark,
             after,
             effects,
             touched,
             left,
+            released,
             copy,
             joined,
             follows_any,
@@ -263,7 +285,7 @@ impl Link {
         // Only a test switches the rule off, and the bookmark then gets a later batch.
         let late_bookmark =
             (!engine.env.rules.on(Rule::BookmarkWithData)).then(|| commit.stored_bookmark(follower));
-        if !slots.is_empty() || commit.follows_any {
+        if !slots.is_empty() || commit.follows_any || !commit.released.is_empty() {
             let (batch, ()) =
                 follower.write(slots, move |follower, data| commit.apply(follower, data)).await?;
             self.copy_batch = if is_copy { batch } else { self.copy_batch };
@@ -324,9 +346,10 @@ impl Commit {
         }
         effects_in(&self.effects).for_each(|effect| apply_effect(data.lane(effect.slot), &effect));
         if !self.left.is_empty() {
-            let frozen = Bookmark { as_of_ms: self.before.as_of_ms, ..Bookmark::default() };
-            follower.add_bookmark(data, frozen, &self.left);
+            let unfollowed = Bookmark { as_of_ms: self.before.as_of_ms, ..Bookmark::default() };
+            follower.add_bookmark(data, unfollowed, &self.left);
         }
+        self.update_frozen(follower, data.lane(Slot::FIRST));
         let copied = self.copy.iter().flat_map(|part| effects_in(part));
         for effect in copied.filter(|effect| self.joined.has(effect.slot)) {
             apply_effect(data.lane(effect.slot), &effect);
@@ -341,6 +364,23 @@ impl Commit {
             data.lane(Slot::FIRST).set_bookmark(self.id, &self.stored_bookmark(follower));
         }
         Ok(())
+    }
+
+    /// Records the slots that leave as frozen, and ends the records of those that are released or replaced.
+    fn update_frozen(&self, follower: &Follower, lane: &mut Lane) {
+        if let Some((shard, position)) = self.after.source.filter(|_| !self.left.is_empty()) {
+            let record = FrozenSlots { shard, position, slots: self.left.clone() };
+            record.store(lane, follower.new_bookmark_id(), follower.generation);
+        }
+        if !(self.released.is_empty() && self.joined.is_empty()) {
+            frozen::remove_slots(lane, follower.generation, |record| {
+                let mut removed = self.joined.clone();
+                if record.shard == self.source {
+                    removed.add_all(&self.released);
+                }
+                removed
+            });
+        }
     }
 
     /// Returns the value of the link's bookmark after the commit. An empty value deletes it.

@@ -7,19 +7,23 @@
 //!   them (`log_reader.rs`), as far as a failover cannot undo it (`watermark.rs`).
 //! * [`Follower`] is the standby's side of all links of one primary. It knows from the bookmarks how far each
 //!   slot has come (`coverage.rs`).
-//! * [`Link`] applies the messages of one link, each commit as one batch of the standby's own log.
+//! * [`Link`] applies the messages of one link, each commit as one batch of the standby's own log. Before a copy
+//!   replaces keys that the source may have lost, they are set aside (`replacing.rs`, `frozen.rs`).
 
 mod copy;
 mod copy_buffer;
 mod coverage;
 mod follower;
+mod frozen;
 mod link;
 mod log_reader;
+mod replacing;
 pub mod source;
 mod watermark;
 
 pub use coverage::{Bookmark, Coverage};
 pub use follower::{FollowError, Follower};
+pub(crate) use frozen::FrozenSlots;
 pub use link::Link;
 
 use crate::config::Key;

@@ -3,7 +3,8 @@
 //! The link works in *steps*. A step reads the log, takes pieces of a copy, waits for the watermark, and ends with
 //! a commit. A slot is *followed* from the commit that completes its copy. It *leaves* the link when the log shows
 //! that its keys may be moving to another shard, because the standby must not apply their removal as a deletion
-//! (rule `move-ends-following`). If the slot stays in this shard, it is copied again.
+//! (rule `move-ends-following`). The slot is then *frozen* at the standby. If it stays in this shard, it is copied
+//! again. Otherwise the link reports its release, so that the new owner's copy may replace it.
 //!
 //! No client waits for a link. A standby that reads slowly only falls behind, and gets a new copy once the log
 //! no longer reaches back to its position.
@@ -118,6 +119,7 @@ struct Step {
     effects: Vec<u8>,
     copy: Vec<u8>,
     left: SlotSet,
+    released: SlotSet,
     as_of_ms: u64,
     has_diverged: bool,
     /// The slots of the copy that has begun in this step, and their size in bytes.
@@ -131,6 +133,8 @@ struct Session<'a> {
     log: LogReader<'a>,
     wanted: SlotSet,
     followed: SlotSet,
+    /// The slots that the standby has from this shard, and that are neither followed nor reported as released.
+    frozen: SlotSet,
     /// The wanted slots that the shard owns, as of `access`.
     owned: SlotSet,
     /// The wanted slots for which [`is_complete_here`] holds, as of `access`.
@@ -167,6 +171,7 @@ impl<'a> Session<'a> {
             log: LogReader::at_end(core),
             wanted: read_slot_set(&request.wanted)?,
             followed: read_slot_set(&request.followed)?,
+            frozen: read_slot_set(&request.frozen)?,
             owned: SlotSet::default(),
             complete: SlotSet::default(),
             access: Arc::default(),
@@ -185,8 +190,10 @@ impl<'a> Session<'a> {
         {
             tracing::warn!(%why, slots = session.followed.count(), "a standby needs a new copy of its slots");
             session.step.left = std::mem::take(&mut session.followed);
-            session.step.has_diverged = !core.engine.log.holds(read_position(request.position));
+            session.frozen.add_all(&session.step.left);
         }
+        session.step.has_diverged =
+            request.positions.iter().any(|position| !core.engine.log.holds(read_position(Some(*position))));
         session.relay.follow(&session.followed);
         session.is_copy_of_all = request.replaces_all_at_once && session.followed.is_empty();
         Ok(session)
@@ -201,11 +208,13 @@ impl<'a> Session<'a> {
             }
             self.sample_clock();
             let is_caught_up = self.fill_step().await?;
+            self.note_releases();
             self.until_safe().await?;
             let final_attempt = self.final_attempt(self.check()?);
-            let has_news = !(self.step.effects.is_empty() && self.step.left.is_empty())
-                || self.copy.is_some()
-                || final_attempt != last_final_attempt;
+            let has_news =
+                !(self.step.effects.is_empty() && self.step.left.is_empty() && self.step.released.is_empty())
+                    || self.copy.is_some()
+                    || final_attempt != last_final_attempt;
             if has_news || last_commit.is_none_or(|at| engine.now().since(at) >= IDLE_INTERVAL) {
                 (last_commit, last_final_attempt) = (Some(engine.now()), final_attempt);
                 for update in self.end_step(final_attempt) {
@@ -310,10 +319,7 @@ impl<'a> Session<'a> {
 
     async fn begin_copy(&mut self) {
         // A slot can also lose its owner without a release, which the log does not show.
-        let mut gone = self.followed.clone();
-        gone.remove_all(&self.owned);
-        gone.remove_all(&self.complete);
-        gone.slots().for_each(|slot| self.leave(slot));
+        self.without_own(&self.followed).slots().for_each(|slot| self.leave(slot));
         let mut candidates = self.complete.clone();
         candidates.remove_all(&self.followed);
         if !candidates.is_empty() {
@@ -345,10 +351,28 @@ impl<'a> Session<'a> {
             self.relay.emit_pending_swaps(&mut self.step.effects);
             self.relay.forget(slot);
             self.step.left.add(slot);
+            self.frozen.add(slot);
         }
         if let Some(copy) = &mut self.copy {
             copy.slots.remove(slot);
         }
+    }
+
+    /// Reports the frozen slots that the shard no longer has.
+    fn note_releases(&mut self) {
+        if !self.frozen.is_empty() {
+            let released = self.without_own(&self.frozen);
+            self.frozen.remove_all(&released);
+            self.step.released.add_all(&released);
+        }
+    }
+
+    /// Returns those of `slots` that the shard neither owns nor has complete.
+    fn without_own(&self, slots: &SlotSet) -> SlotSet {
+        let mut others = slots.clone();
+        others.remove_all(&self.owned);
+        others.remove_all(&self.complete);
+        others
     }
 
     /// Waits until all that has been read is below the watermark.
@@ -373,10 +397,13 @@ impl<'a> Session<'a> {
             copy.relay.emit_pending_swaps(&mut self.step.copy);
             self.relay.follow(&copy.slots);
             self.followed.add_all(&copy.slots);
+            self.frozen.remove_all(&copy.slots);
             (commit.ends_copy, commit.joined) = (true, write_slot_set(&copy.slots));
             self.is_copy_of_all &= copy.slots != self.wanted;
         }
-        let Step { effects, copy, left, as_of_ms, has_diverged, begun } = std::mem::take(&mut self.step);
+        let Step { effects, copy, left, released, as_of_ms, has_diverged, begun } =
+            std::mem::take(&mut self.step);
+        commit.released = write_slot_set(&released);
         (commit.begun, commit.begun_bytes) = (write_slot_set(&begun.0), begun.1 as u64);
         (commit.left, commit.as_of_ms, commit.has_diverged) = (write_slot_set(&left), as_of_ms, has_diverged);
         let (mut effects, mut copy, mut updates) = (Bytes::from(effects), Bytes::from(copy), Vec::new());

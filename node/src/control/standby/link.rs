@@ -28,8 +28,8 @@ const RETRY_DELAY_MAX: Duration = Duration::from_secs(1);
 /// The delay after a failure that only an operator can resolve. It is long, because each retry may make the source
 /// begin a copy.
 const OPERATOR_DELAY: Duration = Duration::from_secs(5);
-/// The largest commit: three lists of up to 16,384 ranges of slots, at 8 bytes each, and a few numbers.
-const COMMIT_BYTES_MAX: usize = 3 * 16_384 * 8 + 1024;
+/// The largest commit: four lists of up to 16,384 ranges of slots, at 8 bytes each, and a few numbers.
+const COMMIT_BYTES_MAX: usize = 4 * 16_384 * 8 + 1024;
 
 /// The primary of one of the source's shards.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -208,6 +208,7 @@ mod tests {
             has_diverged: true,
             position: Some(v1::Position { epoch: u64::MAX, batch: u64::MAX }),
             left: runs.clone(),
+            released: runs.clone(),
             begun: runs.clone(),
             begun_bytes: u64::MAX,
             ends_copy: true,

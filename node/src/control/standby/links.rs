@@ -110,18 +110,18 @@ fn has_reported(pairing: &Pairing, shard: ShardId) -> bool {
     pairing.switchover.iter().flat_map(|ends| &ends.standby_ends).any(|end| end.shard == shard)
 }
 
-/// Returns the shards of `peer` that need a link: those that own any of `slots`, and those that are `followed`. A
-/// shard that no longer owns the slots keeps its link, which has to report that they have left.
+/// Returns the shards of `peer` that need a link: those that own any of `slots`, and the `origins` of keys. A
+/// shard that no longer owns the slots keeps its link, which has to report that it has released them.
 fn wanted_links(
     peer: &v1::ClusterSummary,
     slots: &SlotSet,
-    followed: &[ShardId],
+    origins: &[ShardId],
 ) -> BTreeMap<ShardId, Target> {
     let wanted = |shard: &v1::ShardSummary| {
         let (id, ranges) = (ShardId::from_slice(&shard.id).ok()?, read_slots(&shard.slots).ok()?);
         let target = Target { shard_number: shard.number, address: shard.addresses.first()?.clone() };
         let is_owner = !SlotSet::of(&ranges).intersection(slots).is_empty();
-        (is_owner || followed.contains(&id)).then_some((id, target))
+        (is_owner || origins.contains(&id)).then_some((id, target))
     };
     peer.shards.iter().filter_map(wanted).take(OPENED_LINKS_MAX).collect()
 }
@@ -230,8 +230,7 @@ impl<'a> Supervisor<'a> {
             peer.pairing.as_ref().is_some_and(|pairing| pairing.id == self.generation.pair)
         };
         let Some(peer) = self.core.standby.peer().filter(is_of_pair) else { return };
-        let followed = Vec::from_iter(coverage.groups().filter_map(|(bookmark, _)| Some(bookmark.source?.0)));
-        let wanted = wanted_links(&peer, self.follower.slots(), &followed);
+        let wanted = wanted_links(&peer, self.follower.slots(), &coverage.source_shards());
         links.retain(|source, (_, task)| wanted.contains_key(source) && !task.0.is_finished());
         for (source, target) in wanted {
             let (targets, _) = links.entry(source).or_insert_with(|| {

@@ -9,13 +9,14 @@
 //! [`capstan_proto::level::Level::THIRD`].
 
 use crate::replication::wire::WireError;
+use crate::standby::FrozenSlots;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use capstan_proto::codec;
 use capstan_proto::ids::{AttemptId, GroupId, Incarnation, NodeId, ShardEpoch, ShardId};
 use capstan_proto::migration::MigrationId;
 use serde::{Deserialize, Serialize};
 
-/// The format version with which [`MigrationRequest`] and [`Refusal`] are serialized.
+/// The format version with which [`MigrationRequest`], [`Refusal`] and [`FrozenSlots`] are serialized.
 const FORMAT: u8 = 1;
 
 pub(crate) const REQUEST: u16 = 8;
@@ -25,6 +26,7 @@ pub(crate) const PART: u16 = 11;
 const KEEPALIVE: u16 = 12;
 const END: u16 = 13;
 pub(crate) const TAKEN: u16 = 14;
+const FROZEN: u16 = 15;
 
 /// The first message from the target's primary.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -102,6 +104,8 @@ pub(crate) enum MigrationMessage {
     },
     /// Sent by a source that has nothing else to send.
     Keepalive,
+    /// Where the keys of some slots have come from. Only a standby sends this, after the last effects.
+    Frozen(FrozenSlots),
     /// The source has sent everything, and no longer serves the slots.
     End {
         /// The total bytes of effects sent.
@@ -123,6 +127,7 @@ impl MigrationMessage {
             Self::Begin { .. } => BEGIN,
             Self::Part { .. } => PART,
             Self::Keepalive => KEEPALIVE,
+            Self::Frozen(_) => FROZEN,
             Self::End { .. } => END,
             Self::Taken { .. } => TAKEN,
         }
@@ -130,12 +135,12 @@ impl MigrationMessage {
 
     /// Returns whether `kind` is a migration message.
     pub(crate) fn has(kind: u16) -> bool {
-        (REQUEST..=TAKEN).contains(&kind)
+        (REQUEST..=FROZEN).contains(&kind)
     }
 
     /// Returns whether `kind` is a message that a source sends.
     pub(crate) const fn is_of_source(kind: u16) -> bool {
-        matches!(kind, REFUSED | BEGIN | PART | KEEPALIVE | END)
+        matches!(kind, REFUSED | BEGIN | PART | KEEPALIVE | FROZEN | END)
     }
 
     pub(crate) fn put(&self, out: &mut BytesMut) -> Result<(), WireError> {
@@ -156,6 +161,7 @@ impl MigrationMessage {
                 out.extend_from_slice(effects);
             }
             Self::Keepalive => {}
+            Self::Frozen(record) => out.extend_from_slice(&codec::encode(FORMAT, record)?),
             Self::End { bytes } | Self::Taken { bytes } => out.put_u64_le(*bytes),
         }
         Ok(())
@@ -180,6 +186,7 @@ impl MigrationMessage {
                 }
             }
             KEEPALIVE => exactly(0).map(|()| Self::Keepalive),
+            FROZEN => Ok(Self::Frozen(codec::decode(FORMAT, &body)?)),
             END => exactly(8).map(|()| Self::End { bytes: body.get_u64_le() }),
             TAKEN => exactly(8).map(|()| Self::Taken { bytes: body.get_u64_le() }),
             unknown => Err(WireError::OutOfPlace(unknown)),

@@ -1,0 +1,154 @@
+//! Remembers from where in the source the keys of a slot have come, while no link follows the slot.
+//!
+//! Only that shard of the source can tell whether it has lost some of those writes (`replacing.rs`). A record lasts
+//! until the shard has released the slot with the writes still in its log, or until the keys are replaced or set
+//! aside. A migration within the standby takes the records along.
+//!
+//! The records are stored as bookmarks that cover no slot, because a slot loses its bookmark when it migrates.
+
+use super::coverage::Coverage;
+use crate::engine::Engine;
+use capstan_node_store::Lane;
+use capstan_node_store::bookmarks::BookmarkId;
+use capstan_node_store::slot_set::SlotSet;
+use capstan_proto::ids::{Position, ShardId};
+use capstan_proto::pairing::{LogEnd, PairGeneration, PairRole, read_position};
+use capstan_proto::rpc::v1;
+use prost::Message;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+/// Slots of a standby that may have the writes of the source's `shard` up to `position`, and have no later ones.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct FrozenSlots {
+    pub(crate) shard: ShardId,
+    pub(crate) position: Position,
+    pub(crate) slots: SlotSet,
+}
+
+impl FrozenSlots {
+    /// Stores the record under `id`, or deletes it if it has no slots. `lane` must be the lane of the bookmarks.
+    pub(super) fn store(&self, lane: &mut Lane, id: BookmarkId, generation: PairGeneration) {
+        let end = LogEnd { shard: self.shard, position: self.position, slots: self.slots.ranges() };
+        let stored = v1::Bookmark {
+            pair: generation.pair,
+            generation: generation.number,
+            frozen: Some((&end).into()),
+            ..Default::default()
+        };
+        lane.set_bookmark(id, &if self.slots.is_empty() { Vec::new() } else { stored.encode_to_vec() });
+    }
+
+    /// Returns `None` unless `value` is a record of `generation`.
+    fn decode(value: &[u8], generation: PairGeneration) -> Option<Self> {
+        let stored = v1::Bookmark::decode(value).ok()?;
+        let is_current = PairGeneration { pair: stored.pair, number: stored.generation } == generation;
+        let end = stored.frozen.filter(|_| is_current)?;
+        Some(Self {
+            shard: ShardId::from_slice(&end.shard).ok()?,
+            position: read_position(end.position),
+            slots: super::read_slot_set(&end.slots).ok()?,
+        })
+    }
+
+    /// Stores a record that has arrived with a migration. Does nothing if the cluster is no longer a standby.
+    pub(crate) fn import(&self, engine: &Engine, lane: &mut Lane) {
+        if let Some(generation) = standby_generation(engine) {
+            self.store(lane, BookmarkId(engine.env.random.u64()), generation);
+        }
+    }
+
+    /// Returns the records that a migration of `slots` takes along, which are none unless the cluster is a standby.
+    /// The slots must be paused.
+    pub(crate) async fn export(engine: &Engine, slots: &SlotSet) -> Vec<Self> {
+        match standby_generation(engine) {
+            Some(generation) => Coverage::read(engine, generation, slots).await.origins().collect(),
+            None => Vec::new(),
+        }
+    }
+}
+
+fn standby_generation(engine: &Engine) -> Option<PairGeneration> {
+    let pairing = engine.topology().pairing.clone()?;
+    (pairing.role == PairRole::Standby).then_some(pairing.generation)
+}
+
+/// Returns the records of `generation` in the lane of the bookmarks.
+pub(super) fn records_in(lane: &Lane, generation: PairGeneration) -> Vec<(BookmarkId, FrozenSlots)> {
+    lane.bookmarks().filter_map(|(id, value)| Some((id, FrozenSlots::decode(value, generation)?))).collect()
+}
+
+/// Returns what a link asks its shard about the `origins` from that shard: their slots that are not `followed`, and
+/// their last position in each epoch.
+pub(super) fn summarize(origins: &[FrozenSlots], followed: &SlotSet) -> (SlotSet, Vec<Position>) {
+    let (mut frozen, mut last_positions) = (SlotSet::default(), BTreeMap::new());
+    for origin in origins {
+        frozen.add_all(&origin.slots);
+        let last = last_positions.entry(origin.position.epoch).or_insert(origin.position);
+        *last = origin.position.max(*last);
+    }
+    frozen.remove_all(followed);
+    (frozen, last_positions.into_values().collect())
+}
+
+/// Takes the slots that `removed` returns for each record out of that record.
+pub(super) fn remove_slots(
+    lane: &mut Lane,
+    generation: PairGeneration,
+    removed: impl Fn(&FrozenSlots) -> SlotSet,
+) {
+    for (id, mut record) in records_in(lane, generation) {
+        let removed = removed(&record).intersection(&record.slots);
+        if !removed.is_empty() {
+            record.slots.remove_all(&removed);
+            record.store(lane, id, generation);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::coverage::{Bookmark, bookmarks_in};
+    use super::*;
+    use capstan_node_store::Lanes;
+    use capstan_node_store::bookmarks::BOOKMARK_LANE;
+    use capstan_proto::slot::Slot;
+
+    const GENERATION: PairGeneration = PairGeneration { pair: 7, number: 2 };
+
+    fn record(slots: SlotSet) -> FrozenSlots {
+        let position = read_position(Some(v1::Position { epoch: 3, batch: 40 }));
+        FrozenSlots { shard: ShardId([1; 20]), position, slots }
+    }
+
+    #[test]
+    fn records_and_bookmarks_are_told_apart_and_belong_to_one_generation() {
+        let lanes = Lanes::new(4, 1, 1);
+        let mut lane = lanes.lock(BOOKMARK_LANE);
+        record(SlotSet::all()).store(&mut lane, BookmarkId(1), GENERATION);
+        lane.set_bookmark(BookmarkId(2), &Bookmark::default().encode(GENERATION));
+        assert_eq!(records_in(&lane, GENERATION), [(BookmarkId(1), record(SlotSet::all()))]);
+        assert_eq!(Vec::from_iter(bookmarks_in(&lane, GENERATION).into_keys()), [BookmarkId(2)]);
+        assert_eq!(records_in(&lane, PairGeneration { number: 3, ..GENERATION }), []);
+    }
+
+    #[test]
+    fn summary_has_the_last_position_of_each_epoch_and_no_followed_slot() {
+        let position = |(epoch, batch)| read_position(Some(v1::Position { epoch, batch }));
+        let origins = [(3, 40), (4, 30), (3, 20)]
+            .map(|at| FrozenSlots { position: position(at), ..record(SlotSet::all()) });
+        let (frozen, positions) = summarize(&origins, &Slot::all().skip(1).collect());
+        assert_eq!((frozen.count(), positions), (1, [(3, 40), (4, 30)].map(position).to_vec()));
+    }
+
+    #[test]
+    fn record_is_deleted_with_its_last_slot() {
+        let lanes = Lanes::new(4, 1, 1);
+        let mut lane = lanes.lock(BOOKMARK_LANE);
+        record(SlotSet::all()).store(&mut lane, BookmarkId(1), GENERATION);
+        remove_slots(&mut lane, GENERATION, |_| Slot::all().skip(1).collect());
+        assert_eq!(records_in(&lane, GENERATION), [(BookmarkId(1), record(Slot::all().take(1).collect()))]);
+        remove_slots(&mut lane, GENERATION, |_| SlotSet::all());
+        assert_eq!(lane.bookmarks().count(), 0);
+    }
+}
