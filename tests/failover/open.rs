@@ -42,6 +42,31 @@ fn open_slot_survives_failovers_of_both_shards() {
 
 #[test]
 #[ignore = "slow"]
+fn migrate_keeps_a_key_until_the_replica_of_its_target_has_it() {
+    let cluster = Cluster::with_long_lease(Shape { shards: 2, replicas: 1, meta: 1 });
+    let (from, target, key) = (cluster.shard(1).primary, cluster.shard(2), key_in(7));
+    let (to, replica) = (target.primary, cluster.worker(target.replicas[0]));
+    let set = |port, how: &str, other| {
+        ask(port, &format!("CLUSTER SETSLOT 7 {how} {}", ask(other, "CLUSTER MYID")))
+    };
+    let migrate =
+        |timeout_ms: u64| ask(from, &format!("MIGRATE 127.0.0.1 {to} {key} 0 {timeout_ms} REPLACE"));
+    assert_eq!(ask(from, &format!("SET {key} value")), "+OK");
+    cluster.wait_until_whole();
+    cluster.wait("the slot is open", || set(to, "IMPORTING", from) == "+OK");
+    assert_eq!(set(from, "MIGRATING", to), "+OK");
+
+    pause(replica);
+    // On a slow machine, an earlier step of MIGRATE may time out.
+    let reply = cluster.wait_for("a reply", || Some(migrate(500)).filter(|it| !it.starts_with("-IOERR")));
+    signal(replica, Signal::CONT);
+    assert!(reply.contains("the target has not replicated the keys"), "{reply}");
+    assert_eq!(ask(from, &format!("GET {key}")), "value");
+    assert_eq!(migrate(15_000), "+OK");
+}
+
+#[test]
+#[ignore = "slow"]
 fn write_after_the_check_of_reset_or_flushslots_keeps_its_slot() {
     let cluster = Cluster::start(Shape { shards: 1, replicas: 0, meta: 1 });
     let port = cluster.shard(1).primary;

@@ -4,6 +4,7 @@
 //! while. It is reused only for the same database and credentials. The command's timeout applies to each step
 //! separately.
 
+mod replicas;
 mod resolver;
 
 use super::Clients;
@@ -12,7 +13,7 @@ use capstan_node_engine::engine::Engine;
 use capstan_node_resp::{Error, Reply, Resp};
 use capstan_proto::env::{BootInstant, Stream};
 use capstan_proto::level::Level;
-use capstan_proto::topology::Addresses;
+use capstan_proto::topology::{NodeRow, Topology};
 use parking_lot::Mutex;
 use resolver::Resolver;
 use std::io;
@@ -234,14 +235,21 @@ impl Target {
 fn connector_for(engine: &Engine, to: &Address) -> Option<Connector> {
     let tls = engine.env.net.tls()?;
     let topology = engine.topology();
-    let is_there = |at: &&Addresses| at.has_port(to.port) && (at.ip == to.host || at.hostname == to.host);
-    let known = topology.nodes.values().filter(|row| !row.dead).map(|row| &row.addresses).find(is_there);
+    let known = node_at(&topology, to).map(|row| &row.addresses);
     let is_tls = match known.filter(|_| topology.level >= Level::SIXTH).map(|at| at.tls_port) {
         Some(0) => false,
         Some(port) if port == to.port => true,
         Some(_) | None => engine.config.tls_cluster() == ClusterMode::Yes,
     };
     is_tls.then(|| tls.connector())
+}
+
+/// Returns the node of this cluster that announces the address `to`.
+fn node_at<'t>(topology: &'t Topology, to: &Address) -> Option<&'t NodeRow> {
+    topology.nodes.values().filter(|row| !row.dead).find(|row| {
+        let at = &row.addresses;
+        at.has_port(to.port) && (at.ip == to.host || at.hostname == to.host)
+    })
 }
 
 /// Returns whether the connection from `from` to `to` leads back to this node. Both ends are compared,

@@ -184,13 +184,11 @@ impl MigrateJob {
         }
         let mut removes =
             !self.order.copy && self.migrating_keys.iter().any(|migrating_key| migrating_key.arrived);
-        // Make the target fsync first. Otherwise the deletion could be durable here before the keys are
-        // durable there.
-        if removes && self.core.engine.log.wal().is_on() {
+        if removes {
             if let Some(to) = &mut target
-                && let Err(error) = to.sync().await
+                && let Err(error) = Self::until_stored(&self.core, &self.order, to).await
             {
-                // The fsync error replaces any earlier error such as BUSYKEY, from which the client would
+                // This error replaces any earlier error such as BUSYKEY, from which the client would
                 // conclude that the other keys were moved.
                 (self.failure, target) = (Some(error), None);
             }
@@ -215,6 +213,15 @@ impl MigrateJob {
             self.fail(Error::err(CHANGED));
         }
         Some((self, conditions))
+    }
+
+    /// Waits for the target's disk and replicas. Otherwise the deletion here could survive a crash or a failover
+    /// that the keys there do not.
+    async fn until_stored(core: &NodeCore, order: &MigrateArgs, target: &mut Target) -> Result<(), Error> {
+        if core.engine.log.wal().is_on() {
+            target.sync().await?;
+        }
+        target.until_replicated(&core.engine, &order.to).await
     }
 
     /// Records an error. Only the first one is returned to the client.

@@ -1,0 +1,47 @@
+//! Waits until the replicas of a MIGRATE's target have the keys. The source deletes the keys next, so a failover of
+//! the target would otherwise lose them, however old they are.
+
+use super::{Address, Target, node_at};
+use capstan_node_engine::engine::Engine;
+use capstan_node_resp::Error;
+use capstan_proto::topology::Topology;
+use std::time::Duration;
+
+/// The longest WAIT. After each, the replicas are counted again, in case one has failed.
+const WAIT_STEP_MAX: Duration = Duration::from_millis(100);
+
+impl Target {
+    /// Waits until everything that was sent is on the replicas that could replace the target, if the target is a
+    /// node of this cluster. Does not wait if the target's user may not run WAIT, or WAIT is renamed.
+    pub(crate) async fn until_replicated(&mut self, engine: &Engine, to: &Address) -> Result<(), Error> {
+        let deadline = engine.now().after(self.step_timeout);
+        let step_ms = WAIT_STEP_MAX.min(self.step_timeout / 2).as_millis().max(1).to_string();
+        loop {
+            let wanted = count_promotable_replicas(&engine.topology(), to);
+            if wanted == 0 {
+                return Ok(());
+            }
+            let reply = self.ask(&[b"WAIT", wanted.to_string().as_bytes(), step_ms.as_bytes()]).await?;
+            let reply = String::from_utf8_lossy(&reply);
+            let why = match reply.strip_prefix(':').and_then(|count| count.parse::<usize>().ok()) {
+                Some(count) if count >= wanted => return Ok(()),
+                Some(_) if engine.now() < deadline => continue,
+                Some(count) => format!("only {count} of {wanted} replicas have answered in time"),
+                None if reply.starts_with("-NOPERM") || reply.starts_with("-ERR unknown command") => {
+                    return Ok(());
+                }
+                None => reply.trim_start_matches('-').to_owned(),
+            };
+            return Err(Error::err(format!(
+                "the target has not replicated the keys, which stay here too: {why}"
+            )));
+        }
+    }
+}
+
+/// Counts the replicas that are in sync with the primary at `to`, and have not failed.
+fn count_promotable_replicas(topology: &Topology, to: &Address) -> usize {
+    let Some(shard) = node_at(topology, to).and_then(|row| topology.led_by(row.id)) else { return 0 };
+    let replicas = shard.replicas.iter().filter_map(|id| topology.nodes.get(id));
+    replicas.filter(|row| !row.is_failed() && row.is_recorded_in_sync()).count()
+}
