@@ -58,7 +58,7 @@ fn ends_with(cluster: &Wired, shard: &Shard, keys: usize) {
     served.replicas.iter().for_each(|port| has_on_disk(cluster, *port, keys));
 }
 
-fn copy(from: &Path, to: &Path) {
+pub(crate) fn copy(from: &Path, to: &Path) {
     assert!(utility("cp").arg("-a").args([from, to]).status().expect("cp runs").success());
 }
 

@@ -5,6 +5,7 @@ use super::pair::{Pair, Side, Size};
 use super::{reply, run_all};
 use crate::aside::{exported, listed};
 use crate::cluster::ClusterAdmin;
+use crate::holders;
 use crate::talk::key_in;
 use crate::wired::Links;
 use capstan_proto::slot::SLOTS;
@@ -12,7 +13,6 @@ use capstan_tests::fleet::node_name;
 use capstan_tests::ports::local;
 use capstan_tests::wait::until;
 use rustix::process::Signal;
-use std::path::Path;
 
 /// The slot of the lost write. It begins in the last shard of each cluster.
 const LOST_SLOT: u16 = SLOTS - 1;
@@ -34,13 +34,13 @@ fn lost_key() -> String {
     key_in(LOST_SLOT) + "lost"
 }
 
-/// Writes [`lost_key`], cuts the clusters once the standby has it, and makes the source lose it. That takes a
+/// Writes [`lost_key`], cuts the network once the standby has it, and makes the source lose it. That takes a
 /// restart from a copy of the node's files that was made before the write.
 fn lose_write_during_cut(pair: &mut Pair) {
     let port = pair.source.primaries()(&lost_key());
     let directory = pair.source.fleet.path(&node_name(port));
     let (data, earlier_data) = (directory.join("data"), directory.join("earlier-data"));
-    copy_directory(&data, &earlier_data);
+    holders::copy(&data, &earlier_data);
     run_all(port, [format!("SET {} value", lost_key())]);
     pair.catch_up();
     pair.cut_until_links_end();
@@ -55,17 +55,12 @@ fn lose_write_during_cut(pair: &mut Pair) {
     assert_eq!(reply(port, &format!("EXISTS {} {}", key_in(LOST_SLOT), lost_key())), ":1");
 }
 
-fn copy_directory(from: &Path, to: &Path) {
-    let status = std::process::Command::new("cp").arg("-a").args([from, to]).status();
-    assert!(status.expect("cp runs").success());
-}
-
-/// Waits until the standby equals the source, and returns the number of keys that its node `port` has set aside.
+/// Waits until the standby equals the source, and asserts that its node `port` has set `count` keys aside.
 #[track_caller]
-fn keys_set_aside(pair: &Pair, port: u16) -> String {
+fn assert_keys_set_aside(pair: &Pair, port: u16, count: usize) {
     pair.assert_equal("the links have returned");
     assert_eq!(reply(port, &format!("EXISTS {}", lost_key())), ":0");
-    exported(&pair.standby.fleet.path(&node_name(port)))
+    assert_eq!(exported(&pair.standby.fleet.path(&node_name(port))), format!(":{count}"));
 }
 
 #[track_caller]
@@ -89,7 +84,7 @@ fn lost_write_is_set_aside_when_its_shard_is_removed_from_the_source() {
     lose_write_during_cut(&mut pair);
     scale_in(&pair);
     pair.cuts.mend();
-    assert_eq!(keys_set_aside(&pair, pair.standby.ports[0]), ":3");
+    assert_keys_set_aside(&pair, pair.standby.ports[0], 3);
 }
 
 #[test]
@@ -100,7 +95,7 @@ fn lost_write_is_set_aside_when_its_old_shard_does_not_answer() {
     pair.source.run(&format!("move-slots 2 1 {UPPER_HALF}"));
     pair.source.fleet.take_node(pair.source.ports[1]).stop(Signal::INT);
     pair.cuts.mend();
-    assert_eq!(keys_set_aside(&pair, pair.standby.ports[0]), ":3");
+    assert_keys_set_aside(&pair, pair.standby.ports[0], 3);
 }
 
 #[test]
@@ -108,12 +103,12 @@ fn lost_write_is_set_aside_when_its_old_shard_does_not_answer() {
 fn lost_write_is_set_aside_when_its_slot_moves_within_the_standby() {
     let mut pair = start(1, 2);
     lose_write_during_cut(&mut pair);
-    // The first move leaves the second shard without slots. The last carries on what the first has recorded.
+    // The first move leaves the second shard without slots. The second must pass on the origin from the first.
     pair.standby.run(&format!("move-slots 2 1 {UPPER_HALF}"));
     pair.standby.run(&format!("move-slots 1 2 {LOST_SLOT}"));
     pair.crash(pair.standby.ports[1]);
     pair.cuts.mend();
-    assert_eq!(keys_set_aside(&pair, pair.standby.ports[1]), ":2");
+    assert_keys_set_aside(&pair, pair.standby.ports[1], 2);
 }
 
 #[test]
@@ -129,5 +124,38 @@ fn moves_without_a_lost_write_set_nothing_aside() {
 
     scale_in(&pair);
     pair.assert_equal("scale-in");
+    assert_nothing_is_set_aside(&pair.standby);
+}
+
+#[test]
+#[ignore = "slow"]
+fn shards_that_exchange_slots_during_a_cut_do_not_wait_for_each_other() {
+    let pair = start(2, 1);
+    pair.cut_until_links_end();
+    pair.source.run("move-slots 1 2 0");
+    pair.source.run(&format!("move-slots 2 1 {LOST_SLOT}"));
+    pair.cuts.mend();
+    pair.assert_equal("exchange");
+    assert!(!pair.standby.has_logged("their former shard"));
+    assert_nothing_is_set_aside(&pair.standby);
+}
+
+#[test]
+#[ignore = "slow"]
+fn standby_stops_waiting_for_space_when_the_former_shard_returns() {
+    let mut pair = start(2, 1);
+    let former = pair.source.ports[1];
+    run_all(pair.standby.ports[0], ["CONFIG SET set-aside-limit 1"]);
+    pair.cut_until_links_end();
+    pair.source.run(&format!("move-slots 2 1 {LOST_SLOT}"));
+    pair.source.fleet.take_node(former).stop(Signal::INT);
+    pair.cuts.mend();
+    pair.standby.wait_for_finding("set-aside-blocked");
+
+    pair.source.start_node(former);
+    pair.assert_equal("the former shard has returned");
+    until("the standby needs no operator", || {
+        !pair.standby.printed(&["check", "--json"]).contains("set-aside")
+    });
     assert_nothing_is_set_aside(&pair.standby);
 }

@@ -21,7 +21,7 @@ use crate::replication::snapshot::{PieceTaker, SlotSelection, put_mark, with_lan
 use crate::replication::wire::migration::{MigrationMessage, MigrationRequest, Refusal};
 use crate::replication::wire::{Inbox, Message, Received, WireError};
 use crate::replication::{COPY_WINDOW_BYTES, ECHO_INTERVAL, LINK_TIMEOUT};
-use crate::standby::FrozenSlots;
+use crate::standby::SlotOrigin;
 use crate::view::lease::{LeaseSource, PrimaryRole};
 use capstan_node_store::Access;
 use capstan_node_store::slot_set::SlotSet;
@@ -434,8 +434,8 @@ impl Session<'_> {
             return Err(SourceError::Over);
         }
         self.follow(course, |course| course.relay.ended() == self.lanes.len()).await?;
-        for record in FrozenSlots::export(&self.core.engine, &self.slots).await {
-            self.send_message(MigrationMessage::Frozen(record)).await?;
+        for record in SlotOrigin::export(&self.core.engine, &self.slots).await {
+            self.send_message(MigrationMessage::Origin(record)).await?;
         }
         self.send_message(MigrationMessage::End { bytes: course.sent }).await
     }

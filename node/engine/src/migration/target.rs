@@ -18,7 +18,7 @@ use crate::replication::snapshot::{with_lane, write_in_lane};
 use crate::replication::wire::migration::{MigrationMessage, MigrationRequest, Refusal};
 use crate::replication::wire::{Inbox, Message, Received, Side, WireError};
 use crate::replication::{ECHO_INTERVAL, LINK_TIMEOUT, apply, receiver};
-use crate::standby::FrozenSlots;
+use crate::standby::SlotOrigin;
 use crate::view::lease::PrimaryRole;
 use crate::view::report::ImportProgress;
 use crate::view::slot_pause::PauseUntil;
@@ -291,7 +291,7 @@ impl Import<'_> {
                         (status.keys, status.bytes) = (keys, status.bytes + effects.len() as u64);
                     }
                     MigrationMessage::Keepalive => {}
-                    MigrationMessage::Frozen(record) => self.store_frozen(&record).await?,
+                    MigrationMessage::Origin(record) => self.store_origin(&record).await?,
                     MigrationMessage::End { bytes } => return self.end(bytes, status).await,
                     MigrationMessage::Request(_) | MigrationMessage::Taken { .. } => {
                         return Err(TargetError::UnexpectedMessage);
@@ -340,7 +340,7 @@ impl Import<'_> {
         Ok(())
     }
 
-    async fn store_frozen(&self, record: &FrozenSlots) -> Result<(), TargetError> {
+    async fn store_origin(&self, record: &SlotOrigin) -> Result<(), TargetError> {
         let engine = &self.core.engine;
         let storing = write_in_lane(&engine.lanes, BOOKMARK_LANE, |lane| {
             self.has_lease().then(|| record.import(engine, lane))

@@ -1,6 +1,6 @@
 //! What a standby's bookmarks say about its slots.
 
-use super::frozen::{self, FrozenSlots};
+use super::origins::{self, SlotOrigin};
 use crate::engine::Engine;
 use crate::replication::snapshot::with_lane;
 use capstan_node_store::Lane;
@@ -34,14 +34,14 @@ impl Bookmark {
             position: self.source.map(|(_, position)| (&position).into()),
             as_of_ms: self.as_of_ms,
             final_attempt: self.final_attempt,
-            frozen: None,
+            origin: None,
         };
         bookmark.encode_to_vec()
     }
 
     /// Returns `None` unless `value` is a bookmark of `generation`.
     fn decode(value: &[u8], generation: PairGeneration) -> Option<Self> {
-        let stored = v1::Bookmark::decode(value).ok().filter(|stored| stored.frozen.is_none())?;
+        let stored = v1::Bookmark::decode(value).ok().filter(|stored| stored.origin.is_none())?;
         let shard = ShardId::from_slice(&stored.source_shard).ok();
         (PairGeneration { pair: stored.pair, number: stored.generation } == generation).then(|| Self {
             source: shard.map(|shard| (shard, read_position(stored.position))),
@@ -69,8 +69,8 @@ pub struct Coverage {
     pub(super) bookmarks: BTreeMap<BookmarkId, (Bookmark, SlotSet)>,
     /// The shard's slots that have no bookmark.
     pub uncovered: SlotSet,
-    /// The records of frozen slots, each limited to the slots that were read.
-    frozen: Vec<FrozenSlots>,
+    /// The origins of frozen slots, each limited to the slots that were read.
+    frozen: Vec<SlotOrigin>,
 }
 
 impl Coverage {
@@ -95,26 +95,27 @@ impl Coverage {
         }
         // Read last, so that a slot which has left its link meanwhile is not missed.
         for (_, record) in
-            with_lane(&engine.lanes, BOOKMARK_LANE, |lane| frozen::records_in(lane, generation)).await
+            with_lane(&engine.lanes, BOOKMARK_LANE, |lane| origins::origins_in(lane, generation)).await
         {
-            let record = FrozenSlots { slots: record.slots.intersection(slots), ..record };
-            coverage.frozen.extend(Some(record).filter(|record| !record.slots.is_empty()));
+            let record = SlotOrigin { slots: record.slots.intersection(slots), ..record };
+            if !record.slots.is_empty() {
+                coverage.frozen.push(record);
+            }
         }
         coverage
     }
 
-    /// Iterates over the positions from which the keys of the followed and the frozen slots have come. A followed
-    /// slot is described as if it were frozen now.
-    pub(super) fn origins(&self) -> impl Iterator<Item = FrozenSlots> {
+    /// Iterates over the origins of the followed and the frozen slots.
+    pub(super) fn origins(&self) -> impl Iterator<Item = SlotOrigin> {
         let followed = self.groups().filter_map(|(bookmark, slots)| {
-            bookmark.source.map(|(shard, position)| FrozenSlots { shard, position, slots: slots.clone() })
+            bookmark.source.map(|(shard, position)| SlotOrigin { shard, position, slots: slots.clone() })
         });
         followed.chain(self.frozen.iter().cloned())
     }
 
     /// Returns the shards of the source that have followed or frozen slots here.
     #[must_use]
-    pub fn source_shards(&self) -> Vec<ShardId> {
+    pub fn origin_shards(&self) -> Vec<ShardId> {
         self.origins().map(|origin| origin.shard).collect()
     }
 

@@ -6,8 +6,8 @@
 //! shadow, in `link.rs`, bypasses the log.
 
 use super::coverage::{self, Bookmark, Coverage};
-use super::frozen;
-use super::replacing::Replacing;
+use super::origins;
+use super::replacing::AsideState;
 use super::{POLL_INTERVAL, Standby, until_logged, watermark};
 use crate::engine::offload::Offload;
 use crate::migration::release::is_explained;
@@ -36,6 +36,10 @@ pub enum FollowError {
     Stopped,
     #[error("another link has copied some of the slots")]
     Displaced,
+    #[error(
+        "slots have moved in the source, and the link to their former shard has not caught up with the move"
+    )]
+    FormerShardBehind,
     #[error("the source has sent an invalid message: {0}")]
     Message(#[from] BadMessage),
     #[error("the source has sent an invalid effect: {0}")]
@@ -64,9 +68,9 @@ pub struct Follower {
     losses: u64,
     /// The shard's slot versions at that time. They change even if a slot leaves the shard and returns.
     versions: ShardVersions,
-    pub(super) replacing: Replacing,
+    pub(super) aside: AsideState,
     is_stopped: AtomicBool,
-    /// Notified when slots have joined or left a link, are released, or have got their last write of a switchover.
+    /// Notified when slots have joined or left a link, are disowned, or have got their last write of a switchover.
     pub coverage_changed: Notify,
 }
 
@@ -87,7 +91,7 @@ impl Follower {
             displaced: Mutex::default(),
             losses: pairing.losses,
             versions: view.topology().slot_versions.of(shard.id),
-            replacing: Replacing::default(),
+            aside: AsideState::default(),
             is_stopped: AtomicBool::new(false),
             coverage_changed: Notify::new(),
         }))
@@ -146,7 +150,7 @@ impl Follower {
         let coverage = self.coverage().await;
         // An uncopied slot without a bookmark has keys only on a former source that rejoins.
         if self.has_keys_in(&coverage.uncovered.intersection(&uncopied)).await {
-            self.set_keys_aside().await?;
+            self.set_keys_aside(None).await?;
         }
         // The bookmark of an uncopied slot cannot be trusted: it may date from before a detach, or from before the
         // slot's data was lost. If the slot was only not yet reported as copied, it is copied once more.
@@ -217,18 +221,18 @@ impl Follower {
         deleting.await.map(drop)
     }
 
-    /// Deletes the `unused` bookmarks, and all of other generations. Also forgets the frozen slots that have left
+    /// Deletes the `unused` bookmarks, and all of other generations. Also deletes the origins of slots that have left
     /// this shard.
     pub(super) fn delete_bookmarks(&self, lane: &mut Lane, unused: &[(BookmarkId, Bookmark)]) {
         let current = coverage::bookmarks_in(lane, self.generation);
         let topology = self.core.engine.topology();
-        frozen::remove_slots(lane, self.generation, |record| {
+        origins::remove_slots(lane, self.generation, |record| {
             record.slots.slots().filter(|slot| !is_explained(&topology, self.role.shard, *slot)).collect()
         });
-        let frozen =
-            BTreeSet::from_iter(frozen::records_in(lane, self.generation).into_iter().map(|(id, _)| id));
+        let origin_ids =
+            BTreeSet::from_iter(origins::origins_in(lane, self.generation).into_iter().map(|(id, _)| id));
         let is_obsolete = |id: &BookmarkId| {
-            !frozen.contains(id) && current.get(id).is_none_or(|value| unused.contains(&(*id, *value)))
+            !origin_ids.contains(id) && current.get(id).is_none_or(|value| unused.contains(&(*id, *value)))
         };
         for id in Vec::from_iter(lane.bookmarks().map(|(id, _)| id).filter(is_obsolete)) {
             lane.set_bookmark(id, b"");

@@ -9,7 +9,7 @@
 use super::copy_buffer::CopyBuffer;
 use super::coverage::{self, Bookmark};
 use super::follower::{FollowError, Follower};
-use super::frozen::{self, FrozenSlots};
+use super::origins::{self, SlotOrigin};
 use super::{POLL_INTERVAL, read_slot_set, watermark, write_slot_set};
 use crate::engine::offload::Offload;
 use crate::replication::snapshot::with_lane;
@@ -34,8 +34,8 @@ pub struct Link {
     id: BookmarkId,
     bookmark: Bookmark,
     followed: SlotSet,
-    /// Where the keys from `source` had come from when the link began. The source checks these positions.
-    origins: Vec<FrozenSlots>,
+    /// The origins in `source` when the link opened. The source checks that its log contains their positions.
+    origins: Vec<SlotOrigin>,
     /// The effects that have arrived since the last commit.
     effects: Vec<u8>,
     /// The effects of the present copy that are not in `shadow`.
@@ -57,8 +57,8 @@ struct Commit {
     /// The slots that `effects` change, and those that leave.
     touched: SlotSet,
     left: SlotSet,
-    /// The slots whose keys a copy from any shard may now replace.
-    released: SlotSet,
+    /// The slots whose keys from `source` a copy from any shard may now replace.
+    replaceable: SlotSet,
     /// The copy that ends with this commit, and the slots that it replaces.
     copy: Vec<Bytes>,
     joined: SlotSet,
@@ -94,7 +94,7 @@ impl Link {
         let mut coverage = follower.coverage().await;
         let origins = Vec::from_iter(coverage.origins().filter(|origin| origin.shard == source));
         let (bookmark, followed) = coverage.bookmarks.remove(&id).unwrap_or_default();
-        let (frozen, positions) = frozen::summarize(&origins, &followed);
+        let (frozen, positions) = origins::request_fields(&origins, &followed);
         let serves_reads =
             engine.topology().pairing.as_ref().is_some_and(|pairing| pairing.uncopied.is_empty());
         let request = v1::LinkRequest {
@@ -107,7 +107,7 @@ impl Link {
             followed: write_slot_set(&followed),
             position: bookmark.source.map(|(_, position)| (&position).into()),
             frozen: write_slot_set(&frozen),
-            positions: positions.iter().map(v1::Position::from).collect(),
+            positions_to_check: positions.iter().map(v1::Position::from).collect(),
             replaces_all_at_once: engine.is_in_plain_group() && (engine.has_keys() || serves_reads),
         };
         let (effects, copy, shadow, copy_batch, copied_slots) = Default::default();
@@ -151,17 +151,17 @@ impl Link {
         self.admit_copy(&commit).await?;
         self.follower.note_commit(self.source);
         if commit.has_diverged {
-            self.follower.set_keys_aside_once(&self.origins).await?;
+            self.follower.set_keys_aside(Some(&self.origins)).await?;
         }
         if update.is_copy_of_all {
             self.fill_shadow().await?;
         }
         let (ends_copy, commit) = (commit.ends_copy, self.validate(&commit)?);
         if ends_copy {
-            self.follower.until_replaceable(self.source, &commit.joined).await?;
+            self.follower.wait_or_set_aside(self.source, &commit.joined).await?;
         }
         let changes_coverage = ends_copy
-            || !(commit.left.is_empty() && commit.released.is_empty())
+            || !(commit.left.is_empty() && commit.replaceable.is_empty())
             || commit.after.final_attempt != commit.before.final_attempt;
         (self.bookmark, self.copied_slots) =
             (commit.after, self.copied_slots + u64::from(commit.joined.count()));
@@ -256,9 +256,9 @@ impl Link {
             },
         };
         let follows_any = !self.followed.is_empty();
-        // The keys of a shard that has diverged are set aside by now.
-        let released =
-            if commit.has_diverged { self.follower.slots.clone() } else { read_slot_set(&commit.released)? };
+        // After a divergence, `receive` has set all keys aside, so no slot has to wait for this shard.
+        let replaceable =
+            if commit.has_diverged { self.follower.slots.clone() } else { read_slot_set(&commit.disowned)? };
         Ok(Commit {
             source: self.source,
             id: self.id,
@@ -267,7 +267,7 @@ impl Link {
             effects,
             touched,
             left,
-            released,
+            replaceable,
             copy,
             joined,
             follows_any,
@@ -285,7 +285,7 @@ impl Link {
         // Only a test switches the rule off, and the bookmark then gets a later batch.
         let late_bookmark =
             (!engine.env.rules.on(Rule::BookmarkWithData)).then(|| commit.stored_bookmark(follower));
-        if !slots.is_empty() || commit.follows_any || !commit.released.is_empty() {
+        if !slots.is_empty() || commit.follows_any || !commit.replaceable.is_empty() {
             let (batch, ()) =
                 follower.write(slots, move |follower, data| commit.apply(follower, data)).await?;
             self.copy_batch = if is_copy { batch } else { self.copy_batch };
@@ -349,7 +349,7 @@ impl Commit {
             let unfollowed = Bookmark { as_of_ms: self.before.as_of_ms, ..Bookmark::default() };
             follower.add_bookmark(data, unfollowed, &self.left);
         }
-        self.update_frozen(follower, data.lane(Slot::FIRST));
+        self.update_origins(follower, data.lane(Slot::FIRST));
         let copied = self.copy.iter().flat_map(|part| effects_in(part));
         for effect in copied.filter(|effect| self.joined.has(effect.slot)) {
             apply_effect(data.lane(effect.slot), &effect);
@@ -366,17 +366,17 @@ impl Commit {
         Ok(())
     }
 
-    /// Records the slots that leave as frozen, and ends the records of those that are released or replaced.
-    fn update_frozen(&self, follower: &Follower, lane: &mut Lane) {
+    /// Records the origin of the slots that leave, and deletes that of the slots that are replaceable or replaced.
+    fn update_origins(&self, follower: &Follower, lane: &mut Lane) {
         if let Some((shard, position)) = self.after.source.filter(|_| !self.left.is_empty()) {
-            let record = FrozenSlots { shard, position, slots: self.left.clone() };
+            let record = SlotOrigin { shard, position, slots: self.left.clone() };
             record.store(lane, follower.new_bookmark_id(), follower.generation);
         }
-        if !(self.released.is_empty() && self.joined.is_empty()) {
-            frozen::remove_slots(lane, follower.generation, |record| {
+        if !(self.replaceable.is_empty() && self.joined.is_empty()) {
+            origins::remove_slots(lane, follower.generation, |record| {
                 let mut removed = self.joined.clone();
                 if record.shard == self.source {
-                    removed.add_all(&self.released);
+                    removed.add_all(&self.replaceable);
                 }
                 removed
             });

@@ -8,23 +8,23 @@
 //! * [`Follower`] is the standby's side of all links of one primary. It knows from the bookmarks how far each
 //!   slot has come (`coverage.rs`).
 //! * [`Link`] applies the messages of one link, each commit as one batch of the standby's own log. Before a copy
-//!   replaces keys that the source may have lost, they are set aside (`replacing.rs`, `frozen.rs`).
+//!   replaces keys that the source may have lost, they are set aside (`replacing.rs`, `origins.rs`).
 
 mod copy;
 mod copy_buffer;
 mod coverage;
 mod follower;
-mod frozen;
 mod link;
 mod log_reader;
+mod origins;
 mod replacing;
 pub mod source;
 mod watermark;
 
 pub use coverage::{Bookmark, Coverage};
 pub use follower::{FollowError, Follower};
-pub(crate) use frozen::FrozenSlots;
 pub use link::Link;
+pub(crate) use origins::SlotOrigin;
 
 use crate::config::Key;
 use crate::engine::Engine;

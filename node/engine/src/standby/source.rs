@@ -4,7 +4,7 @@
 //! a commit. A slot is *followed* from the commit that completes its copy. It *leaves* the link when the log shows
 //! that its keys may be moving to another shard, because the standby must not apply their removal as a deletion
 //! (rule `move-ends-following`). The slot is then *frozen* at the standby. If it stays in this shard, it is copied
-//! again. Otherwise the link reports its release, so that the new owner's copy may replace it.
+//! again. Otherwise the link reports it as *disowned*, so that the new owner's copy may replace it.
 //!
 //! No client waits for a link. A standby that reads slowly only falls behind, and gets a new copy once the log
 //! no longer reaches back to its position.
@@ -119,7 +119,7 @@ struct Step {
     effects: Vec<u8>,
     copy: Vec<u8>,
     left: SlotSet,
-    released: SlotSet,
+    disowned: SlotSet,
     as_of_ms: u64,
     has_diverged: bool,
     /// The slots of the copy that has begun in this step, and their size in bytes.
@@ -133,7 +133,7 @@ struct Session<'a> {
     log: LogReader<'a>,
     wanted: SlotSet,
     followed: SlotSet,
-    /// The slots that the standby has from this shard, and that are neither followed nor reported as released.
+    /// The slots that the standby has from this shard, and that are neither followed nor reported as disowned.
     frozen: SlotSet,
     /// The wanted slots that the shard owns, as of `access`.
     owned: SlotSet,
@@ -192,8 +192,10 @@ impl<'a> Session<'a> {
             session.step.left = std::mem::take(&mut session.followed);
             session.frozen.add_all(&session.step.left);
         }
-        session.step.has_diverged =
-            request.positions.iter().any(|position| !core.engine.log.holds(read_position(Some(*position))));
+        session.step.has_diverged = request
+            .positions_to_check
+            .iter()
+            .any(|position| !core.engine.log.holds(read_position(Some(*position))));
         session.relay.follow(&session.followed);
         session.is_copy_of_all = request.replaces_all_at_once && session.followed.is_empty();
         Ok(session)
@@ -208,11 +210,11 @@ impl<'a> Session<'a> {
             }
             self.sample_clock();
             let is_caught_up = self.fill_step().await?;
-            self.note_releases();
+            self.note_disowned();
             self.until_safe().await?;
             let final_attempt = self.final_attempt(self.check()?);
             let has_news =
-                !(self.step.effects.is_empty() && self.step.left.is_empty() && self.step.released.is_empty())
+                !(self.step.effects.is_empty() && self.step.left.is_empty() && self.step.disowned.is_empty())
                     || self.copy.is_some()
                     || final_attempt != last_final_attempt;
             if has_news || last_commit.is_none_or(|at| engine.now().since(at) >= IDLE_INTERVAL) {
@@ -319,7 +321,7 @@ impl<'a> Session<'a> {
 
     async fn begin_copy(&mut self) {
         // A slot can also lose its owner without a release, which the log does not show.
-        self.without_own(&self.followed).slots().for_each(|slot| self.leave(slot));
+        self.gone_among(&self.followed).slots().for_each(|slot| self.leave(slot));
         let mut candidates = self.complete.clone();
         candidates.remove_all(&self.followed);
         if !candidates.is_empty() {
@@ -359,16 +361,16 @@ impl<'a> Session<'a> {
     }
 
     /// Reports the frozen slots that the shard no longer has.
-    fn note_releases(&mut self) {
+    fn note_disowned(&mut self) {
         if !self.frozen.is_empty() {
-            let released = self.without_own(&self.frozen);
-            self.frozen.remove_all(&released);
-            self.step.released.add_all(&released);
+            let disowned = self.gone_among(&self.frozen);
+            self.frozen.remove_all(&disowned);
+            self.step.disowned.add_all(&disowned);
         }
     }
 
-    /// Returns those of `slots` that the shard neither owns nor has complete.
-    fn without_own(&self, slots: &SlotSet) -> SlotSet {
+    /// Returns the slots in `slots` that this shard neither owns nor still holds in full.
+    fn gone_among(&self, slots: &SlotSet) -> SlotSet {
         let mut others = slots.clone();
         others.remove_all(&self.owned);
         others.remove_all(&self.complete);
@@ -393,7 +395,10 @@ impl<'a> Session<'a> {
         let (position, is_copy_of_all) = (self.log.position(), self.is_copy_of_all);
         let mut commit =
             v1::LinkCommit { position: Some((&position).into()), final_attempt, ..Default::default() };
-        if let Some(mut copy) = self.copy.take_if(|copy| copy.is_complete()) {
+        // The standby may hold back the end of a copy until another link has disowned its slots. Disowned slots get
+        // an earlier commit, so that two links never wait for each other.
+        if let Some(mut copy) = self.copy.take_if(|copy| copy.is_complete() && self.step.disowned.is_empty())
+        {
             copy.relay.emit_pending_swaps(&mut self.step.copy);
             self.relay.follow(&copy.slots);
             self.followed.add_all(&copy.slots);
@@ -401,9 +406,9 @@ impl<'a> Session<'a> {
             (commit.ends_copy, commit.joined) = (true, write_slot_set(&copy.slots));
             self.is_copy_of_all &= copy.slots != self.wanted;
         }
-        let Step { effects, copy, left, released, as_of_ms, has_diverged, begun } =
+        let Step { effects, copy, left, disowned, as_of_ms, has_diverged, begun } =
             std::mem::take(&mut self.step);
-        commit.released = write_slot_set(&released);
+        commit.disowned = write_slot_set(&disowned);
         (commit.begun, commit.begun_bytes) = (write_slot_set(&begun.0), begun.1 as u64);
         (commit.left, commit.as_of_ms, commit.has_diverged) = (write_slot_set(&left), as_of_ms, has_diverged);
         let (mut effects, mut copy, mut updates) = (Bytes::from(effects), Bytes::from(copy), Vec::new());

@@ -28,6 +28,8 @@ const RETRY_DELAY_MAX: Duration = Duration::from_secs(1);
 /// The delay after a failure that only an operator can resolve. It is long, because each retry may make the source
 /// begin a copy.
 const OPERATOR_DELAY: Duration = Duration::from_secs(5);
+/// After this time, a link that cannot apply its first message no longer shows why the previous link has ended.
+const WAITING_NOTICE_DELAY: Duration = Duration::from_secs(2);
 /// The largest commit: four lists of up to 16,384 ranges of slots, at 8 bytes each, and a few numbers.
 const COMMIT_BYTES_MAX: usize = 4 * 16_384 * 8 + 1024;
 
@@ -147,9 +149,24 @@ impl LinkTask {
             let message = replies.next(UPDATE_BYTES_MAX + COMMIT_BYTES_MAX).await?;
             let (bytes, copied_before) = (message.len() as u64, link.copied_slots());
             let update = v1::LinkUpdate::decode(message).map_err(|_| replies.error(Failure::Garbled))?;
-            link.receive(update).await?;
+            tokio::select! {
+                biased;
+                received = link.receive(update) => received?,
+                never = self.note_waiting() => match never {},
+            }
             self.note_message(link, bytes, link.copied_slots() - copied_before);
         }
+    }
+
+    /// Replaces the reason why the link is down, if it stays down although a message has arrived. Never returns.
+    async fn note_waiting(&self) -> Infallible {
+        if !self.record.lock().status.is_up {
+            tokio::time::sleep(WAITING_NOTICE_DELAY).await;
+            self.record.lock().status.trouble =
+                "connected, and waiting for the former shard of moved slots, or for keys to be set aside"
+                    .to_owned();
+        }
+        std::future::pending().await
     }
 
     fn note_target(&self, target: &Target) {
@@ -208,7 +225,7 @@ mod tests {
             has_diverged: true,
             position: Some(v1::Position { epoch: u64::MAX, batch: u64::MAX }),
             left: runs.clone(),
-            released: runs.clone(),
+            disowned: runs.clone(),
             begun: runs.clone(),
             begun_bytes: u64::MAX,
             ends_copy: true,

@@ -110,18 +110,18 @@ fn has_reported(pairing: &Pairing, shard: ShardId) -> bool {
     pairing.switchover.iter().flat_map(|ends| &ends.standby_ends).any(|end| end.shard == shard)
 }
 
-/// Returns the shards of `peer` that need a link: those that own any of `slots`, and the `origins` of keys. A
-/// shard that no longer owns the slots keeps its link, which has to report that it has released them.
+/// Returns the shards of `peer` that need a link: those that own any of `slots`, and the `origin_shards`. A
+/// shard that no longer owns the slots keeps its link, which has to report that.
 fn wanted_links(
     peer: &v1::ClusterSummary,
     slots: &SlotSet,
-    origins: &[ShardId],
+    origin_shards: &[ShardId],
 ) -> BTreeMap<ShardId, Target> {
     let wanted = |shard: &v1::ShardSummary| {
         let (id, ranges) = (ShardId::from_slice(&shard.id).ok()?, read_slots(&shard.slots).ok()?);
         let target = Target { shard_number: shard.number, address: shard.addresses.first()?.clone() };
         let is_owner = !SlotSet::of(&ranges).intersection(slots).is_empty();
-        (is_owner || origins.contains(&id)).then_some((id, target))
+        (is_owner || origin_shards.contains(&id)).then_some((id, target))
     };
     peer.shards.iter().filter_map(wanted).take(OPENED_LINKS_MAX).collect()
 }
@@ -230,8 +230,11 @@ impl<'a> Supervisor<'a> {
             peer.pairing.as_ref().is_some_and(|pairing| pairing.id == self.generation.pair)
         };
         let Some(peer) = self.core.standby.peer().filter(is_of_pair) else { return };
-        let wanted = wanted_links(&peer, self.follower.slots(), &coverage.source_shards());
-        links.retain(|source, (_, task)| wanted.contains_key(source) && !task.0.is_finished());
+        let origin_shards = coverage.origin_shards();
+        let wanted = wanted_links(&peer, self.follower.slots(), &origin_shards);
+        // The last commits of a shard that the source has removed may still be on their way.
+        let is_needed = |source: &ShardId| wanted.contains_key(source) || origin_shards.contains(source);
+        links.retain(|source, (_, task)| is_needed(source) && !task.0.is_finished());
         for (source, target) in wanted {
             let (targets, _) = links.entry(source).or_insert_with(|| {
                 let (targets, newest) = watch::channel(target.clone());

@@ -69,6 +69,15 @@ struct Job {
     may_proceed: watch::Receiver<bool>,
 }
 
+/// Stops a job when dropped, unless its keys are safe by then.
+pub(crate) struct CancelOnDrop(Arc<AtomicBool>);
+
+impl Drop for CancelOnDrop {
+    fn drop(&mut self) {
+        self.0.store(true, SeqCst);
+    }
+}
+
 #[derive(Default)]
 struct State {
     job: Option<Job>,
@@ -141,6 +150,12 @@ impl Aside {
         }
     }
 
+    /// Returns a guard for the pending job, for a caller that may stop waiting. Unlike [`Self::abandon`], the guard
+    /// cannot cancel a later job, and another caller that waits for the same job learns that it has failed.
+    pub(crate) fn cancel_on_drop(&self) -> Option<CancelOnDrop> {
+        self.state.lock().job.as_ref().map(|job| CancelOnDrop(Arc::clone(&job.is_abandoned)))
+    }
+
     /// Waits until the keys have been set aside, or need not be, so that the caller may replace them. Returns
     /// `false` if the task ended without saving them, as when the node is stopping.
     pub async fn until_safe_to_replace(&self) -> bool {
@@ -189,7 +204,7 @@ pub(crate) fn begin(core: &Arc<Persistence>, loss: Loss) {
     // retry after a crash then finds the existing file instead of writing a duplicate.
     let token = origin.is_none().then(|| *state.token.get_or_insert_with(|| core.engine.env.random.u64()));
     let id = crc32c::crc32c(format!("{origin:?} {token:?} {loss:?}").as_bytes());
-    if state.job.as_ref().is_some_and(|job| job.id == id) {
+    if state.job.as_ref().is_some_and(|job| job.id == id && !job.is_abandoned.load(SeqCst)) {
         return;
     }
     let ((pass, is_passed), is_abandoned) = (watch::channel(false), Arc::<AtomicBool>::default());

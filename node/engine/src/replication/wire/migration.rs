@@ -3,20 +3,21 @@
 //!
 //! The target connects and sends a [`MigrationRequest`]. The source refuses it, or announces the size and
 //! then sends effects in the order in which they must be applied. The target acknowledges the bytes that it
-//! has safely replicated. The source sends `End` once it has stopped serving the slots.
+//! has safely replicated. The source sends `End` once it has stopped serving the slots. In a standby,
+//! the origins of the slots precede `End`.
 //!
 //! These messages are sent only if the cluster state has a migration, which requires
 //! [`capstan_proto::level::Level::THIRD`].
 
 use crate::replication::wire::WireError;
-use crate::standby::FrozenSlots;
+use crate::standby::SlotOrigin;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use capstan_proto::codec;
 use capstan_proto::ids::{AttemptId, GroupId, Incarnation, NodeId, ShardEpoch, ShardId};
 use capstan_proto::migration::MigrationId;
 use serde::{Deserialize, Serialize};
 
-/// The format version with which [`MigrationRequest`], [`Refusal`] and [`FrozenSlots`] are serialized.
+/// The format version with which [`MigrationRequest`], [`Refusal`] and [`SlotOrigin`] are serialized.
 const FORMAT: u8 = 1;
 
 pub(crate) const REQUEST: u16 = 8;
@@ -26,7 +27,7 @@ pub(crate) const PART: u16 = 11;
 const KEEPALIVE: u16 = 12;
 const END: u16 = 13;
 pub(crate) const TAKEN: u16 = 14;
-const FROZEN: u16 = 15;
+const ORIGIN: u16 = 15;
 
 /// The first message from the target's primary.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -104,8 +105,8 @@ pub(crate) enum MigrationMessage {
     },
     /// Sent by a source that has nothing else to send.
     Keepalive,
-    /// Where the keys of some slots have come from. Only a standby sends this, after the last effects.
-    Frozen(FrozenSlots),
+    /// The origin of some of the slots. Only a standby sends this, after the last effects.
+    Origin(SlotOrigin),
     /// The source has sent everything, and no longer serves the slots.
     End {
         /// The total bytes of effects sent.
@@ -127,7 +128,7 @@ impl MigrationMessage {
             Self::Begin { .. } => BEGIN,
             Self::Part { .. } => PART,
             Self::Keepalive => KEEPALIVE,
-            Self::Frozen(_) => FROZEN,
+            Self::Origin(_) => ORIGIN,
             Self::End { .. } => END,
             Self::Taken { .. } => TAKEN,
         }
@@ -135,12 +136,12 @@ impl MigrationMessage {
 
     /// Returns whether `kind` is a migration message.
     pub(crate) fn has(kind: u16) -> bool {
-        (REQUEST..=FROZEN).contains(&kind)
+        (REQUEST..=ORIGIN).contains(&kind)
     }
 
     /// Returns whether `kind` is a message that a source sends.
     pub(crate) const fn is_of_source(kind: u16) -> bool {
-        matches!(kind, REFUSED | BEGIN | PART | KEEPALIVE | FROZEN | END)
+        matches!(kind, REFUSED | BEGIN | PART | KEEPALIVE | ORIGIN | END)
     }
 
     pub(crate) fn put(&self, out: &mut BytesMut) -> Result<(), WireError> {
@@ -161,7 +162,7 @@ impl MigrationMessage {
                 out.extend_from_slice(effects);
             }
             Self::Keepalive => {}
-            Self::Frozen(record) => out.extend_from_slice(&codec::encode(FORMAT, record)?),
+            Self::Origin(record) => out.extend_from_slice(&codec::encode(FORMAT, record)?),
             Self::End { bytes } | Self::Taken { bytes } => out.put_u64_le(*bytes),
         }
         Ok(())
@@ -186,7 +187,7 @@ impl MigrationMessage {
                 }
             }
             KEEPALIVE => exactly(0).map(|()| Self::Keepalive),
-            FROZEN => Ok(Self::Frozen(codec::decode(FORMAT, &body)?)),
+            ORIGIN => Ok(Self::Origin(codec::decode(FORMAT, &body)?)),
             END => exactly(8).map(|()| Self::End { bytes: body.get_u64_le() }),
             TAKEN => exactly(8).map(|()| Self::Taken { bytes: body.get_u64_le() }),
             unknown => Err(WireError::OutOfPlace(unknown)),

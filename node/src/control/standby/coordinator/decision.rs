@@ -75,14 +75,14 @@ fn is_followed(own: &Pairing, theirs: &Pairing) -> bool {
     is_source_of(own, theirs) && theirs.losses == own.accepted_losses
 }
 
-/// Returns whether `own` may take its definitions from a node with the pairing `theirs`. A node that does not know
-/// of an attempt that the source may decide can lack the source's final definitions.
+/// Returns whether `own` may take its definitions from a node with the pairing `theirs`. A node that has not heard
+/// of [`last_decidable_attempt`] may have outdated definitions.
 pub(super) fn may_mirror(own: &Pairing, theirs: &Pairing) -> bool {
     is_followed(own, theirs) && theirs.attempt >= last_decidable_attempt(own)
 }
 
-/// Returns the newest attempt that the source may decide, as far as the standby `own` can tell. That excludes an
-/// attempt in which no shard has caught up yet, but not one that the standby has given up.
+/// Returns the newest attempt that the source might have completed. An attempt counts once a shard has caught up. It
+/// still counts after the standby `own` aborts it, because the source's decision prevails (rule `source-decides`).
 fn last_decidable_attempt(own: &Pairing) -> u64 {
     let has_only_begun = own.switchover.as_ref().is_some_and(|ends| ends.standby_ends.is_empty());
     own.attempt.saturating_sub(u64::from(has_only_begun))
@@ -117,7 +117,7 @@ fn switchover_step(own: &Pairing, source: &Pairing, mirror: Mirror) -> Option<Ac
     if is_demoting && is_given_up {
         return Some(abort_at_source(source.attempt));
     }
-    // The source may never have heard of an aborted attempt. It must, before its definitions are mirrored again.
+    // Send the source an abort that it has missed. Until then, `may_mirror` rejects its definitions.
     let last_ended = own.attempt.saturating_sub(u64::from(own.switchover.is_some()));
     if mirror == Mirror::Behind && is_followed(own, source) && source.attempt < last_ended {
         return Some(abort_at_source(last_ended));

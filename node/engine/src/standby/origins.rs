@@ -1,8 +1,9 @@
-//! Remembers from where in the source the keys of a slot have come, while no link follows the slot.
+//! Records the *origin* of each frozen slot: the shard of the source from which its keys were copied, and the
+//! position that they have reached. Only that shard can tell whether its log still contains the position
+//! (`replacing.rs`).
 //!
-//! Only that shard of the source can tell whether it has lost some of those writes (`replacing.rs`). A record lasts
-//! until the shard has released the slot with the writes still in its log, or until the keys are replaced or set
-//! aside. A migration within the standby takes the records along.
+//! A record is deleted when that shard has confirmed the position and no longer owns the slot, or when the keys are
+//! replaced or set aside. When a slot migrates within the standby, its origin moves with it.
 //!
 //! The records are stored as bookmarks that cover no slot, because a slot loses its bookmark when it migrates.
 
@@ -20,20 +21,20 @@ use std::collections::BTreeMap;
 
 /// Slots of a standby that may have the writes of the source's `shard` up to `position`, and have no later ones.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct FrozenSlots {
+pub(crate) struct SlotOrigin {
     pub(crate) shard: ShardId,
     pub(crate) position: Position,
     pub(crate) slots: SlotSet,
 }
 
-impl FrozenSlots {
+impl SlotOrigin {
     /// Stores the record under `id`, or deletes it if it has no slots. `lane` must be the lane of the bookmarks.
     pub(super) fn store(&self, lane: &mut Lane, id: BookmarkId, generation: PairGeneration) {
         let end = LogEnd { shard: self.shard, position: self.position, slots: self.slots.ranges() };
         let stored = v1::Bookmark {
             pair: generation.pair,
             generation: generation.number,
-            frozen: Some((&end).into()),
+            origin: Some((&end).into()),
             ..Default::default()
         };
         lane.set_bookmark(id, &if self.slots.is_empty() { Vec::new() } else { stored.encode_to_vec() });
@@ -43,7 +44,7 @@ impl FrozenSlots {
     fn decode(value: &[u8], generation: PairGeneration) -> Option<Self> {
         let stored = v1::Bookmark::decode(value).ok()?;
         let is_current = PairGeneration { pair: stored.pair, number: stored.generation } == generation;
-        let end = stored.frozen.filter(|_| is_current)?;
+        let end = stored.origin.filter(|_| is_current)?;
         Some(Self {
             shard: ShardId::from_slice(&end.shard).ok()?,
             position: read_position(end.position),
@@ -74,13 +75,12 @@ fn standby_generation(engine: &Engine) -> Option<PairGeneration> {
 }
 
 /// Returns the records of `generation` in the lane of the bookmarks.
-pub(super) fn records_in(lane: &Lane, generation: PairGeneration) -> Vec<(BookmarkId, FrozenSlots)> {
-    lane.bookmarks().filter_map(|(id, value)| Some((id, FrozenSlots::decode(value, generation)?))).collect()
+pub(super) fn origins_in(lane: &Lane, generation: PairGeneration) -> Vec<(BookmarkId, SlotOrigin)> {
+    lane.bookmarks().filter_map(|(id, value)| Some((id, SlotOrigin::decode(value, generation)?))).collect()
 }
 
-/// Returns what a link asks its shard about the `origins` from that shard: their slots that are not `followed`, and
-/// their last position in each epoch.
-pub(super) fn summarize(origins: &[FrozenSlots], followed: &SlotSet) -> (SlotSet, Vec<Position>) {
+/// Returns `frozen` and `positions_to_check` for the request of a link, given the `origins` from its shard.
+pub(super) fn request_fields(origins: &[SlotOrigin], followed: &SlotSet) -> (SlotSet, Vec<Position>) {
     let (mut frozen, mut last_positions) = (SlotSet::default(), BTreeMap::new());
     for origin in origins {
         frozen.add_all(&origin.slots);
@@ -91,13 +91,13 @@ pub(super) fn summarize(origins: &[FrozenSlots], followed: &SlotSet) -> (SlotSet
     (frozen, last_positions.into_values().collect())
 }
 
-/// Takes the slots that `removed` returns for each record out of that record.
+/// Removes `removed(record)` from each record, and deletes the records that become empty.
 pub(super) fn remove_slots(
     lane: &mut Lane,
     generation: PairGeneration,
-    removed: impl Fn(&FrozenSlots) -> SlotSet,
+    removed: impl Fn(&SlotOrigin) -> SlotSet,
 ) {
-    for (id, mut record) in records_in(lane, generation) {
+    for (id, mut record) in origins_in(lane, generation) {
         let removed = removed(&record).intersection(&record.slots);
         if !removed.is_empty() {
             record.slots.remove_all(&removed);
@@ -116,9 +116,9 @@ mod tests {
 
     const GENERATION: PairGeneration = PairGeneration { pair: 7, number: 2 };
 
-    fn record(slots: SlotSet) -> FrozenSlots {
+    fn record(slots: SlotSet) -> SlotOrigin {
         let position = read_position(Some(v1::Position { epoch: 3, batch: 40 }));
-        FrozenSlots { shard: ShardId([1; 20]), position, slots }
+        SlotOrigin { shard: ShardId([1; 20]), position, slots }
     }
 
     #[test]
@@ -127,17 +127,17 @@ mod tests {
         let mut lane = lanes.lock(BOOKMARK_LANE);
         record(SlotSet::all()).store(&mut lane, BookmarkId(1), GENERATION);
         lane.set_bookmark(BookmarkId(2), &Bookmark::default().encode(GENERATION));
-        assert_eq!(records_in(&lane, GENERATION), [(BookmarkId(1), record(SlotSet::all()))]);
+        assert_eq!(origins_in(&lane, GENERATION), [(BookmarkId(1), record(SlotSet::all()))]);
         assert_eq!(Vec::from_iter(bookmarks_in(&lane, GENERATION).into_keys()), [BookmarkId(2)]);
-        assert_eq!(records_in(&lane, PairGeneration { number: 3, ..GENERATION }), []);
+        assert_eq!(origins_in(&lane, PairGeneration { number: 3, ..GENERATION }), []);
     }
 
     #[test]
-    fn summary_has_the_last_position_of_each_epoch_and_no_followed_slot() {
+    fn request_has_the_last_position_of_each_epoch_and_no_followed_slot() {
         let position = |(epoch, batch)| read_position(Some(v1::Position { epoch, batch }));
         let origins = [(3, 40), (4, 30), (3, 20)]
-            .map(|at| FrozenSlots { position: position(at), ..record(SlotSet::all()) });
-        let (frozen, positions) = summarize(&origins, &Slot::all().skip(1).collect());
+            .map(|at| SlotOrigin { position: position(at), ..record(SlotSet::all()) });
+        let (frozen, positions) = request_fields(&origins, &Slot::all().skip(1).collect());
         assert_eq!((frozen.count(), positions), (1, [(3, 40), (4, 30)].map(position).to_vec()));
     }
 
@@ -147,7 +147,7 @@ mod tests {
         let mut lane = lanes.lock(BOOKMARK_LANE);
         record(SlotSet::all()).store(&mut lane, BookmarkId(1), GENERATION);
         remove_slots(&mut lane, GENERATION, |_| Slot::all().skip(1).collect());
-        assert_eq!(records_in(&lane, GENERATION), [(BookmarkId(1), record(Slot::all().take(1).collect()))]);
+        assert_eq!(origins_in(&lane, GENERATION), [(BookmarkId(1), record(Slot::all().take(1).collect()))]);
         remove_slots(&mut lane, GENERATION, |_| SlotSet::all());
         assert_eq!(lane.bookmarks().count(), 0);
     }
