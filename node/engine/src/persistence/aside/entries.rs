@@ -58,7 +58,7 @@ impl Reason {
         match self {
             Self::Tail => "the keys of its last writes before a failover",
             Self::Writes => "the keys of writes that its primary never had",
-            Self::Replaced => "the keys that it held before a full sync",
+            Self::Replaced => "the keys that it held before a full sync, or before a standby's new copy",
             Self::Left => "the keys of a shard that it has left",
             Self::Dump => "a dump that may hold keys which it has not loaded",
         }
