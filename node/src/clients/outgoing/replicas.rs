@@ -10,6 +10,13 @@ use std::time::Duration;
 /// The longest WAIT. After each, the replicas are counted again, in case one has failed.
 const WAIT_STEP_MAX: Duration = Duration::from_millis(100);
 
+impl Address {
+    /// Returns whether [`Target::until_replicated`] has replicas to wait for.
+    pub(crate) fn has_promotable_replicas(&self, engine: &Engine) -> bool {
+        count_promotable_replicas(&engine.topology(), self) > 0
+    }
+}
+
 impl Target {
     /// Waits until everything that was sent is on the replicas that could replace the target, if the target is a
     /// node of this cluster. Does not wait if the target's user may not run WAIT, or WAIT is renamed.

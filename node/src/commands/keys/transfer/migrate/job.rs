@@ -184,7 +184,8 @@ impl MigrateJob {
         }
         let mut removes =
             !self.order.copy && self.migrating_keys.iter().any(|migrating_key| migrating_key.arrived);
-        if removes {
+        let engine = &self.core.engine;
+        if removes && (engine.log.wal().is_on() || self.order.to.has_promotable_replicas(engine)) {
             if let Some(to) = &mut target
                 && let Err(error) = Self::until_stored(&self.core, &self.order, to).await
             {
