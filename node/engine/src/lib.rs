@@ -21,6 +21,7 @@
 #![forbid(unsafe_code)]
 
 pub mod backup;
+mod bookmarks;
 pub mod config;
 pub mod engine;
 pub mod log;

@@ -10,6 +10,7 @@
 use super::pressure::{RoundVerdict, Rounds, WRITE_DELAY_MAX};
 use super::relay::{FINAL_MARKER, Relay};
 use super::{admission, yield_to_clients};
+use crate::bookmarks::origins;
 use crate::config::Key;
 use crate::engine::awake::{self, AwakeClock};
 use crate::engine::slot_handoff;
@@ -21,7 +22,6 @@ use crate::replication::snapshot::{PieceTaker, SlotSelection, put_mark, with_lan
 use crate::replication::wire::migration::{MigrationMessage, MigrationRequest, Refusal};
 use crate::replication::wire::{Inbox, Message, Received, WireError};
 use crate::replication::{COPY_WINDOW_BYTES, ECHO_INTERVAL, LINK_TIMEOUT};
-use crate::standby::SlotOrigin;
 use crate::view::lease::{LeaseSource, PrimaryRole};
 use capstan_node_store::Access;
 use capstan_node_store::slot_set::SlotSet;
@@ -434,8 +434,8 @@ impl Session<'_> {
             return Err(SourceError::Over);
         }
         self.follow(course, |course| course.relay.ended() == self.lanes.len()).await?;
-        for record in SlotOrigin::export(&self.core.engine, &self.slots).await {
-            self.send_message(MigrationMessage::Origin(record)).await?;
+        for record in origins::export(&self.core.engine, &self.slots).await {
+            self.send_message(MigrationMessage::Origin(record.into())).await?;
         }
         self.send_message(MigrationMessage::End { bytes: course.sent }).await
     }

@@ -12,13 +12,13 @@
 use super::limits::Permit;
 use super::room::{NoRoom, Room};
 use super::{release, replica_acks, yield_to_clients};
+use crate::bookmarks::origins;
 use crate::engine::awake;
 use crate::migration::Migrations;
 use crate::replication::snapshot::{with_lane, write_in_lane};
 use crate::replication::wire::migration::{MigrationMessage, MigrationRequest, Refusal};
 use crate::replication::wire::{Inbox, Message, Received, Side, WireError};
 use crate::replication::{ECHO_INTERVAL, LINK_TIMEOUT, apply, receiver};
-use crate::standby::SlotOrigin;
 use crate::view::lease::PrimaryRole;
 use crate::view::report::ImportProgress;
 use crate::view::slot_pause::PauseUntil;
@@ -340,10 +340,10 @@ impl Import<'_> {
         Ok(())
     }
 
-    async fn store_origin(&self, record: &SlotOrigin) -> Result<(), TargetError> {
+    async fn store_origin(&self, record: &[u8]) -> Result<(), TargetError> {
         let engine = &self.core.engine;
         let storing = write_in_lane(&engine.lanes, BOOKMARK_LANE, |lane| {
-            self.has_lease().then(|| record.import(engine, lane))
+            self.has_lease().then(|| origins::import(engine, lane, record))
         });
         let (stored, written) = storing.await;
         let mut progress = self.progress.lock();

@@ -5,10 +5,10 @@
 //! [`Follower::write`] logs its changes in one batch (rule `bookmark-with-data`). Only the swap of a plain group's
 //! shadow, in `link.rs`, bypasses the log.
 
-use super::coverage::{self, Bookmark, Coverage};
-use super::origins;
 use super::replacing::AsideState;
 use super::{POLL_INTERVAL, Standby, until_logged, watermark};
+use crate::bookmarks::coverage::{self, Bookmark, Coverage};
+use crate::bookmarks::origins;
 use crate::engine::offload::Offload;
 use crate::migration::release::is_explained;
 use crate::replication::snapshot::with_lane;

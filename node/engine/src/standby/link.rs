@@ -7,10 +7,10 @@
 //! and swaps that in. Its log cannot express the swap, so its replicas get a full sync.
 
 use super::copy_buffer::CopyBuffer;
-use super::coverage::{self, Bookmark};
 use super::follower::{FollowError, Follower};
-use super::origins::{self, SlotOrigin};
 use super::{POLL_INTERVAL, read_slot_set, watermark, write_slot_set};
+use crate::bookmarks::coverage::{self, Bookmark};
+use crate::bookmarks::origins::{self, SlotOrigin};
 use crate::engine::offload::Offload;
 use crate::replication::snapshot::with_lane;
 use bytes::Bytes;

@@ -6,26 +6,24 @@
 //! * [`source`] serves a link. It copies the slots a few at a time (`copy.rs`), and then relays the log for
 //!   them (`log_reader.rs`), as far as a failover cannot undo it (`watermark.rs`).
 //! * [`Follower`] is the standby's side of all links of one primary. It knows from the bookmarks how far each
-//!   slot has come (`coverage.rs`).
+//!   slot has come (`bookmarks/`).
 //! * [`Link`] applies the messages of one link, each commit as one batch of the standby's own log. Before a copy
-//!   replaces keys that the source may have lost, they are set aside (`replacing.rs`, `origins.rs`).
+//!   replaces keys that the source may have lost, they are set aside (`replacing.rs`).
 
 mod copy;
 mod copy_buffer;
-mod coverage;
 mod follower;
 mod link;
 mod log_reader;
-mod origins;
 mod replacing;
 pub mod source;
 mod watermark;
 
-pub use coverage::{Bookmark, Coverage};
+pub use crate::bookmarks::coverage::{Bookmark, Coverage};
 pub use follower::{FollowError, Follower};
 pub use link::Link;
-pub(crate) use origins::SlotOrigin;
 
+use crate::bookmarks::coverage;
 use crate::config::Key;
 use crate::engine::Engine;
 use crate::persistence::Persistence;

@@ -6,9 +6,9 @@
 //! until the origin's shard reports that it no longer owns the slot.
 
 use super::POLL_INTERVAL;
-use super::coverage::Coverage;
 use super::follower::{FollowError, Follower};
-use super::origins::SlotOrigin;
+use crate::bookmarks::coverage::Coverage;
+use crate::bookmarks::origins::SlotOrigin;
 use crate::persistence::aside::entries::Reason;
 use crate::persistence::aside::{self, Loss};
 use capstan_node_store::slot_set::SlotSet;

@@ -10,14 +10,13 @@
 //! [`capstan_proto::level::Level::THIRD`].
 
 use crate::replication::wire::WireError;
-use crate::standby::SlotOrigin;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use capstan_proto::codec;
 use capstan_proto::ids::{AttemptId, GroupId, Incarnation, NodeId, ShardEpoch, ShardId};
 use capstan_proto::migration::MigrationId;
 use serde::{Deserialize, Serialize};
 
-/// The format version with which [`MigrationRequest`], [`Refusal`] and [`SlotOrigin`] are serialized.
+/// The format version with which [`MigrationRequest`] and [`Refusal`] are serialized.
 const FORMAT: u8 = 1;
 
 pub(crate) const REQUEST: u16 = 8;
@@ -27,7 +26,9 @@ pub(crate) const PART: u16 = 11;
 const KEEPALIVE: u16 = 12;
 const END: u16 = 13;
 pub(crate) const TAKEN: u16 = 14;
-const ORIGIN: u16 = 15;
+pub(crate) const ORIGIN: u16 = 15;
+/// The length limit of an origin, which has up to 8,192 ranges of slots at 8 bytes each.
+pub(crate) const ORIGIN_BYTES_MAX: usize = 128 * 1024;
 
 /// The first message from the target's primary.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -105,8 +106,8 @@ pub(crate) enum MigrationMessage {
     },
     /// Sent by a source that has nothing else to send.
     Keepalive,
-    /// The origin of some of the slots. Only a standby sends this, after the last effects.
-    Origin(SlotOrigin),
+    /// The origin of some of the slots, as `bookmarks/origins.rs` encodes it. Only a standby sends this, after the last effects.
+    Origin(Bytes),
     /// The source has sent everything, and no longer serves the slots.
     End {
         /// The total bytes of effects sent.
@@ -162,7 +163,7 @@ impl MigrationMessage {
                 out.extend_from_slice(effects);
             }
             Self::Keepalive => {}
-            Self::Origin(record) => out.extend_from_slice(&codec::encode(FORMAT, record)?),
+            Self::Origin(record) => out.extend_from_slice(record),
             Self::End { bytes } | Self::Taken { bytes } => out.put_u64_le(*bytes),
         }
         Ok(())
@@ -187,7 +188,7 @@ impl MigrationMessage {
                 }
             }
             KEEPALIVE => exactly(0).map(|()| Self::Keepalive),
-            ORIGIN => Ok(Self::Origin(codec::decode(FORMAT, &body)?)),
+            ORIGIN => Ok(Self::Origin(body)),
             END => exactly(8).map(|()| Self::End { bytes: body.get_u64_le() }),
             TAKEN => exactly(8).map(|()| Self::Taken { bytes: body.get_u64_le() }),
             unknown => Err(WireError::OutOfPlace(unknown)),

@@ -329,6 +329,7 @@ const fn length_max(kind: u16) -> usize {
         KIND_PIECE | migration::PART => u32::MAX as usize,
         KIND_TOUCHED => TOUCHED_KEYS_BYTES_MAX,
         scripts::KIND => scripts::LENGTH_MAX,
+        migration::ORIGIN => migration::ORIGIN_BYTES_MAX,
         _ => SHORT_MESSAGE_BYTES_MAX,
     }
 }

@@ -26,7 +26,7 @@ pub struct Bookmark {
 }
 
 impl Bookmark {
-    pub(super) fn encode(self, generation: PairGeneration) -> Vec<u8> {
+    pub(crate) fn encode(self, generation: PairGeneration) -> Vec<u8> {
         let bookmark = v1::Bookmark {
             pair: generation.pair,
             generation: generation.number,
@@ -51,11 +51,11 @@ impl Bookmark {
     }
 }
 
-pub(super) fn bookmarks_in(lane: &Lane, generation: PairGeneration) -> BTreeMap<BookmarkId, Bookmark> {
+pub(crate) fn bookmarks_in(lane: &Lane, generation: PairGeneration) -> BTreeMap<BookmarkId, Bookmark> {
     lane.bookmarks().filter_map(|(id, value)| Some((id, Bookmark::decode(value, generation)?))).collect()
 }
 
-pub(super) async fn read_bookmarks(
+pub(crate) async fn read_bookmarks(
     engine: &Engine,
     generation: PairGeneration,
 ) -> BTreeMap<BookmarkId, Bookmark> {
@@ -66,7 +66,7 @@ pub(super) async fn read_bookmarks(
 #[derive(Debug, Clone, Default)]
 pub struct Coverage {
     /// Each bookmark with the slots that it covers, which may be none.
-    pub(super) bookmarks: BTreeMap<BookmarkId, (Bookmark, SlotSet)>,
+    pub(crate) bookmarks: BTreeMap<BookmarkId, (Bookmark, SlotSet)>,
     /// The shard's slots that have no bookmark.
     pub uncovered: SlotSet,
     /// The origins of frozen slots, each limited to the slots that were read.
@@ -76,7 +76,7 @@ pub struct Coverage {
 impl Coverage {
     /// Reads the bookmarks of `slots`, one lane after another. A link may advance meanwhile, so a slot can be
     /// newer than its bookmark says, or seem to have none.
-    pub(super) async fn read(engine: &Engine, generation: PairGeneration, slots: &SlotSet) -> Self {
+    pub(crate) async fn read(engine: &Engine, generation: PairGeneration, slots: &SlotSet) -> Self {
         let bookmarks = read_bookmarks(engine, generation).await.into_iter();
         let mut coverage = Self {
             bookmarks: bookmarks.map(|(id, bookmark)| (id, (bookmark, SlotSet::default()))).collect(),
@@ -106,7 +106,7 @@ impl Coverage {
     }
 
     /// Iterates over the origins of the followed and the frozen slots.
-    pub(super) fn origins(&self) -> impl Iterator<Item = SlotOrigin> {
+    pub(crate) fn origins(&self) -> impl Iterator<Item = SlotOrigin> {
         let followed = self.groups().filter_map(|(bookmark, slots)| {
             bookmark.source.map(|(shard, position)| SlotOrigin { shard, position, slots: slots.clone() })
         });

@@ -1,6 +1,6 @@
 //! Records the *origin* of each frozen slot: the shard of the source from which its keys were copied, and the
 //! position that they have reached. Only that shard can tell whether its log still contains the position
-//! (`replacing.rs`).
+//! (`standby/replacing.rs`).
 //!
 //! A record is deleted when that shard has confirmed the position and no longer owns the slot, or when the keys are
 //! replaced or set aside. When a slot migrates within the standby, its origin moves with it.
@@ -13,14 +13,13 @@ use capstan_node_store::Lane;
 use capstan_node_store::bookmarks::BookmarkId;
 use capstan_node_store::slot_set::SlotSet;
 use capstan_proto::ids::{Position, ShardId};
-use capstan_proto::pairing::{LogEnd, PairGeneration, PairRole, read_position};
+use capstan_proto::pairing::{LogEnd, PairGeneration, PairRole, read_position, read_slots};
 use capstan_proto::rpc::v1;
 use prost::Message;
-use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
 /// Slots of a standby that may have the writes of the source's `shard` up to `position`, and have no later ones.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct SlotOrigin {
     pub(crate) shard: ShardId,
     pub(crate) position: Position,
@@ -29,7 +28,11 @@ pub(crate) struct SlotOrigin {
 
 impl SlotOrigin {
     /// Stores the record under `id`, or deletes it if it has no slots. `lane` must be the lane of the bookmarks.
-    pub(super) fn store(&self, lane: &mut Lane, id: BookmarkId, generation: PairGeneration) {
+    pub(crate) fn store(&self, lane: &mut Lane, id: BookmarkId, generation: PairGeneration) {
+        lane.set_bookmark(id, &if self.slots.is_empty() { Vec::new() } else { self.encode(generation) });
+    }
+
+    fn encode(&self, generation: PairGeneration) -> Vec<u8> {
         let end = LogEnd { shard: self.shard, position: self.position, slots: self.slots.ranges() };
         let stored = v1::Bookmark {
             pair: generation.pair,
@@ -37,7 +40,7 @@ impl SlotOrigin {
             origin: Some((&end).into()),
             ..Default::default()
         };
-        lane.set_bookmark(id, &if self.slots.is_empty() { Vec::new() } else { stored.encode_to_vec() });
+        stored.encode_to_vec()
     }
 
     /// Returns `None` unless `value` is a record of `generation`.
@@ -48,39 +51,35 @@ impl SlotOrigin {
         Some(Self {
             shard: ShardId::from_slice(&end.shard).ok()?,
             position: read_position(end.position),
-            slots: super::read_slot_set(&end.slots).ok()?,
+            slots: SlotSet::of(&read_slots(&end.slots).ok()?),
         })
-    }
-
-    /// Stores a record that has arrived with a migration. Does nothing if the cluster is no longer a standby.
-    pub(crate) fn import(&self, engine: &Engine, lane: &mut Lane) {
-        if let Some(generation) = standby_generation(engine) {
-            self.store(lane, BookmarkId(engine.env.random.u64()), generation);
-        }
-    }
-
-    /// Returns the records that a migration of `slots` takes along, which are none unless the cluster is a standby.
-    /// The slots must be paused.
-    pub(crate) async fn export(engine: &Engine, slots: &SlotSet) -> Vec<Self> {
-        match standby_generation(engine) {
-            Some(generation) => Coverage::read(engine, generation, slots).await.origins().collect(),
-            None => Vec::new(),
-        }
     }
 }
 
-fn standby_generation(engine: &Engine) -> Option<PairGeneration> {
-    let pairing = engine.topology().pairing.clone()?;
-    (pairing.role == PairRole::Standby).then_some(pairing.generation)
+/// Returns the encoded records that a migration of `slots` takes along, which are none unless the cluster is a
+/// standby. The slots must be paused.
+pub(crate) async fn export(engine: &Engine, slots: &SlotSet) -> Vec<Vec<u8>> {
+    let pairing = engine.topology().pairing.clone().filter(|pairing| pairing.role == PairRole::Standby);
+    let Some(generation) = pairing.map(|pairing| pairing.generation) else { return Vec::new() };
+    Coverage::read(engine, generation, slots)
+        .await
+        .origins()
+        .map(|origin| origin.encode(generation))
+        .collect()
+}
+
+/// Stores a record from [`export`] in the lane of the bookmarks.
+pub(crate) fn import(engine: &Engine, lane: &mut Lane, encoded: &[u8]) {
+    lane.set_bookmark(BookmarkId(engine.env.random.u64()), encoded);
 }
 
 /// Returns the records of `generation` in the lane of the bookmarks.
-pub(super) fn origins_in(lane: &Lane, generation: PairGeneration) -> Vec<(BookmarkId, SlotOrigin)> {
+pub(crate) fn origins_in(lane: &Lane, generation: PairGeneration) -> Vec<(BookmarkId, SlotOrigin)> {
     lane.bookmarks().filter_map(|(id, value)| Some((id, SlotOrigin::decode(value, generation)?))).collect()
 }
 
 /// Returns `frozen` and `positions_to_check` for the request of a link, given the `origins` from its shard.
-pub(super) fn request_fields(origins: &[SlotOrigin], followed: &SlotSet) -> (SlotSet, Vec<Position>) {
+pub(crate) fn request_fields(origins: &[SlotOrigin], followed: &SlotSet) -> (SlotSet, Vec<Position>) {
     let (mut frozen, mut last_positions) = (SlotSet::default(), BTreeMap::new());
     for origin in origins {
         frozen.add_all(&origin.slots);
@@ -92,7 +91,7 @@ pub(super) fn request_fields(origins: &[SlotOrigin], followed: &SlotSet) -> (Slo
 }
 
 /// Removes `removed(record)` from each record, and deletes the records that become empty.
-pub(super) fn remove_slots(
+pub(crate) fn remove_slots(
     lane: &mut Lane,
     generation: PairGeneration,
     removed: impl Fn(&SlotOrigin) -> SlotSet,
@@ -110,6 +109,8 @@ pub(super) fn remove_slots(
 mod tests {
     use super::super::coverage::{Bookmark, bookmarks_in};
     use super::*;
+    use crate::replication::wire::Message;
+    use crate::replication::wire::migration::MigrationMessage;
     use capstan_node_store::Lanes;
     use capstan_node_store::bookmarks::BOOKMARK_LANE;
     use capstan_proto::slot::Slot;
@@ -139,6 +140,12 @@ mod tests {
             .map(|at| SlotOrigin { position: position(at), ..record(SlotSet::all()) });
         let (frozen, positions) = request_fields(&origins, &Slot::all().skip(1).collect());
         assert_eq!((frozen.count(), positions), (1, [(3, 40), (4, 30)].map(position).to_vec()));
+    }
+
+    #[test]
+    fn largest_record_fits_into_a_message_of_a_migration() {
+        let encoded = record(Slot::all().step_by(2).collect()).encode(GENERATION);
+        assert!(Message::Migration(MigrationMessage::Origin(encoded.into())).to_bytes().is_ok());
     }
 
     #[test]
