@@ -147,13 +147,23 @@ async fn long_takes(node: &Node, client: &mut TcpStream) -> Duration {
 /// The transaction is sent when this much of the lease remains.
 const LEASE_REMAINING: Duration = Duration::from_secs(1);
 /// The transaction should take this many times the remaining lease. Its commands are timed while other tests
-/// run, and can be several times faster on an idle machine.
-const DURATION_FACTOR: u128 = 6;
+/// run, and can be several times faster on an idle machine. If it ends too early, the next factor is tried.
+const DURATION_FACTORS: [u128; 3] = [6, 12, 24];
 
 /// Everything that a client hears which sends, in the last part of a real lease of real meta servers that
 /// were stopped, a transaction that takes longer than the lease. Also says whether the transaction was
 /// executed.
 async fn heard_of_a_transaction_that_outlasts_the_lease(rules: Rules) -> (String, usize, bool) {
+    for factor in DURATION_FACTORS {
+        if let Some(outcome) = try_to_outlast_the_lease(rules, factor).await {
+            return outcome;
+        }
+    }
+    panic!("every transaction ended under its lease");
+}
+
+/// Returns `None` if the transaction has ended under the lease.
+async fn try_to_outlast_the_lease(rules: Rules, factor: u128) -> Option<(String, usize, bool)> {
     let (mut metas, dir) = (Metas::start(1), dir());
     let node = primary_under(rules, &metas, &dir).await;
     let mut client = node.client().await;
@@ -162,7 +172,7 @@ async fn heard_of_a_transaction_that_outlasts_the_lease(rules: Rules) -> (String
     let left = || node.core.engine.serving.until().since(node.now());
     until("the lease is nearly over", || left() <= LEASE_REMAINING).await;
     let left = left();
-    let long = (DURATION_FACTOR * left.as_nanos() / each.as_nanos().max(1)) as usize + 1;
+    let long = (factor * left.as_nanos() / each.as_nanos().max(1)) as usize + 1;
     let transaction =
         [b"MULTI\r\nSET during 1\r\n".as_slice(), &SLOW_COMMAND.repeat(long), b"EXEC\r\n"].concat();
     let begun = node.now();
@@ -170,14 +180,14 @@ async fn heard_of_a_transaction_that_outlasts_the_lease(rules: Rules) -> (String
     let end = format!("*{}\r\n+OK\r\n{}", long + 1, "*0\r\n".repeat(long));
     let heard = all_that_comes(&mut client, end.as_bytes()).await;
     let took = node.now().since(begun);
-    assert!(!node.serves() && took > left, "it ended under its lease: {took:?} of {left:?}");
+    let has_outlasted = !node.serves() && took > left;
     metas.start_all();
     until("it serves again", || node.serves()).await;
     let mut client = node.client().await;
     client.write_all(b"EXISTS during\r\n").await.expect("connected");
     let executed = all_that_comes(&mut client, b"\r\n").await == b":1\r\n";
     node.stop().await;
-    (String::from_utf8_lossy(&heard).into_owned(), long, executed)
+    has_outlasted.then(|| (String::from_utf8_lossy(&heard).into_owned(), long, executed))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
