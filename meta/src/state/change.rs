@@ -25,6 +25,8 @@ pub(super) struct Change {
     pub(super) further_events: Vec<EventText>,
     /// The shard that the command gives a primary without the shard's data.
     pub(super) lost_shard: Option<ShardId>,
+    /// The shard that the command gives a primary which may lack keys that MIGRATE has moved there.
+    pub(super) outdated_shard: Option<ShardId>,
     /// Set if the event is a step of a key-by-key slot move.
     pub(super) key_move: Option<Step>,
     /// If the command lowers the lease duration, the old duration, for which existing leases may still run
@@ -80,6 +82,7 @@ impl Change {
             event: None,
             further_events: Vec::new(),
             lost_shard: None,
+            outdated_shard: None,
             key_move: None,
             lowered: None,
             shards_created: 0,

@@ -86,7 +86,12 @@ pub(super) fn promote(
     rows.extend(old_primary(state, shard, candidate, promote).map(Row::Node));
     let event = promotion_event(shard, candidate, promote, epoch, proposed_at, state.topology.level);
     let lost_shard = pairing::loses_shard(shard, candidate, promote).then_some(shard.id);
-    Ok(Change { lost_shard, ..Change::with_event(Done::Promoted { epoch, config_epoch }, rows, event) })
+    let outdated_shard = pairing::may_lack_moved_keys(candidate, promote).then_some(shard.id);
+    Ok(Change {
+        lost_shard,
+        outdated_shard,
+        ..Change::with_event(Done::Promoted { epoch, config_epoch }, rows, event)
+    })
 }
 
 /// Returns the old primary's updated row, if it changes. The row records whether the node was replaced by an

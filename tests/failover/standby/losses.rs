@@ -64,6 +64,23 @@ fn source_shard_that_returns_empty_does_not_empty_the_standby() {
 
 #[test]
 #[ignore = "slow"]
+fn forced_failover_of_a_shard_that_imports_keys_stops_the_standby() {
+    let mut pair =
+        Pair::start(Size { shards: 2, replicas: 1 }, Size::without_replicas(1), Links::Direct, &[]);
+    let (from, target, key) = (pair.source.shard(1).primary, pair.source.shard(2), key_in(0));
+    write_when_possible(from, &key);
+    pair.follow();
+    run_all(target.primary, [format!("CLUSTER SETSLOT 0 IMPORTING {}", reply(from, "CLUSTER MYID"))]);
+    run_all(from, [format!("CLUSTER SETSLOT 0 MIGRATING {}", reply(target.primary, "CLUSTER MYID"))]);
+    run_all(from, [format!("MIGRATE 127.0.0.1 {} {key} 0 15000", target.primary)]);
+
+    pair.source.retry("failover 2 --force");
+    pair.standby.wait_for_finding("standby-stopped");
+    assert_eq!(reply(pair.standby.ports[0], &format!("GET {key}")), "value");
+}
+
+#[test]
+#[ignore = "slow"]
 fn forced_promotion_fences_the_old_source_which_rejoins_with_its_keys_set_aside() {
     let size = Size::without_replicas(1);
     let mut pair = Pair::start(size, size, Links::Relayed, &[]);

@@ -69,6 +69,16 @@ pub(in crate::state) fn loses_shard(shard: &ShardRow, candidate: &NodeRow, promo
     !candidate.whole && position == Position::default() || shard.floor > Some(position)
 }
 
+/// Returns whether `candidate` may lack keys that MIGRATE has moved to its shard. MIGRATE waits only for the
+/// primary's disk, and for the replicas that are in sync and have not failed.
+pub(in crate::state) fn may_lack_moved_keys(candidate: &NodeRow, promote: &Promote) -> bool {
+    match promote.consent {
+        Consent::Recovered => false,
+        Consent::None => !candidate.is_recorded_in_sync(),
+        Consent::Operator { .. } | Consent::NoCopyLeft => true,
+    }
+}
+
 fn read_only(why: &str) -> Rejection {
     Rejection::InWords {
         code: "READONLY".to_owned(),
@@ -114,8 +124,12 @@ fn lost_slots(before: &Topology, change: &Change) -> SlotSet {
     }
     if let Some(shard) = change.lost_shard {
         lost.add_all(&before.slot_set_of(shard));
+    }
+    if let Some(shard) = change.lost_shard.or(change.outdated_shard) {
         // A shard that imports an open slot had the keys that were moved so far.
-        before.open.keys().filter(|(_, at)| *at == shard).for_each(|(slot, _)| lost.add(*slot));
+        let imported =
+            before.open.keys().filter(|(slot, at)| *at == shard && before.owner(*slot) != Some(shard));
+        imported.for_each(|(slot, _)| lost.add(*slot));
     }
     lost
 }

@@ -18,7 +18,7 @@ mod mirror;
 mod roles;
 mod switchover;
 
-pub(super) use consequences::{add_consequences, check_own_definitions, loses_shard};
+pub(super) use consequences::{add_consequences, check_own_definitions, loses_shard, may_lack_moved_keys};
 
 use super::State;
 use super::change::{Change, EventText};
