@@ -13,9 +13,10 @@
 
 use super::journal::{Done, Journal};
 use super::state_machine;
-use super::types::{Entry, LogId, StoreToken, TypeConfig, Vote};
+use super::types::{Entry, LogId, StoreToken, TypeConfig, Vote, voter_count_with};
 use capstan_proto::codec;
 use capstan_proto::env::{Op, Store};
+use openraft::entry::RaftEntry;
 use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::{LogState, RaftLogReader};
 use parking_lot::Mutex;
@@ -155,6 +156,12 @@ impl LogStore {
     /// Returns the total size of the retained log entries, in bytes.
     pub(crate) fn bytes(&self) -> usize {
         self.mirror.lock().bytes
+    }
+
+    /// Returns the size of the newest set of voters that includes `id`, among the retained entries.
+    pub(super) fn last_voter_count_with(&self, id: u64) -> Option<usize> {
+        let mirror = self.mirror.lock();
+        mirror.entries.values().rev().find_map(|(entry, _)| voter_count_with(&entry.get_membership()?, id))
     }
 
     pub(super) fn journal(&self) -> Journal {

@@ -332,6 +332,12 @@ impl MetaRaft {
         !configs.is_empty() && configs.iter().all(|voters| voters.contains(&self.me().0))
     }
 
+    /// Returns how many voters the group had when this server was last one of them, if its store records that.
+    pub(crate) fn last_voter_count(&self) -> Option<usize> {
+        let Shared { log, machine, me, .. } = &*self.shared;
+        log.last_voter_count_with(me.id).or_else(|| machine.voter_count_with(me.id))
+    }
+
     /// Returns whether `id` was once a member and no longer is. This uses the applied membership, because
     /// openraft reports the newest one in the log, which another leader may still overwrite.
     pub(crate) fn was_removed(&self, id: u64) -> bool {

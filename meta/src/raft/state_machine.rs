@@ -127,6 +127,11 @@ impl Machine {
         self.inner.lock().membership.membership().get_node(&id).is_some()
     }
 
+    /// Returns the number of voters if `id` is one of them, according to the applied log.
+    pub(super) fn voter_count_with(&self, id: u64) -> Option<usize> {
+        super::types::voter_count_with(self.inner.lock().membership.membership(), id)
+    }
+
     fn snapshot_is_older_than(&self, fresh: &Snapshot) -> bool {
         let inner = self.inner.lock();
         inner.snapshot.as_ref().is_none_or(|old| old.meta.last_log_id <= fresh.meta.last_log_id)

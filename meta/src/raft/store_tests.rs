@@ -3,13 +3,15 @@
 use super::log_store::{Identity, LogStore};
 use super::runtime::MetaRuntime;
 use super::state_machine::{Machine, StateMachine};
-use super::types::{LogId, StoreToken, TypeConfig, Vote};
+use super::types::{Entry, LogId, StoreToken, TypeConfig, Vote};
 use capstan_proto::env::{Disk, Fault, FaultyStore, MemStore, Op, RealDisk, Store};
+use openraft::entry::RaftEntry;
 use openraft::rt::AsyncRuntime;
 use openraft::storage::{RaftLogStorage, RaftLogStorageExt, RaftStateMachine};
 use openraft::testing::blank_ent;
 use openraft::testing::log::{StoreBuilder, Suite};
-use openraft::{RaftLogReader, RaftSnapshotBuilder, StorageError};
+use openraft::{Membership, RaftLogReader, RaftSnapshotBuilder, StorageError};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -81,6 +83,20 @@ async fn a_restart_finds_vote_log_identity_and_snapshot_as_they_were() {
     assert_eq!(left.iter().map(|entry| entry.log_id.index).collect::<Vec<_>>(), [5, 6, 7, 8, 9]);
     let machine = Machine::open(found.snapshot.as_deref()).expect("readable");
     assert_eq!(machine.applied(), 6);
+}
+
+#[tokio::test]
+async fn a_reopened_log_knows_how_many_voters_there_were_before_a_server_left() {
+    let store: Arc<dyn Store> = Arc::new(MemStore::new());
+    let history: [&[&[u64]]; 5] =
+        [&[&[1, 2]], &[&[1, 2, 3]], &[&[1, 3]], &[&[1, 3], &[1, 4, 5, 6]], &[&[1, 4, 5, 6]]];
+    let entries = (0..).zip(history).map(|(index, configs)| {
+        let configs = configs.iter().map(|voters| BTreeSet::from_iter(voters.iter().copied())).collect();
+        Entry::new_membership(entries_id(index), Membership::new_with_defaults(configs, []))
+    });
+    open(&store).0.blocking_append(Vec::from_iter(entries)).await.expect("memory");
+    let (log, ..) = open(&store);
+    assert_eq!([1, 2, 3, 7].map(|id| log.last_voter_count_with(id)), [Some(4), Some(3), Some(2), None]);
 }
 
 fn entries_id(index: u64) -> LogId {

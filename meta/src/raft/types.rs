@@ -6,6 +6,7 @@ use crate::state::{Command, Outcome};
 use capstan_proto::env::Random;
 use openraft::type_config::alias;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 
@@ -29,6 +30,11 @@ pub(super) type SnapshotMeta = alias::SnapshotMetaOf<TypeConfig>;
 /// The encoded contents of a snapshot.
 pub(super) type SnapshotData = Arc<Vec<u8>>;
 pub(super) type Snapshot = alias::SnapshotOf<TypeConfig, SnapshotData>;
+
+/// Returns the size of the set of voters that includes `id`. In a joint membership it prefers the newer set.
+pub(super) fn voter_count_with(membership: &openraft::Membership<u64, MetaNode>, id: u64) -> Option<usize> {
+    membership.get_joint_config().iter().rfind(|voters| voters.contains(&id)).map(BTreeSet::len)
+}
 
 /// Shows only the request id, because openraft puts this into its log, and a command may hold password
 /// hashes.

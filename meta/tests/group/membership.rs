@@ -72,6 +72,7 @@ async fn a_group_grows_from_one_to_three_and_survives_its_founder() {
 async fn a_removed_server_remembers_its_removal_without_asking_the_group() {
     let mut servers = group(3);
     let mut asker = TestClient::of(&servers);
+    commit_on(&mut asker, &servers).await;
     let gone = if asker.leader().await == 1 { 1 } else { 0 };
     servers[gone].kill();
     asker.change(Change::Remove(gone as u64 + 1)).await.expect("it is removed");
@@ -86,6 +87,8 @@ async fn a_removed_server_remembers_its_removal_without_asking_the_group() {
 async fn a_removed_server_ends_and_says_so_and_its_number_is_not_given_again() {
     let mut servers = group(3);
     let mut asker = TestClient::of(&servers);
+    // A server that is removed before it has any Raft log does not know whom to ask.
+    commit_on(&mut asker, &servers).await;
     let leader = asker.leader().await;
     // The leader can be removed too: it passes the change to its successor.
     for gone in [if leader == 1 { 2 } else { 1 }, leader] {
