@@ -33,6 +33,12 @@ fn has_caught_up(primary: &Server) -> bool {
     info(primary, "replication").contains("state=online,unsent_batches=0,unacknowledged_bytes=0")
 }
 
+fn assert_no_command_failed(follower: &Server) {
+    let log = follower.output();
+    let errors = Vec::from_iter(log.lines().filter(|line| line.contains("CRITICAL")));
+    assert!(info(follower, "stats").contains("unexpected_error_replies:0\r"), "{errors:#?}\n{log}");
+}
+
 /// Sends `count` random commands that `is_known` accepts.
 fn write(
     primary: &mut Wire,
@@ -95,7 +101,7 @@ fn follow(newer: Newer, groups: &[Group], is_known: fn(&Command) -> bool) {
         assert_eq!(code, 0, "round {round}: {report}{error}\n{}", follower.output());
         writer.tell(if round % 2 == 0 { "FLUSHDB" } else { "FLUSHALL" }).expect("a reply");
     }
-    assert!(info(&follower, "stats").contains("unexpected_error_replies:0\r"), "{}", follower.output());
+    assert_no_command_failed(&follower);
     assert_eq!(primary.output().matches("gets a full sync").count(), 1, "{}", primary.output());
     assert_eq!(writer.tell("WAIT 1 1").expect("a reply"), ":0");
     let libraries = tell(follower.address(), "FUNCTION LIST").expect("a reply");
@@ -117,6 +123,40 @@ fn valkey_follows_a_primary() {
             [&b"XNACK"[..], b"XCFGSET", b"XIDMPRECORD", b"IDMP", b"IDMPAUTO"].contains(&&word[..])
         }) && !command[0].starts_with(b"AR")
     });
+}
+
+#[test]
+#[ignore = "needs Valkey"]
+fn follower_gets_entries_that_are_added_after_an_acked_trim_and_a_lower_last_id() {
+    let primary = capstan_node(&[]).expect("it starts");
+    let follower = redis_server(&Newer::Valkey.program("server"), &["--repl-diskless-sync-delay", "0"])
+        .expect("it starts");
+    let (host, port) = (primary.address().ip(), primary.address().port());
+    assert_eq!(tell(follower.address(), &format!("REPLICAOF {host} {port}")).expect("a reply"), "+OK");
+    until("the follower is online", || has_caught_up(&primary));
+    let mut writer = primary.connect().expect("it listens");
+    let filled = "XADD s 1 f v,XADD s 2 f v,XADD s 5 f v,EXPIRE s 9000,XGROUP CREATE s g 0,XREADGROUP GROUP g c STREAMS s >";
+    for (case, lines) in [
+        ("all entries are trimmed", "XACK s g 1 2 5,XTRIM s MAXLEN 0 ACKED,XSETID s 0,XADD s 0-1 f v"),
+        ("the oldest entry stays", "XACK s g 2 5,XTRIM s MAXLEN 0 ACKED,XSETID s 1,XADD s 3 f v"),
+        ("an entry was deleted before", "XDEL s 2,XACK s g 5,XTRIM s MAXLEN 0 ACKED,XSETID s 2,XADD s 3 f v"),
+        (
+            "the last entry goes later",
+            "XACK s g 5,XTRIM s MAXLEN 0 ACKED,XTRIM s MAXLEN 0,XSETID s 0,XADD s 0-1 f v",
+        ),
+    ] {
+        for line in ["DEL s", filled, lines].join(",").split(',') {
+            let reply = writer.tell(line).expect("a reply");
+            assert!(!reply.starts_with('-'), "{case}: {line}: {reply}");
+        }
+        until("the follower catches up", || has_caught_up(&primary));
+        for line in ["XRANGE s - +", "XPENDING s g", "PEXPIRETIME s"] {
+            let [wanted, found] =
+                [&primary, &follower].map(|server| tell(server.address(), line).expect("a reply"));
+            assert_eq!(found, wanted, "{case}: {line}");
+        }
+        assert_no_command_failed(&follower);
+    }
 }
 
 #[test]

@@ -258,6 +258,26 @@ impl<T: Collection> Edit<'_, '_, T> {
         done
     }
 
+    /// Applies `change`, and logs the whole value instead, because a follower cannot repeat the change.
+    pub fn apply_and_log_value(&mut self, change: T::Change<'_>) {
+        if self.apply_and_log(change, false) != Done::Nothing {
+            self.log_value();
+        }
+    }
+
+    /// Logs the whole value with its expiry.
+    fn log_value(&mut self) {
+        let Some((bucket, _)) = self.bucket else { return };
+        let (db, key, level) = (self.data.db, self.key, self.data.lanes.open_batch().level());
+        let lane = self.data.lane(key.slot);
+        let index = lane.index_of(key.slot);
+        let (table, log) = (&lane.slots[index].entries, &mut lane.log);
+        let Some(entry) = table.get_bucket(bucket).filter(|_| log.is_enabled()) else { return };
+        rebuild::replace(entry, level, |change| {
+            log.record(&Effect { slot: key.slot, db, key: key.bytes, change });
+        });
+    }
+
     /// Deletes the whole collection in one step.
     pub fn clear(&mut self) {
         let Some((at, before)) = self.bucket.take() else { return };

@@ -3,7 +3,7 @@
 use super::{Edit, WrongType};
 use crate::effect::{Change, Effect};
 use crate::registered::Registered;
-use crate::{Data, rebuild};
+use crate::{Data, Entry};
 use capstan_node_datatype::command::{AnyEdit, EditBody, IfMissing, Outcome};
 use capstan_node_datatype::erased::{AnyChange, AnyValue};
 use capstan_node_datatype::{Descriptor, Done};
@@ -57,17 +57,14 @@ impl RegisteredEdit<'_, '_> {
     fn log_for_followers(&mut self) {
         let is_empty = self.value().is_none_or(AnyValue::is_empty);
         let Some((bucket, _)) = self.edit.bucket.filter(|_| !is_empty) else { return };
-        let (db, key, level) = (self.edit.data.db, self.edit.key, self.edit.data.lanes.open_batch().level());
-        let lane = self.edit.data.lane(key.slot);
-        let index = lane.index_of(key.slot);
-        let (table, log) = (&lane.slots[index].entries, &mut lane.log);
-        let Some(entry) = table.get_bucket(bucket).filter(|_| log.is_enabled()) else { return };
-        let mut record =
-            |change: Change<'_>| log.record(&Effect { slot: key.slot, db, key: key.bytes, change });
         if self.must_log_value {
-            rebuild::replace(entry, level, record);
-        } else if entry.expires().is_some() {
-            record(Change::expire(entry.expires()));
+            return self.edit.log_value();
+        }
+        let (db, key) = (self.edit.data.db, self.edit.key);
+        let lane = self.edit.data.lane(key.slot);
+        let expires = lane.slot(key.slot).table().get_bucket(bucket).and_then(Entry::expires);
+        if expires.is_some() {
+            lane.log.record(&Effect { slot: key.slot, db, key: key.bytes, change: Change::expire(expires) });
         }
     }
 }

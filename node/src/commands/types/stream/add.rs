@@ -3,6 +3,7 @@
 use super::idempotent::{self, Token};
 use super::trim::Trimming;
 use super::{ids, write_id};
+use crate::commands::framework::work::{self, Value};
 use crate::commands::{Args, DataCtx, Outcome};
 use capstan_node_resp::Error;
 use capstan_node_store::events::Class;
@@ -185,9 +186,28 @@ pub(super) fn xsetid(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
         ));
     }
     let max_deleted = if max_deleted == Id::MIN { before.max_deleted } else { max_deleted };
-    edit.apply(Change::Counters(Counters { last, max_deleted, added: added.unwrap_or(before.added) }));
+    let change = Change::Counters(Counters { last, max_deleted, added: added.unwrap_or(before.added) });
+    if may_fail_on_follower(before, last) {
+        edit.apply_and_log_value(change);
+    } else {
+        edit.apply(change);
+    }
     drop(edit);
     ctx.data.notify(Class::STREAM, "xsetid", key);
     ctx.out.ok();
     Ok(())
+}
+
+/// Returns whether a follower may refuse to set the stream's last ID to `last`. A trim with ACKED can raise the
+/// follower's largest deleted ID, no command sets that back to 0-0, and XSETID refuses a last ID below it.
+fn may_fail_on_follower(before: Counters, last: Id) -> bool {
+    last < before.last && before.max_deleted == Id::MIN
+}
+
+/// Estimates the work of XSETID, which is small unless it logs the whole stream.
+pub(super) fn xsetid_work(args: Args<'_>, value: &Value<'_>) -> usize {
+    match (super::typed(value.entry()), ids::exact(args.at(2))) {
+        (Ok(Some(stream)), Ok(last)) if may_fail_on_follower(stream.counters, last) => work::all(args, value),
+        _ => 0,
+    }
 }

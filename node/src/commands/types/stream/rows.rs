@@ -170,6 +170,7 @@ pub(crate) static ROWS: &[Spec] = &[
         flags: Flags::WRITE.union(Flags::DENYOOM).union(Flags::FAST),
         keys: Keys::CHANGES,
         summary: "Sets the last ID and the counters of a stream",
+        complexity: "O(1), or O(n) to lower the last ID, n = entries",
         args: &[
             Arg::key("key"),
             Arg::string("last-id"),
@@ -177,6 +178,7 @@ pub(crate) static ROWS: &[Spec] = &[
             Arg::string("max-deleted-id").with_token("MAXDELETEDID").since("7.0.0").optional(),
         ],
         history: &[("7.0.0", "ENTRIESADDED and MAXDELETEDID")],
+        work: Some(add::xsetid_work),
         run: Handler::Data(add::xsetid),
         ..BASE
     },

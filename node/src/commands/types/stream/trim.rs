@@ -91,10 +91,26 @@ impl Trimming {
                 let read_by_all =
                     stream.groups().map(|(_, group)| group.progress.last).min().unwrap_or(Id::MAX);
                 let gone = excess(stream, keep, limit, read_by_all, |id| !is_referenced(stream, id));
-                gone.iter().for_each(|id| _ = edit.apply(Change::Delete(Id::of_raw(*id))));
+                remove_entries(edit, &gone);
                 gone.len()
             }
         }
+    }
+}
+
+/// Removes the entries with the ascending `ids`. Unlike XDEL, this keeps the stream's largest deleted ID.
+fn remove_entries(edit: &mut Edit<'_, '_>, ids: &[RawId]) {
+    let Some(stream) = edit.view() else { return };
+    let (counters, oldest) = (stream.counters, stream.entries.by_node().flatten());
+    let leading_count = oldest.zip(ids).take_while(|(record, id)| record.id.raw() == **id).count();
+    let (leading, scattered) = ids.split_at(leading_count);
+    if let Some(last) = leading.last() {
+        edit.apply(Change::Trim(Id::of_raw(*last)));
+    }
+    if !scattered.is_empty() {
+        scattered.iter().for_each(|id| _ = edit.apply(Change::Delete(Id::of_raw(*id))));
+        // A follower removes these entries by XDEL, which raises its largest deleted ID. This sets it back.
+        edit.apply(Change::Counters(counters));
     }
 }
 
