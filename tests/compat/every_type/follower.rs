@@ -139,6 +139,10 @@ fn follower_gets_entries_that_are_added_after_an_acked_trim_and_a_lower_last_id(
     for (case, lines) in [
         ("all entries are trimmed", "XACK s g 1 2 5,XTRIM s MAXLEN 0 ACKED,XSETID s 0,XADD s 0-1 f v"),
         ("the oldest entry stays", "XACK s g 2 5,XTRIM s MAXLEN 0 ACKED,XSETID s 1,XADD s 3 f v"),
+        (
+            "XSETID sets the deleted ID",
+            "XACK s g 2 5,XTRIM s MAXLEN 0 ACKED,XSETID s 2 MAXDELETEDID 2,XADD s 3 f v",
+        ),
         ("an entry was deleted before", "XDEL s 2,XACK s g 5,XTRIM s MAXLEN 0 ACKED,XSETID s 2,XADD s 3 f v"),
         (
             "the last entry goes later",

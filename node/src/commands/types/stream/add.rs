@@ -2,7 +2,7 @@
 
 use super::idempotent::{self, Token};
 use super::trim::Trimming;
-use super::{ids, write_id};
+use super::{Edit, ids, write_id};
 use crate::commands::framework::work::{self, Value};
 use crate::commands::{Args, DataCtx, Outcome};
 use capstan_node_resp::Error;
@@ -186,28 +186,35 @@ pub(super) fn xsetid(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
         ));
     }
     let max_deleted = if max_deleted == Id::MIN { before.max_deleted } else { max_deleted };
-    let change = Change::Counters(Counters { last, max_deleted, added: added.unwrap_or(before.added) });
-    if may_fail_on_follower(before, last) {
-        edit.apply_and_log_value(change);
-    } else {
-        edit.apply(change);
-    }
+    set_counters(&mut edit, before, Counters { last, max_deleted, added: added.unwrap_or(before.added) });
     drop(edit);
     ctx.data.notify(Class::STREAM, "xsetid", key);
     ctx.out.ok();
     Ok(())
 }
 
-/// Returns whether a follower may refuse to set the stream's last ID to `last`. A trim with ACKED can raise the
-/// follower's largest deleted ID, no command sets that back to 0-0, and XSETID refuses a last ID below it.
-fn may_fail_on_follower(before: Counters, last: Id) -> bool {
-    last < before.last && before.max_deleted == Id::MIN
+/// Replaces the stream's counters by changes that a follower can repeat.
+///
+/// A trim with ACKED can raise the follower's largest deleted ID while it stays 0-0 here, and XSETID refuses a last
+/// ID below it. So that ID is lowered first. No command lowers it to 0-0, which therefore takes the whole value.
+fn set_counters(edit: &mut Edit<'_, '_>, before: Counters, after: Counters) {
+    if resets_last_id(before, after.last) {
+        return edit.apply_and_log_value(Change::Counters(after));
+    }
+    if after.last < before.last && before.max_deleted == Id::MIN {
+        edit.apply(Change::Counters(Counters { max_deleted: Id { ms: 0, seq: 1 }, ..before }));
+    }
+    edit.apply(Change::Counters(after));
 }
 
-/// Estimates the work of XSETID, which is small unless it logs the whole stream.
+fn resets_last_id(before: Counters, last: Id) -> bool {
+    last == Id::MIN && before.last != Id::MIN
+}
+
+/// Estimates the work of XSETID. To reset the last ID of an empty stream, it logs all the stream's groups.
 pub(super) fn xsetid_work(args: Args<'_>, value: &Value<'_>) -> usize {
     match (super::typed(value.entry()), ids::exact(args.at(2))) {
-        (Ok(Some(stream)), Ok(last)) if may_fail_on_follower(stream.counters, last) => work::all(args, value),
+        (Ok(Some(stream)), Ok(last)) if resets_last_id(stream.counters, last) => work::all(args, value),
         _ => 0,
     }
 }

@@ -170,7 +170,7 @@ pub(crate) static ROWS: &[Spec] = &[
         flags: Flags::WRITE.union(Flags::DENYOOM).union(Flags::FAST),
         keys: Keys::CHANGES,
         summary: "Sets the last ID and the counters of a stream",
-        complexity: "O(1), or O(n) to lower the last ID, n = entries",
+        complexity: "O(1), or O(p) for the ID 0-0, p = pending entries",
         args: &[
             Arg::key("key"),
             Arg::string("last-id"),

@@ -109,7 +109,8 @@ fn remove_entries(edit: &mut Edit<'_, '_>, ids: &[RawId]) {
     }
     if !scattered.is_empty() {
         scattered.iter().for_each(|id| _ = edit.apply(Change::Delete(Id::of_raw(*id))));
-        // A follower removes these entries by XDEL, which raises its largest deleted ID. This sets it back.
+        // A follower removes these entries by XDEL, which raises its largest deleted ID. This restores that ID
+        // on the follower, unless it was 0-0.
         edit.apply(Change::Counters(counters));
     }
 }
