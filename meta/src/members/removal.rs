@@ -54,8 +54,8 @@ pub(crate) async fn wait(raft: &MetaRaft, store: StoreToken) -> Removal {
         }
         if *told.borrow_and_update() || raft.was_removed(id) {
             let was_present = voters_before > 0 && !voters.contains(&id);
-            // This loop misses a membership that ended before the server's start, or between two polls.
-            let voters_before = raft.last_voter_count().unwrap_or(voters_before);
+            // The store also knows a membership that ended before the server's start, or between two polls.
+            voters_before = raft.last_voter_count().unwrap_or(voters_before);
             let (group, members) = (raft.state().group(), raft.members());
             return Removal { id, store, was_present, voters_before, group, members };
         }

@@ -13,7 +13,7 @@
 
 use super::journal::{Done, Journal};
 use super::state_machine;
-use super::types::{Entry, LogId, StoreToken, TypeConfig, Vote, voter_count_with};
+use super::types::{Entry, LogId, StoreToken, TypeConfig, Vote, voter_count_including};
 use capstan_proto::codec;
 use capstan_proto::env::{Op, Store};
 use openraft::entry::RaftEntry;
@@ -159,9 +159,13 @@ impl LogStore {
     }
 
     /// Returns the size of the newest set of voters that includes `id`, among the retained entries.
-    pub(super) fn last_voter_count_with(&self, id: u64) -> Option<usize> {
+    pub(super) fn last_voter_count_including(&self, id: u64) -> Option<usize> {
         let mirror = self.mirror.lock();
-        mirror.entries.values().rev().find_map(|(entry, _)| voter_count_with(&entry.get_membership()?, id))
+        mirror
+            .entries
+            .values()
+            .rev()
+            .find_map(|(entry, _)| voter_count_including(&entry.get_membership()?, id))
     }
 
     pub(super) fn journal(&self) -> Journal {

@@ -335,7 +335,7 @@ impl MetaRaft {
     /// Returns how many voters the group had when this server was last one of them, if its store records that.
     pub(crate) fn last_voter_count(&self) -> Option<usize> {
         let Shared { log, machine, me, .. } = &*self.shared;
-        log.last_voter_count_with(me.id).or_else(|| machine.voter_count_with(me.id))
+        log.last_voter_count_including(me.id).or_else(|| machine.voter_count_including(me.id))
     }
 
     /// Returns whether `id` was once a member and no longer is. This uses the applied membership, because

@@ -128,8 +128,8 @@ impl Machine {
     }
 
     /// Returns the number of voters if `id` is one of them, according to the applied log.
-    pub(super) fn voter_count_with(&self, id: u64) -> Option<usize> {
-        super::types::voter_count_with(self.inner.lock().membership.membership(), id)
+    pub(super) fn voter_count_including(&self, id: u64) -> Option<usize> {
+        super::types::voter_count_including(self.inner.lock().membership.membership(), id)
     }
 
     fn snapshot_is_older_than(&self, fresh: &Snapshot) -> bool {

@@ -96,7 +96,7 @@ async fn a_reopened_log_knows_how_many_voters_there_were_before_a_server_left() 
     });
     open(&store).0.blocking_append(Vec::from_iter(entries)).await.expect("memory");
     let (log, ..) = open(&store);
-    assert_eq!([1, 2, 3, 7].map(|id| log.last_voter_count_with(id)), [Some(4), Some(3), Some(2), None]);
+    assert_eq!([1, 2, 3, 7].map(|id| log.last_voter_count_including(id)), [Some(4), Some(3), Some(2), None]);
 }
 
 fn entries_id(index: u64) -> LogId {

@@ -32,7 +32,10 @@ pub(super) type SnapshotData = Arc<Vec<u8>>;
 pub(super) type Snapshot = alias::SnapshotOf<TypeConfig, SnapshotData>;
 
 /// Returns the size of the set of voters that includes `id`. In a joint membership it prefers the newer set.
-pub(super) fn voter_count_with(membership: &openraft::Membership<u64, MetaNode>, id: u64) -> Option<usize> {
+pub(super) fn voter_count_including(
+    membership: &openraft::Membership<u64, MetaNode>,
+    id: u64,
+) -> Option<usize> {
     membership.get_joint_config().iter().rfind(|voters| voters.contains(&id)).map(BTreeSet::len)
 }
 
