@@ -26,7 +26,7 @@ pub(super) struct Change {
     /// The shard that the command gives a primary without the shard's data.
     pub(super) lost_shard: Option<ShardId>,
     /// The shard that the command gives a primary which may lack keys that MIGRATE has moved there.
-    pub(super) outdated_shard: Option<ShardId>,
+    pub(super) shard_lacking_moved_keys: Option<ShardId>,
     /// Set if the event is a step of a key-by-key slot move.
     pub(super) key_move: Option<Step>,
     /// If the command lowers the lease duration, the old duration, for which existing leases may still run
@@ -82,7 +82,7 @@ impl Change {
             event: None,
             further_events: Vec::new(),
             lost_shard: None,
-            outdated_shard: None,
+            shard_lacking_moved_keys: None,
             key_move: None,
             lowered: None,
             shards_created: 0,

@@ -86,10 +86,11 @@ pub(super) fn promote(
     rows.extend(old_primary(state, shard, candidate, promote).map(Row::Node));
     let event = promotion_event(shard, candidate, promote, epoch, proposed_at, state.topology.level);
     let lost_shard = pairing::loses_shard(shard, candidate, promote).then_some(shard.id);
-    let outdated_shard = pairing::may_lack_moved_keys(candidate, promote).then_some(shard.id);
+    let shard_lacking_moved_keys =
+        pairing::may_lack_moved_keys(&state.topology, shard, candidate, promote).then_some(shard.id);
     Ok(Change {
         lost_shard,
-        outdated_shard,
+        shard_lacking_moved_keys,
         ..Change::with_event(Done::Promoted { epoch, config_epoch }, rows, event)
     })
 }

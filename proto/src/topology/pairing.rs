@@ -5,7 +5,7 @@ use crate::ids::ShardId;
 use crate::pairing::{PairRole, Pairing};
 use crate::rpc::convert::BadMessage;
 use crate::rpc::v1;
-use crate::slot::SlotRange;
+use crate::slot::{Slot, SlotRange};
 use crate::slot_set::SlotSet;
 use std::sync::Arc;
 
@@ -15,6 +15,12 @@ impl Topology {
     pub fn slot_set_of(&self, shard: ShardId) -> SlotSet {
         let runs = self.runs_of(shard);
         SlotSet::of(&Vec::from_iter(runs.iter().map(|run| SlotRange { first: run.first, last: run.last })))
+    }
+
+    /// Returns the slots that are open at `shard`, which does not own them.
+    pub fn slots_imported_by(&self, shard: ShardId) -> impl Iterator<Item = Slot> {
+        let open = self.open.keys().filter(move |(_, at)| *at == shard).map(|(slot, _)| *slot);
+        open.filter(move |slot| self.owner(*slot) != Some(shard))
     }
 
     /// Returns whether a switchover is in progress, in which this cluster is the source or the standby.

@@ -74,6 +74,8 @@ fn forced_failover_of_a_shard_that_imports_keys_stops_the_standby() {
     run_all(from, [format!("CLUSTER SETSLOT 0 MIGRATING {}", reply(target.primary, "CLUSTER MYID"))]);
     run_all(from, [format!("MIGRATE 127.0.0.1 {} {key} 0 15000", target.primary)]);
 
+    let printed = pair.source.printed(&["failover", "2", "--force", "--dry-run"]);
+    assert!(printed.contains("warning: shard 2 imports slot 0"), "{printed}");
     pair.source.retry("failover 2 --force");
     pair.standby.wait_for_finding("standby-stopped");
     assert_eq!(reply(pair.standby.ports[0], &format!("GET {key}")), "value");

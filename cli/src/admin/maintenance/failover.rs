@@ -76,7 +76,8 @@ pub(in crate::admin) async fn run(mut client: Client, args: FailoverArgs) -> Res
     }
     if args.force && !args.request.options.json {
         let is_candidate = |node: NodeId| to.map_or(node != before.primary, |to| to == node);
-        side::warning_of_loss(&view, &before, is_candidate).iter().for_each(output::line);
+        let warning = side::warning_of_loss(&view, &before, is_candidate);
+        warning.or_else(|| side::warning_of_open_slot(&view, &before)).iter().for_each(output::line);
     }
     if args.step.dry_run {
         let said = preview(&view, &before, to, &args).map_err(Ended::refused)?;

@@ -156,6 +156,17 @@ pub(in crate::admin) fn warning_of_loss(
         .then(|| format!("warning: if shard {} goes on without its data, {consequence}", shard.number))
 }
 
+/// Returns a warning if the cluster is a source, and `shard` imports an open slot. A forced failover of such a
+/// shard counts as a loss, whichever replica it promotes.
+pub(in crate::admin) fn warning_of_open_slot(view: &View, shard: &ShardRow) -> Option<String> {
+    let consequence = consequence_of_loss(view)?;
+    let slot = view.topology.slots_imported_by(shard.id).next()?;
+    Some(format!(
+        "warning: shard {} imports slot {slot}, and may lose the keys that were moved so far. After a forced failover, {consequence}",
+        shard.number
+    ))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -7,6 +7,7 @@
 
 use super::{event, refusal, row, switchover};
 use crate::state::change::Change;
+use crate::state::holders;
 use crate::state::promotion::{Consent, Promote};
 use crate::state::rejection::Rejection;
 use capstan_proto::event::{Kind, Loss};
@@ -71,10 +72,18 @@ pub(in crate::state) fn loses_shard(shard: &ShardRow, candidate: &NodeRow, promo
 
 /// Returns whether `candidate` may lack keys that MIGRATE has moved to its shard. MIGRATE waits only for the
 /// primary's disk, and for the replicas that are in sync and have not failed.
-pub(in crate::state) fn may_lack_moved_keys(candidate: &NodeRow, promote: &Promote) -> bool {
+pub(in crate::state) fn may_lack_moved_keys(
+    topology: &Topology,
+    shard: &ShardRow,
+    candidate: &NodeRow,
+    promote: &Promote,
+) -> bool {
     match promote.consent {
-        Consent::Recovered => false,
-        Consent::None => !candidate.is_recorded_in_sync(),
+        Consent::Recovered => candidate.id != shard.primary,
+        Consent::None => {
+            holders::is_outdated(topology, shard, candidate)
+                || promote.observed.is_some_and(|observed| observed.is_lossy)
+        }
         Consent::Operator { .. } | Consent::NoCopyLeft => true,
     }
 }
@@ -125,11 +134,9 @@ fn lost_slots(before: &Topology, change: &Change) -> SlotSet {
     if let Some(shard) = change.lost_shard {
         lost.add_all(&before.slot_set_of(shard));
     }
-    if let Some(shard) = change.lost_shard.or(change.outdated_shard) {
+    if let Some(shard) = change.lost_shard.or(change.shard_lacking_moved_keys) {
         // A shard that imports an open slot had the keys that were moved so far.
-        let imported =
-            before.open.keys().filter(|(slot, at)| *at == shard && before.owner(*slot) != Some(shard));
-        imported.for_each(|(slot, _)| lost.add(*slot));
+        before.slots_imported_by(shard).for_each(|slot| lost.add(slot));
     }
     lost
 }

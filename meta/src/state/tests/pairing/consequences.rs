@@ -29,6 +29,10 @@ fn migrate(bench: &mut Fixture, way: MigrationKind) {
     bench.done(arrives(bench, 1));
 }
 
+fn last_slot() -> Slot {
+    range(0, 16383).last
+}
+
 fn opens() -> Operation {
     let side = Some(OpenDirection::Migrating { to: node(4) });
     Operation::Asked { node: node(1), ask: ClusterRequest::Open { slot: Slot::FIRST, side } }
@@ -69,6 +73,55 @@ fn forced_failover_is_a_loss_only_if_the_candidate_itself_has_no_copy() {
         }));
         assert_eq!(present(&bench).losses, losses, "node {candidate} at {after:?}");
     }
+}
+
+/// Returns a source in which node `importer` has opened `slot`, which node `owner` serves.
+fn importing(importer: u8, slot: Slot, owner: u8) -> Fixture {
+    let (mut bench, side) = (source(), Some(OpenDirection::Importing { from: node(owner) }));
+    bench.done(Operation::Asked { node: node(importer), ask: ClusterRequest::Open { slot, side } });
+    bench
+}
+
+#[test]
+fn promotion_in_an_importing_shard_is_a_loss_if_it_may_lack_moved_keys() {
+    let forced = Consent::Operator { who: "ada".into() };
+    for (consent, is_lossy, losses) in
+        [(Consent::None, false, 0), (Consent::None, true, 1), (forced, false, 1)]
+    {
+        let mut bench = importing(1, last_slot(), 4);
+        let (case, observed) = (
+            format!("{consent:?}, lossy: {is_lossy}"),
+            Some(Observations { is_lossy, ..Observations::default() }),
+        );
+        bench.done(Operation::Promote(Promote {
+            consent,
+            observed,
+            why: if is_lossy { "possible loss" } else { "failed" }.to_owned(),
+            ..promotion(&bench.state, shard(1), node(2))
+        }));
+        assert_eq!(present(&bench).losses, losses, "{case}");
+    }
+}
+
+#[test]
+fn recovery_in_an_importing_shard_is_a_loss_only_from_the_disk_of_a_replica() {
+    let mut bench = importing(4, Slot::FIRST, 1);
+    restart(&mut bench, Consent::Recovered, at(3));
+    assert_eq!(present(&bench).losses, 0);
+
+    let mut bench = importing(1, last_slot(), 4);
+    let promote = promotion(&bench.state, shard(1), node(3));
+    bench.done(Operation::Promote(Promote { consent: Consent::Recovered, position: at(3), ..promote }));
+    assert_eq!(present(&bench).losses, 1);
+}
+
+#[test]
+fn forced_failover_in_the_shard_that_owns_an_open_slot_is_no_loss() {
+    let mut bench = source();
+    bench.done(opens());
+    let consent = Consent::Operator { who: "ada".into() };
+    bench.done(Operation::Promote(Promote { consent, ..promotion(&bench.state, shard(1), node(2)) }));
+    assert_eq!(present(&bench).losses, 0);
 }
 
 #[test]
