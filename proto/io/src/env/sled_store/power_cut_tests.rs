@@ -7,6 +7,7 @@ use crate::env::{Op, Pair, Store};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::fs;
+use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -43,6 +44,17 @@ fn apply(contents: &mut BTreeMap<Vec<u8>, Vec<u8>>, ops: &[Op]) {
     }
 }
 
+/// Reads sled's file, which sled truncates in the background. A read during a truncation ends inside a segment,
+/// at a length that the file never had.
+fn read_between_truncations(path: &Path) -> io::Result<Vec<u8>> {
+    loop {
+        let bytes = fs::read(path)?;
+        if fs::metadata(path)?.len() == bytes.len() as u64 {
+            return Ok(bytes);
+        }
+    }
+}
+
 /// Returns the part of `range` that `file` has.
 fn part(file: &[u8], range: Range<usize>) -> &[u8] {
     &file[range.start.min(file.len())..range.end.min(file.len())]
@@ -59,7 +71,7 @@ fn with_range_of(base: &[u8], other: &[u8], range: Range<usize>) -> Vec<u8> {
 
 impl PowerCuts {
     fn before_sync(&mut self) {
-        let Ok(written) = fs::read(self.dir.join("db")) else { return };
+        let Ok(written) = read_between_truncations(&self.dir.join("db")) else { return };
         let synced = std::mem::replace(&mut self.synced, written.clone());
         let differs = |range: Range<usize>| part(&synced, range.clone()) != part(&written, range);
         let starts = (0..synced.len().max(written.len())).step_by(SEGMENT);
@@ -136,7 +148,7 @@ impl Watched {
         cuts.lock().synced.clear();
         let watched = Self { store: SledStore::open_with(&dir, sync).expect("a whole store"), cuts };
         watched.store.install_copy().expect("room");
-        watched.cuts.lock().synced = fs::read(dir.join("db")).expect("a file");
+        watched.cuts.lock().synced = read_between_truncations(&dir.join("db")).expect("a file");
         watched
     }
 
