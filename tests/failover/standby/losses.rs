@@ -83,6 +83,29 @@ fn forced_failover_of_a_shard_that_imports_keys_stops_the_standby() {
 
 #[test]
 #[ignore = "slow"]
+fn source_migrates_no_key_while_a_replica_of_the_target_is_down() {
+    let mut pair =
+        Pair::start(Size { shards: 2, replicas: 1 }, Size::without_replicas(1), Links::Direct, &[]);
+    let (from, target, key) = (pair.source.shard(1).primary, pair.source.shard(2), key_in(0));
+    write_when_possible(from, &key);
+    pair.follow();
+    run_all(target.primary, [format!("CLUSTER SETSLOT 0 IMPORTING {}", reply(from, "CLUSTER MYID"))]);
+    run_all(from, [format!("CLUSTER SETSLOT 0 MIGRATING {}", reply(target.primary, "CLUSTER MYID"))]);
+    pair.source.fleet.take_node(target.replicas[0]).stop(Signal::INT);
+    until("the replica counts as failed", || reply(from, "CLUSTER NODES").contains(",fail"));
+
+    let migrate = format!("MIGRATE 127.0.0.1 {} {key} 0 500 REPLACE", target.primary);
+    until("MIGRATE is refused", || {
+        let answer = tell(local(from), &migrate).expect("a reply");
+        // On a slow machine, an earlier step of MIGRATE may time out.
+        assert!(answer.starts_with('-'), "{answer}");
+        answer.contains("a cluster with a standby needs all of them")
+    });
+    assert_eq!(reply(from, &format!("GET {key}")), "value");
+}
+
+#[test]
+#[ignore = "slow"]
 fn forced_promotion_fences_the_old_source_which_rejoins_with_its_keys_set_aside() {
     let size = Size::without_replicas(1);
     let mut pair = Pair::start(size, size, Links::Relayed, &[]);

@@ -70,8 +70,8 @@ pub(in crate::state) fn loses_shard(shard: &ShardRow, candidate: &NodeRow, promo
     !candidate.whole && position == Position::default() || shard.floor > Some(position)
 }
 
-/// Returns whether `candidate` may lack keys that MIGRATE has moved to its shard. MIGRATE waits only for the
-/// primary's disk, and for the replicas that are in sync and have not failed.
+/// Returns whether `candidate` may lack keys that MIGRATE has moved to its shard. MIGRATE waits for no replica's
+/// disk, and before the pairing it waited only for the replicas that were in sync.
 pub(in crate::state) fn may_lack_moved_keys(
     topology: &Topology,
     shard: &ShardRow,

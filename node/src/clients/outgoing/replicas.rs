@@ -1,5 +1,8 @@
 //! Waits until the replicas of a MIGRATE's target have the keys. The source deletes the keys next, so a failover of
 //! the target would otherwise lose them, however old they are.
+//!
+//! A cluster that has a standby waits for every replica. Otherwise an outdated replica could be promoted after the
+//! slot has closed, and the standby would replace its own keys with that replica's copy of the slot.
 
 use super::{Address, Target, node_at};
 use capstan_node_engine::engine::Engine;
@@ -19,7 +22,8 @@ impl Address {
 
 impl Target {
     /// Waits until everything that was sent is on the replicas that could replace the target, if the target is a
-    /// node of this cluster. Does not wait if the target's user may not run WAIT, or WAIT is renamed.
+    /// node of this cluster. Without a standby, it does not wait if the target's user may not run WAIT, or if WAIT
+    /// is renamed.
     pub(crate) async fn until_replicated(&mut self, engine: &Engine, to: &Address) -> Result<(), Error> {
         let deadline = engine.now().after(self.step_timeout);
         let step_ms = WAIT_STEP_MAX.min(self.step_timeout / 2).as_millis().max(1).to_string();
@@ -30,13 +34,17 @@ impl Target {
             }
             let reply = self.ask(&[b"WAIT", wanted.to_string().as_bytes(), step_ms.as_bytes()]).await?;
             let reply = String::from_utf8_lossy(&reply);
+            let has_standby = has_standby(&engine.topology());
+            let is_wait_refused = reply.starts_with("-NOPERM") || reply.starts_with("-ERR unknown command");
             let why = match reply.strip_prefix(':').and_then(|count| count.parse::<usize>().ok()) {
                 Some(count) if count >= wanted => return Ok(()),
                 Some(_) if engine.now() < deadline => continue,
+                Some(count) if has_standby => format!(
+                    "only {count} of {wanted} replicas have answered in time, and a cluster with a standby needs all \
+                     of them: bring the others back, or remove them"
+                ),
                 Some(count) => format!("only {count} of {wanted} replicas have answered in time"),
-                None if reply.starts_with("-NOPERM") || reply.starts_with("-ERR unknown command") => {
-                    return Ok(());
-                }
+                None if is_wait_refused && !has_standby => return Ok(()),
                 None => reply.trim_start_matches('-').to_owned(),
             };
             return Err(Error::err(format!(
@@ -46,9 +54,14 @@ impl Target {
     }
 }
 
-/// Counts the replicas that are in sync with the primary at `to`, and have not failed.
+fn has_standby(topology: &Topology) -> bool {
+    topology.pairing.as_ref().is_some_and(|pairing| pairing.role.is_source())
+}
+
+/// Counts the replicas of the primary at `to`: all of them in a cluster with a standby, and otherwise those that are
+/// in sync and have not failed.
 fn count_promotable_replicas(topology: &Topology, to: &Address) -> usize {
     let Some(shard) = node_at(topology, to).and_then(|row| topology.led_by(row.id)) else { return 0 };
     let replicas = shard.replicas.iter().filter_map(|id| topology.nodes.get(id));
-    replicas.filter(|row| !row.is_failed() && row.is_recorded_in_sync()).count()
+    replicas.filter(|row| has_standby(topology) || !row.is_failed() && row.is_recorded_in_sync()).count()
 }
