@@ -7,6 +7,7 @@
 #![forbid(unsafe_code)]
 
 pub mod admin;
+mod binary;
 pub mod deadline;
 pub mod dev;
 pub mod fleet;

@@ -15,6 +15,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Output, Stdio};
 use std::time::Duration;
 
+pub use crate::binary::capstan_binary;
 pub use crate::ports::{free_port, free_ports};
 pub use crate::wait::wait_until;
 
@@ -192,19 +193,6 @@ pub fn children(pid: u32) -> Vec<u32> {
 #[must_use]
 pub fn process_tree(pid: u32) -> Vec<u32> {
     std::iter::once(pid).chain(children(pid).into_iter().flat_map(process_tree)).collect()
-}
-
-/// Returns the path of the `capstan` binary: `CAPSTAN_BIN` if set, else the one beside the test executable.
-pub fn capstan_binary() -> io::Result<PathBuf> {
-    if let Some(path) = std::env::var_os("CAPSTAN_BIN").filter(|p| !p.is_empty()) {
-        return Ok(path.into());
-    }
-    let exe = std::env::current_exe()?;
-    // Programs, including capstan, are in `target/<profile>`, and tests are in `target/<profile>/deps`.
-    let mut beside = exe.ancestors().skip(1).take(2).map(|dir| dir.join("capstan"));
-    beside.find(|path| path.is_file()).ok_or_else(|| {
-        io::Error::other("no capstan binary: build it first (cargo build), or name it in CAPSTAN_BIN")
-    })
 }
 
 /// Returns a command that runs `capstan` with `args` and [`IGNORE_DISK_STALLS`].

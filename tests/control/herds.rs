@@ -24,7 +24,7 @@ async fn leaderless(dir: &tempfile::TempDir) -> (Child, String) {
     let port = free_port();
     let child = Command::new("/bin/sh")
         .args(["-c", "ulimit -Sn 256 && ulimit -Hn 1000 && exec \"$@\"", "-"])
-        .arg(capstan_binary().expect("CAPSTAN_BIN, or a binary beside this test"))
+        .arg(capstan_binary().expect("the capstan binary"))
         .args(["meta", "--join", "--id", "4", "--port", &port.to_string(), "--dir", "meta"])
         .current_dir(dir)
         .stderr(Stdio::null())

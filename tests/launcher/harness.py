@@ -1,5 +1,6 @@
 """What the suites share beside servers: the binary under test, installing clients, the count of checks, and the logs of a run."""
 
+import functools
 import os
 import pathlib
 import shutil
@@ -16,6 +17,8 @@ from .servers import Trouble
 
 TOP = pathlib.Path(__file__).resolve().parents[2]
 TARGET = pathlib.Path(os.environ.get("CARGO_TARGET_DIR", TOP / "target")).absolute()
+# `.ci/setup` puts Go and Node.js there if the system's are too old.
+os.environ["PATH"] = f"{TARGET}/newer/bin:{os.environ['PATH']}"
 
 
 class Tally:
@@ -58,12 +61,17 @@ def now_us() -> int:
     return time.time_ns() // 1000
 
 
+@functools.cache
 def capstan_binary() -> str:
-    named = os.environ.get("CAPSTAN_BIN")
-    for path in [named] if named else [f"{TARGET}/{profile}/capstan" for profile in ("release", "optimised", "debug")]:
-        if found := shutil.which(path):
+    """Returns the binary that CAPSTAN_BIN names, or else builds the optimised one."""
+    if named := os.environ.get("CAPSTAN_BIN"):
+        if found := shutil.which(named):
             return os.path.abspath(found)
-    raise Trouble("no capstan binary: cargo build, or name it in CAPSTAN_BIN")
+        raise Trouble(f"CAPSTAN_BIN is {named}, which is not a program")
+    built = subprocess.run([TOP / "tests/build-binaries", "optimised"], stdout=subprocess.PIPE, text=True)
+    if built.returncode != 0:
+        raise Trouble("capstan cannot be built. To test another binary, name it in CAPSTAN_BIN")
+    return f"{built.stdout.strip()}/capstan"
 
 
 def keep_logs(folder: pathlib.Path, out: pathlib.Path) -> None:
