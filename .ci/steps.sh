@@ -18,7 +18,7 @@ mkdir -p "$logs"
 state=$(mktemp -d)
 scratch=
 steps=() lanes=() may_ignore=()
-declare -A limit_of needs_of command_of
+declare -A limit_of needs_of description_of command_of
 
 stop_steps() {
   local file
@@ -29,11 +29,14 @@ stop_steps() {
 trap stop_steps EXIT
 trap 'exit 130' INT TERM
 
-# define NAME SECONDS NEEDS COMMAND...: a step, its time limit, and the steps that build what it uses.
+# define NAME SECONDS NEEDS DESCRIPTION COMMAND...: a step, its time limit, the steps that build what it uses, and a line for `list`.
 define() {
   steps+=("$1")
-  limit_of[$1]=$2 needs_of[$1]=$3 command_of[$1]=$(printf '%q ' "${@:4}")
+  limit_of[$1]=$2 needs_of[$1]=$3 description_of[$1]=$4 command_of[$1]=$(printf '%q ' "${@:5}")
 }
+
+# describe NAME [LABEL]: prints a step's line of `list`.
+describe() { printf '%-18s %s%s\n' "$1" "${2:+$2  }" "${description_of[$1]}"; }
 
 # Puts temporary files into memory if there is room and programs may run there, so that a build which writes gigabytes does
 # not delay the fsync of a server under test. A TMPDIR that is set stays.
@@ -133,11 +136,19 @@ in_background() {
   lanes+=($!)
 }
 
+# Waits until all steps in the background have ended.
+await_background() {
+  wait
+  lanes=()
+}
+
 # in_turn NAME...: runs steps one after the other, each after the steps it needs. No step runs twice.
 in_turn() {
   local name needed
   for name; do
-    [ -n "${command_of[$name]:-}" ] || { echo "no such step: $name. Steps: ${steps[*]}" >&2; exit 2; }
+    [[ -n $name && -n ${command_of[$name]:-} ]] || { echo "no such step: $name. \`$0 list\` describes the steps" >&2; exit 2; }
+  done
+  for name; do
     for needed in ${needs_of[$name]}; do in_turn "$needed"; done
     [ -e "$state/$name.result" ] || step "$name"
   done
