@@ -12,6 +12,8 @@ export MAVEN_OPTS=${MAVEN_OPTS:--XX:TieredStopAtLevel=1 -XX:+UseSerialGC} GOFLAG
 # A stall of this machine's disk is no reason for a failover. The Rust harnesses set this themselves; the scripts do not.
 export CAPSTAN_DISK_PATIENCE=0
 target=${CARGO_TARGET_DIR:-$PWD/target}
+# `.ci/setup` puts Go and Node.js there if the system's are too old.
+PATH=$target/newer/bin:$PATH
 logs=$target/ci
 mkdir -p "$logs"
 # STEP.pid while a step runs, STEP.result when it has ended.
@@ -36,7 +38,7 @@ define() {
 }
 
 # describe NAME [LABEL]: prints a step's line of `list`.
-describe() { printf '%-18s %s%s\n' "$1" "${2:+$2  }" "${description_of[$1]}"; }
+describe() { printf '%-18s %-5s %s\n' "$1" "${2:-}" "${description_of[$1]}"; }
 
 # Puts temporary files into memory if there is room and programs may run there, so that a build which writes gigabytes does
 # not delay the fsync of a server under test. A TMPDIR that is set stays.

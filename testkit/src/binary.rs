@@ -30,7 +30,7 @@ fn locate() -> Result<PathBuf, String> {
     let program = std::env::current_exe().map_err(|error| format!("cannot find this program: {error}"))?;
     // Tests are in `target/<profile>/deps`, and programs such as `capstan-bench` are in `target/<profile>`.
     match program.parent().filter(|dir| dir.ends_with("deps")).and_then(Path::parent) {
-        Some(profile_dir) => build(Path::new(env!("CARGO_MANIFEST_DIR")), profile_dir),
+        Some(profile_dir) => build(Path::new(env!("CARGO_MANIFEST_DIR")), profile_dir, Stdio::inherit()),
         None => Some(program.with_file_name("capstan")).filter(|path| path.is_file()).ok_or_else(|| {
             format!("no capstan binary beside {}: build it, or name it in CAPSTAN_BIN", program.display())
         }),
@@ -38,8 +38,8 @@ fn locate() -> Result<PathBuf, String> {
 }
 
 /// Builds the binary of the workspace that contains `source_dir` into `profile_dir`, such as `target/debug`, and
-/// returns its path. Cargo's progress and errors go to standard error.
-fn build(source_dir: &Path, profile_dir: &Path) -> Result<PathBuf, String> {
+/// returns its path. Cargo's progress and errors go to `messages`.
+fn build(source_dir: &Path, profile_dir: &Path, messages: Stdio) -> Result<PathBuf, String> {
     let mut cargo = Command::new(env!("CARGO"));
     // Selecting the whole workspace gives the dependencies the same features as in `cargo test`.
     cargo.args(["build", "--locked", "--workspace", "--bin", "capstan"]).args(output_flags(profile_dir));
@@ -49,7 +49,7 @@ fn build(source_dir: &Path, profile_dir: &Path) -> Result<PathBuf, String> {
         }
     }
     let binary = profile_dir.join("capstan");
-    let reason = match cargo.current_dir(source_dir).stdin(Stdio::null()).status() {
+    let reason = match cargo.current_dir(source_dir).stdin(Stdio::null()).stderr(messages).status() {
         Ok(status) if status.success() => return Ok(binary),
         Ok(_) => "cargo has failed, and has printed why".to_owned(),
         Err(error) => format!("cargo does not start in {}: {error}", source_dir.display()),
@@ -78,7 +78,7 @@ fn output_flags(profile_dir: &Path) -> Vec<&OsStr> {
 mod tests {
     use super::{build, output_flags};
     use std::path::{Path, PathBuf};
-    use std::process::Command;
+    use std::process::{Command, Stdio};
 
     /// Writes a package whose binary `capstan` has `main_body` as its code, and builds it.
     fn build_package(dir: &Path, main_body: &str) -> Result<PathBuf, String> {
@@ -88,7 +88,7 @@ mod tests {
         std::fs::write(dir.join("Cargo.toml"), manifest).unwrap();
         std::fs::write(dir.join("Cargo.lock"), format!("version = 4\n[[package]]\n{package}")).unwrap();
         std::fs::write(dir.join("src/main.rs"), format!("fn main() {{ {main_body} }}")).unwrap();
-        build(dir, &dir.join("output/debug"))
+        build(dir, &dir.join("output/debug"), Stdio::null())
     }
 
     #[test]
@@ -101,10 +101,10 @@ mod tests {
     }
 
     #[test]
-    fn old_binary_is_not_used_if_cargo_cannot_build() {
+    fn old_binary_is_not_used_if_the_source_does_not_compile() {
         let dir = tempfile::tempdir().unwrap();
         build_package(dir.path(), "").unwrap();
-        let error = build(&dir.path().join("moved"), &dir.path().join("output/debug")).unwrap_err();
+        let error = build_package(dir.path(), "not Rust").unwrap_err();
         assert!(error.starts_with("cannot build ") && error.contains("CAPSTAN_BIN"), "{error}");
     }
 
