@@ -69,7 +69,7 @@ spec:
                     app.kubernetes.io/name: capstan
       containers:
         - name: capstan
-          image: registry.example/capstan:0.6.0
+          image: registry.example/capstan:0.7.0
           args: [machine, "capstan-0.capstan,capstan-1.capstan,capstan-2.capstan", --dir, /data]
           env:
             - name: CAPSTAN_SECRET_FILE
