@@ -25,6 +25,8 @@ const PLAIN_GROUP_OF_0_4_0: Release =
     Release { archive: "tests/stored/release-61f26bab-plain.tar.gz", ..RELEASE_0_4_0 };
 const RELEASE_0_5_0: Release =
     Release { archive: "tests/stored/release-723c0551.tar.gz", level: 9, keys_per_prefix: 24 };
+const RELEASE_0_6_0: Release =
+    Release { archive: "tests/stored/release-0a3e22f4.tar.gz", level: 10, keys_per_prefix: 25 };
 
 /// Checks for the keys that `write-fixture` writes under each of its six prefixes: command, key, arguments,
 /// expected reply.
@@ -86,6 +88,14 @@ const STORED_AT_LEVEL_9: [(&str, &str, &str, &str); 10] = [
     ("VSIM", "vectors", " VALUES 2 1 0 FILTER .number==7", "*1\r\n$2\r\ne7"),
 ];
 
+/// Like `STORED`, for the suggestion dictionaries of feature level 10.
+const STORED_AT_LEVEL_10: [(&str, &str, &str, &str); 3] = [
+    ("FT.SUGLEN", "suggestions", "", ":2"),
+    // `shoes` comes first only with the increment of its score.
+    ("FT.SUGGET", "suggestions", " sh", "*2\r\n$5\r\nshoes\r\n$5\r\nshirt"),
+    ("FT.SUGGET", "suggestions", " sho WITHPAYLOADS", "*2\r\n$5\r\nshoes\r\n$4\r\nblue"),
+];
+
 /// Searches of the indexes of feature level 9, with their expected replies.
 const SEARCHES: [(&str, &str); 4] = [
     ("FT.SEARCH documents shoe LIMIT 0 0", "*1\r\n:6"),
@@ -98,13 +108,22 @@ const SEARCHES: [(&str, &str); 4] = [
     ),
 ];
 
+/// Like `SEARCHES`, for feature level 10: a synonym, the option FILTER, and the option PHONETIC.
+const SEARCHES_AT_LEVEL_10: [(&str, &str); 3] = [
+    ("FT.SEARCH documents sneakers LIMIT 0 0", "*1\r\n:6"),
+    ("FT.SEARCH filtered * LIMIT 0 0", "*1\r\n:3"),
+    ("FT.SEARCH filtered @name:shuz LIMIT 0 0", "*1\r\n:3"),
+];
+
 /// Checks the keys that were written before the checkpoints and the slot move, and after them.
 fn has_everything(release: &Release, servers: &Servers, address: &str) {
     let mut client = Client::of(address);
     let newer = if release.level >= 6 { &STORED_AT_LEVEL_6[..] } else { &[] };
     let modules = if release.level >= 9 { &STORED_AT_LEVEL_9[..] } else { &[] };
+    let suggestions = if release.level >= 10 { &STORED_AT_LEVEL_10[..] } else { &[] };
     for prefix in ["{a}early", "{b}early", "{c}early", "{a}late", "{b}late", "{c}late"] {
-        for (command, key, arguments, answer) in STORED.iter().chain(newer).chain(modules) {
+        for (command, key, arguments, answer) in STORED.iter().chain(newer).chain(modules).chain(suggestions)
+        {
             let line = format!("{command} {prefix}:{key}{arguments}");
             assert_eq!(client.ask(&line), *answer, "{line}");
         }
@@ -115,6 +134,11 @@ fn has_everything(release: &Release, servers: &Servers, address: &str) {
     }
     if release.level >= 9 {
         for (search, answer) in SEARCHES {
+            assert_eq!(servers.tell(address, search), answer, "{search}");
+        }
+    }
+    if release.level >= 10 {
+        for (search, answer) in SEARCHES_AT_LEVEL_10 {
             assert_eq!(servers.tell(address, search), answer, "{search}");
         }
     }
@@ -165,6 +189,11 @@ fn directories_open_whole(release: &Release) {
         for address in &nodes {
             servers.wait_for_log(address, "vector graph restored");
         }
+    }
+    if release.level >= 10 {
+        let autopilot = run(&servers, "autopilot");
+        assert_eq!(autopilot["balanced_by"], "slots", "{autopilot}");
+        assert_eq!(autopilot["weights"], json!({"2": 3.0}), "{autopilot}");
     }
     assert_eq!(servers.set("{c}new", "1"), "+OK");
     run(&servers, "move-slots 2 1 4000-8191");
@@ -217,8 +246,14 @@ fn the_directories_of_a_cluster_of_release_0_4_0_open_whole_on_other_ports() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_directories_of_a_cluster_of_release_0_5_0_open_whole_on_other_ports() {
     directories_open_whole(&RELEASE_0_5_0);
+}
+
+#[test]
+fn the_directories_of_a_cluster_of_release_0_6_0_open_whole_on_other_ports() {
+    directories_open_whole(&RELEASE_0_6_0);
 }
 
 /// Checks the keys of the stored plain group, of which one is in database 3.
@@ -262,8 +297,14 @@ fn a_backup_of_release_0_4_0_is_restored_whole() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_backup_of_release_0_5_0_is_restored_whole() {
     backup_is_restored_whole(&RELEASE_0_5_0);
+}
+
+#[test]
+fn a_backup_of_release_0_6_0_is_restored_whole() {
+    backup_is_restored_whole(&RELEASE_0_6_0);
 }
 
 #[test]

@@ -3,6 +3,7 @@
 
 mod adopted;
 mod earlier;
+mod earlier_pair;
 mod load;
 mod partial;
 mod released;
