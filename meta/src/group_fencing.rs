@@ -1,7 +1,9 @@
 //! Fencing between a lost meta group and its replacement (rule `one-meta-group`). This module does no I/O.
 //!
 //! The new group may listen at the lost group's addresses, and the lost group may come back. Each node
-//! therefore names its group in its requests, and no other group answers it.
+//! therefore names its group in its requests, and no other group answers it. It also names its newest
+//! cluster state, so that a group which was put back from an older copy does not answer either (rule
+//! `same-lineage`).
 //!
 //! Nodes that could not be adopted may still hold leases, so `capstan adopt` restores the cluster state in
 //! the new group only after those have expired. This wait is kept only in memory. That is safe, because the
@@ -10,6 +12,7 @@
 use crate::state::State;
 use capstan_proto::env::BootInstant;
 use capstan_proto::ids::{GroupId, Version};
+use capstan_proto::lineage::{Ancestry, StateId};
 use capstan_proto::rpc::v1;
 use capstan_proto::rules::{Rule, Rules};
 use capstan_proto::timing::{LEASE_TTL_CEILING_MS, counted_by_leader};
@@ -33,6 +36,20 @@ pub(crate) fn check_group(
         true => Err("this node is adopted, and `capstan adopt` has not restored the cluster state yet"),
         false => Ok(()),
     }
+}
+
+/// Returns how `seen`, the newest cluster state of a node of this meta group, relates to `state`.
+pub(crate) fn ancestry(state: &State, seen: StateId, rules: Rules) -> Ancestry {
+    if rules.on(Rule::SameLineage) { state.topology().ancestry_of(seen) } else { Ancestry::Included }
+}
+
+/// Returns why a node is refused that has seen version `seen` of a cluster state which its meta group lacks (rule
+/// `same-lineage`).
+pub(crate) fn why_ahead(seen: Version) -> String {
+    format!(
+        "this node has seen version {seen} of the cluster state, which the meta group lacks: the group's directories \
+         were put back from an older copy. The node keeps its data, and `capstan check` says what to do"
+    )
 }
 
 /// The wait for a lost meta group's leases to expire before its cluster state is restored. It records the

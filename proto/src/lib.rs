@@ -22,6 +22,7 @@ pub mod inspection;
 pub mod key_tally;
 pub mod layout;
 pub mod library;
+pub mod lineage;
 pub mod migration;
 mod names;
 pub mod pairing;

@@ -16,11 +16,9 @@ fn registration(row: &NodeRow, token: SpawnToken, last: Option<&Incarnation>) ->
         place: Some((&row.place).into()),
         addresses: Some((&row.addresses).into()),
         software: row.software.clone(),
-        group: Vec::new().into(),
         last: last.map(Into::into),
         level: Level::NEWEST.0,
-        adopted: false,
-        predecessor: 0,
+        ..Default::default()
     }
 }
 

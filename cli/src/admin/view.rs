@@ -48,6 +48,14 @@ pub(crate) struct Report {
     pub(crate) witnessed: Vec<v1::WitnessReport>,
 }
 
+/// A node that has seen a cluster state which the meta group lacks. The group may have no row for it.
+#[derive(Debug, Clone)]
+pub(crate) struct NodeAhead {
+    pub(crate) addresses: Addresses,
+    /// The version of that state.
+    pub(crate) version: Version,
+}
+
 /// The cluster as the meta group sees it.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct View {
@@ -55,6 +63,8 @@ pub(crate) struct View {
     pub(crate) reports: BTreeMap<NodeId, Report>,
     /// The processes that cannot register yet, because the previous one of their node may still be serving.
     pub(crate) waiting: BTreeMap<NodeId, WaitingProcess>,
+    /// The nodes that take no orders from the meta group, because they are ahead of it.
+    pub(crate) ahead: BTreeMap<NodeId, NodeAhead>,
     /// Whether the meta leader was just elected, so that a node that has not reported yet may still be
     /// healthy.
     pub(crate) leader_is_new: bool,
@@ -132,6 +142,11 @@ impl View {
             let process = WaitingProcess::try_from(process)?;
             view.waiting.insert(process.node, process);
         }
+        for v1::NodeAhead { node, addresses, version } in reply.ahead {
+            let (addresses, version) =
+                (addresses.unwrap_or_default().try_into()?, version.unwrap_or_default().try_into()?);
+            view.ahead.insert(NodeId::from_slice(&node)?, NodeAhead { addresses, version });
+        }
         let level = view.topology.level;
         for report in reply.reports {
             let id = NodeId::from_slice(&report.node)?;
@@ -197,6 +212,7 @@ impl View {
     /// Returns whether the shard's primary has no grant, but may be serving on the promises of its witnesses.
     pub(crate) fn may_be_serving(&self, shard: &ShardRow) -> bool {
         !self.holds_lease(shard.primary)
+            && !self.ahead.contains_key(&shard.primary)
             && self.says_serving.get(&shard.primary) != Some(&false)
             && promises::may_serve(&self.topology, shard, |witness| self.witness_report(shard, witness))
     }

@@ -7,6 +7,7 @@ mod earlier_pair;
 mod load;
 mod partial;
 mod released;
+mod rolled_back;
 mod s3;
 mod schedule;
 mod until;

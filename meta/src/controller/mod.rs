@@ -17,6 +17,7 @@
 //! * `layout` works towards a declared layout, and `orphans` finds replicas for primaries without one.
 //! * `autopilot` works towards the wanted shape.
 //! * `announcements` stops the source of a slot before its migration is proposed.
+//! * `nodes_ahead` refuses the nodes that have seen a cluster state which the group lacks.
 //! * `drains` and `backoffs` delay retries.
 //! * `lowered` tracks a lowered TTL, `loss` estimates the writes that a promotion may lose, and `offsets`
 //!   distributes replication offsets.
@@ -39,6 +40,7 @@ mod leaving;
 mod loss;
 mod lowered_ttl;
 mod manual_failover;
+mod nodes_ahead;
 mod offsets;
 mod old_config;
 mod orphans;
@@ -92,6 +94,7 @@ pub struct Controller {
     /// Signalled by each heartbeat that reports a pause for an announced migration.
     announcement_reported: tokio::sync::watch::Sender<()>,
     lowered: Mutex<Lowered>,
+    nodes_ahead: Mutex<nodes_ahead::NodesAhead>,
     /// When this server has known a leader. It is kept on followers too.
     pub(crate) leader_contact: Mutex<crate::maintenance::outages::LeaderContact>,
     /// The servers that have offered to join the group. They are kept on followers too.
@@ -120,6 +123,7 @@ impl Controller {
             planner_wakeup: Notify::new(),
             announcement_reported: tokio::sync::watch::Sender::new(()),
             lowered: Mutex::default(),
+            nodes_ahead: Mutex::default(),
             leader_contact: Mutex::default(),
             offers: Default::default(),
         })

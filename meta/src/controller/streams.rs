@@ -8,9 +8,9 @@
 use super::Controller;
 use super::heartbeat::{ParsedHeartbeat, parse_heartbeat};
 use super::leader_state::{LeaderState, Report};
-use crate::group_fencing;
 use crate::lease::StreamId;
 use crate::planner::LastHeartbeat;
+use crate::services::check_node;
 use crate::state::NODES_MAX;
 use capstan_proto::ids::{Incarnation, LeaderId, NodeId, ShardId, SpawnToken};
 use capstan_proto::level::Level;
@@ -184,8 +184,6 @@ impl Controller {
         stream: StreamId,
         request: v1::HeartbeatRequest,
     ) -> Result<(), Status> {
-        group_fencing::check_group(&self.raft.state(), request.obeys.as_ref(), self.env.rules)
-            .map_err(Status::unavailable)?;
         let beat =
             parse_heartbeat(stream, request).map_err(|bad| Status::invalid_argument(bad.to_string()))?;
         let sender = (beat.heartbeat.node, beat.heartbeat.incarnation);
@@ -261,7 +259,14 @@ async fn read(
             Err(_) => return Some(Status::deadline_exceeded("no heartbeat arrived")),
         };
         let controller = me.upgrade()?;
-        if let Err(why) = controller.receive_heartbeat(leader_id, stream, request) {
+        let received = match check_node(&controller.raft, request.obeys.as_ref()).await {
+            Ok(None) => controller.receive_heartbeat(leader_id, stream, request),
+            Ok(Some(seen)) => controller
+                .refuse_node_ahead(stream, request, seen)
+                .map_err(|bad| Status::invalid_argument(bad.to_string())),
+            Err(why) => Err(why),
+        };
+        if let Err(why) = received {
             return Some(why);
         }
     }

@@ -2,6 +2,8 @@
 
 use super::wire::{Addressing, MemberIdentity};
 use super::{MetaRaft, ReadError};
+use crate::group_fencing;
+use capstan_proto::lineage::{Ancestry, StateId};
 use std::time::Duration;
 
 /// How long a follower waits for the leader's index and for the entries up to it.
@@ -23,6 +25,17 @@ impl MetaRaft {
             Some(())
         };
         tokio::time::timeout(CATCH_UP_TIMEOUT, following).await.ok().flatten().ok_or(ReadError::NoQuorum)
+    }
+
+    /// Returns whether the meta group lacks `seen`, a cluster state that a node has received from it (rule
+    /// `same-lineage`). It needs a quorum only if `seen` is later than this server's own state.
+    pub(crate) async fn lacks(&self, seen: StateId) -> Result<bool, ReadError> {
+        let ancestry = || group_fencing::ancestry(&self.state(), seen, self.shared.env.rules);
+        match ancestry() {
+            Ancestry::Included => Ok(false),
+            Ancestry::Forked => Ok(true),
+            Ancestry::Later => self.catch_up().await.map(|()| ancestry() != Ancestry::Included),
+        }
     }
 
     /// On the leader, returns a Raft log index that covers everything committed before the call. The state's

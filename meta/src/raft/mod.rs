@@ -10,7 +10,7 @@
 //! `config`, `types` and `runtime` set openraft up. `journal` and `log_store` write to disk. `state_machine`
 //! and `feed` hold the applied state and serve its watchers. `wire`, `network` and `incoming` connect to the
 //! other servers. `hand_over` changes the leader, `leader_tracker` tracks it, and `propose` submits commands
-//! to the log. `catch_up` brings a follower up to date for a read.
+//! to the log, after `timeline` has marked the leader's changes as its own. `catch_up` brings a follower up to date for a read.
 //!
 //! openraft runs all elections and hand-overs, and ties their timers together: a leader that stalls for 570
 //! ms falls silent and is replaced, although its followers would have waited 820 ms. A leader never removes
@@ -32,6 +32,7 @@ mod stall;
 mod state_machine;
 #[cfg(test)]
 mod store_tests;
+mod timeline;
 mod types;
 pub(crate) mod wire;
 
@@ -156,7 +157,7 @@ impl MetaRaft {
         let raft = MetaRuntime::scope(env.random.u64(), starting).await?;
         let lead = LeaderTracker::new(MetaId(me.id), Arc::clone(&env.clock));
         tokio::spawn(lead.clone().run(raft.clone()));
-        let proposals = Proposals::start(env, raft.clone(), lead.clone());
+        let proposals = Proposals::start(env, raft.clone(), lead.clone(), Arc::clone(&machine));
         let shared = Shared {
             env: env.clone(),
             me,

@@ -7,6 +7,8 @@
 //! retries with the same request id.
 
 use super::leader_tracker::LeaderTracker;
+use super::state_machine::Machine;
+use super::timeline::OwnTimeline;
 use super::types::{Raft, Reply, TypeConfig};
 use crate::state::{BATCH_MAX, Command, Done, Operation, Outcome};
 use capstan_proto::codec;
@@ -105,9 +107,9 @@ pub(super) struct Proposals {
 
 impl Proposals {
     /// Starts the writer task, which exits when the last clone of the returned handle is dropped.
-    pub(super) fn start(env: &Env, raft: Raft, lead: LeaderTracker) -> Self {
+    pub(super) fn start(env: &Env, raft: Raft, lead: LeaderTracker, machine: Arc<Machine>) -> Self {
         let (queue, items) = mpsc::channel(QUEUED_COMMANDS_MAX);
-        tokio::spawn(write(env.clone(), raft, lead.clone(), items));
+        tokio::spawn(write(env.clone(), raft, lead.clone(), OwnTimeline::new(machine), items));
         Self { queue, lead }
     }
 
@@ -155,7 +157,13 @@ impl Proposals {
     }
 }
 
-async fn write(env: Env, raft: Raft, lead: LeaderTracker, mut items: mpsc::Receiver<QueuedCommand>) {
+async fn write(
+    env: Env,
+    raft: Raft,
+    lead: LeaderTracker,
+    mut timeline: OwnTimeline,
+    mut items: mpsc::Receiver<QueuedCommand>,
+) {
     let places = Arc::new(Semaphore::new(IN_FLIGHT_ENTRIES_MAX));
     let mut held_back: Option<QueuedCommand> = None;
     loop {
@@ -172,7 +180,7 @@ async fn write(env: Env, raft: Raft, lead: LeaderTracker, mut items: mpsc::Recei
         let mut together;
         (together, held_back) = gather(first, || items.try_recv().ok());
         together.retain(|item| claim(&item.stage, WRITTEN));
-        submit(&env, &raft, &lead, together, place).await;
+        submit(&env, &raft, &lead, &mut timeline, together, place).await;
     }
 }
 
@@ -223,14 +231,18 @@ async fn submit(
     env: &Env,
     raft: &Raft,
     lead: &LeaderTracker,
+    timeline: &mut OwnTimeline,
     mut items: Vec<QueuedCommand>,
     place: OwnedSemaphorePermit,
 ) {
     if items.is_empty() {
         return;
     }
-    if lead.mine().is_none() {
-        return refuse(items, &ProposeError::NotLeader { leader: None });
+    let Some(leader) = lead.mine() else { return refuse(items, &ProposeError::NotLeader { leader: None }) };
+    if let Some(begin) = timeline.command_to_begin(env, leader)
+        && raft.client_write_ff(begin, None).await.is_err()
+    {
+        return refuse(items, &ProposeError::Stopping);
     }
     let command = if items.len() == 1 {
         items[0].command.clone()

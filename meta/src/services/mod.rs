@@ -25,8 +25,11 @@ pub(crate) use nodes::NodesService;
 pub(crate) use raft::RaftService;
 pub(crate) use watch::WatchService;
 
-use crate::raft::{ProposeError, ReadError};
-use capstan_proto::rpc::redirect;
+use crate::group_fencing;
+use crate::raft::{MetaRaft, ProposeError, ReadError};
+use capstan_proto::ids::Version;
+use capstan_proto::lineage::StateId;
+use capstan_proto::rpc::{redirect, v1};
 use tonic::Status;
 
 /// Converts a proposal error to a gRPC status.
@@ -45,5 +48,30 @@ fn read_status(error: ReadError) -> Status {
     match error {
         ReadError::NotLeader { leader } => redirect::not_leader(leader.as_deref()),
         ReadError::NoQuorum | ReadError::Stopping => Status::unavailable(error.to_string()),
+    }
+}
+
+/// Returns the version of `seen`, a node's newest cluster state, if the meta group lacks that state (rule
+/// `same-lineage`). Tools and earlier releases name no state.
+async fn lacked_version(raft: &MetaRaft, seen: Option<v1::StateId>) -> Result<Option<Version>, Status> {
+    let Some(seen) = seen else { return Ok(None) };
+    let seen = StateId::try_from(seen).map_err(|bad| Status::invalid_argument(format!("state id: {bad}")))?;
+    Ok(raft.lacks(seen).await.map_err(read_status)?.then_some(seen.version))
+}
+
+/// Fails if a node belongs to another meta group. Otherwise returns the result of [`lacked_version`].
+pub(crate) async fn check_node(
+    raft: &MetaRaft,
+    obeys: Option<&v1::Obeyed>,
+) -> Result<Option<Version>, Status> {
+    group_fencing::check_group(&raft.state(), obeys, raft.env().rules).map_err(Status::unavailable)?;
+    lacked_version(raft, obeys.and_then(|obeys| obeys.seen)).await
+}
+
+/// Fails if a node belongs to another meta group, or is ahead of this one.
+async fn admit_node(raft: &MetaRaft, obeys: Option<&v1::Obeyed>) -> Result<(), Status> {
+    match check_node(raft, obeys).await? {
+        Some(seen) => Err(Status::unavailable(group_fencing::why_ahead(seen))),
+        None => Ok(()),
     }
 }

@@ -6,7 +6,7 @@
 //! registration waits until the lease table shows that the old incarnation's lease has expired, and any
 //! witnesses have confirmed that.
 
-use super::{propose_status, read_status};
+use super::{lacked_version, propose_status, read_status};
 use crate::controller::FenceResult;
 use crate::controller::streams::HeartbeatReplies;
 use crate::group_fencing;
@@ -35,6 +35,7 @@ struct ParsedRegistration {
     reads: Level,
     group: Option<GroupId>,
     adopted: bool,
+    seen: Option<v1::StateId>,
 }
 
 fn read(request: v1::RegisterRequest) -> Result<ParsedRegistration, Status> {
@@ -59,7 +60,7 @@ fn read(request: v1::RegisterRequest) -> Result<ParsedRegistration, Status> {
         lease_over: None,
         predecessor: Predecessor::from_wire(request.predecessor),
     };
-    Ok(ParsedRegistration { register, reads, group, adopted: request.adopted })
+    Ok(ParsedRegistration { register, reads, group, adopted: request.adopted, seen: request.seen })
 }
 
 /// Returns the node's current row if the registration must wait for the current incarnation's lease to
@@ -99,14 +100,14 @@ impl NodesService {
         member: &GroupMember,
         asked: ParsedRegistration,
     ) -> Result<v1::RegisterReply, Status> {
-        let ParsedRegistration { mut register, reads, group, adopted } = asked;
+        let ParsedRegistration { mut register, reads, group, adopted, seen } = asked;
         let raft = &member.raft;
         raft.read_index().await.map_err(read_status)?;
         let state = raft.state();
         // A node of another meta group that this group may still adopt gets a retryable error here. A final
         // rejection would make the node exit, and it could then not be adopted.
         if state.is_fresh() || adopted || state.topology().nodes.contains_key(&register.node) {
-            let obeys = group.map(|group| v1::Obeyed { group: group.0.to_vec().into(), adopted });
+            let obeys = group.map(|group| v1::Obeyed { group: group.0.to_vec().into(), adopted, seen });
             group_fencing::check_group(&state, obeys.as_ref(), self.0.env.rules)
                 .map_err(Status::unavailable)?;
         }
@@ -114,6 +115,10 @@ impl NodesService {
             return Err(Status::failed_precondition(format!(
                 "this node belongs to meta group {theirs}, this is group {ours}: give it the right --meta, or an empty --dir"
             )));
+        }
+        if let Some(seen) = lacked_version(raft, seen).await? {
+            let why = member.controller.note_node_ahead(register.node, &register.addresses, seen);
+            return Ok(wait(raft, RETRY_DELAY, why));
         }
         if let Some(why) = state.topology().level.refuses(reads) {
             return Err(Status::failed_precondition(why));

@@ -14,7 +14,7 @@ use super::requests::{Digest, FinishedRequest};
 use super::{
     State, access, announcements, autopilot, cluster_commands, failover, key_moves, layout, levels,
     libraries, members, migrations, notes, pairing, past, plain, planned, replicas, restore, search_indexes,
-    settings, shard_versions, slots, users, witnesses,
+    settings, shard_versions, slots, timelines, users, witnesses,
 };
 use capstan_proto::codec;
 use capstan_proto::env::UnixMs;
@@ -172,6 +172,7 @@ impl State {
             Operation::Users(change) => users::judge(self, change),
             Operation::Witnesses(change) => witnesses::judge(self, change, command.leader, rules),
             Operation::Outage(outage) => Ok(outage.record(self)),
+            Operation::BeginTimeline(timeline) => Ok(timelines::begin(self, *timeline)),
             Operation::Autopilot(change) => autopilot::judge(self, change),
             Operation::AutopilotStep(step) => autopilot::steps::judge(self, step, command, rules),
             Operation::Pairing(request) => pairing::judge(self, request),

@@ -254,6 +254,9 @@ pub enum Operation {
     /// Records in the history that the meta group had no leader. Changes no rows.
     #[serde(skip)]
     Outage(super::Outage),
+    /// Begins the timeline of a meta leader (rule `same-lineage`).
+    #[serde(skip)]
+    BeginTimeline(capstan_proto::lineage::TimelineId),
     /// Changes what autopilot aims at, or switches it.
     #[serde(skip)]
     Autopilot(super::AutopilotChange),

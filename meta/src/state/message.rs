@@ -9,6 +9,7 @@ use super::{cluster_commands, migrations, promotion};
 use capstan_proto::holding::LagCounter;
 use capstan_proto::ids::{Incarnation, NodeId, ShardEpoch, ShardId, SpawnToken};
 use capstan_proto::level::Level;
+use capstan_proto::lineage::TimelineId;
 use capstan_proto::rpc::convert::BadMessage;
 use capstan_proto::rpc::v1::{self, deed::Deed};
 use capstan_proto::topology::{Addresses, Location, Predecessor};
@@ -96,6 +97,7 @@ impl Message {
             Deed::Users(change) => Operation::Users(change.try_into()?),
             Deed::Witnesses(change) => Operation::Witnesses(change.try_into()?),
             Deed::Outage(outage) => Operation::Outage(outage.into()),
+            Deed::BeginTimeline(timeline) => Operation::BeginTimeline(TimelineId(timeline)),
             Deed::AutopilotChange(change) => Operation::Autopilot(change.try_into()?),
             Deed::AutopilotStep(step) => Operation::AutopilotStep(step.try_into()?),
             Deed::Pairing(change) => Operation::Pairing(Box::new(change.try_into()?)),
@@ -214,6 +216,7 @@ fn to_protobuf(operation: &Operation) -> Option<(Level, Deed)> {
         Operation::Users(change) => (Level::SIXTH, Deed::Users(change.into())),
         Operation::Witnesses(change) => (Level::SEVENTH, Deed::Witnesses(change.into())),
         Operation::Outage(outage) => (Level::EIGHTH, Deed::Outage((*outage).into())),
+        Operation::BeginTimeline(timeline) => (Level::ELEVENTH, Deed::BeginTimeline(timeline.0)),
         Operation::Autopilot(change) => (change.level(), Deed::AutopilotChange(change.into())),
         Operation::AutopilotStep(step) => (Level::EIGHTH, Deed::AutopilotStep(step.into())),
         Operation::Pairing(request) => (Level::TENTH, Deed::Pairing(request.as_ref().into())),

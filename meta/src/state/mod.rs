@@ -7,7 +7,7 @@
 //! Each kind of command is validated in its own module: [`members`], [`slots`], [`failover`], [`holders`],
 //! [`in_sync`], [`witnesses`], [`planned`], [`migrations`], [`announcements`], [`replicas`],
 //! [`cluster_commands`], [`layout`], [`notes`], [`settings`], [`libraries`], [`users`], [`access`],
-//! [`autopilot`], [`pairing`], [`levels`] and [`restore`]. [`apply`] orders the steps, and [`invariants`] states
+//! [`autopilot`], [`pairing`], [`timelines`], [`levels`] and [`restore`]. [`apply`] orders the steps, and [`invariants`] states
 //! what must hold after each command. [`levels`] also defines what two releases that read the same log must
 //! agree on.
 
@@ -52,6 +52,7 @@ mod shared_queue;
 mod slots;
 mod snapshot;
 mod stored;
+mod timelines;
 mod users;
 pub mod witnesses;
 

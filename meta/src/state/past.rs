@@ -207,6 +207,7 @@ pub(super) fn replaced_by(before: &Topology, row: &Row) -> Vec<Row> {
         Row::Layout(_) => vec![Row::Layout(before.layout.clone())],
         Row::Autopilot(_) => vec![Row::Autopilot(before.autopilot.clone())],
         Row::Pairing(_) => vec![Row::Pairing(before.pairing.clone())],
+        Row::Lineage(_) => vec![Row::Lineage(before.lineage.clone())],
         Row::SlotVersion { shard, slots, .. } => {
             before.slot_versions.of(*shard).within(*slots).into_iter().map(versioned(*shard)).collect()
         }

@@ -92,7 +92,8 @@ fn rows(last: &Topology, group: GroupId, leap: u64) -> Vec<Row> {
             ..shard.clone()
         }));
     }
-    next.rows().into_iter().filter(|row| !matches!(row, Row::Level(_))).collect()
+    // The new group keeps its own feature level and lineage.
+    next.rows().into_iter().filter(|row| !matches!(row, Row::Level(_) | Row::Lineage(_))).collect()
 }
 
 impl From<&Restore> for v1::Restoration {

@@ -151,6 +151,7 @@ pub(super) fn affected_shards(before: &Topology, row: &Row) -> Vec<ShardId> {
         | Row::Setting { .. }
         | Row::Cluster { .. }
         | Row::Layout(_)
+        | Row::Lineage(_)
         | Row::Autopilot(_)
         | Row::Drain { .. }
         | Row::Level(_)

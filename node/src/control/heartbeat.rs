@@ -222,7 +222,7 @@ impl<'a> Stream<'a> {
         let core = &incarnation.core;
         // Read before the health, so that a heartbeat which reports a new copy also reports its unbuilt indexes.
         let synced_with = incarnation.report.snapshot().synced_with;
-        let health = self.health(claim);
+        let (health, seen) = (self.health(claim), Arc::clone(&self.seen.borrow()));
         place.send(v1::HeartbeatRequest {
             sequence,
             node: Bytes::copy_from_slice(&incarnation.node.0),
@@ -239,7 +239,7 @@ impl<'a> Stream<'a> {
             whole_epoch: synced_with.map(|with| with.epoch.0).unwrap_or_default(),
             addresses: Some((&**incarnation.addresses.load()).into()),
             level: Level::NEWEST.0,
-            obeys: Some(core.engine.group_binding.expected_group(self.group)),
+            obeys: Some(core.engine.group_binding.expected_group(self.group, &seen)),
             witnesses: proposal.as_ref().map(Into::into),
             witnessed: super::witness::reports(incarnation, self.seen).iter().map(Into::into).collect(),
             ..status_fields(incarnation, claim)
@@ -287,6 +287,10 @@ impl<'a> Stream<'a> {
 
     fn handle_reply(&mut self, reply: v1::HeartbeatReply) {
         self.unanswered = Duration::ZERO;
+        if reply.is_node_ahead {
+            return self.incarnation.stop_obeying(reply.refused_why);
+        }
+        self.incarnation.resume_obeying();
         self.incarnation.record_leader_reply();
         self.incarnation.report.is_successor_preparing.store(reply.successor_is_preparing, Ordering::SeqCst);
         self.incarnation.core.engine.view().note_offsets(&reply.offsets);

@@ -107,6 +107,8 @@ pub struct IncarnationContext {
     users_in_force: Mutex<Option<UsersStamp>>,
     /// Whether the control tasks have stopped, so that the lease cannot be renewed.
     has_stopped: AtomicBool,
+    /// Whether the meta leader's last reply said that the group lacks this node's cluster state.
+    is_ahead: AtomicBool,
     ttl_ms: AtomicU64,
 }
 
@@ -162,6 +164,7 @@ impl IncarnationContext {
             stamps: Mutex::default(),
             users_in_force: Mutex::default(),
             has_stopped: AtomicBool::new(false),
+            is_ahead: AtomicBool::new(false),
             lease: Mutex::new(NodeLease::new(node, incarnation, core.engine.env.rules)),
             ttl_ms: AtomicU64::new(LEASE_TTL_DEFAULT_MS),
             core,
@@ -232,10 +235,32 @@ impl IncarnationContext {
         Member { node: self.node, incarnation: self.id }
     }
 
-    /// Returns whether `state` comes from this node's meta group, and not from one that it had before an
-    /// adoption.
+    /// Returns whether this node may ask for promises and give them according to `state`. It may not if `state` is
+    /// from the meta group that it had before an adoption, or if its meta group lacks that state.
     pub(super) fn obeys(&self, state: &Topology) -> bool {
-        self.core.engine.group_binding.adopter().is_none_or(|adopter| state.group == Some(adopter))
+        !self.is_ahead.load(Ordering::Relaxed)
+            && self.core.engine.group_binding.adopter().is_none_or(|adopter| state.group == Some(adopter))
+    }
+
+    /// Ends the lease and all promises, because the meta group lacks this node's cluster state (rule
+    /// `same-lineage`). The group may let another node serve this node's slots.
+    pub(super) fn stop_obeying(&self, why: String) {
+        if !self.is_ahead.swap(true, Ordering::Relaxed) {
+            self.with_lease(|lease, _| lease.give_up());
+            self.discard_waiting_replies();
+            tracing::error!(why, "this node takes no orders from the meta group, and accepts no writes");
+        }
+        *self.heartbeat_error.lock() = why;
+    }
+
+    /// Undoes [`Self::stop_obeying`], because the meta group has this node's cluster state again or a new group has
+    /// adopted the node.
+    pub(super) fn resume_obeying(&self) {
+        if self.is_ahead.swap(false, Ordering::Relaxed) {
+            tracing::info!("this node takes orders from a meta group again");
+            // Wakes the task that asks for promises.
+            self.in_force.send_modify(|_| ());
+        }
     }
 
     pub(super) fn read_lease<T>(&self, read: impl FnOnce(&NodeLease) -> T) -> T {

@@ -207,7 +207,8 @@ async fn run_incarnation(
     // may be committed even if this process exits, and the supervisor must be able to report that exit.
     tell(WorkerMessage::Node(node));
     let offload = Offload::of(&core.engine.env);
-    let applicant = Registration { core: &core, group: &leader, dir: &dir, place, token, offload };
+    let applicant =
+        Registration { core: &core, group: &leader, dir: &dir, known: &known, place, token, offload };
     let (incarnation, listed_in) = match applicant.register(&mut identity).await {
         Err(RegisterError::Stopped) => return Ok(()),
         registered => registered?,

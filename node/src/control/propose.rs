@@ -219,11 +219,12 @@ impl Proposer {
 fn request(incarnation: &IncarnationContext, verb: v1::verb::Verb) -> v1::ProposeRequest {
     let mut id = [0; 16];
     incarnation.core.engine.env.random.fill(&mut id);
-    let group = incarnation.core.engine.group_binding.adopter().or(incarnation.core.engine.topology().group);
+    let (binding, topology) = (&incarnation.core.engine.group_binding, incarnation.core.engine.topology());
+    let group = binding.adopter().or(topology.group);
     v1::ProposeRequest {
         request_id: Bytes::copy_from_slice(&id),
         author: format!("node {}", incarnation.node),
-        obeys: group.map(|group| incarnation.core.engine.group_binding.expected_group(group)),
+        obeys: group.map(|group| binding.expected_group(group, &topology)),
         verb: Some(v1::Verb { verb: Some(verb) }),
     }
 }

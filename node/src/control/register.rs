@@ -3,7 +3,8 @@
 //! Each reply means success, wait, retry or permanent failure. The incarnation's token is written to disk
 //! before it is first sent, so that the next incarnation recognizes a registration whose reply was lost.
 //! Registration fails if the data directory belongs to another meta group (rule `one-meta-group`), or if its
-//! node may still run elsewhere (rule `death-needs-proof`).
+//! node may still run elsewhere (rule `death-needs-proof`). It waits while the meta group lacks the cluster state in
+//! the data directory (rule `same-lineage`).
 
 use super::backoff::jittered;
 use super::client::MetaGroup;
@@ -19,7 +20,7 @@ use capstan_proto::level::Level;
 use capstan_proto::rpc::convert::BadMessage;
 use capstan_proto::rpc::v1::nodes_client::NodesClient;
 use capstan_proto::rpc::{redirect, v1};
-use capstan_proto::topology::{Predecessor, ProcessPlace};
+use capstan_proto::topology::{Predecessor, ProcessPlace, Topology};
 use std::time::Duration;
 use tonic::Code;
 
@@ -81,6 +82,8 @@ pub(crate) struct Registration<'a> {
     pub group: &'a MetaGroup,
     /// The data directory.
     pub dir: &'a DataDir,
+    /// The cluster state in the data directory.
+    pub known: &'a Topology,
     /// Where this process runs.
     pub place: ProcessPlace,
     /// The random token of this incarnation, chosen by the supervisor if there is one.
@@ -202,6 +205,8 @@ impl Registration<'_> {
     }
 
     fn request(&self, identity: &Identity, predecessor: Predecessor) -> v1::RegisterRequest {
+        let obeys =
+            identity.group.map(|group| self.core.engine.group_binding.expected_group(group, self.known));
         v1::RegisterRequest {
             node: Bytes::copy_from_slice(&identity.node.0),
             token: Bytes::copy_from_slice(&self.token.0),
@@ -213,6 +218,7 @@ impl Registration<'_> {
             level: Level::NEWEST.0,
             adopted: self.core.engine.group_binding.adopter().is_some(),
             predecessor: predecessor as u32,
+            seen: obeys.and_then(|obeys| obeys.seen),
         }
     }
 

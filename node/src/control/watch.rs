@@ -4,7 +4,8 @@
 //! Versions only grow. After a gap or an unreadable row, the whole state is fetched again. Rows of unknown
 //! kinds are skipped. An event that needs a higher feature level than this binary supports stops the node,
 //! which would otherwise confirm a version that it cannot fully read (rule `check-under-lane-lock`). The
-//! state of another meta group is rejected (rule `one-meta-group`). `install.rs` puts each state into effect.
+//! state of another meta group is rejected (rule `one-meta-group`), and a group that lacks this node's state sends
+//! none (rule `same-lineage`). `install.rs` puts each state into effect.
 
 use super::backoff::Backoff;
 use super::incarnation::IncarnationContext;
@@ -106,8 +107,9 @@ pub async fn run(
         let from = (resume && copy.group == Some(group)).then_some(copy.version);
         // The configured addresses were validated at the start.
         let Ok((address, channel)) = incarnation.watch_group.pick() else { return };
+        let obeys = incarnation.core.engine.group_binding.expected_group(group, &copy);
         let watching = async {
-            let events = open(&incarnation, &address, channel, group, from).await?;
+            let events = open(&incarnation, &address, channel, obeys, from).await?;
             incarnation.watch_group.keep_only(&address);
             Ok::<_, String>(follow_stream(&incarnation, &address, events, group, &mut copy, &states).await)
         };
@@ -172,13 +174,13 @@ async fn open(
     incarnation: &IncarnationContext,
     address: &str,
     channel: Channel,
-    group: GroupId,
+    obeys: v1::Obeyed,
     from: Option<Version>,
 ) -> Result<Streaming<v1::WatchEvent>, String> {
     let mut client =
         WatchClient::new(channel).max_decoding_message_size(capstan_proto::rpc::transport::MESSAGE_MAX);
     let node = Bytes::copy_from_slice(&incarnation.node.0);
-    let obeys = Some(incarnation.core.engine.group_binding.expected_group(group));
+    let obeys = Some(obeys);
     let request =
         v1::WatchRequest { from: from.as_ref().map(Into::into), node, level: Level::NEWEST.0, obeys };
     match tokio::time::timeout(OPEN_TIMEOUT, client.watch(request)).await {

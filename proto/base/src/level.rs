@@ -85,8 +85,10 @@ impl Level {
     ///
     /// An operator's migration pauses autopilot if it empties a shard that autopilot would refill.
     pub const TENTH: Self = Self(10);
+    /// Adds the lineage of the cluster state, and the command that begins a timeline.
+    pub const ELEVENTH: Self = Self(11);
     /// The highest level that this build supports.
-    pub const NEWEST: Self = Self::TENTH;
+    pub const NEWEST: Self = Self::ELEVENTH;
 
     /// Converts the level field of a message. The first release does not set the field, so 0 means the first
     /// level.

@@ -124,6 +124,8 @@ pub enum Rule {
     /// Rule `resume-from-same-data`: after a switchover, the old source follows without a copy only if its log
     /// contains the ends in the handover.
     ResumeFromSameData = 42,
+    /// Rule `same-lineage`: a meta group answers a node only if it has the cluster state that the node has seen.
+    SameLineage = 43,
 }
 
 impl Rule {
@@ -171,6 +173,7 @@ impl Rule {
             Self::EveryPrimaryStops => "every-primary-stops",
             Self::SourceDecides => "source-decides",
             Self::ResumeFromSameData => "resume-from-same-data",
+            Self::SameLineage => "same-lineage",
         }
     }
 }

@@ -37,6 +37,7 @@ use crate::in_sync::Safety;
 use crate::layout::LayoutPlan;
 use crate::level::Level;
 use crate::library::{Libraries, Library};
+use crate::lineage::Lineage;
 use crate::migration::{Mark, Migration, MigrationId, Staged};
 use crate::pairing::Pairing;
 use crate::reach::Reach;
@@ -241,6 +242,9 @@ pub enum Row {
     /// This cluster's side of its pair, if any.
     #[serde(skip)]
     Pairing(Option<Arc<Pairing>>),
+    /// A meta leader has begun a timeline.
+    #[serde(skip)]
+    Lineage(Arc<Lineage>),
 }
 
 /// One version of the cluster as data nodes, clients and tools see it. Clones share the nodes, shards and
@@ -280,6 +284,8 @@ pub struct Topology {
     pub autopilot: Arc<Autopilot>,
     /// This cluster's side of its pair, if it has a standby or is one.
     pub pairing: Option<Arc<Pairing>>,
+    /// The timelines that have led to this state.
+    pub lineage: Arc<Lineage>,
     owners: Owners,
 }
 
@@ -304,6 +310,7 @@ impl Default for Topology {
             users: Users::default(),
             autopilot: Arc::default(),
             pairing: None,
+            lineage: Arc::default(),
             owners: Owners::default(),
         }
     }
@@ -356,6 +363,7 @@ impl Topology {
             Row::User(row) => self.users.change(row),
             Row::Autopilot(row) => std::mem::replace(&mut self.autopilot, row) != self.autopilot,
             Row::Pairing(pairing) => std::mem::replace(&mut self.pairing, pairing) != self.pairing,
+            Row::Lineage(lineage) => std::mem::replace(&mut self.lineage, lineage) != self.lineage,
         }
     }
 
@@ -394,6 +402,9 @@ impl Topology {
         rows.extend(self.pairing.iter().map(|pairing| Row::Pairing(Some(Arc::clone(pairing)))));
         if *self.autopilot != Autopilot::default() {
             rows.push(Row::Autopilot(Arc::clone(&self.autopilot)));
+        }
+        if *self.lineage != Lineage::default() {
+            rows.push(Row::Lineage(Arc::clone(&self.lineage)));
         }
         rows
     }

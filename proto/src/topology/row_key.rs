@@ -37,6 +37,7 @@ pub enum RowKey {
     SearchIndex(String),
     /// The pairing or its end.
     Pairing,
+    Lineage,
 }
 
 impl Row {
@@ -63,6 +64,7 @@ impl Row {
             Self::User(row) => RowKey::User(row.name().map(str::to_owned)),
             Self::Autopilot(_) => RowKey::Autopilot,
             Self::Pairing(_) => RowKey::Pairing,
+            Self::Lineage(_) => RowKey::Lineage,
             Self::SearchIndex(index) => RowKey::SearchIndex(index.name.clone()),
             Self::SearchIndexGone(name) => RowKey::SearchIndex(name.clone()),
         })

@@ -211,7 +211,7 @@ impl StandIn {
             }),
             addresses: Some(self.addresses.clone()),
             level: Level::NEWEST.0,
-            obeys: Some(v1::Obeyed { group: self.group.0.to_vec().into(), adopted: false }),
+            obeys: Some(v1::Obeyed { group: self.group.0.to_vec().into(), ..Default::default() }),
             ..Default::default()
         };
         let Some(shard) = row.shard.and_then(|id| state.shards.get(&id)) else { return Some(plain) };

@@ -64,6 +64,10 @@ kinds! {
         MetaBehind = "meta-behind", Error, "A meta server lacks committed entries of the Raft log.";
         LastQuorum = "last-quorum", Warning, "The meta group loses its quorum if one more server fails.";
     }
+    "meta-group-rolled-back" {
+        MetaRolledBack = "meta-rolled-back", Error,
+            "Data nodes have seen a cluster state that the meta group lacks, and accept no writes.";
+    }
     "meta-leader-stalled" {
         MetaStalled = "meta-stalled", Error, "The meta leader answers no heartbeats.";
     }

@@ -5,6 +5,7 @@
 
 pub(super) mod indexes;
 mod refusals;
+mod rollback;
 #[cfg(test)]
 mod tests;
 mod verdict;
@@ -35,6 +36,8 @@ pub(super) fn service(view: &View) -> Service {
     let lease_of = |shard: &ShardRow| {
         if view.holds_lease(shard.primary) {
             Lease::Grant
+        } else if view.ahead.contains_key(&shard.primary) {
+            Lease::None
         } else if view.leader_is_new && !view.reports.contains_key(&shard.primary) {
             Lease::Awaited
         } else if view.says_it_serves(shard) {
@@ -57,15 +60,20 @@ pub(super) fn service(view: &View) -> Service {
 pub(super) fn assess(view: &View, members: &v1::MembersReply) -> (Service, Vec<Finding>) {
     let service = service(view);
     let mut findings = Vec::from_iter(no_quorum(view, members));
+    findings.extend(rollback::finding(view));
     findings.extend(refusals::findings(view, &service));
     findings.extend(meta_findings(view, members));
     for judged in &service.shards {
-        let Some(shard) = view.topology.shards.get(&judged.id) else { continue };
+        let Some(shard) =
+            view.topology.shards.get(&judged.id).filter(|shard| !rollback::is_outdated(view, shard))
+        else {
+            continue;
+        };
         findings.extend(lease_finding(view, members, shard, judged));
         findings.extend(failover_findings(view, members, shard));
     }
     let ownerless = view.unassigned_slots();
-    if ownerless > 0 && !view.topology.nodes.is_empty() {
+    if ownerless > 0 && !view.topology.nodes.is_empty() && view.ahead.is_empty() {
         let what = format!("some keys cannot be read or written: {ownerless} slots belong to no shard");
         let finding = Finding::new(Kind::OwnerlessSlots, Subject::Cluster, what);
         findings.push(finding.advise(match view.topology.shards.is_empty() {

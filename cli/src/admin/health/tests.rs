@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::admin::fixtures::{PRIMARY, REPLICA, SHARD, free, node, refuse, well, witness_set, witnessed};
+use crate::admin::view::NodeAhead;
 use capstan_proto::ids::{NodeId, ShardId};
 use capstan_proto::refusal::Refusal;
 use capstan_proto::slot::Slot;
@@ -221,4 +222,16 @@ fn index_without_room_is_named_and_delays_nothing() {
     view.reports.entry(REPLICA).or_default().health.paused_index = Some("huge".into());
     assert!(indexes::findings(&view, Severity::Error)[0].what.contains("index 'huge'"));
     assert_eq!(view.unready(&view.topology.nodes[&REPLICA]), None);
+}
+
+#[test]
+fn node_ahead_of_the_group_replaces_the_findings_that_rest_on_its_shards_row() {
+    let mut view = with_vanished_shard();
+    assert!(judged(&view).1.contains(&"may-be-serving"));
+    let addresses = view.topology.nodes[&SECOND_PRIMARY].addresses.clone();
+    view.ahead.insert(SECOND_PRIMARY, NodeAhead { addresses, version: Default::default() });
+    let (verdict, kinds) = judged(&view);
+    assert_eq!(verdict.map(|(health, _)| health), Some(Health::Bad));
+    assert_eq!(kinds[0], "meta-rolled-back");
+    assert!(!kinds.contains(&"may-be-serving") && !kinds.contains(&"not-served"), "{kinds:?}");
 }

@@ -14,7 +14,7 @@ use super::settled::settled;
 use super::{assignment, layout, lost, past, propose_status, read_status, restart, users};
 use crate::controller::FailoverCommands;
 use crate::controller::watchdog::STALL_KEY;
-use crate::group_fencing::{self, RestoreWait};
+use crate::group_fencing::RestoreWait;
 use crate::host::{GroupMember, Host};
 use crate::members;
 use crate::raft::MetaRaft;
@@ -269,6 +269,7 @@ fn state(member: &GroupMember) -> v1::StateReply {
         reports: member.controller.reports(),
         waiting: member.controller.waiting_processes(),
         autopilot: member.controller.autopilot_status(),
+        ahead: member.controller.nodes_ahead(),
         leader: leader.map_or(0, |leader| leader.node.0),
         term: leader.map_or(0, |leader| leader.term),
         leader_since_ms: u64::try_from(age.as_millis()).unwrap_or(u64::MAX),
@@ -285,8 +286,7 @@ impl v1::admin_server::Admin for AdminService {
         let id = request_id(&id)?;
         let member = self.host.in_group()?;
         let raft = &member.raft;
-        group_fencing::check_group(&raft.state(), obeys.as_ref(), self.host.env.rules)
-            .map_err(Status::unavailable)?;
+        super::admit_node(raft, obeys.as_ref()).await?;
         let verb = verb.unwrap_or_default();
         if let Some(known) = cached_reply(member, &verb, &id).await? {
             return Ok(Response::new(known));

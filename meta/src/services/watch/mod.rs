@@ -9,7 +9,6 @@
 mod pace;
 
 use super::access::Caller;
-use crate::group_fencing;
 use crate::host::Host;
 use crate::raft::{Change, MetaRaft, Start};
 use capstan_proto::ids::{NodeId, Version};
@@ -65,8 +64,7 @@ impl v1::watch_server::Watch for WatchService {
         let (caller, request) = (Caller::of(&request)?, request.into_inner());
         let from = request.from.map(|from| Version { generation: from.generation, index: from.index });
         let raft = self.host.in_group()?.raft.clone();
-        group_fencing::check_group(&raft.state(), request.obeys.as_ref(), self.host.env.rules)
-            .map_err(Status::unavailable)?;
+        super::admit_node(&raft, request.obeys.as_ref()).await?;
         let (node, permits) = (NodeId::from_slice(&request.node).ok(), Arc::clone(&self.permits));
         let (own_places, most) = match caller {
             Caller::Secret => (&self.permits, WATCHERS_MAX),

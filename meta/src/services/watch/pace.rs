@@ -85,7 +85,7 @@ impl Interest {
             | Row::SearchIndexGone(_)
             | Row::User(_)
             | Row::Pairing(_) => true,
-            Row::Cluster { .. } | Row::Layout(_) | Row::Autopilot(_) => false,
+            Row::Cluster { .. } | Row::Layout(_) | Row::Autopilot(_) | Row::Lineage(_) => false,
         }
     }
 }

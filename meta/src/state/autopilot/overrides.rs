@@ -57,6 +57,7 @@ fn would_be_undone(before: &Topology, row: &Row) -> bool {
         | Row::SearchIndexGone(_)
         | Row::User(_)
         | Row::Pairing(_)
+        | Row::Lineage(_)
         | Row::Autopilot(_) => false,
     }
 }

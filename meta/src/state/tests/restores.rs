@@ -1,11 +1,13 @@
-//! Restoring a lost meta group into a fresh one, with and without rule `one-meta-group`.
+//! Restoring a lost meta group into a fresh one, with and without rule `one-meta-group`, and putting a
+//! group back from an older copy, with and without rule `same-lineage`.
 
 use super::builders::{Fixture, LEADER, node, promotion, range, register, shard, token};
-use crate::group_fencing::{RestoreWait, check_group};
-use crate::state::{MigrationRequest, Operation, Restore, State, Switches, invariants};
+use crate::group_fencing::{RestoreWait, ancestry, check_group};
+use crate::state::{Draining, MigrationRequest, Operation, Restore, State, Switches, invariants};
 use capstan_proto::env::BootInstant;
 use capstan_proto::ids::{AttemptId, GroupId, Incarnation, Version};
 use capstan_proto::level::Level;
+use capstan_proto::lineage::{Ancestry, TimelineId};
 use capstan_proto::migration::MigrationKind;
 use capstan_proto::rpc::v1;
 use capstan_proto::rules::{Rule, Rules};
@@ -112,10 +114,39 @@ fn without_one_meta_group_a_node_is_answered_by_two_groups() {
     let fresh = bench.state.clone();
     bench.done(restore);
     let answered = |group, adopted, rules| {
-        let obeys = v1::Obeyed { group: vec![group; 16].into(), adopted };
+        let obeys = v1::Obeyed { group: vec![group; 16].into(), adopted, seen: None };
         [&lost, &fresh, &bench.state].map(|state: &State| check_group(state, Some(&obeys), rules).is_ok())
     };
     assert_eq!(answered(7, false, Rules::ALL), [true, false, false]);
     assert_eq!(answered(8, true, Rules::ALL), [false, false, true]);
     assert_eq!(answered(8, true, WITHOUT), [true; 3]);
+}
+
+#[test]
+fn without_same_lineage_a_rolled_back_group_answers_a_node_from_its_abandoned_future() {
+    let continued = |timeline, drained| {
+        let mut bench = Fixture::cluster();
+        bench.raise_level();
+        bench.done(Operation::BeginTimeline(TimelineId(timeline)));
+        bench.done(Operation::Drain { node: node(drained), what: Draining::Begins });
+        bench.state
+    };
+    let (abandoned, restored) = (continued(1, 2), continued(2, 3));
+    assert_eq!(abandoned.version(), restored.version());
+    let seen = abandoned.topology().state_id();
+    assert_eq!(ancestry(&abandoned, seen, Rules::ALL), Ancestry::Included);
+    assert_eq!(ancestry(&restored, seen, Rules::ALL), Ancestry::Forked);
+    assert_eq!(ancestry(&restored, seen, Rules::ALL.without(Rule::SameLineage)), Ancestry::Included);
+}
+
+#[test]
+fn restore_keeps_the_lineage_of_the_new_group() {
+    let mut bench = Fixture::cluster();
+    bench.raise_level();
+    bench.done(Operation::BeginTimeline(TimelineId(1)));
+    let restore = loses_its_group(&mut bench);
+    bench.done(Operation::BeginTimeline(TimelineId(2)));
+    let seen_by_a_new_node = bench.state.topology().state_id();
+    bench.done(restore);
+    assert_eq!(ancestry(&bench.state, seen_by_a_new_node, Rules::ALL), Ancestry::Included);
 }

@@ -8,6 +8,7 @@ use crate::persistence::versions;
 use crate::view::saved;
 use capstan_proto::codec;
 use capstan_proto::ids::{GroupId, Position, ShardId, Version};
+use capstan_proto::lineage::TimelineId;
 use capstan_proto::slot::SlotRange;
 use capstan_proto::topology::{SlotVersion, Topology};
 use serde::{Deserialize, Serialize};
@@ -18,6 +19,8 @@ const FORMAT: u8 = 1;
 /// The format of an `AdoptionReport` that includes its `versions`: the releases and acquisitions of slots,
 /// which exist from feature level 6 on.
 const FORMAT_WITH_VERSIONS: u8 = 2;
+/// The format that also includes the `timeline`, which exists from feature level 11 on.
+const FORMAT_WITH_TIMELINE: u8 = 3;
 
 /// A node's report about itself, for `capstan adopt`.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -28,6 +31,9 @@ pub struct AdoptionReport {
     pub group: Option<GroupId>,
     /// The version of the newest cluster state that the node knows.
     pub version: Version,
+    /// The timeline of that state.
+    #[serde(skip)]
+    pub timeline: TimelineId,
     /// Whether the current incarnation received the node's newest cluster state from the meta group. A state
     /// loaded from disk may be older than what the previous incarnation acted on.
     #[serde(rename = "has_lived_on")]
@@ -52,13 +58,23 @@ impl AdoptionReport {
     /// `None` if the reply is malformed.
     #[must_use]
     pub fn read(reply: &Reply) -> Option<(Self, Option<Topology>)> {
-        let with_versions = codec::decode::<(Self, Option<Vec<u8>>, _)>(FORMAT_WITH_VERSIONS, &reply.payload);
-        let with_versions =
-            with_versions.map(|(account, state, versions)| (Self { versions, ..account }, state));
-        match with_versions.or_else(|_| codec::decode(FORMAT, &reply.payload)).ok()? {
-            (account, Some(state)) => Some((account, Some(saved::read(&state).ok()?.topology))),
-            (account, None) => Some((account, None)),
-        }
+        let payload = &reply.payload;
+        let (account, state, versions, timeline): (Self, Option<Vec<u8>>, _, _) = match *payload.first()? {
+            FORMAT_WITH_TIMELINE => codec::decode(FORMAT_WITH_TIMELINE, payload).ok()?,
+            FORMAT_WITH_VERSIONS => {
+                let (account, state, versions) = codec::decode(FORMAT_WITH_VERSIONS, payload).ok()?;
+                (account, state, versions, 0)
+            }
+            _ => {
+                let (account, state) = codec::decode(FORMAT, payload).ok()?;
+                (account, state, Vec::new(), 0)
+            }
+        };
+        let state = state.map(|state| saved::read(&state)).transpose().ok()?;
+        Some((
+            Self { versions, timeline: TimelineId(timeline), ..account },
+            state.map(|saved| saved.topology),
+        ))
     }
 }
 
@@ -79,6 +95,7 @@ pub(super) fn report(core: &Backups, known: Version) -> Result<Reply, Refusal> {
         adopter: binding.adopter(),
         group: state.group,
         version: state.version,
+        timeline: state.lineage.current(),
         is_state_current: state
             .nodes
             .get(&view.me())
@@ -92,6 +109,9 @@ pub(super) fn report(core: &Backups, known: Version) -> Result<Reply, Refusal> {
     };
     let news = (state.version > known).then(|| saved::write(state)).transpose();
     let load = news.and_then(|news| match account.versions.is_empty() {
+        _ if account.timeline != TimelineId::default() => {
+            codec::encode(FORMAT_WITH_TIMELINE, &(&account, news, &account.versions, account.timeline.0))
+        }
         true => codec::encode(FORMAT, &(&account, news)),
         false => codec::encode(FORMAT_WITH_VERSIONS, &(&account, news, &account.versions)),
     });

@@ -85,9 +85,11 @@ impl GroupBinding {
         self.granted_lately_until.store(until.0, Relaxed);
     }
 
-    /// Builds the gRPC field by which a request demands to be answered only by the meta group `group`.
-    pub fn expected_group(&self, group: GroupId) -> v1::Obeyed {
-        v1::Obeyed { group: group.0.to_vec().into(), adopted: self.adopter().is_some() }
+    /// Builds the gRPC field by which a request demands to be answered only by the meta group `group`, and only if
+    /// that group has `seen`, this node's newest cluster state (rule `same-lineage`).
+    pub fn expected_group(&self, group: GroupId, seen: &Topology) -> v1::Obeyed {
+        let seen = (seen.group == Some(group)).then(|| seen.state_id().into());
+        v1::Obeyed { group: group.0.to_vec().into(), adopted: self.adopter().is_some(), seen }
     }
 }
 

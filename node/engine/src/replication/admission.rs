@@ -1,7 +1,7 @@
 //! Decides whether a connecting node is accepted as a replica. It does no I/O.
 //!
 //! The node must be a replica of this primary's shard, in its current incarnation, and both must agree on the
-//! shard's epoch (I5). A replica with an older or newer epoch is refused and retries shortly.
+//! shard's epoch (I5) and on the process that leads it. A replica with an older or newer epoch is refused and retries shortly.
 
 use super::wire::{Hello, Refusal};
 use crate::view::View;
@@ -16,7 +16,7 @@ pub(crate) fn admit(hello: &Hello, view: &View) -> Result<PrimaryRole, Refusal> 
     }
     let shard = view.topology().shards.get(&hello.shard).filter(|shard| view.leads(shard));
     let Some(shard) = shard else { return Err(Refusal::NotPrimary) };
-    if shard.epoch != hello.epoch {
+    if shard.epoch != hello.epoch || hello.primary.is_some_and(|primary| primary != shard.incarnation) {
         return Err(Refusal::OtherEpoch);
     }
     match is_replica(view, hello.shard, hello.node, hello.incarnation) {

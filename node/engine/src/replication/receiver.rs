@@ -216,6 +216,7 @@ fn hello(core: &Replication, target: Target) -> Option<Hello> {
         epoch: target.epoch,
         position: Some(core.engine.log.last()).filter(|last| *last != Position::default()),
         starts,
+        primary: Hello::primary_in(view.topology(), target.shard, target.epoch),
     })
 }
 

@@ -119,7 +119,17 @@ async fn is_held_by_primary(core: &Replication, topology: &Topology, (shard, las
         // the incarnation after the shard and the epoch, so the refusal `NoReplica` confirms those two.
         let incarnation = Incarnation { counter: 0, token: SpawnToken([0; 16]) };
         let (group, node) = (topology.group?, *core.engine.id().filter(|node| **node != primary)?);
-        let hello = Hello { group, shard, node, incarnation, epoch, position: None, starts: Vec::new() };
+        let promoted = Hello::primary_in(topology, shard, epoch);
+        let hello = Hello {
+            group,
+            shard,
+            node,
+            incarnation,
+            epoch,
+            position: None,
+            starts: Vec::new(),
+            primary: promoted,
+        };
         let (address, secret) = (receiver::address_in(topology, primary)?, core.secret());
         let mut stream = transport::dial(&core.engine.env, Service::Peer, &secret, &address).await.ok()?;
         stream.write_all(&Message::Hello(hello).to_bytes().ok()?).await.ok()?;

@@ -59,7 +59,9 @@ async fn copy_from_primary(
     let (primary, epoch) = (row.primary, row.epoch);
     let (address, starts) =
         (receiver::address_in(topology, primary)?, vec![(position.epoch.0, position.batch.0)]);
-    let hello = Hello { group, shard, node, incarnation, epoch, position: Some(position), starts };
+    let promoted = Hello::primary_in(topology, shard, epoch);
+    let hello =
+        Hello { group, shard, node, incarnation, epoch, position: Some(position), starts, primary: promoted };
     let mut retries = 0;
     for _ in 0..ATTEMPTS_MAX {
         let stream =

@@ -11,6 +11,7 @@ use crate::admin::peer::AdoptionReport;
 use crate::output;
 use capstan_proto::ids::{NodeId, ShardId};
 use capstan_proto::level::Level;
+use capstan_proto::lineage::{Ancestry, StateId};
 use capstan_proto::migration::{Migration, MigrationKind};
 use capstan_proto::slot::{Slot, SlotRange};
 use capstan_proto::topology::{Row, ShardRow, SlotRun, SlotVersion, SlotVersions, Topology};
@@ -167,6 +168,9 @@ fn objection(survey: &Survey) -> Option<String> {
     if found.shards.is_empty() || survey.reports.is_empty() {
         return Some("no node was found that knows of a shard: name another".to_owned());
     }
+    if let Some(why) = contradiction(survey) {
+        return Some(why);
+    }
     // Once any node is bound to the new meta group, the adoption continues even if the old group is back.
     let has_begun = survey.unbound_nodes().len() < survey.reports.len();
     survey.reports.iter().find_map(|(node, account)| {
@@ -182,6 +186,26 @@ fn objection(survey: &Survey) -> Option<String> {
             format!("{name} has data that no cluster state explains, and would drop it: find a node or a --backup with a newer \
              state, or pass --without {name}")
         })
+    })
+}
+
+/// Returns an objection if some nodes have cluster states from which the newest one does not descend (rule
+/// `same-lineage`). Their logs may use the same epochs for different writes, so only one side can be kept.
+fn contradiction(survey: &Survey) -> Option<String> {
+    let found = &survey.newest.topology;
+    let is_forked = |report: &AdoptionReport| {
+        let seen = StateId { timeline: report.timeline, version: report.version };
+        report.group == found.group && found.ancestry_of(seen) == Ancestry::Forked
+    };
+    let forked = survey.reports.iter().filter(|(_, report)| is_forked(report));
+    let names = Vec::from_iter(forked.map(|(node, _)| survey.newest.address(*node))).join(",");
+    (!names.is_empty()).then(|| {
+        format!(
+            "the nodes have contradicting cluster states, because the meta group was put back from an older copy: {names} \
+             on one side, and those with version {} on the other. Stop the nodes of the side whose data you give up, move \
+             their directories away, and name them with --without",
+            found.version
+        )
     })
 }
 

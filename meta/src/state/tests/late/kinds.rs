@@ -2,7 +2,7 @@
 
 use crate::state::Operation;
 
-pub(super) const KINDS: [&str; 36] = [
+pub(super) const KINDS: [&str; 37] = [
     "Found",
     "Register",
     "Dead",
@@ -39,6 +39,7 @@ pub(super) const KINDS: [&str; 36] = [
     "Autopilot",
     "AutopilotStep",
     "Pairing",
+    "BeginTimeline",
 ];
 
 /// Returns the name of the command's kind. A new kind needs a name here and a test case.
@@ -80,6 +81,7 @@ pub(super) fn kind(operation: &Operation) -> &'static str {
         Operation::Autopilot(_) => "Autopilot",
         Operation::AutopilotStep(_) => "AutopilotStep",
         Operation::Pairing(_) => "Pairing",
+        Operation::BeginTimeline(_) => "BeginTimeline",
         // Another encoding of one of the other kinds.
         Operation::Message(_) => "Message",
     }

@@ -274,6 +274,7 @@ fn hello() -> Hello {
         epoch: ShardEpoch(1),
         position: None,
         starts: Vec::new(),
+        primary: Some(incarnation(1)),
     }
 }
 
@@ -296,6 +297,8 @@ async fn only_the_primary_admits_and_only_current_replicas_of_its_shard() {
         let other = Hello { epoch: ShardEpoch(epoch), ..hello() };
         assert_eq!(admit(&other, &view), Err(Refusal::OtherEpoch));
     }
+    let from_abandoned_timeline = Hello { primary: Some(incarnation(9)), ..hello() };
+    assert_eq!(admit(&from_abandoned_timeline, &view), Err(Refusal::OtherEpoch));
     let foreign = Hello { group: GroupId([8; 16]), ..hello() };
     assert_eq!(admit(&foreign, &view), Err(Refusal::OtherGroup));
     let elsewhere = Hello { shard: ShardId([1; 20]), ..hello() };

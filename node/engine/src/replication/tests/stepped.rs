@@ -66,6 +66,7 @@ impl<'a> Link<'a> {
             epoch,
             position: Some(replica.engine.log.last()).filter(|last| *last != Position::default()),
             starts: replica.engine.log.epochs().iter().map(|start| (start.epoch.0, start.first.0)).collect(),
+            primary: None,
         }));
         // A replica with a failed disk may send this at any time, even before the keys of its tail.
         link.send(&Message::Applied(0));

@@ -21,7 +21,9 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use capstan_node_store::frame::FrameError;
 use capstan_proto::codec::{self, CodecError};
 use capstan_proto::ids::{GroupId, Incarnation, NodeId, Position, ShardEpoch, ShardId};
+use capstan_proto::level::Level;
 use capstan_proto::slot::Slot;
+use capstan_proto::topology::Topology;
 use migration::MigrationMessage;
 use serde::{Deserialize, Serialize};
 
@@ -33,6 +35,8 @@ const MAGIC: u8 = 0xC9;
 const PREFIX: usize = 8;
 /// The format version with which [`Hello`] and [`Answer`] are serialized.
 const FORMAT: u8 = 1;
+/// The format of a [`Hello`] that is followed by its `primary`. Requires feature level 11.
+const FORMAT_WITH_PRIMARY: u8 = 2;
 /// The most bytes that are reserved for a message before its body arrives.
 pub(crate) const RESERVE_MAX: usize = 1 << 20;
 /// The usual size of a read on a replica or a migration target.
@@ -60,6 +64,33 @@ pub(crate) struct Hello {
     pub position: Option<Position>,
     /// The epochs in the replica's log, oldest first.
     pub starts: Vec<Start>,
+    /// The incarnation that was promoted in `epoch`. A meta group that was rolled back gives the same epoch to
+    /// another incarnation, which has another log (rule `same-lineage`).
+    #[serde(skip)]
+    pub primary: Option<Incarnation>,
+}
+
+impl Hello {
+    /// Returns the value for `primary`, if the feature level of `topology` allows that field.
+    pub(crate) fn primary_in(topology: &Topology, shard: ShardId, epoch: ShardEpoch) -> Option<Incarnation> {
+        let row = topology.shards.get(&shard).filter(|row| row.epoch == epoch)?;
+        (topology.level >= Level::ELEVENTH).then_some(row.incarnation)
+    }
+
+    fn encode(&self) -> Result<Vec<u8>, CodecError> {
+        match self.primary {
+            Some(primary) => codec::encode(FORMAT_WITH_PRIMARY, &(self, primary)),
+            None => codec::encode(FORMAT, self),
+        }
+    }
+
+    fn decode(bytes: &[u8]) -> Result<Self, CodecError> {
+        if bytes.first() != Some(&FORMAT_WITH_PRIMARY) {
+            return codec::decode(FORMAT, bytes);
+        }
+        let (hello, primary): (Self, Incarnation) = codec::decode(FORMAT_WITH_PRIMARY, bytes)?;
+        Ok(Self { primary: Some(primary), ..hello })
+    }
 }
 
 /// Why a primary refuses a replica.
@@ -267,7 +298,7 @@ impl Message {
         out.put_u16_le(self.kind());
         out.put_u32_le(0);
         match self {
-            Self::Hello(hello) => out.extend_from_slice(&codec::encode(FORMAT, hello)?),
+            Self::Hello(hello) => out.extend_from_slice(&hello.encode()?),
             Self::Answer(answer) => out.extend_from_slice(&codec::encode(FORMAT, answer)?),
             Self::Piece(piece) => put_piece(piece, &mut out),
             Self::CopyEnd { copy, pieces } => {
@@ -296,7 +327,7 @@ impl Message {
     fn read(kind: u16, mut body: Bytes) -> Result<Self, WireError> {
         let exactly = |want| if body.len() == want { Ok(()) } else { Err(WireError::Length(kind)) };
         match kind {
-            KIND_HELLO => Ok(Self::Hello(codec::decode(FORMAT, &body)?)),
+            KIND_HELLO => Ok(Self::Hello(Hello::decode(&body)?)),
             KIND_ANSWER => Ok(Self::Answer(codec::decode(FORMAT, &body)?)),
             KIND_PIECE => read_piece(body).map(Self::Piece),
             KIND_COPY_END => {

@@ -20,6 +20,7 @@ fn hello(position: Option<Position>) -> Message {
         epoch: ShardEpoch(6),
         position,
         starts: (0..EPOCHS_MAX as u64).map(|n| (n, u64::MAX - n)).collect(),
+        primary: position.map(|_| Incarnation { counter: 7, token: SpawnToken([8; 16]) }),
     })
 }
 
@@ -32,6 +33,7 @@ fn piece(slots: u16, effects: Vec<u8>) -> Message {
 fn all() -> Vec<Message> {
     vec![
         hello(Some(at(1, 2))),
+        hello(None),
         Message::Answer(Answer::Copy { copy: 1, from: at(2, 3), starts: vec![(1, 1); EPOCHS_MAX], keys: 4 }),
         piece(16384, vec![9; 1000]),
         Message::CopyEnd { copy: 1, pieces: 2 },

@@ -1,0 +1,214 @@
+//! Tests in which directories are put back from older copies, so that the meta group lacks a cluster state that
+//! data nodes have seen (rule `same-lineage`). They follow docs/troubleshoot/disaster-recovery.md.
+
+use super::{formed, is_refused, run};
+use crate::servers::Servers;
+use crate::{addresses, list, text};
+use capstan_testkit::fleet::meta_name;
+use capstan_testkit::process::utility;
+use capstan_testkit::wire::info_field;
+use std::path::Path;
+
+/// The slot of the key `b`, which shard 1 owns at first.
+const SLOT_OF_B: u16 = 3300;
+
+fn copy_dir(from: &Path, to: &Path) {
+    let status = utility("cp").arg("-aT").args([from, to]).status();
+    assert!(status.expect("cp runs").success(), "{}", from.display());
+}
+
+/// Replaces the files of `dir` as a snapshot of a disk does: the file `lock` keeps its inode.
+fn put_back(copy: &Path, dir: &Path) {
+    let entries = std::fs::read_dir(dir).expect("a directory").flatten().map(|entry| entry.path());
+    for path in entries.filter(|path| !path.ends_with("lock")) {
+        std::fs::remove_file(&path).or_else(|_| std::fs::remove_dir_all(&path)).expect("it is removed");
+    }
+    copy_dir(copy, dir);
+}
+
+/// Calls `change` with the directory of the only meta server, while that server is stopped.
+fn with_stopped_meta(servers: &mut Servers, change: impl FnOnce(&mut Servers, &Path)) {
+    let (port, dir) = (servers.meta_port(1), servers.path(&meta_name(1)));
+    servers.stop_meta(port);
+    change(servers, &dir);
+    servers.meta(1, port, &[]);
+}
+
+fn copy_meta(servers: &mut Servers, name: &str) {
+    with_stopped_meta(servers, |servers, dir| copy_dir(dir, &servers.path(name)));
+}
+
+fn put_meta_back(servers: &mut Servers, name: &str) {
+    with_stopped_meta(servers, |servers, dir| put_back(&servers.path(name), dir));
+}
+
+fn until_succeeds(servers: &Servers, line: &str) {
+    servers.wait(line, |all| all.verb(&Vec::from_iter(line.split(' '))).0 == 0);
+}
+
+/// Waits until `check` and `status` fail because exactly `nodes` are ahead of the meta group.
+fn until_reported_ahead(servers: &Servers, nodes: &[String]) {
+    let mut nodes = nodes.to_vec();
+    nodes.sort();
+    let names = format!("accept no writes: {}\n", nodes.join(", "));
+    for subcommand in [&["check"][..], &["status", "--check"]] {
+        servers.wait("the rollback is reported", |all| {
+            let (code, report, _) = all.verb(subcommand);
+            code == 1 && report.contains(&names)
+        });
+    }
+}
+
+fn lease_source(servers: &Servers, address: &str) -> String {
+    let info = servers.tell(address, "INFO cluster");
+    info_field(&info, "capstan_lease_source").expect("INFO has the field").to_owned()
+}
+
+fn until_granted(servers: &Servers, address: &str) {
+    servers.wait("the primary has a grant", |all| {
+        std::net::TcpStream::connect(address).is_ok() && lease_source(all, address) == "grant"
+    });
+}
+
+fn primaries(servers: &Servers) -> Vec<String> {
+    list(&run(servers, "shards")).iter().map(|shard| text(&shard["primary_address"]).to_owned()).collect()
+}
+
+/// Returns two shards whose meta server has a copy `older` from before the key `b` moved to shard 2, and their
+/// primaries.
+fn moved_after_a_copy() -> (Servers, Vec<String>) {
+    let mut servers = formed(2, 0);
+    let nodes = primaries(&servers);
+    copy_meta(&mut servers, "older");
+    until_succeeds(&servers, &format!("move-slots 1 2 {SLOT_OF_B} --yes"));
+    assert_eq!(servers.set("b", "after-the-move"), "+OK");
+    (servers, nodes)
+}
+
+#[test]
+fn nodes_stop_serving_until_their_meta_group_has_their_state_again() {
+    let (mut servers, nodes) = moved_after_a_copy();
+    copy_meta(&mut servers, "newer");
+    put_meta_back(&mut servers, "older");
+    until_reported_ahead(&servers, &nodes);
+    servers.wait("no node has a lease", |all| nodes.iter().all(|node| lease_source(all, node) == "none"));
+
+    put_meta_back(&mut servers, "newer");
+    until_succeeds(&servers, "check");
+    assert_eq!(servers.get("b"), "after-the-move");
+    servers.stop_meta(servers.meta_port(1));
+    servers.wait("they serve on promises again", |all| {
+        nodes.iter().all(|node| lease_source(all, node) == "promises")
+    });
+}
+
+#[test]
+#[ignore = "slow"]
+fn nodes_ignore_a_rolled_back_group_that_overtakes_them_and_adoption_keeps_their_data() {
+    let (mut servers, nodes) = moved_after_a_copy();
+    put_meta_back(&mut servers, "older");
+    until_reported_ahead(&servers, &nodes);
+    // The group uses the versions of the nodes again, and higher ones.
+    (5000..5040).for_each(|length| drop(run(&servers, &format!("settings set history-length {length}"))));
+    servers.kill_worker(&nodes[0]);
+    servers.wait_for_log(&nodes[0], "cannot register with the meta group yet");
+    until_reported_ahead(&servers, &nodes);
+    assert_eq!(lease_source(&servers, &nodes[1]), "none");
+
+    assert!(servers.verb(&["check"]).1.contains("`capstan adopt 127.0.0.1:"));
+    servers.lose_metas();
+    servers.found(1);
+    until_succeeds(&servers, &format!("adopt {} --patience 60 --yes", nodes[1]));
+    until_succeeds(&servers, "check");
+    assert_eq!(servers.tell(&nodes[1], "GET b"), "after-the-move");
+    assert_ne!(run(&servers, "settings get history-length")["value"], "5039");
+}
+
+/// Returns a shard whose meta server and primary were put back together, and have since written other keys. The
+/// replica has kept its directory. Also returns the addresses of the primary and the replica.
+fn host_rolled_back() -> (Servers, String, String) {
+    let mut servers = formed(2, 1);
+    let primary = primaries(&servers).remove(0);
+    let replica = addresses(&servers).into_iter().find(|node| *node != primary).expect("a replica");
+    let restart_shard = |servers: &mut Servers, change: &dyn Fn(&Path, &Path)| {
+        [&replica, &primary].into_iter().for_each(|node| servers.stop_node(node));
+        with_stopped_meta(servers, |servers, dir| {
+            change(dir, &servers.path("meta-copy"));
+            change(&servers.dir(&primary), &servers.path("primary-copy"));
+        });
+        servers.node_at(&primary, &[]);
+    };
+    assert_eq!(servers.set("shared", "1"), "+OK");
+    restart_shard(&mut servers, &copy_dir);
+    servers.node_at(&replica, &[]);
+    until_succeeds(&servers, "check");
+    assert_eq!(servers.set("abandoned", "1"), "+OK");
+    until_succeeds(&servers, "verify");
+
+    restart_shard(&mut servers, &|dir, copy| put_back(copy, dir));
+    servers.wait("the primary serves", |all| {
+        all.verb(&["failover", "1", "--force", "--yes"]);
+        std::net::TcpStream::connect(&primary).is_ok() && lease_source(all, &primary) == "grant"
+    });
+    assert_eq!(servers.set("later", "1"), "+OK");
+    servers.node_at(&replica, &[]);
+    until_reported_ahead(&servers, std::slice::from_ref(&replica));
+    (servers, primary, replica)
+}
+
+#[test]
+#[ignore = "slow"]
+fn older_state_is_kept_by_emptying_the_nodes_that_are_ahead() {
+    let (mut servers, _, replica) = host_rolled_back();
+    assert!(servers.verb(&["check"]).1.contains("only one side's data can be kept"));
+    servers.stop_node(&replica);
+    std::fs::rename(servers.dir(&replica), servers.path("moved-away")).expect("it is moved");
+    until_succeeds(&servers, &format!("lost {replica} --yes"));
+    until_succeeds(&servers, &format!("remove-node {replica} --yes"));
+    servers.node_at(&replica, &[]);
+    until_succeeds(&servers, &format!("add-node {replica} --shard 1 --yes"));
+    until_succeeds(&servers, "check");
+    until_succeeds(&servers, "verify");
+    assert_eq!(["shared", "later"].map(|key| servers.get(key)), ["1", "1"]);
+    assert_eq!(servers.tell(&replica, "DBSIZE"), ":2");
+}
+
+#[test]
+#[ignore = "slow"]
+fn adoption_keeps_only_one_of_two_contradicting_states() {
+    let (mut servers, primary, replica) = host_rolled_back();
+    servers.lose_metas();
+    servers.found(1);
+    let adopt = format!("adopt {replica} --patience 60 --yes");
+    is_refused(&servers, &adopt, "contradicting cluster states");
+
+    servers.stop_node(&primary);
+    until_succeeds(&servers, &format!("{adopt} --without {primary}"));
+    until_succeeds(&servers, &format!("lost {primary} --powered-off --yes"));
+    until_granted(&servers, &replica);
+    let exists = |key| servers.tell(&replica, &format!("EXISTS {key}"));
+    assert_eq!(["shared", "abandoned", "later"].map(exists), [":1", ":1", ":0"]);
+}
+
+#[test]
+#[ignore = "slow"]
+fn cold_copy_of_the_whole_cluster_is_put_back() {
+    let mut servers = formed(2, 0);
+    let nodes = primaries(&servers);
+    let restart_all = |servers: &mut Servers, change: &dyn Fn(&Path, &Path)| {
+        nodes.iter().for_each(|node| servers.stop_node(node));
+        with_stopped_meta(servers, |servers, dir| {
+            change(dir, &servers.path("meta-copy"));
+            nodes.iter().for_each(|node| change(&servers.dir(node), &servers.path(&format!("copy-{node}"))));
+        });
+        nodes.iter().for_each(|node| servers.node_at(node, &[]));
+        nodes.iter().for_each(|node| until_granted(servers, node));
+        until_succeeds(servers, "check");
+    };
+    assert_eq!(servers.set("b", "copied"), "+OK");
+    restart_all(&mut servers, &copy_dir);
+    run(&servers, &format!("move-slots 1 2 {SLOT_OF_B} --yes"));
+    assert_eq!(servers.set("b", "abandoned"), "+OK");
+    restart_all(&mut servers, &|dir, copy| put_back(copy, dir));
+    servers.wait("shard 1 serves the copied key", |all| all.tell(&nodes[0], "GET b") == "copied");
+}

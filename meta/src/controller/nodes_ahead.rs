@@ -1,0 +1,70 @@
+//! Refuses the nodes that have seen a cluster state which this meta group lacks (rule `same-lineage`), and
+//! remembers them for `capstan status`.
+//!
+//! Their heartbeats reach neither the lease table nor the planner, so they count as silent. The record is kept in
+//! memory, because such a node keeps calling for as long as it runs.
+
+use super::Controller;
+use crate::lease::StreamId;
+use crate::state::NODES_MAX;
+use capstan_proto::env::BootInstant;
+use capstan_proto::ids::{NodeId, Version};
+use capstan_proto::rpc::convert::BadMessage;
+use capstan_proto::rpc::v1;
+use capstan_proto::topology::Addresses;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// A node that has not called for this long has stopped, or belongs to another meta group by now.
+const FORGET_AFTER: Duration = Duration::from_secs(5);
+
+/// The nodes that are ahead of the meta group, each with the time of its last call.
+#[derive(Debug, Default)]
+pub(super) struct NodesAhead(BTreeMap<NodeId, (v1::NodeAhead, BootInstant)>);
+
+impl NodesAhead {
+    fn forget_silent(&mut self, now: BootInstant) {
+        self.0.retain(|_, (_, called)| now.since(*called) < FORGET_AFTER);
+    }
+}
+
+impl Controller {
+    /// Records that `node` has seen version `seen` of a cluster state that this group lacks. Returns the reason
+    /// for its refusal.
+    pub(crate) fn note_node_ahead(&self, node: NodeId, addresses: &Addresses, seen: Version) -> String {
+        let (mut ahead, now) = (self.nodes_ahead.lock(), self.env.clock.boot());
+        if ahead.0.len() >= NODES_MAX {
+            ahead.forget_silent(now);
+        }
+        if ahead.0.len() < NODES_MAX || ahead.0.contains_key(&node) {
+            let (addresses, version) = (Some(addresses.into()), Some((&seen).into()));
+            let report = v1::NodeAhead { node: node.0.to_vec().into(), addresses, version };
+            if ahead.0.insert(node, (report, now)).is_none() {
+                tracing::error!(%node, %seen, "a data node has seen a cluster state that this meta group lacks: see `capstan check`");
+            }
+        }
+        crate::group_fencing::why_ahead(seen)
+    }
+
+    /// Returns the nodes that are ahead of the meta group and have called this server lately.
+    pub(crate) fn nodes_ahead(&self) -> Vec<v1::NodeAhead> {
+        let mut ahead = self.nodes_ahead.lock();
+        ahead.forget_silent(self.env.clock.boot());
+        ahead.0.values().map(|(report, _)| report.clone()).collect()
+    }
+
+    /// Answers the heartbeat of a node that has seen version `seen` of a cluster state that this group lacks.
+    pub(super) fn refuse_node_ahead(
+        &self,
+        stream: StreamId,
+        request: v1::HeartbeatRequest,
+        seen: Version,
+    ) -> Result<(), BadMessage> {
+        let parsed = super::heartbeat::parse_heartbeat(stream, request)?;
+        let refused_why = self.note_node_ahead(parsed.heartbeat.node, &parsed.reported.addresses, seen);
+        let sequence = parsed.heartbeat.sequence;
+        let reply = v1::HeartbeatReply { sequence, refused_why, is_node_ahead: true, ..Default::default() };
+        self.streams.lock().reply(stream, reply);
+        Ok(())
+    }
+}

@@ -1,0 +1,15 @@
+//! Begins a meta leader's timeline (rule `same-lineage`). The history has no event for that, because nothing
+//! changes for clients or operators.
+
+use super::State;
+use super::change::Change;
+use super::outcome::Done;
+use capstan_proto::lineage::TimelineId;
+use capstan_proto::topology::Row;
+
+/// Ends the current timeline at the state's version, and begins `timeline`, unless that has begun before.
+pub(super) fn begin(state: &State, timeline: TimelineId) -> Change {
+    let lineage = state.topology.lineage.followed_by(timeline, state.version());
+    let rows = Vec::from_iter(lineage.map(|lineage| Row::Lineage(lineage.into())));
+    Change { rows, ..Change::nothing(Done::Updated) }
+}

@@ -1,0 +1,188 @@
+//! Tells whether one cluster state descends from another (rule `same-lineage`). This module does no I/O.
+//!
+//! A version alone cannot tell: a meta group whose directories are put back from an older copy uses the same
+//! versions again, for other changes. So each meta leader begins a *timeline* with a random id before its first
+//! change. Only that process writes the timeline, so a timeline and a version together name one state for good.
+//! The *lineage* of a state lists the timelines that have led to it, each with its last version.
+//!
+//! The Raft term could not serve as the id, because terms repeat like versions.
+
+use crate::ids::Version;
+use crate::rpc::convert::BadMessage;
+use crate::rpc::v1;
+use crate::topology::Topology;
+
+/// The maximum number of ended timelines in a lineage. Each takes about 20 bytes.
+pub const ENDED_TIMELINES_MAX: usize = 256;
+
+/// The random id of a timeline. The default value stands for all states from before feature level 11.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct TimelineId(pub u64);
+
+/// Identifies one cluster state of a meta group.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct StateId {
+    pub timeline: TimelineId,
+    pub version: Version,
+}
+
+/// The timelines that have led to a cluster state.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Lineage {
+    current: TimelineId,
+    /// The last state of each earlier timeline, oldest first.
+    ended: Vec<StateId>,
+    /// The last version of the newest timeline that was dropped from `ended`.
+    forgotten_through: Version,
+}
+
+/// How a cluster state that a node has seen relates to another state of the same meta group.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Ancestry {
+    /// It is that state or one of its ancestors, or it is older than the lineage reaches.
+    Included,
+    /// It has a higher version, so it may still follow.
+    Later,
+    /// It can never follow.
+    Forked,
+}
+
+impl Lineage {
+    /// Returns the timeline that is being written.
+    #[must_use]
+    pub const fn current(&self) -> TimelineId {
+        self.current
+    }
+
+    /// Returns the lineage in which `timeline` follows the state at `version`. Returns `None` if `timeline` has
+    /// already begun.
+    #[must_use]
+    pub fn followed_by(&self, timeline: TimelineId, version: Version) -> Option<Self> {
+        if self.current == timeline || self.ended.iter().any(|last| last.timeline == timeline) {
+            return None;
+        }
+        let mut next = Self { current: timeline, ..self.clone() };
+        next.ended.push(StateId { timeline: self.current, version });
+        if next.ended.len() > ENDED_TIMELINES_MAX {
+            next.forgotten_through = next.ended.remove(0).version;
+        }
+        Some(next)
+    }
+}
+
+impl Topology {
+    /// Returns the id of this state.
+    #[must_use]
+    pub fn state_id(&self) -> StateId {
+        StateId { timeline: self.lineage.current, version: self.version }
+    }
+
+    /// Returns how `seen`, a state of the same meta group, relates to this state.
+    #[must_use]
+    pub fn ancestry_of(&self, seen: StateId) -> Ancestry {
+        let Lineage { current, ended, forgotten_through } = &*self.lineage;
+        let last_included = || {
+            let last = ended.iter().rev().find(|last| last.timeline == seen.timeline);
+            last.map_or(*forgotten_through, |last| last.version)
+        };
+        if seen.version > self.version {
+            Ancestry::Later
+        } else if seen.timeline == *current || seen.version <= last_included() {
+            Ancestry::Included
+        } else {
+            Ancestry::Forked
+        }
+    }
+}
+
+impl From<StateId> for v1::StateId {
+    fn from(StateId { timeline, version }: StateId) -> Self {
+        Self { timeline: timeline.0, version: Some((&version).into()) }
+    }
+}
+
+impl TryFrom<v1::StateId> for StateId {
+    type Error = BadMessage;
+
+    fn try_from(id: v1::StateId) -> Result<Self, BadMessage> {
+        let version = id.version.ok_or(BadMessage::Missing("version"))?.try_into()?;
+        Ok(Self { timeline: TimelineId(id.timeline), version })
+    }
+}
+
+impl From<&Lineage> for v1::Lineage {
+    fn from(lineage: &Lineage) -> Self {
+        Self {
+            current: lineage.current.0,
+            ended: lineage.ended.iter().copied().map(Into::into).collect(),
+            forgotten_through: Some((&lineage.forgotten_through).into()),
+        }
+    }
+}
+
+impl TryFrom<v1::Lineage> for Lineage {
+    type Error = BadMessage;
+
+    fn try_from(lineage: v1::Lineage) -> Result<Self, BadMessage> {
+        Ok(Self {
+            current: TimelineId(lineage.current),
+            ended: lineage.ended.into_iter().map(TryInto::try_into).collect::<Result<_, _>>()?,
+            forgotten_through: lineage.forgotten_through.unwrap_or_default().try_into()?,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::topology::Row;
+
+    fn id(timeline: u64, index: u64) -> StateId {
+        StateId { timeline: TimelineId(timeline), version: Version { generation: 0, index } }
+    }
+
+    /// Returns the state that results if each timeline in turn is written up to its version.
+    fn state(last_states: impl IntoIterator<Item = StateId>) -> Topology {
+        let mut topology = Topology::default();
+        for StateId { timeline, version } in last_states {
+            let next = topology.lineage.followed_by(timeline, topology.version);
+            next.into_iter().for_each(|next| topology.set(Row::Lineage(next.into())));
+            topology.version = version;
+        }
+        topology
+    }
+
+    #[test]
+    fn state_includes_its_ancestors() {
+        let topology = state([id(0, 5), id(71, 9), id(32, 20)]);
+        for seen in [StateId::default(), id(0, 5), id(71, 7), id(71, 9), id(32, 11), topology.state_id()] {
+            assert_eq!(topology.ancestry_of(seen), Ancestry::Included, "{seen:?}");
+        }
+        assert_eq!(topology.ancestry_of(id(32, 21)), Ancestry::Later);
+    }
+
+    #[test]
+    fn abandoned_states_stay_forked_when_their_versions_are_used_again() {
+        let copy = [id(0, 5), id(71, 9)];
+        let restored = state(copy.into_iter().chain([id(32, 100)]));
+        // Version 10 may be the index of a Raft entry that changes nothing in the restored group.
+        for abandoned in [id(0, 6), id(71, 10), id(71, 50), id(88, 12), id(88, 100)] {
+            assert_eq!(restored.ancestry_of(abandoned), Ancestry::Forked, "{abandoned:?}");
+        }
+    }
+
+    #[test]
+    fn full_lineage_forgets_only_its_oldest_timelines() {
+        let topology = state((1..=ENDED_TIMELINES_MAX as u64 + 3).map(|number| id(number, 10 * number)));
+        assert_eq!(topology.lineage.ended.len(), ENDED_TIMELINES_MAX);
+        let ancestries = [id(1, 10), id(2, 20), id(2, 21), id(3, 31)].map(|seen| topology.ancestry_of(seen));
+        assert_eq!(ancestries, [Ancestry::Included, Ancestry::Included, Ancestry::Forked, Ancestry::Forked]);
+    }
+
+    #[test]
+    fn lineage_survives_its_encoding() {
+        let topology = state((1..=ENDED_TIMELINES_MAX as u64 + 3).map(|number| id(number, 10 * number)));
+        let row = Row::Lineage(topology.lineage);
+        assert_eq!(Row::try_from(v1::Row::from(&row)), Ok(row));
+    }
+}
