@@ -49,20 +49,27 @@ fn migrate_keeps_a_key_until_the_replica_of_its_target_has_it() {
     let set = |port, how: &str, other| {
         ask(port, &format!("CLUSTER SETSLOT 7 {how} {}", ask(other, "CLUSTER MYID")))
     };
-    let migrate =
-        |timeout_ms: u64| ask(from, &format!("MIGRATE 127.0.0.1 {to} {key} 0 {timeout_ms} REPLACE"));
+    let migrate = |host: &str, timeout_ms: u64, login: &str| {
+        ask(from, &format!("MIGRATE {host} {to} {key} 0 {timeout_ms} REPLACE{login}"))
+    };
     assert_eq!(ask(from, &format!("SET {key} value")), "+OK");
+    cluster.wait("a user that may not ask for the target's id", || {
+        ask(from, "ACL SETUSER mover on >secret ~* +@all -cluster") == "+OK"
+    });
     cluster.wait_until_whole();
     cluster.wait("the slot is open", || set(to, "IMPORTING", from) == "+OK");
     assert_eq!(set(from, "MIGRATING", to), "+OK");
 
     pause(replica);
-    // On a slow machine, an earlier step of MIGRATE may time out.
-    let reply = cluster.wait_for("a reply", || Some(migrate(500)).filter(|it| !it.starts_with("-IOERR")));
+    for (host, login) in [("127.0.0.1", ""), ("localhost", ""), ("localhost", " AUTH2 mover secret")] {
+        // On a slow machine, an earlier step of MIGRATE may time out.
+        let reply = cluster
+            .wait_for("a reply", || Some(migrate(host, 500, login)).filter(|it| !it.starts_with("-IOERR")));
+        assert!(reply.contains("the target has not replicated the keys"), "{host}{login}: {reply}");
+    }
     signal(replica, Signal::CONT);
-    assert!(reply.contains("the target has not replicated the keys"), "{reply}");
     assert_eq!(ask(from, &format!("GET {key}")), "value");
-    assert_eq!(migrate(15_000), "+OK");
+    assert_eq!(migrate("localhost", 15_000, ""), "+OK");
 }
 
 #[test]

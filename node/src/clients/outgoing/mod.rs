@@ -7,11 +7,14 @@
 mod replicas;
 mod resolver;
 
+pub(crate) use replicas::count_promotable_replicas;
+
 use super::Clients;
 use capstan_io::tls::{ClusterMode, Connector};
 use capstan_node_engine::engine::Engine;
 use capstan_node_resp::{Error, Reply, Resp};
 use capstan_proto::env::{BootInstant, Stream};
+use capstan_proto::ids::NodeId;
 use capstan_proto::level::Level;
 use capstan_proto::topology::{NodeRow, Topology};
 use parking_lot::Mutex;
@@ -90,6 +93,8 @@ pub(crate) struct Target {
     step_timeout: Duration,
     /// The connection came from the cache and has received nothing since, so the target may have closed it.
     maybe_closed: bool,
+    /// The id of the target, if this node is in a sharded cluster and the target has one.
+    pub(crate) node: Option<NodeId>,
 }
 
 impl Target {
@@ -132,7 +137,8 @@ impl Target {
                 }
             }
         };
-        let mut target = Self { stream: BufReader::new(stream), step_timeout, maybe_closed: false };
+        let mut target =
+            Self { stream: BufReader::new(stream), step_timeout, maybe_closed: false, node: None };
         let db = to.db.to_string();
         let login =
             to.login.as_ref().map(|login| [&b"AUTH"[..]].into_iter().chain(login.iter().map(|word| &**word)));
@@ -147,7 +153,20 @@ impl Target {
         if ends.is_some_and(|ends| is_self_connection(clients, ends)) {
             return Err(step(Step::Reading).into());
         }
+        if engine.is_sharded {
+            let by_address = || node_by_address(&engine.topology(), to, ends.map(|(_, peer)| peer));
+            target.node = target.ask_for_id().await?.or_else(by_address);
+        }
         Ok(target)
+    }
+
+    /// Returns the target's node id, or `None` if the target refuses to tell. The address cannot identify a node,
+    /// because operators reach nodes by names that those do not announce.
+    async fn ask_for_id(&mut self) -> Result<Option<NodeId>, TargetIoError> {
+        if self.ask(&[b"CLUSTER", b"MYID"]).await? != b"$40" {
+            return Ok(None);
+        }
+        Ok(String::from_utf8_lossy(&self.line().await?).parse().ok())
     }
 
     /// Sends a command, and returns the first line of its reply.
@@ -235,7 +254,7 @@ impl Target {
 fn connector_for(engine: &Engine, to: &Address) -> Option<Connector> {
     let tls = engine.env.net.tls()?;
     let topology = engine.topology();
-    let known = node_at(&topology, to).map(|row| &row.addresses);
+    let known = node_at(&topology, &to.host, to.port).map(|row| &row.addresses);
     let is_tls = match known.filter(|_| topology.level >= Level::SIXTH).map(|at| at.tls_port) {
         Some(0) => false,
         Some(port) if port == to.port => true,
@@ -244,11 +263,17 @@ fn connector_for(engine: &Engine, to: &Address) -> Option<Connector> {
     is_tls.then(|| tls.connector())
 }
 
-/// Returns the node of this cluster that announces the address `to`.
-fn node_at<'t>(topology: &'t Topology, to: &Address) -> Option<&'t NodeRow> {
+/// Returns the node of this cluster that announces `to`, or else `peer`, the address that `to` has resolved to.
+fn node_by_address(topology: &Topology, to: &Address, peer: Option<SocketAddr>) -> Option<NodeId> {
+    let at_peer = || node_at(topology, &peer?.ip().to_canonical().to_string(), to.port);
+    node_at(topology, &to.host, to.port).or_else(at_peer).map(|row| row.id)
+}
+
+/// Returns the node of this cluster that announces `host` and `port`.
+fn node_at<'t>(topology: &'t Topology, host: &str, port: u16) -> Option<&'t NodeRow> {
     topology.nodes.values().filter(|row| !row.dead).find(|row| {
         let at = &row.addresses;
-        at.has_port(to.port) && (at.ip == to.host || at.hostname == to.host)
+        at.has_port(port) && (at.ip == host || at.hostname == host)
     })
 }
 

@@ -4,31 +4,25 @@
 //! A cluster that has a standby waits for every replica. Otherwise an outdated replica could be promoted after the
 //! slot has closed, and the standby would replace its own keys with that replica's copy of the slot.
 
-use super::{Address, Target, node_at};
+use super::Target;
 use capstan_node_engine::engine::Engine;
 use capstan_node_resp::Error;
+use capstan_proto::ids::NodeId;
 use capstan_proto::topology::Topology;
 use std::time::Duration;
 
 /// The longest WAIT. After each, the replicas are counted again, in case one has failed.
 const WAIT_STEP_MAX: Duration = Duration::from_millis(100);
 
-impl Address {
-    /// Returns whether [`Target::until_replicated`] has replicas to wait for.
-    pub(crate) fn has_promotable_replicas(&self, engine: &Engine) -> bool {
-        count_promotable_replicas(&engine.topology(), self) > 0
-    }
-}
-
 impl Target {
     /// Waits until everything that was sent is on the replicas that could replace the target, if the target is a
     /// node of this cluster. Without a standby, it does not wait if the target's user may not run WAIT, or if WAIT
     /// is renamed.
-    pub(crate) async fn until_replicated(&mut self, engine: &Engine, to: &Address) -> Result<(), Error> {
+    pub(crate) async fn until_replicated(&mut self, engine: &Engine) -> Result<(), Error> {
         let deadline = engine.now().after(self.step_timeout);
         let step_ms = WAIT_STEP_MAX.min(self.step_timeout / 2).as_millis().max(1).to_string();
         loop {
-            let wanted = count_promotable_replicas(&engine.topology(), to);
+            let wanted = count_promotable_replicas(&engine.topology(), self.node);
             if wanted == 0 {
                 return Ok(());
             }
@@ -58,10 +52,10 @@ fn has_standby(topology: &Topology) -> bool {
     topology.pairing.as_ref().is_some_and(|pairing| pairing.role.is_source())
 }
 
-/// Counts the replicas of the primary at `to`: all of them in a cluster with a standby, and otherwise those that are
+/// Counts the replicas of the primary `node`: all of them in a cluster with a standby, and otherwise those that are
 /// in sync and have not failed.
-fn count_promotable_replicas(topology: &Topology, to: &Address) -> usize {
-    let Some(shard) = node_at(topology, to).and_then(|row| topology.led_by(row.id)) else { return 0 };
+pub(crate) fn count_promotable_replicas(topology: &Topology, node: Option<NodeId>) -> usize {
+    let Some(shard) = node.and_then(|node| topology.led_by(node)) else { return 0 };
     let replicas = shard.replicas.iter().filter_map(|id| topology.nodes.get(id));
     replicas.filter(|row| has_standby(topology) || !row.is_failed() && row.is_recorded_in_sync()).count()
 }

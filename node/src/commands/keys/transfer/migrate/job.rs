@@ -4,7 +4,7 @@
 use super::MigrateArgs;
 use super::part::{Packed, Part};
 use crate::clients::deferred_reply::Answer;
-use crate::clients::outgoing::{Target, TargetIoError, refusal};
+use crate::clients::outgoing::{Target, TargetIoError, count_promotable_replicas, refusal};
 use crate::commands::framework::invoke::relock::{self, ResumeError};
 use crate::core::NodeCore;
 use capstan_node_engine::engine::outbox::ReplyConditions;
@@ -17,6 +17,7 @@ use capstan_node_store::rdb::payload;
 use capstan_node_store::watch::Watched;
 use capstan_node_store::{Access, Change, Data};
 use capstan_proto::env::UnixMs;
+use capstan_proto::ids::NodeId;
 use capstan_proto::slot::Slot;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -60,6 +61,8 @@ pub(super) struct MigrateJob {
     migrating_keys: Vec<MigratingKey>,
     /// The number of keys read so far.
     read: usize,
+    /// The id of the target that keys were last sent to, if it has one.
+    target_node: Option<NodeId>,
     /// The first error, if any.
     failure: Option<Error>,
 }
@@ -106,7 +109,17 @@ impl MigrateJob {
         };
         let (db, migrating_keys) = (data.db(), keys.iter().map(migrating_key).collect());
         let slots = slots.into_iter().collect();
-        Box::new(Self { core, order, db, transfer, slots, migrating_keys, read: 0, failure: None })
+        Box::new(Self {
+            core,
+            order,
+            db,
+            transfer,
+            slots,
+            migrating_keys,
+            read: 0,
+            target_node: None,
+            failure: None,
+        })
     }
 
     /// Serializes the next keys into a `Part`, to be sent in one round trip. Their lanes must be locked.
@@ -185,9 +198,10 @@ impl MigrateJob {
         let mut removes =
             !self.order.copy && self.migrating_keys.iter().any(|migrating_key| migrating_key.arrived);
         let engine = &self.core.engine;
-        if removes && (engine.log.wal().is_on() || self.order.to.has_promotable_replicas(engine)) {
+        let has_replicas = count_promotable_replicas(&engine.topology(), self.target_node) > 0;
+        if removes && (engine.log.wal().is_on() || has_replicas) {
             if let Some(to) = &mut target
-                && let Err(error) = Self::until_stored(&self.core, &self.order, to).await
+                && let Err(error) = Self::until_stored(&self.core, to).await
             {
                 // This error replaces any earlier error such as BUSYKEY, from which the client would
                 // conclude that the other keys were moved.
@@ -218,11 +232,11 @@ impl MigrateJob {
 
     /// Waits for the target's disk and replicas. Otherwise the deletion here could survive a crash or a failover
     /// that the keys there do not.
-    async fn until_stored(core: &NodeCore, order: &MigrateArgs, target: &mut Target) -> Result<(), Error> {
+    async fn until_stored(core: &NodeCore, target: &mut Target) -> Result<(), Error> {
         if core.engine.log.wal().is_on() {
             target.sync().await?;
         }
-        target.until_replicated(&core.engine, &order.to).await
+        target.until_replicated(&core.engine).await
     }
 
     /// Records an error. Only the first one is returned to the client.
@@ -258,6 +272,7 @@ impl MigrateJob {
     }
 
     async fn exchange(&mut self, target: &mut Target, packed: &Packed) -> Result<(), TargetIoError> {
+        self.target_node = target.node;
         for piece in &packed.pieces {
             target.write(piece).await?;
         }
