@@ -11,7 +11,10 @@ export CARGO_TERM_COLOR=never CI=true
 export MAVEN_OPTS=${MAVEN_OPTS:--XX:TieredStopAtLevel=1 -XX:+UseSerialGC} GOFLAGS="${GOFLAGS:+$GOFLAGS }-gcflags=all=-l"
 # A stall of this machine's disk is no reason for a failover. The Rust harnesses set this themselves; the scripts do not.
 export CAPSTAN_DISK_PATIENCE=0
-target=${CARGO_TARGET_DIR:-$PWD/target}
+target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
+# The steps must find their binaries in that directory, whatever the caller has set.
+export CARGO_TARGET_DIR=$target
+unset CARGO_BUILD_TARGET CAPSTAN_BINS
 # `.ci/setup` puts Go and Node.js there if the system's are too old.
 PATH=$target/newer/bin:$PATH
 logs=$target/ci
@@ -84,10 +87,26 @@ run_command() {
   echo "$code $(((stat[15] + stat[16]) / 100))"
 }
 
-# step NAME [NICENESS]: runs a step with its time limit, prints its result and records it.
+# failed_need NAME: prints the first step that NAME needs and that has not passed. Fails if there is none.
+failed_need() {
+  local needed failures
+  for needed in ${needs_of[$1]}; do
+    [ -e "$state/$needed.result" ] && read -r _ failures _ <"$state/$needed.result" && ((failures == 0)) && continue
+    echo "$needed"
+    return 0
+  done
+  return 1
+}
+
+# step NAME [NICENESS]: runs a step with its time limit, prints its result and records it. After a failed build it fails at once,
+# because it would test what an earlier build has left.
 step() {
-  local name=$1 limit=${limit_of[$1]} log=$logs/$1.log start=$SECONDS code cpu_seconds p f s report
-  read -r code cpu_seconds < <(run_command "$name" "${2:-0}")
+  local name=$1 limit=${limit_of[$1]} log=$logs/$1.log start=$SECONDS code=1 cpu_seconds=0 needed p f s report
+  if needed=$(failed_need "$name"); then
+    echo "FAIL: step $name has not run, because step $needed has not passed" >"$log"
+  else
+    read -r code cpu_seconds < <(run_command "$name" "${2:-0}")
+  fi
   rm -f "$state/$name.pid"
   read -r p f s < <(count "$log")
   [[ " ${may_ignore[*]} " == *" $name "* ]] && s=0

@@ -4,6 +4,7 @@
 //! package, so that a change to the servers does not compile them again. They ask cargo for the binary instead,
 //! which takes a fraction of a second if the binary is up to date.
 
+use crate::process::on_path;
 use std::ffi::OsStr;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -24,13 +25,21 @@ pub fn capstan_binary() -> io::Result<PathBuf> {
 fn locate() -> Result<PathBuf, String> {
     // Cargo sets the second variable for the tests of the binary's own package.
     let mut named = ["CAPSTAN_BIN", "CARGO_BIN_EXE_capstan"].into_iter().filter_map(std::env::var_os);
-    if let Some(path) = named.find(|path| !path.is_empty()) {
-        return Ok(path.into());
+    if let Some(path) = named.find(|path| !path.is_empty()).map(PathBuf::from) {
+        return match path.is_file() || on_path(&path).is_some() {
+            true => Ok(path),
+            false => Err(format!(
+                "CAPSTAN_BIN is {}, which does not exist: give an absolute path, because a test runs in its package's directory",
+                path.display()
+            )),
+        };
     }
+    // The directory at compile time is only a fallback, because cargo does not compile a copied checkout again.
+    let package_dir = std::env::var_os("CARGO_MANIFEST_DIR").unwrap_or(env!("CARGO_MANIFEST_DIR").into());
     let program = std::env::current_exe().map_err(|error| format!("cannot find this program: {error}"))?;
     // Tests are in `target/<profile>/deps`, and programs such as `capstan-bench` are in `target/<profile>`.
     match program.parent().filter(|dir| dir.ends_with("deps")).and_then(Path::parent) {
-        Some(profile_dir) => build(Path::new(env!("CARGO_MANIFEST_DIR")), profile_dir, Stdio::inherit()),
+        Some(profile_dir) => build(Path::new(&package_dir), profile_dir, Stdio::inherit()),
         None => Some(program.with_file_name("capstan")).filter(|path| path.is_file()).ok_or_else(|| {
             format!("no capstan binary beside {}: build it, or name it in CAPSTAN_BIN", program.display())
         }),
