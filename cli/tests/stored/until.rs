@@ -29,7 +29,7 @@ fn latest(servers: &Servers, dir: &str) -> Option<String> {
 
 /// Returns a restorable time that is later than all writes so far. Waits until every shard has logged a later
 /// timestamp.
-fn now(servers: &Servers, dir: &str) -> String {
+pub(super) fn now(servers: &Servers, dir: &str) -> String {
     let clock = tempfile::tempdir().expect("a directory");
     let taken = run(servers, &format!("backup create {} --topology-only", clock.path().display()));
     let (written, mut time) = (taken["backup"]["taken"].as_str(), String::new());

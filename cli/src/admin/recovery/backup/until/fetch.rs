@@ -12,9 +12,9 @@ use capstan_proto::ids::{BatchNumber, NodeId, Position, ShardId};
 use capstan_proto::topology::ShardRow;
 
 /// The position of the first batch of each epoch.
-pub(super) struct Lineage(pub(super) Vec<Position>);
+pub(super) struct EpochStarts(pub(super) Vec<Position>);
 
-impl Lineage {
+impl EpochStarts {
     pub(super) fn position(&self, batch: u64) -> Option<Position> {
         let start = self.0.iter().rfind(|start| start.batch.0 <= batch)?;
         Some(Position { epoch: start.epoch, batch: BatchNumber(batch) })
@@ -35,7 +35,7 @@ pub(super) struct Fetch<'a> {
     options: &'a AdminOptions,
     view: &'a View,
     shard: ShardId,
-    lineage: &'a Lineage,
+    epochs: &'a EpochStarts,
     /// The nodes to try, in order: the last one that had frames, the shard's members, and then all others,
     /// which may be former members.
     nodes: Vec<NodeId>,
@@ -48,24 +48,24 @@ impl<'a> Fetch<'a> {
         options: &'a AdminOptions,
         view: &'a View,
         shard: &ShardRow,
-        lineage: &'a Lineage,
+        epochs: &'a EpochStarts,
     ) -> Self {
         let mut nodes =
             Vec::from_iter(view.topology.nodes.values().filter(|row| !row.dead).map(|row| row.id));
         nodes.sort_by_key(|node| (*node != shard.primary, !shard.replicas.contains(node)));
-        Self { options, view, shard: shard.id, lineage, nodes, failures: Vec::new() }
+        Self { options, view, shard: shard.id, epochs, nodes, failures: Vec::new() }
     }
 
     /// Returns some frames that directly follow `batch`. If no node has them, the error holds the next batch
     /// after which the log is available again, if there is one.
     pub(super) async fn frames_after(&mut self, batch: u64) -> Result<Vec<Frame>, Option<u64>> {
-        let first = self.lineage.0.first().and_then(|start| start.batch.0.checked_sub(1));
-        let next = self.lineage.position(batch.saturating_add(1)).ok_or(first)?;
+        let first = self.epochs.0.first().and_then(|start| start.batch.0.checked_sub(1));
+        let next = self.epochs.position(batch.saturating_add(1)).ok_or(first)?;
         let mut later = Vec::new();
         for node in self.nodes.clone() {
             match self.request_log(node, next).await {
                 Ok(reply) => {
-                    let frames = self.lineage.frames_after(batch, wire::frames(reply.payload));
+                    let frames = self.epochs.frames_after(batch, wire::frames(reply.payload));
                     if !frames.is_empty() {
                         self.nodes.sort_by_key(|other| *other != node);
                         return Ok(frames);
@@ -94,9 +94,9 @@ mod tests {
     #[test]
     fn discarded_tails_and_frames_after_a_gap_are_ignored() {
         let at = |(epoch, batch)| Position { epoch: ShardEpoch(epoch), batch: BatchNumber(batch) };
-        let lineage = Lineage(vec![at((1, 1)), at((3, 6))]);
+        let epochs = EpochStarts(vec![at((1, 1)), at((3, 6))]);
         let taken = |frames: [_; 3]| {
-            lineage.frames_after(3, frames.map(at).map(Frame::epoch_opened).into_iter()).len()
+            epochs.frames_after(3, frames.map(at).map(Frame::epoch_opened).into_iter()).len()
         };
         assert_eq!(taken([(1, 4), (1, 5), (3, 6)]), 3);
         assert_eq!(taken([(1, 4), (1, 5), (1, 6)]), 2);

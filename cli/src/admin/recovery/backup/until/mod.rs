@@ -24,10 +24,12 @@ use crate::args::options::AdminOptions;
 use crate::output::{self, Ended};
 use crate::progress::{Meter, StatusLines};
 use capstan_proto::env::{Clock, RealClock, UnixMs};
+use capstan_proto::level::Level;
+use capstan_proto::lineage::{Ancestry, TimelineId};
 use capstan_proto::settings::LOG_RETENTION;
 use capstan_proto::slot::{SLOTS, Slot, SlotRange};
-use capstan_proto::topology::ShardRow;
-use fetch::{Fetch, Lineage};
+use capstan_proto::topology::{ShardRow, Topology};
+use fetch::{EpochStarts, Fetch};
 use std::collections::BTreeSet;
 use timeline::Timeline;
 
@@ -77,7 +79,7 @@ struct Log<'a> {
     /// The shard's number and data file in the backup that this log is replayed onto, or `None` if that
     /// backup has no file for the shard.
     file: Option<(u32, &'a Data)>,
-    lineage: Lineage,
+    epochs: EpochStarts,
     /// The batch after which copying the log into the new backup starts. The log has no gap from there on.
     from: u64,
     timeline: Timeline,
@@ -92,6 +94,16 @@ impl<'a> BackupBuilder<'a> {
         if base.group != topology.group.map(|group| group.to_string()) {
             return Some(
                 "the backup is of another meta group, and only that group's nodes have the WAL".to_owned(),
+            );
+        }
+        if !self.view.ahead.is_empty() {
+            return Some("the meta group was rolled back, so the nodes' WALs contradict each other: see `capstan check`".to_owned());
+        }
+        if base.state().is_some_and(|state| is_abandoned(&state, topology)) {
+            return Some(
+                "the cluster was put back to a time before the backup, so its WAL does not continue that backup: use an \
+                 earlier or a later backup, or restore this one without --until"
+                    .to_owned(),
             );
         }
         if self.until < self.taken() {
@@ -116,7 +128,7 @@ impl<'a> BackupBuilder<'a> {
             let file = self.base.shards.iter().find(|it| it.id == shard.id.to_string());
             let file = file.and_then(|it| Some((it.number, it.data.as_ref()?)));
             let timeline = Timeline::new(self.until, 0, Slot::all().collect());
-            let mut log = Log { shard, file, lineage: Lineage(Vec::new()), from: 0, timeline };
+            let mut log = Log { shard, file, epochs: EpochStarts(Vec::new()), from: 0, timeline };
             // A failure matters only if the shard had slots at the target time.
             errors.extend(
                 self.scan_log(&mut log)
@@ -155,16 +167,16 @@ impl<'a> BackupBuilder<'a> {
     /// at the shard's position in the base backup, or at the oldest retained batch if the shard had no slots
     /// there.
     async fn scan_log(&self, log: &mut Log<'a>) -> Result<(), Ended> {
-        log.lineage = self.lineage(log.shard).await?;
+        log.epochs = self.epochs(log.shard).await?;
         if let Some((_, Data { position, .. })) = log.file {
             let cut =
-                position.split_once(':').and_then(|(_, batch)| log.lineage.position(batch.parse().ok()?));
+                position.split_once(':').and_then(|(_, batch)| log.epochs.position(batch.parse().ok()?));
             let other = "its WAL does not continue from the backup: it has lost data since, or had too many failovers";
             log.from =
                 cut.filter(|cut| cut.to_string() == *position).ok_or_else(|| Ended::refused(other))?.batch.0;
             log.timeline = Timeline::new(self.until, log.from, BTreeSet::new());
         }
-        let (mut fetch, mut batch) = (Fetch::new(self.options, self.view, log.shard, &log.lineage), log.from);
+        let (mut fetch, mut batch) = (Fetch::new(self.options, self.view, log.shard, &log.epochs), log.from);
         let taken = self.taken().0;
         let mut meter = Meter::new("of a WAL read", self.until.0.saturating_sub(taken), self.options.json);
         while !log.timeline.is_finished {
@@ -196,7 +208,7 @@ impl<'a> BackupBuilder<'a> {
             .ok_or_else(|| Ended::refused("it did not serve then, kept no WAL, or its clock has jumped"))
     }
 
-    async fn lineage(&self, shard: &ShardRow) -> Result<Lineage, Ended> {
+    async fn epochs(&self, shard: &ShardRow) -> Result<EpochStarts, Ended> {
         let mut primary = Peer::of(self.options, self.view, shard.primary).await?;
         let asked = RealClock.wall().0;
         let reply = primary.call(&Request::Epochs(shard.id)).await?;
@@ -210,7 +222,7 @@ impl<'a> BackupBuilder<'a> {
                 "the time is read on the clock of {name}, which is {skew} {how} this machine's"
             ));
         }
-        Ok(Lineage(reply.epochs))
+        Ok(EpochStarts(reply.epochs))
     }
 
     fn taken(&self) -> UnixMs {
@@ -267,7 +279,7 @@ impl<'a> BackupBuilder<'a> {
             }
         }
         let (mut batch, last) = (log.from, log.timeline.stamp.position.batch.0);
-        let mut fetch = Fetch::new(self.options, self.view, log.shard, &log.lineage);
+        let mut fetch = Fetch::new(self.options, self.view, log.shard, &log.epochs);
         let mut meter = Meter::new("of a WAL copied", last.saturating_sub(batch), self.options.json);
         while batch < last {
             let frames = fetch.frames_after(batch).await.map_err(|_| missing(&fetch, batch))?;
@@ -288,6 +300,19 @@ impl<'a> BackupBuilder<'a> {
             meter.at(batch - log.from);
         }
         draft.append(place, &block).await
+    }
+}
+
+/// Returns whether `present` does not descend from `backed_up`, the cluster state in a backup. The epochs of the backup
+/// may then have been used again, for other writes (rule `same-lineage`).
+fn is_abandoned(backed_up: &Topology, present: &Topology) -> bool {
+    let id = backed_up.state_id();
+    // The command line of an earlier release leaves the lineage out of its backups.
+    let lacks_lineage = backed_up.level >= Level::ELEVENTH && id.timeline == TimelineId::default();
+    match present.ancestry_of(id) {
+        Ancestry::Included => false,
+        Ancestry::Later => true,
+        Ancestry::Forked => !lacks_lineage,
     }
 }
 
