@@ -33,8 +33,8 @@ const CACHED_MAX: usize = 64;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum length of a reply line, in bytes.
 const LINE_MAX: u64 = 4096;
-/// Maximum length of an INFO reply, in bytes.
-const INFO_MAX: usize = 64 * 1024;
+/// Maximum length of a bulk reply, in bytes.
+const TEXT_MAX: usize = 64 * 1024;
 /// An INFO field that only a Capstan node with a WAL reports. Such a node fsyncs at once for WAITAOF.
 const WAL_INFO_FIELD: &[u8] = b"\ncapstan_synced_offset:";
 /// Data is written to the target in chunks of this many bytes. MIGRATE's timeout applies to each chunk
@@ -155,18 +155,12 @@ impl Target {
         }
         if engine.is_sharded {
             let by_address = || node_by_address(&engine.topology(), to, ends.map(|(_, peer)| peer));
-            target.node = target.ask_for_id().await?.or_else(by_address);
+            // Operators reach nodes by names that those do not announce, so the address is only a fallback for a
+            // target that refuses the command.
+            let id = target.ask_for_text(&[b"CLUSTER", b"MYID"]).await?;
+            target.node = String::from_utf8_lossy(&id).parse().ok().or_else(by_address);
         }
         Ok(target)
-    }
-
-    /// Returns the target's node id, or `None` if the target refuses to tell. The address cannot identify a node,
-    /// because operators reach nodes by names that those do not announce.
-    async fn ask_for_id(&mut self) -> Result<Option<NodeId>, TargetIoError> {
-        if self.ask(&[b"CLUSTER", b"MYID"]).await? != b"$40" {
-            return Ok(None);
-        }
-        Ok(String::from_utf8_lossy(&self.line().await?).parse().ok())
     }
 
     /// Sends a command, and returns the first line of its reply.
@@ -181,7 +175,9 @@ impl Target {
     /// Makes the target fsync everything that was sent, if it is a Capstan node with a WAL. Other targets are
     /// skipped, because on Redis the WAITAOF would wait for the next periodic fsync.
     pub(crate) async fn sync(&mut self) -> Result<(), Error> {
-        if memchr::memmem::find(&self.persistence().await?, WAL_INFO_FIELD).is_none() {
+        if memchr::memmem::find(&self.ask_for_text(&[b"INFO", b"persistence"]).await?, WAL_INFO_FIELD)
+            .is_none()
+        {
             return Ok(());
         }
         let first = self.ask(&[b"WAITAOF", b"1", b"0", b"0"]).await?;
@@ -196,15 +192,16 @@ impl Target {
         )))
     }
 
-    /// Returns the target's `INFO persistence`, or an empty text if the target refuses the command.
-    async fn persistence(&mut self) -> Result<Vec<u8>, TargetIoError> {
-        let first = self.ask(&[b"INFO", b"persistence"]).await?;
+    /// Sends a command whose reply is a bulk string. Returns that, or an empty text if the target refuses the command.
+    async fn ask_for_text(&mut self, words: &[&[u8]]) -> Result<Vec<u8>, TargetIoError> {
+        let first = self.ask(words).await?;
         let Some(len) = first.strip_prefix(b"$") else { return Ok(Vec::new()) };
         let trouble = TargetIoError { step: Step::Reading, timed_out: false };
         let len: usize =
-            String::from_utf8_lossy(len).parse().ok().filter(|len| *len <= INFO_MAX).ok_or(trouble)?;
+            String::from_utf8_lossy(len).parse().ok().filter(|len| *len <= TEXT_MAX).ok_or(trouble)?;
         let mut text = vec![0; len + 2];
         let read = timeout(self.step_timeout, self.stream.read_exact(&mut text)).await;
+        text.truncate(len);
         if matches!(read, Ok(Ok(_))) { Ok(text) } else { Err(trouble) }
     }
 
