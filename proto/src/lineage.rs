@@ -34,6 +34,9 @@ pub struct Lineage {
     ended: Vec<StateId>,
     /// The last version of the newest timeline that was dropped from `ended`.
     forgotten_through: Version,
+    /// If this meta group has adopted the nodes of a lost one: the last state of each timeline of the state that it
+    /// restored, oldest first.
+    restored: Vec<StateId>,
 }
 
 /// How a cluster state that a node has seen relates to another state of the same meta group.
@@ -68,6 +71,25 @@ impl Lineage {
         }
         Some(next)
     }
+
+    /// Returns the lineage after its meta group has restored `last`, the state of a lost group.
+    #[must_use]
+    pub fn restoring(&self, last: &Topology) -> Self {
+        Self { restored: last.last_states().collect(), ..self.clone() }
+    }
+
+    /// Returns whether `late`, a state of the lost group, is neither an ancestor nor a descendant of the state that was
+    /// restored from that group.
+    #[must_use]
+    pub fn contradicts_restored(&self, late: &Topology) -> bool {
+        let includes =
+            |last: StateId, id: StateId| last.timeline == id.timeline && id.version <= last.version;
+        self.restored.last().is_some_and(|restored| {
+            restored.version.generation == late.version.generation
+                && !self.restored.iter().any(|last| includes(*last, late.state_id()))
+                && !late.last_states().any(|last| includes(last, *restored))
+        })
+    }
 }
 
 impl Topology {
@@ -77,10 +99,15 @@ impl Topology {
         StateId { timeline: self.lineage.current, version: self.version }
     }
 
+    /// Returns the last state of each timeline that has led to this state, and then this state.
+    fn last_states(&self) -> impl Iterator<Item = StateId> {
+        self.lineage.ended.iter().copied().chain([self.state_id()])
+    }
+
     /// Returns how `seen`, a state of the same meta group, relates to this state.
     #[must_use]
     pub fn ancestry_of(&self, seen: StateId) -> Ancestry {
-        let Lineage { current, ended, forgotten_through } = &*self.lineage;
+        let Lineage { current, ended, forgotten_through, .. } = &*self.lineage;
         let last_included = || {
             let last = ended.iter().rev().find(|last| last.timeline == seen.timeline);
             last.map_or(*forgotten_through, |last| last.version)
@@ -116,6 +143,7 @@ impl From<&Lineage> for v1::Lineage {
             current: lineage.current.0,
             ended: lineage.ended.iter().copied().map(Into::into).collect(),
             forgotten_through: Some((&lineage.forgotten_through).into()),
+            restored: lineage.restored.iter().copied().map(Into::into).collect(),
         }
     }
 }
@@ -128,6 +156,7 @@ impl TryFrom<v1::Lineage> for Lineage {
             current: TimelineId(lineage.current),
             ended: lineage.ended.into_iter().map(TryInto::try_into).collect::<Result<_, _>>()?,
             forgotten_through: lineage.forgotten_through.unwrap_or_default().try_into()?,
+            restored: lineage.restored.into_iter().map(TryInto::try_into).collect::<Result<_, _>>()?,
         })
     }
 }
@@ -180,9 +209,21 @@ mod tests {
     }
 
     #[test]
+    fn only_a_fork_contradicts_the_restored_state() {
+        let lineage = Lineage::default().restoring(&state([id(71, 9), id(32, 20)]));
+        let contradicts = |late: &[StateId]| lineage.contradicts_restored(&state(late.iter().copied()));
+        for related in [&[id(71, 8)][..], &[id(71, 9), id(32, 25)], &[id(71, 9), id(32, 20), id(5, 30)]] {
+            assert!(!contradicts(related), "{related:?}");
+        }
+        for forked in [&[id(71, 12)][..], &[id(71, 9), id(5, 15)], &[id(71, 9), id(32, 15), id(5, 30)]] {
+            assert!(contradicts(forked), "{forked:?}");
+        }
+    }
+
+    #[test]
     fn lineage_survives_its_encoding() {
         let topology = state((1..=ENDED_TIMELINES_MAX as u64 + 3).map(|number| id(number, 10 * number)));
-        let row = Row::Lineage(topology.lineage);
+        let row = Row::Lineage(topology.lineage.restoring(&topology).into());
         assert_eq!(Row::try_from(v1::Row::from(&row)), Ok(row));
     }
 }

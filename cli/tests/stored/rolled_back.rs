@@ -3,7 +3,8 @@
 
 use super::{formed, is_refused, run};
 use crate::servers::Servers;
-use crate::{addresses, list, text};
+use crate::{addresses, list, node, text};
+use capstan_proto::level::Level;
 use capstan_testkit::fleet::meta_name;
 use capstan_testkit::process::utility;
 use capstan_testkit::wire::info_field;
@@ -40,6 +41,16 @@ fn copy_meta(servers: &mut Servers, name: &str) {
 
 fn put_meta_back(servers: &mut Servers, name: &str) {
     with_stopped_meta(servers, |servers, dir| put_back(&servers.path(name), dir));
+}
+
+/// Changes `writer`, the first field of the `SavedTopology` in a node's file `cluster-state`.
+fn mark_as_written_by_another_release(file: &Path) {
+    let mut bytes = std::fs::read(file).expect("the node has cached its state");
+    bytes.truncate(bytes.len() - size_of::<u32>());
+    assert_eq!(bytes[..3], [2, 8, Level::NEWEST.0 as u8], "the format, the field's tag and its value");
+    bytes[2] -= 1;
+    bytes.extend(crc32c::crc32c(&bytes).to_le_bytes());
+    std::fs::write(file, bytes).expect("it is written");
 }
 
 fn until_succeeds(servers: &Servers, line: &str) {
@@ -110,10 +121,16 @@ fn nodes_ignore_a_rolled_back_group_that_overtakes_them_and_adoption_keeps_their
     until_reported_ahead(&servers, &nodes);
     // The group uses the versions of the nodes again, and higher ones.
     (5000..5040).for_each(|length| drop(run(&servers, &format!("settings set history-length {length}"))));
-    servers.kill_worker(&nodes[0]);
+    // A node also names a cached state that it has to fetch again, as after an upgrade.
+    servers.stop_node(&nodes[0]);
+    mark_as_written_by_another_release(&servers.dir(&nodes[0]).join("cluster-state"));
+    servers.node_at(&nodes[0], &[]);
     servers.wait_for_log(&nodes[0], "cannot register with the meta group yet");
     until_reported_ahead(&servers, &nodes);
     assert_eq!(lease_source(&servers, &nodes[1]), "none");
+    is_refused(&servers, "rolling-restart --yes", "`capstan check` says what to do");
+    assert_ne!(servers.verb(&["settings", "set", "maxmemory", "1mb"]).0, 0);
+    assert!(servers.tell(&nodes[1], "INFO memory").contains("maxmemory:0\r"));
 
     assert!(servers.verb(&["check"]).1.contains("`capstan adopt 127.0.0.1:"));
     servers.lose_metas();
@@ -159,15 +176,26 @@ fn host_rolled_back() -> (Servers, String, String) {
 #[test]
 #[ignore = "slow"]
 fn older_state_is_kept_by_emptying_the_nodes_that_are_ahead() {
-    let (mut servers, _, replica) = host_rolled_back();
-    assert!(servers.verb(&["check"]).1.contains("only one side's data can be kept"));
+    let (mut servers, primary, replica) = host_rolled_back();
+    let epoch =
+        |servers: &Servers| run(servers, "topology")["shards"][0]["epoch"].as_u64().expect("an epoch");
+    let incarnation = |servers: &Servers| node(&run(servers, "nodes"), &primary)["incarnation"].as_u64();
+    let (epoch_before, incarnation_before) = (epoch(&servers), incarnation(&servers));
+    servers.kill_worker(&primary);
+    servers.wait("the primary has registered again", |all| incarnation(all) > incarnation_before);
+    until_reported_ahead(&servers, std::slice::from_ref(&replica));
+    assert!(
+        servers.verb(&["check"]).1.contains(&format!("other nodes may have the older state ({primary})"))
+    );
+    assert_eq!(epoch(&servers), epoch_before, "a shard with a node that is ahead does not fail over");
+
     servers.stop_node(&replica);
     std::fs::rename(servers.dir(&replica), servers.path("moved-away")).expect("it is moved");
-    until_succeeds(&servers, &format!("lost {replica} --yes"));
-    until_succeeds(&servers, &format!("remove-node {replica} --yes"));
+    until_succeeds(&servers, &format!("lost {replica} --powered-off --yes"));
     servers.node_at(&replica, &[]);
-    until_succeeds(&servers, &format!("add-node {replica} --shard 1 --yes"));
-    until_succeeds(&servers, "check");
+    servers.wait("the repair gives the shard a replica", |all| {
+        all.verb(&["repair", "--yes"]).0 == 0 && all.verb(&["check"]).0 == 0
+    });
     until_succeeds(&servers, "verify");
     assert_eq!(["shared", "later"].map(|key| servers.get(key)), ["1", "1"]);
     assert_eq!(servers.tell(&replica, "DBSIZE"), ":2");
@@ -188,6 +216,23 @@ fn adoption_keeps_only_one_of_two_contradicting_states() {
     until_granted(&servers, &replica);
     let exists = |key| servers.tell(&replica, &format!("EXISTS {key}"));
     assert_eq!(["shared", "abandoned", "later"].map(exists), [":1", ":1", ":0"]);
+
+    servers.node_at(&primary, &[]);
+    servers.wait("the other side is refused when it returns", |all| {
+        all.verb(&["adopt", &primary, "--yes"]).2.contains("contradicts the adopted one")
+    });
+}
+
+/// Stops all servers, calls `change` with the directory of each and the path of its copy, and starts them again.
+fn restart_all(servers: &mut Servers, nodes: &[String], change: impl Fn(&Path, &Path)) {
+    nodes.iter().for_each(|node| servers.stop_node(node));
+    with_stopped_meta(servers, |servers, dir| {
+        change(dir, &servers.path("meta-copy"));
+        nodes.iter().for_each(|node| change(&servers.dir(node), &servers.path(&format!("copy-{node}"))));
+    });
+    nodes.iter().for_each(|node| servers.node_at(node, &[]));
+    nodes.iter().for_each(|node| until_granted(servers, node));
+    until_succeeds(servers, "check");
 }
 
 #[test]
@@ -195,20 +240,36 @@ fn adoption_keeps_only_one_of_two_contradicting_states() {
 fn cold_copy_of_the_whole_cluster_is_put_back() {
     let mut servers = formed(2, 0);
     let nodes = primaries(&servers);
-    let restart_all = |servers: &mut Servers, change: &dyn Fn(&Path, &Path)| {
-        nodes.iter().for_each(|node| servers.stop_node(node));
-        with_stopped_meta(servers, |servers, dir| {
-            change(dir, &servers.path("meta-copy"));
-            nodes.iter().for_each(|node| change(&servers.dir(node), &servers.path(&format!("copy-{node}"))));
-        });
-        nodes.iter().for_each(|node| servers.node_at(node, &[]));
-        nodes.iter().for_each(|node| until_granted(servers, node));
-        until_succeeds(servers, "check");
-    };
     assert_eq!(servers.set("b", "copied"), "+OK");
-    restart_all(&mut servers, &copy_dir);
+    restart_all(&mut servers, &nodes, copy_dir);
     run(&servers, &format!("move-slots 1 2 {SLOT_OF_B} --yes"));
     assert_eq!(servers.set("b", "abandoned"), "+OK");
-    restart_all(&mut servers, &|dir, copy| put_back(copy, dir));
+    restart_all(&mut servers, &nodes, |dir, copy| put_back(copy, dir));
     servers.wait("shard 1 serves the copied key", |all| all.tell(&nodes[0], "GET b") == "copied");
+}
+
+#[test]
+#[ignore = "slow"]
+fn point_in_time_restore_continues_only_a_backup_from_before_the_cold_copy() {
+    let mut servers = formed(1, 0);
+    let nodes = primaries(&servers);
+    let [earlier, abandoned] = ["earlier", "abandoned"].map(|name| servers.path(name).display().to_string());
+    run(&servers, "settings set log-retention 3600");
+    servers.wait("the node keeps its log", |all| !all.files(&nodes[0], "stream-").is_empty());
+    run(&servers, &format!("backup create {earlier}"));
+    restart_all(&mut servers, &nodes, copy_dir);
+    assert_eq!(servers.set("abandoned", "1"), "+OK");
+    run(&servers, &format!("backup create {abandoned}"));
+
+    restart_all(&mut servers, &nodes, |dir, copy| put_back(copy, dir));
+    // The log passes the position of the abandoned backup, in an epoch of the same number.
+    (0..100).for_each(|number| assert_eq!(servers.set(&format!("later-{number}"), "1"), "+OK"));
+    let time = super::until::now(&servers, &earlier);
+    let restore = |dir: &str| format!("backup restore {dir} --replace --yes --until {time}");
+    is_refused(&servers, &restore(&abandoned), "its WAL does not continue that backup");
+    run(&servers, &restore(&earlier));
+    assert_eq!(
+        ["DBSIZE", "EXISTS abandoned"].map(|command| servers.tell(&nodes[0], command)),
+        [":100", ":0"]
+    );
 }

@@ -67,7 +67,7 @@ pub(super) struct PlanningSnapshot<'a> {
     /// The next instant at which `expired` or `young` changes through time alone.
     pub(super) next: Option<BootInstant>,
     /// Shards that the planner must skip.
-    skipped_shards: BTreeSet<ShardId>,
+    pub(super) skipped_shards: BTreeSet<ShardId>,
     /// Shards whose primary's lease has expired.
     expired: BTreeSet<ShardId>,
     /// Shards whose epoch began less than the failure timeout ago.

@@ -1,17 +1,18 @@
 //! Refuses the nodes that have seen a cluster state which this meta group lacks (rule `same-lineage`), and
 //! remembers them for `capstan status`.
 //!
-//! Their heartbeats reach neither the lease table nor the planner, so they count as silent. The record is kept in
+//! Their heartbeats reach neither the lease table nor the planner, so they count as silent. But their shards do not
+//! fail over and autopilot takes no step, because the operator has yet to decide whose data to keep. The record is kept in
 //! memory, because such a node keeps calling for as long as it runs.
 
 use super::Controller;
 use crate::lease::StreamId;
 use crate::state::NODES_MAX;
 use capstan_proto::env::BootInstant;
-use capstan_proto::ids::{NodeId, Version};
+use capstan_proto::ids::{NodeId, ShardId, Version};
 use capstan_proto::rpc::convert::BadMessage;
 use capstan_proto::rpc::v1;
-use capstan_proto::topology::Addresses;
+use capstan_proto::topology::{Addresses, Topology};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -53,6 +54,13 @@ impl Controller {
         ahead.0.values().map(|(report, _)| report.clone()).collect()
     }
 
+    /// Returns the shards of the nodes that are ahead of the meta group.
+    pub(super) fn shards_ahead(&self, topology: &Topology) -> Vec<ShardId> {
+        let mut ahead = self.nodes_ahead.lock();
+        ahead.forget_silent(self.env.clock.boot());
+        ahead.0.keys().filter_map(|node| topology.nodes.get(node)?.shard).collect()
+    }
+
     /// Answers the heartbeat of a node that has seen version `seen` of a cluster state that this group lacks.
     pub(super) fn refuse_node_ahead(
         &self,
@@ -63,7 +71,8 @@ impl Controller {
         let parsed = super::heartbeat::parse_heartbeat(stream, request)?;
         let refused_why = self.note_node_ahead(parsed.heartbeat.node, &parsed.reported.addresses, seen);
         let sequence = parsed.heartbeat.sequence;
-        let reply = v1::HeartbeatReply { sequence, refused_why, is_node_ahead: true, ..Default::default() };
+        let reply =
+            v1::HeartbeatReply { sequence, refused_why, is_node_ahead: Some(true), ..Default::default() };
         self.streams.lock().reply(stream, reply);
         Ok(())
     }

@@ -109,6 +109,7 @@ impl Controller {
         let state = self.raft.state();
         leader.tidy(&state, now);
         let mut moment = leader.snapshot(&state, self.ttl_max(&state), now);
+        moment.skipped_shards.extend(self.shards_ahead(state.topology()));
         leader.excuse_silence(&mut moment);
         let mut detector = std::mem::take(&mut leader.detector);
         detector.leader_late_at = leader.lateness.last_late(now).unwrap_or_default();

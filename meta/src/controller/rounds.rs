@@ -141,6 +141,7 @@ fn reply(answer: &Answer, ttl_ms: u64) -> v1::HeartbeatReply {
         grant,
         refused_why: refused_why(&answer.verdict),
         ttl_ms,
+        is_node_ahead: Some(false),
         ..v1::HeartbeatReply::default()
     }
 }

@@ -10,7 +10,7 @@ use super::heartbeat::{ParsedHeartbeat, parse_heartbeat};
 use super::leader_state::{LeaderState, Report};
 use crate::lease::StreamId;
 use crate::planner::LastHeartbeat;
-use crate::services::check_node;
+use crate::services::version_if_ahead;
 use crate::state::NODES_MAX;
 use capstan_proto::ids::{Incarnation, LeaderId, NodeId, ShardId, SpawnToken};
 use capstan_proto::level::Level;
@@ -201,7 +201,13 @@ impl Controller {
             let report = Report { last: beat.last, refused: why };
             self.with_leader(leader_id, |leader, _| leader.reports.insert(sender.0, report));
             let ttl_ms = self.raft.state().topology().lease_ttl_ms();
-            let reply = v1::HeartbeatReply { sequence, refused_why, ttl_ms, ..v1::HeartbeatReply::default() };
+            let reply = v1::HeartbeatReply {
+                sequence,
+                refused_why,
+                ttl_ms,
+                is_node_ahead: Some(false),
+                ..v1::HeartbeatReply::default()
+            };
             self.streams.lock().reply(stream, reply);
             return Ok(());
         }
@@ -259,7 +265,7 @@ async fn read(
             Err(_) => return Some(Status::deadline_exceeded("no heartbeat arrived")),
         };
         let controller = me.upgrade()?;
-        let received = match check_node(&controller.raft, request.obeys.as_ref()).await {
+        let received = match version_if_ahead(&controller.raft, request.obeys.as_ref()).await {
             Ok(None) => controller.receive_heartbeat(leader_id, stream, request),
             Ok(Some(seen)) => controller
                 .refuse_node_ahead(stream, request, seen)

@@ -34,7 +34,7 @@ impl OwnTimeline {
         }
         let mut request = [0; 16];
         env.random.fill(&mut request);
-        // It names no leader id, so that it takes effect wherever the entry after it does.
+        // With a leader id, it would be rejected if the term changed just now, and the next entry might not be.
         let command = Command {
             request: RequestId(request),
             author: format!("meta {}", leader.node),

@@ -59,8 +59,9 @@ async fn lacked_version(raft: &MetaRaft, seen: Option<v1::StateId>) -> Result<Op
     Ok(raft.lacks(seen).await.map_err(read_status)?.then_some(seen.version))
 }
 
-/// Fails if a node belongs to another meta group. Otherwise returns the result of [`lacked_version`].
-pub(crate) async fn check_node(
+/// Fails if a node belongs to another meta group. Otherwise returns the version of its cluster state if it is ahead of
+/// this group, and `None` if it is not.
+pub(crate) async fn version_if_ahead(
     raft: &MetaRaft,
     obeys: Option<&v1::Obeyed>,
 ) -> Result<Option<Version>, Status> {
@@ -70,7 +71,7 @@ pub(crate) async fn check_node(
 
 /// Fails if a node belongs to another meta group, or is ahead of this one.
 async fn admit_node(raft: &MetaRaft, obeys: Option<&v1::Obeyed>) -> Result<(), Status> {
-    match check_node(raft, obeys).await? {
+    match version_if_ahead(raft, obeys).await? {
         Some(seen) => Err(Status::unavailable(group_fencing::why_ahead(seen))),
         None => Ok(()),
     }

@@ -107,7 +107,7 @@ impl NodesService {
         // A node of another meta group that this group may still adopt gets a retryable error here. A final
         // rejection would make the node exit, and it could then not be adopted.
         if state.is_fresh() || adopted || state.topology().nodes.contains_key(&register.node) {
-            let obeys = group.map(|group| v1::Obeyed { group: group.0.to_vec().into(), adopted, seen });
+            let obeys = group.map(|group| v1::Obeyed { group: group.0.to_vec().into(), adopted, seen: None });
             group_fencing::check_group(&state, obeys.as_ref(), self.0.env.rules)
                 .map_err(Status::unavailable)?;
         }

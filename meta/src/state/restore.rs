@@ -14,6 +14,7 @@ use super::{State, invariants};
 use capstan_proto::event::{Kind, Subject};
 use capstan_proto::ids::{AttemptId, ConfigEpoch, GroupId, ShardEpoch};
 use capstan_proto::in_sync::{InSyncSet, Safety};
+use capstan_proto::level::Level;
 use capstan_proto::rpc::convert::BadMessage;
 use capstan_proto::rpc::v1;
 use capstan_proto::rules::{Rule, Rules};
@@ -56,7 +57,10 @@ pub(super) fn judge(state: &State, restore: &Restore, rules: Rules) -> Result<Ch
     if last.level > state.topology.level {
         return Err(Rejection::LevelTooLow { needs: last.level, level: state.topology.level });
     }
-    let rows = rows(last, group, if rules.on(Rule::LostGroupIsFenced) { EPOCH_JUMP } else { 0 });
+    let mut rows = rows(last, group, if rules.on(Rule::LostGroupIsFenced) { EPOCH_JUMP } else { 0 });
+    if state.topology.level >= Level::ELEVENTH {
+        rows.push(Row::Lineage(state.topology.lineage.restoring(last).into()));
+    }
     let founds = last.shards.values().map(|shard| shard.number).max().unwrap_or_default();
     let mut after = State { shards_founded: founds, history: Default::default(), ..state.clone() };
     rows.iter().for_each(|row| after.topology.set(row.clone()));

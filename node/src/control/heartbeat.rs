@@ -287,8 +287,9 @@ impl<'a> Stream<'a> {
 
     fn handle_reply(&mut self, reply: v1::HeartbeatReply) {
         self.unanswered = Duration::ZERO;
-        if reply.is_node_ahead {
-            return self.incarnation.stop_obeying(reply.refused_why);
+        let level = self.seen.borrow().level;
+        if let Some(why) = why_ahead(&reply, level) {
+            return self.incarnation.stop_obeying(why);
         }
         self.incarnation.resume_obeying();
         self.incarnation.record_leader_reply();
@@ -352,6 +353,20 @@ impl<'a> Stream<'a> {
         if let Some(sent) = self.sent.time_of(sequence) {
             self.incarnation.core.contact.state_confirmed.record(sent);
         }
+    }
+}
+
+/// Returns why the sender of `reply` lacks this node's cluster state, which is at feature level `level`, or `None` if
+/// the sender has that state (rule `same-lineage`).
+fn why_ahead(reply: &v1::HeartbeatReply, level: Level) -> Option<String> {
+    match reply.is_node_ahead {
+        Some(is_ahead) => is_ahead.then(|| reply.refused_why.clone()),
+        None => (level >= Level::ELEVENTH).then(|| {
+            format!(
+                "the meta leader runs a release that cannot have this node's cluster state of feature level {level}: start \
+                 the meta servers with the newer release, and run `capstan check`"
+            )
+        }),
     }
 }
 

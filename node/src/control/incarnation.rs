@@ -238,8 +238,13 @@ impl IncarnationContext {
     /// Returns whether this node may ask for promises and give them according to `state`. It may not if `state` is
     /// from the meta group that it had before an adoption, or if its meta group lacks that state.
     pub(super) fn obeys(&self, state: &Topology) -> bool {
-        !self.is_ahead.load(Ordering::Relaxed)
+        !self.is_ahead()
             && self.core.engine.group_binding.adopter().is_none_or(|adopter| state.group == Some(adopter))
+    }
+
+    /// Returns whether the meta group has said that it lacks this node's cluster state.
+    pub(super) fn is_ahead(&self) -> bool {
+        self.is_ahead.load(Ordering::Relaxed)
     }
 
     /// Ends the lease and all promises, because the meta group lacks this node's cluster state (rule
@@ -248,7 +253,7 @@ impl IncarnationContext {
         if !self.is_ahead.swap(true, Ordering::Relaxed) {
             self.with_lease(|lease, _| lease.give_up());
             self.discard_waiting_replies();
-            tracing::error!(why, "this node takes no orders from the meta group, and accepts no writes");
+            tracing::error!(why, "this node is ahead of its meta group, and accepts no writes");
         }
         *self.heartbeat_error.lock() = why;
     }
@@ -257,8 +262,8 @@ impl IncarnationContext {
     /// adopted the node.
     pub(super) fn resume_obeying(&self) {
         if self.is_ahead.swap(false, Ordering::Relaxed) {
-            tracing::info!("this node takes orders from a meta group again");
-            // Wakes the task that asks for promises.
+            tracing::info!("this node is no longer ahead of its meta group");
+            // Wakes the tasks that ask for promises and report as a witness.
             self.in_force.send_modify(|_| ());
         }
     }

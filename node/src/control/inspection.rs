@@ -87,7 +87,10 @@ async fn take_questions(
     let mut questions = server.questions(request).await?.into_inner();
     while let Some(numbered) = questions.message().await? {
         while answering.try_join_next().is_some() {}
-        if answering.len() >= OPEN_QUESTIONS_MAX {
+        if incarnation.is_ahead() {
+            let ahead = declined("it has seen changes that the meta group lacks: see `capstan check`");
+            reply(&mut server, numbered.number, ahead).await;
+        } else if answering.len() >= OPEN_QUESTIONS_MAX {
             let busy = declined("it is working on too many other questions: try again later");
             reply(&mut server, numbered.number, busy).await;
         } else {

@@ -74,6 +74,7 @@ use capstan_node_engine::view::notices::Board;
 use capstan_node_engine::view::{View, ViewSource};
 use capstan_proto::auth::Secret;
 use capstan_proto::ids::{GroupId, Incarnation, NodeId, SpawnToken, Version};
+use capstan_proto::lineage::StateId;
 use capstan_proto::topology::{NodeRow, ProcessPlace, Row, Topology};
 use client::MetaGroup;
 use incarnation::IncarnationContext;
@@ -184,6 +185,9 @@ struct Opened {
     identity: Identity,
     /// The cached cluster state.
     known: Topology,
+    /// The meta group and the id of the cached cluster state, even if `known` is empty because that state must be
+    /// fetched again.
+    saved_state: Option<(GroupId, StateId)>,
     place: ProcessPlace,
 }
 
@@ -195,7 +199,7 @@ async fn run_incarnation(
     core: Arc<Control>,
     config: &ControlConfig,
     [leader, any, admin]: [Arc<MetaGroup>; 3],
-    Opened { dir, mut identity, known, place }: Opened,
+    Opened { dir, mut identity, known, saved_state, place }: Opened,
     on_registered: oneshot::Sender<Registered>,
 ) -> Result<(), ControlError> {
     let node = identity.node;
@@ -208,7 +212,7 @@ async fn run_incarnation(
     tell(WorkerMessage::Node(node));
     let offload = Offload::of(&core.engine.env);
     let applicant =
-        Registration { core: &core, group: &leader, dir: &dir, known: &known, place, token, offload };
+        Registration { core: &core, group: &leader, dir: &dir, saved_state, place, token, offload };
     let (incarnation, listed_in) = match applicant.register(&mut identity).await {
         Err(RegisterError::Stopped) => return Ok(()),
         registered => registered?,
@@ -322,10 +326,11 @@ async fn open(core: &Arc<Control>) -> Result<(Opened, Option<Adoption>), Control
             &of_disk,
             View::new(Arc::new(shown), identity.node, None, ViewSource::Saved, now),
         );
+        let saved_state = known.group.map(|group| (group, known.state_id()));
         // A cached state that this software release could not read completely is shown to clients, but is
         // fetched again in full.
         let known = if complete { known } else { Topology::default() };
-        Ok::<_, DataDirError>((Opened { dir: data_dir, identity, known, place }, adopted))
+        Ok::<_, DataDirError>((Opened { dir: data_dir, identity, known, saved_state, place }, adopted))
     });
     Ok(opened.await.ok_or(ControlError::TaskStopped("disk"))??)
 }

@@ -17,10 +17,11 @@ use capstan_node_engine::persistence::identity::{DataDir, DataDirError, Identity
 use capstan_proto::env::BootInstant;
 use capstan_proto::ids::{GroupId, Incarnation, NodeId, SpawnToken, Version};
 use capstan_proto::level::Level;
+use capstan_proto::lineage::StateId;
 use capstan_proto::rpc::convert::BadMessage;
 use capstan_proto::rpc::v1::nodes_client::NodesClient;
 use capstan_proto::rpc::{redirect, v1};
-use capstan_proto::topology::{Predecessor, ProcessPlace, Topology};
+use capstan_proto::topology::{Predecessor, ProcessPlace};
 use std::time::Duration;
 use tonic::Code;
 
@@ -82,8 +83,8 @@ pub(crate) struct Registration<'a> {
     pub group: &'a MetaGroup,
     /// The data directory.
     pub dir: &'a DataDir,
-    /// The cluster state in the data directory.
-    pub known: &'a Topology,
+    /// The meta group and the id of the cluster state in the data directory.
+    pub saved_state: Option<(GroupId, StateId)>,
     /// Where this process runs.
     pub place: ProcessPlace,
     /// The random token of this incarnation, chosen by the supervisor if there is one.
@@ -205,8 +206,7 @@ impl Registration<'_> {
     }
 
     fn request(&self, identity: &Identity, predecessor: Predecessor) -> v1::RegisterRequest {
-        let obeys =
-            identity.group.map(|group| self.core.engine.group_binding.expected_group(group, self.known));
+        let saved_state = self.saved_state.filter(|(group, _)| Some(*group) == identity.group);
         v1::RegisterRequest {
             node: Bytes::copy_from_slice(&identity.node.0),
             token: Bytes::copy_from_slice(&self.token.0),
@@ -218,7 +218,7 @@ impl Registration<'_> {
             level: Level::NEWEST.0,
             adopted: self.core.engine.group_binding.adopter().is_some(),
             predecessor: predecessor as u32,
-            seen: obeys.and_then(|obeys| obeys.seen),
+            seen: saved_state.map(|(_, id)| id.into()),
         }
     }
 

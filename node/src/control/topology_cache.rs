@@ -3,8 +3,8 @@
 //!
 //! Nothing waits for the cache: a stalled disk blocks neither the lease nor the next state. Only the newest
 //! state is written, and less often the larger it is or the faster it changes. Heartbeats report a stalled
-//! write. With a thousand nodes the cache may be 90 s old, which is harmless because nothing is served from
-//! it.
+//! write. With a thousand nodes the cache may be 90 s old, and nothing is served from it. But after a restart
+//! the node cannot notice a meta group that was rolled back by less than that (rule `same-lineage`).
 
 use super::backoff::jittered;
 use super::incarnation::IncarnationContext;

@@ -47,6 +47,10 @@ pub enum WatchError {
         /// The group that sent the state.
         theirs: GroupId,
     },
+    /// The event has a lower feature level than this node's state, so it cannot follow that state (rule
+    /// `same-lineage`). A meta server of an earlier release does not check that.
+    #[error("received a cluster state of feature level {theirs}, but this node has seen level {ours}")]
+    LowerLevel { ours: Level, theirs: Level },
     /// The cluster uses formats that this binary cannot read (rule `check-under-lane-lock`).
     #[error("{0}")]
     TooOld(String),
@@ -65,6 +69,10 @@ pub fn apply_event(
     let version: Version = event.version.ok_or(BadMessage::Missing("version"))?.try_into()?;
     if version <= copy.version {
         return Ok(None);
+    }
+    let theirs = Level::announced(event.needs);
+    if copy.level >= Level::ELEVENTH && theirs < copy.level && copy.group == Some(group) {
+        return Err(WatchError::LowerLevel { ours: copy.level, theirs });
     }
     let mut next = if event.whole { Topology::default() } else { copy.clone() };
     for row in event.rows {
@@ -254,7 +262,9 @@ async fn follow_stream(
                 tracing::error!(%error, "this node can no longer follow the cluster state");
                 return Next::Stop;
             }
-            Err(error @ (WatchError::Bad(_) | WatchError::OtherGroup { .. })) => {
+            Err(
+                error @ (WatchError::Bad(_) | WatchError::OtherGroup { .. } | WatchError::LowerLevel { .. }),
+            ) => {
                 tracing::error!(address, %error, "cannot apply the received cluster state");
                 incarnation.watch_group.mark_unreachable(address);
                 return Next::Reload;
@@ -330,6 +340,16 @@ mod tests {
         let row = Row::Cluster { group: theirs, config_epoch: ConfigEpoch(1) };
         let error = WatchError::OtherGroup { ours: OURS, theirs };
         assert_eq!(apply_event(&Topology::default(), event(1, true, &[row]), OURS), Err(error));
+    }
+
+    #[test]
+    fn own_group_cannot_lower_the_feature_level() {
+        let mut copy = Topology::default();
+        copy.set(Row::Cluster { group: OURS, config_epoch: ConfigEpoch(1) });
+        copy.set(Row::Level(Level::ELEVENTH));
+        let older = v1::WatchEvent { needs: Level::TENTH.0, ..event(9, false, &[setting("a")]) };
+        let error = WatchError::LowerLevel { ours: Level::ELEVENTH, theirs: Level::TENTH };
+        assert_eq!(apply_event(&copy, older, OURS), Err(error));
     }
 
     #[test]

@@ -100,6 +100,9 @@ impl Controller {
         let waiting_ms = pilot.wait_timer.note_round(pending, now).as_millis() as u64;
         let status = v1::AutopilotStatus { waiting_ms, ..status };
         self.publish(leader_id, pilot, LastRound { facts, status, took: self.env.clock.boot().since(began) });
+        if !self.nodes_ahead().is_empty() {
+            return false;
+        }
         let is_due = |step: &&Step| {
             let is_free = match &step.task {
                 Task::Cluster(action) => !self.must_delay(leader_id, action),

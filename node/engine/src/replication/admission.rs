@@ -27,7 +27,7 @@ pub(crate) fn admit(hello: &Hello, view: &View) -> Result<PrimaryRole, Refusal> 
 
 /// Returns whether the replica knows of a promotion that this node has not seen yet.
 #[must_use]
-pub(crate) fn is_ahead(hello: &Hello, view: &View) -> bool {
+pub(crate) fn knows_newer_epoch(hello: &Hello, view: &View) -> bool {
     let topology = view.topology();
     topology.group == Some(hello.group)
         && topology.shards.get(&hello.shard).is_none_or(|shard| shard.epoch < hello.epoch)

@@ -132,7 +132,7 @@ async fn admit(core: &Replication, hello: &Hello) -> (Arc<View>, Result<PrimaryR
     loop {
         let view = core.engine.view_snapshot();
         let judged = admission::admit(hello, &view);
-        if judged.is_ok() || !admission::is_ahead(hello, &view) || core.engine.now() >= until {
+        if judged.is_ok() || !admission::knows_newer_epoch(hello, &view) || core.engine.now() >= until {
             return (view, judged);
         }
         tokio::time::sleep(POLL_INTERVAL).await;

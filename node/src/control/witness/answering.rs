@@ -105,7 +105,7 @@ async fn serve(
 }
 
 async fn watch_reports(incarnation: &IncarnationContext, mut states: States) {
-    let mut known = Vec::new();
+    let (mut known, mut in_force) = (Vec::new(), incarnation.in_force.subscribe());
     loop {
         states.mark_unchanged();
         let (reports, next_change) = with_state(incarnation, &states, |state, _, now| {
@@ -120,6 +120,8 @@ async fn watch_reports(incarnation: &IncarnationContext, mut states: States) {
         tokio::select! {
             biased;
             changed = states.changed() => if changed.is_err() { return },
+            // It is also signalled when the node obeys its meta group again.
+            _ = in_force.changed(), if known.is_empty() => {}
             () = tokio::time::sleep(pause), if !known.is_empty() => {}
         }
     }

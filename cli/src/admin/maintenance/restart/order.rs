@@ -32,6 +32,12 @@ pub(super) fn next(
     members: &v1::MembersReply,
     elapsed: Duration,
 ) -> Result<RestartStep, String> {
+    if !view.ahead.is_empty() {
+        return Err(
+            "the meta group lacks changes that data nodes have seen: `capstan check` says what to do"
+                .to_owned(),
+        );
+    }
     if let Some(shard) = view.shards().into_iter().find(|shard| lacks_successor(view, shard, elapsed)) {
         return Err(format!(
             "shard {} has no replica that could take over: a restart would leave its slots unserved. Give it one first: \

@@ -197,14 +197,17 @@ fn contradiction(survey: &Survey) -> Option<String> {
         let seen = StateId { timeline: report.timeline, version: report.version };
         report.group == found.group && found.ancestry_of(seen) == Ancestry::Forked
     };
-    let forked = survey.reports.iter().filter(|(_, report)| is_forked(report));
-    let names = Vec::from_iter(forked.map(|(node, _)| survey.newest.address(*node))).join(",");
-    (!names.is_empty()).then(|| {
+    let (forked, others): (Vec<_>, Vec<_>) = survey.reports.iter().partition(|(_, report)| is_forked(report));
+    let names = |side: &[(&NodeId, &AdoptionReport)]| {
+        Vec::from_iter(side.iter().map(|(node, _)| survey.newest.address(**node))).join(",")
+    };
+    (!forked.is_empty()).then(|| {
         format!(
-            "the nodes have contradicting cluster states, because the meta group was put back from an older copy: {names} \
-             on one side, and those with version {} on the other. Stop the nodes of the side whose data you give up, move \
-             their directories away, and name them with --without",
-            found.version
+            "the nodes have contradicting cluster states, because the meta group was put back from an older copy: {} on \
+             one side, and {} on the other. The nodes that were not put back have the data from before that. Stop the nodes \
+             of the side whose data you give up, move their directories away, and name them with --without",
+            names(&forked),
+            names(&others)
         )
     })
 }

@@ -10,7 +10,7 @@ use crate::args::options::AdminOptions;
 use crate::args::recovery::AdoptArgs;
 use crate::output::Ended;
 use capstan_meta::planner::disks::is_declared_lost;
-use capstan_proto::ids::{GroupId, NodeId};
+use capstan_proto::ids::{GroupId, NodeId, Version};
 use capstan_proto::topology::{Addresses, NodeRow, Topology};
 use capstan_proto::witness::WitnessSet;
 use std::collections::BTreeMap;
@@ -80,7 +80,8 @@ impl Survey {
     ) -> Result<NodeId, Ended> {
         let (mut peer, newest) = (reach(options, at, expected).await?, &self.newest.topology);
         let reply = peer.call(&Request::Account(newest.version)).await?;
-        let refused = |why| Ended::refused(format!("{} {why}", peer.name));
+        let name = peer.name.clone();
+        let refused = |why| Ended::refused(format!("{name} {why}"));
         let (account, news) = AdoptionReport::read(&reply).ok_or_else(|| refused("runs another release"))?;
         let (theirs, ours) = (account.version.generation, newest.version.generation);
         let is_foreign = account.group.zip(newest.group).is_some_and(|(theirs, ours)| theirs != ours);
@@ -91,6 +92,13 @@ impl Survey {
         }
         if account.group == Some(self.group) && !self.is_restored() {
             return Err(refused("knows only the fresh group: name a node of the lost one"));
+        }
+        if is_foreign && self.is_restored() && has_forked(&mut peer, newest).await? {
+            return Err(Ended::refused(format!(
+                "{} has a cluster state that contradicts the adopted one, because the old meta group was put back from an \
+                 older copy. Its data cannot be merged: stop it, move its directory away, and start it on an empty one",
+                peer.name
+            )));
         }
         if let Some(news) = news {
             self.newest.topology = news;
@@ -148,6 +156,14 @@ impl Survey {
         }
         Ok(())
     }
+}
+
+/// Returns whether the cluster state of `peer`, a node of the lost meta group, contradicts the state from which
+/// `restored` was restored (rule `same-lineage`).
+async fn has_forked(peer: &mut Peer, restored: &Topology) -> Result<bool, Ended> {
+    let reply = peer.call(&Request::Account(Version::default())).await?;
+    let state = AdoptionReport::read(&reply).and_then(|(_, state)| state);
+    Ok(state.is_some_and(|state| restored.lineage.contradicts_restored(&state)))
 }
 
 async fn reach(options: &AdminOptions, at: &Addresses, expected: Option<NodeId>) -> Result<Peer, Ended> {
