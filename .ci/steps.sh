@@ -12,9 +12,10 @@ export MAVEN_OPTS=${MAVEN_OPTS:--XX:TieredStopAtLevel=1 -XX:+UseSerialGC} GOFLAG
 # A stall of this machine's disk is no reason for a failover. The Rust harnesses set this themselves; the scripts do not.
 export CAPSTAN_DISK_PATIENCE=0
 target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
-# The steps must find their binaries in that directory, whatever the caller has set.
+# The steps must find their binaries in that directory, whatever the caller's environment says.
 export CARGO_TARGET_DIR=$target
 unset CARGO_BUILD_TARGET CAPSTAN_BINS
+[ -z "${CAPSTAN_BIN:-}" ] || echo "CAPSTAN_BIN is set, so steps may test $CAPSTAN_BIN and not a build of this checkout" >&2
 # `.ci/setup` puts Go and Node.js there if the system's are too old.
 PATH=$target/newer/bin:$PATH
 logs=$target/ci
@@ -98,8 +99,8 @@ failed_need() {
   return 1
 }
 
-# step NAME [NICENESS]: runs a step with its time limit, prints its result and records it. After a failed build it fails at once,
-# because it would test what an earlier build has left.
+# step NAME [NICENESS]: runs a step with its time limit, prints its result and records it. It fails at once if a step that it
+# needs has failed, because it would use what an earlier run has left.
 step() {
   local name=$1 limit=${limit_of[$1]} log=$logs/$1.log start=$SECONDS code=1 cpu_seconds=0 needed p f s report
   if needed=$(failed_need "$name"); then
