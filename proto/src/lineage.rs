@@ -8,6 +8,7 @@
 //! The Raft term could not serve as the id, because terms repeat like versions.
 
 use crate::ids::Version;
+use crate::level::Level;
 use crate::rpc::convert::BadMessage;
 use crate::rpc::v1;
 use crate::topology::Topology;
@@ -75,7 +76,7 @@ impl Lineage {
     /// Returns the lineage after its meta group has restored `last`, the state of a lost group.
     #[must_use]
     pub fn restoring(&self, last: &Topology) -> Self {
-        Self { restored: last.last_states().collect(), ..self.clone() }
+        Self { restored: last.last_states().filter(|_| !last.may_lack_lineage()).collect(), ..self.clone() }
     }
 
     /// Returns whether `late`, a state of the lost group, is neither an ancestor nor a descendant of the state that was
@@ -97,6 +98,13 @@ impl Topology {
     #[must_use]
     pub fn state_id(&self) -> StateId {
         StateId { timeline: self.lineage.current, version: self.version }
+    }
+
+    /// Returns whether this copy of a state may have lost its lineage. The command line of an earlier release leaves the
+    /// lineage out of its backups.
+    #[must_use]
+    pub fn may_lack_lineage(&self) -> bool {
+        self.level >= Level::ELEVENTH && self.lineage.current == TimelineId::default()
     }
 
     /// Returns the last state of each timeline that has led to this state, and then this state.

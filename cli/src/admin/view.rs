@@ -258,6 +258,17 @@ impl View {
         capstan_meta::planner::disks::is_declared_lost(&self.topology, node)
     }
 
+    /// Returns whether `node` is ahead of the meta group, and is a member of a shard that the operator has not given up.
+    pub(crate) fn is_member_ahead(&self, node: NodeId) -> bool {
+        let is_member = |row: &NodeRow| row.shard.is_some() && !self.is_lost(row);
+        self.ahead.contains_key(&node) && self.topology.nodes.get(&node).is_some_and(is_member)
+    }
+
+    /// Returns whether any node is [a member and ahead](Self::is_member_ahead).
+    pub(crate) fn has_member_ahead(&self) -> bool {
+        self.ahead.keys().any(|node| self.is_member_ahead(*node))
+    }
+
     /// Returns the shards, ordered by number.
     pub(crate) fn shards(&self) -> Vec<&ShardRow> {
         let mut shards: Vec<&ShardRow> = self.topology.shards.values().collect();

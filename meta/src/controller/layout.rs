@@ -140,7 +140,7 @@ impl Controller {
         now: BootInstant,
     ) -> Option<NextSteps> {
         // Wait during a rolling restart: the nodes that it has stopped will return.
-        if !leader.ready || leader.restarts.is_under_way(now) {
+        if !leader.ready || leader.restarts.is_under_way(now) || self.has_member_ahead() {
             return None;
         }
         let state = self.raft.state();

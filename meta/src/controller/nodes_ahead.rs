@@ -1,12 +1,13 @@
 //! Refuses the nodes that have seen a cluster state which this meta group lacks (rule `same-lineage`), and
 //! remembers them for `capstan status`.
 //!
-//! Their heartbeats reach neither the lease table nor the planner, so they count as silent. But their shards do not
-//! fail over and autopilot takes no step, because the operator has yet to decide whose data to keep. The record is kept in
-//! memory, because such a node keeps calling for as long as it runs.
+//! Their heartbeats reach neither the lease table nor the planner, so they count as silent. But the leader begins no
+//! failover of their shards, and moves no replica or slot, because the operator has yet to decide whose data to keep.
+//! The record is kept in memory, because such a node keeps calling for as long as it runs.
 
 use super::Controller;
 use crate::lease::StreamId;
+use crate::planner::disks::is_declared_lost;
 use crate::state::NODES_MAX;
 use capstan_proto::env::BootInstant;
 use capstan_proto::ids::{NodeId, ShardId, Version};
@@ -54,11 +55,17 @@ impl Controller {
         ahead.0.values().map(|(report, _)| report.clone()).collect()
     }
 
-    /// Returns the shards of the nodes that are ahead of the meta group.
+    /// Returns the shards that have a member which is ahead of the meta group, and which the operator has not given up.
     pub(super) fn shards_ahead(&self, topology: &Topology) -> Vec<ShardId> {
         let mut ahead = self.nodes_ahead.lock();
         ahead.forget_silent(self.env.clock.boot());
-        ahead.0.keys().filter_map(|node| topology.nodes.get(node)?.shard).collect()
+        let rows = ahead.0.keys().filter_map(|node| topology.nodes.get(node));
+        rows.filter(|row| !is_declared_lost(topology, row)).filter_map(|row| row.shard).collect()
+    }
+
+    /// Returns whether the leader must start no repair or move, because the operator has yet to decide whose data to keep.
+    pub(super) fn has_member_ahead(&self) -> bool {
+        !self.shards_ahead(self.raft.state().topology()).is_empty()
     }
 
     /// Answers the heartbeat of a node that has seen version `seen` of a cluster state that this group lacks.

@@ -26,7 +26,7 @@ impl Controller {
                 // a declared layout is assigning replicas itself.
                 due.filter(|_| !leader.restarts.is_under_way(now) && self.active_plan().is_none())
             });
-            let Some(what) = due.flatten() else { continue };
+            let Some(what) = due.flatten().filter(|_| !self.has_member_ahead()) else { continue };
             let (node, shard) = (what.node, what.to);
             let outcome = self.raft.propose(self.command(leader_id, Operation::MoveReplica(what))).await;
             let why = match outcome {

@@ -109,7 +109,13 @@ impl Controller {
         let state = self.raft.state();
         leader.tidy(&state, now);
         let mut moment = leader.snapshot(&state, self.ttl_max(&state), now);
-        moment.skipped_shards.extend(self.shards_ahead(state.topology()));
+        // A failover that has begun must still end, or its primary would stay stopped.
+        let has_no_failover = |id: &ShardId| {
+            let is_steady =
+                state.topology().shards.get(id).is_some_and(|shard| shard.phase.planned().is_none());
+            is_steady && !leader.asked.contains_key(id)
+        };
+        moment.skipped_shards.extend(self.shards_ahead(state.topology()).into_iter().filter(has_no_failover));
         leader.excuse_silence(&mut moment);
         let mut detector = std::mem::take(&mut leader.detector);
         detector.leader_late_at = leader.lateness.last_late(now).unwrap_or_default();

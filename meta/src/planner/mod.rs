@@ -211,7 +211,8 @@ pub struct View<'a> {
     pub topology: &'a Topology,
     /// The last heartbeat of each node.
     pub heartbeats: &'a BTreeMap<NodeId, LastHeartbeat>,
-    /// Shards to skip, because the outcome of a proposal is not yet known or because they are backing off.
+    /// Shards to skip, because the outcome of a proposal is not yet known, because they are backing off, or because a
+    /// member is ahead of the meta group.
     pub skipped_shards: &'a BTreeSet<ShardId>,
     /// Shards whose primary's grant has expired, by this leader's count. The primary may still be serving on
     /// promises.

@@ -34,7 +34,8 @@ impl OwnTimeline {
         }
         let mut request = [0; 16];
         env.random.fill(&mut request);
-        // With a leader id, it would be rejected if the term changed just now, and the next entry might not be.
+        // With a leader id, it would be rejected if the term changed just now, while the next entry could be
+        // accepted, and would then land in the previous timeline.
         let command = Command {
             request: RequestId(request),
             author: format!("meta {}", leader.node),

@@ -262,9 +262,13 @@ async fn follow_stream(
                 tracing::error!(%error, "this node can no longer follow the cluster state");
                 return Next::Stop;
             }
-            Err(
-                error @ (WatchError::Bad(_) | WatchError::OtherGroup { .. } | WatchError::LowerLevel { .. }),
-            ) => {
+            // The heartbeats notice this too, and log it once.
+            Err(error @ WatchError::LowerLevel { .. }) => {
+                tracing::debug!(address, %error, "cannot apply the received cluster state");
+                incarnation.watch_group.mark_unreachable(address);
+                return Next::Avoid;
+            }
+            Err(error @ (WatchError::Bad(_) | WatchError::OtherGroup { .. })) => {
                 tracing::error!(address, %error, "cannot apply the received cluster state");
                 incarnation.watch_group.mark_unreachable(address);
                 return Next::Reload;

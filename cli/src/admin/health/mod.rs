@@ -73,7 +73,7 @@ pub(super) fn assess(view: &View, members: &v1::MembersReply) -> (Service, Vec<F
         findings.extend(failover_findings(view, members, shard));
     }
     let ownerless = view.unassigned_slots();
-    if ownerless > 0 && !view.topology.nodes.is_empty() && view.ahead.is_empty() {
+    if ownerless > 0 && !view.topology.nodes.is_empty() && !view.has_member_ahead() {
         let what = format!("some keys cannot be read or written: {ownerless} slots belong to no shard");
         let finding = Finding::new(Kind::OwnerlessSlots, Subject::Cluster, what);
         findings.push(finding.advise(match view.topology.shards.is_empty() {

@@ -12,13 +12,13 @@ pub(super) fn finding(view: &View) -> Option<Finding> {
     let newest = view.ahead.values().max_by_key(|node| node.version)?;
     let what = format!(
         "the meta group lacks changes up to version {} that data nodes have seen, as if its directories had been put back \
-         from an older copy, so these nodes ignore it and accept no writes: {}",
+         from an older copy, so these nodes are ahead of it and accept no writes: {}",
         newest.version,
         first_names(view.ahead.values().map(|node| address(&node.addresses)).collect())
     );
     let adopt = format!(
-        "to keep their data, leave them running, move the meta servers' directories away, restart those servers, and run \
-         `capstan adopt {}`",
+        "to keep the data of the nodes that are ahead, leave them running, move the meta servers' directories away, restart \
+         those servers, and run `capstan adopt {}`",
         address(&newest.addresses)
     );
     let others =
@@ -26,8 +26,8 @@ pub(super) fn finding(view: &View) -> Option<Finding> {
     let advice = match Vec::from_iter(others.map(|row| address(&row.addresses))) {
         others if others.is_empty() => adopt,
         others => format!(
-            "other nodes may have the older state ({}), and only one side's data can be kept, so read the manual's entry and \
-             choose a side first. As for the nodes that ignore the group: {adopt}",
+            "other nodes may have the older state ({}), and only one side's data can be kept: first choose a side, as \
+             docs/troubleshoot/disaster-recovery.md explains. Then, {adopt}",
             first_names(others)
         ),
     };
@@ -45,5 +45,5 @@ fn first_names(mut names: Vec<String>) -> String {
 /// Returns whether a member of `shard` is ahead of the meta group. The shard's row is then outdated, so advice that
 /// rests on the row could lose data.
 pub(super) fn is_outdated(view: &View, shard: &ShardRow) -> bool {
-    shard.replicas.iter().chain([&shard.primary]).any(|node| view.ahead.contains_key(node))
+    shard.replicas.iter().chain([&shard.primary]).any(|node| view.is_member_ahead(*node))
 }

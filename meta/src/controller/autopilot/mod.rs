@@ -100,7 +100,7 @@ impl Controller {
         let waiting_ms = pilot.wait_timer.note_round(pending, now).as_millis() as u64;
         let status = v1::AutopilotStatus { waiting_ms, ..status };
         self.publish(leader_id, pilot, LastRound { facts, status, took: self.env.clock.boot().since(began) });
-        if !self.nodes_ahead().is_empty() {
+        if self.has_member_ahead() {
             return false;
         }
         let is_due = |step: &&Step| {

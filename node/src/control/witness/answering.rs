@@ -120,7 +120,7 @@ async fn watch_reports(incarnation: &IncarnationContext, mut states: States) {
         tokio::select! {
             biased;
             changed = states.changed() => if changed.is_err() { return },
-            // It is also signalled when the node obeys its meta group again.
+            // `in_force` is also signalled when the node obeys its meta group again.
             _ = in_force.changed(), if known.is_empty() => {}
             () = tokio::time::sleep(pause), if !known.is_empty() => {}
         }

@@ -32,7 +32,7 @@ pub(super) fn next(
     members: &v1::MembersReply,
     elapsed: Duration,
 ) -> Result<RestartStep, String> {
-    if !view.ahead.is_empty() {
+    if view.has_member_ahead() {
         return Err(
             "the meta group lacks changes that data nodes have seen: `capstan check` says what to do"
                 .to_owned(),

@@ -129,8 +129,8 @@ fn warnings(view: &View, members: &v1::MembersReply) -> Vec<Finding> {
     findings.extend(placement::warnings(view, members));
     findings.extend(view.shards().into_iter().filter_map(|shard| shard_warning(view, shard)));
     findings.extend(health::indexes::findings(view, Severity::Warning));
-    // Autopilot takes a node that is ahead of the meta group for one that is down.
-    if view.ahead.is_empty() {
+    // Autopilot mistakes a node that is ahead of the meta group for one that is down.
+    if !view.has_member_ahead() {
         findings.extend(autopilot::report::warnings(view));
     }
     findings.extend(view.topology.nodes.values().filter_map(|node| node_warning(view, node)));

@@ -195,7 +195,9 @@ fn contradiction(survey: &Survey) -> Option<String> {
     let found = &survey.newest.topology;
     let is_forked = |report: &AdoptionReport| {
         let seen = StateId { timeline: report.timeline, version: report.version };
-        report.group == found.group && found.ancestry_of(seen) == Ancestry::Forked
+        report.group == found.group
+            && !found.may_lack_lineage()
+            && found.ancestry_of(seen) == Ancestry::Forked
     };
     let (forked, others): (Vec<_>, Vec<_>) = survey.reports.iter().partition(|(_, report)| is_forked(report));
     let names = |side: &[(&NodeId, &AdoptionReport)]| {
@@ -204,7 +206,7 @@ fn contradiction(survey: &Survey) -> Option<String> {
     (!forked.is_empty()).then(|| {
         format!(
             "the nodes have contradicting cluster states, because the meta group was put back from an older copy: {} on \
-             one side, and {} on the other. The nodes that were not put back have the data from before that. Stop the nodes \
+             one side, and {} on the other. The nodes that were not put back still have the writes that the copy lacks. Stop the nodes \
              of the side whose data you give up, move their directories away, and name them with --without",
             names(&forked),
             names(&others)

@@ -24,8 +24,7 @@ use crate::args::options::AdminOptions;
 use crate::output::{self, Ended};
 use crate::progress::{Meter, StatusLines};
 use capstan_proto::env::{Clock, RealClock, UnixMs};
-use capstan_proto::level::Level;
-use capstan_proto::lineage::{Ancestry, TimelineId};
+use capstan_proto::lineage::Ancestry;
 use capstan_proto::settings::LOG_RETENTION;
 use capstan_proto::slot::{SLOTS, Slot, SlotRange};
 use capstan_proto::topology::{ShardRow, Topology};
@@ -96,8 +95,9 @@ impl<'a> BackupBuilder<'a> {
                 "the backup is of another meta group, and only that group's nodes have the WAL".to_owned(),
             );
         }
-        if !self.view.ahead.is_empty() {
-            return Some("the meta group was rolled back, so the nodes' WALs contradict each other: see `capstan check`".to_owned());
+        if self.view.ahead.keys().any(|node| topology.nodes.get(node).is_some_and(|row| row.shard.is_some()))
+        {
+            return Some("the meta group was rolled back, so the nodes' WALs may contradict each other: see `capstan check`".to_owned());
         }
         if base.state().is_some_and(|state| is_abandoned(&state, topology)) {
             return Some(
@@ -306,13 +306,10 @@ impl<'a> BackupBuilder<'a> {
 /// Returns whether `present` does not descend from `backed_up`, the cluster state in a backup. The epochs of the backup
 /// may then have been used again, for other writes (rule `same-lineage`).
 fn is_abandoned(backed_up: &Topology, present: &Topology) -> bool {
-    let id = backed_up.state_id();
-    // The command line of an earlier release leaves the lineage out of its backups.
-    let lacks_lineage = backed_up.level >= Level::ELEVENTH && id.timeline == TimelineId::default();
-    match present.ancestry_of(id) {
+    match present.ancestry_of(backed_up.state_id()) {
         Ancestry::Included => false,
         Ancestry::Later => true,
-        Ancestry::Forked => !lacks_lineage,
+        Ancestry::Forked => !backed_up.may_lack_lineage(),
     }
 }
 
