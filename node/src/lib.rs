@@ -34,8 +34,8 @@ pub mod pubsub;
 pub mod server;
 
 pub use capstan_node_engine::{
-    CAPSTAN_VERSION, REDIS_VERSION, backup, config, engine, log, migration, persistence, replication,
-    services, view,
+    CAPSTAN_VERSION, REDIS_VERSION, backup, config, engine, key_moves, log, migration, persistence,
+    replication, services, view,
 };
 pub use capstan_node_resp::{self as resp, key, numbers};
 pub use capstan_node_store::{self as store, rdb};

@@ -62,6 +62,7 @@ mod eviction;
 mod faults;
 mod hash_fields;
 mod holders;
+mod key_moves;
 mod load;
 mod marks;
 mod matrix;

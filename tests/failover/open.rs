@@ -44,15 +44,17 @@ fn open_slot_survives_failovers_of_both_shards() {
 #[ignore = "slow"]
 fn migrate_keeps_a_key_until_the_replica_of_its_target_has_it() {
     let cluster = Cluster::with_long_lease(Shape { shards: 2, replicas: 1, meta: 1 });
-    let (from, target, key) = (cluster.shard(1).primary, cluster.shard(2), key_in(7));
+    let (from, target) = (cluster.shard(1).primary, cluster.shard(2));
     let (to, replica) = (target.primary, cluster.worker(target.replicas[0]));
     let set = |port, how: &str, other| {
         ask(port, &format!("CLUSTER SETSLOT 7 {how} {}", ask(other, "CLUSTER MYID")))
     };
-    let migrate = |host: &str, timeout_ms: u64, login: &str| {
+    let migrate = |host: &str, key: &str, timeout_ms: u64, login: &str| {
         ask(from, &format!("MIGRATE {host} {to} {key} 0 {timeout_ms} REPLACE{login}"))
     };
-    assert_eq!(ask(from, &format!("SET {key} value")), "+OK");
+    // Each MIGRATE needs a key of its own, because a failed one holds its keys until the replica answers.
+    let keys = ["1", "2", "3"].map(|suffix| key_in(7) + suffix);
+    keys.iter().for_each(|key| assert_eq!(ask(from, &format!("SET {key} value")), "+OK"));
     cluster.wait("a user that may not ask for the target's id", || {
         ask(from, "ACL SETUSER mover on >secret ~* +@all -cluster") == "+OK"
     });
@@ -61,15 +63,14 @@ fn migrate_keeps_a_key_until_the_replica_of_its_target_has_it() {
     assert_eq!(set(from, "MIGRATING", to), "+OK");
 
     pause(replica);
-    for (host, login) in [("127.0.0.1", ""), ("localhost", ""), ("localhost", " AUTH2 mover secret")] {
-        // On a slow machine, an earlier step of MIGRATE may time out.
-        let reply = cluster
-            .wait_for("a reply", || Some(migrate(host, 500, login)).filter(|it| !it.starts_with("-IOERR")));
+    let ways = [("127.0.0.1", ""), ("localhost", ""), ("localhost", " AUTH2 mover secret")];
+    for ((host, login), key) in ways.into_iter().zip(&keys) {
+        let reply = migrate(host, key, 3000, login);
         assert!(reply.contains("the target has not replicated the keys"), "{host}{login}: {reply}");
     }
     signal(replica, Signal::CONT);
-    assert_eq!(ask(from, &format!("GET {key}")), "value");
-    assert_eq!(migrate("localhost", 15_000, ""), "+OK");
+    assert_eq!(ask(from, &format!("GET {}", keys[0])), "value");
+    assert_eq!(migrate("localhost", &keys[0], 15_000, ""), "+OK");
 }
 
 #[test]

@@ -11,6 +11,7 @@ mod epochs;
 mod explore;
 mod failover;
 mod in_sync;
+mod key_moves;
 mod leases;
 mod migrations;
 mod standby;

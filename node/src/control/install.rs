@@ -103,6 +103,7 @@ pub(crate) async fn run(incarnation: Arc<IncarnationContext>, mut states: watch:
                 incarnation.core.engine.set_log_shard(primary_role.shard);
             });
         }
+        incarnation.core.services.key_moves.follow(&topology, primary_role);
         slot_handoff::begin(&incarnation.core.engine, &topology, incarnation.node);
         incarnation.core.promoting.store(is_new_role && primary_role.is_some(), SeqCst);
         let steps = role::steps_in(&topology, incarnation.node, &before, &duty, succession);

@@ -18,6 +18,7 @@ use crate::metrics::slow::SlowCommands;
 use crate::metrics::trace::ServingTrace;
 use capstan_node_engine::config::Config;
 use capstan_node_engine::engine::Engine;
+use capstan_node_engine::key_moves::KeyMoves;
 use capstan_node_engine::migration::Migrations;
 use capstan_node_engine::persistence::Persistence;
 use capstan_node_engine::replication::Replication;
@@ -42,6 +43,8 @@ pub struct NodeCore {
     pub replication: Arc<Replication>,
     /// Slot migrations.
     pub migrations: Arc<Migrations>,
+    /// The moves of single keys to and from other shards.
+    pub(crate) key_moves: Arc<KeyMoves>,
     /// The node's interaction with the meta group.
     pub control: Arc<Control>,
     /// The connected clients.

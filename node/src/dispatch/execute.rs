@@ -254,7 +254,9 @@ fn attempt(
     }
     let locked = ctx.data.locked();
     if runs_scripts {
-        locked.all().try_for_each(|lane| locks::has_no_moving_keys(lane, *now))?;
+        let slot =
+            call.keys.first().map(|key| key.slot).or_else(|| super::queue::first_checked_slot(ctx.session));
+        locked.all().try_for_each(|lane| locks::has_no_moving_keys(ctx.session, lane, slot, *now))?;
         if core.engine.is_following() {
             standby::hold_scripts(core, ctx.session, spec, call.args, *now)?;
         }

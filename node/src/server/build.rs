@@ -72,6 +72,7 @@ impl NodeCore {
                 disk: control.services.disk.clone(),
                 replication: control.services.replication.clone(),
                 migrations: control.services.migrations.clone(),
+                key_moves: control.services.key_moves.clone(),
                 clients: control.clients.clone(),
                 blocking: control.blocking.clone(),
                 control,

@@ -73,6 +73,7 @@ pub(super) async fn run(core: Arc<NodeCore>) {
             core.acl.sweep(core.now());
             capstan_node_engine::persistence::saving::save_if_due(&core.disk);
             core.targets.sweep(core.now());
+            core.key_moves.sweep(core.now());
             core.search.sweep(core.now());
         }
         if count.is_multiple_of(RECLAIM_TICKS) {

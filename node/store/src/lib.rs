@@ -14,6 +14,7 @@ pub mod command_stream;
 pub mod compaction;
 pub(crate) mod counters;
 pub mod deferred_cleanup;
+pub mod digest;
 pub mod edit;
 pub mod effect;
 pub mod entries;

@@ -1,27 +1,65 @@
 //! Keys that MIGRATE is sending to another server. Writes to them wait for a limited time, while reads
 //! proceed.
 //!
-//! The wait only avoids wasting the transfer. Safety does not depend on it: at the end of the transfer, a key
-//! is removed only if it has not changed since it was sent ([`super::watch`]).
+//! Towards another server, the wait only avoids wasting the transfer: at its end, a key is removed only if it has
+//! not changed since it was sent ([`super::watch`]). A transfer within the cluster is *binding*: no write may pass it,
+//! so a write that has waited for too long is refused (rule `one-copy-counts`).
 
+use capstan_base::slot::Slot;
 use capstan_base::time::{BootInstant, Clock};
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::time::Duration;
 use tokio::sync::watch;
+
+/// Maximum time that a command waits for a transfer, whatever MIGRATE's timeout.
+pub const WAIT_MAX: Duration = Duration::from_secs(10);
 
 /// One MIGRATE in progress, which writers to its keys wait for. It lasts from before the first key is sent
 /// until this node has either removed the keys or decided to keep them.
 #[derive(Debug)]
 pub struct KeyTransfer {
-    /// The time after which writers stop waiting.
+    /// The time after which writers pass, unless the transfer is binding.
     until: BootInstant,
+    is_binding: AtomicBool,
+    /// The slot of all the keys, if the transfer began as a binding one.
+    slot: Option<Slot>,
     over: watch::Sender<bool>,
 }
 
 impl KeyTransfer {
+    /// Creates a transfer that writers wait for no longer than `until`.
     #[must_use]
     pub fn new(until: BootInstant) -> Arc<Self> {
-        Arc::new(Self { until, over: watch::Sender::new(false) })
+        Arc::new(Self {
+            until,
+            is_binding: AtomicBool::new(false),
+            slot: None,
+            over: watch::Sender::new(false),
+        })
+    }
+
+    /// Creates a binding transfer of keys in `slot`. `until` applies only after [`Self::unbind`].
+    #[must_use]
+    pub fn binding(slot: Slot, until: BootInstant) -> Arc<Self> {
+        Arc::new(Self {
+            until,
+            is_binding: AtomicBool::new(true),
+            slot: Some(slot),
+            over: watch::Sender::new(false),
+        })
+    }
+
+    /// Lets writers pass after the transfer's time limit, because its target is not in this cluster.
+    pub fn unbind(&self) {
+        self.is_binding.store(false, SeqCst);
+        self.over.send_modify(|_| ());
+    }
+
+    #[must_use]
+    pub fn is_binding(&self) -> bool {
+        self.is_binding.load(SeqCst)
     }
 
     /// Ends the transfer and wakes the waiting writers.
@@ -30,15 +68,20 @@ impl KeyTransfer {
     }
 
     fn is_waited_for(&self, now: BootInstant) -> bool {
-        now < self.until && !*self.over.borrow()
+        (now < self.until || self.is_binding()) && !*self.over.borrow()
     }
 
-    /// Waits until the transfer ends or its time limit passes.
-    pub async fn wait(&self, clock: &dyn Clock) {
+    /// Waits until a command should check its keys again. Returns `false` if the transfer is binding and has not ended
+    /// within [`WAIT_MAX`].
+    pub async fn wait(&self, clock: &dyn Clock) -> bool {
         let mut over = self.over.subscribe();
-        let left = self.until.since(clock.boot());
-        // Whether the wait timed out does not matter, because the waiting command checks its key again.
-        let _ = tokio::time::timeout(left, over.wait_for(|over| *over)).await;
+        if self.is_binding() {
+            return tokio::time::timeout(WAIT_MAX, over.wait_for(|over| *over || !self.is_binding()))
+                .await
+                .is_ok();
+        }
+        let _ = tokio::time::timeout(self.until.since(clock.boot()), over.wait_for(|over| *over)).await;
+        true
     }
 }
 
@@ -68,11 +111,13 @@ impl Moving {
         self.by_hash.is_empty()
     }
 
-    /// Returns one of the transfers that writers must wait for, if there is any. Used for a script, which may
-    /// write to any key.
+    /// Returns one of the transfers that writers must wait for, if there is any that may have keys in `slot`.
+    /// Used for a script, which may write to any key. `None` stands for any slot.
     #[must_use]
-    pub fn any_transfer(&self, now: BootInstant) -> Option<&Arc<KeyTransfer>> {
-        self.by_hash.values().find(|transfer| transfer.is_waited_for(now))
+    pub fn any_transfer(&self, slot: Option<Slot>, now: BootInstant) -> Option<&Arc<KeyTransfer>> {
+        let may_concern =
+            |transfer: &KeyTransfer| slot.zip(transfer.slot).is_none_or(|(one, other)| one == other);
+        self.by_hash.values().find(|transfer| may_concern(transfer) && transfer.is_waited_for(now))
     }
 
     /// Registers a key as part of `transfer`.
@@ -92,6 +137,17 @@ impl Moving {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn binding_transfer_has_no_time_limit_and_concerns_only_its_slot() {
+        let [slot, other] = [5, 9].map(|number| Slot::new(number).expect("a slot"));
+        let (transfer, mut moving) = (KeyTransfer::binding(slot, BootInstant(10)), Moving::default());
+        moving.add(1, &transfer);
+        let is_held = |slot| moving.any_transfer(slot, BootInstant(11)).is_some();
+        assert_eq!([Some(slot), None, Some(other)].map(is_held), [true, true, false]);
+        transfer.unbind();
+        assert!(!is_held(Some(slot)));
+    }
 
     #[test]
     fn writes_wait_until_the_transfer_ends_or_times_out() {

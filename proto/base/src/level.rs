@@ -85,7 +85,8 @@ impl Level {
     ///
     /// An operator's migration pauses autopilot if it empties a shard that autopilot would refill.
     pub const TENTH: Self = Self(10);
-    /// Adds the lineage of the cluster state, and the command that begins a timeline.
+    /// Adds the lineage of the cluster state, and the command that begins a timeline. Adds tickets on the keys
+    /// that MIGRATE sends within the cluster, and the requests about those keys on the peer port.
     pub const ELEVENTH: Self = Self(11);
     /// The highest level that this build supports.
     pub const NEWEST: Self = Self::ELEVENTH;

@@ -126,6 +126,9 @@ pub enum Rule {
     ResumeFromSameData = 42,
     /// Rule `same-lineage`: a meta group answers a node only if it has the cluster state that the node has seen.
     SameLineage = 43,
+    /// Rule `one-copy-counts`: while a key that MIGRATE has sent may exist in two shards, its sender holds back
+    /// writes to it.
+    OneCopyCounts = 44,
 }
 
 impl Rule {
@@ -174,11 +177,12 @@ impl Rule {
             Self::SourceDecides => "source-decides",
             Self::ResumeFromSameData => "resume-from-same-data",
             Self::SameLineage => "same-lineage",
+            Self::OneCopyCounts => "one-copy-counts",
         }
     }
 }
 
-/// A defect that can be injected into a debug build, to show that the consistency checker finds it.
+/// A defect that can be injected into a debug build, to show that the consistency checker or a test finds it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Break {
     /// A primary executes commands and replies without checking its lease.
@@ -198,12 +202,16 @@ pub enum Break {
     OnePromise,
     /// A search counts the slots that it has asked a shard for, and not those that the shard has answered for.
     SearchSkipsSlots,
+    /// A meta group gives orders to nodes that have seen a cluster state which it lacks.
+    AnyLineage,
+    /// MIGRATE leaves keys in both shards after a failure, and a new primary serves them at once.
+    UnsettledKeys,
 }
 
 /// Each injectable defect, with its name and the rules that it switches off. A defect that needs more than a
 /// disabled rule is injected by code that checks [`Rules::is_broken`].
 #[cfg(debug_assertions)]
-const BREAKS: [(&str, Break, &[Rule]); 8] = [
+const BREAKS: [(&str, Break, &[Rule]); 10] = [
     ("no-lease-check", Break::NoLeaseCheck, &[Rule::CheckUnderLaneLock, Rule::CheckBeforeReply]),
     ("no-grace-period", Break::NoGracePeriod, &[Rule::NewLeaderWaits]),
     ("reply-before-in-sync", Break::ReplyBeforeInSync, &[Rule::RepliesWaitForInSync]),
@@ -212,6 +220,8 @@ const BREAKS: [(&str, Break, &[Rule]); 8] = [
     ("old-epoch-acknowledgement", Break::OldEpochAcknowledgement, &[Rule::AcknowledgementsNameTheirEpoch]),
     ("one-promise", Break::OnePromise, &[Rule::PromisesFromAll]),
     ("search-skips-slots", Break::SearchSkipsSlots, &[]),
+    ("any-lineage", Break::AnyLineage, &[Rule::SameLineage]),
+    ("unsettled-keys", Break::UnsettledKeys, &[Rule::OneCopyCounts]),
 ];
 
 /// The set of rules in force. In a release build, [`Rules::ALL`] is the only possible value.

@@ -101,7 +101,8 @@ fn source_migrates_no_key_while_a_replica_of_the_target_is_down() {
         assert!(answer.starts_with('-'), "{answer}");
         answer.contains("a cluster with a standby needs all of them")
     });
-    assert_eq!(reply(from, &format!("GET {key}")), "value");
+    assert_eq!(reply(from, &format!("GETDEL {key}")), "value");
+    assert_eq!(tell(local(target.primary), "CLUSTER COUNTKEYSINSLOT 0").expect("a reply"), ":0");
 }
 
 #[test]

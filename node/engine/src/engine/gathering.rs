@@ -4,13 +4,16 @@
 //! `redis-cli --cluster fix` finishes an interrupted move by closing or claiming the slot, and only then
 //! fetches the keys from other nodes. In between, the owner would report those keys as missing, and a write
 //! would create a duplicate key. So the commands that start this sequence keep the slot open on this node,
-//! for as long as their connection keeps working on that slot and a key moves within each `hold-limit`. This
-//! state is not in the cluster state, so it is lost in a failover.
+//! for as long as their connection keeps working on that slot and a key moves within each `hold-limit`. If the
+//! tool has claimed a slot that was migrating, the slot stays open until the other shard has no keys left in it, even
+//! without the tool. This state is not in the cluster state, so it is lost in a failover.
 
 use crate::engine::Engine;
 use crate::view::View;
 use crate::view::slot_pause::PauseUntil;
 use capstan_node_store::Access;
+use capstan_proto::env::BoxFuture;
+use capstan_proto::ids::ShardId;
 use capstan_proto::settings::HOLD_LIMIT;
 use capstan_proto::slot::{Slot, SlotRange};
 use parking_lot::Mutex;
@@ -64,13 +67,20 @@ impl Gatherings {
 #[derive(Debug)]
 pub struct Gathering {
     pub slot: Slot,
+    /// The other shard of the key-by-key migration that the tool is ending, if there was one.
+    pub other_shard: Option<ShardId>,
     _keep_alive: oneshot::Sender<()>,
 }
 
 impl Gathering {
     /// Treats `slot` as open, so that commands for its missing keys wait, until the guard is dropped or no
-    /// key has moved for `hold-limit`. It has no effect on a standalone node.
-    pub fn begin(core: &Arc<Engine>, slot: Slot) -> Self {
+    /// key has moved for `hold-limit`, and then until `remaining_keys` completes. It has no effect on a standalone node.
+    pub fn begin(
+        core: &Arc<Engine>,
+        slot: Slot,
+        other_shard: Option<ShardId>,
+        remaining_keys: Option<BoxFuture<'static, ()>>,
+    ) -> Self {
         let shared = Arc::clone(core);
         let number = core.gatherings.begun.fetch_add(1, Ordering::Relaxed);
         let (until, slots) =
@@ -84,14 +94,17 @@ impl Gathering {
                 biased;
                 _ = dropped => {}
                 () = until_stalled(&shared, number) => {
-                    tracing::warn!(%slot, "the migration of this slot has made no progress for hold-limit: keys on the other shard count as missing");
+                    tracing::warn!(%slot, "the migration of this slot has made no progress for hold-limit: `capstan repair` finishes it");
                 }
+            }
+            if let Some(remaining_keys) = remaining_keys {
+                remaining_keys.await;
             }
             shared.gatherings.slots.lock().remove(&number);
             shared.update_slot_access();
             shared.pauses.end(until);
         });
-        Self { slot, _keep_alive: _goes_on }
+        Self { slot, other_shard, _keep_alive: _goes_on }
     }
 }
 

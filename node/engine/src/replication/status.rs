@@ -3,13 +3,16 @@
 use super::receiver::LinkError;
 use crate::engine::Engine;
 use crate::persistence::Persistence;
-use capstan_proto::auth::Secret;
-use capstan_proto::env::BootInstant;
+use capstan_proto::auth::{Secret, Service};
+use capstan_proto::env::{BootInstant, Stream};
 use capstan_proto::ids::{NodeId, Position, ShardEpoch};
+use capstan_proto::rpc::transport;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
+use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
+use tokio::io::AsyncWriteExt;
 
 /// The status of a replica's link to its primary.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -139,6 +142,15 @@ impl Replication {
     #[must_use]
     pub fn secret(&self) -> Secret {
         self.secret.get().cloned().unwrap_or_default()
+    }
+
+    /// Connects to the peer port of `node`, authenticates, and sends `opening`.
+    pub(crate) async fn dial(&self, node: NodeId, opening: &[u8]) -> io::Result<Stream> {
+        let address = super::receiver::address(self, node)
+            .ok_or_else(|| io::Error::other("the node is not in the cluster state"))?;
+        let mut stream = transport::dial(&self.engine.env, Service::Peer, &self.secret(), &address).await?;
+        stream.write_all(opening).await?;
+        Ok(stream)
     }
 
     /// Returns the status of the link to the primary.

@@ -8,16 +8,11 @@ pub mod witness_link;
 
 use crate::backup::Backups;
 use crate::engine::Engine;
+use crate::key_moves::KeyMoves;
 use crate::migration::Migrations;
 use crate::persistence::{Frontend, Persistence};
-use crate::replication::{Replication, receiver, urge_replicas};
-use capstan_proto::auth::Service;
-use capstan_proto::env::Stream;
-use capstan_proto::ids::NodeId;
-use capstan_proto::rpc::transport;
-use std::io;
+use crate::replication::{Replication, urge_replicas};
 use std::sync::{Arc, Weak};
-use tokio::io::AsyncWriteExt;
 
 /// The parts of a data node that the control path builds on: the engine, persistence, replication, migration
 /// and backup.
@@ -31,6 +26,8 @@ pub struct Services {
     pub replication: Arc<Replication>,
     /// Slot migrations.
     pub migrations: Arc<Migrations>,
+    /// The moves of single keys to and from other shards.
+    pub key_moves: Arc<KeyMoves>,
     pub(crate) backups: Arc<Backups>,
     /// The data path to or from the other cluster of a pair.
     pub standby: Arc<crate::standby::Standby>,
@@ -54,6 +51,7 @@ impl Services {
         let backups = Backups { engine: engine.clone(), disk: disk.clone(), restoring };
         Arc::new(Self {
             standby: crate::standby::Standby::new(disk.clone()),
+            key_moves: KeyMoves::new(replication.clone()),
             engine,
             disk,
             replication,
@@ -63,16 +61,6 @@ impl Services {
             searcher: Default::default(),
             witness_links: Default::default(),
         })
-    }
-
-    /// Connects to the peer port of `node`, authenticates, and sends `opening`.
-    async fn dial(&self, node: NodeId, opening: &[u8]) -> io::Result<Stream> {
-        let address = receiver::address(&self.replication, node)
-            .ok_or_else(|| io::Error::other("the node is not in the cluster state"))?;
-        let mut stream =
-            transport::dial(&self.engine.env, Service::Peer, &self.replication.secret(), &address).await?;
-        stream.write_all(opening).await?;
-        Ok(stream)
     }
 
     /// Creates a node without the command and client layers.

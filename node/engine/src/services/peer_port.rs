@@ -1,5 +1,5 @@
 //! The peer port: accepts connections from other nodes, authenticates them, and passes each to replication,
-//! migration, backup, search, pub/sub or the witness on the control thread.
+//! migration, key moves, backup, search, pub/sub or the witness on the control thread.
 //!
 //! Without a cluster secret it listens on loopback only. Slow or idle peers are disconnected by the timeouts
 //! of the handshake and the session, and no peer can make the listener fail.
@@ -7,6 +7,7 @@
 use crate::config::{Key, PEER_PORT_OFFSET};
 use crate::engine::addresses;
 use crate::engine::awake;
+use crate::key_moves;
 use crate::log::FollowerOut;
 use crate::migration::source;
 use crate::replication::session::{self, HELLO_TIMEOUT, SessionError};
@@ -154,6 +155,12 @@ pub(crate) async fn serve(
             let received = inbox.buffer_mut().split_off(search_link::OPENING.len());
             return searcher.serve(read.unsplit(write), received).await.into();
         }
+        Ok(Ok(None)) if inbox.buffer_mut().starts_with(&key_moves::link::OPENING) => {
+            let received = inbox.buffer_mut().split_off(key_moves::link::OPENING.len());
+            let Err(error) =
+                Box::pin(key_moves::link::serve(&core.key_moves, read.unsplit(write), received)).await;
+            return error.into();
+        }
         Ok(Ok(None)) => {
             let Ok(_place) = sessions.try_acquire() else { return Refusal::Full.into() };
             return Box::pin(crate::backup::session::serve(&core.backups, read.unsplit(write))).await.into();
@@ -182,8 +189,8 @@ enum FirstMessage {
     Target(MigrationRequest),
 }
 
-/// Reads the peer's first message. Returns `None` for an admin command, and for a pub/sub, search or
-/// witness link, whose opening bytes stay in `inbox`.
+/// Reads the peer's first message. Returns `None` for an admin command, and for a pub/sub, search,
+/// witness or key move link, whose opening bytes stay in `inbox`.
 async fn read_first_message(
     read: &mut ReadHalf<Stream>,
     inbox: &mut Inbox,
@@ -192,7 +199,7 @@ async fn read_first_message(
         if read.read_buf(inbox.buffer_mut()).await? == 0 {
             return Err(SessionError::Closed);
         }
-        if [OPENING, search_link::OPENING, witness_link::OPENING]
+        if [OPENING, search_link::OPENING, witness_link::OPENING, key_moves::link::OPENING]
             .iter()
             .any(|opening| inbox.buffer_mut().starts_with(opening))
         {

@@ -21,5 +21,5 @@ pub trait Subscribers: Send + Sync {
 
 /// Opens a pub/sub link to `node`: connects to its peer port, authenticates, and sends `OPENING`.
 pub async fn dial(core: &Services, node: NodeId) -> io::Result<Stream> {
-    core.dial(node, &OPENING).await
+    core.replication.dial(node, &OPENING).await
 }

@@ -20,5 +20,5 @@ pub trait Searcher: Send + Sync {
 
 /// Opens a search link to `node`.
 pub async fn dial(core: &Services, node: NodeId) -> io::Result<Stream> {
-    core.dial(node, &OPENING).await
+    core.replication.dial(node, &OPENING).await
 }

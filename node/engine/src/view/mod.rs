@@ -349,7 +349,7 @@ impl View {
     }
 
     /// Returns whether this node is a primary that accepts writes.
-    pub(super) fn serves_its_shard(&self) -> bool {
+    pub(crate) fn serves_its_shard(&self) -> bool {
         let led = self.shard().filter(|shard| self.leads(shard));
         self.is_up() && !self.is_following() && led.is_some_and(|shard| shard.phase == ShardPhase::Steady)
     }

@@ -20,6 +20,7 @@ use capstan_node_engine::engine::gathering::Gathering;
 use capstan_node_engine::view::{View, ViewSource};
 use capstan_node_resp::args::OwnedArgs;
 use capstan_node_resp::{Error, Reply, Resp};
+use capstan_proto::env::BoxFuture;
 use capstan_proto::rpc::v1::asked::Ask;
 use std::sync::Arc;
 use std::time::Duration;
@@ -157,10 +158,21 @@ async fn propose_all(admin: &Proposer, name: &str, verbs: Vec<MetaRequest>) -> R
 /// about to move that slot's keys to one node. Called before a subcommand runs, or before a transaction that
 /// starts with it.
 pub(crate) fn may_gather(ctx: &mut Ctx<'_>, args: Args<'_>) {
-    if let Some(slot) = slots::gathered(&ctx.core.engine.view_now(), args) {
-        let registered = ctx.core.control.admin.get().and_then(|admin| admin.core().ok());
-        ctx.session.gathering = registered.map(|core| Gathering::begin(&core.engine, slot));
-    }
+    let view = ctx.core.engine.view_now();
+    let Some(slot) = slots::gathered(&view, args) else { return };
+    // The tool sends SETSLOT STABLE only to the future owner, and then claims the slot with DELSLOTS and ADDSLOTS.
+    let earlier = ctx.session.gathering.as_ref().filter(|earlier| earlier.slot == slot);
+    let (other_shard, claimed_from) = match args.is(1, "DELSLOTS") {
+        true => (None, earlier.and_then(|earlier| earlier.other_shard)),
+        false => (slots::other_shard(&view, slot), None),
+    };
+    let key_moves = Some(Arc::clone(&ctx.core.key_moves)).filter(|moves| moves.is_in_force(view.topology()));
+    let remaining_keys = key_moves
+        .zip(claimed_from)
+        .map(|(moves, other)| Box::pin(moves.until_gathered(slot, other)) as BoxFuture<'static, ()>);
+    let registered = ctx.core.control.admin.get().and_then(|admin| admin.core().ok());
+    ctx.session.gathering =
+        registered.map(|core| Gathering::begin(&core.engine, slot, other_shard, remaining_keys));
 }
 
 /// Runs a transaction that consists only of cluster changes, and returns its deferred reply. Returns `None`

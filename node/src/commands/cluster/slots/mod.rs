@@ -7,6 +7,7 @@
 
 use super::change::{ChangeAction, ChangeRequest};
 use crate::commands::Args;
+use crate::commands::framework::invoke::locks::UNSETTLED;
 use crate::control::admin::{Done, MetaRequest};
 use crate::control::propose::fresh_shard;
 use bytes::Bytes;
@@ -214,6 +215,14 @@ pub(super) fn set(request: &ChangeRequest<'_>) -> Result<ChangeAction, Error> {
         let opened = v1::OpenedSlot { slot: number, migrating_to, importing_from };
         ChangeAction::Propose(vec![request.for_this_node(Ask::Open(opened))])
     };
+    // Until a new primary has settled the slot, only the target knows which of its keys are outdated.
+    if let Some(Mark::Migrating { to }) = mark
+        && args.is(3, "STABLE")
+        && request.core.key_moves.unsettled(slot).is_some()
+        && is_reachable(view, *to)
+    {
+        return Err(Error::Custom(UNSETTLED.into()));
+    }
     match args.len() {
         5 if args.is(3, "MIGRATING") => {
             if !is_mine {
@@ -247,6 +256,16 @@ pub(super) fn set(request: &ChangeRequest<'_>) -> Result<ChangeAction, Error> {
     }
 }
 
+/// Returns whether the primary of `shard` has not failed.
+fn is_reachable(view: &View, shard: ShardId) -> bool {
+    let topology = view.topology();
+    topology
+        .shards
+        .get(&shard)
+        .and_then(|shard| topology.nodes.get(&shard.primary))
+        .is_some_and(|row| !row.is_failed())
+}
+
 /// Returns the slot whose keys `redis-cli --cluster fix` may move to one node after this subcommand, if any.
 /// There are two cases:
 ///
@@ -260,6 +279,14 @@ pub(super) fn gathered(view: &View, args: Args<'_>) -> Option<Slot> {
     let slot = read(args.at(2)).ok()?;
     let is_open_elsewhere = || view.topology().open.keys().any(|(open, at)| *open == slot && *at != here);
     (gives_up || is_open_elsewhere()).then_some(slot)
+}
+
+/// Returns the other shard, if this node's shard is the source or the target of a key-by-key migration of `slot`.
+pub(super) fn other_shard(view: &View, slot: Slot) -> Option<ShardId> {
+    let topology = view.topology();
+    let (here, source) = (view.shard()?.id, topology.owner(slot)?);
+    let Mark::Migrating { to: target } = *topology.open.get(&(slot, source))? else { return None };
+    [(source, target), (target, source)].into_iter().find(|(one, _)| *one == here).map(|(_, other)| other)
 }
 
 /// Returns the id and the shard of the node named in the last argument of SETSLOT. Fails if the node is a

@@ -19,6 +19,10 @@ use capstan_proto::rules::Rule;
 use capstan_proto::slot::Slot;
 use std::sync::Arc;
 
+/// The error for a command whose key has been between two shards for too long.
+pub(crate) const UNSETTLED: &str =
+    "TRYAGAIN The slot is migrating, and a node of its source or its target has not answered yet";
+
 /// A set of lanes.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct LaneSet([u64; LANES_MAX / 64]);
@@ -118,7 +122,10 @@ pub(crate) fn may_touch(
             if let Some(transfer) = lane.moving.transfer_of(key.hash, now.boot)
                 && spec.flags.contains(Flags::WRITE)
             {
-                return Err(WaitReason::Moving(transfer.clone()).into());
+                return Err(wait_for(session, transfer));
+            }
+            if access.is_open() {
+                is_settled(core, session, key.slot)?;
             }
             core.engine.report.served(now.boot);
             Ok(access)
@@ -167,13 +174,31 @@ pub(crate) fn may_touch(
     }
 }
 
-/// Returns a refusal that makes a script wait, if MIGRATE is transferring any key of `lane`. A script may
-/// write any key of its lanes and cannot wait once it runs, so this is checked before it starts.
+/// Returns a refusal that makes a script wait, if MIGRATE is transferring any key of `lane` that may be in `slot`. A
+/// script may write any key of its slots and cannot wait once it runs, so this is checked before it starts.
 #[inline]
-pub(crate) fn has_no_moving_keys(lane: &LaneGuard<'_>, now: Now) -> Result<(), Refused> {
-    lane.moving
-        .any_transfer(now.boot)
-        .map_or(Ok(()), |transfer| Err(WaitReason::Moving(transfer.clone()).into()))
+pub(crate) fn has_no_moving_keys(
+    session: &Session,
+    lane: &LaneGuard<'_>,
+    slot: Option<Slot>,
+    now: Now,
+) -> Result<(), Refused> {
+    lane.moving.any_transfer(slot, now.boot).map_or(Ok(()), |transfer| Err(wait_for(session, transfer)))
+}
+
+/// Checks that this node knows which keys of the open `slot` it has to serve (rule `one-copy-counts`).
+#[cold]
+pub(crate) fn is_settled(core: &NodeCore, session: &Session, slot: Slot) -> Result<(), Refused> {
+    core.key_moves.unsettled(slot).map_or(Ok(()), |hold| Err(wait_for(session, &hold)))
+}
+
+/// Makes a command wait for `transfer`, or refuses it if it has already waited in vain.
+#[cold]
+fn wait_for(session: &Session, transfer: &Arc<KeyTransfer>) -> Refused {
+    match session.has_waited_for_transfer && transfer.is_binding() {
+        true => Error::Custom(UNSETTLED.into()).into(),
+        false => WaitReason::Moving(transfer.clone()).into(),
+    }
 }
 
 /// Checks that a command which unlocked its lanes to wait may continue on `slot`. The lease must be valid,

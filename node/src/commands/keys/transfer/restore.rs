@@ -3,6 +3,7 @@
 use crate::commands::framework::registered::check_room_for;
 use crate::commands::framework::work::Value;
 use crate::commands::{Args, Ctx, Outcome};
+use capstan_node_engine::key_moves::Ticket;
 use capstan_node_resp::Error;
 use capstan_node_store::events::Class;
 use capstan_node_store::rdb::decode::TargetKey;
@@ -15,17 +16,21 @@ use std::time::Duration;
 /// The number of string bytes that cost as much work as one typical collection element.
 const BYTES_PER_ELEMENT: usize = 32;
 
+const OUTDATED_TICKET: &str = "this MIGRATE was withdrawn, or one of its shards has a new primary: repeat it";
+
 struct Options {
     replace: bool,
     /// ABSTTL: the TTL argument is a Unix time in milliseconds.
     absolute: bool,
     idle: Option<Duration>,
     frequency: Option<u8>,
+    /// TICKET, with which a MIGRATE of this cluster identifies its move.
+    ticket: Option<Ticket>,
 }
 
 impl Options {
     fn read(args: Args<'_>) -> Result<Self, Error> {
-        let mut options = Self { replace: false, absolute: false, idle: None, frequency: None };
+        let mut options = Self { replace: false, absolute: false, idle: None, frequency: None, ticket: None };
         let mut at = 4;
         while at < args.len() {
             let has_more = at + 1 < args.len();
@@ -43,6 +48,9 @@ impl Options {
                 let counter = u8::try_from(args.int(at)?)
                     .map_err(|_| Error::err("Invalid FREQ value, must be >= 0 and <= 255"))?;
                 options.frequency = Some(counter);
+            } else if args.is(at, "TICKET") && has_more {
+                at += 1;
+                options.ticket = Some(Ticket::parse(args.at(at)).ok_or(Error::Syntax)?);
             } else {
                 return Err(Error::Syntax);
             }
@@ -66,6 +74,9 @@ impl Options {
 pub(super) fn restore(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let options = Options::read(args)?;
     let key = args.key(0);
+    if options.ticket.is_some_and(|ticket| !ctx.core.key_moves.admits(&ticket)) {
+        return Err(Error::err(OUTDATED_TICKET));
+    }
     let was_there = ctx.data.peek(key).is_some();
     if was_there && !options.replace {
         return Err(Error::Custom("BUSYKEY Target key name already exists.".into()));
@@ -97,6 +108,7 @@ pub(super) fn restore(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
         ctx.data.notify(Class::GENERIC, "restore", key);
         ctx.data.notify_overwritten(key, old_kind);
     }
+    options.ticket.iter().for_each(|ticket| ctx.core.key_moves.record_arrival(ticket, key));
     ctx.out.ok();
     Ok(())
 }

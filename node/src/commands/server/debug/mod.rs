@@ -1,7 +1,6 @@
 //! DEBUG, for tools and tests: refused unless `enable-debug-command` allows it, as in Redis 7.
 
 mod digest;
-mod sha1;
 
 use crate::commands::framework::help;
 use crate::commands::{Arg, Args, Ctx, Flags, Group, Handler, Outcome, Spec};

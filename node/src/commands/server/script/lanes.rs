@@ -286,7 +286,10 @@ impl<'c> Run<'_, 'c> {
             {
                 return Err(refused);
             }
-            locks::has_no_moving_keys(lane, now)
+            if lane.slot(key.slot).access().is_open() {
+                locks::is_settled(core, ctx.session, key.slot)?;
+            }
+            locks::has_no_moving_keys(ctx.session, lane, Some(key.slot), now)
         };
         if let Some(lane) = self.ctx.data.locked().lane(number) {
             return check(self.ctx, lane).map_err(|refused| script_error(core, refused));
@@ -302,8 +305,8 @@ impl<'c> Run<'_, 'c> {
                 Err(refused) => return Err(script_error(core, refused)),
             };
             drop(lane);
-            // A pause, a gap and a MIGRATE each have their own deadline, after which the check passes or gives
-            // an error, so this loop ends.
+            // A pause, a gap and a MIGRATE each have their own deadline, after which the check passes or the
+            // script gets an error, so this loop ends.
             self.prepare_wait()?;
             let is_first_slot = self.ctx.data.locked().all().next().is_none();
             let has_waited = match &stop {
@@ -313,7 +316,11 @@ impl<'c> Run<'_, 'c> {
                     is_first_slot
                         && long::block_on(core.engine.serving.until_gap_ends(&*core.engine.env.clock))
                 }
-                WaitReason::Moving(transfer) => long::block_on(transfer.wait(&*core.engine.env.clock)),
+                WaitReason::Moving(transfer) => {
+                    let mut may_retry = false;
+                    long::block_on(async { may_retry = transfer.wait(&*core.engine.env.clock).await });
+                    may_retry
+                }
                 // The lane had not yet applied a change of this node's access. Locking it again applies the
                 // change, so there is nothing to wait for.
                 WaitReason::Busy(_) | WaitReason::Long => true,

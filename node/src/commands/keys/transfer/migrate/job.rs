@@ -8,23 +8,23 @@ use crate::clients::outgoing::{Target, TargetIoError, count_promotable_replicas,
 use crate::commands::framework::invoke::relock::{self, ResumeError};
 use crate::core::NodeCore;
 use capstan_node_engine::engine::outbox::ReplyConditions;
+use capstan_node_engine::key_moves::KeyMove;
 use capstan_node_resp::Error;
 use capstan_node_resp::key::Key;
 use capstan_node_store::deferred_cleanup::{Interest, StaleInterest};
-use capstan_node_store::events::Class;
-use capstan_node_store::moving::KeyTransfer;
+use capstan_node_store::moving::{self, KeyTransfer};
 use capstan_node_store::rdb::payload;
 use capstan_node_store::watch::Watched;
-use capstan_node_store::{Access, Change, Data};
+use capstan_node_store::{Access, Data};
 use capstan_proto::env::UnixMs;
 use capstan_proto::ids::NodeId;
 use capstan_proto::slot::Slot;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 /// The error for a key that was modified during its transfer, and so is not deleted from this node.
-const CHANGED: &str = "a key was changed while it was sent: it stays here, and the target has its old value";
+pub(super) const CHANGED: &str =
+    "a key was changed while it was sent: it stays here, and the target has its old value";
 const NOT_OURS: &str =
     "this node no longer serves the keys and has not removed them: the target may also have them";
 const CRASHED: &str = "internal error: keys that were sent may also still be on this node";
@@ -40,8 +40,25 @@ struct MigratingKey {
     expires: Option<UnixMs>,
     /// Detects changes to the key after it was read.
     watched: Watched,
-    /// Whether the target has acknowledged the key.
-    arrived: bool,
+    progress: Progress,
+}
+
+/// How far a key has got.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Progress {
+    /// The key was not sent, or the target has refused it.
+    OnlyHere,
+    /// The key was sent, and may have arrived.
+    Sent,
+    /// The target has acknowledged the key.
+    Arrived,
+    Removed,
+}
+
+/// What MIGRATE replies, and when.
+pub(super) struct Outcome {
+    pub(super) failure: Option<Error>,
+    pub(super) conditions: ReplyConditions,
 }
 
 impl MigratingKey {
@@ -52,8 +69,8 @@ impl MigratingKey {
 
 /// The state of one MIGRATE command. Dropping it releases the writers that wait for its keys.
 pub(super) struct MigrateJob {
-    core: Arc<NodeCore>,
-    order: MigrateArgs,
+    pub(super) core: Arc<NodeCore>,
+    pub(super) order: MigrateArgs,
     db: u8,
     transfer: Arc<KeyTransfer>,
     /// The keys' slots, with this node's access to each when the command started.
@@ -63,12 +80,11 @@ pub(super) struct MigrateJob {
     read: usize,
     /// The id of the target that keys were last sent to, if it has one.
     target_node: Option<NodeId>,
+    /// The ticket that accompanies each key, if the target is another shard of this cluster.
+    pub(super) ticket: Option<String>,
     /// The first error, if any.
-    failure: Option<Error>,
+    pub(super) failure: Option<Error>,
 }
-
-/// Maximum time that a write to a migrating key waits, whatever the command's timeout.
-const WRITER_WAIT_MAX: Duration = Duration::from_secs(10);
 
 impl Drop for MigrateJob {
     fn drop(&mut self) {
@@ -90,7 +106,14 @@ impl MigrateJob {
         data: &mut Data<'_>,
         keys: &[Key<'_>],
     ) -> Box<Self> {
-        let transfer = KeyTransfer::new(core.now().after(order.timeout.min(WRITER_WAIT_MAX)));
+        let until = core.now().after(order.timeout.min(moving::WAIT_MAX));
+        // The target is not known before it has answered, so the transfer begins as if it were another shard.
+        let transfer = match keys.first() {
+            Some(key) if !order.copy && core.key_moves.is_in_force(&core.engine.topology()) => {
+                KeyTransfer::binding(key.slot, until)
+            }
+            Some(_) | None => KeyTransfer::new(until),
+        };
         let mut slots = BTreeMap::new();
         for key in keys {
             let lane = data.lane(key.slot);
@@ -105,7 +128,7 @@ impl MigrateJob {
             hash: key.hash,
             expires: None,
             watched: Watched::default(),
-            arrived: false,
+            progress: Progress::OnlyHere,
         };
         let (db, migrating_keys) = (data.db(), keys.iter().map(migrating_key).collect());
         let slots = slots.into_iter().collect();
@@ -118,8 +141,29 @@ impl MigrateJob {
             migrating_keys,
             read: 0,
             target_node: None,
+            ticket: None,
             failure: None,
         })
+    }
+
+    /// Returns whether this node's shard owned the keys' slots when the command started.
+    pub(super) fn is_owner(&self) -> bool {
+        self.slots.iter().all(|(_, access)| *access != Access::Importing)
+    }
+
+    pub(super) fn names(&self) -> Vec<Box<[u8]>> {
+        self.migrating_keys.iter().map(|it| it.key.clone()).collect()
+    }
+
+    /// Returns the keys that may exist both here and on the target.
+    pub(super) fn doubtful_keys(&self) -> Vec<Box<[u8]>> {
+        let is_doubtful = |it: &&MigratingKey| matches!(it.progress, Progress::Sent | Progress::Arrived);
+        self.migrating_keys.iter().filter(is_doubtful).map(|it| it.key.clone()).collect()
+    }
+
+    /// Returns whether the target has acknowledged any key.
+    pub(super) fn has_arrivals(&self) -> bool {
+        self.migrating_keys.iter().any(|it| it.progress == Progress::Arrived)
     }
 
     /// Serializes the next keys into a `Part`, to be sent in one round trip. Their lanes must be locked.
@@ -144,9 +188,9 @@ impl MigrateJob {
 
     /// Deletes the keys that the target has acknowledged and that have not changed since they were read.
     /// Returns `false` if an acknowledged key has changed other than by expiring. The lanes must be locked.
-    fn remove(&mut self, data: &mut Data<'_>) -> bool {
+    pub(super) fn remove(&mut self, data: &mut Data<'_>) -> bool {
         let (now, mut unchanged, mut all) = (data.now(), Vec::new(), true);
-        for migrating_key in self.migrating_keys.iter().filter(|migrating_key| migrating_key.arrived) {
+        for migrating_key in self.migrating_keys.iter_mut().filter(|it| it.progress == Progress::Arrived) {
             let is_there = data.peek(migrating_key.key()).is_some();
             if !migrating_key.watched.is_dirty() {
                 unchanged.push(migrating_key);
@@ -155,48 +199,72 @@ impl MigrateJob {
             }
         }
         for migrating_key in unchanged {
-            // The command may list a key twice.
-            if data.peek(migrating_key.key()).is_some() {
-                data.apply(migrating_key.key(), Change::DELETE);
-                data.notify(Class::GENERIC, "del", migrating_key.key());
-            }
+            self.core.key_moves.delete(data, migrating_key.key());
+            migrating_key.progress = Progress::Removed;
         }
         all
     }
 
     /// Sends the keys, starting with those already read into `first`, deletes them here unless COPY was
     /// given, and returns MIGRATE's reply.
-    pub(super) async fn run(self: Box<Self>, first: Part) -> Answer {
+    pub(super) async fn run(self: Box<Self>, first: Option<Part>) -> Answer {
         match self.transfer(first).await {
-            Some((mut job, conditions)) => {
-                let reply = job.failure.take().map_or(Ok(Some(b"+OK\r\n".to_vec())), Err);
-                if job.migrating_keys.len() > INLINE_DROP_KEYS_MAX {
-                    tokio::task::spawn_blocking(move || drop(job));
-                }
-                Answer { reply, conditions }
+            Some(Outcome { failure, conditions }) => {
+                Answer { reply: failure.map_or(Ok(Some(b"+OK\r\n".to_vec())), Err), conditions }
             }
             None => Answer::without_data(Err(Error::err(CRASHED))),
         }
     }
 
-    /// Sends the keys to the target, and deletes them here unless COPY was given. Returns `None` if a thread
-    /// panicked, in which case the keys may remain.
-    async fn transfer(mut self: Box<Self>, mut part: Part) -> Option<(Box<Self>, ReplyConditions)> {
-        let mut target = None;
-        while !part.is_empty() {
-            if let Err(error) = self.send(&mut target, part).await {
-                self.fail(error);
-                break;
-            }
-            if self.read == self.migrating_keys.len() {
-                break;
-            }
-            let next;
-            (self, next) = self.with_lanes(Self::next_part).await?;
-            part = next.map(|(part, _)| part).unwrap_or_default();
+    /// Ends the job, so that the writers to its keys go on.
+    pub(super) fn release(self: Box<Self>) {
+        if self.migrating_keys.len() > INLINE_DROP_KEYS_MAX {
+            tokio::task::spawn_blocking(move || drop(self));
         }
-        let mut removes =
-            !self.order.copy && self.migrating_keys.iter().any(|migrating_key| migrating_key.arrived);
+    }
+
+    /// Connects to the target, and moves or copies the keys there. Returns `None` if a thread panicked, in which case
+    /// the keys may remain.
+    async fn transfer(mut self: Box<Self>, first: Option<Part>) -> Option<Outcome> {
+        let connected = self.connect().await.and_then(|target| Ok((self.begin_key_move(&target)?, target)));
+        let (mut job, conditions) = match connected {
+            Ok((Some(key_move), target)) => {
+                return Box::pin(self.move_to_shard(key_move, target, first)).await;
+            }
+            Ok((None, target)) => {
+                self.transfer.unbind();
+                self.move_to_server(target, first).await?
+            }
+            Err(error) => {
+                self.fail(error);
+                self.conditions_of_a_read().await?
+            }
+        };
+        let failure = job.failure.take();
+        job.release();
+        Some(Outcome { failure, conditions })
+    }
+
+    /// Begins a move within the cluster, if `target` belongs to another shard.
+    fn begin_key_move(&self, target: &Target) -> Result<Option<KeyMove>, Error> {
+        match (target.node, &self.slots[..]) {
+            (Some(node), [(slot, _)]) if self.transfer.is_binding() => {
+                self.core.key_moves.begin(*slot, node).map_err(|error| Error::err(error.to_string()))
+            }
+            _ => Ok(None),
+        }
+    }
+
+    /// Moves or copies the keys to a server that cannot settle them: one outside this cluster, or any below feature
+    /// level 11.
+    async fn move_to_server(
+        mut self: Box<Self>,
+        target: Target,
+        first: Option<Part>,
+    ) -> Option<(Box<Self>, ReplyConditions)> {
+        let mut target = Some(target);
+        self = self.send_all(&mut target, first).await?;
+        let mut removes = !self.order.copy && self.has_arrivals();
         let engine = &self.core.engine;
         let has_replicas = count_promotable_replicas(&engine.topology(), self.target_node) > 0;
         if removes && (engine.log.wal().is_on() || has_replicas) {
@@ -209,17 +277,9 @@ impl MigrateJob {
             }
             removes = target.is_some();
         }
-        if let Some(target) = target {
-            self.core.targets.keep(self.order.to.clone(), target, self.core.now());
-        }
-        if !removes && self.core.engine.log.in_sync().is_of_strict_shard() {
-            // Any reply other than NOKEY reveals that a key existed. In strict mode it must therefore wait,
-            // like a read, until the in-sync set has the writes that it saw (I8).
-            let (job, looked) = self.with_lanes(|_, _| ()).await?;
-            return Some((job, looked.map(|((), conditions)| conditions).unwrap_or_default()));
-        }
+        self.keep_connection(target);
         if !removes {
-            return Some((self, ReplyConditions::default()));
+            return self.conditions_of_a_read().await;
         }
         let removed;
         (self, removed) = self.with_lanes(Self::remove).await?;
@@ -228,6 +288,51 @@ impl MigrateJob {
             self.fail(Error::err(CHANGED));
         }
         Some((self, conditions))
+    }
+
+    /// Sends all keys, starting with `first`, if that was read already. `target` is `None` afterwards if the
+    /// connection has failed.
+    pub(super) async fn send_all(
+        mut self: Box<Self>,
+        target: &mut Option<Target>,
+        mut first: Option<Part>,
+    ) -> Option<Box<Self>> {
+        while first.is_some() || self.read < self.migrating_keys.len() {
+            let mut part = first.take();
+            if part.is_none() {
+                let next;
+                (self, next) = self.with_lanes(Self::next_part).await?;
+                part = next.map(|(part, _)| part);
+            }
+            let Some(part) = part.filter(|part| !part.is_empty()) else { break };
+            let Some(connection) = target.take() else { break };
+            match self.send(connection, part).await {
+                Ok(connection) => *target = Some(connection),
+                Err(error) => {
+                    self.fail(error);
+                    break;
+                }
+            }
+        }
+        Some(self)
+    }
+
+    /// Returns the conditions for the reply of a MIGRATE that has removed nothing. Any reply other than NOKEY reveals
+    /// that a key existed. In strict mode it must therefore wait, like a read, until the in-sync set has the writes
+    /// that it saw (I8).
+    pub(super) async fn conditions_of_a_read(self: Box<Self>) -> Option<(Box<Self>, ReplyConditions)> {
+        if !self.core.engine.log.in_sync().is_of_strict_shard() {
+            return Some((self, ReplyConditions::default()));
+        }
+        let (job, looked) = self.with_lanes(|_, _| ()).await?;
+        Some((job, looked.map(|((), conditions)| conditions).unwrap_or_default()))
+    }
+
+    /// Caches the connection to the target, if it still works.
+    pub(super) fn keep_connection(&self, target: Option<Target>) {
+        if let Some(target) = target {
+            self.core.targets.keep(self.order.to.clone(), target, self.core.now());
+        }
     }
 
     /// Waits for the target's disk and replicas. Otherwise the deletion here could survive a crash or a failover
@@ -240,57 +345,76 @@ impl MigrateJob {
     }
 
     /// Records an error. Only the first one is returned to the client.
-    fn fail(&mut self, error: Error) {
+    pub(super) fn fail(&mut self, error: Error) {
         self.failure.get_or_insert(error);
     }
 
+    /// Returns a cached connection to the target, or else a new one.
+    async fn connect(&self) -> Result<Target, Error> {
+        match self.core.targets.take(&self.order.to, self.order.timeout) {
+            Some(target) => Ok(target),
+            None => self.connect_anew().await,
+        }
+    }
+
+    async fn connect_anew(&self) -> Result<Target, Error> {
+        let NodeCore { engine, targets, clients, .. } = &*self.core;
+        Target::connect(engine, targets, clients, &self.order.to, self.order.timeout).await
+    }
+
     /// Sends the keys of `part` to the target, and reads the target's reply for each key.
-    async fn send(&mut self, to: &mut Option<Target>, part: Part) -> Result<(), Error> {
+    async fn send(&mut self, mut target: Target, part: Part) -> Result<Target, Error> {
         let command = if self.core.engine.is_sharded { "RESTORE-ASKING" } else { "RESTORE" };
-        let replace = self.order.replace;
+        let replace = self.order.replace.then(|| "REPLACE".to_owned());
+        let ticket = self.ticket.iter().flat_map(|ticket| ["TICKET".to_owned(), ticket.clone()]);
+        let options: Vec<String> = replace.into_iter().chain(ticket).collect();
         let packed = if part.is_heavy() {
-            let packing = tokio::task::spawn_blocking(move || part.pack(command, replace));
+            let packing = tokio::task::spawn_blocking(move || part.pack(command, &options));
             packing.await.map_err(|_| Error::err(CRASHED))?
         } else {
-            part.pack(command, replace)
+            part.pack(command, &options)
         };
-        let (core, order) = (self.core.clone(), (self.order.to.clone(), self.order.timeout));
-        let connect = || Target::connect(&core.engine, &core.targets, &core.clients, &order.0, order.1);
-        let mut target = match to.take().or_else(|| core.targets.take(&order.0, order.1)) {
-            Some(target) => target,
-            None => connect().await?,
-        };
-        if let Err(trouble) = self.exchange(&mut target, &packed).await {
+        packed.numbers.iter().for_each(|number| self.set_progress(*number, Progress::Sent));
+        if let Err(trouble) = self.exchange(&mut target, &packed, Progress::OnlyHere).await {
             if !target.was_closed_before(trouble) {
                 return Err(trouble.into());
             }
-            target = connect().await?;
-            self.exchange(&mut target, &packed).await?;
+            target = self.connect_anew().await?;
+            // The target may refuse a key because it has arrived the first time.
+            self.exchange(&mut target, &packed, Progress::Sent).await?;
         }
-        *to = Some(target);
-        Ok(())
+        Ok(target)
     }
 
-    async fn exchange(&mut self, target: &mut Target, packed: &Packed) -> Result<(), TargetIoError> {
+    /// Writes `packed`, and reads the replies. A key that the target refuses gets the progress `if_refused`.
+    async fn exchange(
+        &mut self,
+        target: &mut Target,
+        packed: &Packed,
+        if_refused: Progress,
+    ) -> Result<(), TargetIoError> {
         self.target_node = target.node;
         for piece in &packed.pieces {
             target.write(piece).await?;
         }
         for number in &packed.numbers {
-            let line = target.line().await?;
-            if let Some(refusal) = refusal(&line) {
-                self.fail(refusal);
-            } else if let Some(migrating_key) = self.migrating_keys.get_mut(*number) {
-                migrating_key.arrived = true;
-            }
+            let refusal = refusal(&target.line().await?);
+            self.set_progress(*number, if refusal.is_some() { if_refused } else { Progress::Arrived });
+            refusal.into_iter().for_each(|refusal| self.fail(refusal));
         }
         Ok(())
+    }
+
+    fn set_progress(&mut self, number: usize, progress: Progress) {
+        if let Some(migrating_key) = self.migrating_keys.get_mut(number) {
+            migrating_key.progress = progress;
+        }
     }
 
     /// Locks the keys' lanes again and calls `act`, on a blocking thread. Returns `None` if that thread
     /// panicked. Otherwise returns the job with the result of `act`, or with `None` if this node no longer
     /// serves the keys.
-    async fn with_lanes<T: Send + 'static>(
+    pub(super) async fn with_lanes<T: Send + 'static>(
         mut self: Box<Self>,
         act: fn(&mut Self, &mut Data<'_>) -> T,
     ) -> Option<(Box<Self>, Option<(T, ReplyConditions)>)> {

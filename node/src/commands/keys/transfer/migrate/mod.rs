@@ -1,8 +1,11 @@
 //! MIGRATE: restores keys on another server, and then deletes them here.
 //!
 //! The keys' lanes are locked while the keys are read, and again while they are deleted, but never while
-//! waiting for the target. In between, reads proceed, and writes to the keys wait for at most the command's
-//! timeout ([`capstan_node_store::moving`]). These cases can arise:
+//! waiting for the target. In between, reads proceed, and writes to the keys wait ([`capstan_node_store::moving`]).
+//!
+//! If the target is another shard of this cluster, each key ends up in exactly one of the two shards, whatever fails
+//! (`within_cluster.rs`). With any other target, writes wait for at most the command's timeout, and these cases can
+//! arise:
 //!
 //! * A key is changed anyway (by a writer whose wait timed out, by FLUSHALL or SWAPDB, or by a blocked BLMOVE
 //!   that pushes to it). The key stays, and the client gets an error that the target has the old value.
@@ -24,6 +27,7 @@ mod job;
 mod part;
 #[cfg(test)]
 mod tests;
+mod within_cluster;
 
 use crate::clients::deferred_reply::{DeferredReply, OnDisconnect};
 use crate::clients::outgoing::Address;
@@ -136,7 +140,8 @@ pub(super) fn migrate(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     }
     let core = ctx.core.me.upgrade().filter(|_| ctx.within.may_wait()).ok_or(Error::NotInMulti)?;
     let mut job = MigrateJob::begin(core, order, &mut ctx.data, &there);
-    let first = job.next_part(&mut ctx.data);
+    // A node that does not own the slot must first ask the target which of its keys are outdated.
+    let first = job.is_owner().then(|| job.next_part(&mut ctx.data));
     ctx.session.later = Some(DeferredReply::new(OnDisconnect::Continue, job.run(first)));
     Ok(())
 }

@@ -57,12 +57,13 @@ impl Part {
         self.dumped.push(DumpedKey { key: key.into(), ttl, payload });
     }
 
-    pub(super) fn pack(self, command: &str, replace: bool) -> Packed {
+    /// Encodes each key as a call of `command` that ends with `options`.
+    pub(super) fn pack(self, command: &str, options: &[String]) -> Packed {
         let mut pieces = Vec::new();
         let mut out = Reply::over(Vec::new(), Resp::Two);
         for DumpedKey { key, ttl, mut payload } in self.dumped {
             payload::seal(&mut payload);
-            out.array(if replace { 5 } else { 4 });
+            out.array(4 + options.len());
             out.bulk(command.as_bytes());
             out.bulk(&key);
             out.bulk(ttl.to_string().as_bytes());
@@ -74,9 +75,7 @@ impl Part {
                 pieces.extend([before.into_bytes(), payload]);
                 out.raw(b"\r\n");
             }
-            if replace {
-                out.bulk(b"REPLACE");
-            }
+            options.iter().for_each(|option| out.bulk(option.as_bytes()));
         }
         pieces.push(out.into_bytes());
         Packed { pieces, numbers: self.numbers }

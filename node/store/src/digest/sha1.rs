@@ -1,6 +1,6 @@
 //! SHA-1 (RFC 3174), for digests that must equal those of Redis. It is not used for security.
 
-pub(super) type Digest = [u8; 20];
+pub type Digest = [u8; 20];
 
 /// The block size in bytes. `LENGTH_AT` is the offset of the message length in the last block.
 const BLOCK: usize = 64;

@@ -1,0 +1,136 @@
+//! The receiver's side of a key-by-key move: it records the keys that arrive, and answers the sender's requests.
+
+use super::KeyMoves;
+use super::link::{DoubtfulKey, Request, Step};
+use super::stable::{POLL_INTERVAL, Replicas};
+use super::ticket::{MoveId, Ticket};
+use super::verdict::{self, Comparison, Facts, Standing, Verdict};
+use crate::engine::offload::Offload;
+use crate::replication::snapshot::with_lane;
+use crate::view::lease::PrimaryRole;
+use capstan_node_resp::key::Key;
+use capstan_node_store::{Access, Data, digest};
+use capstan_proto::slot::Slot;
+use std::sync::Arc;
+
+impl KeyMoves {
+    /// Returns whether a key with `ticket` may be stored. The key's lane must stay locked until it is stored and
+    /// passed to [`Self::record_arrival`].
+    #[must_use]
+    pub fn admits(&self, ticket: &Ticket) -> bool {
+        self.is_newest_sender(ticket)
+            && self.with_term(ticket.receiver_role(), |term| term.arrivals.admit_keys(ticket)) == Some(true)
+    }
+
+    pub fn record_arrival(&self, ticket: &Ticket, key: Key<'_>) {
+        self.with_term(ticket.receiver_role(), |term| term.arrivals.record(ticket, key.slot, key.hash));
+    }
+
+    /// Returns whether the cluster state has no later primary of the sender than the one in `ticket`.
+    fn is_newest_sender(&self, ticket: &Ticket) -> bool {
+        self.engine.topology().shards.get(&ticket.sender).is_some_and(|shard| shard.epoch <= ticket.id.epoch)
+    }
+}
+
+/// Carries out `request`. Returns `None` if this node cannot, at least at present.
+pub(super) async fn answer(moves: &Arc<KeyMoves>, request: Request) -> Option<Vec<Verdict>> {
+    let Request { ticket, slot, receiver_epoch, step } = request;
+    let role = PrimaryRole { shard: ticket.receiver, epoch: receiver_epoch };
+    let is_admitted = moves.is_newest_sender(&ticket)
+        && moves.with_term(role, |term| term.arrivals.admit_sender(&ticket))?;
+    is_admitted.then_some(())?;
+    let hand_over = |ids, position| {
+        moves
+            .with_term(role, |term| term.arrivals.hand_over(ticket.sender, slot, ids, position))
+            .map(|()| Vec::new())
+    };
+    match step {
+        Step::Store => {
+            // An outdated replica could be promoted after the slot has closed, and a standby would then replace its
+            // own keys with that replica's copy of the slot.
+            let replicas = if moves.has_standby() { Replicas::All } else { Replicas::InSync };
+            moves.until_stable(role, moves.newest_batch(), replicas).await.map(|()| Vec::new())
+        }
+        Step::HandOver(position) => hand_over(ticket.id..=ticket.id, position),
+        Step::HandOverEarlierMoves(position) => {
+            hand_over(MoveId::default()..=MoveId { number: 0, ..ticket.id }, position)
+        }
+        Step::Settle(keys) => {
+            if keys.iter().any(|key| !key.is_unsent) {
+                moves.with_term(role, |term| term.arrivals.close_move(&ticket))?;
+            }
+            decide(moves, role, ticket, slot, keys).await
+        }
+        Step::AwaitEmptySlot => {
+            let engine = &moves.engine;
+            while !with_lane(&engine.lanes, engine.lanes.of(slot), |lane| lane.slot(slot).is_empty()).await {
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
+            moves.with_term(role, |_| Vec::new())
+        }
+    }
+}
+
+/// Judges `keys`, and waits until a failover can no longer make a verdict false.
+async fn decide(
+    moves: &Arc<KeyMoves>,
+    role: PrimaryRole,
+    ticket: Ticket,
+    slot: Slot,
+    keys: Vec<DoubtfulKey>,
+) -> Option<Vec<Verdict>> {
+    let shared = Arc::clone(moves);
+    let judge_all = move || {
+        // This node may be about to delete its own copies, if it is the new primary of another move's sender.
+        shared.unsettled(slot).is_none().then_some(())?;
+        shared.with_slot(role, slot, |data| {
+            let judge =
+                |key: &DoubtfulKey| judge(&shared, role, &ticket, data, shared.key(slot, &key.name), key);
+            let verdicts: Option<Vec<Verdict>> = keys.iter().map(judge).collect();
+            let _ = data.settle();
+            // A repeated request finds nothing left to withdraw, but must wait for the first request's deletions.
+            let batch = shared.with_term(role, |term| {
+                if verdicts.as_ref().is_none_or(|all| all.iter().any(|verdict| *verdict != Verdict::NotMoved))
+                {
+                    term.verdict_batch = shared.newest_batch();
+                }
+                term.verdict_batch
+            });
+            verdicts.zip(batch)
+        })?
+    };
+    let (verdicts, batch) = Offload::of(&moves.engine.env).run(judge_all).await??;
+    if batch > 0 {
+        moves.until_stable(role, batch, Replicas::InSync).await?;
+    }
+    Some(verdicts)
+}
+
+/// Judges one key, and deletes it if it is withdrawn.
+fn judge(
+    moves: &KeyMoves,
+    role: PrimaryRole,
+    ticket: &Ticket,
+    data: &mut Data<'_>,
+    key: Key<'_>,
+    doubtful: &DoubtfulKey,
+) -> Option<Verdict> {
+    let arrival = moves.with_term(role, |term| term.arrivals.find(ticket, key.slot, key.hash))??;
+    let lane = data.lane(key.slot);
+    let is_sending = lane.moving.transfer_of(key.hash, moves.engine.now()).is_some();
+    let standing = match lane.slot(key.slot).access() {
+        Access::Mine | Access::Migrating => Standing::Owner,
+        Access::Importing => Standing::Importing,
+        Access::Elsewhere | Access::Unassigned => Standing::Closed,
+        Access::Paused | Access::Following | Access::Replica | Access::Staged => return None,
+    };
+    let is_equal = doubtful.digest.is_some() && doubtful.digest == data.peek(key).map(digest::of_entry);
+    let comparison = if is_equal { Comparison::Equal } else { Comparison::Unequal };
+    let (has_new_primary, is_unsent) = (role != ticket.receiver_role(), doubtful.is_unsent);
+    let verdict =
+        verdict::judge(Facts { arrival, comparison, standing, has_new_primary, is_sending, is_unsent })?;
+    if verdict == Verdict::Withdrawn {
+        moves.delete(data, key);
+    }
+    Some(verdict)
+}

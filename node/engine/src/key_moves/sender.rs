@@ -1,0 +1,306 @@
+//! The sender's side of a key-by-key move. The caller holds back the writes to the keys until the move has finished.
+
+use super::KeyMoves;
+use super::link::{self, DoubtfulKey, Reply, Request, Step};
+use super::stable::{POLL_INTERVAL, Replicas};
+use super::ticket::{MoveId, Ticket};
+use super::verdict::Verdict;
+use crate::engine::offload::Offload;
+use crate::view::lease::PrimaryRole;
+use capstan_node_store::{Access, Data, digest};
+use capstan_proto::ids::{BatchNumber, NodeId, Position, ShardEpoch, ShardId};
+use capstan_proto::slot::Slot;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::SeqCst;
+use std::time::Duration;
+use tokio::sync::OwnedSemaphorePermit;
+
+/// The maximum number of keys in one request, and the size of their names beyond which no key is added.
+const PAGE_KEYS_MAX: usize = 256;
+const PAGE_BYTES_MAX: usize = 1 << 20;
+/// A key with a longer name, in bytes, is not settled, because its request would be too large.
+const NAME_BYTES_MAX: usize = 128 << 20;
+/// A request is repeated on a new connection if it has had no reply for this long.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(30);
+/// The time within which a shard that has claimed a slot becomes its owner, if it does at all.
+const CLAIM_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The error when too many moves are under way.
+#[derive(Debug, Clone, Copy, thiserror::Error)]
+#[error("the keys of {} MIGRATE commands are still being moved: try again later", super::MOVES_MAX)]
+pub struct TooManyMoves;
+
+/// One move of some keys of a slot to another shard. A method that returns `None` has given up, as
+/// [`Self::receiver`] describes.
+#[derive(Clone)]
+#[allow(missing_debug_implementations)]
+pub struct KeyMove {
+    moves: Arc<KeyMoves>,
+    ticket: Ticket,
+    slot: Slot,
+    /// Whether the move settles a slot for a new primary.
+    is_inherited: bool,
+    /// Whether this node may have deleted keys that it has not handed over yet.
+    has_deleted: Arc<AtomicBool>,
+    _permit: Option<Arc<OwnedSemaphorePermit>>,
+}
+
+/// The names of some keys of one slot.
+type Names = Vec<Box<[u8]>>;
+
+impl KeyMoves {
+    /// Begins to move keys of `slot` to `node`. Returns `None` unless that is a member of another shard.
+    pub fn begin(self: &Arc<Self>, slot: Slot, node: NodeId) -> Result<Option<KeyMove>, TooManyMoves> {
+        let topology = self.engine.topology();
+        let shard = topology.nodes.get(&node).and_then(|row| topology.shards.get(&row.shard?));
+        let role = self.term.lock().as_ref().map(|term| term.role);
+        let Some((role, shard)) = role.zip(shard).filter(|(role, shard)| role.shard != shard.id) else {
+            return Ok(None);
+        };
+        let permit = Arc::clone(&self.permits).try_acquire_owned().map_err(|_| TooManyMoves)?;
+        let key_move = KeyMove::new(self, role, PrimaryRole { shard: shard.id, epoch: shard.epoch }, slot);
+        Ok(Some(KeyMove { _permit: Some(Arc::new(permit)), ..key_move }))
+    }
+
+    /// Waits until the shard `other` has no keys in `slot`, which this node's shard is claiming. Also returns if this
+    /// node's role ends, if `other` leaves the cluster, or if the slot belongs to another shard after all.
+    pub async fn until_gathered(self: Arc<Self>, slot: Slot, other: ShardId) {
+        let Some(role) = self.term.lock().as_ref().map(|term| term.role) else { return };
+        let key_move = KeyMove::new(&self, role, PrimaryRole { shard: other, epoch: ShardEpoch(0) }, slot);
+        let until_empty = async {
+            while key_move.ask(Step::AwaitEmptySlot, |_| true).await.is_none()
+                && self.with_term(role, |_| ()).is_some()
+                && self.engine.topology().shards.contains_key(&other)
+            {
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
+        };
+        let until_not_owned = async {
+            tokio::time::sleep(CLAIM_TIMEOUT).await;
+            while self.engine.topology().owner(slot) == Some(role.shard) {
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            () = until_empty => {}
+            () = until_not_owned => {}
+        }
+    }
+}
+
+/// Settles `slots`, which were migrating to `receiver` when this node got `role`, and then lets clients use them.
+pub(super) async fn settle_inherited(
+    moves: Arc<KeyMoves>,
+    role: PrimaryRole,
+    receiver: PrimaryRole,
+    slots: Vec<Slot>,
+) {
+    for slot in slots {
+        tracing::info!(%slot, "the slot is migrating: its clients wait until its keys have been compared with the target's");
+        let key_move = KeyMove { is_inherited: true, ..KeyMove::new(&moves, role, receiver, slot) };
+        if key_move.settle_whole_slot().await.is_some() {
+            tracing::info!(%slot, "each key of the migrating slot has one copy: its clients are resumed");
+        }
+        if let Some(hold) = moves.with_term(role, |term| term.unsettled.remove(&slot)).flatten() {
+            hold.end();
+        }
+    }
+}
+
+impl KeyMove {
+    fn new(moves: &Arc<KeyMoves>, role: PrimaryRole, receiver: PrimaryRole, slot: Slot) -> Self {
+        let id = MoveId { epoch: role.epoch, number: moves.begun.fetch_add(1, SeqCst) + 1 };
+        let ticket =
+            Ticket { sender: role.shard, id, receiver: receiver.shard, receiver_epoch: receiver.epoch };
+        Self {
+            moves: Arc::clone(moves),
+            ticket,
+            slot,
+            is_inherited: false,
+            has_deleted: Arc::default(),
+            _permit: None,
+        }
+    }
+
+    #[must_use]
+    pub const fn ticket(&self) -> &Ticket {
+        &self.ticket
+    }
+
+    /// Deletes those of the keys that an earlier move has already taken to the receiver. A shard that does not own
+    /// the slot calls this before it sends keys, because it does not settle the slot after a failover.
+    pub async fn drop_moved(&self, names: Names) -> Option<()> {
+        for page in pages(names) {
+            let keys = page
+                .iter()
+                .map(|name| DoubtfulKey { name: name.clone(), digest: None, is_unsent: true })
+                .collect();
+            self.follow_verdicts(page, Step::Settle(keys)).await?;
+        }
+        Some(())
+    }
+
+    /// Waits until the keys that were sent are stable at the receiver. Also returns `None` if the receiver has had a
+    /// failover since the move began.
+    pub async fn until_stored(&self) -> Option<()> {
+        let is_same_primary = |epoch| epoch == self.ticket.receiver_epoch;
+        self.ask(Step::Store, is_same_primary).await.map(drop)
+    }
+
+    /// Waits until this node's replicas have its writes so far. A deletion will then become stable soon.
+    pub async fn until_replicas_follow(&self) -> Option<()> {
+        self.moves
+            .until_replicated(self.ticket.sender_role(), self.moves.newest_batch(), Replicas::InSync)
+            .await
+    }
+
+    /// Records that the caller has deleted keys that are stable at the receiver.
+    pub fn record_deletion(&self) {
+        self.has_deleted.store(true, SeqCst);
+    }
+
+    /// Ends the move. It settles the keys in `doubtful`, which may have arrived but were not deleted here, and hands
+    /// over the deleted ones.
+    pub async fn finish(self, doubtful: Names) -> Option<()> {
+        self.settle(doubtful).await?;
+        if self.has_deleted.load(SeqCst) { self.hand_over(Step::HandOver).await } else { Some(()) }
+    }
+
+    async fn settle_whole_slot(&self) -> Option<()> {
+        let slot = self.slot;
+        let list = move |_: &Self, data: &mut Data<'_>| -> Names {
+            data.lane(slot).slot(slot).entries().map(|entry| entry.key().into()).collect()
+        };
+        self.settle(self.with_slot(list).await?).await?;
+        self.hand_over(Step::HandOverEarlierMoves).await
+    }
+
+    async fn settle(&self, names: Names) -> Option<()> {
+        for page in pages(names) {
+            let names = page.clone();
+            let with_digests = move |this: &Self, data: &mut Data<'_>| {
+                let mut digest =
+                    |name: &[u8]| data.peek(this.moves.key(this.slot, name)).map(digest::of_entry);
+                names
+                    .iter()
+                    .map(|name| DoubtfulKey { digest: digest(name), name: name.clone(), is_unsent: false })
+                    .collect()
+            };
+            self.follow_verdicts(page, Step::Settle(self.with_slot(with_digests).await?)).await?;
+        }
+        Some(())
+    }
+
+    /// Sends `step`, which asks about the keys in `page`, and deletes those that have moved.
+    async fn follow_verdicts(&self, page: Names, step: Step) -> Option<()> {
+        let version_of = |this: &Self, data: &mut Data<'_>| data.lane(this.slot).slot(this.slot).version;
+        let version = self.with_slot(version_of).await?;
+        let verdicts = self.ask(step, |_| true).await?;
+        let has_moved = |verdict: &Verdict| match *verdict {
+            Verdict::NotMoved | Verdict::Withdrawn => false,
+            Verdict::Moved => true,
+            Verdict::MovedUnlessLogged(position) => {
+                position.epoch != self.ticket.id.epoch && !self.moves.engine.log.holds(position)
+            }
+        };
+        let moved: Names =
+            page.into_iter().zip(&verdicts).filter(|(_, it)| has_moved(it)).map(|it| it.0).collect();
+        if moved.is_empty() {
+            return Some(());
+        }
+        let delete = move |this: &Self, data: &mut Data<'_>| {
+            // If the slot has changed its owner and come back, its keys are no longer the ones that were judged.
+            let is_reacquired = version_of(this, data) != version && is_owned(data, this.slot);
+            (!is_reacquired && this.receiver().is_some()).then(|| {
+                this.record_deletion();
+                moved.iter().for_each(|name| this.moves.delete(data, this.moves.key(this.slot, name)));
+            })
+        };
+        self.with_slot(delete).await?
+    }
+
+    /// Waits until the deletions are stable, and until the receiver knows their position.
+    async fn hand_over(&self, step: fn(Position) -> Step) -> Option<()> {
+        // The open batch follows the deletions even if they were not logged, and precedes any later write of the keys.
+        let batch = BatchNumber(self.moves.engine.lanes.open_batch().open());
+        let told = self.ask(step(Position { epoch: self.ticket.id.epoch, batch }), |_| true);
+        let stable =
+            self.moves.until_stable(self.ticket.sender_role(), self.moves.newest_batch(), Replicas::InSync);
+        let (told, stable) = tokio::join!(told, stable);
+        told.and(stable)
+    }
+
+    /// Repeats a request until the receiver's primary has carried it out, for as long as its epoch is `is_wanted`.
+    async fn ask(&self, step: Step, is_wanted: impl Fn(ShardEpoch) -> bool) -> Option<Vec<Verdict>> {
+        let mut request =
+            Request { ticket: self.ticket, slot: self.slot, receiver_epoch: ShardEpoch(0), step };
+        loop {
+            let (node, epoch) = self.receiver().filter(|(_, epoch)| is_wanted(*epoch))?;
+            request.receiver_epoch = epoch;
+            let until_replaced = async {
+                while self.receiver() == Some((node, epoch)) {
+                    tokio::time::sleep(POLL_INTERVAL).await;
+                }
+            };
+            tokio::select! {
+                biased;
+                reply = tokio::time::timeout(ATTEMPT_TIMEOUT, link::ask(&self.moves, node, &request)) => match reply {
+                    Ok(Ok(Reply::Done(verdicts))) => return Some(verdicts),
+                    Ok(Ok(Reply::Unavailable) | Err(_)) | Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
+                },
+                () = until_replaced => {}
+            }
+        }
+    }
+
+    /// Calls `act` with the slot's lane locked, as soon as this node may change the slot's keys.
+    async fn with_slot<T: Send + 'static>(
+        &self,
+        act: impl Fn(&Self, &mut Data<'_>) -> T + Send + Sync + 'static,
+    ) -> Option<T> {
+        let act = Arc::new(act);
+        loop {
+            let (this, act) = (self.clone(), Arc::clone(&act));
+            let attempt =
+                move || this.moves.with_slot(this.ticket.sender_role(), this.slot, |data| act(&this, data));
+            if let Some(done) = Offload::of(&self.moves.engine.env).run(attempt).await? {
+                return Some(done);
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+            self.receiver()?;
+        }
+    }
+
+    /// Returns the receiver's primary and its epoch. Returns `None` if the move must be given up: this node's role has
+    /// ended, the receiver has left the cluster, or an operator has closed the slot without the receiver.
+    fn receiver(&self) -> Option<(NodeId, ShardEpoch)> {
+        let is_held = self.moves.with_term(self.ticket.sender_role(), |term| {
+            !self.is_inherited || term.unsettled.contains_key(&self.slot)
+        })?;
+        let topology = self.moves.engine.topology();
+        let shard = topology.shards.get(&self.ticket.receiver)?;
+        let is_closed = topology.owner(self.slot) != Some(shard.id)
+            && !topology.open.contains_key(&(self.slot, self.ticket.sender));
+        let has_failed = topology.nodes.get(&shard.primary).is_none_or(|row| row.is_failed());
+        (is_held && !(is_closed && has_failed)).then_some((shard.primary, shard.epoch))
+    }
+}
+
+fn is_owned(data: &mut Data<'_>, slot: Slot) -> bool {
+    matches!(data.lane(slot).slot(slot).access(), Access::Mine | Access::Migrating)
+}
+
+/// Splits `names` into the lists for single requests.
+fn pages(names: Names) -> impl Iterator<Item = Names> {
+    let mut names = names.into_iter().filter(|name| name.len() <= NAME_BYTES_MAX).peekable();
+    std::iter::from_fn(move || {
+        let (mut page, mut bytes) = (Names::new(), 0);
+        while let Some(name) = names.next_if(|_| page.len() < PAGE_KEYS_MAX && bytes < PAGE_BYTES_MAX) {
+            bytes += name.len();
+            page.push(name);
+        }
+        (!page.is_empty()).then_some(page)
+    })
+}

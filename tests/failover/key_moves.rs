@@ -1,0 +1,248 @@
+//! Tests that each key of an open slot keeps its last write when MIGRATE or a primary fails (rule `one-copy-counts`).
+
+use crate::cluster::{Cluster, ClusterAdmin, Shard, pause, signal};
+use crate::talk::{Talk, ask, key_in};
+use capstan_tests::dev::Shape;
+use rustix::process::Signal;
+
+const SHAPE: Shape = Shape { shards: 2, replicas: 1, meta: 1 };
+const SLOT: u16 = 7;
+
+/// A cluster whose slot [`SLOT`] is open from shard 1 to shard 2, with two keys whose value is `old`.
+struct OpenSlot {
+    cluster: Cluster,
+    source: Shard,
+    target: Shard,
+    /// The key that [`Self::write`] overwrites, and the one that it deletes.
+    keys: [String; 2],
+}
+
+impl OpenSlot {
+    fn in_cluster(cluster: Cluster) -> Self {
+        cluster.wait_until_whole();
+        let (source, target) = (cluster.shard(1), cluster.shard(2));
+        let keys = ["overwritten", "deleted"].map(|name| key_in(SLOT) + name);
+        let mut client = Talk::to(source.primary);
+        let set = format!("MSET {} old {} old", keys[0], keys[1]);
+        assert_eq!([client.ask(&set), client.ask("WAIT 1 0")], ["+OK", ":1"]);
+        cluster.wait("the slot is open", || set_slot(target.primary, "IMPORTING", source.primary) == "+OK");
+        assert_eq!(set_slot(source.primary, "MIGRATING", target.primary), "+OK");
+        Self { cluster, source, target, keys }
+    }
+
+    /// Returns the MIGRATE that sends both keys to the node at `port`.
+    fn migrate(&self, port: u16, timeout_ms: u64) -> String {
+        format!("MIGRATE 127.0.0.1 {port}  0 {timeout_ms} KEYS {} {}", self.keys[0], self.keys[1])
+    }
+
+    /// Starts a MIGRATE that cannot finish, because the target's replica is paused. Returns its connection, and the
+    /// replica's process.
+    fn stalled_migrate(&self) -> (Talk, u32) {
+        let (mut tool, replica) =
+            (Talk::to(self.source.primary), self.cluster.worker(self.target.replicas[0]));
+        pause(replica);
+        tool.say(&self.migrate(self.target.primary, 600_000));
+        self.cluster.wait("the keys have arrived", || count(self.target.primary) == ":2");
+        (tool, replica)
+    }
+
+    /// Runs a command as a cluster client does, starting at the primary of shard 1.
+    fn run(&self, line: &str) -> String {
+        self.cluster.wait_for("the command runs", || {
+            let mut reply = ask(self.cluster.shard(1).primary, line);
+            if reply.starts_with("-ASK ") || reply.starts_with("-MOVED ") {
+                let mut client = Talk::to(reply.rsplit(':').next()?.parse().ok()?);
+                client.ask("ASKING");
+                reply = client.ask(line);
+            }
+            Some(reply).filter(|reply| !reply.starts_with('-'))
+        })
+    }
+
+    fn write(&self) {
+        let writes = [format!("SET {} new", self.keys[0]), format!("DEL {}", self.keys[1])];
+        assert_eq!(writes.map(|line| self.run(&line)), ["+OK", ":1"]);
+    }
+
+    #[track_caller]
+    fn assert_writes_survive_a_repair(&self) {
+        let read =
+            || [self.run(&format!("GET {}", self.keys[0])), self.run(&format!("EXISTS {}", self.keys[1]))];
+        assert_eq!(read(), ["new", ":0"]);
+        self.cluster.wait_until_whole();
+        self.cluster.done(&["repair", "--yes"]);
+        assert_eq!(read(), ["new", ":0"]);
+        let mut counts = [1, 2].map(|number| count(self.cluster.shard(number).primary));
+        counts.sort();
+        assert_eq!(counts, [":0", ":1"]);
+    }
+}
+
+fn set_slot(port: u16, state: &str, other: u16) -> String {
+    ask(port, &format!("CLUSTER SETSLOT {SLOT} {state} {}", ask(other, "CLUSTER MYID")))
+}
+
+fn count(port: u16) -> String {
+    ask(port, &format!("CLUSTER COUNTKEYSINSLOT {SLOT}"))
+}
+
+#[test]
+fn failed_migrate_withdraws_its_keys_from_the_target() {
+    let slot = OpenSlot::in_cluster(Cluster::start(SHAPE));
+    let replica = slot.cluster.worker(slot.target.replicas[0]);
+    pause(replica);
+    let reply = ask(slot.source.primary, &slot.migrate(slot.target.primary, 300));
+    assert!(reply.starts_with('-'), "{reply}");
+    signal(replica, Signal::CONT);
+    slot.write();
+    assert_eq!([count(slot.source.primary), count(slot.target.primary)], [":1", ":0"]);
+    slot.assert_writes_survive_a_repair();
+}
+
+#[test]
+#[ignore = "slow"]
+fn write_never_passes_a_migrate_that_is_still_waiting() {
+    let slot = OpenSlot::in_cluster(Cluster::with_long_lease(SHAPE));
+    let (mut tool, replica) = slot.stalled_migrate();
+    let [mut plain, mut script] = [(); 2].map(|()| Talk::to(slot.source.primary));
+    plain.say(&format!("DEL {}", slot.keys[1]));
+    script.say(&format!("EVAL return(redis.call('del',KEYS[1])) 1 {}", slot.keys[1]));
+    for reply in [plain.hear(), script.hear()] {
+        assert!(reply.starts_with("-TRYAGAIN"), "{reply}");
+    }
+    assert_eq!(plain.ask(&format!("GET {}", slot.keys[1])), "old");
+    signal(replica, Signal::CONT);
+    assert_eq!(tool.hear(), "+OK");
+    slot.write();
+    slot.assert_writes_survive_a_repair();
+}
+
+#[test]
+#[ignore = "slow"]
+fn keys_that_reach_a_paused_target_after_the_timeout_are_withdrawn() {
+    let slot = OpenSlot::in_cluster(Cluster::with_long_lease(SHAPE));
+    let (from, to) = (slot.source.primary, slot.target.primary);
+    // This leaves a cached connection, on which the next MIGRATE sends its keys without waiting for a reply.
+    let copied = ask(from, &format!("MIGRATE 127.0.0.1 {to} {} 0 15000 COPY", slot.keys[0]));
+    let mut client = Talk::to(to);
+    assert_eq!(
+        [copied, client.ask("ASKING"), client.ask(&format!("DEL {}", slot.keys[0]))],
+        ["+OK", "+OK", ":1"]
+    );
+    let target = slot.cluster.worker(to);
+    pause(target);
+    let reply = ask(from, &slot.migrate(to, 200));
+    signal(target, Signal::CONT);
+    assert!(reply.starts_with("-IOERR"), "{reply}");
+    slot.write();
+    slot.assert_writes_survive_a_repair();
+}
+
+#[test]
+#[ignore = "slow"]
+fn migrate_leaves_one_copy_when_a_primary_is_killed_in_the_middle() {
+    for killed in [&[1][..], &[2], &[1, 2]] {
+        let slot = OpenSlot::in_cluster(Cluster::start(SHAPE));
+        let shards: Vec<Shard> = killed.iter().map(|number| slot.cluster.shard(*number)).collect();
+        let workers: Vec<u32> = shards.iter().map(|shard| slot.cluster.worker(shard.primary)).collect();
+        let (_tool, replica) = slot.stalled_migrate();
+        workers.into_iter().for_each(|worker| signal(worker, Signal::KILL));
+        signal(replica, Signal::CONT);
+        shards.iter().for_each(|shard| _ = slot.cluster.wait_for_another_epoch(shard));
+        slot.write();
+        slot.assert_writes_survive_a_repair();
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn migrate_is_refused_while_a_replica_of_the_source_lags() {
+    let slot = OpenSlot::in_cluster(Cluster::with_long_lease(SHAPE));
+    let replica = slot.cluster.worker(slot.source.replicas[0]);
+    pause(replica);
+    assert_eq!(ask(slot.source.primary, &format!("SET {} unreplicated", key_in(0))), "+OK");
+    // On a slow machine, an earlier step of MIGRATE may time out.
+    slot.cluster.wait("MIGRATE names the cause", || {
+        let reply = ask(slot.source.primary, &slot.migrate(slot.target.primary, 500));
+        assert!(reply.starts_with('-'), "{reply}");
+        reply.contains("a replica of this node has not answered")
+    });
+    slot.write();
+    signal(replica, Signal::CONT);
+    slot.assert_writes_survive_a_repair();
+}
+
+#[test]
+#[ignore = "slow"]
+fn writes_at_the_target_survive_the_promotion_of_an_outdated_replica_of_the_source() {
+    let slot = OpenSlot::in_cluster(Cluster::start(SHAPE));
+    let (from, outdated) = (slot.source.primary, slot.source.replicas[0]);
+    let (primary, replica) = (slot.cluster.worker(from), slot.cluster.worker(outdated));
+    pause(replica);
+    // These writes fill the socket to the replica, so that it never gets the deletions.
+    let mut client = Talk::to(from);
+    for _ in 0..24 {
+        assert_eq!(client.ask(&format!("SET {} {}", key_in(0), "x".repeat(1 << 20))), "+OK");
+    }
+    assert_eq!(ask(from, &slot.migrate(slot.target.primary, 60_000)), "+OK");
+    slot.write();
+    pause(primary);
+    signal(replica, Signal::CONT);
+    slot.cluster.wait("the replica is promoted", || {
+        slot.cluster.shard(1).primary == outdated || slot.cluster.succeeds(&["failover", "1", "--force"])
+    });
+    slot.cluster.wait_for_another_primary(&slot.source);
+    signal(primary, Signal::CONT);
+    slot.assert_writes_survive_a_repair();
+}
+
+#[test]
+#[ignore = "slow"]
+fn keys_that_a_failed_migrate_has_brought_to_the_owner_stay_there() {
+    let slot = OpenSlot::in_cluster(Cluster::with_long_lease(SHAPE));
+    let (owner, other) = (slot.source.primary, slot.target.primary);
+    assert_eq!(ask(owner, &slot.migrate(other, 15_000)), "+OK");
+    // These are the steps with which `redis-cli --cluster fix` undoes a move.
+    assert_eq!(ask(owner, &format!("CLUSTER SETSLOT {SLOT} STABLE")), "+OK");
+    slot.cluster.wait("the handover has ended", || ask(owner, &format!("DEL {}", slot.keys[1])) == ":0");
+    let replica = slot.cluster.worker(slot.source.replicas[0]);
+    pause(replica);
+    slot.cluster.wait("the keys have arrived", || {
+        let reply = ask(other, &slot.migrate(owner, 500));
+        assert!(reply.starts_with('-'), "{reply}");
+        count(owner) == ":2"
+    });
+    slot.write();
+    signal(replica, Signal::CONT);
+    slot.cluster.wait("the other copies are deleted", || count(other) == ":0");
+    slot.assert_writes_survive_a_repair();
+}
+
+#[test]
+#[ignore = "slow"]
+fn key_is_not_reported_as_missing_after_an_interrupted_fix() {
+    for new_owner in [1, 2] {
+        let slot = OpenSlot::in_cluster(Cluster::start(SHAPE));
+        let (from, to) = (slot.source.primary, slot.target.primary);
+        let (owner, moved) = if new_owner == 1 { (from, &slot.keys[1]) } else { (to, &slot.keys[0]) };
+        assert_eq!(ask(from, &format!("MIGRATE 127.0.0.1 {to} {moved} 0 15000")), "+OK");
+        // `redis-cli --cluster fix` begins with these commands, and is interrupted before it moves the remaining key.
+        let mut tool = Talk::to(owner);
+        for line in ["CLUSTER SETSLOT 7 STABLE", "MULTI", "CLUSTER DELSLOTS 7", "CLUSTER ADDSLOTS 7", "EXEC"]
+        {
+            let reply = tool.ask(line);
+            assert!(!reply.contains('-'), "{line}: {reply}");
+        }
+        let id = tool.ask("CLIENT ID");
+        drop(tool);
+        slot.cluster
+            .wait("the tool has gone", || ask(owner, &format!("CLIENT LIST ID {}", &id[1..])).is_empty());
+
+        let mut client = Talk::to(owner);
+        client.say(&format!("GETDEL {}", slot.keys[1]));
+        slot.cluster.wait("the slot is repaired", || slot.cluster.succeeds(&["repair", "--yes"]));
+        assert_eq!(client.hear(), "old");
+        slot.cluster
+            .wait("missing keys are served", || ask(owner, &format!("EXISTS {}", slot.keys[1])) == ":0");
+    }
+}
