@@ -5,11 +5,18 @@ use super::world::Bounds;
 use crate::explore;
 use capstan_proto::rules::{Rule, Rules};
 
-const BOUNDS: Bounds = Bounds { writes: 2, migrations: 3, failovers: 2, rules: Rules::ALL };
+const BOUNDS: Bounds = Bounds { writes: 1, migrations: 2, failovers: 2, rules: Rules::ALL };
 
 #[test]
 fn key_of_an_open_slot_keeps_its_last_write_through_timeouts_and_failovers() {
     explore::small_model_holds("key moves", &BOUNDS, KeyMoves(BOUNDS));
+}
+
+#[test]
+#[ignore = "slow"]
+fn key_of_an_open_slot_keeps_its_last_write_in_longer_runs() {
+    let bounds = Bounds { writes: 2, migrations: 3, failovers: 3, ..BOUNDS };
+    explore::holds("key moves", &bounds, KeyMoves(bounds));
 }
 
 #[test]
