@@ -1,6 +1,6 @@
 //! Tests that each key of an open slot keeps its last write when MIGRATE or a primary fails (rule `one-copy-counts`).
 
-use crate::cluster::{Cluster, ClusterAdmin, Shard, pause, signal};
+use crate::cluster::{Cluster, ClusterAdmin, Shard, now, pass_time, pause, signal};
 use crate::talk::{Talk, ask, key_in};
 use capstan_tests::dev::Shape;
 use rustix::process::Signal;
@@ -245,4 +245,43 @@ fn key_is_not_reported_as_missing_after_an_interrupted_fix() {
         slot.cluster
             .wait("missing keys are served", || ask(owner, &format!("EXISTS {}", slot.keys[1])) == ":0");
     }
+}
+
+#[test]
+#[ignore = "slow"]
+fn script_and_closing_of_the_slot_wait_for_a_stalled_migrate() {
+    let slot = OpenSlot::in_cluster(Cluster::with_long_lease(SHAPE));
+    let (from, to, replica) =
+        (slot.source.primary, slot.target.primary, slot.cluster.worker(slot.target.replicas[0]));
+    let [mut tool, mut script, mut operator] = [(); 3].map(|()| Talk::to(from));
+    pause(replica);
+    tool.say(&format!("MIGRATE 127.0.0.1 {to} {} 0 600000", slot.keys[1]));
+    slot.cluster.wait("the key has arrived", || count(to) == ":1");
+    script.say(&format!("EVAL return(redis.call('get',ARGV[1])) 0 {}", slot.keys[0]));
+    operator.say(&format!("CLUSTER SETSLOT {SLOT} STABLE"));
+    // A script checks its wait every 100 ms.
+    pass_time(now(), 500);
+    assert!(ask(from, "CLUSTER NODES").contains(&format!("[{SLOT}->-")), "the slot was closed");
+    signal(replica, Signal::CONT);
+    assert_eq!([tool.hear(), script.hear(), operator.hear()], ["+OK", "old", "+OK"]);
+}
+
+#[test]
+#[ignore = "slow"]
+fn keys_that_a_failed_migrate_has_brought_from_a_third_shard_stay_at_the_target() {
+    let slot = OpenSlot::in_cluster(Cluster::with_long_lease(Shape { shards: 3, ..SHAPE }));
+    let (owner, to, third) = (slot.source.primary, slot.target.primary, slot.cluster.shard(3).primary);
+    assert_eq!(set_slot(third, "IMPORTING", owner), "+OK");
+    assert_eq!(ask(owner, &slot.migrate(third, 15_000)), "+OK");
+    let replica = slot.cluster.worker(slot.target.replicas[0]);
+    pause(replica);
+    let mut tool = Talk::to(third);
+    tool.say(&slot.migrate(to, 3000));
+    slot.cluster.wait("the keys have arrived", || count(to) == ":2");
+    slot.write();
+    let reply = tool.hear();
+    assert!(reply.starts_with('-'), "{reply}");
+    signal(replica, Signal::CONT);
+    slot.cluster.wait("the third shard's copies are deleted", || count(third) == ":0");
+    slot.assert_writes_survive_a_repair();
 }

@@ -297,7 +297,7 @@ impl Connection {
             core.engine.publish_if_full();
         }
         // A command that continues on another thread has not used its wait yet.
-        session.has_waited_for_transfer &= matches!(step, NextStep::Long(_) | NextStep::Busy(_));
+        session.transfer_wait_timed_out &= matches!(step, NextStep::Long(_) | NextStep::Busy(_));
         self.record_activity(&ran, &step);
         if !matches!(step, NextStep::Drained | NextStep::Close)
             && self.input.pending().len() <= LONG_INPUT_BYTES
@@ -333,7 +333,7 @@ impl Connection {
             }
             NextStep::Paused => self.wait_while_paused().await.map(|()| false),
             NextStep::Moving(transfer) => {
-                self.session.has_waited_for_transfer = !transfer.wait(&*self.core.engine.env.clock).await;
+                self.session.transfer_wait_timed_out = !transfer.wait(&*self.core.engine.env.clock).await;
                 Ok(false)
             }
             NextStep::Long(call) => self.run_long_command(call).await.map(|()| false),
@@ -379,14 +379,14 @@ impl Connection {
             drop(permit);
             let (session, out, ran) = done.map_err(|_| End::Closed)?;
             self.session = session;
-            self.session.has_waited_for_transfer = false;
+            self.session.transfer_wait_timed_out = false;
             self.end_turn(out, &ran.as_ref().copied().unwrap_or_default()).await?;
             let clock = &*self.core.engine.env.clock;
             match ran {
                 Ok(_) if self.session.closing => return Err(End::Closed),
                 Ok(_) => return self.await_deferred_reply().await,
                 Err(Postponed::KeyIsMoving(transfer)) => {
-                    self.session.has_waited_for_transfer = !transfer.wait(clock).await
+                    self.session.transfer_wait_timed_out = !transfer.wait(clock).await
                 }
                 Err(Postponed::Paused) => self.wait_while_paused().await?,
             }

@@ -8,8 +8,7 @@
 use capstan_base::slot::Slot;
 use capstan_base::time::{BootInstant, Clock};
 use std::collections::HashMap;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::watch;
 
@@ -22,44 +21,31 @@ pub const WAIT_MAX: Duration = Duration::from_secs(10);
 pub struct KeyTransfer {
     /// The time after which writers pass, unless the transfer is binding.
     until: BootInstant,
-    is_binding: AtomicBool,
-    /// The slot of all the keys, if the transfer began as a binding one.
-    slot: Option<Slot>,
+    /// The slot of all the keys, once the transfer is binding.
+    bound_slot: OnceLock<Slot>,
     over: watch::Sender<bool>,
 }
 
 impl KeyTransfer {
-    /// Creates a transfer that writers wait for no longer than `until`.
     #[must_use]
     pub fn new(until: BootInstant) -> Arc<Self> {
-        Arc::new(Self {
-            until,
-            is_binding: AtomicBool::new(false),
-            slot: None,
-            over: watch::Sender::new(false),
-        })
+        Arc::new(Self { until, bound_slot: OnceLock::new(), over: watch::Sender::new(false) })
     }
 
-    /// Creates a binding transfer of keys in `slot`. `until` applies only after [`Self::unbind`].
-    #[must_use]
-    pub fn binding(slot: Slot, until: BootInstant) -> Arc<Self> {
-        Arc::new(Self {
-            until,
-            is_binding: AtomicBool::new(true),
-            slot: Some(slot),
-            over: watch::Sender::new(false),
-        })
-    }
-
-    /// Lets writers pass after the transfer's time limit, because its target is not in this cluster.
-    pub fn unbind(&self) {
-        self.is_binding.store(false, SeqCst);
-        self.over.send_modify(|_| ());
+    /// Removes the time limit of the transfer, all of whose keys are in `slot`.
+    pub fn bind(&self, slot: Slot) {
+        self.bound_slot.get_or_init(|| slot);
     }
 
     #[must_use]
     pub fn is_binding(&self) -> bool {
-        self.is_binding.load(SeqCst)
+        self.bound_slot.get().is_some()
+    }
+
+    /// Returns whether writers pass the transfer at `now` unless it is binding.
+    #[must_use]
+    pub fn is_past_time_limit(&self, now: BootInstant) -> bool {
+        now >= self.until
     }
 
     /// Ends the transfer and wakes the waiting writers.
@@ -76,9 +62,7 @@ impl KeyTransfer {
     pub async fn wait(&self, clock: &dyn Clock) -> bool {
         let mut over = self.over.subscribe();
         if self.is_binding() {
-            return tokio::time::timeout(WAIT_MAX, over.wait_for(|over| *over || !self.is_binding()))
-                .await
-                .is_ok();
+            return tokio::time::timeout(WAIT_MAX, over.wait_for(|over| *over)).await.is_ok();
         }
         let _ = tokio::time::timeout(self.until.since(clock.boot()), over.wait_for(|over| *over)).await;
         true
@@ -115,8 +99,9 @@ impl Moving {
     /// Used for a script, which may write to any key. `None` stands for any slot.
     #[must_use]
     pub fn any_transfer(&self, slot: Option<Slot>, now: BootInstant) -> Option<&Arc<KeyTransfer>> {
-        let may_concern =
-            |transfer: &KeyTransfer| slot.zip(transfer.slot).is_none_or(|(one, other)| one == other);
+        let may_concern = |transfer: &KeyTransfer| {
+            slot.zip(transfer.bound_slot.get()).is_none_or(|(one, other)| one == *other)
+        };
         self.by_hash.values().find(|transfer| may_concern(transfer) && transfer.is_waited_for(now))
     }
 
@@ -141,12 +126,12 @@ mod tests {
     #[test]
     fn binding_transfer_has_no_time_limit_and_concerns_only_its_slot() {
         let [slot, other] = [5, 9].map(|number| Slot::new(number).expect("a slot"));
-        let (transfer, mut moving) = (KeyTransfer::binding(slot, BootInstant(10)), Moving::default());
+        let (transfer, mut moving) = (KeyTransfer::new(BootInstant(10)), Moving::default());
         moving.add(1, &transfer);
         let is_held = |slot| moving.any_transfer(slot, BootInstant(11)).is_some();
-        assert_eq!([Some(slot), None, Some(other)].map(is_held), [true, true, false]);
-        transfer.unbind();
         assert!(!is_held(Some(slot)));
+        transfer.bind(slot);
+        assert_eq!([Some(slot), None, Some(other)].map(is_held), [true, true, false]);
     }
 
     #[test]

@@ -4,8 +4,8 @@
 //! at any step, keys that arrive late or never, lost replies, failovers of both shards, clients that write and delete
 //! the key, and a tool that closes the slot at either shard and then gathers the key there.
 //!
-//! A client's write is stable at once, so that every wrong value is the protocol's fault. The protocol's own writes
-//! are lost in a failover unless they were stable. A *lossy* failover of the owner also loses a stable deletion.
+//! A client's write is durable at once, so that every wrong value is the protocol's fault. The protocol's own writes
+//! are lost in a failover unless they were durable. A *lossy* failover of the owner also loses a durable deletion.
 //!
 //! Two cases are left out, because only the receiver's memory covers them:
 //!

@@ -1,7 +1,7 @@
 //! The model's steps and their effects.
 
 use super::world::{Bounds, Phase, Restore, Value, World};
-use capstan_node::key_moves::verdict::{self, Arrival, Comparison, Facts, Standing, Verdict};
+use capstan_node::key_moves::verdict::{self, Arrival, Comparison, Exposure, Facts, Memory, Verdict};
 use capstan_proto::ids::{BatchNumber, Position, ShardEpoch};
 use capstan_proto::rules::Rule;
 use stateright::{Model, Property};
@@ -29,7 +29,7 @@ pub(super) enum Step {
     Advance {
         at: usize,
     },
-    /// A change becomes stable.
+    /// A change becomes durable.
     Replicate {
         at: usize,
     },
@@ -38,7 +38,7 @@ pub(super) enum Step {
         at: usize,
         index: usize,
     },
-    /// The owner's new primary has the key again, although its deletion was stable.
+    /// The owner's new primary has the key again, although its deletion was durable.
     FailOverWithLoss,
 }
 
@@ -64,7 +64,7 @@ impl KeyMoves {
             Step::Advance { at } => self.advance(world, at),
             Step::Replicate { at } => {
                 let shard = &mut world.shards[at];
-                (!shard.is_stable()).then(|| _ = shard.log.remove(0))
+                (!shard.is_durable()).then(|| _ = shard.log.remove(0))
             }
             Step::FailOver { at, index } => {
                 let is_left_out =
@@ -136,7 +136,7 @@ impl KeyMoves {
             Phase::Sent => {
                 let has_arrived = receiver.epoch == sender.ticket.1
                     && world.network.iter().all(|restore| restore.ticket != sender.ticket);
-                (has_arrived && receiver.is_stable()).then_some(Phase::Stored)?
+                (has_arrived && receiver.is_durable()).then_some(Phase::Stored)?
             }
             Phase::Stored => {
                 world.shards[at].remove();
@@ -147,7 +147,7 @@ impl KeyMoves {
                 world.shards[1 - at].fence = sender.ticket.0;
                 Phase::Judged(judge(world, at, sender.value())?)
             }
-            Phase::Judged(verdict) => receiver.is_stable().then_some(Phase::Told(verdict))?,
+            Phase::Judged(verdict) => receiver.is_durable().then_some(Phase::Told(verdict))?,
             Phase::Told(verdict) if has_moved(world, at, verdict) => {
                 world.shards[at].remove();
                 handing_over
@@ -162,7 +162,7 @@ impl KeyMoves {
                 }
                 Phase::HandingOver { is_receiver_told: true }
             }
-            Phase::HandingOver { is_receiver_told: true } => sender.is_stable().then_some(Phase::Idle)?,
+            Phase::HandingOver { is_receiver_told: true } => sender.is_durable().then_some(Phase::Idle)?,
         };
         let sender = &mut world.shards[at];
         sender.phase = next;
@@ -199,7 +199,7 @@ fn begin_move(world: &mut World, at: usize) {
 
 fn gather(world: &mut World, at: usize) -> Option<()> {
     let source = &world.shards[0];
-    let is_refused = at == 0 && source.is_inherited;
+    let is_refused = at == 0 && source.phase != Phase::Idle;
     let is_left_out = at == 1 && source.phase != Phase::Idle && world.shards[1].epoch > 1;
     (!world.is_gathering && !is_refused && !is_left_out)
         .then(|| (world.owner, world.is_gathering) = (at, true))
@@ -207,7 +207,7 @@ fn gather(world: &mut World, at: usize) -> Option<()> {
 
 /// Asks the receiver about the key of shard `at`, whose `digest` is its value.
 fn judge(world: &mut World, at: usize, digest: Value) -> Option<Verdict> {
-    let standing = if world.owner == at { Standing::Importing } else { Standing::Owner };
+    let exposure = if world.owner == at { Exposure::BehindSender } else { Exposure::Writable };
     let receiver_epoch = world.shards[at].ticket.1;
     let receiver = &mut world.shards[1 - at];
     (!receiver.is_inherited).then_some(())?;
@@ -215,8 +215,12 @@ fn judge(world: &mut World, at: usize, digest: Value) -> Option<Verdict> {
     let verdict = verdict::judge(Facts {
         arrival: receiver.arrival,
         comparison: if is_equal { Comparison::Equal } else { Comparison::Unequal },
-        standing,
-        has_new_primary: receiver.epoch != receiver_epoch,
+        exposure,
+        memory: match receiver.epoch {
+            1 => Memory::Complete,
+            epoch if epoch == receiver_epoch => Memory::LostBeforeMove,
+            _ => Memory::LostDuringMove,
+        },
         is_sending: receiver.phase != Phase::Idle,
         is_unsent: digest.is_none(),
     })?;
@@ -231,7 +235,7 @@ fn has_moved(world: &World, at: usize, verdict: Verdict) -> bool {
     match verdict {
         Verdict::NotMoved | Verdict::Withdrawn => false,
         Verdict::Moved => true,
-        Verdict::MovedUnlessLogged(position) => {
+        Verdict::MovedIfDeletionLost(position) => {
             world.shards[at].lost_epochs.iter().any(|epoch| u64::from(*epoch) == position.epoch.0)
         }
     }
@@ -269,12 +273,12 @@ impl Model for KeyMoves {
             world.reader().is_none_or(|at| world.shards[at].value() == world.written)
         };
         let has_one_copy = |_: &Self, world: &World| {
-            let is_settled = world.shards.iter().all(|shard| shard.phase == Phase::Idle);
-            world.is_gathering || !is_settled || world.shards.iter().any(|shard| shard.value().is_none())
+            let is_reconciled = world.shards.iter().all(|shard| shard.phase == Phase::Idle);
+            world.is_gathering || !is_reconciled || world.shards.iter().any(|shard| shard.value().is_none())
         };
         vec![
             Property::always("a read returns the last write", reads_last_write),
-            Property::always("a settled key has one copy", has_one_copy),
+            Property::always("a reconciled key has one copy", has_one_copy),
             Property::always("the two shards never wait for each other", |_, world: &World| {
                 let is_stuck = |at: usize| {
                     let sender = &world.shards[at];

@@ -20,11 +20,11 @@ pub(super) enum Phase {
     Idle,
     /// The key was sent.
     Sent,
-    /// The receiver has said that the key is stable there.
+    /// The receiver has said that the key is durable there.
     Stored,
     /// The sender has to ask for a verdict.
     Doubtful,
-    /// The receiver has decided, and replies once that is stable.
+    /// The receiver has decided, and replies once that is durable.
     Judged(Verdict),
     /// The verdict has arrived.
     Told(Verdict),
@@ -37,7 +37,7 @@ pub(super) enum Phase {
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(super) struct Shard {
     pub(super) epoch: u8,
-    /// The states of the key that a failover may leave. The first is stable, and the last is the primary's.
+    /// The states of the key that a failover may leave. The first is durable, and the last is the primary's.
     pub(super) log: Vec<Value>,
     /// The key's last value, if the newest change is its deletion by a move. A lossy failover brings it back.
     pub(super) moved_value: Value,
@@ -48,7 +48,7 @@ pub(super) struct Shard {
     pub(super) phase: Phase,
     /// The number of the current move, and the receiver's epoch when it began.
     pub(super) ticket: (u8, u8),
-    /// Whether the current move settles the slot for a new primary, which also holds back reads.
+    /// Whether the current move reconciles the slot for a new primary, which also holds back reads.
     pub(super) is_inherited: bool,
     /// What this primary remembers as a receiver.
     pub(super) arrival: Arrival,
@@ -76,7 +76,7 @@ impl Shard {
         self.log.last().copied().flatten()
     }
 
-    pub(super) fn is_stable(&self) -> bool {
+    pub(super) fn is_durable(&self) -> bool {
         self.log.len() == 1
     }
 

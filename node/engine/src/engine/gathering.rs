@@ -74,12 +74,12 @@ pub struct Gathering {
 
 impl Gathering {
     /// Treats `slot` as open, so that commands for its missing keys wait, until the guard is dropped or no
-    /// key has moved for `hold-limit`, and then until `remaining_keys` completes. It has no effect on a standalone node.
+    /// key has moved for `hold-limit`, and then until `until_other_shard_empty` completes. It has no effect on a standalone node.
     pub fn begin(
         core: &Arc<Engine>,
         slot: Slot,
         other_shard: Option<ShardId>,
-        remaining_keys: Option<BoxFuture<'static, ()>>,
+        until_other_shard_empty: Option<BoxFuture<'static, ()>>,
     ) -> Self {
         let shared = Arc::clone(core);
         let number = core.gatherings.begun.fetch_add(1, Ordering::Relaxed);
@@ -97,8 +97,8 @@ impl Gathering {
                     tracing::warn!(%slot, "the migration of this slot has made no progress for hold-limit: `capstan repair` finishes it");
                 }
             }
-            if let Some(remaining_keys) = remaining_keys {
-                remaining_keys.await;
+            if let Some(until_other_shard_empty) = until_other_shard_empty {
+                until_other_shard_empty.await;
             }
             shared.gatherings.slots.lock().remove(&number);
             shared.update_slot_access();

@@ -9,11 +9,12 @@ use capstan_proto::env::BootInstant;
 use capstan_proto::ids::{Position, ShardEpoch, ShardId};
 use capstan_proto::slot::Slot;
 use capstan_proto::topology::Topology;
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::Duration;
 
 /// Maximum number of remembered keys in one slot. When it is reached, the keys that were handed over are forgotten.
-const KEYS_MAX: usize = 1 << 20;
+const KEYS_MAX: usize = 1 << 18;
 /// Maximum number of withdrawn moves that are listed for one sender. Beyond it, all older moves count as withdrawn.
 const WITHDRAWN_MAX: usize = 1024;
 /// How long the keys of a closed slot are remembered if their sender may still ask about them.
@@ -24,17 +25,24 @@ const LINGER: Duration = Duration::from_secs(60);
 struct SlotArrivals {
     /// The move that brought each key, by the key's hash.
     keys: HashMap<u64, MoveId>,
-    /// For each move, the position that its sender has reported with the handover.
-    moves: BTreeMap<MoveId, Option<Position>>,
+    /// The moves that have keys in `keys`.
+    moves: BTreeMap<MoveId, Move>,
     /// The number of keys that remained when the others were last forgotten.
     kept_keys: usize,
     /// When the sender was first seen to have closed the slot.
     closed_at: Option<BootInstant>,
 }
 
+#[derive(Debug, Default)]
+struct Move {
+    key_count: usize,
+    /// The position that the sender has reported for its deletion of the keys.
+    deleted_at: Option<Position>,
+}
+
 /// The moves of one sender whose keys are no longer accepted.
 #[derive(Debug, Default)]
-struct Fence {
+struct RefusedMoves {
     /// The lowest move that is accepted.
     lowest: MoveId,
     withdrawn: BTreeSet<MoveId>,
@@ -43,46 +51,48 @@ struct Fence {
 #[derive(Debug, Default)]
 pub(super) struct Arrivals {
     slots: BTreeMap<(Slot, ShardId), SlotArrivals>,
-    fences: BTreeMap<ShardId, Fence>,
+    refused: BTreeMap<ShardId, RefusedMoves>,
 }
 
 impl Arrivals {
     /// Returns whether `ticket` is from the newest primary of its sender that this node has heard from. Earlier
     /// primaries are refused from then on.
     pub(super) fn admit_sender(&mut self, ticket: &Ticket) -> bool {
-        let fence = self.fences.entry(ticket.sender).or_default();
-        fence.lowest = fence.lowest.max(MoveId { epoch: ticket.id.epoch, number: 0 });
-        fence.lowest.epoch == ticket.id.epoch
+        let refused = self.refused.entry(ticket.sender).or_default();
+        refused.lowest = refused.lowest.max(MoveId { epoch: ticket.id.epoch, number: 0 });
+        refused.lowest.epoch == ticket.id.epoch
     }
 
-    /// Returns whether keys with `ticket` may still arrive.
-    pub(super) fn admit_keys(&mut self, ticket: &Ticket) -> bool {
-        let is_open = |fence: &Fence| ticket.id >= fence.lowest && !fence.withdrawn.contains(&ticket.id);
-        self.admit_sender(ticket) && self.fences.get(&ticket.sender).is_some_and(is_open)
+    /// Returns whether keys with `ticket` may still arrive. Any client can send a ticket, so this changes nothing.
+    pub(super) fn admits_keys(&self, ticket: &Ticket) -> bool {
+        let is_open =
+            |refused: &RefusedMoves| ticket.id >= refused.lowest && !refused.withdrawn.contains(&ticket.id);
+        self.refused.get(&ticket.sender).is_none_or(is_open)
     }
 
     /// Refuses the keys of a move that are still on their way.
-    pub(super) fn close_move(&mut self, ticket: &Ticket) {
-        let fence = self.fences.entry(ticket.sender).or_default();
-        fence.withdrawn.insert(ticket.id);
-        if fence.withdrawn.len() > WITHDRAWN_MAX
-            && let Some(oldest) = fence.withdrawn.pop_first()
+    pub(super) fn withdraw(&mut self, ticket: &Ticket) {
+        let refused = self.refused.entry(ticket.sender).or_default();
+        refused.withdrawn.insert(ticket.id);
+        if refused.withdrawn.len() > WITHDRAWN_MAX
+            && let Some(oldest) = refused.withdrawn.pop_first()
         {
-            fence.lowest = fence.lowest.max(MoveId { number: oldest.number.saturating_add(1), ..oldest });
+            refused.lowest = refused.lowest.max(MoveId { number: oldest.number.saturating_add(1), ..oldest });
         }
     }
 
     /// Records that the key with `hash` has arrived.
     pub(super) fn record(&mut self, ticket: &Ticket, slot: Slot, hash: u64) {
-        let SlotArrivals { keys, moves, kept_keys, closed_at } =
-            self.slots.entry((slot, ticket.sender)).or_default();
-        if keys.len().max(moves.len()) >= *kept_keys + KEYS_MAX {
-            moves.retain(|_, handover| handover.is_none());
+        let arrivals = self.slots.entry((slot, ticket.sender)).or_default();
+        arrivals.forget(hash);
+        let SlotArrivals { keys, moves, kept_keys, closed_at } = arrivals;
+        if keys.len() >= *kept_keys + KEYS_MAX {
+            moves.retain(|_, it| it.deleted_at.is_none());
             keys.retain(|_, id| moves.contains_key(id));
-            *kept_keys = keys.len().max(moves.len());
+            *kept_keys = keys.len();
         }
         keys.insert(hash, ticket.id);
-        moves.entry(ticket.id).or_default();
+        moves.entry(ticket.id).or_default().key_count += 1;
         *closed_at = None;
     }
 
@@ -93,15 +103,14 @@ impl Arrivals {
         match arrivals.and_then(|arrivals| arrivals.moves.get_key_value(arrivals.keys.get(&hash)?)) {
             None => Some(Arrival::Unknown),
             Some((id, _)) if *id > ticket.id => None,
-            Some((_, handover)) => Some(handover.map_or(Arrival::Pending, Arrival::HandedOver)),
+            Some((_, found)) => Some(found.deleted_at.map_or(Arrival::Pending, Arrival::HandedOver)),
         }
     }
 
     /// Forgets a key, whichever shard has sent it.
     pub(super) fn forget(&mut self, slot: Slot, hash: u64) {
-        for (_, arrivals) in self.slots.range_mut((slot, ShardId([0; 20]))..=(slot, ShardId([u8::MAX; 20]))) {
-            arrivals.keys.remove(&hash);
-        }
+        let of_all_senders = self.slots.range_mut((slot, ShardId([0; 20]))..=(slot, ShardId([u8::MAX; 20])));
+        of_all_senders.for_each(|(_, arrivals)| arrivals.forget(hash));
     }
 
     /// Records that the sender has deleted the keys of the moves in `moves` before `position` of its log.
@@ -113,13 +122,13 @@ impl Arrivals {
         position: Position,
     ) {
         if let Some(arrivals) = self.slots.get_mut(&(slot, sender)) {
-            arrivals.moves.range_mut(moves).for_each(|(_, handover)| *handover = Some(position));
+            arrivals.moves.range_mut(moves).for_each(|(_, it)| it.deleted_at = Some(position));
         }
     }
 
     /// Forgets the slots that their senders have closed, and the senders that have left the cluster.
     pub(super) fn sweep(&mut self, topology: &Topology, now: BootInstant) {
-        self.fences.retain(|sender, _| topology.shards.contains_key(sender));
+        self.refused.retain(|sender, _| topology.shards.contains_key(sender));
         self.slots.retain(|(slot, sender), arrivals| {
             let Some(shard) = topology.shards.get(sender) else { return false };
             if topology.open.contains_key(&(*slot, *sender)) {
@@ -132,9 +141,18 @@ impl Arrivals {
 }
 
 impl SlotArrivals {
+    fn forget(&mut self, hash: u64) {
+        if let Some(Entry::Occupied(mut found)) = self.keys.remove(&hash).map(|id| self.moves.entry(id)) {
+            found.get_mut().key_count -= 1;
+            if found.get().key_count == 0 {
+                found.remove();
+            }
+        }
+    }
+
     /// Returns whether a sender in `epoch` may have a copy of one of the keys.
     fn may_be_asked(&self, epoch: ShardEpoch) -> bool {
-        self.moves.values().any(|handover| handover.is_none_or(|position| position.epoch != epoch))
+        self.moves.values().any(|it| it.deleted_at.is_none_or(|position| position.epoch != epoch))
     }
 }
 
@@ -147,25 +165,39 @@ mod tests {
 
     fn ticket(epoch: u64, number: u64) -> Ticket {
         let id = MoveId { epoch: ShardEpoch(epoch), number };
-        Ticket { sender: ShardId([1; 20]), id, receiver: ShardId([2; 20]), receiver_epoch: ShardEpoch(1) }
+        Ticket {
+            sender: ShardId([1; 20]),
+            id,
+            receiver: ShardId([2; 20]),
+            receiver_epoch: ShardEpoch(1),
+            is_from_owner: true,
+        }
     }
 
     #[test]
     fn late_keys_of_a_withdrawn_move_or_an_earlier_primary_are_refused() {
         let mut arrivals = Arrivals::default();
-        arrivals.close_move(&ticket(1, 5));
-        assert_eq!([4, 5, 6].map(|number| arrivals.admit_keys(&ticket(1, number))), [true, false, true]);
+        arrivals.withdraw(&ticket(1, 5));
+        assert_eq!([4, 5, 6].map(|number| arrivals.admits_keys(&ticket(1, number))), [true, false, true]);
         assert!(arrivals.admit_sender(&ticket(2, 1)));
-        assert!(!arrivals.admit_keys(&ticket(1, 6)) && !arrivals.admit_sender(&ticket(1, 6)));
+        assert!(!arrivals.admits_keys(&ticket(1, 6)) && !arrivals.admit_sender(&ticket(1, 6)));
+    }
+
+    #[test]
+    fn ticket_from_a_client_does_not_shut_out_the_sender() {
+        let mut arrivals = Arrivals::default();
+        assert!(arrivals.admits_keys(&ticket(999, 1)));
+        arrivals.record(&ticket(999, 1), slot(7), 99);
+        assert!(arrivals.admit_sender(&ticket(1, 1)) && arrivals.admits_keys(&ticket(1, 1)));
     }
 
     #[test]
     fn withdrawn_move_stays_refused_after_many_others() {
         let mut arrivals = Arrivals::default();
         let last = 2 * WITHDRAWN_MAX as u64;
-        (1..=last).for_each(|number| arrivals.close_move(&ticket(1, number)));
+        (1..=last).for_each(|number| arrivals.withdraw(&ticket(1, number)));
         assert_eq!(
-            [1, last, last + 1].map(|number| arrivals.admit_keys(&ticket(1, number))),
+            [1, last, last + 1].map(|number| arrivals.admits_keys(&ticket(1, number))),
             [false, false, true]
         );
     }

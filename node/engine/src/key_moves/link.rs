@@ -52,7 +52,7 @@ pub(super) enum Step {
     /// The same for the moves of the sender's earlier primaries.
     HandOverEarlierMoves(Position),
     /// Decide about these keys. If any of them was sent, accept no more keys of the move.
-    Settle(Vec<DoubtfulKey>),
+    Reconcile(Vec<DoubtfulKey>),
     /// Reply once the slot has no keys.
     AwaitEmptySlot,
 }
@@ -135,6 +135,19 @@ impl IdleLinks {
     }
 }
 
+async fn connect(moves: &KeyMoves, node: NodeId) -> io::Result<Link> {
+    let stream = Box::pin(moves.replication.dial(node, &OPENING)).await?;
+    Ok(Link { stream, received: BytesMut::new() })
+}
+
+/// Connects to `node` for the next request, unless there is an idle connection to it.
+pub(super) async fn prepare(moves: &KeyMoves, node: NodeId) -> io::Result<()> {
+    if !moves.links.0.lock().iter().any(|(peer, ..)| *peer == node) {
+        moves.links.keep(node, connect(moves, node).await?, moves.engine.now());
+    }
+    Ok(())
+}
+
 /// Sends `request` to `node`, and returns the reply. The caller limits the wait.
 pub(super) async fn ask(moves: &KeyMoves, node: NodeId, request: &Request) -> io::Result<Reply> {
     let reused = match moves.links.take(node) {
@@ -144,10 +157,7 @@ pub(super) async fn ask(moves: &KeyMoves, node: NodeId, request: &Request) -> io
     // An idle connection may have been closed. Every request may be repeated.
     let (link, reply) = match reused {
         Some(exchanged) => exchanged,
-        None => {
-            let stream = Box::pin(moves.replication.dial(node, &OPENING)).await?;
-            Link { stream, received: BytesMut::new() }.exchange(request).await?
-        }
+        None => connect(moves, node).await?.exchange(request).await?,
     };
     moves.links.keep(node, link, moves.engine.now());
     Ok(reply)

@@ -4,25 +4,25 @@
 //!
 //! 1. The sender holds back writes to the keys, and sends each with a [`Ticket`]. The receiver's primary remembers
 //!    them (`arrivals.rs`).
-//! 2. The sender deletes the keys once they are stable at the receiver (`stable.rs`).
-//! 3. The sender *hands the keys over*: it waits until the deletion is stable, and tells the receiver its position.
+//! 2. The sender deletes the keys once they are durable at the receiver (`durable.rs`).
+//! 3. The sender *hands the keys over*: it waits until the deletion is durable, and tells the receiver its position.
 //!    Only then does it redirect writes.
 //!
-//! If a step fails, the sender *settles* the keys. It asks the receiver for a verdict (`verdict.rs`), for as long as
+//! If a step fails, the sender *reconciles* the keys. It asks the receiver for a verdict (`verdict.rs`), for as long as
 //! that takes, and holds back writes until one of the two copies is deleted. A new primary does not know what its
-//! predecessor had sent. So it settles every key of each migrating slot before it serves that slot.
+//! predecessor had sent. So it reconciles every key of each migrating slot before it serves that slot.
 //!
 //! `sender.rs` and `receiver.rs` are the two sides, and `link.rs` connects them.
 
 mod arrivals;
+mod durable;
 pub(crate) mod link;
 mod receiver;
 mod sender;
-mod stable;
 mod ticket;
 pub mod verdict;
 
-pub use sender::{KeyMove, TooManyMoves};
+pub use sender::{BeginError, KeyMove};
 pub use ticket::Ticket;
 
 use crate::engine::Engine;
@@ -41,14 +41,13 @@ use capstan_proto::rules::Rule;
 use capstan_proto::slot::Slot;
 use capstan_proto::topology::Topology;
 use parking_lot::Mutex;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
-use tokio::sync::Semaphore;
 
 /// The only database of a sharded cluster.
 const DATABASE: u8 = 0;
-/// Maximum number of MIGRATE commands whose keys are being moved, handed over or settled.
+/// Maximum number of MIGRATE commands whose keys are being moved, handed over or reconciled.
 const MOVES_MAX: usize = 4096;
 
 /// This node's part in key-by-key moves.
@@ -57,28 +56,31 @@ pub struct KeyMoves {
     engine: Arc<Engine>,
     replication: Arc<Replication>,
     /// `None` unless this node is a primary.
-    term: Mutex<Option<Term>>,
+    state: Mutex<Option<EpochState>>,
     links: link::IdleLinks,
     /// The number of moves that this process has begun.
     begun: AtomicU64,
-    permits: Arc<Semaphore>,
+    /// The slot of each MIGRATE that has not finished, by the number of its move.
+    unfinished: Mutex<BTreeMap<u64, Slot>>,
 }
 
 /// The state of a primary, which ends with its epoch.
-struct Term {
+struct EpochState {
     role: PrimaryRole,
     arrivals: Arrivals,
     /// A batch that includes everything on which this node has based a verdict, or 0.
     verdict_batch: u64,
+    /// The slots that have been importing since before the epoch began.
+    inherited_imports: BTreeSet<Slot>,
     /// The slots that were migrating when the epoch began, and that clients still wait for.
-    unsettled: BTreeMap<Slot, Arc<KeyTransfer>>,
+    unreconciled: BTreeMap<Slot, Arc<KeyTransfer>>,
 }
 
 impl KeyMoves {
     pub(crate) fn new(replication: Arc<Replication>) -> Arc<Self> {
-        let (engine, permits) = (Arc::clone(&replication.engine), Arc::new(Semaphore::new(MOVES_MAX)));
-        let (term, links, begun) = Default::default();
-        Arc::new(Self { engine, replication, term, links, begun, permits })
+        let (engine, (state, links, begun, unfinished)) =
+            (Arc::clone(&replication.engine), Default::default());
+        Arc::new(Self { engine, replication, state, links, begun, unfinished })
     }
 
     /// Returns whether moves within the cluster follow this module's protocol.
@@ -91,46 +93,63 @@ impl KeyMoves {
 
     /// Follows a new cluster state, in which this node has `role`. Must be called before that state takes effect.
     pub fn follow(self: &Arc<Self>, topology: &Topology, role: Option<PrimaryRole>) {
-        let mut term = self.term.lock();
-        if let Some(term) = term.as_mut().filter(|term| Some(term.role) == role) {
-            // Clients may write any key of a slot that an operator has closed, so its keys can no longer be settled.
-            let shard = term.role.shard;
+        let mut state = self.state.lock();
+        if let Some(state) = state.as_mut().filter(|state| Some(state.role) == role) {
+            // Clients may write any key of a slot that an operator has closed, so its keys can no longer be reconciled.
+            let shard = state.role.shard;
             let is_closed =
                 |slot| topology.owner(slot) == Some(shard) && !topology.open.contains_key(&(slot, shard));
-            term.unsettled.extract_if(.., |slot, _| is_closed(*slot)).for_each(|(_, hold)| hold.end());
+            state.unreconciled.extract_if(.., |slot, _| is_closed(*slot)).for_each(|(_, hold)| hold.end());
+            state.inherited_imports.retain(|slot| topology.open.contains_key(&(*slot, shard)));
             return;
         }
-        let new_term =
-            |role| Term { role, arrivals: Arrivals::default(), verdict_batch: 0, unsettled: BTreeMap::new() };
-        let ended = std::mem::replace(&mut *term, role.map(new_term));
-        ended.iter().flat_map(|ended| ended.unsettled.values()).for_each(|hold| hold.end());
-        let Some(term) = term.as_mut().filter(|_| self.is_in_force(topology)) else { return };
+        let new_state = |role| EpochState {
+            role,
+            arrivals: Arrivals::default(),
+            verdict_batch: 0,
+            inherited_imports: BTreeSet::new(),
+            unreconciled: BTreeMap::new(),
+        };
+        let ended = std::mem::replace(&mut *state, role.map(new_state));
+        ended.iter().flat_map(|ended| ended.unreconciled.values()).for_each(|hold| hold.end());
+        let Some(state) = state.as_mut().filter(|_| self.is_in_force(topology)) else { return };
         let mut by_receiver = BTreeMap::<ShardId, Vec<Slot>>::new();
-        for (&(slot, _), mark) in topology.open.iter().filter(|((_, shard), _)| *shard == term.role.shard) {
-            if let Mark::Migrating { to } = mark {
-                term.unsettled.insert(slot, KeyTransfer::binding(slot, self.engine.now()));
-                by_receiver.entry(*to).or_default().push(slot);
+        for (&(slot, _), mark) in topology.open.iter().filter(|((_, shard), _)| *shard == state.role.shard) {
+            match mark {
+                Mark::Migrating { to } => {
+                    let hold = KeyTransfer::new(self.engine.now());
+                    hold.bind(slot);
+                    state.unreconciled.insert(slot, hold);
+                    by_receiver.entry(*to).or_default().push(slot);
+                }
+                Mark::Importing { .. } => _ = state.inherited_imports.insert(slot),
             }
         }
         for (receiver, slots) in by_receiver {
             let Some(epoch) = topology.shards.get(&receiver).map(|shard| shard.epoch) else { continue };
             let receiver = PrimaryRole { shard: receiver, epoch };
-            self.engine.spawn(sender::settle_inherited(Arc::clone(self), term.role, receiver, slots));
+            self.engine.spawn(sender::reconcile_inherited(Arc::clone(self), state.role, receiver, slots));
         }
     }
 
-    /// Returns what the commands for `slot` must wait for, if this node has not settled the slot since it became the
+    /// Returns what the commands for `slot` must wait for, if this node has not reconciled the slot since it became the
     /// primary.
     #[must_use]
-    pub fn unsettled(&self, slot: Slot) -> Option<Arc<KeyTransfer>> {
-        self.term.lock().as_ref()?.unsettled.get(&slot).cloned()
+    pub fn unreconciled(&self, slot: Slot) -> Option<Arc<KeyTransfer>> {
+        self.state.lock().as_ref()?.unreconciled.get(&slot).cloned()
+    }
+
+    /// Returns whether a key of `slot` that this shard has sent may still have two copies.
+    #[must_use]
+    pub fn has_keys_in_transit(&self, slot: Slot) -> bool {
+        self.unreconciled(slot).is_some() || self.unfinished.lock().values().any(|moving| *moving == slot)
     }
 
     /// Closes idle connections, and forgets the keys of closed slots.
     pub fn sweep(&self, now: BootInstant) {
         self.links.sweep(now);
-        if let Some(term) = &mut *self.term.lock() {
-            term.arrivals.sweep(&self.engine.topology(), now);
+        if let Some(state) = &mut *self.state.lock() {
+            state.arrivals.sweep(&self.engine.topology(), now);
         }
     }
 
@@ -146,14 +165,14 @@ impl KeyMoves {
             data.apply(key, Change::DELETE);
             data.notify(Class::GENERIC, "del", key);
         }
-        if let Some(term) = &mut *self.term.lock() {
-            term.arrivals.forget(key.slot, key.hash);
+        if let Some(state) = &mut *self.state.lock() {
+            state.arrivals.forget(key.slot, key.hash);
         }
     }
 
     /// Calls `act` unless `role` has ended.
-    fn with_term<T>(&self, role: PrimaryRole, act: impl FnOnce(&mut Term) -> T) -> Option<T> {
-        self.term.lock().as_mut().filter(|term| term.role == role).map(act)
+    fn with_state<T>(&self, role: PrimaryRole, act: impl FnOnce(&mut EpochState) -> T) -> Option<T> {
+        self.state.lock().as_mut().filter(|state| state.role == role).map(act)
     }
 
     /// Locks the lane of `slot`, and calls `act` if this node may change the slot's keys in `role` (rule
@@ -170,7 +189,7 @@ impl KeyMoves {
         };
         let has_lease = serving.covers(now) && serving.tenure(now).epoch == role.epoch;
         (is_writable && has_lease && !lane.is_stale()).then_some(())?;
-        self.with_term(role, |_| ())?;
+        self.with_state(role, |_| ())?;
         Some(act(&mut Data::new(lanes, Locked::One(lane), DATABASE, self.engine.wall_time())))
     }
 

@@ -1,10 +1,10 @@
 //! The receiver's side of a key-by-key move: it records the keys that arrive, and answers the sender's requests.
 
 use super::KeyMoves;
+use super::durable::{POLL_INTERVAL, Replicas};
 use super::link::{DoubtfulKey, Request, Step};
-use super::stable::{POLL_INTERVAL, Replicas};
 use super::ticket::{MoveId, Ticket};
-use super::verdict::{self, Comparison, Facts, Standing, Verdict};
+use super::verdict::{self, Comparison, Exposure, Facts, Memory, Verdict};
 use crate::engine::offload::Offload;
 use crate::replication::snapshot::with_lane;
 use crate::view::lease::PrimaryRole;
@@ -19,11 +19,12 @@ impl KeyMoves {
     #[must_use]
     pub fn admits(&self, ticket: &Ticket) -> bool {
         self.is_newest_sender(ticket)
-            && self.with_term(ticket.receiver_role(), |term| term.arrivals.admit_keys(ticket)) == Some(true)
+            && self.with_state(ticket.receiver_role(), |state| state.arrivals.admits_keys(ticket))
+                == Some(true)
     }
 
     pub fn record_arrival(&self, ticket: &Ticket, key: Key<'_>) {
-        self.with_term(ticket.receiver_role(), |term| term.arrivals.record(ticket, key.slot, key.hash));
+        self.with_state(ticket.receiver_role(), |state| state.arrivals.record(ticket, key.slot, key.hash));
     }
 
     /// Returns whether the cluster state has no later primary of the sender than the one in `ticket`.
@@ -37,11 +38,11 @@ pub(super) async fn answer(moves: &Arc<KeyMoves>, request: Request) -> Option<Ve
     let Request { ticket, slot, receiver_epoch, step } = request;
     let role = PrimaryRole { shard: ticket.receiver, epoch: receiver_epoch };
     let is_admitted = moves.is_newest_sender(&ticket)
-        && moves.with_term(role, |term| term.arrivals.admit_sender(&ticket))?;
+        && moves.with_state(role, |state| state.arrivals.admit_sender(&ticket))?;
     is_admitted.then_some(())?;
     let hand_over = |ids, position| {
         moves
-            .with_term(role, |term| term.arrivals.hand_over(ticket.sender, slot, ids, position))
+            .with_state(role, |state| state.arrivals.hand_over(ticket.sender, slot, ids, position))
             .map(|()| Vec::new())
     };
     match step {
@@ -49,15 +50,15 @@ pub(super) async fn answer(moves: &Arc<KeyMoves>, request: Request) -> Option<Ve
             // An outdated replica could be promoted after the slot has closed, and a standby would then replace its
             // own keys with that replica's copy of the slot.
             let replicas = if moves.has_standby() { Replicas::All } else { Replicas::InSync };
-            moves.until_stable(role, moves.newest_batch(), replicas).await.map(|()| Vec::new())
+            moves.until_durable(role, moves.newest_batch(), replicas).await.map(|()| Vec::new())
         }
         Step::HandOver(position) => hand_over(ticket.id..=ticket.id, position),
         Step::HandOverEarlierMoves(position) => {
             hand_over(MoveId::default()..=MoveId { number: 0, ..ticket.id }, position)
         }
-        Step::Settle(keys) => {
+        Step::Reconcile(keys) => {
             if keys.iter().any(|key| !key.is_unsent) {
-                moves.with_term(role, |term| term.arrivals.close_move(&ticket))?;
+                moves.with_state(role, |state| state.arrivals.withdraw(&ticket))?;
             }
             decide(moves, role, ticket, slot, keys).await
         }
@@ -66,7 +67,7 @@ pub(super) async fn answer(moves: &Arc<KeyMoves>, request: Request) -> Option<Ve
             while !with_lane(&engine.lanes, engine.lanes.of(slot), |lane| lane.slot(slot).is_empty()).await {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
-            moves.with_term(role, |_| Vec::new())
+            moves.with_state(role, |_| Vec::new())
         }
     }
 }
@@ -82,26 +83,26 @@ async fn decide(
     let shared = Arc::clone(moves);
     let judge_all = move || {
         // This node may be about to delete its own copies, if it is the new primary of another move's sender.
-        shared.unsettled(slot).is_none().then_some(())?;
+        shared.unreconciled(slot).is_none().then_some(())?;
         shared.with_slot(role, slot, |data| {
             let judge =
                 |key: &DoubtfulKey| judge(&shared, role, &ticket, data, shared.key(slot, &key.name), key);
             let verdicts: Option<Vec<Verdict>> = keys.iter().map(judge).collect();
             let _ = data.settle();
             // A repeated request finds nothing left to withdraw, but must wait for the first request's deletions.
-            let batch = shared.with_term(role, |term| {
+            let batch = shared.with_state(role, |state| {
                 if verdicts.as_ref().is_none_or(|all| all.iter().any(|verdict| *verdict != Verdict::NotMoved))
                 {
-                    term.verdict_batch = shared.newest_batch();
+                    state.verdict_batch = shared.newest_batch();
                 }
-                term.verdict_batch
+                state.verdict_batch
             });
             verdicts.zip(batch)
         })?
     };
     let (verdicts, batch) = Offload::of(&moves.engine.env).run(judge_all).await??;
     if batch > 0 {
-        moves.until_stable(role, batch, Replicas::InSync).await?;
+        moves.until_durable(role, batch, Replicas::InSync).await?;
     }
     Some(verdicts)
 }
@@ -115,20 +116,30 @@ fn judge(
     key: Key<'_>,
     doubtful: &DoubtfulKey,
 ) -> Option<Verdict> {
-    let arrival = moves.with_term(role, |term| term.arrivals.find(ticket, key.slot, key.hash))??;
+    let (arrival, was_open) = moves.with_state(role, |state| {
+        (state.arrivals.find(ticket, key.slot, key.hash), state.inherited_imports.contains(&key.slot))
+    })?;
+    // No sender waits for the reply to an outdated request.
+    let Some(arrival) = arrival else { return Some(Verdict::NotMoved) };
     let lane = data.lane(key.slot);
     let is_sending = lane.moving.transfer_of(key.hash, moves.engine.now()).is_some();
-    let standing = match lane.slot(key.slot).access() {
-        Access::Mine | Access::Migrating => Standing::Owner,
-        Access::Importing => Standing::Importing,
-        Access::Elsewhere | Access::Unassigned => Standing::Closed,
+    let exposure = match lane.slot(key.slot).access() {
+        Access::Importing if ticket.is_from_owner => Exposure::BehindSender,
+        Access::Elsewhere | Access::Unassigned if ticket.is_from_owner => Exposure::Closed,
+        Access::Mine | Access::Migrating | Access::Importing | Access::Elsewhere | Access::Unassigned => {
+            Exposure::Writable
+        }
         Access::Paused | Access::Following | Access::Replica | Access::Staged => return None,
+    };
+    let memory = match (role == ticket.receiver_role(), was_open) {
+        (false, _) => Memory::LostDuringMove,
+        (true, true) => Memory::LostBeforeMove,
+        (true, false) => Memory::Complete,
     };
     let is_equal = doubtful.digest.is_some() && doubtful.digest == data.peek(key).map(digest::of_entry);
     let comparison = if is_equal { Comparison::Equal } else { Comparison::Unequal };
-    let (has_new_primary, is_unsent) = (role != ticket.receiver_role(), doubtful.is_unsent);
-    let verdict =
-        verdict::judge(Facts { arrival, comparison, standing, has_new_primary, is_sending, is_unsent })?;
+    let is_unsent = doubtful.is_unsent;
+    let verdict = verdict::judge(Facts { arrival, comparison, exposure, memory, is_sending, is_unsent })?;
     if verdict == Verdict::Withdrawn {
         moves.delete(data, key);
     }

@@ -1,35 +1,51 @@
 //! The sender's side of a key-by-key move. The caller holds back the writes to the keys until the move has finished.
 
-use super::KeyMoves;
+use super::durable::{POLL_INTERVAL, Replicas};
 use super::link::{self, DoubtfulKey, Reply, Request, Step};
-use super::stable::{POLL_INTERVAL, Replicas};
 use super::ticket::{MoveId, Ticket};
 use super::verdict::Verdict;
+use super::{KeyMoves, MOVES_MAX};
 use crate::engine::offload::Offload;
 use crate::view::lease::PrimaryRole;
 use capstan_node_store::{Access, Data, digest};
 use capstan_proto::ids::{BatchNumber, NodeId, Position, ShardEpoch, ShardId};
 use capstan_proto::slot::Slot;
+use std::io;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
-use tokio::sync::OwnedSemaphorePermit;
 
 /// The maximum number of keys in one request, and the size of their names beyond which no key is added.
 const PAGE_KEYS_MAX: usize = 256;
 const PAGE_BYTES_MAX: usize = 1 << 20;
-/// A key with a longer name, in bytes, is not settled, because its request would be too large.
+/// A key with a longer name, in bytes, is not reconciled, because its request would be too large.
 const NAME_BYTES_MAX: usize = 128 << 20;
 /// A request is repeated on a new connection if it has had no reply for this long.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(30);
 /// The time within which a shard that has claimed a slot becomes its owner, if it does at all.
 const CLAIM_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The error when too many moves are under way.
-#[derive(Debug, Clone, Copy, thiserror::Error)]
-#[error("the keys of {} MIGRATE commands are still being moved: try again later", super::MOVES_MAX)]
-pub struct TooManyMoves;
+/// A request that fails this many times in a row is logged, once.
+const FAILURES_BEFORE_WARNING: u32 = 20;
+
+/// Why a move cannot begin.
+#[derive(Debug, thiserror::Error)]
+pub enum BeginError {
+    #[error("the keys of {MOVES_MAX} MIGRATE commands are still being moved: try again later")]
+    TooManyMoves,
+    #[error("no key was sent, because this node cannot connect to the peer port of the target: {0}")]
+    Unreachable(io::Error),
+}
+
+/// Lists a move among the unfinished ones until it is dropped.
+struct Registration(Arc<KeyMoves>, u64);
+
+impl Drop for Registration {
+    fn drop(&mut self) {
+        self.0.unfinished.lock().remove(&self.1);
+    }
+}
 
 /// One move of some keys of a slot to another shard. A method that returns `None` has given up, as
 /// [`Self::receiver`] describes.
@@ -39,11 +55,11 @@ pub struct KeyMove {
     moves: Arc<KeyMoves>,
     ticket: Ticket,
     slot: Slot,
-    /// Whether the move settles a slot for a new primary.
+    /// Whether the move reconciles a slot for a new primary.
     is_inherited: bool,
     /// Whether this node may have deleted keys that it has not handed over yet.
     has_deleted: Arc<AtomicBool>,
-    _permit: Option<Arc<OwnedSemaphorePermit>>,
+    _registration: Option<Arc<Registration>>,
 }
 
 /// The names of some keys of one slot.
@@ -51,26 +67,43 @@ type Names = Vec<Box<[u8]>>;
 
 impl KeyMoves {
     /// Begins to move keys of `slot` to `node`. Returns `None` unless that is a member of another shard.
-    pub fn begin(self: &Arc<Self>, slot: Slot, node: NodeId) -> Result<Option<KeyMove>, TooManyMoves> {
-        let topology = self.engine.topology();
+    pub async fn begin(
+        self: &Arc<Self>,
+        slot: Slot,
+        node: NodeId,
+        connect_timeout: Duration,
+    ) -> Result<Option<KeyMove>, BeginError> {
+        let topology = self.engine.topology_snapshot();
         let shard = topology.nodes.get(&node).and_then(|row| topology.shards.get(&row.shard?));
-        let role = self.term.lock().as_ref().map(|term| term.role);
+        let role = self.state.lock().as_ref().map(|state| state.role);
         let Some((role, shard)) = role.zip(shard).filter(|(role, shard)| role.shard != shard.id) else {
             return Ok(None);
         };
-        let permit = Arc::clone(&self.permits).try_acquire_owned().map_err(|_| TooManyMoves)?;
+        // Without the link, the keys would be sent and could then not be reconciled.
+        let connected = tokio::time::timeout(connect_timeout, link::prepare(self, node)).await;
+        connected.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())).map_err(BeginError::Unreachable)?;
         let key_move = KeyMove::new(self, role, PrimaryRole { shard: shard.id, epoch: shard.epoch }, slot);
-        Ok(Some(KeyMove { _permit: Some(Arc::new(permit)), ..key_move }))
+        let (number, mut unfinished) = (key_move.ticket.id.number, self.unfinished.lock());
+        if unfinished.len() >= MOVES_MAX {
+            return Err(BeginError::TooManyMoves);
+        }
+        unfinished.insert(number, slot);
+        Ok(Some(KeyMove {
+            _registration: Some(Arc::new(Registration(Arc::clone(self), number))),
+            ..key_move
+        }))
     }
 
     /// Waits until the shard `other` has no keys in `slot`, which this node's shard is claiming. Also returns if this
     /// node's role ends, if `other` leaves the cluster, or if the slot belongs to another shard after all.
     pub async fn until_gathered(self: Arc<Self>, slot: Slot, other: ShardId) {
-        let Some(role) = self.term.lock().as_ref().map(|term| term.role) else { return };
-        let key_move = KeyMove::new(&self, role, PrimaryRole { shard: other, epoch: ShardEpoch(0) }, slot);
+        let Some(role) = self.state.lock().as_ref().map(|state| state.role) else { return };
+        let Some(epoch) = self.engine.topology().shards.get(&other).map(|shard| shard.epoch) else { return };
+        // A move without keys, which only carries the request.
+        let key_move = KeyMove::new(&self, role, PrimaryRole { shard: other, epoch }, slot);
         let until_empty = async {
             while key_move.ask(Step::AwaitEmptySlot, |_| true).await.is_none()
-                && self.with_term(role, |_| ()).is_some()
+                && self.with_state(role, |_| ()).is_some()
                 && self.engine.topology().shards.contains_key(&other)
             {
                 tokio::time::sleep(POLL_INTERVAL).await;
@@ -90,8 +123,8 @@ impl KeyMoves {
     }
 }
 
-/// Settles `slots`, which were migrating to `receiver` when this node got `role`, and then lets clients use them.
-pub(super) async fn settle_inherited(
+/// Reconciles `slots`, which were migrating to `receiver` when this node got `role`, and then lets clients use them.
+pub(super) async fn reconcile_inherited(
     moves: Arc<KeyMoves>,
     role: PrimaryRole,
     receiver: PrimaryRole,
@@ -99,11 +132,13 @@ pub(super) async fn settle_inherited(
 ) {
     for slot in slots {
         tracing::info!(%slot, "the slot is migrating: its clients wait until its keys have been compared with the target's");
-        let key_move = KeyMove { is_inherited: true, ..KeyMove::new(&moves, role, receiver, slot) };
-        if key_move.settle_whole_slot().await.is_some() {
+        let mut key_move = KeyMove::new(&moves, role, receiver, slot);
+        // The cluster state with the new role may not have taken effect yet.
+        (key_move.is_inherited, key_move.ticket.is_from_owner) = (true, true);
+        if key_move.reconcile_whole_slot().await.is_some() {
             tracing::info!(%slot, "each key of the migrating slot has one copy: its clients are resumed");
         }
-        if let Some(hold) = moves.with_term(role, |term| term.unsettled.remove(&slot)).flatten() {
+        if let Some(hold) = moves.with_state(role, |state| state.unreconciled.remove(&slot)).flatten() {
             hold.end();
         }
     }
@@ -112,15 +147,21 @@ pub(super) async fn settle_inherited(
 impl KeyMove {
     fn new(moves: &Arc<KeyMoves>, role: PrimaryRole, receiver: PrimaryRole, slot: Slot) -> Self {
         let id = MoveId { epoch: role.epoch, number: moves.begun.fetch_add(1, SeqCst) + 1 };
-        let ticket =
-            Ticket { sender: role.shard, id, receiver: receiver.shard, receiver_epoch: receiver.epoch };
+        let is_from_owner = moves.engine.topology().owner(slot) == Some(role.shard);
+        let ticket = Ticket {
+            sender: role.shard,
+            id,
+            receiver: receiver.shard,
+            receiver_epoch: receiver.epoch,
+            is_from_owner,
+        };
         Self {
             moves: Arc::clone(moves),
             ticket,
             slot,
             is_inherited: false,
             has_deleted: Arc::default(),
-            _permit: None,
+            _registration: None,
         }
     }
 
@@ -130,54 +171,54 @@ impl KeyMove {
     }
 
     /// Deletes those of the keys that an earlier move has already taken to the receiver. A shard that does not own
-    /// the slot calls this before it sends keys, because it does not settle the slot after a failover.
-    pub async fn drop_moved(&self, names: Names) -> Option<()> {
+    /// the slot calls this before it sends keys, because it does not reconcile the slot after a failover.
+    pub async fn delete_already_moved(&self, names: Names) -> Option<()> {
         for page in pages(names) {
             let keys = page
                 .iter()
                 .map(|name| DoubtfulKey { name: name.clone(), digest: None, is_unsent: true })
                 .collect();
-            self.follow_verdicts(page, Step::Settle(keys)).await?;
+            self.follow_verdicts(page, Step::Reconcile(keys)).await?;
         }
         Some(())
     }
 
-    /// Waits until the keys that were sent are stable at the receiver. Also returns `None` if the receiver has had a
+    /// Waits until the keys that were sent are durable at the receiver. Also returns `None` if the receiver has had a
     /// failover since the move began.
     pub async fn until_stored(&self) -> Option<()> {
         let is_same_primary = |epoch| epoch == self.ticket.receiver_epoch;
         self.ask(Step::Store, is_same_primary).await.map(drop)
     }
 
-    /// Waits until this node's replicas have its writes so far. A deletion will then become stable soon.
+    /// Waits until this node's replicas have its writes so far. A deletion will then become durable soon.
     pub async fn until_replicas_follow(&self) -> Option<()> {
         self.moves
             .until_replicated(self.ticket.sender_role(), self.moves.newest_batch(), Replicas::InSync)
             .await
     }
 
-    /// Records that the caller has deleted keys that are stable at the receiver.
+    /// Records that the caller has deleted keys that are durable at the receiver.
     pub fn record_deletion(&self) {
         self.has_deleted.store(true, SeqCst);
     }
 
-    /// Ends the move. It settles the keys in `doubtful`, which may have arrived but were not deleted here, and hands
+    /// Ends the move. It reconciles the keys in `doubtful`, which may have arrived but were not deleted here, and hands
     /// over the deleted ones.
     pub async fn finish(self, doubtful: Names) -> Option<()> {
-        self.settle(doubtful).await?;
+        self.reconcile(doubtful).await?;
         if self.has_deleted.load(SeqCst) { self.hand_over(Step::HandOver).await } else { Some(()) }
     }
 
-    async fn settle_whole_slot(&self) -> Option<()> {
+    async fn reconcile_whole_slot(&self) -> Option<()> {
         let slot = self.slot;
         let list = move |_: &Self, data: &mut Data<'_>| -> Names {
             data.lane(slot).slot(slot).entries().map(|entry| entry.key().into()).collect()
         };
-        self.settle(self.with_slot(list).await?).await?;
+        self.reconcile(self.with_slot(list).await?).await?;
         self.hand_over(Step::HandOverEarlierMoves).await
     }
 
-    async fn settle(&self, names: Names) -> Option<()> {
+    async fn reconcile(&self, names: Names) -> Option<()> {
         for page in pages(names) {
             let names = page.clone();
             let with_digests = move |this: &Self, data: &mut Data<'_>| {
@@ -188,7 +229,7 @@ impl KeyMove {
                     .map(|name| DoubtfulKey { digest: digest(name), name: name.clone(), is_unsent: false })
                     .collect()
             };
-            self.follow_verdicts(page, Step::Settle(self.with_slot(with_digests).await?)).await?;
+            self.follow_verdicts(page, Step::Reconcile(self.with_slot(with_digests).await?)).await?;
         }
         Some(())
     }
@@ -201,7 +242,7 @@ impl KeyMove {
         let has_moved = |verdict: &Verdict| match *verdict {
             Verdict::NotMoved | Verdict::Withdrawn => false,
             Verdict::Moved => true,
-            Verdict::MovedUnlessLogged(position) => {
+            Verdict::MovedIfDeletionLost(position) => {
                 position.epoch != self.ticket.id.epoch && !self.moves.engine.log.holds(position)
             }
         };
@@ -221,21 +262,25 @@ impl KeyMove {
         self.with_slot(delete).await?
     }
 
-    /// Waits until the deletions are stable, and until the receiver knows their position.
+    /// Waits until the deletions are durable, and until the receiver knows their position.
     async fn hand_over(&self, step: fn(Position) -> Step) -> Option<()> {
-        // The open batch follows the deletions even if they were not logged, and precedes any later write of the keys.
-        let batch = BatchNumber(self.moves.engine.lanes.open_batch().open());
+        let (engine, newest) = (&self.moves.engine, self.moves.newest_batch());
+        let has_replicas =
+            engine.topology().shards.get(&self.ticket.sender).is_some_and(|it| !it.replicas.is_empty());
+        // No deletion is after the reported batch, and no later write is before it. If the deletions may not have been
+        // logged, only the next batch is such a one.
+        let batch = BatchNumber(newest + u64::from(!has_replicas && !engine.log.wal().is_on()));
         let told = self.ask(step(Position { epoch: self.ticket.id.epoch, batch }), |_| true);
-        let stable =
-            self.moves.until_stable(self.ticket.sender_role(), self.moves.newest_batch(), Replicas::InSync);
-        let (told, stable) = tokio::join!(told, stable);
-        told.and(stable)
+        let durable = self.moves.until_durable(self.ticket.sender_role(), newest, Replicas::InSync);
+        let (told, durable) = tokio::join!(told, durable);
+        told.and(durable)
     }
 
     /// Repeats a request until the receiver's primary has carried it out, for as long as its epoch is `is_wanted`.
     async fn ask(&self, step: Step, is_wanted: impl Fn(ShardEpoch) -> bool) -> Option<Vec<Verdict>> {
         let mut request =
             Request { ticket: self.ticket, slot: self.slot, receiver_epoch: ShardEpoch(0), step };
+        let mut failures = 0_u32;
         loop {
             let (node, epoch) = self.receiver().filter(|(_, epoch)| is_wanted(*epoch))?;
             request.receiver_epoch = epoch;
@@ -248,7 +293,15 @@ impl KeyMove {
                 biased;
                 reply = tokio::time::timeout(ATTEMPT_TIMEOUT, link::ask(&self.moves, node, &request)) => match reply {
                     Ok(Ok(Reply::Done(verdicts))) => return Some(verdicts),
-                    Ok(Ok(Reply::Unavailable) | Err(_)) | Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
+                    Ok(Ok(Reply::Unavailable)) | Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
+                    Ok(Err(error)) => {
+                        failures = failures.saturating_add(1);
+                        if failures == FAILURES_BEFORE_WARNING {
+                            let peer = self.moves.engine.topology().node_name(node);
+                            tracing::warn!(slot = %self.slot, %peer, %error, "cannot reach the peer port of the other shard of an open slot: some of its clients wait");
+                        }
+                        tokio::time::sleep(POLL_INTERVAL).await;
+                    }
                 },
                 () = until_replaced => {}
             }
@@ -274,17 +327,17 @@ impl KeyMove {
     }
 
     /// Returns the receiver's primary and its epoch. Returns `None` if the move must be given up: this node's role has
-    /// ended, the receiver has left the cluster, or an operator has closed the slot without the receiver.
+    /// ended, the receiver has left the cluster, or its primary has failed and the slot is closed here.
     fn receiver(&self) -> Option<(NodeId, ShardEpoch)> {
-        let is_held = self.moves.with_term(self.ticket.sender_role(), |term| {
-            !self.is_inherited || term.unsettled.contains_key(&self.slot)
+        let is_still_needed = self.moves.with_state(self.ticket.sender_role(), |state| {
+            !self.is_inherited || state.unreconciled.contains_key(&self.slot)
         })?;
         let topology = self.moves.engine.topology();
         let shard = topology.shards.get(&self.ticket.receiver)?;
         let is_closed = topology.owner(self.slot) != Some(shard.id)
             && !topology.open.contains_key(&(self.slot, self.ticket.sender));
         let has_failed = topology.nodes.get(&shard.primary).is_none_or(|row| row.is_failed());
-        (is_held && !(is_closed && has_failed)).then_some((shard.primary, shard.epoch))
+        (is_still_needed && !(is_closed && has_failed)).then_some((shard.primary, shard.epoch))
     }
 }
 

@@ -21,6 +21,8 @@ pub struct Ticket {
     pub receiver: ShardId,
     /// The epoch of the receiver's shard when the move began. Only the primary of that epoch accepts the keys.
     pub receiver_epoch: ShardEpoch,
+    /// Whether the sender owned the slot when the move began.
+    pub is_from_owner: bool,
 }
 
 impl Ticket {
@@ -33,7 +35,8 @@ impl Ticket {
             MoveId { epoch: ShardEpoch(fields.next()?.parse().ok()?), number: fields.next()?.parse().ok()? };
         let (receiver, receiver_epoch) =
             (fields.next()?.parse().ok()?, ShardEpoch(fields.next()?.parse().ok()?));
-        fields.next().is_none().then_some(Self { sender, id, receiver, receiver_epoch })
+        let is_from_owner = fields.next()?.parse().ok()?;
+        fields.next().is_none().then_some(Self { sender, id, receiver, receiver_epoch, is_from_owner })
     }
 
     pub(super) const fn sender_role(&self) -> PrimaryRole {
@@ -47,8 +50,8 @@ impl Ticket {
 
 impl fmt::Display for Ticket {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { sender, id, receiver, receiver_epoch } = self;
-        write!(f, "{sender}:{}:{}:{receiver}:{}", id.epoch.0, id.number, receiver_epoch.0)
+        let Self { sender, id, receiver, receiver_epoch, is_from_owner } = self;
+        write!(f, "{sender}:{}:{}:{receiver}:{}:{is_from_owner}", id.epoch.0, id.number, receiver_epoch.0)
     }
 }
 
@@ -64,6 +67,7 @@ mod tests {
             id,
             receiver: ShardId([2; 20]),
             receiver_epoch: ShardEpoch(5),
+            is_from_owner: true,
         };
         let text = ticket.to_string();
         assert_eq!(Ticket::parse(text.as_bytes()), Some(ticket));

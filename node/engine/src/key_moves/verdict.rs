@@ -25,15 +25,25 @@ pub enum Comparison {
     Unequal,
 }
 
-/// The receiver's relation to the key's slot.
+/// Whether clients can write a key at the receiver while the sender holds it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum Standing {
-    /// Clients write the key at the receiver as soon as it has arrived.
-    Owner,
-    /// Clients reach the receiver only if the owner redirects them.
-    Importing,
-    /// Clients do not reach the receiver.
+pub enum Exposure {
+    /// They can, because the receiver or a third shard owns the slot.
+    Writable,
+    /// They cannot, because the sender owns the slot. It redirects them once it has no copy.
+    BehindSender,
+    /// They do not reach the receiver at all, because the slot is closed there.
     Closed,
+}
+
+/// Whether the receiver's primary would remember a key that has arrived.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub enum Memory {
+    Complete,
+    /// The primary took over while the slot was open, but before this move began.
+    LostBeforeMove,
+    /// The primary took over after this move had begun.
+    LostDuringMove,
 }
 
 /// Everything that the receiver knows about one key.
@@ -41,9 +51,8 @@ pub enum Standing {
 pub struct Facts {
     pub arrival: Arrival,
     pub comparison: Comparison,
-    pub standing: Standing,
-    /// Whether the receiver's shard has had a failover or a restart since the move began.
-    pub has_new_primary: bool,
+    pub exposure: Exposure,
+    pub memory: Memory,
     /// Whether the receiver is sending the key itself, and so may delete its copy.
     pub is_sending: bool,
     /// Whether the sender asks before it sends the key.
@@ -60,36 +69,38 @@ pub enum Verdict {
     /// The sender deletes its copy.
     Moved,
     /// The sender deletes its copy if its log lacks this position. It has then lost its first deletion of the key.
-    MovedUnlessLogged(Position),
+    MovedIfDeletionLost(Position),
 }
 
 /// Decides which copy counts. Returns `None` if the sender has to ask again later.
 #[must_use]
 pub const fn judge(facts: Facts) -> Option<Verdict> {
     if !facts.is_sending {
-        return Some(judge_resting_key(facts));
+        return Some(judge_key_not_being_sent(facts));
     }
-    // Each shard is sending the key to the other, so only the earlier move can have delivered it. The later move ends
-    // first, because otherwise each would wait for the other.
-    let may_have_arrived = matches!(facts.arrival, Arrival::Pending) || facts.has_new_primary;
-    if may_have_arrived || facts.is_unsent { None } else { Some(Verdict::NotMoved) }
+    // Each shard is sending the key to the other, and only the earlier of the two moves can have delivered it. That move
+    // waits. The later move gets its verdict at once, because otherwise each would wait for the other.
+    let may_be_earlier =
+        matches!(facts.arrival, Arrival::Pending) || matches!(facts.memory, Memory::LostDuringMove);
+    if may_be_earlier || facts.is_unsent { None } else { Some(Verdict::NotMoved) }
 }
 
-const fn judge_resting_key(facts: Facts) -> Verdict {
-    match (facts.arrival, facts.comparison, facts.standing) {
-        (Arrival::HandedOver(position), ..) => Verdict::MovedUnlessLogged(position),
-        (Arrival::Pending, _, Standing::Owner) => Verdict::Moved,
-        (Arrival::Pending, _, Standing::Importing | Standing::Closed) => Verdict::Withdrawn,
-        // A failover has erased the receiver's memory. Neither shard has written the key since it was sent, so an
-        // equal copy is the one that was sent.
-        (Arrival::Unknown, Comparison::Equal, Standing::Importing | Standing::Closed)
-            if facts.has_new_primary =>
-        {
+const fn judge_key_not_being_sent(facts: Facts) -> Verdict {
+    use Exposure::{BehindSender, Closed, Writable};
+    match (facts.arrival, facts.comparison, facts.exposure, facts.memory) {
+        (Arrival::HandedOver(position), ..) => Verdict::MovedIfDeletionLost(position),
+        (Arrival::Pending, _, Writable, _) | (Arrival::Unknown, Comparison::Equal, Writable, _) => {
+            Verdict::Moved
+        }
+        (Arrival::Pending, _, BehindSender | Closed, _) => Verdict::Withdrawn,
+        // Neither shard has written the key since it was sent, so an equal copy is the one that was sent.
+        (Arrival::Unknown, Comparison::Equal, BehindSender | Closed, Memory::LostDuringMove) => {
             Verdict::Withdrawn
         }
-        // A tool may have copied the key itself, and may be about to delete it at the sender.
-        (Arrival::Unknown, Comparison::Equal, Standing::Owner | Standing::Importing) => Verdict::Moved,
-        (Arrival::Unknown, Comparison::Equal, Standing::Closed)
-        | (Arrival::Unknown, Comparison::Unequal, _) => Verdict::NotMoved,
+        // The copy may instead come from MIGRATE with COPY, whose client is about to delete the key at the sender.
+        (Arrival::Unknown, Comparison::Equal, BehindSender, Memory::LostBeforeMove) => Verdict::Moved,
+        (Arrival::Unknown, Comparison::Equal, BehindSender | Closed, Memory::Complete)
+        | (Arrival::Unknown, Comparison::Equal, Closed, Memory::LostBeforeMove)
+        | (Arrival::Unknown, Comparison::Unequal, ..) => Verdict::NotMoved,
     }
 }

@@ -20,6 +20,7 @@ use capstan_node_engine::engine::gathering::Gathering;
 use capstan_node_engine::view::{View, ViewSource};
 use capstan_node_resp::args::OwnedArgs;
 use capstan_node_resp::{Error, Reply, Resp};
+use capstan_node_store::moving;
 use capstan_proto::env::BoxFuture;
 use capstan_proto::rpc::v1::asked::Ask;
 use std::sync::Arc;
@@ -78,15 +79,15 @@ impl ChangeRequest<'_> {
 /// Runs any subcommand in `VALIDATORS` for a client.
 pub(super) fn run(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let Some((name, judge)) = find_validator(args) else { return Err(Error::Syntax) };
-    if is_registering(ctx.core)
+    may_gather(ctx, args);
+    if wait_limit(ctx.core, args).is_some()
         && let Some(core) = ctx.core.me.upgrade()
     {
-        let answer = once_registered(core, name, judge, args.to_owned());
+        let answer = once_ready(core, name, judge, args.to_owned());
         ctx.session.later =
             Some(DeferredReply::new(OnDisconnect::Continue, async move { to_answer(answer.await) }));
         return Ok(());
     }
-    may_gather(ctx, args);
     let verbs = match judge(&ChangeRequest { core: ctx.core, view: &ctx.core.engine.view_now(), args })? {
         ChangeAction::Done(done) => {
             ctx.out.simple(&done.text());
@@ -111,17 +112,25 @@ fn is_registering(core: &NodeCore) -> bool {
     view.source() == ViewSource::Saved && view.shard().is_none()
 }
 
-/// Waits up to `REGISTRATION_TIMEOUT` for the node to register with the meta group, then runs the subcommand.
-/// Failing at once would leave slots without an owner, because `redis-cli --cluster create` ignores the error
-/// of an early ADDSLOTS.
-async fn once_registered(
+/// Returns for how long the subcommand may wait, if it cannot run yet.
+fn wait_limit(core: &NodeCore, args: Args<'_>) -> Option<Duration> {
+    if is_registering(core) {
+        // Failing at once would leave slots without an owner, because `redis-cli --cluster create` ignores the error
+        // of an early ADDSLOTS.
+        return Some(REGISTRATION_TIMEOUT);
+    }
+    slots::closes_too_early(core, &core.engine.view_now(), args).then_some(moving::WAIT_MAX)
+}
+
+/// Waits for at most the subcommand's [`wait_limit`], and then runs it.
+async fn once_ready(
     core: Arc<NodeCore>,
     name: &str,
     judge: Validator,
     args: OwnedArgs,
 ) -> Result<Done, Error> {
     let began = core.now();
-    while is_registering(&core) && core.now().since(began) < REGISTRATION_TIMEOUT {
+    while wait_limit(&core, args.args()).is_some_and(|limit| core.now().since(began) < limit) {
         tokio::time::sleep(POLL_INTERVAL).await;
     }
     let action = judge(&ChangeRequest { core: &core, view: &core.engine.view_now(), args: args.args() })?;
@@ -167,12 +176,12 @@ pub(crate) fn may_gather(ctx: &mut Ctx<'_>, args: Args<'_>) {
         false => (slots::other_shard(&view, slot), None),
     };
     let key_moves = Some(Arc::clone(&ctx.core.key_moves)).filter(|moves| moves.is_in_force(view.topology()));
-    let remaining_keys = key_moves
+    let until_other_shard_empty = key_moves
         .zip(claimed_from)
         .map(|(moves, other)| Box::pin(moves.until_gathered(slot, other)) as BoxFuture<'static, ()>);
     let registered = ctx.core.control.admin.get().and_then(|admin| admin.core().ok());
     ctx.session.gathering =
-        registered.map(|core| Gathering::begin(&core.engine, slot, other_shard, remaining_keys));
+        registered.map(|core| Gathering::begin(&core.engine, slot, other_shard, until_other_shard_empty));
 }
 
 /// Runs a transaction that consists only of cluster changes, and returns its deferred reply. Returns `None`

@@ -7,9 +7,10 @@
 
 use super::change::{ChangeAction, ChangeRequest};
 use crate::commands::Args;
-use crate::commands::framework::invoke::locks::UNSETTLED;
+use crate::commands::framework::invoke::locks::KEY_IN_TRANSIT;
 use crate::control::admin::{Done, MetaRequest};
 use crate::control::propose::fresh_shard;
+use crate::core::NodeCore;
 use bytes::Bytes;
 use capstan_node_engine::view::View;
 use capstan_node_resp::Error;
@@ -215,13 +216,8 @@ pub(super) fn set(request: &ChangeRequest<'_>) -> Result<ChangeAction, Error> {
         let opened = v1::OpenedSlot { slot: number, migrating_to, importing_from };
         ChangeAction::Propose(vec![request.for_this_node(Ask::Open(opened))])
     };
-    // Until a new primary has settled the slot, only the target knows which of its keys are outdated.
-    if let Some(Mark::Migrating { to }) = mark
-        && args.is(3, "STABLE")
-        && request.core.key_moves.unsettled(slot).is_some()
-        && is_reachable(view, *to)
-    {
-        return Err(Error::Custom(UNSETTLED.into()));
+    if closes_too_early(request.core, view, args) {
+        return Err(Error::Custom(KEY_IN_TRANSIT.into()));
     }
     match args.len() {
         5 if args.is(3, "MIGRATING") => {
@@ -256,14 +252,19 @@ pub(super) fn set(request: &ChangeRequest<'_>) -> Result<ChangeAction, Error> {
     }
 }
 
-/// Returns whether the primary of `shard` has not failed.
-fn is_reachable(view: &View, shard: ShardId) -> bool {
+/// Returns whether `args` is a SETSLOT that would end a migration from this node while some keys may have two copies.
+/// Clients could then write a key here whose other copy stays. It is allowed if the target's primary has failed.
+pub(super) fn closes_too_early(core: &NodeCore, view: &View, args: Args<'_>) -> bool {
+    let is_own_id = || super::node_by_id(view, args.at(4)).is_ok_and(|row| row.id == view.me());
+    let closes = args.is(1, "SETSLOT")
+        && (args.len() == 4 && args.is(3, "STABLE") || args.len() == 5 && args.is(3, "NODE") && is_own_id());
     let topology = view.topology();
-    topology
-        .shards
-        .get(&shard)
-        .and_then(|shard| topology.nodes.get(&shard.primary))
-        .is_some_and(|row| !row.is_failed())
+    let target_in_transit = || {
+        let slot = read(args.at(2)).ok().filter(|slot| core.key_moves.has_keys_in_transit(*slot))?;
+        let Mark::Migrating { to } = topology.open.get(&(slot, view.shard()?.id))? else { return None };
+        topology.nodes.get(&topology.shards.get(to)?.primary)
+    };
+    closes && target_in_transit().is_some_and(|primary| !primary.is_failed())
 }
 
 /// Returns the slot whose keys `redis-cli --cluster fix` may move to one node after this subcommand, if any.

@@ -20,7 +20,7 @@ use capstan_proto::slot::Slot;
 use std::sync::Arc;
 
 /// The error for a command whose key has been between two shards for too long.
-pub(crate) const UNSETTLED: &str =
+pub(crate) const KEY_IN_TRANSIT: &str =
     "TRYAGAIN The slot is migrating, and a node of its source or its target has not answered yet";
 
 /// A set of lanes.
@@ -125,7 +125,7 @@ pub(crate) fn may_touch(
                 return Err(wait_for(session, transfer));
             }
             if access.is_open() {
-                is_settled(core, session, key.slot)?;
+                check_reconciled(core, session, key.slot)?;
             }
             core.engine.report.served(now.boot);
             Ok(access)
@@ -188,15 +188,15 @@ pub(crate) fn has_no_moving_keys(
 
 /// Checks that this node knows which keys of the open `slot` it has to serve (rule `one-copy-counts`).
 #[cold]
-pub(crate) fn is_settled(core: &NodeCore, session: &Session, slot: Slot) -> Result<(), Refused> {
-    core.key_moves.unsettled(slot).map_or(Ok(()), |hold| Err(wait_for(session, &hold)))
+pub(crate) fn check_reconciled(core: &NodeCore, session: &Session, slot: Slot) -> Result<(), Refused> {
+    core.key_moves.unreconciled(slot).map_or(Ok(()), |hold| Err(wait_for(session, &hold)))
 }
 
 /// Makes a command wait for `transfer`, or refuses it if it has already waited in vain.
 #[cold]
 fn wait_for(session: &Session, transfer: &Arc<KeyTransfer>) -> Refused {
-    match session.has_waited_for_transfer && transfer.is_binding() {
-        true => Error::Custom(UNSETTLED.into()).into(),
+    match session.transfer_wait_timed_out && transfer.is_binding() {
+        true => Error::Custom(KEY_IN_TRANSIT.into()).into(),
         false => WaitReason::Moving(transfer.clone()).into(),
     }
 }

@@ -89,7 +89,7 @@ pub struct Session {
     /// The number of consecutive times that the next command could not run because a lane was locked.
     pub lock_attempts: u32,
     /// Whether the next command has waited in vain for a key that is moving to another shard.
-    pub has_waited_for_transfer: bool,
+    pub transfer_wait_timed_out: bool,
     /// When the next command may run, if the client has written vectors faster than they are linked. Its replies are not
     /// delayed instead, because a failover meanwhile would discard them.
     pub throttled_until: Option<BootInstant>,

@@ -16,7 +16,8 @@ use std::time::Duration;
 /// The number of string bytes that cost as much work as one typical collection element.
 const BYTES_PER_ELEMENT: usize = 32;
 
-const OUTDATED_TICKET: &str = "this MIGRATE was withdrawn, or one of its shards has a new primary: repeat it";
+const OUTDATED_TICKET: &str =
+    "MIGRATE has timed out, or one of the two shards has a new primary: run it again";
 
 struct Options {
     replace: bool,

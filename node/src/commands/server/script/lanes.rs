@@ -33,6 +33,7 @@ use capstan_node_engine::config::Mode;
 use capstan_node_engine::scripting::{Reach, Script};
 use capstan_node_resp::Error;
 use capstan_node_resp::key::{Key, KeyAt};
+use capstan_node_store::moving;
 use capstan_node_store::{Access, Lane, LaneGuard};
 use capstan_proto::slot::Slot;
 use std::collections::BTreeSet;
@@ -287,13 +288,14 @@ impl<'c> Run<'_, 'c> {
                 return Err(refused);
             }
             if lane.slot(key.slot).access().is_open() {
-                locks::is_settled(core, ctx.session, key.slot)?;
+                locks::check_reconciled(core, ctx.session, key.slot)?;
             }
             locks::has_no_moving_keys(ctx.session, lane, Some(key.slot), now)
         };
         if let Some(lane) = self.ctx.data.locked().lane(number) {
             return check(self.ctx, lane).map_err(|refused| script_error(core, refused));
         }
+        let mut moving_deadline = None;
         loop {
             let lane = self.lock_between_batches(number)?;
             let stop = match check(self.ctx, &lane) {
@@ -317,9 +319,8 @@ impl<'c> Run<'_, 'c> {
                         && long::block_on(core.engine.serving.until_gap_ends(&*core.engine.env.clock))
                 }
                 WaitReason::Moving(transfer) => {
-                    let mut may_retry = false;
-                    long::block_on(async { may_retry = transfer.wait(&*core.engine.env.clock).await });
-                    may_retry
+                    core.now() < *moving_deadline.get_or_insert_with(|| core.now().after(moving::WAIT_MAX))
+                        && long::block_on(async { _ = transfer.wait(&*core.engine.env.clock).await })
                 }
                 // The lane had not yet applied a change of this node's access. Locking it again applies the
                 // change, so there is nothing to wait for.

@@ -24,7 +24,7 @@ use std::sync::Arc;
 
 /// The error for a key that was modified during its transfer, and so is not deleted from this node.
 pub(super) const CHANGED: &str =
-    "a key was changed while it was sent: it stays here, and the target has its old value";
+    "a key was changed while it was sent: it stays here, and the target may have its old value";
 const NOT_OURS: &str =
     "this node no longer serves the keys and has not removed them: the target may also have them";
 const CRASHED: &str = "internal error: keys that were sent may also still be on this node";
@@ -106,14 +106,7 @@ impl MigrateJob {
         data: &mut Data<'_>,
         keys: &[Key<'_>],
     ) -> Box<Self> {
-        let until = core.now().after(order.timeout.min(moving::WAIT_MAX));
-        // The target is not known before it has answered, so the transfer begins as if it were another shard.
-        let transfer = match keys.first() {
-            Some(key) if !order.copy && core.key_moves.is_in_force(&core.engine.topology()) => {
-                KeyTransfer::binding(key.slot, until)
-            }
-            Some(_) | None => KeyTransfer::new(until),
-        };
+        let transfer = KeyTransfer::new(core.now().after(order.timeout.min(moving::WAIT_MAX)));
         let mut slots = BTreeMap::new();
         for key in keys {
             let lane = data.lane(key.slot);
@@ -149,6 +142,11 @@ impl MigrateJob {
     /// Returns whether this node's shard owned the keys' slots when the command started.
     pub(super) fn is_owner(&self) -> bool {
         self.slots.iter().all(|(_, access)| *access != Access::Importing)
+    }
+
+    /// Returns whether a target in another shard of this cluster would get the keys by `within_cluster.rs`.
+    pub(super) fn may_move_within_cluster(&self) -> bool {
+        !self.order.copy && self.core.key_moves.is_in_force(&self.core.engine.topology())
     }
 
     pub(super) fn names(&self) -> Vec<Box<[u8]>> {
@@ -225,16 +223,20 @@ impl MigrateJob {
 
     /// Connects to the target, and moves or copies the keys there. Returns `None` if a thread panicked, in which case
     /// the keys may remain.
-    async fn transfer(mut self: Box<Self>, first: Option<Part>) -> Option<Outcome> {
-        let connected = self.connect().await.and_then(|target| Ok((self.begin_key_move(&target)?, target)));
+    async fn transfer(mut self: Box<Self>, mut first: Option<Part>) -> Option<Outcome> {
+        let connected = match self.connect().await {
+            Ok(target) => self.begin_key_move(target.node).await.map(|key_move| (key_move, target)),
+            Err(error) => Err(error),
+        };
         let (mut job, conditions) = match connected {
             Ok((Some(key_move), target)) => {
+                // A write may have passed before the transfer became binding, so the keys are then read again.
+                if self.transfer.is_past_time_limit(self.core.now()) {
+                    (first, self.read) = (None, 0);
+                }
                 return Box::pin(self.move_to_shard(key_move, target, first)).await;
             }
-            Ok((None, target)) => {
-                self.transfer.unbind();
-                self.move_to_server(target, first).await?
-            }
+            Ok((None, target)) => self.move_to_server(target, first).await?,
             Err(error) => {
                 self.fail(error);
                 self.conditions_of_a_read().await?
@@ -246,16 +248,18 @@ impl MigrateJob {
     }
 
     /// Begins a move within the cluster, if `target` belongs to another shard.
-    fn begin_key_move(&self, target: &Target) -> Result<Option<KeyMove>, Error> {
-        match (target.node, &self.slots[..]) {
-            (Some(node), [(slot, _)]) if self.transfer.is_binding() => {
-                self.core.key_moves.begin(*slot, node).map_err(|error| Error::err(error.to_string()))
-            }
-            _ => Ok(None),
-        }
+    async fn begin_key_move(&self, target: Option<NodeId>) -> Result<Option<KeyMove>, Error> {
+        let (Some(node), [(slot, _)], true) = (target, &self.slots[..], self.may_move_within_cluster())
+        else {
+            return Ok(None);
+        };
+        let begun = self.core.key_moves.begin(*slot, node, self.order.timeout).await;
+        let key_move = begun.map_err(|error| Error::err(error.to_string()))?;
+        key_move.iter().for_each(|_| self.transfer.bind(*slot));
+        Ok(key_move)
     }
 
-    /// Moves or copies the keys to a server that cannot settle them: one outside this cluster, or any below feature
+    /// Moves or copies the keys to a server that cannot reconcile them: one outside this cluster, or any below feature
     /// level 11.
     async fn move_to_server(
         mut self: Box<Self>,

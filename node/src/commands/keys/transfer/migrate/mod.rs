@@ -3,7 +3,7 @@
 //! The keys' lanes are locked while the keys are read, and again while they are deleted, but never while
 //! waiting for the target. In between, reads proceed, and writes to the keys wait ([`capstan_node_store::moving`]).
 //!
-//! If the target is another shard of this cluster, each key ends up in exactly one of the two shards, whatever fails
+//! If the target is another shard of this cluster, the two shards agree on one copy of each key that was sent, also after a failure
 //! (`within_cluster.rs`). With any other target, writes wait for at most the command's timeout, and these cases can
 //! arise:
 //!
@@ -141,7 +141,7 @@ pub(super) fn migrate(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let core = ctx.core.me.upgrade().filter(|_| ctx.within.may_wait()).ok_or(Error::NotInMulti)?;
     let mut job = MigrateJob::begin(core, order, &mut ctx.data, &there);
     // A node that does not own the slot must first ask the target which of its keys are outdated.
-    let first = job.is_owner().then(|| job.next_part(&mut ctx.data));
+    let first = (job.is_owner() || !job.may_move_within_cluster()).then(|| job.next_part(&mut ctx.data));
     ctx.session.later = Some(DeferredReply::new(OnDisconnect::Continue, job.run(first)));
     Ok(())
 }

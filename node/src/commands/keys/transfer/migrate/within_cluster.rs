@@ -27,7 +27,7 @@ impl MigrateJob {
         self.ticket = Some(key_move.ticket().to_string());
         let (is_owner, step_timeout) = (self.is_owner(), self.order.timeout);
         let mut target = Some(target);
-        if is_owner || self.drop_moved(&key_move).await {
+        if is_owner || self.delete_already_moved(&key_move).await {
             self = self.send_all(&mut target, first).await?;
         }
         let is_connected = target.is_some();
@@ -55,8 +55,7 @@ impl MigrateJob {
             key_move.finish(job.doubtful_keys()).await;
             job.release();
         });
-        // The owner's clients wait for the handover anyway. But clients use keys that were sent to the owner at once, and
-        // the tool closes the slot here next.
+        // A shard that does not own the slot waits for the handover, because the tool closes the slot here next.
         if !is_owner && failure.is_none() {
             let _ = timeout(step_timeout, finishing).await;
         }
@@ -64,9 +63,11 @@ impl MigrateJob {
     }
 
     /// Deletes the keys that an earlier MIGRATE has moved. Returns `false` if the command has failed.
-    async fn drop_moved(&mut self, key_move: &KeyMove) -> bool {
-        let is_done =
-            matches!(timeout(self.order.timeout, key_move.drop_moved(self.names())).await, Ok(Some(())));
+    async fn delete_already_moved(&mut self, key_move: &KeyMove) -> bool {
+        let is_done = matches!(
+            timeout(self.order.timeout, key_move.delete_already_moved(self.names())).await,
+            Ok(Some(()))
+        );
         if !is_done {
             self.fail(Error::err(NO_ANSWER));
         }

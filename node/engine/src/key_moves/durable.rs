@@ -1,4 +1,4 @@
-//! Waits until a batch is *stable*: on this primary's disk, and on each replica that a failover would choose.
+//! Waits until a batch is *durable*: on this primary's disk, and on each replica that a failover would choose.
 
 use super::KeyMoves;
 use crate::log::Log;
@@ -18,8 +18,13 @@ pub(super) enum Replicas {
 }
 
 impl KeyMoves {
-    /// Waits until `batch` is stable. Returns `None` if `role` ends first.
-    pub(super) async fn until_stable(&self, role: PrimaryRole, batch: u64, replicas: Replicas) -> Option<()> {
+    /// Waits until `batch` is durable. Returns `None` if `role` ends first.
+    pub(super) async fn until_durable(
+        &self,
+        role: PrimaryRole,
+        batch: u64,
+        replicas: Replicas,
+    ) -> Option<()> {
         // The disk and the replicas work at the same time.
         self.engine.log.wal().request_fsync(batch);
         self.until_replicated(role, batch, replicas).await?;
@@ -42,7 +47,7 @@ impl KeyMoves {
     async fn while_leading<F: Future>(&self, role: PrimaryRole, wait: impl Fn() -> F) -> Option<F::Output> {
         loop {
             let waited = tokio::time::timeout(POLL_INTERVAL, wait()).await;
-            self.with_term(role, |_| ())?;
+            self.with_state(role, |_| ())?;
             if let Ok(output) = waited {
                 return Some(output);
             }
