@@ -15,6 +15,8 @@ use crate::topology::Topology;
 
 /// The maximum number of ended timelines in a lineage. Each takes about 20 bytes.
 pub const ENDED_TIMELINES_MAX: usize = 256;
+/// The maximum number of earlier states in a [`Descent`]: those of a meta group, and of the lost one before it.
+pub const EARLIER_STATES_MAX: usize = 2 * ENDED_TIMELINES_MAX + 1;
 
 /// The random id of a timeline. The default value stands for all states from before feature level 11.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -38,6 +40,15 @@ pub struct Lineage {
     /// If this meta group has adopted the nodes of a lost one: the last state of each timeline of the state that it
     /// restored, oldest first.
     restored: Vec<StateId>,
+}
+
+/// Identifies a cluster state together with its ancestors, also across an adoption. Of two descents, anyone can tell
+/// whether one continues the other, so a standby needs no help from a source that was rolled back.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Descent {
+    pub state: StateId,
+    /// The last state of each earlier timeline, oldest first.
+    pub earlier: Vec<StateId>,
 }
 
 /// How a cluster state that a node has seen relates to another state of the same meta group.
@@ -93,7 +104,42 @@ impl Lineage {
     }
 }
 
+impl Descent {
+    /// Returns how `other` relates to this state. States that are more timelines apart than a lineage keeps count
+    /// as forked.
+    #[must_use]
+    pub fn ancestry_of(&self, other: &Self) -> Ancestry {
+        if self.includes(other.state) {
+            Ancestry::Included
+        } else if other.includes(self.state) {
+            Ancestry::Later
+        } else {
+            Ancestry::Forked
+        }
+    }
+
+    fn includes(&self, id: StateId) -> bool {
+        let mut last_states = self.earlier.iter().chain([&self.state]);
+        last_states.any(|last| last.timeline == id.timeline && id.version <= last.version)
+    }
+
+    /// Reads an optional field of a message.
+    pub fn read(field: Option<&v1::Descent>) -> Result<Option<Self>, BadMessage> {
+        field.map(Self::try_from).transpose()
+    }
+}
+
 impl Topology {
+    /// Returns the descent of this state, or `None` before the first timeline.
+    #[must_use]
+    pub fn descent(&self) -> Option<Descent> {
+        let Lineage { current, ended, restored, .. } = &*self.lineage;
+        (*current != TimelineId::default()).then(|| Descent {
+            state: self.state_id(),
+            earlier: restored.iter().chain(ended).copied().collect(),
+        })
+    }
+
     /// Returns the id of this state.
     #[must_use]
     pub fn state_id(&self) -> StateId {
@@ -142,6 +188,27 @@ impl TryFrom<v1::StateId> for StateId {
     fn try_from(id: v1::StateId) -> Result<Self, BadMessage> {
         let version = id.version.ok_or(BadMessage::Missing("version"))?.try_into()?;
         Ok(Self { timeline: TimelineId(id.timeline), version })
+    }
+}
+
+impl From<&Descent> for v1::Descent {
+    fn from(Descent { state, earlier }: &Descent) -> Self {
+        Self { state: Some((*state).into()), earlier: earlier.iter().copied().map(Into::into).collect() }
+    }
+}
+
+impl TryFrom<&v1::Descent> for Descent {
+    type Error = BadMessage;
+
+    fn try_from(descent: &v1::Descent) -> Result<Self, BadMessage> {
+        if descent.earlier.len() > EARLIER_STATES_MAX {
+            let why = format!("it has more than {EARLIER_STATES_MAX} timelines");
+            return Err(BadMessage::Field { field: "descent", why });
+        }
+        Ok(Self {
+            state: descent.state.ok_or(BadMessage::Missing("state"))?.try_into()?,
+            earlier: descent.earlier.iter().copied().map(TryInto::try_into).collect::<Result<_, _>>()?,
+        })
     }
 }
 
@@ -226,6 +293,37 @@ mod tests {
         for forked in [&[id(71, 12)][..], &[id(71, 9), id(5, 15)], &[id(71, 9), id(32, 15), id(5, 30)]] {
             assert!(contradicts(forked), "{forked:?}");
         }
+    }
+
+    #[test]
+    fn descents_tell_a_lagging_state_from_a_fork_whatever_their_versions() {
+        let descent = |ids: &[StateId]| state(ids.iter().copied()).descent().expect("a timeline has begun");
+        let seen = descent(&[id(71, 9), id(32, 20)]);
+        for (other, expected) in [
+            (&[id(71, 8)][..], Ancestry::Included),
+            (&[id(71, 9), id(32, 20)], Ancestry::Included),
+            (&[id(71, 9), id(32, 21)], Ancestry::Later),
+            (&[id(71, 9), id(32, 20), id(5, 30)], Ancestry::Later),
+            (&[id(71, 5), id(5, 7)], Ancestry::Forked),
+            (&[id(71, 9), id(5, 20)], Ancestry::Forked),
+            (&[id(71, 9), id(32, 19), id(5, 99)], Ancestry::Forked),
+        ] {
+            assert_eq!(seen.ancestry_of(&descent(other)), expected, "{other:?}");
+        }
+        assert_eq!(state([id(0, 5)]).descent(), None);
+    }
+
+    #[test]
+    fn longest_descent_continues_the_restored_state_and_survives_its_encoding() {
+        let full = |first| state((1..300).map(|number| id(first + number, 10 * number)));
+        let (lost, mut adopting) = (full(0), full(1000));
+        adopting.set(Row::Lineage(adopting.lineage.restoring(&lost).into()));
+        let [before, after] = [lost, adopting].map(|it| it.descent().expect("a timeline has begun"));
+        assert_eq!(before.ancestry_of(&after), Ancestry::Later);
+        let mut message = v1::Descent::from(&after);
+        assert_eq!(Descent::try_from(&message), Ok(after));
+        message.earlier.push(id(1, 1).into());
+        assert!(Descent::try_from(&message).is_err() && Descent::try_from(&v1::Descent::default()).is_err());
     }
 
     #[test]

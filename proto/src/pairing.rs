@@ -2,6 +2,7 @@
 //! from feature level 10 on. `docs/internals/standby.md` describes the design.
 
 use crate::ids::{BatchNumber, GroupId, Position, ShardEpoch, ShardId};
+use crate::lineage::{Ancestry, Descent};
 use crate::rpc::convert::{BadMessage, narrow};
 use crate::rpc::v1;
 use crate::slot::{Slot, SlotRange};
@@ -77,6 +78,37 @@ pub struct Pairing {
     pub switchover: Option<Handover>,
     /// On a standby that was the source until a switchover: the ends from which it follows without a copy.
     pub handover: Option<Handover>,
+    pub source: SeenSource,
+}
+
+/// What a standby knows of its source's cluster state, from feature level 11 on (rule `same-lineage`).
+///
+/// A source that is put back from snapshots uses its epochs again, so its positions name other writes. Only the
+/// cluster state that has issued an epoch tells the two apart.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct SeenSource {
+    /// The newest recorded state of the source. It has the epochs of all bookmarks, and the mirrored definitions are
+    /// no newer.
+    pub descent: Option<Descent>,
+    /// Whether the source has shown a state that forks from `descent`. The standby then follows nothing until an
+    /// operator decides.
+    pub is_rolled_back: bool,
+    /// How often an operator has accepted such a fork. Each acceptance invalidates all bookmarks.
+    pub accepted_rollbacks: u64,
+}
+
+impl SeenSource {
+    /// Returns how the source's state `theirs` relates to the recorded one.
+    #[must_use]
+    pub fn ancestry_of(&self, theirs: &Descent) -> Ancestry {
+        self.descent.as_ref().map_or(Ancestry::Later, |seen| seen.ancestry_of(theirs))
+    }
+
+    /// Returns whether the source's state `theirs` is known, and forks from the recorded one.
+    #[must_use]
+    pub fn is_contradicted_by(&self, theirs: Option<&Descent>) -> bool {
+        theirs.is_some_and(|theirs| self.ancestry_of(theirs) == Ancestry::Forked)
+    }
 }
 
 impl Pairing {
@@ -201,6 +233,9 @@ impl From<&Pairing> for v1::Pairing {
             uncopied: write_slots(&pairing.uncopied),
             switchover: pairing.switchover.as_ref().map(Into::into),
             handover: pairing.handover.as_ref().map(Into::into),
+            source_descent: pairing.source.descent.as_ref().map(Into::into),
+            is_source_rolled_back: pairing.source.is_rolled_back,
+            accepted_rollbacks: pairing.source.accepted_rollbacks,
         }
     }
 }
@@ -227,6 +262,11 @@ impl TryFrom<&v1::Pairing> for Pairing {
             uncopied: read_slots(&pairing.uncopied)?,
             switchover: pairing.switchover.as_ref().map(Handover::try_from).transpose()?,
             handover: pairing.handover.as_ref().map(Handover::try_from).transpose()?,
+            source: SeenSource {
+                descent: Descent::read(pairing.source_descent.as_ref())?,
+                is_rolled_back: pairing.is_source_rolled_back,
+                accepted_rollbacks: pairing.accepted_rollbacks,
+            },
         })
     }
 }

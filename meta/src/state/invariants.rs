@@ -106,6 +106,7 @@ pub fn check(before: &State, after: &State) -> Result<(), InvariantViolation> {
     if let (Some(was), Some(now)) = (&old.pairing, &new.pairing)
         && was.generation.pair == now.generation.pair
         && now.generation.number < was.generation.number
+        && now.source.accepted_rollbacks <= was.source.accepted_rollbacks
     {
         return Err(InvariantViolation::WentBack("the generation of the pair"));
     }

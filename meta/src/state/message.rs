@@ -219,7 +219,7 @@ fn to_protobuf(operation: &Operation) -> Option<(Level, Deed)> {
         Operation::BeginTimeline(timeline) => (Level::ELEVENTH, Deed::BeginTimeline(timeline.0)),
         Operation::Autopilot(change) => (change.level(), Deed::AutopilotChange(change.into())),
         Operation::AutopilotStep(step) => (Level::EIGHTH, Deed::AutopilotStep(step.into())),
-        Operation::Pairing(request) => (Level::TENTH, Deed::Pairing(request.as_ref().into())),
+        Operation::Pairing(request) => (request.level(), Deed::Pairing(request.as_ref().into())),
         Operation::PoweredOff { node, incarnation } => {
             let (node, incarnation) = (id(node), Some(incarnation.into()));
             (Level::SEVENTH, Deed::PoweredOff(v1::PoweredOff { node, incarnation }))

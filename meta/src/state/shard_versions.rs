@@ -121,10 +121,12 @@ fn changes_only_lag_counter(before: &Topology, node: &NodeRow) -> bool {
 }
 
 /// Returns whether `new` only records progress or addresses, so that a primary which misses the change still
-/// refuses every command that it must refuse. Slots become uncopied only together with a change of the role or of
-/// `losses`.
+/// refuses every command that it must refuse. Slots become uncopied only together with a change of the role, of
+/// `losses` or of `accepted_rollbacks`.
 fn changes_only_progress(before: &Topology, new: &Pairing) -> bool {
-    let essence = |it: &Pairing| (it.generation, it.role, it.attempt, it.losses, it.accepted_losses);
+    let essence = |it: &Pairing| {
+        (it.generation, it.role, it.attempt, it.losses, it.accepted_losses, it.source.accepted_rollbacks)
+    };
     before.pairing.as_deref().is_some_and(|old| essence(old) == essence(new))
 }
 

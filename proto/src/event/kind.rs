@@ -97,7 +97,7 @@ kinds! {
     FollowingBegun = "following-begun", "The cluster became a standby, and began its first copy.";
     StandbyCopied = "standby-copied", "The standby got a copy of the last slots that it lacked.";
     DefinitionsMirrored = "definitions-mirrored", "The standby took over function libraries, search indexes or ACL users.";
-    PairingLossRecorded = "pairing-loss-recorded", "A paired cluster went on to serve slots without their data.";
+    PairingLossRecorded = "pairing-loss-recorded", "A paired cluster went on to serve slots without their data, or its source was rolled back.";
     SourceLossAccepted = "source-loss-accepted", "An operator let the standby follow a source that had lost data.";
     SwitchoverBegun = "switchover-begun", "The standby began a switchover, or the source paused its writes for one.";
     SwitchoverAborted = "switchover-aborted", "This cluster gave up a switchover.";

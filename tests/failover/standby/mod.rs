@@ -12,6 +12,7 @@ mod plain;
 mod pushes;
 mod refusals;
 mod resharding;
+mod rollbacks;
 
 use capstan_tests::ports::local;
 use capstan_tests::wire::{Wire, tell};

@@ -92,6 +92,8 @@ impl World {
             addresses: self.addresses(1 - side),
             losses: theirs.losses,
             attempt: theirs.attempt,
+            descent: self.state(1 - side).descent().as_ref().map(Into::into),
+            accepts_rollback: false,
         };
         self.request(side, Change::Follow(follow));
         self.settle()

@@ -5,6 +5,7 @@ use crate::admin::client::{Inspector, NoAnswer};
 use crate::admin::view::View;
 use crate::output::{Ended, printable};
 use capstan_proto::ids::NodeId;
+use capstan_proto::lineage::Descent;
 use capstan_proto::pairing::Pairing;
 use capstan_proto::rpc::v1::{self, peer_question::Request};
 
@@ -17,6 +18,7 @@ pub(super) struct Peer {
     pub(super) summary: v1::ClusterSummary,
     /// The other cluster's side of its pair, which need not be this cluster's pair.
     pub(super) pairing: Option<Pairing>,
+    pub(super) descent: Option<Descent>,
     pub(super) slot_bytes: Vec<v1::SlotBytes>,
     /// Why the request has failed although the cluster has answered. Empty if it has succeeded.
     pub(super) failure: String,
@@ -29,7 +31,9 @@ impl Peer {
         let summary = answer.summary.ok_or_else(|| cannot_call(caller, &failure))?;
         let pairing = summary.pairing.as_ref().filter(|pairing| pairing.id != 0).map(Pairing::try_from);
         let pairing = pairing.transpose().map_err(|bad| cannot_call(caller, &bad.to_string()))?;
-        Ok(Self { summary, pairing, slot_bytes: answer.slot_bytes, failure })
+        let descent =
+            Descent::read(summary.descent.as_ref()).map_err(|bad| cannot_call(caller, &bad.to_string()))?;
+        Ok(Self { summary, pairing, descent, slot_bytes: answer.slot_bytes, failure })
     }
 
     /// Returns the other cluster's pairing if it belongs to the same pair as `own`.

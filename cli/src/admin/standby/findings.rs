@@ -1,8 +1,9 @@
 //! The findings about the pair, and its lag, for `capstan check`, `status`, `top` and the console.
 
 use super::ask;
-use super::report::{Report, STOPPED, STOPPED_ADVICE, lag_text};
+use super::report::{Report, lag_text};
 use super::side::{OtherCluster, Side};
+use super::stop::STOPPED_ADVICE;
 use crate::admin::client::Client;
 use crate::admin::finding::{Finding, Kind, Severity, Subject};
 use crate::admin::view::View;
@@ -76,8 +77,8 @@ fn findings(view: &View, report: &Report) -> Vec<Finding> {
         return vec![about_cluster(Kind::ClusterFenced, what.to_owned()).advise(advice)];
     }
     // A loss or a switchover takes the links down, so they are not reported separately.
-    if report.source_has_lost_data {
-        return vec![about_cluster(Kind::StandbyStopped, STOPPED.to_owned()).advise(STOPPED_ADVICE)];
+    if let Some(stop) = report.stop {
+        return vec![about_cluster(Kind::StandbyStopped, stop.sentence().to_owned()).advise(STOPPED_ADVICE)];
     }
     if report.side.is_switching_over {
         return Vec::new();

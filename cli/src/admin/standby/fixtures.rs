@@ -6,7 +6,7 @@ use crate::admin::fixtures::{PRIMARY, well};
 use crate::admin::view::View;
 use capstan_proto::ids::GroupId;
 use capstan_proto::level::Level;
-use capstan_proto::pairing::{PairGeneration, PairRole, Pairing, write_slots};
+use capstan_proto::pairing::{PairGeneration, PairRole, Pairing, SeenSource, write_slots};
 use capstan_proto::rpc::v1;
 use capstan_proto::slot::{SLOTS, Slot, SlotRange};
 use std::sync::Arc;
@@ -35,6 +35,7 @@ fn pairing(role: PairRole, generation: u64, peer_group: GroupId) -> Pairing {
         uncopied: Vec::new(),
         switchover: None,
         handover: None,
+        source: SeenSource::default(),
     }
 }
 

@@ -14,6 +14,7 @@ mod follow;
 mod promote;
 mod report;
 pub(super) mod side;
+mod stop;
 mod switchover;
 
 use super::client::{Client, connect};

@@ -39,7 +39,7 @@ pub(super) async fn run(mut client: Client, flags: &PromoteArgs, args: &StandbyA
     }
     let mut lines = StatusLines::new(json);
     lines.print(&format!("the promotion loses {}", loss(&report)));
-    if is_source_reachable && own.role == PairRole::Standby && !report.source_has_lost_data {
+    if is_source_reachable && own.role == PairRole::Standby && report.stop.is_none() {
         lines.print("warning: the source is reachable, so `capstan standby switchover` would lose nothing");
     }
     if !steps.dry_run && !steps.yes {

@@ -4,6 +4,7 @@
 //! slot, so one unknown slot makes it unknown.
 
 use super::side::{OtherCluster, Side};
+use super::stop::Stop;
 use crate::admin::client::NoAnswer;
 use crate::admin::view::View;
 use crate::output::{self, printable};
@@ -24,7 +25,11 @@ pub(super) struct Report {
     #[serde(flatten)]
     pub(super) side: Side,
     /// Whether the standby has stopped following until an operator accepts a loss of the source's data.
-    pub(super) source_has_lost_data: bool,
+    source_has_lost_data: bool,
+    /// Whether that loss is a rollback of the source.
+    source_was_rolled_back: bool,
+    #[serde(skip)]
+    pub(super) stop: Option<Stop>,
     /// On a standby, the lag of the worst slot. On a source, that of the slowest link.
     pub(super) lag_ms: Option<u64>,
     /// The standby has every write that was acknowledged before this Unix time.
@@ -119,7 +124,9 @@ impl Report {
                 report.ranges.extend(ranges(view, pairing, shard, answer));
             }
         }
-        report.source_has_lost_data = heard.iter().any(|theirs| is_stopped_by_loss(pairing, theirs));
+        report.stop = Stop::of(pairing, &heard);
+        report.source_has_lost_data = report.stop.is_some();
+        report.source_was_rolled_back = report.stop == Some(Stop::Rollback);
         if !report.links.iter().any(|link| link.is_up) {
             report.other = OtherCluster::of(pairing, &heard);
         }
@@ -165,8 +172,7 @@ impl Report {
 
     /// Describes everything that keeps the standby from following, one sentence each.
     pub(super) fn problems(&self) -> Vec<String> {
-        let mut problems =
-            Vec::from_iter(self.source_has_lost_data.then(|| format!("{STOPPED}; {STOPPED_ADVICE}")));
+        let mut problems = Vec::from_iter(self.stop.map(Stop::with_advice));
         problems.extend(self.links.iter().filter_map(Link::problem));
         problems.extend(self.absence().map(|what| match self.other {
             Some(other) => format!("{what}; {}", other.advice()),
@@ -254,19 +260,6 @@ impl Report {
         };
         output::table(&["SHARD", "LAG", "COMPLETE BEFORE", "SLOTS"], self.ranges.iter().map(row));
     }
-}
-
-pub(super) const STOPPED: &str = "the standby has stopped following, because the source has lost data";
-pub(super) const STOPPED_ADVICE: &str = "on the standby, `capstan standby promote --force` keeps its data, and \
-    `capstan standby follow HOST:PORT` replaces it with the source's";
-
-/// Returns whether the source has lost data since its standby began to follow (rule `loss-stops-standby`).
-pub(super) fn is_stopped_by_loss(own: &Pairing, theirs: &Pairing) -> bool {
-    let (source, standby) = if own.role.is_source() { (own, theirs) } else { (theirs, own) };
-    own.generation == theirs.generation
-        && source.role.is_source()
-        && standby.role == PairRole::Standby
-        && source.losses != standby.accepted_losses
 }
 
 pub(super) fn lag_text(lag_ms: Option<u64>) -> String {
@@ -370,15 +363,5 @@ mod tests {
             |what: &str| Trouble { id: PRIMARY, node: "a:1".to_owned(), what: what.to_owned() }.sentence();
         assert_eq!(sentence("b:2: cannot connect"), "node a:1 cannot call b:2: cannot connect");
         assert_eq!(sentence("it is full: wait"), "node a:1 reports: it is full: wait");
-    }
-
-    #[test]
-    fn any_difference_in_losses_stops_the_standby() {
-        let standby = Pairing { accepted_losses: 1, ..own(&mut paired(PairRole::Standby)).clone() };
-        let source = |losses| Pairing { losses, role: PairRole::Active, ..standby.clone() };
-        assert_eq!(
-            [0, 1, 2].map(|losses| is_stopped_by_loss(&standby, &source(losses))),
-            [true, false, true]
-        );
     }
 }

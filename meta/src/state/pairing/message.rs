@@ -2,6 +2,7 @@
 
 use super::{PairingRequest, PairingStep, Source};
 use capstan_proto::ids::GroupId;
+use capstan_proto::lineage::Descent;
 use capstan_proto::pairing::{Handover, LogEnd, PairGeneration};
 use capstan_proto::rpc::convert::BadMessage;
 use capstan_proto::rpc::v1::{self, pairing_change::Change as Wire};
@@ -17,6 +18,8 @@ impl From<&PairingRequest> for v1::PairingChange {
                 addresses: source.addresses.clone(),
                 losses: source.losses,
                 attempt: source.attempt,
+                descent: source.descent.as_ref().map(Into::into),
+                accepts_rollback: source.accepts_rollback,
             }),
             PairingStep::AcceptStandby { pair, standby, addresses } => {
                 Wire::AcceptStandby(v1::AcceptStandby {
@@ -38,10 +41,11 @@ impl From<&PairingRequest> for v1::PairingChange {
                 end: Some(end.into()),
                 source_ends: source_ends.iter().map(v1::LogEnd::from).collect(),
             }),
-            PairingStep::Decide { attempt, handover, losses } => Wire::Decide(v1::Decision {
+            PairingStep::Decide { attempt, handover, losses, descent } => Wire::Decide(v1::Decision {
                 attempt: *attempt,
                 handover: Some(handover.into()),
                 losses: *losses,
+                descent: descent.as_ref().map(Into::into),
             }),
             PairingStep::Activate => Wire::Activate(true),
             PairingStep::AbortSwitchover { attempt, why } => {
@@ -52,6 +56,7 @@ impl From<&PairingRequest> for v1::PairingChange {
                 rows: rows.iter().map(v1::Row::from).collect(),
                 switchover_progress: *switchover_progress,
             }),
+            PairingStep::SeeSource(descent) => Wire::SeeSource(descent.into()),
         };
         let (pair, generation) = request.expected.map_or((0, 0), |it| (it.pair, it.number));
         Self { pair, generation, change: Some(change) }
@@ -69,6 +74,8 @@ impl TryFrom<v1::PairingChange> for PairingRequest {
                 addresses: follow.addresses,
                 losses: follow.losses,
                 attempt: follow.attempt,
+                descent: Descent::read(follow.descent.as_ref())?,
+                accepts_rollback: follow.accepts_rollback,
             }),
             Wire::AcceptStandby(v1::AcceptStandby { pair, standby_group, addresses }) => {
                 PairingStep::AcceptStandby { pair, standby: GroupId::from_slice(&standby_group)?, addresses }
@@ -84,9 +91,9 @@ impl TryFrom<v1::PairingChange> for PairingRequest {
                 end: read_end(report.end.as_ref())?,
                 source_ends: report.source_ends.iter().map(LogEnd::try_from).collect::<Result<_, _>>()?,
             },
-            Wire::Decide(v1::Decision { attempt, handover, losses }) => {
+            Wire::Decide(v1::Decision { attempt, handover, losses, descent }) => {
                 let handover = Handover::try_from(&handover.ok_or(BadMessage::Missing("handover"))?)?;
-                PairingStep::Decide { attempt, handover, losses }
+                PairingStep::Decide { attempt, handover, losses, descent: Descent::read(descent.as_ref())? }
             }
             Wire::Activate(true) => PairingStep::Activate,
             Wire::AbortSwitchover(v1::AbortSwitchover { attempt, why }) => {
@@ -97,6 +104,7 @@ impl TryFrom<v1::PairingChange> for PairingRequest {
                 rows: mirrored.rows.into_iter().map(Row::try_from).collect::<Result<_, _>>()?,
                 switchover_progress: mirrored.switchover_progress,
             },
+            Wire::SeeSource(descent) => PairingStep::SeeSource(Descent::try_from(&descent)?),
             Wire::Promote(false)
             | Wire::Detach(false)
             | Wire::BeginSwitchover(false)

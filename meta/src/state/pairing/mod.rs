@@ -8,11 +8,13 @@
 //! * `roles` forms and ends a pair, and handles forced promotions.
 //! * `switchover` has the steps of both clusters in a switchover.
 //! * `copies` records what the shards of a standby have copied.
+//! * `lineage` records the source's cluster state, and stops the standby if the source was rolled back.
 //! * `mirror` writes the source's function libraries, search indexes and ACL users.
 //! * `consequences` applies to all other commands. It counts losses, and aborts a switchover.
 
 mod consequences;
 mod copies;
+mod lineage;
 mod message;
 mod mirror;
 mod roles;
@@ -26,7 +28,9 @@ use super::outcome::Done;
 use super::rejection::Rejection;
 use capstan_proto::event::{Kind, Subject};
 use capstan_proto::ids::GroupId;
-use capstan_proto::pairing::{Handover, LogEnd, PairGeneration, PairRole, Pairing};
+use capstan_proto::level::Level;
+use capstan_proto::lineage::Descent;
+use capstan_proto::pairing::{Handover, LogEnd, PairGeneration, PairRole, Pairing, SeenSource};
 use capstan_proto::slot::{SLOTS, SlotRange};
 use capstan_proto::topology::{Row, Topology};
 use std::sync::Arc;
@@ -42,7 +46,7 @@ pub struct PairingRequest {
 /// What a [`PairingRequest`] changes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PairingStep {
-    /// Makes the cluster a standby, or lets a standby accept its source's losses.
+    /// Makes the cluster a standby, or lets a standby accept its source's losses or rollback.
     Follow(Source),
     /// Makes the cluster the source of a new pair.
     AcceptStandby { pair: u64, standby: GroupId, addresses: Vec<String> },
@@ -60,8 +64,8 @@ pub enum PairingStep {
     Demote { attempt: u64 },
     /// Records that a shard of the standby has all the source's data for its slots.
     CaughtUp { attempt: u64, end: LogEnd, source_ends: Vec<LogEnd> },
-    /// Makes a demoting source the standby (rule `source-decides`). `losses` is that of the new source.
-    Decide { attempt: u64, handover: Handover, losses: u64 },
+    /// Makes a demoting source the standby (rule `source-decides`). `losses` and `descent` are those of the new source.
+    Decide { attempt: u64, handover: Handover, losses: u64, descent: Option<Descent> },
     /// Makes the standby active, after the source's decision.
     Activate,
     /// Ends an attempt of a switchover that has not been decided.
@@ -71,6 +75,8 @@ pub enum PairingStep {
     /// Writes the source's function libraries, search indexes and ACL users. `switchover_progress` is the
     /// standby's [`Pairing::switchover_progress`] when it began to fetch them.
     Mirror { rows: Vec<Row>, switchover_progress: u64 },
+    /// Records a cluster state of the source, or stops the standby if that state forks from the recorded one.
+    SeeSource(Descent),
 }
 
 /// The cluster that a standby follows, as it has described itself.
@@ -83,9 +89,23 @@ pub struct Source {
     /// The source's last attempt of a switchover. The standby continues from this number, because the source
     /// accepts only later attempts, even from a standby that was detached meanwhile.
     pub attempt: u64,
+    pub descent: Option<Descent>,
+    /// Whether the operator lets the source replace the standby's data even if the source was rolled back.
+    pub accepts_rollback: bool,
 }
 
 impl PairingRequest {
+    /// Returns the feature level that the request needs.
+    pub(super) const fn level(&self) -> Level {
+        let has_descent = matches!(
+            self.step,
+            PairingStep::SeeSource(_)
+                | PairingStep::Follow(Source { descent: Some(_), .. })
+                | PairingStep::Decide { descent: Some(_), .. }
+        );
+        if has_descent { Level::ELEVENTH } else { Level::TENTH }
+    }
+
     /// Returns the rows that the request mirrors from the source.
     #[must_use]
     pub fn mirrored_rows(&self) -> &[Row] {
@@ -114,8 +134,8 @@ pub(super) fn judge(state: &State, request: &PairingRequest) -> Result<Change, R
         PairingStep::CaughtUp { attempt, end, source_ends } => {
             copies::caught_up(state, paired()?, *attempt, end, source_ends)
         }
-        PairingStep::Decide { attempt, handover, losses } => {
-            switchover::decide(state, paired()?, *attempt, handover, *losses)
+        PairingStep::Decide { attempt, handover, losses, descent } => {
+            switchover::decide(state, paired()?, *attempt, handover, *losses, descent.as_ref())
         }
         PairingStep::Activate => switchover::activate(paired()?),
         PairingStep::AbortSwitchover { attempt, why } => Ok(switchover::abort(paired()?, *attempt, why)),
@@ -123,6 +143,7 @@ pub(super) fn judge(state: &State, request: &PairingRequest) -> Result<Change, R
         PairingStep::Mirror { rows, switchover_progress } => {
             mirror::judge(topology, paired()?, rows, *switchover_progress)
         }
+        PairingStep::SeeSource(descent) => lineage::see_source(paired()?, descent),
     }
 }
 
@@ -151,7 +172,8 @@ fn is_repeated(present: Option<&Pairing>, request: &PairingRequest) -> bool {
         | PairingStep::CaughtUp { .. }
         | PairingStep::AbortSwitchover { .. }
         | PairingStep::Copied(_)
-        | PairingStep::Mirror { .. } => false,
+        | PairingStep::Mirror { .. }
+        | PairingStep::SeeSource(_) => false,
     }
 }
 
@@ -188,6 +210,7 @@ fn begin_generation(pairing: &Pairing, generation: PairGeneration, role: PairRol
         uncopied: Vec::new(),
         switchover: None,
         handover: None,
+        source: SeenSource { accepted_rollbacks: pairing.source.accepted_rollbacks, ..SeenSource::default() },
     }
 }
 

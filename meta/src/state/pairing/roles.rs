@@ -9,7 +9,7 @@ use crate::state::outcome::Done;
 use crate::state::rejection::Rejection;
 use capstan_proto::event::Kind;
 use capstan_proto::ids::GroupId;
-use capstan_proto::pairing::{PEER_ADDRESSES_MAX, PairGeneration, PairRole, Pairing};
+use capstan_proto::pairing::{PEER_ADDRESSES_MAX, PairGeneration, PairRole, Pairing, SeenSource};
 use capstan_proto::slot_set::SlotSet;
 use capstan_proto::topology::{Row, Topology};
 
@@ -42,27 +42,45 @@ pub(super) fn accept_standby(
     ))
 }
 
-/// Makes the cluster a standby that has no copy yet. A standby in the source's generation keeps its copy.
+/// Makes the cluster a standby that has no copy yet. A standby in the source's generation keeps its copy, unless the
+/// source was rolled back.
 pub(super) fn follow(topology: &Topology, source: &Source) -> Result<Change, Rejection> {
     let present = topology.pairing.as_deref();
+    let is_rollback = present.is_some_and(|it| it.source.is_contradicted_by(source.descent.as_ref()));
     if let Some(present) = present {
         if present.generation.pair != source.generation.pair {
             return Err(paired_with_another(present));
         }
-        if present.role == PairRole::Standby && present.generation == source.generation {
+        if is_rollback {
+            // The rollback may also have undone switchovers, so any generation is accepted.
+            let why =
+                "the source was rolled back, and would replace this standby's data: run the command again";
+            source.accepts_rollback.then_some(()).ok_or_else(|| refusal(why))?;
+        } else if present.role == PairRole::Standby && present.generation == source.generation {
             return accept_losses(present, source);
+        } else {
+            check_rejoining(present, source.generation.number)?;
         }
-        check_rejoining(present, source.generation.number)?;
     }
     check_no_open_slot(topology)?;
+    let earlier_rollbacks = present.map_or(0, |present| present.source.accepted_rollbacks);
     let pairing = Pairing {
         role: PairRole::Standby,
         losses: present.map_or(0, |present| present.losses),
         accepted_losses: source.losses,
         attempt: source.attempt,
         uncopied: SlotSet::all().ranges(),
+        source: SeenSource {
+            descent: source.descent.clone(),
+            is_rolled_back: false,
+            accepted_rollbacks: earlier_rollbacks.saturating_add(is_rollback.into()),
+        },
         ..new_pairing(topology, source.generation, source.group, &source.addresses)?
     };
+    if is_rollback {
+        let what = "accepted the source's rollback, and copies the source again".to_owned();
+        return Ok(recorded(pairing, Kind::SourceLossAccepted, what));
+    }
     let (group, number) = (source.group, source.generation.number);
     let what = format!("became the standby of the cluster of group {group} in generation {number}");
     Ok(recorded(pairing, Kind::FollowingBegun, what))
@@ -82,17 +100,19 @@ fn check_rejoining(present: &Pairing, theirs: u64) -> Result<(), Rejection> {
     }
 }
 
-/// Lets a standby follow its source again after the source has lost data (rule `loss-stops-standby`).
+/// Lets a standby follow its source again after the source has lost data (rule `loss-stops-standby`), or after its
+/// rollback has been undone. The source's descent must not fork from the recorded one.
 fn accept_losses(present: &Pairing, source: &Source) -> Result<Change, Rejection> {
-    if present.accepted_losses == source.losses {
-        return set_addresses(present, &source.addresses);
-    }
     check_addresses(&source.addresses)?;
-    let pairing = Pairing {
+    let mut pairing = Pairing {
         accepted_losses: source.losses,
         peer_addresses: source.addresses.clone(),
         ..present.clone()
     };
+    pairing.source.is_rolled_back &= source.descent.is_none();
+    if present.accepted_losses == source.losses {
+        return Ok(silently(pairing));
+    }
     let what = "accepted the source's loss of data, and follows the source again".to_owned();
     Ok(recorded(pairing, Kind::SourceLossAccepted, what))
 }
@@ -168,6 +188,7 @@ fn new_pairing(
         uncopied: Vec::new(),
         switchover: None,
         handover: None,
+        source: SeenSource::default(),
     })
 }
 

@@ -13,6 +13,7 @@ use crate::state::history::{WHY_MAX, clip};
 use crate::state::rejection::Rejection;
 use crate::state::{SHARDS_MAX, State};
 use capstan_proto::event::Kind;
+use capstan_proto::lineage::Descent;
 use capstan_proto::pairing::{Handover, LogEnd, PairRole, Pairing};
 use capstan_proto::slot::{SLOTS, SlotRange};
 use capstan_proto::slot_set::SlotSet;
@@ -24,6 +25,11 @@ pub(super) fn begin(topology: &Topology, present: &Pairing) -> Result<Change, Re
     check_standby(present, "begin a switchover")?;
     if present.switchover.is_some() {
         return Ok(unchanged());
+    }
+    if present.source.is_rolled_back {
+        return Err(refusal(
+            "the source was rolled back, and the standby has stopped: see `capstan standby`",
+        ));
     }
     if !present.uncopied.is_empty() {
         let count = SlotSet::of(&present.uncopied).count();
@@ -59,6 +65,7 @@ pub(super) fn decide(
     attempt: u64,
     handover: &Handover,
     losses: u64,
+    descent: Option<&Descent>,
 ) -> Result<Change, Rejection> {
     if (present.role, present.attempt) != (PairRole::Demoting, attempt) {
         return Err(not_in_progress(present, attempt));
@@ -66,11 +73,12 @@ pub(super) fn decide(
     let source_ends = copies::merge_source_ends(&[], &handover.source_ends)?;
     check_source_ends(state, &source_ends)?;
     check_standby_ends(&handover.standby_ends)?;
-    let pairing = Pairing {
+    let mut pairing = Pairing {
         accepted_losses: losses,
         handover: Some(Handover { source_ends, standby_ends: handover.standby_ends.clone() }),
         ..begin_generation(present, next_generation(present.generation), PairRole::Standby)
     };
+    pairing.source.descent = descent.cloned();
     let number = pairing.generation.number;
     let what = format!("decided switchover {attempt}, and became the standby in generation {number}");
     Ok(recorded(pairing, Kind::SwitchoverDecided, what))

@@ -7,10 +7,35 @@ use capstan_node_store::Lane;
 use capstan_node_store::bookmarks::{BOOKMARK_LANE, BookmarkId};
 use capstan_node_store::slot_set::SlotSet;
 use capstan_proto::ids::{Position, ShardId};
-use capstan_proto::pairing::{LogEnd, PairGeneration, read_position};
+use capstan_proto::pairing::{LogEnd, PairGeneration, Pairing, read_position};
 use capstan_proto::rpc::v1;
 use prost::Message;
 use std::collections::BTreeMap;
+
+/// The period in which a position names the same writes of the source. Bookmarks and origins of another scope are
+/// ignored, and are deleted when a link opens.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Scope {
+    pub(crate) generation: PairGeneration,
+    pub(super) accepted_rollbacks: u64,
+}
+
+impl Scope {
+    pub(crate) const fn of(pairing: &Pairing) -> Self {
+        Self { generation: pairing.generation, accepted_rollbacks: pairing.source.accepted_rollbacks }
+    }
+
+    pub(super) const fn of_stored(stored: &v1::Bookmark) -> Self {
+        let generation = PairGeneration { pair: stored.pair, number: stored.generation };
+        Self { generation, accepted_rollbacks: stored.accepted_rollbacks }
+    }
+
+    /// Returns a stored value that has only this scope.
+    pub(super) fn empty_value(self) -> v1::Bookmark {
+        let Self { generation: PairGeneration { pair, number }, accepted_rollbacks } = self;
+        v1::Bookmark { pair, generation: number, accepted_rollbacks, ..Default::default() }
+    }
+}
 
 /// How far some slots have followed the source.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -26,24 +51,22 @@ pub struct Bookmark {
 }
 
 impl Bookmark {
-    pub(crate) fn encode(self, generation: PairGeneration) -> Vec<u8> {
+    pub(crate) fn encode(self, scope: Scope) -> Vec<u8> {
         let bookmark = v1::Bookmark {
-            pair: generation.pair,
-            generation: generation.number,
             source_shard: self.source.map(|(shard, _)| shard.0.to_vec().into()).unwrap_or_default(),
             position: self.source.map(|(_, position)| (&position).into()),
             as_of_ms: self.as_of_ms,
             final_attempt: self.final_attempt,
-            origin: None,
+            ..scope.empty_value()
         };
         bookmark.encode_to_vec()
     }
 
-    /// Returns `None` unless `value` is a bookmark of `generation`.
-    fn decode(value: &[u8], generation: PairGeneration) -> Option<Self> {
+    /// Returns `None` unless `value` is a bookmark of `scope`.
+    fn decode(value: &[u8], scope: Scope) -> Option<Self> {
         let stored = v1::Bookmark::decode(value).ok().filter(|stored| stored.origin.is_none())?;
         let shard = ShardId::from_slice(&stored.source_shard).ok();
-        (PairGeneration { pair: stored.pair, number: stored.generation } == generation).then(|| Self {
+        (Scope::of_stored(&stored) == scope).then(|| Self {
             source: shard.map(|shard| (shard, read_position(stored.position))),
             as_of_ms: stored.as_of_ms,
             final_attempt: stored.final_attempt,
@@ -51,15 +74,12 @@ impl Bookmark {
     }
 }
 
-pub(crate) fn bookmarks_in(lane: &Lane, generation: PairGeneration) -> BTreeMap<BookmarkId, Bookmark> {
-    lane.bookmarks().filter_map(|(id, value)| Some((id, Bookmark::decode(value, generation)?))).collect()
+pub(crate) fn bookmarks_in(lane: &Lane, scope: Scope) -> BTreeMap<BookmarkId, Bookmark> {
+    lane.bookmarks().filter_map(|(id, value)| Some((id, Bookmark::decode(value, scope)?))).collect()
 }
 
-pub(crate) async fn read_bookmarks(
-    engine: &Engine,
-    generation: PairGeneration,
-) -> BTreeMap<BookmarkId, Bookmark> {
-    with_lane(&engine.lanes, BOOKMARK_LANE, |lane| bookmarks_in(lane, generation)).await
+pub(crate) async fn read_bookmarks(engine: &Engine, scope: Scope) -> BTreeMap<BookmarkId, Bookmark> {
+    with_lane(&engine.lanes, BOOKMARK_LANE, |lane| bookmarks_in(lane, scope)).await
 }
 
 /// The bookmarks of a shard, with their slots.
@@ -76,8 +96,8 @@ pub struct Coverage {
 impl Coverage {
     /// Reads the bookmarks of `slots`, one lane after another. A link may advance meanwhile, so a slot can be
     /// newer than its bookmark says, or seem to have none.
-    pub(crate) async fn read(engine: &Engine, generation: PairGeneration, slots: &SlotSet) -> Self {
-        let bookmarks = read_bookmarks(engine, generation).await.into_iter();
+    pub(crate) async fn read(engine: &Engine, scope: Scope, slots: &SlotSet) -> Self {
+        let bookmarks = read_bookmarks(engine, scope).await.into_iter();
         let mut coverage = Self {
             bookmarks: bookmarks.map(|(id, bookmark)| (id, (bookmark, SlotSet::default()))).collect(),
             ..Self::default()
@@ -95,7 +115,7 @@ impl Coverage {
         }
         // Read last, so that a slot which has left its link meanwhile is not missed.
         for (_, record) in
-            with_lane(&engine.lanes, BOOKMARK_LANE, |lane| origins::origins_in(lane, generation)).await
+            with_lane(&engine.lanes, BOOKMARK_LANE, |lane| origins::origins_in(lane, scope)).await
         {
             let record = SlotOrigin { slots: record.slots.intersection(slots), ..record };
             if !record.slots.is_empty() {

@@ -7,13 +7,13 @@
 //!
 //! The records are stored as bookmarks that cover no slot, because a slot loses its bookmark when it migrates.
 
-use super::coverage::Coverage;
+use super::coverage::{Coverage, Scope};
 use crate::engine::Engine;
 use capstan_node_store::Lane;
 use capstan_node_store::bookmarks::BookmarkId;
 use capstan_node_store::slot_set::SlotSet;
 use capstan_proto::ids::{Position, ShardId};
-use capstan_proto::pairing::{LogEnd, PairGeneration, PairRole, read_position, read_slots};
+use capstan_proto::pairing::{LogEnd, PairRole, read_position, read_slots};
 use capstan_proto::rpc::v1;
 use prost::Message;
 use std::collections::BTreeMap;
@@ -28,25 +28,20 @@ pub(crate) struct SlotOrigin {
 
 impl SlotOrigin {
     /// Stores the record under `id`, or deletes it if it has no slots. `lane` must be the lane of the bookmarks.
-    pub(crate) fn store(&self, lane: &mut Lane, id: BookmarkId, generation: PairGeneration) {
-        lane.set_bookmark(id, &if self.slots.is_empty() { Vec::new() } else { self.encode(generation) });
+    pub(crate) fn store(&self, lane: &mut Lane, id: BookmarkId, scope: Scope) {
+        lane.set_bookmark(id, &if self.slots.is_empty() { Vec::new() } else { self.encode(scope) });
     }
 
-    fn encode(&self, generation: PairGeneration) -> Vec<u8> {
+    fn encode(&self, scope: Scope) -> Vec<u8> {
         let end = LogEnd { shard: self.shard, position: self.position, slots: self.slots.ranges() };
-        let stored = v1::Bookmark {
-            pair: generation.pair,
-            generation: generation.number,
-            origin: Some((&end).into()),
-            ..Default::default()
-        };
+        let stored = v1::Bookmark { origin: Some((&end).into()), ..scope.empty_value() };
         stored.encode_to_vec()
     }
 
-    /// Returns `None` unless `value` is a record of `generation`.
-    fn decode(value: &[u8], generation: PairGeneration) -> Option<Self> {
+    /// Returns `None` unless `value` is a record of `scope`.
+    fn decode(value: &[u8], scope: Scope) -> Option<Self> {
         let stored = v1::Bookmark::decode(value).ok()?;
-        let is_current = PairGeneration { pair: stored.pair, number: stored.generation } == generation;
+        let is_current = Scope::of_stored(&stored) == scope;
         let end = stored.origin.filter(|_| is_current)?;
         Some(Self {
             shard: ShardId::from_slice(&end.shard).ok()?,
@@ -60,12 +55,8 @@ impl SlotOrigin {
 /// standby. The slots must be paused.
 pub(crate) async fn export(engine: &Engine, slots: &SlotSet) -> Vec<Vec<u8>> {
     let pairing = engine.topology().pairing.clone().filter(|pairing| pairing.role == PairRole::Standby);
-    let Some(generation) = pairing.map(|pairing| pairing.generation) else { return Vec::new() };
-    Coverage::read(engine, generation, slots)
-        .await
-        .origins()
-        .map(|origin| origin.encode(generation))
-        .collect()
+    let Some(scope) = pairing.as_deref().map(Scope::of) else { return Vec::new() };
+    Coverage::read(engine, scope, slots).await.origins().map(|origin| origin.encode(scope)).collect()
 }
 
 /// Stores a record from [`export`] in the lane of the bookmarks.
@@ -73,9 +64,9 @@ pub(crate) fn import(engine: &Engine, lane: &mut Lane, encoded: &[u8]) {
     lane.set_bookmark(BookmarkId(engine.env.random.u64()), encoded);
 }
 
-/// Returns the records of `generation` in the lane of the bookmarks.
-pub(crate) fn origins_in(lane: &Lane, generation: PairGeneration) -> Vec<(BookmarkId, SlotOrigin)> {
-    lane.bookmarks().filter_map(|(id, value)| Some((id, SlotOrigin::decode(value, generation)?))).collect()
+/// Returns the records of `scope` in the lane of the bookmarks.
+pub(crate) fn origins_in(lane: &Lane, scope: Scope) -> Vec<(BookmarkId, SlotOrigin)> {
+    lane.bookmarks().filter_map(|(id, value)| Some((id, SlotOrigin::decode(value, scope)?))).collect()
 }
 
 /// Returns `frozen` and `positions_to_check` for the request of a link, given the `origins` from its shard.
@@ -91,16 +82,12 @@ pub(crate) fn request_fields(origins: &[SlotOrigin], followed: &SlotSet) -> (Slo
 }
 
 /// Removes `removed(record)` from each record, and deletes the records that become empty.
-pub(crate) fn remove_slots(
-    lane: &mut Lane,
-    generation: PairGeneration,
-    removed: impl Fn(&SlotOrigin) -> SlotSet,
-) {
-    for (id, mut record) in origins_in(lane, generation) {
+pub(crate) fn remove_slots(lane: &mut Lane, scope: Scope, removed: impl Fn(&SlotOrigin) -> SlotSet) {
+    for (id, mut record) in origins_in(lane, scope) {
         let removed = removed(&record).intersection(&record.slots);
         if !removed.is_empty() {
             record.slots.remove_all(&removed);
-            record.store(lane, id, generation);
+            record.store(lane, id, scope);
         }
     }
 }
@@ -113,9 +100,10 @@ mod tests {
     use crate::replication::wire::migration::MigrationMessage;
     use capstan_node_store::Lanes;
     use capstan_node_store::bookmarks::BOOKMARK_LANE;
+    use capstan_proto::pairing::PairGeneration;
     use capstan_proto::slot::Slot;
 
-    const GENERATION: PairGeneration = PairGeneration { pair: 7, number: 2 };
+    const SCOPE: Scope = Scope { generation: PairGeneration { pair: 7, number: 2 }, accepted_rollbacks: 0 };
 
     fn record(slots: SlotSet) -> SlotOrigin {
         let position = read_position(Some(v1::Position { epoch: 3, batch: 40 }));
@@ -123,14 +111,17 @@ mod tests {
     }
 
     #[test]
-    fn records_and_bookmarks_are_told_apart_and_belong_to_one_generation() {
+    fn records_and_bookmarks_are_told_apart_and_belong_to_one_scope() {
         let lanes = Lanes::new(4, 1, 1);
         let mut lane = lanes.lock(BOOKMARK_LANE);
-        record(SlotSet::all()).store(&mut lane, BookmarkId(1), GENERATION);
-        lane.set_bookmark(BookmarkId(2), &Bookmark::default().encode(GENERATION));
-        assert_eq!(origins_in(&lane, GENERATION), [(BookmarkId(1), record(SlotSet::all()))]);
-        assert_eq!(Vec::from_iter(bookmarks_in(&lane, GENERATION).into_keys()), [BookmarkId(2)]);
-        assert_eq!(origins_in(&lane, PairGeneration { number: 3, ..GENERATION }), []);
+        record(SlotSet::all()).store(&mut lane, BookmarkId(1), SCOPE);
+        lane.set_bookmark(BookmarkId(2), &Bookmark::default().encode(SCOPE));
+        assert_eq!(origins_in(&lane, SCOPE), [(BookmarkId(1), record(SlotSet::all()))]);
+        assert_eq!(Vec::from_iter(bookmarks_in(&lane, SCOPE).into_keys()), [BookmarkId(2)]);
+        let generation = PairGeneration { number: 3, ..SCOPE.generation };
+        for other in [Scope { generation, ..SCOPE }, Scope { accepted_rollbacks: 1, ..SCOPE }] {
+            assert!(origins_in(&lane, other).is_empty() && bookmarks_in(&lane, other).is_empty());
+        }
     }
 
     #[test]
@@ -144,7 +135,7 @@ mod tests {
 
     #[test]
     fn largest_record_fits_into_a_message_of_a_migration() {
-        let encoded = record(Slot::all().step_by(2).collect()).encode(GENERATION);
+        let encoded = record(Slot::all().step_by(2).collect()).encode(SCOPE);
         assert!(Message::Migration(MigrationMessage::Origin(encoded.into())).to_bytes().is_ok());
     }
 
@@ -152,10 +143,10 @@ mod tests {
     fn record_is_deleted_with_its_last_slot() {
         let lanes = Lanes::new(4, 1, 1);
         let mut lane = lanes.lock(BOOKMARK_LANE);
-        record(SlotSet::all()).store(&mut lane, BookmarkId(1), GENERATION);
-        remove_slots(&mut lane, GENERATION, |_| Slot::all().skip(1).collect());
-        assert_eq!(origins_in(&lane, GENERATION), [(BookmarkId(1), record(Slot::all().take(1).collect()))]);
-        remove_slots(&mut lane, GENERATION, |_| SlotSet::all());
+        record(SlotSet::all()).store(&mut lane, BookmarkId(1), SCOPE);
+        remove_slots(&mut lane, SCOPE, |_| Slot::all().skip(1).collect());
+        assert_eq!(origins_in(&lane, SCOPE), [(BookmarkId(1), record(Slot::all().take(1).collect()))]);
+        remove_slots(&mut lane, SCOPE, |_| SlotSet::all());
         assert_eq!(lane.bookmarks().count(), 0);
     }
 }

@@ -173,10 +173,17 @@ impl Log {
     }
 
     /// Returns whether the batch that this node once wrote at `position` is still part of the log. After a
-    /// failover it may not be: a new primary that never received the batch reuses its number.
+    /// failover it may not be: a new primary that never received the batch reuses its number. The batch may still
+    /// be open, so check a position from elsewhere with [`Self::has_prefix`].
     #[must_use]
     pub fn holds(&self, position: Position) -> bool {
-        position.epoch == self.primary_epoch() || self.shared.lock().ring.has_prefix(position)
+        position.epoch == self.primary_epoch() || self.has_prefix(position)
+    }
+
+    /// Returns whether the log has reached `position`, and has not diverged from it ([`Ring::has_prefix`]).
+    #[must_use]
+    pub fn has_prefix(&self, position: Position) -> bool {
+        self.shared.lock().ring.has_prefix(position)
     }
 
     /// Returns whether a replica whose log ends at `position` can continue from there ([`Ring::continues`],

@@ -1,5 +1,5 @@
 //! The state that the links of a standby's primary share. A [`Follower`] is valid until the node's role, its slots,
-//! the pair's generation or a count of losses changes.
+//! the scope of the bookmarks or a count of losses changes.
 //!
 //! Every change of data first passes [`Follower::may_write`] under the lane locks (rule `check-under-lane-lock`).
 //! [`Follower::write`] logs its changes in one batch (rule `bookmark-with-data`). Only the swap of a plain group's
@@ -7,7 +7,7 @@
 
 use super::replacing::AsideState;
 use super::{POLL_INTERVAL, Standby, until_logged, watermark};
-use crate::bookmarks::coverage::{self, Bookmark, Coverage};
+use crate::bookmarks::coverage::{self, Bookmark, Coverage, Scope};
 use crate::bookmarks::origins;
 use crate::engine::offload::Offload;
 use crate::migration::release::is_explained;
@@ -18,7 +18,7 @@ use capstan_node_store::codec::DecodeError;
 use capstan_node_store::slot_set::SlotSet;
 use capstan_node_store::{Access, Data, Lane, LaneGuard, Locked};
 use capstan_proto::ids::{Position, ShardId};
-use capstan_proto::pairing::{Handover, LogEnd, PairGeneration, PairRole, Pairing};
+use capstan_proto::pairing::{Handover, LogEnd, PairRole, Pairing};
 use capstan_proto::rpc::convert::BadMessage;
 use capstan_proto::rules::Rule;
 use capstan_proto::slot::Slot;
@@ -57,7 +57,7 @@ pub enum FollowError {
 pub struct Follower {
     pub(super) core: Arc<Standby>,
     pub(super) role: PrimaryRole,
-    pub(super) generation: PairGeneration,
+    pub(super) scope: Scope,
     pub(super) accepted_losses: u64,
     /// The slots of this node's shard.
     pub(super) slots: SlotSet,
@@ -85,7 +85,7 @@ impl Follower {
         Some(Arc::new(Self {
             core: Arc::clone(core),
             role: PrimaryRole { shard: shard.id, epoch: shard.epoch },
-            generation: pairing.generation,
+            scope: Scope::of(pairing),
             accepted_losses: pairing.accepted_losses,
             slots: view.topology().slot_set_of(shard.id),
             displaced: Mutex::default(),
@@ -115,8 +115,8 @@ impl Follower {
     fn has_role(&self) -> bool {
         let view = self.core.engine.view();
         let is_same = |pairing: &Arc<Pairing>| {
-            (pairing.role, pairing.generation, pairing.accepted_losses, pairing.losses)
-                == (PairRole::Standby, self.generation, self.accepted_losses, self.losses)
+            (pairing.role, Scope::of(pairing), pairing.accepted_losses, pairing.losses)
+                == (PairRole::Standby, self.scope, self.accepted_losses, self.losses)
         };
         !self.is_stopped.load(SeqCst)
             && view.topology().pairing.as_ref().is_some_and(is_same)
@@ -130,7 +130,7 @@ impl Follower {
         self.is_stopped.store(true, SeqCst);
     }
 
-    /// Gives every slot a bookmark of this generation. After a switchover, the bookmarks come from the handover. A
+    /// Gives every slot a bookmark of this scope. After a switchover, the bookmarks come from the handover. A
     /// slot whose position is unknown gets a bookmark without a source, so that a link copies it.
     pub async fn prepare(self: &Arc<Self>) -> Result<(), FollowError> {
         let engine = &self.core.engine;
@@ -138,7 +138,7 @@ impl Follower {
         let pairing = engine.topology().pairing.clone().ok_or(FollowError::Stopped)?;
         let uncopied = SlotSet::of(&pairing.uncopied).intersection(&self.slots);
         if let Some(handover) = pairing.handover.as_ref().filter(|handover| self.has_end(handover))
-            && coverage::read_bookmarks(engine, self.generation).await.is_empty()
+            && coverage::read_bookmarks(engine, self.scope).await.is_empty()
         {
             // The new source may have had writes for any time already, so `as_of_ms` is not known.
             let group = |end: &LogEnd| {
@@ -148,7 +148,8 @@ impl Follower {
             self.add_bookmarks(handover.standby_ends.iter().map(group).collect()).await?;
         }
         let coverage = self.coverage().await;
-        // An uncopied slot without a bookmark has keys only on a former source that rejoins.
+        // An uncopied slot without a bookmark has keys only on a former source that rejoins, or after a rollback of
+        // the source.
         if self.has_keys_in(&coverage.uncovered.intersection(&uncopied)).await {
             self.set_keys_aside(None).await?;
         }
@@ -173,7 +174,7 @@ impl Follower {
     fn has_end(&self, handover: &Handover) -> bool {
         let mut ends = handover.source_ends.iter().filter(|end| end.shard == self.role.shard).peekable();
         let engine = &self.core.engine;
-        let has_all = ends.peek().is_some() && ends.all(|end| engine.log.holds(end.position));
+        let has_all = ends.peek().is_some() && ends.all(|end| engine.log.has_prefix(end.position));
         has_all || !engine.env.rules.on(Rule::ResumeFromSameData)
     }
 
@@ -193,7 +194,7 @@ impl Follower {
     /// Covers `slots` with a new bookmark.
     pub(super) fn add_bookmark(&self, data: &mut Data<'_>, bookmark: Bookmark, slots: &SlotSet) {
         let id = self.new_bookmark_id();
-        data.lane(Slot::FIRST).set_bookmark(id, &bookmark.encode(self.generation));
+        data.lane(Slot::FIRST).set_bookmark(id, &bookmark.encode(self.scope));
         slots.slots().for_each(|slot| data.lane(slot).cover(slot, id));
     }
 
@@ -203,11 +204,11 @@ impl Follower {
 
     /// Reads how far the shard's slots have followed the source.
     pub async fn coverage(&self) -> Coverage {
-        Coverage::read(&self.core.engine, self.generation, &self.slots).await
+        Coverage::read(&self.core.engine, self.scope, &self.slots).await
     }
 
     /// Deletes the bookmarks that cover no slot in `coverage` and have not changed since. They would otherwise
-    /// count in the lag. Those of other generations are deleted with them.
+    /// count in the lag. Those of other scopes are deleted with them.
     pub async fn delete_unused(self: &Arc<Self>, coverage: &Coverage) -> Result<(), FollowError> {
         let unused = coverage.bookmarks.iter().filter(|(_, (_, slots))| slots.is_empty());
         let unused = Vec::from_iter(unused.map(|(id, (bookmark, _))| (*id, *bookmark)));
@@ -221,16 +222,16 @@ impl Follower {
         deleting.await.map(drop)
     }
 
-    /// Deletes the `unused` bookmarks, and all of other generations. Also deletes the origins of slots that have left
+    /// Deletes the `unused` bookmarks, and all of other scopes. Also deletes the origins of slots that have left
     /// this shard.
     pub(super) fn delete_bookmarks(&self, lane: &mut Lane, unused: &[(BookmarkId, Bookmark)]) {
-        let current = coverage::bookmarks_in(lane, self.generation);
+        let current = coverage::bookmarks_in(lane, self.scope);
         let topology = self.core.engine.topology();
-        origins::remove_slots(lane, self.generation, |record| {
+        origins::remove_slots(lane, self.scope, |record| {
             record.slots.slots().filter(|slot| !is_explained(&topology, self.role.shard, *slot)).collect()
         });
         let origin_ids =
-            BTreeSet::from_iter(origins::origins_in(lane, self.generation).into_iter().map(|(id, _)| id));
+            BTreeSet::from_iter(origins::origins_in(lane, self.scope).into_iter().map(|(id, _)| id));
         let is_obsolete = |id: &BookmarkId| {
             !origin_ids.contains(id) && current.get(id).is_none_or(|value| unused.contains(&(*id, *value)))
         };

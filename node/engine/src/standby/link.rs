@@ -74,7 +74,7 @@ impl Link {
         source: ShardId,
     ) -> Result<(Self, v1::LinkRequest), FollowError> {
         let engine = &follower.core.engine;
-        // This also waits until the node may write, and keeps an earlier generation's bookmarks from piling up.
+        // This also waits until the node may write, and keeps an earlier scope's bookmarks from piling up.
         let tidying = follower.write(SlotSet::default(), |follower, data| {
             follower.delete_bookmarks(data.lane(Slot::FIRST), &[]);
             follower
@@ -98,8 +98,8 @@ impl Link {
         let serves_reads =
             engine.topology().pairing.as_ref().is_some_and(|pairing| pairing.uncopied.is_empty());
         let request = v1::LinkRequest {
-            pair: follower.generation.pair,
-            generation: follower.generation.number,
+            pair: follower.scope.generation.pair,
+            generation: follower.scope.generation.number,
             accepted_losses: follower.accepted_losses,
             level: engine.topology().level.0,
             source_shard: source.0.to_vec().into(),
@@ -134,6 +134,12 @@ impl Link {
     #[must_use]
     pub fn as_of_ms(&self) -> Option<u64> {
         Some(self.bookmark.as_of_ms).filter(|ms| *ms != 0 && !self.followed.is_empty())
+    }
+
+    /// Returns whether `commit` moves the link's bookmark to another epoch of the source, or creates it.
+    #[must_use]
+    pub fn enters_epoch(&self, commit: &v1::LinkCommit) -> bool {
+        self.bookmark.source.is_none_or(|(_, at)| at.epoch != read_position(commit.position).epoch)
     }
 
     /// Returns the number of slots that this link has copied.
@@ -305,7 +311,7 @@ impl Link {
     /// Replaces all data with `shadow`, which gets the link's bookmark.
     async fn swap_in(&self, mut shadow: Shadow, commit: Commit) -> Result<(), FollowError> {
         Slot::all().for_each(|slot| shadow.lane(slot).cover(slot, commit.id));
-        shadow.lane(Slot::FIRST).set_bookmark(commit.id, &commit.after.encode(self.follower.generation));
+        shadow.lane(Slot::FIRST).set_bookmark(commit.id, &commit.after.encode(self.follower.scope));
         while self.follower.is_current() {
             let follower = Arc::clone(&self.follower);
             let swapping = Offload::of(&follower.core.engine.env).run(move || {
@@ -335,7 +341,7 @@ impl Commit {
         for part in &self.copy {
             check_effects(part, data.lanes().databases())?;
         }
-        let bookmarks = coverage::bookmarks_in(data.lane(Slot::FIRST), follower.generation);
+        let bookmarks = coverage::bookmarks_in(data.lane(Slot::FIRST), follower.scope);
         // An earlier link to the same shard may have applied a commit after this one was opened.
         let is_outdated = bookmarks.get(&self.id).is_some_and(|stored| *stored != self.before);
         if is_outdated
@@ -370,10 +376,10 @@ impl Commit {
     fn update_origins(&self, follower: &Follower, lane: &mut Lane) {
         if let Some((shard, position)) = self.after.source.filter(|_| !self.left.is_empty()) {
             let record = SlotOrigin { shard, position, slots: self.left.clone() };
-            record.store(lane, follower.new_bookmark_id(), follower.generation);
+            record.store(lane, follower.new_bookmark_id(), follower.scope);
         }
         if !(self.replaceable.is_empty() && self.joined.is_empty()) {
-            origins::remove_slots(lane, follower.generation, |record| {
+            origins::remove_slots(lane, follower.scope, |record| {
                 let mut removed = self.joined.clone();
                 if record.shard == self.source {
                     removed.add_all(&self.replaceable);
@@ -385,7 +391,7 @@ impl Commit {
 
     /// Returns the value of the link's bookmark after the commit. An empty value deletes it.
     fn stored_bookmark(&self, follower: &Follower) -> Vec<u8> {
-        if self.follows_any { self.after.encode(follower.generation) } else { Vec::new() }
+        if self.follows_any { self.after.encode(follower.scope) } else { Vec::new() }
     }
 }
 

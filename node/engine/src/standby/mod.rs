@@ -32,6 +32,8 @@ use capstan_node_store::slot_set::SlotSet;
 use capstan_proto::pairing::{PairRole, read_slots, write_slots};
 use capstan_proto::rpc::convert::BadMessage;
 use capstan_proto::rpc::v1;
+use capstan_proto::rules::Rule;
+use capstan_proto::topology::Topology;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
@@ -55,12 +57,18 @@ impl Standby {
         Arc::new(Self { engine: Arc::clone(&disk.engine), disk, as_of_ms: AtomicU64::new(0) })
     }
 
+    /// Returns the descent with which this cluster identifies its state `topology` to the other cluster.
+    #[must_use]
+    pub fn descent_of(&self, topology: &Topology) -> Option<v1::Descent> {
+        topology.descent().filter(|_| self.engine.env.rules.on(Rule::SameLineage)).as_ref().map(Into::into)
+    }
+
     /// Reads the bookmarks again for [`Self::lag`]. On a replica, the lag includes that behind its own primary.
     pub async fn refresh_lag(&self) {
         let pairing = self.engine.topology().pairing.clone();
         let mut oldest_ms = None;
         if let Some(pairing) = pairing.filter(|pairing| pairing.role == PairRole::Standby) {
-            let bookmarks = coverage::read_bookmarks(&self.engine, pairing.generation).await;
+            let bookmarks = coverage::read_bookmarks(&self.engine, coverage::Scope::of(&pairing)).await;
             oldest_ms = bookmarks.values().map(|bookmark| bookmark.as_of_ms).min();
         }
         self.as_of_ms.store(oldest_ms.unwrap_or(0), Relaxed);

@@ -90,7 +90,7 @@ impl Follower {
 
     /// Returns the origins other than `source` of the keys in `slots`, unless those keys are set aside.
     async fn unconfirmed_origins(&self, source: ShardId, slots: &SlotSet) -> Vec<SlotOrigin> {
-        let coverage = Coverage::read(&self.core.engine, self.generation, slots).await;
+        let coverage = Coverage::read(&self.core.engine, self.scope, slots).await;
         let mut unconfirmed = Vec::new();
         for origin in coverage.origins().filter(|origin| origin.shard != source) {
             if !self.aside.is_saved(&origin) && self.has_keys_in(&origin.slots).await {

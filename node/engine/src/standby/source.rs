@@ -122,6 +122,8 @@ struct Step {
     disowned: SlotSet,
     as_of_ms: u64,
     has_diverged: bool,
+    /// The cluster state that the first commit names (rule `same-lineage`).
+    descent: Option<v1::Descent>,
     /// The slots of the copy that has begun in this step, and their size in bytes.
     begun: (SlotSet, usize),
 }
@@ -195,7 +197,8 @@ impl<'a> Session<'a> {
         session.step.has_diverged = request
             .positions_to_check
             .iter()
-            .any(|position| !core.engine.log.holds(read_position(Some(*position))));
+            .any(|position| !core.engine.log.has_prefix(read_position(Some(*position))));
+        session.step.descent = core.descent_of(&core.engine.topology());
         session.relay.follow(&session.followed);
         session.is_copy_of_all = request.replaces_all_at_once && session.followed.is_empty();
         Ok(session)
@@ -406,9 +409,9 @@ impl<'a> Session<'a> {
             (commit.ends_copy, commit.joined) = (true, write_slot_set(&copy.slots));
             self.is_copy_of_all &= copy.slots != self.wanted;
         }
-        let Step { effects, copy, left, disowned, as_of_ms, has_diverged, begun } =
+        let Step { effects, copy, left, disowned, as_of_ms, has_diverged, descent, begun } =
             std::mem::take(&mut self.step);
-        commit.disowned = write_slot_set(&disowned);
+        (commit.disowned, commit.descent) = (write_slot_set(&disowned), descent);
         (commit.begun, commit.begun_bytes) = (write_slot_set(&begun.0), begun.1 as u64);
         (commit.left, commit.as_of_ms, commit.has_diverged) = (write_slot_set(&left), as_of_ms, has_diverged);
         let (mut effects, mut copy, mut updates) = (Bytes::from(effects), Bytes::from(copy), Vec::new());

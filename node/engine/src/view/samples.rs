@@ -6,7 +6,7 @@ use capstan_proto::ids::{
     AttemptId, ConfigEpoch, GroupId, Incarnation, NodeId, ShardEpoch, ShardId, SpawnToken, Version,
 };
 use capstan_proto::migration::{Migration, MigrationId, MigrationKind};
-use capstan_proto::pairing::{PairGeneration, PairRole, Pairing};
+use capstan_proto::pairing::{PairGeneration, PairRole, Pairing, SeenSource};
 use capstan_proto::slot::{Slot, SlotRange};
 use capstan_proto::topology::{
     Addresses, EndpointType, NodeRow, ProcessPlace, Row, ShardPhase, ShardRow, SlotRun, Topology,
@@ -134,6 +134,7 @@ pub fn pairing(role: PairRole) -> Pairing {
         uncopied: Vec::new(),
         switchover: None,
         handover: None,
+        source: SeenSource::default(),
     }
 }
 

@@ -82,7 +82,10 @@ fn judge(topology: &Topology, caller: &Peer, request: Request) -> Result<Option<
         Request::Detach(_) if own.is_none() => return Ok(None),
         Request::Detach(_) => Some(Change::Detach(true)),
         Request::Demote(attempt) => Some(Change::Demote(attempt)),
-        Request::Decide(decision) => Some(Change::Decide(decision)),
+        Request::Decide(decision) => {
+            let descent = caller.summary.descent.clone().filter(|_| topology.level >= Level::ELEVENTH);
+            Some(Change::Decide(v1::Decision { descent, ..decision }))
+        }
         Request::AbortSwitchover(v1::AbortSwitchover { attempt, why }) => {
             Some(Change::AbortSwitchover(v1::AbortSwitchover { attempt, why: quote(&why) }))
         }

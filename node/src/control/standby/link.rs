@@ -6,12 +6,14 @@
 
 use super::clock_line::ClockLine;
 use super::dial::{Failure, PeerConnection, PeerError, Replies};
+use super::lineage::{self, LineageError};
 use super::status::SharedRecord;
 use crate::control::Control;
 use crate::control::backoff::jittered;
 use capstan_node_engine::standby::{FollowError, Follower, Link, UPDATE_BYTES_MAX};
 use capstan_proto::env::Stream;
 use capstan_proto::ids::ShardId;
+use capstan_proto::lineage::{Ancestry, Descent, EARLIER_STATES_MAX};
 use capstan_proto::rpc::v1;
 use prost::Message;
 use std::convert::Infallible;
@@ -30,8 +32,9 @@ const RETRY_DELAY_MAX: Duration = Duration::from_secs(1);
 const OPERATOR_DELAY: Duration = Duration::from_secs(5);
 /// After this time, a link that cannot apply its first message no longer shows why the previous link has ended.
 const WAITING_NOTICE_DELAY: Duration = Duration::from_secs(2);
-/// The largest commit: four lists of up to 16,384 ranges of slots, at 8 bytes each, and a few numbers.
-const COMMIT_BYTES_MAX: usize = 4 * 16_384 * 8 + 1024;
+/// The largest commit: four lists of up to 16,384 ranges of slots, at 8 bytes each, a descent at 40 bytes for each
+/// state, and a few numbers.
+const COMMIT_BYTES_MAX: usize = 4 * 16_384 * 8 + EARLIER_STATES_MAX * 40 + 1024;
 
 /// The primary of one of the source's shards.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -47,6 +50,8 @@ enum LinkError {
     Peer(#[from] PeerError),
     #[error(transparent)]
     Follow(#[from] FollowError),
+    #[error(transparent)]
+    Lineage(#[from] LineageError),
 }
 
 impl LinkError {
@@ -60,6 +65,7 @@ impl LinkError {
             self,
             Self::Follow(FollowError::Memory { .. } | FollowError::Disk)
                 | Self::Peer(PeerError { failure: Failure::LostData(_), .. })
+                | Self::Lineage(LineageError::BelowLevel)
         )
     }
 }
@@ -97,6 +103,15 @@ pub(super) async fn keep_up(
     }
 }
 
+/// What a link knows of the cluster state that its first commit names.
+enum SourceState {
+    Unknown,
+    /// The state continues the one in this cluster's pairing.
+    Later(Option<Descent>),
+    /// The state in the pairing includes it.
+    Recorded,
+}
+
 struct LinkTask {
     core: Arc<Control>,
     follower: Arc<Follower>,
@@ -119,6 +134,7 @@ impl LinkTask {
     }
 
     async fn follow(&self, address: &str) -> Result<Infallible, LinkError> {
+        lineage::check_not_stopped(&self.core.engine.topology())?;
         let (mut link, request) = Link::open(&self.follower, self.source).await?;
         self.record.lock().as_of_ms = link.as_of_ms();
         let mut connection = PeerConnection::open(&self.core, address).await?;
@@ -145,10 +161,14 @@ impl LinkTask {
     }
 
     async fn receive(&self, link: &mut Link, mut replies: Replies) -> Result<Infallible, LinkError> {
+        let mut source_state = SourceState::Unknown;
         loop {
             let message = replies.next(UPDATE_BYTES_MAX + COMMIT_BYTES_MAX).await?;
             let (bytes, copied_before) = (message.len() as u64, link.copied_slots());
             let update = v1::LinkUpdate::decode(message).map_err(|_| replies.error(Failure::Garbled))?;
+            if let Some(commit) = &update.commit {
+                source_state = self.check_source(source_state, link, commit).await?;
+            }
             tokio::select! {
                 biased;
                 received = link.receive(update) => received?,
@@ -156,6 +176,28 @@ impl LinkTask {
             }
             self.note_message(link, bytes, link.copied_slots() - copied_before);
         }
+    }
+
+    /// Fails unless the source's cluster state continues the recorded one. Only a commit that enters an epoch waits
+    /// for a new record, so a link can otherwise resume while this cluster's meta group is down.
+    async fn check_source(
+        &self,
+        known: SourceState,
+        link: &Link,
+        commit: &v1::LinkCommit,
+    ) -> Result<SourceState, LinkError> {
+        lineage::check_not_stopped(&self.core.engine.topology())?;
+        let theirs = match known {
+            SourceState::Unknown => Descent::read(commit.descent.as_ref()).map_err(FollowError::from)?,
+            SourceState::Later(descent) => descent,
+            SourceState::Recorded => return Ok(SourceState::Recorded),
+        };
+        let ancestry = lineage::ancestry(&self.core.engine.topology(), theirs.as_ref())?;
+        if ancestry == Ancestry::Later && !link.enters_epoch(commit) {
+            return Ok(SourceState::Later(theirs));
+        }
+        lineage::record(&self.core, theirs.as_ref()).await?;
+        Ok(SourceState::Recorded)
     }
 
     /// Replaces the reason why the link is down, if it stays down although a message has arrived. Never returns.
@@ -221,7 +263,10 @@ mod tests {
     fn largest_message_is_within_the_limit() {
         let runs =
             Vec::from_iter((0..16_384).map(|slot| v1::SlotRun { first: slot, last: slot, owner: None }));
+        let version = Some(v1::Version { generation: u64::MAX, index: u64::MAX });
+        let state = v1::StateId { timeline: u64::MAX, version };
         let commit = v1::LinkCommit {
+            descent: Some(v1::Descent { state: Some(state), earlier: vec![state; EARLIER_STATES_MAX] }),
             has_diverged: true,
             position: Some(v1::Position { epoch: u64::MAX, batch: u64::MAX }),
             left: runs.clone(),

@@ -321,7 +321,7 @@ async fn next(coverages: &mut watch::Receiver<Arc<Coverage>>) -> Result<Arc<Cove
 mod tests {
     use super::*;
     use capstan_proto::ids::{GroupId, Position};
-    use capstan_proto::pairing::{Handover, LogEnd};
+    use capstan_proto::pairing::{Handover, LogEnd, SeenSource};
 
     fn run_of(first: u32, last: u32) -> Vec<v1::SlotRun> {
         vec![v1::SlotRun { first, last, owner: None }]
@@ -365,6 +365,7 @@ mod tests {
             uncopied: Vec::new(),
             switchover: Some(ends),
             handover: None,
+            source: SeenSource::default(),
         };
         assert_eq!(running_attempt(&pairing), Some(3));
         assert!(has_reported(&pairing, listed) && !has_reported(&pairing, other));

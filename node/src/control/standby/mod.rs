@@ -6,12 +6,14 @@
 //!   other end, and `questions` calls on an administrator's behalf.
 //! * `links.rs` keeps the links of a standby's primary, and reports their progress to the meta group. `link.rs`
 //!   runs one link, and `clock_line.rs` defines what it sends back to the source.
+//! * `lineage.rs` keeps the links and the coordinator from following a source that was rolled back.
 //! * `status.rs` reports on all of this.
 
 pub(crate) mod calls;
 pub(crate) mod clock_line;
 pub(crate) mod coordinator;
 pub(crate) mod dial;
+mod lineage;
 mod link;
 pub(super) mod links;
 pub(crate) mod questions;

@@ -54,7 +54,13 @@ pub(super) async fn of(core: &Control, view: &View, is_tls: bool) -> Result<v1::
     let summary = without_digest(view, is_tls)?;
     let digest = digest_of(core, Definitions::of(view.topology())).await;
     let call_trouble = core.standby.troubles.lock().get(&super::Part::Calls).cloned().unwrap_or_default();
-    Ok(v1::ClusterSummary { definitions_digest: digest.ok_or(NoSummary::NotLive)?, call_trouble, ..summary })
+    let descent = core.services.standby.descent_of(view.topology());
+    Ok(v1::ClusterSummary {
+        definitions_digest: digest.ok_or(NoSummary::NotLive)?,
+        call_trouble,
+        descent,
+        ..summary
+    })
 }
 
 /// Returns a call from this node's cluster.
@@ -90,6 +96,7 @@ fn without_digest(view: &View, is_tls: bool) -> Result<v1::ClusterSummary, NoSum
         is_moving_slots: !topology.migrations.is_empty() || !topology.open.is_empty(),
         definitions_digest: Bytes::new(),
         call_trouble: String::new(),
+        descent: None,
     })
 }
 

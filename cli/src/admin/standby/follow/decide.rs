@@ -24,6 +24,8 @@ pub(super) enum Start {
     Continue,
     /// The standby's data is replaced with that of a source that has lost data.
     AcceptLoss,
+    /// The standby sets its keys aside, and copies everything from a source that was rolled back.
+    AcceptRollback,
     /// A former source sets its keys aside, and copies everything.
     Rejoin,
 }
@@ -132,6 +134,9 @@ fn within_pair(own: &Pairing, source: &Peer) -> Result<Start, String> {
     };
     let (own_number, their_number) = (own.generation.number, theirs.generation.number);
     match own.role {
+        _ if theirs.role.is_source() && own.source.is_contradicted_by(source.descent.as_ref()) => {
+            Ok(Start::AcceptRollback)
+        }
         _ if theirs.role.is_source() && their_number > own_number => Ok(Start::Rejoin),
         PairRole::Active | PairRole::Demoting => Err(format!(
             "this cluster is the source of the pair, in generation {own_number}: run `capstan standby follow` \
@@ -209,6 +214,14 @@ pub(super) fn consequences(view: &View, start: Start) -> Vec<String> {
             "the source has lost data, and this standby may have the only copy of it".to_owned(),
             "the standby's data will be replaced with the source's. To keep it, first run `capstan backup \
              create`, or make the standby the source with `capstan standby promote --force`"
+                .to_owned(),
+        ],
+        Start::AcceptRollback => vec![
+            "the source was rolled back, and this standby may have the only copy of the writes that it has lost. To \
+             keep them in use, make the standby the source with `capstan standby promote --force` instead"
+                .to_owned(),
+            "the standby's keys will be set aside on its nodes' disks (see `capstan aside`), and its keys, functions, \
+             search indexes and ACL users will be replaced with the source's; a slot answers LOADING until it is copied"
                 .to_owned(),
         ],
         Start::Rejoin => vec![

@@ -6,7 +6,6 @@
 mod decide;
 
 use super::ask::{self, Peer};
-use super::report::{STOPPED, STOPPED_ADVICE};
 use super::{POLL_INTERVAL, commit, finish, side};
 use crate::admin::client::{AskError, Client, Inspector, NoAnswer};
 use crate::admin::view::View;
@@ -75,6 +74,8 @@ pub(super) async fn run(mut client: Client, flags: &FollowArgs, args: &StandbyAr
         source_group: source.summary.group,
         losses: theirs.losses,
         attempt: theirs.attempt,
+        descent: source.summary.descent,
+        accepts_rollback: start == Start::AcceptRollback,
     };
     let own = view.topology.pairing.as_ref().map(|pairing| pairing.generation);
     commit(&mut client, own, Change::Follow(follow)).await?;
@@ -89,7 +90,9 @@ pub(super) async fn run(mut client: Client, flags: &FollowArgs, args: &StandbyAr
         Start::AcceptLoss => {
             "the standby serves its old data until it is replaced; `capstan standby` shows the lag"
         }
-        Start::Pair | Start::Continue | Start::Rejoin => "the standby has a copy of all slots",
+        Start::Pair | Start::Continue | Start::AcceptRollback | Start::Rejoin => {
+            "the standby has a copy of all slots"
+        }
     };
     finish(&mut client, &view, said, json).await
 }
@@ -192,8 +195,8 @@ async fn wait_for_copy(
         meter.show(copied.into(), format!("copied {copied} of {SLOTS} slots"));
         if clock.boot() >= ask_at {
             let report = ask::report(inspector, &view).await;
-            if report.source_has_lost_data {
-                return Err(Ended::refused(format!("{STOPPED}; {STOPPED_ADVICE}")));
+            if let Some(stop) = report.stop {
+                return Err(Ended::refused(stop.with_advice()));
             }
             report.problems().iter().take(1).for_each(|problem| lines.print(problem));
             ask_at = clock.boot().after(TROUBLE_INTERVAL);

@@ -2,10 +2,9 @@
 
 use crate::admin::finding::Finding;
 use crate::admin::standby::ask::Peer;
-use crate::admin::standby::report::{
-    Link, Report, STOPPED, STOPPED_ADVICE, Trouble, is_stopped_by_loss, lag_text,
-};
+use crate::admin::standby::report::{Link, Report, Trouble, lag_text};
 use crate::admin::standby::side::uncopied_slots;
+use crate::admin::standby::stop::Stop;
 use crate::admin::view::View;
 use crate::output::{self, counted, printable};
 use capstan_proto::pairing::{PairGeneration, PairRole, Pairing, SWITCHOVER_TIMEOUT};
@@ -28,6 +27,9 @@ pub(super) enum Obstacle {
 
 /// Checks this standby: its copy, its `errors` according to `capstan status`, and its slots.
 pub(super) fn check_standby(view: &View, own: &Pairing, errors: &[Finding]) -> Result<(), Obstacle> {
+    if let Some(stop) = Stop::of(own, &[]) {
+        return Err(Obstacle::Lasting(stop.with_advice()));
+    }
     if !own.uncopied.is_empty() {
         let slots = counted(uncopied_slots(own).into(), "slot");
         return Err(Obstacle::Lasting(format!("the first copy is not complete: it lacks {slots}")));
@@ -51,8 +53,8 @@ pub(super) fn check_source(view: &View, own: &Pairing, source: &Peer) -> Result<
                 .to_owned(),
         ));
     };
-    if is_stopped_by_loss(own, theirs) {
-        return Err(Obstacle::Lasting(format!("{STOPPED}; {STOPPED_ADVICE}")));
+    if let Some(stop) = Stop::of(own, std::slice::from_ref(theirs)) {
+        return Err(Obstacle::Lasting(stop.with_advice()));
     }
     let (own_level, their_level) = (view.topology.level.0, source.summary.level);
     if own_level != their_level {

@@ -1,6 +1,7 @@
 //! The pairing in the cluster state: fixtures, and its way through the log, snapshots and restores.
 
 mod consequences;
+mod lineage;
 mod mirror;
 mod roles;
 mod switchover;
@@ -75,6 +76,8 @@ fn peer(number: u64, losses: u64) -> Source {
         addresses: addresses(),
         losses,
         attempt: 0,
+        descent: None,
+        accepts_rollback: false,
     }
 }
 

@@ -31,7 +31,7 @@ pub(super) fn handover() -> Handover {
 }
 
 pub(super) fn decide(attempt: u64, handover: Handover) -> PairingStep {
-    PairingStep::Decide { attempt, handover, losses: 3 }
+    PairingStep::Decide { attempt, handover, losses: 3, descent: None }
 }
 
 pub(super) fn caught_up(attempt: u64, n: u8, source_ends: Vec<LogEnd>) -> PairingStep {

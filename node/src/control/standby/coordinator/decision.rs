@@ -7,6 +7,7 @@
 use super::peer::{Peer, refreshed_addresses};
 use capstan_node_store::slot_set::SlotSet;
 use capstan_proto::ids::ShardId;
+use capstan_proto::lineage::Ancestry;
 use capstan_proto::pairing::{Handover, PairGeneration, PairRole, Pairing, SWITCHOVER_TIMEOUT};
 use capstan_proto::rpc::v1;
 use capstan_proto::rpc::v1::pairing_change::Change;
@@ -72,7 +73,7 @@ pub(crate) fn after_later_generation(own: &Pairing, theirs: &Pairing) -> Option<
 /// Returns whether `theirs` is the source of the standby `own`, and has lost no data that `own` may still have
 /// (rule `loss-stops-standby`).
 fn is_followed(own: &Pairing, theirs: &Pairing) -> bool {
-    is_source_of(own, theirs) && theirs.losses == own.accepted_losses
+    is_source_of(own, theirs) && theirs.losses == own.accepted_losses && !own.source.is_rolled_back
 }
 
 /// Returns whether `own` may take its definitions from a node with the pairing `theirs`. A node that has not heard
@@ -94,7 +95,8 @@ fn is_source_of(own: &Pairing, theirs: &Pairing) -> bool {
 
 /// Returns the coordinator's next action, given the newest summary of the other cluster.
 pub(super) fn next_action(own: &Pairing, peer: &Peer, mirror: Mirror) -> Option<Action> {
-    let theirs = peer.side_of(own)?;
+    // Even the generation in a summary from another history means nothing.
+    let theirs = peer.side_of(own).filter(|_| !own.source.is_contradicted_by(peer.descent.as_ref()))?;
     if let Some(change) = after_later_generation(own, theirs) {
         return Some(Action::Propose(change));
     }
@@ -108,6 +110,27 @@ pub(super) fn next_action(own: &Pairing, peer: &Peer, mirror: Mirror) -> Option<
     }
     let addresses = refreshed_addresses(&own.peer_addresses, &peer.addresses())?;
     Some(Action::Propose(Change::PeerAddresses(v1::PeerAddresses { addresses })))
+}
+
+/// Returns the action that records a newer state of the source, so that a rollback of any change is noticed. A
+/// switchover does not wait for it.
+pub(super) fn advance_source(own: &Pairing, peer: &Peer) -> Option<Action> {
+    peer.side_of(own).filter(|_| attempt_in_progress(own).is_none())?;
+    report_source(own, peer, Ancestry::Later).map(Action::Propose)
+}
+
+/// Returns the change that stops the standby `own` if its source was rolled back. `peer` must have answered just now,
+/// because an operator may since have ended the stop that an older summary calls for.
+pub(super) fn after_rollback(own: &Pairing, peer: &Peer) -> Option<Change> {
+    report_source(own, peer, Ancestry::Forked)
+}
+
+/// Returns the change that reports the state of `peer`, if it has `ancestry` and `own` is a standby that follows.
+fn report_source(own: &Pairing, peer: &Peer, ancestry: Ancestry) -> Option<Change> {
+    let is_following = own.role == PairRole::Standby && !own.source.is_rolled_back;
+    let theirs =
+        peer.descent.as_ref().filter(|theirs| is_following && own.source.ancestry_of(theirs) == ancestry);
+    theirs.map(|theirs| Change::SeeSource(theirs.into()))
 }
 
 fn switchover_step(own: &Pairing, source: &Pairing, mirror: Mirror) -> Option<Action> {
@@ -137,8 +160,12 @@ fn switchover_step(own: &Pairing, source: &Pairing, mirror: Mirror) -> Option<Ac
         return Some(Action::Call(Request::Demote(own.attempt)));
     }
     (source.attempt == own.attempt && slots_caught_up(handover) == u32::from(SLOTS)).then(|| {
-        let decision =
-            v1::Decision { attempt: own.attempt, handover: Some(handover.into()), losses: own.losses };
+        let decision = v1::Decision {
+            attempt: own.attempt,
+            handover: Some(handover.into()),
+            losses: own.losses,
+            descent: None,
+        };
         Action::Call(Request::Decide(decision))
     })
 }

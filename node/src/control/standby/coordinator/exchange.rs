@@ -11,6 +11,7 @@ use super::{Shared, Situation, mirror, propose, publish};
 use crate::control::Control;
 use crate::control::standby::Part;
 use capstan_proto::env::BootInstant;
+use capstan_proto::level::Level;
 use capstan_proto::pairing::{PairGeneration, PairRole, Pairing};
 use capstan_proto::rpc::v1::pairing_change::Change;
 use capstan_proto::rpc::v1::peer_call::Request;
@@ -60,7 +61,9 @@ pub(super) async fn run(shared: &Shared) {
 async fn next_action(shared: &Shared, situation: &Situation) -> Option<Action> {
     let peer = shared.peer.borrow().clone().filter(|_| situation.duty == Duty::Coordinator)?;
     let mirror = mirror::state(shared, &situation.topology, &peer).await;
+    let keeps_lineage = situation.topology.level >= Level::ELEVENTH;
     decision::next_action(&situation.own, &peer, mirror)
+        .or_else(|| decision::advance_source(&situation.own, &peer).filter(|_| keeps_lineage))
 }
 
 /// Proposes `change`, but waits only briefly: the links need new summaries even while the meta group is down.
@@ -197,6 +200,9 @@ impl<'a> Session<'a> {
         }
         self.shared.address.send_replace(Some(caller.address.clone()));
         self.caller = Some(caller);
+        if let Some(stop) = decision::after_rollback(own, &reply.peer) {
+            commit(self.core, own, stop).await;
+        }
         if let (Some(request), Some(why), Some(theirs)) = (&request, &reply.refused, reply.peer.side_of(own))
         {
             tracing::info!(%why, "the source has refused a step of the switchover");

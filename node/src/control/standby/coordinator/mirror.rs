@@ -6,7 +6,7 @@ use super::decision::{self, Duty, Mirror};
 use super::definitions::Definitions;
 use super::peer::Peer;
 use super::{Shared, propose};
-use crate::control::standby::{Part, summary};
+use crate::control::standby::{Part, lineage, summary};
 use bytes::Bytes;
 use capstan_proto::pairing::Pairing;
 use capstan_proto::rpc::v1;
@@ -113,6 +113,7 @@ async fn copy_definitions(shared: &Shared, own: &Pairing, address: &str) -> Resu
         // A summary with the old digest would make the new definitions look outdated.
         shared.peer.send_replace(Some(Arc::new(reply.peer.clone())));
     }
+    lineage::record(core, reply.peer.descent.as_ref()).await.map_err(|error| error.to_string())?;
     let rows = reply.definitions;
     let read = shared.incarnation.offload.run(move || Definitions::read(rows)).await;
     let source = read.ok_or("this node is stopping")?.map_err(|bad| format!("{address} has sent {bad}"))?;

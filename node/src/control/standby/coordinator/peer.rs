@@ -4,6 +4,7 @@
 use crate::control::standby::dial::printable;
 use bytes::Bytes;
 use capstan_proto::ids::{GroupId, ShardId};
+use capstan_proto::lineage::{Ancestry, Descent};
 use capstan_proto::pairing::{PEER_ADDRESSES_MAX, Pairing, read_slots};
 use capstan_proto::rpc::convert::BadMessage;
 use capstan_proto::rpc::v1;
@@ -18,6 +19,7 @@ const DIGEST_BYTES_MAX: usize = 64;
 pub(crate) struct Peer {
     pub(crate) group: GroupId,
     pub(crate) pairing: Option<Pairing>,
+    pub(crate) descent: Option<Descent>,
     pub(crate) summary: v1::ClusterSummary,
 }
 
@@ -38,7 +40,8 @@ impl Peer {
             return Err(invalid("digest", "it is too long"));
         }
         let pairing = summary.pairing.as_ref().map(Pairing::try_from).transpose()?;
-        Ok(Self { group: GroupId::from_slice(&summary.group)?, pairing, summary })
+        let descent = Descent::read(summary.descent.as_ref())?;
+        Ok(Self { group: GroupId::from_slice(&summary.group)?, pairing, descent, summary })
     }
 
     /// Returns the peer's side of the pair of `own`, or `None` if the peer is not in that pair.
@@ -47,10 +50,15 @@ impl Peer {
     }
 
     /// Returns whether `seen` is a later state of the same meta group. The versions of different groups cannot
-    /// be compared, and a cluster gets a new group when its nodes are adopted.
+    /// be compared, and a cluster gets a new group when its nodes are adopted. Nor can those before and after
+    /// a rollback.
     pub(crate) fn is_older_than(&self, seen: &v1::ClusterSummary) -> bool {
         let version = |summary: &v1::ClusterSummary| summary.version.map(|it| (it.generation, it.index));
-        self.summary.group == seen.group && version(&self.summary) < version(seen)
+        let is_forked = || match (Descent::read(seen.descent.as_ref()), &self.descent) {
+            (Ok(Some(seen)), Some(own)) => seen.ancestry_of(own) == Ancestry::Forked,
+            _ => false,
+        };
+        self.summary.group == seen.group && version(&self.summary) < version(seen) && !is_forked()
     }
 
     pub(crate) const fn digest(&self) -> &Bytes {

@@ -5,11 +5,12 @@ use super::definitions::{Definitions, PROPOSAL_BYTES_MAX};
 use super::peer::{Peer, candidates, quote, refreshed_addresses};
 use bytes::Bytes;
 use capstan_node_engine::view::samples::{cluster, shard, slot, unassign};
-use capstan_proto::ids::{GroupId, Position};
+use capstan_proto::ids::{GroupId, Position, Version};
 use capstan_proto::library::Library;
+use capstan_proto::lineage::{Descent, StateId, TimelineId};
 use capstan_proto::pairing::PairRole::{self, Active, Demoting, Fenced, Standby};
 use capstan_proto::pairing::{
-    Handover, LogEnd, PEER_ADDRESSES_MAX, PairGeneration, Pairing, SWITCHOVER_TIMEOUT,
+    Handover, LogEnd, PEER_ADDRESSES_MAX, PairGeneration, Pairing, SWITCHOVER_TIMEOUT, SeenSource,
 };
 use capstan_proto::rpc::v1;
 use capstan_proto::rpc::v1::pairing_change::Change;
@@ -37,6 +38,7 @@ pub(crate) fn pairing(role: PairRole, number: u64) -> Pairing {
         uncopied: Vec::new(),
         switchover: None,
         handover: None,
+        source: SeenSource::default(),
     }
 }
 
@@ -51,6 +53,19 @@ pub(crate) fn peer(pairing: Option<Pairing>) -> Peer {
         ..Default::default()
     };
     Peer::read(summary).unwrap()
+}
+
+/// Returns the state `index` of a first timeline.
+pub(crate) fn descent(timeline: u64, index: u64) -> Descent {
+    let state = StateId { timeline: TimelineId(timeline), version: Version { generation: 0, index } };
+    Descent { state, earlier: Vec::new() }
+}
+
+/// Returns an active source in the state [`descent`].
+fn source_at(timeline: u64, index: u64) -> Peer {
+    let (version, descent) =
+        (Some(v1::Version { generation: 0, index }), Some((&descent(timeline, index)).into()));
+    Peer::read(v1::ClusterSummary { version, descent, ..peer(Some(pairing(Active, 1))).summary }).unwrap()
 }
 
 fn source(role: PairRole, attempt: u64) -> Pairing {
@@ -84,11 +99,38 @@ fn steady_pair_needs_no_action() {
 }
 
 #[test]
+fn fork_is_reported_at_once_and_a_newer_state_only_outside_a_switchover() {
+    let report = |timeline, index| Some(Change::SeeSource((&descent(timeline, index)).into()));
+    let mut own = switching(&[]);
+    own.source.descent = Some(descent(1, 5));
+    assert_eq!(decision::after_rollback(&own, &source_at(2, 3)), report(2, 3));
+    assert_eq!(decision::next_action(&own, &source_at(2, 3), Mirror::Current), None);
+    assert_eq!(decision::advance_source(&own, &source_at(1, 6)), None);
+    own.switchover = None;
+    let advances = [5, 6].map(|index| decision::advance_source(&own, &source_at(1, index)));
+    assert_eq!(advances, [None, report(1, 6).map(Action::Propose)]);
+    own.source.is_rolled_back = true;
+    assert_eq!(decision::after_rollback(&own, &source_at(2, 3)), None);
+    assert!(!decision::may_mirror(&own, &source(Active, 2)));
+}
+
+#[test]
+fn summary_from_after_a_rollback_is_not_stale() {
+    let seen = source_at(1, 5).summary;
+    assert!(source_at(1, 3).is_older_than(&seen) && !source_at(2, 3).is_older_than(&seen));
+}
+
+#[test]
 fn switchover_is_decided_only_with_all_slots_and_the_definitions() {
     assert_eq!(next(&switching(&[]), source(Active, 1)), Some(Action::Call(Request::Demote(2))));
     assert_eq!(next(&switching(&[(0, 8191), (0, 8191)]), source(Demoting, 2)), None);
     let own = switching(&[(8192, 16383), (0, 8191)]);
-    let decided = v1::Decision { attempt: 2, handover: own.switchover.as_ref().map(Into::into), losses: 4 };
+    let decided = v1::Decision {
+        attempt: 2,
+        handover: own.switchover.as_ref().map(Into::into),
+        losses: 4,
+        descent: None,
+    };
     assert_eq!(next(&own, source(Demoting, 2)), Some(Action::Call(Request::Decide(decided))));
     for theirs in [source(Active, 1), source(Demoting, 2)] {
         assert_eq!(decision::next_action(&own, &peer(Some(theirs)), Mirror::Behind), None);
