@@ -1,4 +1,5 @@
-//! Combines features at random on nearly full nodes, and compares the nodes with a model after every step.
+//! Combines features at random, and compares the nodes with a model after every step. The tests in this file use
+//! nearly full nodes. The module `operator` has a small cluster, on which operations are also interrupted.
 //!
 //! A seed determines the eviction policy, the write mode, the data and the order of the steps. The model's
 //! data always fits below `maxmemory`, so no step should evict a key or refuse a write: every key must match
@@ -13,6 +14,7 @@ mod documents;
 mod full_cache;
 mod index_memory;
 mod model;
+mod operator;
 mod registered;
 mod searches;
 mod site;

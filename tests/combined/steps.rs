@@ -46,7 +46,7 @@ pub(crate) enum Step {
 }
 
 /// Stops the clients of a step, also when the step panics.
-struct StopOnDrop<'a>(&'a AtomicBool);
+pub(crate) struct StopOnDrop<'a>(pub(crate) &'a AtomicBool);
 
 impl Drop for StopOnDrop<'_> {
     fn drop(&mut self) {

@@ -1,0 +1,87 @@
+//! Compares what each node holds with the model, and with what the meta group says about the node.
+
+use super::cluster::{Cluster, Shard};
+use crate::model::{Command, Model, command};
+use capstan_tests::ports::local;
+use capstan_tests::wait::{LIMIT, try_until};
+use capstan_tests::wire::{Value, Wire, info_field, tell};
+use std::collections::BTreeSet;
+use std::io;
+
+/// Waits until every member has the role, the slots and the keys that it should have, and is reported as ready.
+pub(super) fn await_agreement(cluster: &Cluster, model: &Model) {
+    let attempt = || {
+        for shard in cluster.shards() {
+            for port in shard.nodes() {
+                let compared = compare_role(port, &shard).and_then(|()| compare_keys(port, &shard, model));
+                compared.map_err(|why| {
+                    let state = cluster.node(port).unwrap_or_default()["copy_state"].clone();
+                    io::Error::other(format!("node {port} of shard {} ({state}): {why}", shard.number))
+                })?;
+            }
+        }
+        Ok(())
+    };
+    try_until(LIMIT, "the nodes do not match the model", attempt).expect("agreement");
+}
+
+fn require(holds: bool, failure: impl FnOnce() -> String) -> io::Result<()> {
+    if holds { Ok(()) } else { Err(io::Error::other(failure())) }
+}
+
+/// Checks that a primary serves exactly its shard's slots with none open, and that a replica follows that primary.
+fn compare_role(port: u16, shard: &Shard) -> io::Result<()> {
+    if port != shard.primary {
+        let info = tell(local(port), "INFO replication")?;
+        let link = ["master_port", "master_link_status"].map(|field| info_field(&info, field));
+        return require(link == [Some(&*shard.primary.to_string()), Some("up")], || {
+            format!("follows {link:?}")
+        });
+    }
+    let nodes = tell(local(port), "CLUSTER NODES")?;
+    let own = nodes.lines().find(|line| line.contains("myself,master")).unwrap_or_default();
+    let range = |word: &str| {
+        let (first, last) = word.split_once('-').unwrap_or((word, word));
+        Some(first.parse::<u16>().ok()?..=last.parse().ok()?)
+    };
+    let ranges: Option<Vec<_>> = own.split(' ').skip(8).map(range).collect();
+    let slots = ranges.map(|ranges| BTreeSet::from_iter(ranges.into_iter().flatten()));
+    require(!own.is_empty() && slots.as_ref() == Some(&shard.slots), || {
+        format!("describes itself as {own:.300}")
+    })
+}
+
+fn compare_keys(port: u16, shard: &Shard, model: &Model) -> io::Result<()> {
+    let mut wire = Wire::connect(local(port))?;
+    wire.call(&["READONLY"])?;
+    let entries = Vec::from_iter(model.iter().filter(|(key, _)| shard.slots.contains(&key.slot())));
+    let expected = BTreeSet::from_iter(entries.iter().map(|(key, _)| key.name.clone()));
+    let listed = wire.call(&command(&["KEYS", "*"]))?;
+    let found = BTreeSet::from_iter(listed.items().unwrap_or_default().iter().filter_map(Value::text));
+    require(found == expected, || {
+        let [missing, extra] = [&expected - &found, &found - &expected];
+        format!("lacks {:.200} and has too many: {:.200}", format!("{missing:?}"), format!("{extra:?}"))
+    })?;
+    for (key, entry) in entries {
+        let [value, expiry]: [Command; 2] = entry.reads(&key.name);
+        let (value, expiry) = (wire.call(&value)?, wire.call(&expiry)?);
+        require(entry.matches(&value, &expiry), || format!("{} is {:.100}", key.name, format!("{value:?}")))?;
+    }
+    Ok(())
+}
+
+/// Asserts that no primary has a slot that is marked as MIGRATING or IMPORTING, as `tool` has claimed.
+pub(super) fn assert_no_open_slot(cluster: &Cluster, tool: &str) {
+    let report = cluster.try_json("check").expect("a report");
+    assert!(
+        !super::advice::has_error(&report, "open-slots"),
+        "{tool} has succeeded, but: {}",
+        report["wrong"]
+    );
+}
+
+/// Asserts that the node at `port` is a replica of `shard` that could take over, as a subcommand has claimed.
+pub(super) fn assert_ready_replica(cluster: &Cluster, port: u16, shard: u64) {
+    let node = cluster.node(port).expect("a node of the cluster");
+    assert!(node["shard"] == shard && node["role"] == "replica" && node["whole"] == true, "{node}");
+}

@@ -1,0 +1,72 @@
+//! A cluster client that follows MOVED and ASK, and always learns the outcome of its commands.
+
+use crate::model::Command;
+use capstan_tests::ports::{local, port_of};
+use capstan_tests::wait::{LIMIT, try_until};
+use capstan_tests::wire::{Value, Wire};
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::io;
+
+/// Errors which say that the command had no effect, and may succeed later.
+const TRANSIENT_ERRORS: [&str; 4] = ["TRYAGAIN", "CLUSTERDOWN", "LOADING", "NOREPLICAS"];
+/// Redirections of one command before the client pauses. Nodes can point at each other for a moment.
+const REDIRECTS_MAX: usize = 5;
+
+pub(super) struct Client {
+    /// The ports on which nodes may run. The client asks the first, and rotates them after a failure.
+    ports: Vec<u16>,
+    connections: BTreeMap<u16, Wire>,
+}
+
+impl Client {
+    pub(super) fn new(ports: Vec<u16>) -> Self {
+        Self { ports, connections: BTreeMap::new() }
+    }
+
+    /// Sends commands for one key, and returns their replies. After a lost connection or a transient error, it
+    /// starts again with the first command, so the sequence must be idempotent.
+    pub(super) fn call(&mut self, commands: &[Command]) -> Vec<Value> {
+        let attempt = || {
+            let replies: io::Result<_> = commands.iter().map(|command| self.route(command)).collect();
+            replies.inspect_err(|_| self.connections.clear())
+        };
+        try_until(LIMIT, &format!("no reply to {:?}", &commands[0][..2]), attempt).expect("the key is served")
+    }
+
+    fn route(&mut self, command: &Command) -> io::Result<Value> {
+        let mut asked = None;
+        for _ in 0..REDIRECTS_MAX {
+            let reply = match asked.take() {
+                Some(port) => self.send(port, &["ASKING"]).and_then(|_| self.send(port, command)),
+                None => self.send(self.ports[0], command),
+            };
+            let reply = reply.inspect_err(|_| self.ports.rotate_left(1))?;
+            let error = reply.error().unwrap_or_default();
+            match error.split(' ').collect::<Vec<_>>()[..] {
+                ["ASK", _, address] => asked = Some(port_of(address)),
+                ["MOVED", _, address] => {
+                    let at = self.ports.iter().position(|port| *port == port_of(address));
+                    self.ports.rotate_left(at.expect("MOVED names a node of the cluster"));
+                }
+                [code, ..] if TRANSIENT_ERRORS.contains(&code) => return Err(io::Error::other(error)),
+                _ => return Ok(reply),
+            }
+        }
+        Err(io::Error::other("too many redirections"))
+    }
+
+    fn send(&mut self, port: u16, command: &[impl AsRef<[u8]>]) -> io::Result<Value> {
+        let wire = match self.connections.entry(port) {
+            Entry::Occupied(entry) => entry.into_mut(),
+            Entry::Vacant(entry) => entry.insert(Wire::connect(local(port))?),
+        };
+        let reply = wire.call(command);
+        // A command that was given up could still run later, and undo a newer write.
+        assert!(
+            !reply.as_ref().is_err_and(|why| why.kind() == io::ErrorKind::WouldBlock),
+            "node {port} does not answer"
+        );
+        reply
+    }
+}

@@ -1,0 +1,135 @@
+//! The application: it writes, overwrites and deletes keys, and keeps the model of what was acknowledged.
+
+use super::client::Client;
+use super::cluster::Shard;
+use crate::model::{Entry, Key, Model, command};
+use capstan_tests::talk::key_in;
+use capstan_tests::wire::Value;
+use rand::Rng;
+use rand::rngs::SmallRng;
+use rand::seq::IteratorRandom;
+use std::collections::BTreeSet;
+
+/// The number of keys that are spread over all slots.
+const SPREAD_KEYS: usize = 300;
+/// The number of keys that [`Keys::crowd`] gives a slot.
+const CROWD_KEYS: usize = 30;
+
+pub(super) struct Keys {
+    pub(super) model: Model,
+    /// Every key that was ever written. Those that the model lacks must not exist.
+    known: BTreeSet<Key>,
+    /// The slots that [`Self::crowd`] has prepared for MIGRATE.
+    crowded: BTreeSet<u16>,
+    pub(super) client: Client,
+    random: SmallRng,
+}
+
+impl Keys {
+    pub(super) fn filled(client: Client, random: SmallRng) -> Self {
+        let mut keys =
+            Self { model: Model::new(), known: BTreeSet::new(), crowded: BTreeSet::new(), client, random };
+        (0..SPREAD_KEYS).for_each(|number| keys.write(&key(format!("key:{number}"))));
+        keys
+    }
+
+    /// Prepares a slot for MIGRATE by writing many keys into it. Returns all keys of the slot.
+    pub(super) fn crowd(&mut self, slot: u16) -> Vec<Key> {
+        let tag = key_in(slot);
+        self.crowded.insert(slot);
+        self.known.extend((0..CROWD_KEYS).map(|number| key(format!("{tag}{number}"))));
+        let keys = Vec::from_iter(self.known.iter().filter(|key| key.slot() == slot).cloned());
+        keys.iter().for_each(|key| self.write(key));
+        keys
+    }
+
+    /// Gives a key a new value of any type.
+    fn write(&mut self, key: &Key) {
+        let entry = Entry::small(&mut self.random);
+        let entry = if self.crowded.contains(&key.slot()) { entry.movable_by_migrate() } else { entry };
+        let mut commands = entry.writes(&key.name);
+        // In an open slot, a key that is deleted first goes to the target. A plain SET keeps it at the source.
+        if commands[1][0] == "SET" {
+            commands.remove(0);
+        }
+        let error = self.client.call(&commands).iter().find_map(Value::error);
+        assert_eq!(error, None, "a write of {} (slot {}) fails", key.name, key.slot());
+        self.model.insert(key.clone(), entry);
+        self.known.insert(key.clone());
+    }
+
+    pub(super) fn delete(&mut self, key: &Key) {
+        let reply = self.client.call(&[command(&["DEL", &key.name])]);
+        assert!(reply[0].integer().is_some(), "DEL {}: {reply:?}", key.name);
+        self.model.remove(key);
+    }
+
+    /// Overwrites, deletes or keeps each of `keys`. It reads them first, so that no write hides a wrong value.
+    pub(super) fn change(&mut self, keys: &[Key]) {
+        for key in keys {
+            self.assert_served(std::slice::from_ref(key), "before a write");
+            match self.random.gen_range(0..5) {
+                0 | 1 => self.write(key),
+                2 => self.delete(key),
+                _ => {}
+            }
+        }
+    }
+
+    /// Calls [`Self::change`] for `count` random keys.
+    pub(super) fn churn(&mut self, count: usize) {
+        let keys = self.known.iter().cloned().choose_multiple(&mut self.random, count);
+        self.change(&keys);
+    }
+
+    /// Records that `shard` has lost all writes since the model was `earlier`.
+    pub(super) fn roll_back(&mut self, shard: &Shard, earlier: Model) {
+        self.model.retain(|key, _| !shard.slots.contains(&key.slot()));
+        self.model.extend(earlier.into_iter().filter(|(key, _)| shard.slots.contains(&key.slot())));
+    }
+
+    /// Asserts that a client reads the model's value of every key, and finds no deleted key.
+    pub(super) fn assert_all_served(&mut self, when: &str) {
+        self.assert_served(&Vec::from_iter(self.known.iter().cloned()), when);
+    }
+
+    /// Asserts that all keys match the model, or else that all match `other`, which then becomes the model.
+    pub(super) fn assert_all_served_or(&mut self, other: &Model, when: &str) {
+        if self.known.clone().iter().any(|key| self.difference(key).is_some()) {
+            self.model = other.clone();
+            self.assert_all_served(when);
+        }
+    }
+
+    pub(super) fn assert_served(&mut self, keys: &[Key], when: &str) {
+        let wrong = Vec::from_iter(keys.iter().filter_map(|key| self.difference(key)));
+        assert!(
+            wrong.is_empty(),
+            "{when}, {} keys are wrong: {:#?}",
+            wrong.len(),
+            &wrong[..wrong.len().min(8)]
+        );
+    }
+
+    /// Reads a key, and describes how it differs from the model.
+    fn difference(&mut self, key: &Key) -> Option<String> {
+        let name = format!("{} (slot {})", key.name, key.slot());
+        let Some(entry) = self.model.get(key) else {
+            let exists = self.client.call(&[command(&["EXISTS", &key.name])]);
+            return (exists[0].integer() != Some(0)).then(|| format!("{name} was deleted, but exists"));
+        };
+        let replies = self.client.call(&entry.reads(&key.name));
+        (!entry.matches(&replies[0], &replies[1])).then(|| match replies[1].integer() {
+            Some(-2) => format!("{name} is missing"),
+            _ => format!(
+                "{name} is {:.40}, expires at {:?}, and is not {entry:?}",
+                format!("{:?}", replies[0]),
+                replies[1]
+            ),
+        })
+    }
+}
+
+fn key(name: String) -> Key {
+    Key { database: 0, name }
+}

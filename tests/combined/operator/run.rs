@@ -1,0 +1,89 @@
+//! One seed's cluster and model, and what all steps do with them.
+
+use super::client::Client;
+use super::cluster::{Cluster, Shard, WriteSafety};
+use super::keys::Keys;
+use super::steps::Step;
+use super::{advice, checks};
+use crate::documents::Format;
+use crate::searches;
+use crate::site::send;
+use crate::steps::StopOnDrop;
+use rand::rngs::SmallRng;
+use rand::seq::SliceRandom;
+use rand::{Rng, SeedableRng};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+/// The pause between two writes in the background, which leaves the cores to the servers.
+const WRITER_PAUSE: Duration = Duration::from_millis(5);
+/// The number of keys that [`Run::churn`] draws.
+const CHURN_KEYS: usize = 120;
+
+pub(super) struct Run {
+    pub(super) cluster: Cluster,
+    pub(super) keys: Keys,
+    /// The source of the operator's choices. The keys have their own, because timing decides how often they draw.
+    pub(super) random: SmallRng,
+}
+
+impl Run {
+    pub(super) fn start(seed: u64, safety: WriteSafety) -> Self {
+        let (cluster, mut random) = (Cluster::start(safety), SmallRng::seed_from_u64(seed));
+        send(cluster.shards()[0].primary, 0, &Format::ALL.map(Format::create_index));
+        let keys = Keys::filled(Client::new(cluster.ports.clone()), SmallRng::seed_from_u64(random.r#gen()));
+        Self { cluster, keys, random }
+    }
+
+    pub(super) fn take(&mut self, step: &Step) {
+        self.churn();
+        self.await_replicas();
+        (step.take)(self);
+        self.settle();
+        let primary = self.cluster.shards()[0].primary;
+        searches::assert_results(primary, &searches::of_model(&self.keys.model));
+        self.cluster.insist("verify");
+    }
+
+    /// Follows the advice of `capstan check` until it passes, and asserts that it was right to pass.
+    pub(super) fn settle(&mut self) {
+        advice::follow_until_healthy(&mut self.cluster);
+        self.keys.assert_all_served("after `check` has passed");
+        self.await_replicas();
+    }
+
+    /// Waits until every node has exactly the keys of its shard. A failover then loses nothing, in either mode.
+    pub(super) fn await_replicas(&self) {
+        checks::await_agreement(&self.cluster, &self.keys.model);
+    }
+
+    pub(super) fn churn(&mut self) {
+        self.keys.churn(CHURN_KEYS);
+    }
+
+    pub(super) fn choose<T: Copy>(&mut self, options: &[T]) -> T {
+        *options.choose(&mut self.random).expect("there are options")
+    }
+
+    /// Returns the two shards in a random order.
+    pub(super) fn draw_shards(&mut self) -> [Shard; 2] {
+        let mut shards = self.cluster.shards();
+        shards.shuffle(&mut self.random);
+        shards.try_into().expect("two shards")
+    }
+
+    /// Runs `operation` while a client reads and changes keys. The operation must not lose any of these writes.
+    pub(super) fn under_writes<T>(&mut self, operation: impl FnOnce(&mut Cluster) -> T) -> T {
+        let (stop, keys) = (&AtomicBool::new(false), &mut self.keys);
+        std::thread::scope(|scope| {
+            scope.spawn(move || {
+                while !stop.load(Ordering::Relaxed) {
+                    keys.churn(1);
+                    std::thread::park_timeout(WRITER_PAUSE);
+                }
+            });
+            let _stop = StopOnDrop(stop);
+            operation(&mut self.cluster)
+        })
+    }
+}

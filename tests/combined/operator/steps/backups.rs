@@ -1,0 +1,128 @@
+//! Backups, and restores that are interrupted or go to a point in time.
+
+use crate::model::Model;
+use crate::operator::advice;
+use crate::operator::cluster::{Cluster, Outcome};
+use crate::operator::faults::Fault;
+use crate::operator::run::Run;
+use capstan_tests::talk::ask;
+use capstan_tests::wait::{LIMIT, try_until, until};
+use rand::Rng;
+use std::io;
+
+/// A backup, and the keys that it must have.
+pub(super) struct Backup {
+    directory: String,
+    model: Model,
+}
+
+impl Backup {
+    /// Takes a backup, and checks the number of keys that it reports.
+    pub(super) fn create(run: &Run) -> Self {
+        let directory = run.cluster.new_path("backup").display().to_string();
+        println!("  capstan backup create {directory}");
+        let report = run.cluster.json(&format!("backup create {directory}"));
+        assert_eq!(report["keys"], run.keys.model.len(), "the keys of the backup");
+        Self { directory, model: run.keys.model.clone() }
+    }
+
+    fn restore_line(&self) -> String {
+        format!("backup restore {} --replace --yes", self.directory)
+    }
+
+    fn until_line(&self, cluster: &Cluster, time: &str) -> String {
+        format!("{} --until {time} --into {}", self.restore_line(), cluster.new_path("until").display())
+    }
+
+    /// Returns a time to which this backup can be restored, and which the restore says covers all writes so far.
+    pub(super) fn await_restorable_time(&self, cluster: &Cluster) -> String {
+        let clock =
+            cluster.json(&format!("backup create {} --topology-only", cluster.new_path("clock").display()));
+        let attempt = || {
+            // The refusal of a time in the future names the latest possible time.
+            let refusal = cluster.try_json(&self.until_line(cluster, "2999-01-01T00:00:00Z")).err();
+            let refusal = refusal.expect("a restore to the future is refused");
+            let time =
+                refusal.rsplit_once("--until").ok_or_else(|| io::Error::other(refusal.clone()))?.1.trim();
+            let plan = cluster.try_json(&format!("{} --dry-run", self.until_line(cluster, time)));
+            let complete = plan.map_err(io::Error::other)?["backup"]["until"]["complete"].clone();
+            match complete.as_str() > clock["backup"]["taken"].as_str() {
+                true => Ok(time.to_owned()),
+                false => Err(io::Error::other(format!("it is complete only before {complete}"))),
+            }
+        };
+        try_until(LIMIT, "no restorable time", attempt).expect("the nodes keep their WAL")
+    }
+
+    /// Tries to restore to `time`, at which the keys were `model`. A refused restore must change nothing.
+    pub(super) fn restore_until(&self, run: &mut Run, time: &str, model: &Model) -> Outcome {
+        let outcome = run.cluster.try_run(&self.until_line(&run.cluster, time));
+        if outcome.is_success() {
+            assert_reports_keys(&outcome, model);
+            run.keys.model = model.clone();
+        }
+        run.keys.assert_all_served("after `backup restore --until`");
+        outcome
+    }
+}
+
+fn assert_reports_keys(outcome: &Outcome, model: &Model) {
+    let claim = format!("gets the {} keys", model.len());
+    assert!(
+        outcome.text.contains(&claim),
+        "the restore does not say that the cluster {claim}: {}",
+        outcome.text
+    );
+}
+
+/// Interrupts a restore. Unless `check` reports an unfinished restore, the cluster has either all old keys or all
+/// restored keys.
+pub(super) fn interrupted_restore(run: &mut Run) {
+    let backup = Backup::create(run);
+    run.churn();
+    run.await_replicas();
+    let shards = run.draw_shards();
+    let key_counts = || shards.each_ref().map(|shard| ask(shard.primary, "DBSIZE"));
+    let (counts_before, strikes_early) = (key_counts(), run.random.gen_bool(0.3));
+    let outcome = Fault::draw(run, &shards).interrupt_without_clients(
+        &mut run.cluster,
+        |cluster| cluster.spawn(&backup.restore_line()),
+        |_, tool| {
+            if strikes_early {
+                tool.output().contains("the cluster gets")
+            } else {
+                key_counts() != counts_before
+            }
+        },
+    );
+    if outcome.is_success() {
+        assert_reports_keys(&outcome, &backup.model);
+    } else {
+        until("every shard is served", || {
+            run.cluster.try_json("check").is_ok_and(|report| !advice::has_error(&report, "not-served"))
+        });
+        if !advice::has_error(&run.cluster.try_json("check").expect("a report"), "unfinished-restore") {
+            run.keys
+                .assert_all_served_or(&backup.model, "after a restore that is not reported as unfinished");
+        }
+        run.cluster.insist(&backup.restore_line());
+    }
+    run.keys.model = backup.model;
+}
+
+/// Restores to a time after the backup, across a failover or a migration.
+pub(super) fn restore_until(run: &mut Run) {
+    let backup = Backup::create(run);
+    let mut shards = run.draw_shards();
+    shards.sort_by_key(|shard| shard.slots.len());
+    let line = match run.random.gen_bool(0.5) {
+        true => format!("failover {}", shards[0].number),
+        false => format!("move-slots {} {} --count 1000", shards[1].number, shards[0].number),
+    };
+    run.under_writes(|cluster| cluster.insist(&line));
+    run.churn();
+    let (time, model) = (backup.await_restorable_time(&run.cluster), run.keys.model.clone());
+    run.churn();
+    let outcome = backup.restore_until(run, &time, &model);
+    assert!(outcome.is_success(), "{}", outcome.text);
+}

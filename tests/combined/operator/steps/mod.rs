@@ -1,0 +1,50 @@
+//! The table of the operator's steps. Each family of steps has a file.
+
+mod backups;
+mod failovers;
+mod open_slots;
+mod restarts;
+mod rollbacks;
+mod scaling;
+
+use super::run::Run;
+
+pub(super) struct Step {
+    pub(super) name: &'static str,
+    pub(super) take: fn(&mut Run),
+}
+
+macro_rules! steps {
+    ($($function:path,)*) => { &[$(Step { name: stringify!($function), take: $function },)*] };
+}
+
+pub(super) const STEPS: &[Step] = steps![
+    open_slots::abandoned_move,
+    open_slots::migrate_times_out_at_target,
+    open_slots::migrate_times_out_at_replica,
+    open_slots::delete_while_migrate_waits,
+    open_slots::node_dies_during_migrate,
+    open_slots::source_fails_over_to_lagging_replica,
+    open_slots::reshard,
+    open_slots::interrupted_reshard,
+    failovers::planned,
+    failovers::interrupted,
+    failovers::drain,
+    failovers::slow_replica,
+    failovers::forced_with_loss,
+    failovers::lost_primary,
+    scaling::interrupted_move,
+    scaling::interrupted_rebalance,
+    scaling::add_and_remove_shard,
+    scaling::replace_node,
+    backups::interrupted_restore,
+    backups::restore_until,
+    restarts::all_killed,
+    restarts::interrupted_rolling_restart,
+    restarts::from_final_dumps,
+    restarts::from_older_dumps,
+    rollbacks::data_node,
+    rollbacks::meta_server,
+    rollbacks::meta_server_and_primary,
+    rollbacks::whole_cluster,
+];
