@@ -10,25 +10,16 @@ use serde_json::Value as Json;
 use std::io;
 use std::process::Command;
 
-/// Returns whether the output of `capstan check --json` has an error of this kind.
-pub(super) fn has_error(report: &Json, kind: &str) -> bool {
-    items(&report["wrong"]).iter().any(|finding| finding["kind"] == kind)
-}
-
 /// Waits until `capstan check` passes and no slots migrate. Runs `capstan repair` whenever a finding advises it.
-pub(super) fn follow_until_healthy(cluster: &mut Cluster) {
+pub(super) fn follow_until_healthy(cluster: &Cluster) {
     let attempt = || {
-        let report = cluster.try_json("check").map_err(io::Error::other)?;
-        let advises_repair =
-            |it: &Json| it["advice"].as_str().is_some_and(|it| it.contains("capstan repair"));
-        if items(&report["wrong"]).iter().any(advises_repair) {
+        let errors = cluster.errors();
+        if errors.iter().filter_map(|error| error["advice"].as_str()).any(|it| it.contains("capstan repair"))
+        {
             repair(cluster);
         }
-        let pending = [report["wrong"].clone(), cluster.try_json("migrations").map_err(io::Error::other)?];
-        match pending.iter().find(|list| list.as_array().is_none_or(|list| !list.is_empty())) {
-            Some(list) => Err(io::Error::other(list.to_string())),
-            None => Ok(()),
-        }
+        let pending = [&errors, items(&cluster.json("migrations"))].concat();
+        if pending.is_empty() { Ok(()) } else { Err(io::Error::other(Json::from(pending).to_string())) }
     };
     try_until(LIMIT, "`capstan check` does not pass", attempt).expect("the advice works");
 }

@@ -72,12 +72,7 @@ fn compare_keys(port: u16, shard: &Shard, model: &Model) -> io::Result<()> {
 
 /// Asserts that no primary has a slot that is marked as MIGRATING or IMPORTING, as `tool` has claimed.
 pub(super) fn assert_no_open_slot(cluster: &Cluster, tool: &str) {
-    let report = cluster.try_json("check").expect("a report");
-    assert!(
-        !super::advice::has_error(&report, "open-slots"),
-        "{tool} has succeeded, but: {}",
-        report["wrong"]
-    );
+    assert_eq!(cluster.error("open-slots"), None, "{tool} has succeeded");
 }
 
 /// Asserts that the node at `port` is a replica of `shard` that could take over, as a subcommand has claimed.

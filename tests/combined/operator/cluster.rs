@@ -146,6 +146,20 @@ impl Cluster {
         self.fleet.meta_admin().json(&words(line))
     }
 
+    /// Returns the errors that `capstan check` finds, and asserts that its exit code agrees with them.
+    pub(super) fn errors(&self) -> Vec<Json> {
+        let (code, out, err) = self.fleet.meta_admin().run(&words("check --json"));
+        let report: Json = serde_json::from_str(&out).unwrap_or_else(|_| panic!("capstan check: {out}{err}"));
+        let errors = report["wrong"].as_array().expect("a list of errors").clone();
+        assert_eq!(code, i32::from(!errors.is_empty()), "the exit code of `capstan check` with {errors:?}");
+        errors
+    }
+
+    /// Returns the error of this kind, if `capstan check` finds one.
+    pub(super) fn error(&self, kind: &str) -> Option<Json> {
+        self.errors().into_iter().find(|error| error["kind"] == kind)
+    }
+
     pub(super) fn shards(&self) -> Vec<Shard> {
         let topology = (self.json("shards"), self.json("nodes"));
         let port = |id: &Json| {

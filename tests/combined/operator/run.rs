@@ -47,7 +47,7 @@ impl Run {
 
     /// Follows the advice of `capstan check` until it passes, and asserts that it was right to pass.
     pub(super) fn settle(&mut self) {
-        advice::follow_until_healthy(&mut self.cluster);
+        advice::follow_until_healthy(&self.cluster);
         self.keys.assert_all_served("after `check` has passed");
         self.await_replicas();
     }

@@ -1,7 +1,7 @@
 //! Backups, and restores that are interrupted or go to a point in time.
 
 use crate::model::Model;
-use crate::operator::advice;
+
 use crate::operator::cluster::{Cluster, Outcome};
 use crate::operator::faults::Fault;
 use crate::operator::run::Run;
@@ -98,10 +98,8 @@ pub(super) fn interrupted_restore(run: &mut Run) {
     if outcome.is_success() {
         assert_reports_keys(&outcome, &backup.model);
     } else {
-        until("every shard is served", || {
-            run.cluster.try_json("check").is_ok_and(|report| !advice::has_error(&report, "not-served"))
-        });
-        if !advice::has_error(&run.cluster.try_json("check").expect("a report"), "unfinished-restore") {
+        until("every shard is served", || run.cluster.error("not-served").is_none());
+        if run.cluster.error("unfinished-restore").is_none() {
             run.keys
                 .assert_all_served_or(&backup.model, "after a restore that is not reported as unfinished");
         }

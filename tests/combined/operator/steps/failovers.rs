@@ -75,9 +75,7 @@ fn strand_writes_on_dead_primary(run: &mut Run) -> Shard {
     run.churn();
     run.cluster.kill_node(shard.primary);
     run.cluster.start_node(shard.replica());
-    until("`check` reports that the shard is down", || {
-        run.cluster.try_json("check").is_ok_and(|report| advice::has_error(&report, "not-served"))
-    });
+    until("`check` reports that the shard is down", || run.cluster.error("not-served").is_some());
     assert_eq!(run.cluster.shard(shard.number).primary, shard.primary, "an outdated replica is promoted");
     run.keys.roll_back(&shard, replicated);
     shard

@@ -46,5 +46,6 @@ pub(super) const STEPS: &[Step] = steps![
     rollbacks::data_node,
     rollbacks::meta_server,
     rollbacks::meta_server_and_primary,
+    rollbacks::all_but_replicas,
     rollbacks::whole_cluster,
 ];

@@ -3,7 +3,7 @@
 
 use crate::model::{Command, Key, command};
 use crate::operator::advice::{self, spawn_redis_cli};
-use crate::operator::cluster::{NODE_TIMEOUT, Outcome, Shard, WriteSafety, items};
+use crate::operator::cluster::{NODE_TIMEOUT, Outcome, Shard, WriteSafety};
 use crate::operator::faults::Fault;
 use crate::operator::run::Run;
 use capstan_tests::ports::local;
@@ -105,8 +105,7 @@ fn reply_of(mut wire: Wire) -> Option<Value> {
 /// Changes `keys` in their open slots, and closes the slots with either tool.
 fn write_and_close(run: &mut Run, keys: &[Key]) {
     until("only the open slots are left to repair", || {
-        let report = run.cluster.try_json("check");
-        report.is_ok_and(|report| items(&report["wrong"]).iter().all(|it| it["kind"] == "open-slots"))
+        run.cluster.errors().iter().all(|error| error["kind"] == "open-slots")
     });
     let mut keys = keys.to_vec();
     keys.shuffle(&mut run.random);

@@ -2,11 +2,12 @@
 
 use super::backups::Backup;
 use crate::operator::advice;
-use crate::operator::cluster::{Cluster, items};
+use crate::operator::cluster::{Cluster, Shard};
 use crate::operator::run::Run;
 use capstan_tests::ports::local;
 use capstan_tests::process::{self, utility};
-use capstan_tests::wait::eventually;
+use capstan_tests::talk::ask;
+use capstan_tests::wait::{eventually, until};
 use rand::Rng;
 use rustix::process::Signal;
 use std::path::{Path, PathBuf};
@@ -73,13 +74,17 @@ fn move_on(run: &mut Run) {
     run.settle();
 }
 
-/// Waits until `capstan check` reports the rollback, and returns its advice.
-fn await_rollback_report(cluster: &Cluster) -> String {
-    eventually("`check` reports that the meta group was rolled back", || {
-        let report = cluster.try_json("check").ok()?;
-        let finding = items(&report["wrong"]).iter().find(|it| it["kind"] == "meta-rolled-back")?;
-        finding["advice"].as_str().map(str::to_owned)
-    })
+/// Waits until `capstan check` reports that the nodes at `ahead` accept no writes, and until that is true. Returns the
+/// advice.
+fn await_rollback_report(cluster: &Cluster, ahead: &[u16]) -> String {
+    let names_all = |what: &str| ahead.iter().all(|port| what.contains(&local(*port).to_string()));
+    let error = eventually("`check` names the nodes that are ahead", || {
+        cluster.error("meta-rolled-back").filter(|error| error["what"].as_str().is_some_and(names_all))
+    });
+    until("no node that is ahead has a lease", || {
+        ahead.iter().all(|port| ask(*port, "INFO cluster").contains("capstan_lease_source:none"))
+    });
+    error["advice"].as_str().expect("advice").to_owned()
 }
 
 fn replace_meta_server(cluster: &mut Cluster) {
@@ -112,7 +117,7 @@ pub(super) fn meta_server(run: &mut Run) {
         older.put_back();
         newer
     });
-    let advice = await_rollback_report(&run.cluster);
+    let advice = await_rollback_report(&run.cluster, &run.cluster.running_nodes());
     if run.random.gen_bool(0.5) {
         while_stopped(run, &[], |_| newer.put_back());
     } else {
@@ -131,13 +136,43 @@ pub(super) fn meta_server_and_primary(run: &mut Run) {
     let snapshots = take_snapshots(run, &[port]);
     move_on(run);
     while_stopped(run, &[port], |_| snapshots.iter().for_each(Snapshot::put_back));
-    await_rollback_report(&run.cluster);
+    await_rollback_report(&run.cluster, &shard.replicas);
     run.cluster.stop_node(port, Signal::INT);
     run.cluster.discard_directory(port);
     replace_meta_server(&mut run.cluster);
     run.cluster.insist(&format!("adopt {} --without {address} --yes", local(shard.replica())));
     run.cluster.insist(&format!("lost {address} --powered-off"));
     run.cluster.start_empty_node();
+    advice::repair(&run.cluster);
+}
+
+/// Puts back a host that has the meta server and both primaries, which accept writes before the replicas return. The
+/// operator keeps that side, and so loses exactly the writes between the copy and the rollback.
+pub(super) fn all_but_replicas(run: &mut Run) {
+    let shards = run.cluster.shards();
+    let primaries = Vec::from_iter(shards.iter().map(|shard| shard.primary));
+    let replicas = Vec::from_iter(shards.iter().map(Shard::replica));
+    let (snapshots, copied) = (take_snapshots(run, &primaries), run.keys.model.clone());
+    run.churn();
+    run.await_replicas();
+    replicas.iter().for_each(|port| run.cluster.stop_node(*port, Signal::INT));
+    while_stopped(run, &primaries, |_| snapshots.iter().for_each(Snapshot::put_back));
+    run.keys.model = copied;
+    for shard in &shards {
+        until("the primary serves without its replica", || {
+            let is_serving = ask(shard.primary, "INFO cluster").contains("capstan_lease_source:grant");
+            is_serving || run.cluster.try_run(&format!("failover {} --force", shard.number)).is_success()
+        });
+    }
+    run.churn();
+    replicas.iter().for_each(|port| run.cluster.start_node(*port));
+    await_rollback_report(&run.cluster, &replicas);
+    for port in replicas {
+        run.cluster.stop_node(port, Signal::INT);
+        run.cluster.discard_directory(port);
+        run.cluster.insist(&format!("lost {} --powered-off", local(port)));
+        run.cluster.start_empty_node();
+    }
     advice::repair(&run.cluster);
 }
 
