@@ -25,7 +25,7 @@ pub(super) fn follow_until_healthy(cluster: &Cluster) {
 }
 
 /// Runs `capstan repair`, and again with the flag that its error suggests.
-pub(super) fn repair(cluster: &Cluster) {
+pub(super) fn repair(cluster: &Cluster) -> Outcome {
     let mut outcome = cluster.try_run("repair --yes");
     if !outcome.is_success() && outcome.text.contains("--drop-duplicates") {
         outcome = cluster.try_run("repair --yes --drop-duplicates");
@@ -33,10 +33,11 @@ pub(super) fn repair(cluster: &Cluster) {
     if outcome.is_success() {
         assert_no_open_slot(cluster, "`capstan repair`");
     }
+    outcome
 }
 
 /// Runs `redis-cli --cluster fix`, and again with the flag that its error suggests.
-pub(super) fn fix(cluster: &Cluster, port: u16) {
+pub(super) fn fix(cluster: &Cluster, port: u16) -> Outcome {
     let mut outcome = Outcome::of(spawn_redis_cli(cluster, port, "fix"));
     if !outcome.is_success() && outcome.text.contains("--cluster-replace") {
         outcome = Outcome::of(spawn_redis_cli(cluster, port, "fix --cluster-replace"));
@@ -44,6 +45,7 @@ pub(super) fn fix(cluster: &Cluster, port: u16) {
     if outcome.is_success() {
         assert_no_open_slot(cluster, "`redis-cli --cluster fix`");
     }
+    outcome
 }
 
 /// Starts `redis-cli --cluster` with the node at `port`. `line` has the subcommand and its flags.

@@ -77,7 +77,7 @@ impl Fault {
         has_begun: impl Fn(&Cluster, &Process) -> bool,
     ) -> Outcome {
         if self.may_lose_writes(run.cluster.safety) {
-            run.await_replicas();
+            run.confirm_writes();
             self.interrupt_without_clients(&mut run.cluster, start, has_begun)
         } else {
             run.under_writes(|cluster| self.interrupt_without_clients(cluster, start, has_begun))

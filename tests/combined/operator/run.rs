@@ -9,6 +9,7 @@ use crate::documents::Format;
 use crate::searches;
 use crate::site::send;
 use crate::steps::StopOnDrop;
+use capstan_tests::talk::{Talk, key_in};
 use rand::rngs::SmallRng;
 use rand::seq::SliceRandom;
 use rand::{Rng, SeedableRng};
@@ -55,6 +56,21 @@ impl Run {
     /// Waits until every node has exactly the keys of its shard. A failover then loses nothing, in either mode.
     pub(super) fn await_replicas(&self) {
         checks::await_agreement(&self.cluster, &self.keys.model);
+    }
+
+    /// Waits until the replicas have all writes so far. Unlike [`Self::await_replicas`], it works while a slot is open.
+    pub(super) fn confirm_writes(&self) {
+        for shard in self.cluster.shards() {
+            let mut primary = Talk::to(shard.primary);
+            // WAIT covers the last write of its connection, and so all earlier writes of the shard.
+            let key = key_in(*shard.slots.last().expect("the shard has slots")) + "barrier";
+            assert_eq!(
+                [format!("SET {key} 1"), format!("DEL {key}")].map(|it| primary.ask(&it)),
+                ["+OK", ":1"]
+            );
+            let replicas = shard.replicas.len();
+            assert_eq!(primary.ask(&format!("WAIT {replicas} 0")), format!(":{replicas}"));
+        }
     }
 
     pub(super) fn churn(&mut self) {

@@ -25,6 +25,8 @@ pub(super) const STEPS: &[Step] = steps![
     open_slots::delete_while_migrate_waits,
     open_slots::node_dies_during_migrate,
     open_slots::source_fails_over_to_lagging_replica,
+    open_slots::interrupted_repair,
+    open_slots::interrupted_fix,
     open_slots::reshard,
     open_slots::interrupted_reshard,
     failovers::planned,

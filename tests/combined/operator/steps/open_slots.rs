@@ -102,24 +102,27 @@ fn reply_of(mut wire: Wire) -> Option<Value> {
     reply
 }
 
-/// Changes `keys` in their open slots, and closes the slots with either tool.
-fn write_and_close(run: &mut Run, keys: &[Key]) {
+fn await_only_open_slots(run: &Run) {
     until("only the open slots are left to repair", || {
         run.cluster.errors().iter().all(|error| error["kind"] == "open-slots")
     });
+}
+
+/// Changes `keys` in their open slots, and closes the slots with either tool.
+fn write_and_close(run: &mut Run, keys: &[Key]) {
+    await_only_open_slots(run);
     let mut keys = keys.to_vec();
     keys.shuffle(&mut run.random);
     run.keys.assert_served(&keys, "after the interruption");
     run.keys.change(&keys);
     run.keys.assert_served(&keys, "after writes to the open slot");
-    if run.random.gen_bool(0.5) {
-        let port = run.draw_shards()[0].primary;
-        advice::fix(&run.cluster, port);
-        run.keys.assert_served(&keys, "after `redis-cli --cluster fix`");
-    } else {
-        run.under_writes(|cluster| advice::repair(cluster));
-        run.keys.assert_served(&keys, "after `capstan repair`");
-    }
+    let (port, uses_redis_cli) = (run.draw_shards()[0].primary, run.random.gen_bool(0.5));
+    let outcome =
+        run.under_writes(
+            |cluster| if uses_redis_cli { advice::fix(cluster, port) } else { advice::repair(cluster) },
+        );
+    assert!(outcome.is_success(), "the slot cannot be closed: {}", outcome.text);
+    run.keys.assert_served(&keys, "after the slot was closed");
 }
 
 /// Stops after some keys have moved. One of the shards may then fail over as planned.
@@ -149,7 +152,12 @@ fn migrate_times_out(run: &mut Run, victim: fn(&Shard) -> u16) {
     // The reply may itself wait for the frozen node.
     wire.stream.set_read_timeout(Some(5 * IMPATIENT)).expect("a socket");
     let _ = wire.stream.peek(&mut [0]);
-    drop(frozen);
+    // Clients write while neither shard knows the outcome.
+    std::thread::scope(|scope| {
+        let client = scope.spawn(|| run.keys.change(open.unmoved()));
+        wait_until(IMPATIENT, || client.is_finished());
+        drop(frozen);
+    });
     wire.stream.set_read_timeout(Some(PATIENT)).expect("a socket");
     assert!(reply_of(wire).is_some(), "MIGRATE gets no reply");
     write_and_close(run, &open.keys);
@@ -213,6 +221,31 @@ pub(super) fn source_fails_over_to_lagging_replica(run: &mut Run) {
     run.cluster.start_node(source.primary);
     run.keys.client.call(&[command(&["DEL", &ballast])]);
     write_and_close(run, &open.keys);
+}
+
+/// Interrupts `capstan repair` as it starts to close a slot.
+pub(super) fn interrupted_repair(run: &mut Run) {
+    let open = OpenSlot::open(run);
+    Fault::draw(run, &[open.source, open.target]).interrupt(
+        run,
+        |cluster| cluster.spawn("repair --yes"),
+        |_, tool| tool.output().contains("slot"),
+    );
+    write_and_close(run, &open.keys);
+}
+
+/// Interrupts `redis-cli --cluster fix`. That tool closes the slot at its future owner before it moves the keys there,
+/// so no client uses the slot until `capstan repair` has finished the move.
+pub(super) fn interrupted_fix(run: &mut Run) {
+    let open = OpenSlot::open(run);
+    run.keys.change(&open.keys);
+    run.confirm_writes();
+    let port = open.source.primary;
+    Fault::draw(run, &[open.source, open.target]).interrupt_without_clients(
+        &mut run.cluster,
+        |cluster| spawn_redis_cli(cluster, port, "fix"),
+        |_, tool| tool.output().contains("Fixing open slot"),
+    );
 }
 
 /// Fills the slots that a reshard takes from `source`, and returns them with their keys and the tool's arguments.
