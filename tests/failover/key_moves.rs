@@ -285,3 +285,50 @@ fn keys_that_a_failed_migrate_has_brought_from_a_third_shard_stay_at_the_target(
     slot.cluster.wait("the third shard's copies are deleted", || count(third) == ":0");
     slot.assert_writes_survive_a_repair();
 }
+
+#[test]
+#[ignore = "slow"]
+fn copy_that_differs_after_failovers_of_both_shards_does_not_come_back() {
+    let slot = OpenSlot::in_cluster(Cluster::start(SHAPE));
+    // The target has a value that the source lacks, as when the source's failover loses the write before a MIGRATE.
+    let mut client = Talk::to(slot.target.primary);
+    assert_eq!([client.ask("ASKING"), client.ask(&format!("SET {} lost", slot.keys[1]))], ["+OK"; 2]);
+    for shard in [&slot.target, &slot.source] {
+        slot.cluster.done(&["failover", &shard.number.to_string()]);
+        slot.cluster.wait_for_another_primary(shard);
+    }
+    slot.write();
+    slot.assert_writes_survive_a_repair();
+}
+
+#[test]
+#[ignore = "slow"]
+fn neither_a_replica_nor_a_script_takes_a_key_of_the_other_shard_for_missing() {
+    let slot = OpenSlot::in_cluster(Cluster::start(SHAPE));
+    let (from, to, [left, moved]) = (slot.source.primary, slot.target.primary, &slot.keys);
+    assert_eq!(ask(from, &format!("MIGRATE 127.0.0.1 {to} {moved} 0 15000")), "+OK");
+    let mut reader = Talk::to(slot.source.replicas[0]);
+    assert_eq!(reader.ask("READONLY"), "+OK");
+    slot.cluster.wait("the replica redirects", || reader.ask(&format!("GET {moved}")).starts_with("-MOVED"));
+    let reply = {
+        let mut client = Talk::to(to);
+        assert_eq!(client.ask("ASKING"), "+OK");
+        client.ask(&format!("EVAL return(redis.call('incr',ARGV[1])) 1 {moved} {left}"))
+    };
+    assert!(reply.contains("undeclared keys"), "{reply}");
+    assert_eq!(count(to), ":1");
+}
+
+#[test]
+#[ignore = "slow"]
+fn hash_moves_although_a_field_expires_meanwhile() {
+    let slot = OpenSlot::in_cluster(Cluster::with_long_lease(SHAPE));
+    let (from, hash) = (slot.source.primary, &slot.keys[0]);
+    let writes =
+        [format!("DEL {hash}"), format!("HSET {hash} a 1 b 2"), format!("HPEXPIRE {hash} 2000 FIELDS 1 a")];
+    assert_eq!(writes.map(|line| ask(from, &line)), [":1", ":2", "*1 :1"]);
+    let (mut tool, replica) = slot.stalled_migrate();
+    slot.cluster.wait("the field has expired", || ask(from, &format!("HGETALL {hash}")) == "*2 b 2");
+    signal(replica, Signal::CONT);
+    assert_eq!([tool.hear(), slot.run(&format!("HGETALL {hash}"))], ["+OK", "*2 b 2"]);
+}

@@ -211,10 +211,14 @@ fn judge(world: &mut World, at: usize, digest: Value) -> Option<Verdict> {
     let receiver_epoch = world.shards[at].ticket.1;
     let receiver = &mut world.shards[1 - at];
     (!receiver.is_inherited).then_some(())?;
-    let is_equal = digest.is_some() && digest == receiver.value();
+    let comparison = match receiver.value() {
+        None => Comparison::Missing,
+        value if value == digest => Comparison::Equal,
+        Some(_) => Comparison::Different,
+    };
     let verdict = verdict::judge(Facts {
         arrival: receiver.arrival,
-        comparison: if is_equal { Comparison::Equal } else { Comparison::Unequal },
+        comparison,
         exposure,
         memory: match receiver.epoch {
             1 => Memory::Complete,

@@ -20,6 +20,7 @@ use crate::output;
 use capstan_meta::monitor::service::{Lease, NodeEvidence, Service, ShardService};
 use capstan_meta::planner::{disks, replica_validity};
 use capstan_proto::copy_state::CopyState;
+use capstan_proto::migration::Mark;
 use capstan_proto::refusal::Refusals;
 use capstan_proto::rpc::v1;
 use capstan_proto::rules::Rules;
@@ -232,15 +233,16 @@ fn meta_findings(view: &View, members: &v1::MembersReply) -> Vec<Finding> {
     findings
 }
 
-/// Returns a finding if the shard has slots, and its primary lacks a grant that it should have.
+/// Returns a finding if the shard has slots or is the target of an open slot, and its primary lacks a grant that it should have.
 fn lease_finding(
     view: &View,
     members: &v1::MembersReply,
     shard: &ShardRow,
     judged: &ShardService,
 ) -> Option<Finding> {
+    let is_target = || view.topology.open.values().any(|mark| *mark == Mark::Migrating { to: shard.id });
     let finding = match judged.lease {
-        _ if judged.slots == 0 => return None,
+        _ if judged.slots == 0 && !is_target() => return None,
         Lease::Grant | Lease::Awaited => return None,
         Lease::Promises | Lease::InDoubt if !members.quorum => return None,
         // A new meta leader is about to grant a lease to a primary that serves.

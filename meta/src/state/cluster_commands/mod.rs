@@ -296,8 +296,16 @@ fn open(
     if let Some(migration) = state.topology.migration_of(slot) {
         return Err(Rejection::SlotMoving { slot, migration: migration.id });
     }
-    if state.topology.open.get(&(slot, here.id)).copied() == mark {
+    let present = state.topology.open.get(&(slot, here.id)).copied();
+    if present == mark {
         return Ok(Change::nothing(Done::Updated));
+    }
+    // Clients would no longer be redirected to the keys that have moved to the first target.
+    if let (Some(Mark::Migrating { to }), Some(Mark::Migrating { .. })) = (present, mark)
+        && state.topology.open.contains_key(&(slot, to))
+        && state.topology.level >= Level::ELEVENTH
+    {
+        return Err(Rejection::SlotOpen { slot });
     }
     let what = match mark {
         None => format!("slot {slot} is not open at shard {} any more", here.number),

@@ -53,8 +53,7 @@ pub(super) fn follow(topology: &Topology, source: &Source) -> Result<Change, Rej
         }
         if is_rollback {
             // The rollback may also have undone switchovers, so any generation is accepted.
-            let why =
-                "the source was rolled back, and would replace this standby's data: run the command again";
+            let why = "the source was rolled back after it was checked: run `capstan standby follow` again";
             source.accepts_rollback.then_some(()).ok_or_else(|| refusal(why))?;
         } else if present.role == PairRole::Standby && present.generation == source.generation {
             return accept_losses(present, source);
@@ -109,7 +108,10 @@ fn accept_losses(present: &Pairing, source: &Source) -> Result<Change, Rejection
         peer_addresses: source.addresses.clone(),
         ..present.clone()
     };
-    pairing.source.is_rolled_back &= source.descent.is_none();
+    if source.descent.is_some() {
+        // A descent that does not fork shows that the rollback was undone.
+        pairing.source.is_rolled_back = false;
+    }
     if present.accepted_losses == source.losses {
         return Ok(silently(pairing));
     }

@@ -191,6 +191,18 @@ fn open_at_a_third_shard(level: Level) -> Fixture {
 }
 
 #[test]
+fn migrating_slot_gets_another_target_only_after_the_first_has_closed_it() {
+    let mut bench = open_at_a_third_shard(Level::ELEVENTH);
+    let migrate_to = |to| {
+        asks(1, ClusterRequest::Open { slot: slot(7), side: Some(OpenDirection::Migrating { to: node(to) }) })
+    };
+    bench.done(migrate_to(5));
+    assert_eq!(bench.refused(migrate_to(4)), Rejection::SlotOpen { slot: slot(7) });
+    bench.done(asks(5, ClusterRequest::Open { slot: slot(7), side: None }));
+    bench.done(migrate_to(4));
+}
+
+#[test]
 fn a_slot_open_at_a_third_shard_is_not_copied_and_stays_open_there() {
     let mut bench = open_at_a_third_shard(Level::SIXTH);
     assert_eq!(bench.refused(begins(range(0, 99))), Rejection::SlotOpen { slot: slot(7) });

@@ -85,15 +85,12 @@ impl Arrivals {
     pub(super) fn record(&mut self, ticket: &Ticket, slot: Slot, hash: u64) {
         let arrivals = self.slots.entry((slot, ticket.sender)).or_default();
         arrivals.forget(hash);
-        let SlotArrivals { keys, moves, kept_keys, closed_at } = arrivals;
-        if keys.len() >= *kept_keys + KEYS_MAX {
-            moves.retain(|_, it| it.deleted_at.is_none());
-            keys.retain(|_, id| moves.contains_key(id));
-            *kept_keys = keys.len();
+        if arrivals.keys.len() >= arrivals.kept_keys + KEYS_MAX {
+            arrivals.forget_handed_over();
         }
-        keys.insert(hash, ticket.id);
-        moves.entry(ticket.id).or_default().key_count += 1;
-        *closed_at = None;
+        arrivals.keys.insert(hash, ticket.id);
+        arrivals.moves.entry(ticket.id).or_default().key_count += 1;
+        arrivals.closed_at = None;
     }
 
     /// Returns what is known about the key with `hash`. Returns `None` if a later move than that of `ticket` has
@@ -126,6 +123,19 @@ impl Arrivals {
         }
     }
 
+    /// Forgets the handovers of each slot that its sender has closed and kept between the two states. Clients may create
+    /// the keys again there.
+    pub(super) fn forget_abandoned(&mut self, before: &Topology, after: &Topology) {
+        for (place @ (slot, sender), arrivals) in &mut self.slots {
+            if before.open.contains_key(place)
+                && !after.open.contains_key(place)
+                && after.owner(*slot) == Some(*sender)
+            {
+                arrivals.forget_handed_over();
+            }
+        }
+    }
+
     /// Forgets the slots that their senders have closed, and the senders that have left the cluster.
     pub(super) fn sweep(&mut self, topology: &Topology, now: BootInstant) {
         self.refused.retain(|sender, _| topology.shards.contains_key(sender));
@@ -141,6 +151,12 @@ impl Arrivals {
 }
 
 impl SlotArrivals {
+    fn forget_handed_over(&mut self) {
+        self.moves.retain(|_, it| it.deleted_at.is_none());
+        self.keys.retain(|_, id| self.moves.contains_key(id));
+        self.kept_keys = self.keys.len();
+    }
+
     fn forget(&mut self, hash: u64) {
         if let Some(Entry::Occupied(mut found)) = self.keys.remove(&hash).map(|id| self.moves.entry(id)) {
             found.get_mut().key_count -= 1;
@@ -230,5 +246,20 @@ mod tests {
         let handed_over = Arrival::HandedOver(position);
         assert_eq!(after(BootInstant(0)), [handed_over, Arrival::Unknown, Arrival::Pending]);
         assert_eq!(after(BootInstant(0).after(LINGER)), [handed_over, Arrival::Unknown, Arrival::Unknown]);
+    }
+
+    #[test]
+    fn handovers_are_forgotten_as_soon_as_the_owner_closes_the_slot() {
+        let closed = cluster();
+        let owner = closed.owner(slot(5)).expect("an owner");
+        let (mut open, ticket) = (closed.clone(), Ticket { sender: owner, ..ticket(1, 1) });
+        open.open.insert((slot(5), owner), Mark::Migrating { to: ticket.receiver });
+        let mut arrivals = Arrivals::default();
+        arrivals.record(&ticket, slot(5), 99);
+        arrivals.hand_over(owner, slot(5), ticket.id..=ticket.id, Position::default());
+        arrivals.forget_abandoned(&closed, &closed);
+        assert_eq!(arrivals.find(&ticket, slot(5), 99), Some(Arrival::HandedOver(Position::default())));
+        arrivals.forget_abandoned(&open, &closed);
+        assert_eq!(arrivals.find(&ticket, slot(5), 99), Some(Arrival::Unknown));
     }
 }

@@ -100,6 +100,7 @@ impl KeyMoves {
             let is_closed =
                 |slot| topology.owner(slot) == Some(shard) && !topology.open.contains_key(&(slot, shard));
             state.unreconciled.extract_if(.., |slot, _| is_closed(*slot)).for_each(|(_, hold)| hold.end());
+            state.arrivals.forget_abandoned(&self.engine.topology(), topology);
             state.inherited_imports.retain(|slot| topology.open.contains_key(&(*slot, shard)));
             return;
         }

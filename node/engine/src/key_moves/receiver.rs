@@ -123,9 +123,11 @@ fn judge(
     let Some(arrival) = arrival else { return Some(Verdict::NotMoved) };
     let lane = data.lane(key.slot);
     let is_sending = lane.moving.transfer_of(key.hash, moves.engine.now()).is_some();
+    // Only a sender that does not own the slot asks before it sends.
+    let is_from_owner = ticket.is_from_owner && !doubtful.is_unsent;
     let exposure = match lane.slot(key.slot).access() {
-        Access::Importing if ticket.is_from_owner => Exposure::BehindSender,
-        Access::Elsewhere | Access::Unassigned if ticket.is_from_owner => Exposure::Closed,
+        Access::Importing if is_from_owner => Exposure::BehindSender,
+        Access::Elsewhere | Access::Unassigned if is_from_owner => Exposure::Closed,
         Access::Mine | Access::Migrating | Access::Importing | Access::Elsewhere | Access::Unassigned => {
             Exposure::Writable
         }
@@ -136,8 +138,13 @@ fn judge(
         (true, true) => Memory::LostBeforeMove,
         (true, false) => Memory::Complete,
     };
-    let is_equal = doubtful.digest.is_some() && doubtful.digest == data.peek(key).map(digest::of_entry);
-    let comparison = if is_equal { Comparison::Equal } else { Comparison::Unequal };
+    let comparison = match data.peek(key) {
+        None => Comparison::Missing,
+        Some(entry) if doubtful.digest.is_some_and(|theirs| theirs == digest::of_entry(entry)) => {
+            Comparison::Equal
+        }
+        Some(_) => Comparison::Different,
+    };
     let is_unsent = doubtful.is_unsent;
     let verdict = verdict::judge(Facts { arrival, comparison, exposure, memory, is_sending, is_unsent })?;
     if verdict == Verdict::Withdrawn {

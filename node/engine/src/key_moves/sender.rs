@@ -267,8 +267,7 @@ impl KeyMove {
         let (engine, newest) = (&self.moves.engine, self.moves.newest_batch());
         let has_replicas =
             engine.topology().shards.get(&self.ticket.sender).is_some_and(|it| !it.replicas.is_empty());
-        // No deletion is after the reported batch, and no later write is before it. If the deletions may not have been
-        // logged, only the next batch is such a one.
+        // Report a batch at or after every deletion, and before every later write. Without a log, that is the next batch.
         let batch = BatchNumber(newest + u64::from(!has_replicas && !engine.log.wal().is_on()));
         let told = self.ask(step(Position { epoch: self.ticket.id.epoch, batch }), |_| true);
         let durable = self.moves.until_durable(self.ticket.sender_role(), newest, Replicas::InSync);

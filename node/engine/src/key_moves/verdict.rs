@@ -21,8 +21,10 @@ pub enum Arrival {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Comparison {
     Equal,
-    /// The values differ, or one of them is missing.
-    Unequal,
+    /// The receiver has another value, or the sender no longer has any.
+    Different,
+    /// The receiver has no copy.
+    Missing,
 }
 
 /// Whether clients can write a key at the receiver while the sender holds it.
@@ -93,14 +95,18 @@ const fn judge_key_not_being_sent(facts: Facts) -> Verdict {
             Verdict::Moved
         }
         (Arrival::Pending, _, BehindSender | Closed, _) => Verdict::Withdrawn,
-        // Neither shard has written the key since it was sent, so an equal copy is the one that was sent.
-        (Arrival::Unknown, Comparison::Equal, BehindSender | Closed, Memory::LostDuringMove) => {
-            Verdict::Withdrawn
-        }
-        // The copy may instead come from MIGRATE with COPY, whose client is about to delete the key at the sender.
+        // The copy may come from MIGRATE with COPY, whose client is about to delete the key at the sender.
         (Arrival::Unknown, Comparison::Equal, BehindSender, Memory::LostBeforeMove) => Verdict::Moved,
-        (Arrival::Unknown, Comparison::Equal, BehindSender | Closed, Memory::Complete)
-        | (Arrival::Unknown, Comparison::Equal, Closed, Memory::LostBeforeMove)
-        | (Arrival::Unknown, Comparison::Unequal, ..) => Verdict::NotMoved,
+        // Clients see the owner's copy. The other one differs if the owner's failover has lost a write, and would come
+        // to light once the key is deleted.
+        (
+            Arrival::Unknown,
+            Comparison::Equal | Comparison::Different,
+            BehindSender | Closed,
+            Memory::LostDuringMove | Memory::LostBeforeMove,
+        ) => Verdict::Withdrawn,
+        (Arrival::Unknown, _, BehindSender | Closed, Memory::Complete)
+        | (Arrival::Unknown, Comparison::Different, Writable, _)
+        | (Arrival::Unknown, Comparison::Missing, ..) => Verdict::NotMoved,
     }
 }

@@ -119,7 +119,7 @@ fn wait_limit(core: &NodeCore, args: Args<'_>) -> Option<Duration> {
         // of an early ADDSLOTS.
         return Some(REGISTRATION_TIMEOUT);
     }
-    slots::closes_too_early(core, &core.engine.view_now(), args).then_some(moving::WAIT_MAX)
+    slots::closes_slot_with_keys_in_transit(core, &core.engine.view_now(), args).then_some(moving::WAIT_MAX)
 }
 
 /// Waits for at most the subcommand's [`wait_limit`], and then runs it.
@@ -131,6 +131,10 @@ async fn once_ready(
 ) -> Result<Done, Error> {
     let began = core.now();
     while wait_limit(&core, args.args()).is_some_and(|limit| core.now().since(began) < limit) {
+        if let Some(slot) = slots::gathered(&core.engine.view_now(), args.args()) {
+            // The tool is only waiting for this reply, so its gathering has not stalled.
+            core.engine.gatherings.record_progress(slot);
+        }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
     let action = judge(&ChangeRequest { core: &core, view: &core.engine.view_now(), args: args.args() })?;

@@ -274,6 +274,10 @@ impl<'a> Supervisor<'a> {
             } else if is_due || followed == *self.follower.slots() {
                 last_report = Some(engine.now());
                 let end = self.follower.until_stored(&copied).await?;
+                if !self.follower.is_current() {
+                    // An accepted rollback lists all slots as uncopied again, and this follower's copy does not count.
+                    continue;
+                }
                 self.propose("its copy", Change::Copied(v1::CopiedSlots { end: Some((&end).into()) })).await;
             }
         }

@@ -156,6 +156,11 @@ fn close(plan: &mut Plan<'_>, slot: Slot, holders: &BTreeMap<ShardId, u64>, stra
     let (topology, Some(owner)) = (&plan.view.topology, plan.owner(slot)) else { return };
     let marks = topology.open.range((slot, ShardId([0; 20]))..=(slot, ShardId([u8::MAX; 20])));
     let mut open: BTreeSet<ShardId> = marks.map(|((_, shard), _)| *shard).collect();
+    // A shard without a node can neither take the slot nor close it.
+    open.retain(|id| {
+        let is_gone = topology.shards.get(id).is_some_and(|shard| has_no_copy(plan.view, shard));
+        !is_gone || *id == owner || planned_primary(plan, *id).is_some()
+    });
     let to = match topology.open.get(&(slot, owner)) {
         Some(Mark::Migrating { to }) if open.contains(to) || holders.contains_key(to) => *to,
         Some(Mark::Migrating { .. } | Mark::Importing { .. }) | None => owner,

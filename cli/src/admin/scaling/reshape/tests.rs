@@ -128,6 +128,20 @@ fn repair_reverts_an_unstarted_move_and_assigns_slots_by_key_count() {
 }
 
 #[test]
+fn repair_reverts_a_move_whose_target_has_no_node_left() {
+    let mut view = cluster();
+    view.topology.open.insert((slot(1), shard(1)), Mark::Migrating { to: shard(2) });
+    view.topology.open.insert((slot(1), shard(2)), Mark::Importing { from: shard(1) });
+    for port in 3..=6 {
+        view.topology.drained.insert(id(port));
+        node(&mut view, id(port)).dead = true;
+    }
+    let found: repair::KeyCounts = [(slot(1), [(shard(1), 1)].into())].into();
+    let steps = descriptions(Ok(repair::plan(&view, &found, Duplicates::Fail)));
+    assert_eq!(steps, ["slot 1 is closed at shard 1"]);
+}
+
+#[test]
 fn no_key_is_dropped_at_a_shard_that_became_its_owner_after_planning() {
     let step = Step::Gather {
         slot: slot(1),

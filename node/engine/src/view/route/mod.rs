@@ -93,22 +93,25 @@ pub fn decide(
             (false, _, _) => Err(Refusal::Down),
             (true, Intent::Write, _) => Err(Refusal::DownForWrites),
             (true, Intent::Read, true) => Ok(()),
-            (true, Intent::Read, false) => elsewhere(view, shard, access, intent, preference),
+            (true, Intent::Read, false) => elsewhere(view, slot, shard, access, intent, preference),
         };
     }
-    elsewhere(view, shard, access, intent, preference)
+    elsewhere(view, slot, shard, access, intent, preference)
 }
 
 fn elsewhere(
     view: &View,
+    slot: Slot,
     shard: &capstan_proto::topology::ShardRow,
     access: Access,
     intent: Intent,
     preference: ReadPreference,
 ) -> Result<(), Refusal> {
-    // A replica without a complete copy would report existing keys as missing.
-    let reads_here =
-        intent == Intent::Read && preference == ReadPreference::ReadReplicas && view.has_complete_copy();
+    // A replica would report existing keys as missing if its copy is incomplete, or if they have moved to another shard.
+    let reads_here = intent == Intent::Read
+        && preference == ReadPreference::ReadReplicas
+        && view.has_complete_copy()
+        && !view.topology().open.contains_key(&(slot, shard.id));
     match access {
         Access::Replica if reads_here && shard.replicas.contains(&view.me()) => Ok(()),
         // The cluster state names an earlier incarnation of this node as the primary. There is no other node

@@ -216,7 +216,7 @@ pub(super) fn set(request: &ChangeRequest<'_>) -> Result<ChangeAction, Error> {
         let opened = v1::OpenedSlot { slot: number, migrating_to, importing_from };
         ChangeAction::Propose(vec![request.for_this_node(Ask::Open(opened))])
     };
-    if closes_too_early(request.core, view, args) {
+    if closes_slot_with_keys_in_transit(request.core, view, args) {
         return Err(Error::Custom(KEY_IN_TRANSIT.into()));
     }
     match args.len() {
@@ -254,7 +254,7 @@ pub(super) fn set(request: &ChangeRequest<'_>) -> Result<ChangeAction, Error> {
 
 /// Returns whether `args` is a SETSLOT that would end a migration from this node while some keys may have two copies.
 /// Clients could then write a key here whose other copy stays. It is allowed if the target's primary has failed.
-pub(super) fn closes_too_early(core: &NodeCore, view: &View, args: Args<'_>) -> bool {
+pub(super) fn closes_slot_with_keys_in_transit(core: &NodeCore, view: &View, args: Args<'_>) -> bool {
     let is_own_id = || super::node_by_id(view, args.at(4)).is_ok_and(|row| row.id == view.me());
     let closes = args.is(1, "SETSLOT")
         && (args.len() == 4 && args.is(3, "STABLE") || args.len() == 5 && args.is(3, "NODE") && is_own_id());

@@ -258,13 +258,18 @@ impl<'c> Run<'_, 'c> {
             || args.keys().filter(|key| !self.args.keys().any(|declared| declared.bytes == key.bytes));
         // A key that is still here cannot be migrated while its lane is held, whatever else has changed in
         // the cluster.
-        let has_not_left = |key: Key<'_>| {
-            let Some(lane) = ctx.data.locked().lane(ctx.core.lanes().of(key.slot)) else { return false };
-            lane.slot(key.slot).access() == Access::Migrating
-                && lane.find(ctx.session.db, key).is_some_and(|entry| !Lane::has_expired(entry, ctx.now))
+        let find = |key: Key<'_>| {
+            let lane = ctx.data.locked().lane(ctx.core.lanes().of(key.slot))?;
+            let is_here =
+                lane.find(ctx.session.db, key).is_some_and(|entry| !Lane::has_expired(entry, ctx.now));
+            Some((lane.slot(key.slot).access(), is_here))
         };
-        if undeclared().all(has_not_left) {
+        if undeclared().all(|key| find(key) == Some((Access::Migrating, true))) {
             return Ok(());
+        }
+        // The source has redirected the script because of its declared keys, and may still have the others.
+        if undeclared().any(|key| find(key) == Some((Access::Importing, false))) {
+            return Err(script_error(ctx.core, Error::TryAgain.into()));
         }
         let now = Now { wall: ctx.now, boot: ctx.core.now() };
         open_slot::may_run(ctx.core, ctx.session, Some(spec), ctx.data.locked(), undeclared(), now)

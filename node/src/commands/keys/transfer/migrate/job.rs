@@ -13,9 +13,10 @@ use capstan_node_resp::Error;
 use capstan_node_resp::key::Key;
 use capstan_node_store::deferred_cleanup::{Interest, StaleInterest};
 use capstan_node_store::moving::{self, KeyTransfer};
+use capstan_node_store::object::Kind;
 use capstan_node_store::rdb::payload;
 use capstan_node_store::watch::Watched;
-use capstan_node_store::{Access, Data};
+use capstan_node_store::{Access, Data, Entry};
 use capstan_proto::env::UnixMs;
 use capstan_proto::ids::NodeId;
 use capstan_proto::slot::Slot;
@@ -27,6 +28,7 @@ pub(super) const CHANGED: &str =
     "a key was changed while it was sent: it stays here, and the target may have its old value";
 const NOT_OURS: &str =
     "this node no longer serves the keys and has not removed them: the target may also have them";
+const CONNECT_TIMEOUT: &str = "IOERR error or timeout connecting to the client";
 const CRASHED: &str = "internal error: keys that were sent may also still be on this node";
 
 /// Dropping a `MigrateJob` with more keys than this takes too long for a worker thread.
@@ -188,11 +190,13 @@ impl MigrateJob {
     /// Returns `false` if an acknowledged key has changed other than by expiring. The lanes must be locked.
     pub(super) fn remove(&mut self, data: &mut Data<'_>) -> bool {
         let (now, mut unchanged, mut all) = (data.now(), Vec::new(), true);
+        let is_binding = self.transfer.is_binding();
         for migrating_key in self.migrating_keys.iter_mut().filter(|it| it.progress == Progress::Arrived) {
-            let is_there = data.peek(migrating_key.key()).is_some();
-            if !migrating_key.watched.is_dirty() {
+            let kind = data.peek(migrating_key.key()).map(Entry::kind);
+            // No command changes a hash during a binding transfer. Its fields expire at the target too.
+            if !migrating_key.watched.is_dirty() || is_binding && kind == Some(Kind::Hash) {
                 unchanged.push(migrating_key);
-            } else if is_there || migrating_key.expires.is_none_or(|at| at > now) {
+            } else if kind.is_some() || !is_binding && migrating_key.expires.is_none_or(|at| at > now) {
                 all = false;
             }
         }
@@ -223,17 +227,13 @@ impl MigrateJob {
 
     /// Connects to the target, and moves or copies the keys there. Returns `None` if a thread panicked, in which case
     /// the keys may remain.
-    async fn transfer(mut self: Box<Self>, mut first: Option<Part>) -> Option<Outcome> {
+    async fn transfer(mut self: Box<Self>, first: Option<Part>) -> Option<Outcome> {
         let connected = match self.connect().await {
             Ok(target) => self.begin_key_move(target.node).await.map(|key_move| (key_move, target)),
             Err(error) => Err(error),
         };
         let (mut job, conditions) = match connected {
             Ok((Some(key_move), target)) => {
-                // A write may have passed before the transfer became binding, so the keys are then read again.
-                if self.transfer.is_past_time_limit(self.core.now()) {
-                    (first, self.read) = (None, 0);
-                }
                 return Box::pin(self.move_to_shard(key_move, target, first)).await;
             }
             Ok((None, target)) => self.move_to_server(target, first).await?,
@@ -255,7 +255,13 @@ impl MigrateJob {
         };
         let begun = self.core.key_moves.begin(*slot, node, self.order.timeout).await;
         let key_move = begun.map_err(|error| Error::err(error.to_string()))?;
-        key_move.iter().for_each(|_| self.transfer.bind(*slot));
+        if key_move.is_some() {
+            self.transfer.bind(*slot);
+            // A write or another MIGRATE may have passed before the transfer became binding.
+            if self.transfer.is_past_time_limit(self.core.now()) {
+                return Err(Error::Custom(CONNECT_TIMEOUT.into()));
+            }
+        }
         Ok(key_move)
     }
 
