@@ -122,13 +122,12 @@ fn write_never_passes_a_migrate_that_is_still_waiting() {
 fn keys_that_reach_a_paused_target_after_the_timeout_are_withdrawn() {
     let slot = OpenSlot::in_cluster(Cluster::with_long_lease(SHAPE));
     let (from, to) = (slot.source.primary, slot.target.primary);
-    // This leaves a cached connection, on which the next MIGRATE sends its keys without waiting for a reply.
-    let copied = ask(from, &format!("MIGRATE 127.0.0.1 {to} {} 0 15000 COPY", slot.keys[0]));
-    let mut client = Talk::to(to);
-    assert_eq!(
-        [copied, client.ask("ASKING"), client.ask(&format!("DEL {}", slot.keys[0]))],
-        ["+OK", "+OK", ":1"]
-    );
+    // A refused MIGRATE leaves cached connections, on which the next one sends its keys without waiting for a reply.
+    let (mut client, key) = (Talk::to(to), &slot.keys[0]);
+    assert_eq!([client.ask("ASKING"), client.ask(&format!("SET {key} stray"))], ["+OK"; 2]);
+    let refused = ask(from, &format!("MIGRATE 127.0.0.1 {to} {key} 0 15000"));
+    assert!(refused.contains("BUSYKEY"), "{refused}");
+    assert_eq!([client.ask("ASKING"), client.ask(&format!("DEL {key}"))], ["+OK", ":1"]);
     let target = slot.cluster.worker(to);
     pause(target);
     let reply = ask(from, &slot.migrate(to, 200));
@@ -324,9 +323,11 @@ fn neither_a_replica_nor_a_script_takes_a_key_of_the_other_shard_for_missing() {
 fn hash_moves_although_a_field_expires_meanwhile() {
     let slot = OpenSlot::in_cluster(Cluster::with_long_lease(SHAPE));
     let (from, hash) = (slot.source.primary, &slot.keys[0]);
+    assert_eq!(ask(from, &format!("CLUSTER SETSLOT {SLOT} STABLE")), "+OK");
     let writes =
         [format!("DEL {hash}"), format!("HSET {hash} a 1 b 2"), format!("HPEXPIRE {hash} 2000 FIELDS 1 a")];
     assert_eq!(writes.map(|line| ask(from, &line)), [":1", ":2", "*1 :1"]);
+    assert_eq!(set_slot(from, "MIGRATING", slot.target.primary), "+OK");
     let (mut tool, replica) = slot.stalled_migrate();
     slot.cluster.wait("the field has expired", || ask(from, &format!("HGETALL {hash}")) == "*2 b 2");
     signal(replica, Signal::CONT);

@@ -87,6 +87,8 @@ impl Level {
     pub const TENTH: Self = Self(10);
     /// Adds the lineage of the cluster state, and the command that begins a timeline. Adds tickets on the keys
     /// that MIGRATE sends within the cluster, and the requests about those keys on the peer port.
+    ///
+    /// A migrating slot gets no other target while the first one has it open.
     pub const ELEVENTH: Self = Self(11);
     /// The highest level that this build supports.
     pub const NEWEST: Self = Self::ELEVENTH;
