@@ -59,6 +59,20 @@ impl OpenSlot {
         })
     }
 
+    /// Sends the commands with which `redis-cli --cluster fix` claims the slot for `owner`, and disconnects.
+    fn begin_fix(&self, owner: u16) {
+        let mut tool = Talk::to(owner);
+        for line in ["CLUSTER SETSLOT 7 STABLE", "MULTI", "CLUSTER DELSLOTS 7", "CLUSTER ADDSLOTS 7", "EXEC"]
+        {
+            let reply = tool.ask(line);
+            assert!(!reply.contains('-'), "{line}: {reply}");
+        }
+        let id = tool.ask("CLIENT ID");
+        drop(tool);
+        self.cluster
+            .wait("the tool has gone", || ask(owner, &format!("CLIENT LIST ID {}", &id[1..])).is_empty());
+    }
+
     fn write(&self) {
         let writes = [format!("SET {} new", self.keys[0]), format!("DEL {}", self.keys[1])];
         assert_eq!(writes.map(|line| self.run(&line)), ["+OK", ":1"]);
@@ -225,24 +239,46 @@ fn key_is_not_reported_as_missing_after_an_interrupted_fix() {
         let (from, to) = (slot.source.primary, slot.target.primary);
         let (owner, moved) = if new_owner == 1 { (from, &slot.keys[1]) } else { (to, &slot.keys[0]) };
         assert_eq!(ask(from, &format!("MIGRATE 127.0.0.1 {to} {moved} 0 15000")), "+OK");
-        // `redis-cli --cluster fix` begins with these commands, and is interrupted before it moves the remaining key.
-        let mut tool = Talk::to(owner);
-        for line in ["CLUSTER SETSLOT 7 STABLE", "MULTI", "CLUSTER DELSLOTS 7", "CLUSTER ADDSLOTS 7", "EXEC"]
-        {
-            let reply = tool.ask(line);
-            assert!(!reply.contains('-'), "{line}: {reply}");
-        }
-        let id = tool.ask("CLIENT ID");
-        drop(tool);
-        slot.cluster
-            .wait("the tool has gone", || ask(owner, &format!("CLIENT LIST ID {}", &id[1..])).is_empty());
-
+        slot.begin_fix(owner);
         let mut client = Talk::to(owner);
         client.say(&format!("GETDEL {}", slot.keys[1]));
         slot.cluster.wait("the slot is repaired", || slot.cluster.succeeds(&["repair", "--yes"]));
         assert_eq!(client.hear(), "old");
         slot.cluster
             .wait("missing keys are served", || ask(owner, &format!("EXISTS {}", slot.keys[1])) == ":0");
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn deletions_during_an_interrupted_fix_hold_after_a_failover_of_the_owner() {
+    for number in [1, 2] {
+        let slot = OpenSlot::in_cluster(Cluster::start(SHAPE));
+        let (from, to, [left, moved]) = (slot.source.primary, slot.target.primary, &slot.keys);
+        // Both shards have the first key, as they do in the middle of a MIGRATE.
+        assert_eq!(ask(from, &format!("MIGRATE 127.0.0.1 {to} {left} 0 15000 COPY")), "+OK");
+        let (owner, other) = if number == 1 { (&slot.source, to) } else { (&slot.target, from) };
+        if number == 1 {
+            assert_eq!(ask(from, &format!("MIGRATE 127.0.0.1 {to} {moved} 0 15000")), "+OK");
+        }
+        slot.begin_fix(owner.primary);
+        slot.cluster.wait("the other shard imports", || set_slot(other, "IMPORTING", owner.primary) == "+OK");
+        let before = slot.cluster.shard(number);
+        slot.cluster.done(&["failover", &number.to_string()]);
+        let primary = slot.cluster.wait_for_another_primary(&before).primary;
+
+        slot.cluster
+            .wait("the key that is there is served", || ask(primary, &format!("GET {left}")) == "old");
+        let mut clients = [left, moved].map(|key| {
+            let mut client = Talk::to(primary);
+            client.say(&format!("DEL {key}"));
+            client
+        });
+        slot.cluster.wait("the slot is repaired", || {
+            slot.cluster.succeeds(&["repair", "--yes", "--drop-duplicates"])
+        });
+        assert_eq!(clients.each_mut().map(Talk::hear), [":1", ":1"]);
+        assert_eq!([count(primary), count(other)], [":0", ":0"]);
     }
 }
 

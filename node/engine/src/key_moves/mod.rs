@@ -16,6 +16,7 @@
 
 mod arrivals;
 mod durable;
+mod gathered;
 pub(crate) mod link;
 mod receiver;
 mod sender;
@@ -93,8 +94,8 @@ impl KeyMoves {
 
     /// Follows a new cluster state, in which this node has `role`. Must be called before that state takes effect.
     pub fn follow(self: &Arc<Self>, topology: &Topology, role: Option<PrimaryRole>) {
-        let mut state = self.state.lock();
-        if let Some(state) = state.as_mut().filter(|state| Some(state.role) == role) {
+        let mut guard = self.state.lock();
+        if let Some(state) = guard.as_mut().filter(|state| Some(state.role) == role) {
             // Clients may write any key of a slot that an operator has closed, so its keys can no longer be reconciled.
             let shard = state.role.shard;
             let is_closed =
@@ -111,9 +112,9 @@ impl KeyMoves {
             inherited_imports: BTreeSet::new(),
             unreconciled: BTreeMap::new(),
         };
-        let ended = std::mem::replace(&mut *state, role.map(new_state));
+        let ended = std::mem::replace(&mut *guard, role.map(new_state));
         ended.iter().flat_map(|ended| ended.unreconciled.values()).for_each(|hold| hold.end());
-        let Some(state) = state.as_mut().filter(|_| self.is_in_force(topology)) else { return };
+        let Some(state) = guard.as_mut().filter(|_| self.is_in_force(topology)) else { return };
         let mut by_receiver = BTreeMap::<ShardId, Vec<Slot>>::new();
         for (&(slot, _), mark) in topology.open.iter().filter(|((_, shard), _)| *shard == state.role.shard) {
             match mark {
@@ -131,6 +132,9 @@ impl KeyMoves {
             let receiver = PrimaryRole { shard: receiver, epoch };
             self.engine.spawn(sender::reconcile_inherited(Arc::clone(self), state.role, receiver, slots));
         }
+        let role = state.role;
+        drop(guard);
+        self.inherit_gatherings(topology, role);
     }
 
     /// Returns what the commands for `slot` must wait for, if this node has not reconciled the slot since it became the

@@ -8,7 +8,7 @@ use super::{KeyMoves, MOVES_MAX};
 use crate::engine::offload::Offload;
 use crate::view::lease::PrimaryRole;
 use capstan_node_store::{Access, Data, digest};
-use capstan_proto::ids::{BatchNumber, NodeId, Position, ShardEpoch, ShardId};
+use capstan_proto::ids::{BatchNumber, NodeId, Position, ShardEpoch};
 use capstan_proto::slot::Slot;
 use std::io;
 use std::sync::Arc;
@@ -23,8 +23,6 @@ const PAGE_BYTES_MAX: usize = 1 << 20;
 const NAME_BYTES_MAX: usize = 128 << 20;
 /// A request is repeated on a new connection if it has had no reply for this long.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(30);
-/// The time within which a shard that has claimed a slot becomes its owner, if it does at all.
-const CLAIM_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A request that fails this many times in a row is logged, once.
 const FAILURES_BEFORE_WARNING: u32 = 20;
@@ -93,34 +91,6 @@ impl KeyMoves {
             ..key_move
         }))
     }
-
-    /// Waits until the shard `other` has no keys in `slot`, which this node's shard is claiming. Also returns if this
-    /// node's role ends, if `other` leaves the cluster, or if the slot belongs to another shard after all.
-    pub async fn until_gathered(self: Arc<Self>, slot: Slot, other: ShardId) {
-        let Some(role) = self.state.lock().as_ref().map(|state| state.role) else { return };
-        let Some(epoch) = self.engine.topology().shards.get(&other).map(|shard| shard.epoch) else { return };
-        // A move without keys, which only carries the request.
-        let key_move = KeyMove::new(&self, role, PrimaryRole { shard: other, epoch }, slot);
-        let until_empty = async {
-            while key_move.ask(Step::AwaitEmptySlot, |_| true).await.is_none()
-                && self.with_state(role, |_| ()).is_some()
-                && self.engine.topology().shards.contains_key(&other)
-            {
-                tokio::time::sleep(POLL_INTERVAL).await;
-            }
-        };
-        let until_not_owned = async {
-            tokio::time::sleep(CLAIM_TIMEOUT).await;
-            while self.engine.topology().owner(slot) == Some(role.shard) {
-                tokio::time::sleep(POLL_INTERVAL).await;
-            }
-        };
-        tokio::select! {
-            biased;
-            () = until_empty => {}
-            () = until_not_owned => {}
-        }
-    }
 }
 
 /// Reconciles `slots`, which were migrating to `receiver` when this node got `role`, and then lets clients use them.
@@ -145,7 +115,7 @@ pub(super) async fn reconcile_inherited(
 }
 
 impl KeyMove {
-    fn new(moves: &Arc<KeyMoves>, role: PrimaryRole, receiver: PrimaryRole, slot: Slot) -> Self {
+    pub(super) fn new(moves: &Arc<KeyMoves>, role: PrimaryRole, receiver: PrimaryRole, slot: Slot) -> Self {
         let id = MoveId { epoch: role.epoch, number: moves.begun.fetch_add(1, SeqCst) + 1 };
         let is_from_owner = moves.engine.topology().owner(slot) == Some(role.shard);
         let ticket = Ticket {
@@ -188,6 +158,11 @@ impl KeyMove {
     pub async fn until_stored(&self) -> Option<()> {
         let is_same_primary = |epoch| epoch == self.ticket.receiver_epoch;
         self.ask(Step::Store, is_same_primary).await.map(drop)
+    }
+
+    /// Waits until the receiver has no keys in the slot.
+    pub(super) async fn until_receiver_is_empty(&self) -> Option<()> {
+        self.ask(Step::AwaitEmptySlot, |_| true).await.map(drop)
     }
 
     /// Waits until this node's replicas have its writes so far. A deletion will then become durable soon.

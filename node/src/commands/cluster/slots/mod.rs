@@ -282,12 +282,20 @@ pub(super) fn gathered(view: &View, args: Args<'_>) -> Option<Slot> {
     (gives_up || is_open_elsewhere()).then_some(slot)
 }
 
-/// Returns the other shard, if this node's shard is the source or the target of a key-by-key migration of `slot`.
-pub(super) fn other_shard(view: &View, slot: Slot) -> Option<ShardId> {
+/// Returns the other shards that may have keys of `slot`, if it is open: its owner, and those where it is marked.
+/// Omits a shard whose primary has failed, because no tool can fetch keys from it.
+pub(super) fn other_shards(view: &View, slot: Slot) -> BTreeSet<ShardId> {
     let topology = view.topology();
-    let (here, source) = (view.shard()?.id, topology.owner(slot)?);
-    let Mark::Migrating { to: target } = *topology.open.get(&(slot, source))? else { return None };
-    [(source, target), (target, source)].into_iter().find(|(one, _)| *one == here).map(|(_, other)| other)
+    let marked = topology.open.keys().filter(|(open, _)| *open == slot).map(|(_, shard)| *shard);
+    let mut shards = BTreeSet::from_iter(marked);
+    if !shards.is_empty() {
+        shards.extend(topology.owner(slot));
+    }
+    let primary_of = |shard| topology.nodes.get(&topology.shards.get(&shard)?.primary);
+    shards.retain(|shard| {
+        primary_of(*shard).is_some_and(|primary| primary.id != view.me() && !primary.is_failed())
+    });
+    shards
 }
 
 /// Returns the id and the shard of the node named in the last argument of SETSLOT. Fails if the node is a

@@ -43,7 +43,8 @@ pub(crate) fn may_run<'k>(
         found.are_several |= key.bytes != first.bytes;
     }
     let queued = || session.multi.as_ref().map(|multi| multi.flags).unwrap_or_default();
-    let brings_keys = spec.map_or_else(queued, |spec| spec.flags).contains(Flags::ASKING);
+    let flags = spec.map_or_else(queued, |spec| spec.flags);
+    let brings_keys = flags.contains(Flags::ASKING);
     let (slot, access) = (first.slot, lane.slot(first.slot).access());
     let (view, own_ip) = (core.engine.view(), session::own_ip(session));
     let (gathered, wait_policy) =
@@ -67,7 +68,15 @@ pub(crate) fn may_run<'k>(
         return decide(if is_closed_here { stated } else { access }, sent_on && stated.is_served())
             .map_err(in_words);
     }
-    let decided = if gathered && found.some_missing { Err(Refusal::Split) } else { decide(access, sent_on) };
+    // The flags of a transaction are those of all its commands, so READONLY does not rule out a write.
+    let may_write = flags.contains(Flags::WRITE)
+        || flags.contains(Flags::SCRIPT) && (spec.is_none() || !flags.contains(Flags::READONLY));
+    let is_held = || may_write && access == Access::Migrating && core.engine.gatherings.holds_writes(slot);
+    let decided = if gathered && (found.some_missing || is_held()) {
+        Err(Refusal::Split)
+    } else {
+        decide(access, sent_on)
+    };
     decided.map_err(|refusal| match wait_policy {
         // The slot is about to move to or from this node, so a client that is redirected now would be
         // redirected back.
