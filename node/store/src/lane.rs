@@ -381,6 +381,7 @@ impl Lane {
     pub(super) fn replace_with(&mut self, other: &mut Self) {
         self.watchers.touch_where(|_, _| true);
         self.invalidate_all();
+        self.waiting.nudge_all();
         let staged = self.slots().filter(|(_, table)| table.access == Access::Staged);
         let staged: Vec<Slot> = staged.map(|(slot, _)| slot).collect();
         staged.iter().for_each(|slot| self.set_access(*slot, Access::Elsewhere));
