@@ -84,6 +84,8 @@ pub enum Order {
 pub struct OpenBatch {
     open: AtomicU64,
     newest: AtomicU64,
+    /// The batch of the newest change to all lanes, or 0.
+    newest_node_wide: AtomicU64,
     /// About the bytes of the large effects in the open batch.
     counted_bytes: AtomicUsize,
     dirty: [DirtyLanes; 2],
@@ -100,6 +102,7 @@ impl OpenBatch {
         Self {
             open: AtomicU64::new(1),
             newest: AtomicU64::new(0),
+            newest_node_wide: AtomicU64::new(0),
             counted_bytes: AtomicUsize::new(0),
             dirty: Default::default(),
             closed: Mutex::default(),
@@ -231,6 +234,14 @@ impl OpenBatch {
     pub fn set_open(&self, number: u64) {
         self.open.store(number, SeqCst);
         self.newest.store(0, Relaxed);
+        self.newest_node_wide.store(0, SeqCst);
+    }
+
+    /// Returns whether a change to all lanes has a batch after `batch`. That is known before the batcher can publish
+    /// the effects that the same transaction has recorded before the change.
+    #[must_use]
+    pub fn has_node_wide_change_after(&self, batch: u64) -> bool {
+        self.newest_node_wide.load(SeqCst) > batch
     }
 
     /// Moves the effects of all lanes into closed batches and opens the next batch. A node-wide `record` gets
@@ -269,6 +280,7 @@ impl OpenBatch {
             let next = if record.is_some() { free + 1 } else { free };
             if next == open || self.open.compare_exchange(open, next, SeqCst, SeqCst).is_ok() {
                 let record = record?;
+                self.newest_node_wide.store(free, SeqCst);
                 closed.push_back(Closed { number: free, part: Part::NodeWide(record) });
                 return Some(free);
             }
