@@ -10,13 +10,15 @@ use super::{POLL_INTERVAL, Standby, until_logged, watermark};
 use crate::bookmarks::coverage::{self, Bookmark, Coverage, Scope};
 use crate::bookmarks::origins;
 use crate::engine::offload::Offload;
+use crate::log::{Kind, Log};
 use crate::migration::release::is_explained;
 use crate::replication::snapshot::with_lane;
 use crate::view::lease::PrimaryRole;
 use capstan_node_store::bookmarks::{BOOKMARK_LANE, BookmarkId};
 use capstan_node_store::codec::DecodeError;
+use capstan_node_store::effect::KeyChange;
 use capstan_node_store::slot_set::SlotSet;
-use capstan_node_store::{Access, Data, Lane, LaneGuard, Locked};
+use capstan_node_store::{Access, Change, Data, Effect, Lane, LaneGuard, Locked};
 use capstan_proto::ids::{Position, ShardId};
 use capstan_proto::pairing::{Handover, LogEnd, PairRole, Pairing};
 use capstan_proto::rpc::convert::BadMessage;
@@ -170,12 +172,15 @@ impl Follower {
         false
     }
 
-    /// Returns whether this node's data is that of its shard at the switchover (rule `resume-from-same-data`).
+    /// Returns whether this node's data is that of its shard at the switchover (rule `resume-from-same-data`). A dump has
+    /// no bookmarks, so their absence does not show that the node has not followed since.
     fn has_end(&self, handover: &Handover) -> bool {
-        let mut ends = handover.source_ends.iter().filter(|end| end.shard == self.role.shard).peekable();
+        let ends =
+            || handover.source_ends.iter().filter(|end| end.shard == self.role.shard).map(|end| end.position);
         let engine = &self.core.engine;
-        let has_all = ends.peek().is_some() && ends.all(|end| engine.log.has_prefix(end.position));
-        has_all || !engine.env.rules.on(Rule::ResumeFromSameData)
+        let is_same_data = ends().all(|end| engine.log.has_prefix(end))
+            && ends().max().is_some_and(|end| is_unchanged_since(&engine.log, end));
+        is_same_data || !engine.env.rules.on(Rule::ResumeFromSameData)
     }
 
     async fn add_bookmarks(self: &Arc<Self>, groups: Vec<(Bookmark, SlotSet)>) -> Result<(), FollowError> {
@@ -305,4 +310,29 @@ impl Follower {
             && engine.serving.tenure(now).epoch == self.role.epoch
             && held.all(is_writable)
     }
+}
+
+/// Returns whether the backlog shows that no key has changed after `position`.
+fn is_unchanged_since(log: &Log, mut position: Position) -> bool {
+    let keeps_keys = |effect: Result<Effect<'_>, _>| {
+        effect.is_ok_and(|it| {
+            matches!(
+                it.change,
+                Change::Key(KeyChange::Marker { .. } | KeyChange::Version(_) | KeyChange::Bookmark(_))
+            )
+        })
+    };
+    while let Ok(frames) = log.read_after(position, 0) {
+        let Some(frame) = frames.first() else { return true };
+        let is_unchanged = match frame.kind() {
+            Kind::EpochOpened => true,
+            Kind::NodeWide => false,
+            Kind::Effects => frame.entries().all(keeps_keys),
+        };
+        if !is_unchanged {
+            break;
+        }
+        position = frame.position();
+    }
+    false
 }
