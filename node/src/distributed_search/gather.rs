@@ -148,7 +148,20 @@ impl Search {
             tokio::time::sleep(pause).await;
             pause = RETRY_PAUSE_MAX.min(2 * pause);
             self.check_definition(query)?;
+            self.check_may_still_delete(query)?;
         }
+    }
+
+    /// Fails if `query` deletes keys, and the cluster has become a standby or is fenced. If it waited until the cluster is
+    /// the source again, it would delete keys that were written long after the command.
+    fn check_may_still_delete(&self, query: &Query) -> Result<(), Failure> {
+        let deletes = matches!(*query.command, Command::Delete | Command::DeleteDropped(_));
+        if deletes && self.engine.view().is_read_only() {
+            return Err(Failure::Refused(
+                "READONLY this cluster no longer takes writes: repeat the command on the source".into(),
+            ));
+        }
+        Ok(())
     }
 
     /// Fails if the index has changed so that no node will answer any more.
