@@ -218,6 +218,12 @@ impl Selector {
         self.all_keys
     }
 
+    /// Returns whether the selector has any key pattern.
+    #[must_use]
+    pub const fn has_key_patterns(&self) -> bool {
+        self.all_keys || !self.keys.is_empty()
+    }
+
     /// Returns whether every key may be read, as with `~*` and `%R~*`.
     #[must_use]
     pub fn reads_all_keys(&self) -> bool {

@@ -249,6 +249,14 @@ pub(crate) fn may_read_any_key(ctx: &Ctx<'_>, args: Args<'_>) -> bool {
     })
 }
 
+/// Returns whether the connection's user has key patterns, none of which lets it read all keys.
+pub(crate) fn is_limited_to_some_keys(session: &Session) -> bool {
+    session.login.user.as_deref().filter(|_| session.login.is_checked).is_some_and(|user| {
+        user.all_selectors().any(Selector::has_key_patterns)
+            && !user.all_selectors().any(Selector::reads_all_keys)
+    })
+}
+
 /// Returns whether one selector of the connection's user allows both the command in `args`, and the access
 /// `needs` to every key with one of `prefixes`.
 pub(crate) fn may_access_prefixes(

@@ -2,7 +2,7 @@
 //! the messages of `standby.proto`.
 
 use crate::clients::deferred_reply::{Answer, DeferredReply, OnDisconnect};
-use crate::commands::framework::help;
+use crate::commands::framework::{acl_check, help};
 use crate::commands::{Arg, Args, Ctx, Flags, Group, Handler, Outcome, Spec};
 use crate::control::standby::calls;
 use capstan_node_engine::config::Mode;
@@ -66,13 +66,18 @@ static SUBCOMMANDS: &[Spec] = &[
     },
 ];
 
-/// Returns the command's message, or an error on a standalone node.
+/// Returns the command's message, or an error if this node or the connection's user cannot take part in a pair.
 fn read_message<M: Message + Default>(ctx: &Ctx<'_>, args: Args<'_>) -> Result<M, Error> {
     if ctx.core.engine.mode != Mode::Cluster {
         return Err(Error::err(
             "this node is standalone, and only a cluster or a plain group can have a standby: \
              `capstan import` copies from a standalone node",
         ));
+    }
+    if acl_check::is_limited_to_some_keys(ctx.session) {
+        let refusal =
+            "NOPERM STANDBY reads all keys, so its user must have no key pattern, or the pattern ~*";
+        return Err(Error::Custom(refusal.into()));
     }
     if args.at(2).len() > MESSAGE_BYTES_MAX {
         return Err(Error::err(format!("the message of STANDBY is larger than {MESSAGE_BYTES_MAX} bytes")));
