@@ -10,11 +10,13 @@ use crate::clients::Client;
 use crate::control::standby::SILENCE_TIMEOUT;
 use crate::control::standby::clock_line::ClockLine;
 use crate::control::standby::dial::LOST_DATA_CODE;
-use crate::control::standby::status::{SERVED_LINKS_MAX, SharedRecord};
+use crate::control::standby::status::{LinkRecord, SERVED_LINKS_MAX, SharedRecord};
 use capstan_node_engine::engine::outbox::{Outbox, ReplyConditions};
 use capstan_node_engine::engine::{Engine, awake, flush};
 use capstan_node_engine::standby::source::{self, SourceError};
 use capstan_node_resp::{Error, Reply, Resp};
+use capstan_node_store::slot_set::SlotSet;
+use capstan_proto::pairing::read_slots;
 use capstan_proto::rpc::v1;
 use prost::Message;
 use std::convert::Infallible;
@@ -89,6 +91,10 @@ impl Connection {
             self.send_now(|out| out.error(&Error::err(why))).await?;
             return Err(End::Closed);
         };
+        {
+            let mut record = record.lock();
+            (record.wanted, record.followed) = (slot_set(&request.wanted), slot_set(&request.followed));
+        }
         client.note_feed();
         let (engine, stream, outbox) = (core.engine.clone(), self.stream.clone(), self.outbox.clone());
         let (reader, clock_ms) = (ClockReader { engine, stream, outbox, client }, AtomicU64::new(0));
@@ -164,11 +170,20 @@ fn encode_as_bulk(update: &v1::LinkUpdate) -> Vec<u8> {
     bytes
 }
 
+/// Returns the slots in `runs`, or none if they are invalid. The link then ends with an error.
+fn slot_set(runs: &[v1::SlotRun]) -> SlotSet {
+    SlotSet::of(&read_slots(runs).unwrap_or_default())
+}
+
 fn note_update(record: &SharedRecord, update: &v1::LinkUpdate) {
-    let joined = update.commit.iter().flat_map(|commit| &commit.joined);
-    let status = &mut record.lock().status;
+    let LinkRecord { status, followed, .. } = &mut *record.lock();
     status.bytes += update.encoded_len() as u64;
-    status.copied_slots += joined.map(|run| u64::from(run.last - run.first) + 1).sum::<u64>();
+    if let Some(commit) = update.commit.as_ref().filter(|it| !(it.left.is_empty() && it.joined.is_empty())) {
+        let joined = slot_set(&commit.joined);
+        status.copied_slots += u64::from(joined.count());
+        followed.remove_all(&slot_set(&commit.left));
+        followed.add_all(&joined);
+    }
     if !std::mem::replace(&mut status.is_up, true) {
         tracing::info!(standby = %status.peer, "a standby follows this node");
     }

@@ -37,7 +37,7 @@ pub(super) struct Report {
     complete_before: Option<String>,
     pub(super) ranges: Vec<Range>,
     pub(super) links: Vec<Link>,
-    /// On a source: the shards whose primary has answered, and serves no link.
+    /// On a source: the shards whose primary has answered, and serves no link for some or all of its slots.
     pub(super) shards_without_link: Vec<u32>,
     /// On a standby: the primaries that own slots, have answered, and have opened no link.
     #[serde(skip)]
@@ -151,7 +151,8 @@ impl Report {
             self.add_trouble(view, shard.primary, &answer.trouble);
         }
         let has_slots = !view.topology.runs_of(shard.id).is_empty();
-        if pairing.role.is_source() && has_slots && !answer.links.iter().any(|link| link.is_up) {
+        let lacks_link = answer.lacks_link || !answer.links.iter().any(|link| link.is_up);
+        if pairing.role.is_source() && has_slots && lacks_link {
             self.shards_without_link.push(shard.number);
         }
         if pairing.role == PairRole::Standby && has_slots && answer.links.is_empty() {
@@ -189,7 +190,7 @@ impl Report {
         }
         let numbers = Vec::from_iter(self.shards_without_link.iter().map(u32::to_string));
         let shards = if numbers.len() == 1 { "shard" } else { "shards" };
-        (!numbers.is_empty()).then(|| format!("the standby has no link to {shards} {}", numbers.join(", ")))
+        (!numbers.is_empty()).then(|| format!("the standby lacks a link to {shards} {}", numbers.join(", ")))
     }
 
     /// Says what a forced promotion of this standby would lose.

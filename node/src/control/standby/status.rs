@@ -4,7 +4,7 @@ use crate::control::Control;
 use capstan_node_engine::standby::{Bookmark, Follower};
 use capstan_node_store::slot_set::SlotSet;
 use capstan_proto::ids::ShardId;
-use capstan_proto::pairing::write_slots;
+use capstan_proto::pairing::{PairRole, write_slots};
 use capstan_proto::rpc::v1;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -22,6 +22,10 @@ pub(crate) struct LinkRecord {
     pub(crate) status: v1::LinkStatus,
     /// The standby has every write from before this time on this node's clock. So the lag of a silent link grows.
     pub(crate) as_of_ms: Option<u64>,
+    /// On a source, the slots that the standby's end of the link owns.
+    pub(crate) wanted: SlotSet,
+    /// On a source, the slots whose changes the link relays.
+    pub(crate) followed: SlotSet,
 }
 
 /// A link's record. [`LinkRecords::statuses`] lists the link for as long as its task holds a clone.
@@ -58,13 +62,13 @@ impl LinkRecords {
         if served.len() >= SERVED_LINKS_MAX {
             return None;
         }
-        let record = Arc::new(Mutex::new(LinkRecord { status, as_of_ms: None }));
+        let record = Arc::new(Mutex::new(LinkRecord { status, ..Default::default() }));
         served.push(Arc::downgrade(&record));
         Some(record)
     }
 
     /// Returns the state of each link, in either direction.
-    pub(crate) fn statuses(&self, now_ms: u64) -> Vec<v1::LinkStatus> {
+    fn statuses(&self, now_ms: u64) -> Vec<v1::LinkStatus> {
         let mut records = Vec::from_iter(self.served.lock().iter().filter_map(Weak::upgrade));
         records.extend(self.opened.lock().values().filter(|record| Arc::strong_count(record) > 1).cloned());
         let status = |record: &SharedRecord| {
@@ -75,6 +79,35 @@ impl LinkRecords {
         statuses.sort_by_key(|status| status.source_shard);
         statuses
     }
+
+    /// Returns whether each of `slots` is in the `part` of some served link that is up.
+    fn cover(&self, slots: &SlotSet, part: fn(&LinkRecord) -> &SlotSet) -> bool {
+        let mut uncovered = slots.clone();
+        for record in Vec::from_iter(self.served.lock().iter().filter_map(Weak::upgrade)) {
+            let record = record.lock();
+            if record.status.is_up {
+                uncovered.remove_all(part(&record));
+            }
+        }
+        uncovered.is_empty()
+    }
+}
+
+/// Returns the slots for which this node should serve links: those of its shard, if it is a primary of a source.
+fn slots_to_serve(core: &Control) -> SlotSet {
+    let view = core.engine.view();
+    let shard =
+        view.shard().filter(|shard| view.leads(shard) && view.pair_role().is_some_and(PairRole::is_source));
+    shard.map(|shard| view.topology().slot_set_of(shard.id)).unwrap_or_default()
+}
+
+/// Returns the state of each of this node's links. A source knows no lag while some of its slots are not followed.
+pub(crate) fn links(core: &Control) -> Vec<v1::LinkStatus> {
+    let mut statuses = core.standby.links.statuses(core.engine.wall_time().0);
+    if !core.standby.links.cover(&slots_to_serve(core), |record| &record.followed) {
+        statuses.iter_mut().for_each(|status| status.lag_ms = None);
+    }
+    statuses
 }
 
 /// Answers `StandbyQuestion`. It locks lanes, so it must run on a worker thread.
@@ -92,7 +125,8 @@ pub(crate) async fn answer(core: &Control) -> v1::StandbyAnswer {
         keys: engine.lanes.by_database().iter().map(|database| database.keys).sum(),
         maxmemory: engine.memory.limit().unwrap_or(0) as u64,
         slots,
-        links: core.standby.links.statuses(now_ms),
+        links: links(core),
+        lacks_link: !core.standby.links.cover(&slots_to_serve(core), |record| &record.wanted),
         trouble: troubles.join("; "),
         peer_pairing: core.standby.peer().and_then(|peer| peer.pairing.clone()),
     }
@@ -130,7 +164,7 @@ mod tests {
     fn counters_outlive_a_link_and_its_lag_grows_in_silence() {
         let (records, source) = (LinkRecords::default(), ShardId([1; 20]));
         let status = v1::LinkStatus { bytes: 9, ..Default::default() };
-        *records.opened_to(source).lock() = LinkRecord { status, as_of_ms: Some(100) };
+        *records.opened_to(source).lock() = LinkRecord { status, as_of_ms: Some(100), ..Default::default() };
         assert!(records.statuses(0).is_empty());
         let _link = records.opened_to(source);
         let shown = [50, 130, 900].map(|now_ms| records.statuses(now_ms).remove(0));

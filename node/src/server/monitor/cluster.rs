@@ -70,7 +70,7 @@ pub(super) fn standby(page: &mut Page, core: &NodeCore, facts: Option<StandbyFac
     let samples = roles.map(|role| ([role.name().to_owned()], facts.is_some_and(|facts| facts.role == role)));
     let help = "1 for the role of this node's cluster in its pair; all are 0 if it is not paired";
     page.gauges("capstan_standby_role", help, ["role"], samples);
-    let mut links = core.control.standby.links.statuses(core.engine.wall_time().0);
+    let mut links = crate::control::standby::status::links(&core.control);
     links.retain(|link| link.is_up);
     page.gauge(
         "capstan_standby_links",
