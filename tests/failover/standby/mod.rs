@@ -7,6 +7,7 @@ mod following;
 mod interruptions;
 mod losses;
 mod lost_writes;
+mod other_features;
 mod pair;
 mod plain;
 mod pushes;

@@ -1,0 +1,138 @@
+//! A standby together with dumps, searches, transactions, blocked readers and restricted users.
+
+use super::interruptions::SMALL_BACKLOG;
+use super::pair::{NEW_COPY, Pair, Size};
+use super::{assert_contains, reply, run_all};
+use crate::talk::{Talk, key_in};
+use crate::wired::Links;
+use capstan_proto::slot::SLOTS;
+use capstan_tests::wait::until;
+use rustix::process::Signal;
+
+const ONE_NODE: Size = Size::without_replicas(1);
+
+fn followed(links: Links, flags: &[&str]) -> Pair {
+    let mut pair = Pair::start(ONE_NODE, ONE_NODE, links, flags);
+    pair.follow();
+    pair
+}
+
+#[test]
+#[ignore = "slow"]
+fn former_source_that_restarts_from_its_dump_repeats_no_write() {
+    let mut pair = followed(Links::Direct, &["--appendonly=no", "--save=3600 1"]);
+    run_all(pair.source.ports[0], ["RPUSH jobs a b c"]);
+    pair.switch_over();
+    let (source, standby) = (pair.source.ports[0], pair.standby.ports[0]);
+    run_all(source, ["LPOP jobs", "RPUSH jobs d"]);
+    pair.catch_up();
+
+    pair.standby.fleet.take_node(standby).stop(Signal::TERM);
+    pair.standby.start_node(standby);
+    pair.standby.wait_until_ready();
+    pair.catch_up();
+    assert_eq!(Talk::to(standby).ask("LRANGE jobs 0 -1"), "*3 b c d");
+}
+
+#[test]
+#[ignore = "slow"]
+fn dropindex_with_dd_ends_when_the_source_is_demoted() {
+    let mut pair = Pair::start(Size::without_replicas(2), ONE_NODE, Links::Direct, &[]);
+    pair.follow();
+    let [first, second] = [0, 1].map(|index| pair.source.ports[index]);
+    let [deleted, kept] = [0, SLOTS - 1].map(key_in);
+    run_all(first, ["FT.CREATE docs SCHEMA title TEXT".to_owned(), format!("HSET {deleted} title old")]);
+    // The command keeps retrying the paused shard.
+    run_all(second, [format!("HSET {kept} title old"), "CLIENT PAUSE 600000 WRITE".to_owned()]);
+    let mut client = Talk::to(first);
+    client.say("FT.DROPINDEX docs DD");
+    until("the command has begun", || reply(first, &format!("EXISTS {deleted}")) == ":0");
+
+    pair.switch_over();
+    run_all(second, ["CLIENT UNPAUSE"]);
+    run_all(pair.source.ports[0], [format!("HSET {kept} title new")]);
+    pair.switch_over();
+    pair.assert_equal("switchover back");
+    assert_eq!(reply(second, &format!("HGET {kept} title")), "new");
+}
+
+#[test]
+#[ignore = "slow"]
+fn promoted_standby_has_no_part_of_a_transaction_with_a_flush() {
+    const STOP_MARK: &str = "the-link-stops-here";
+    let mut pair = followed(Links::Relayed, &["--plain"]);
+    let (source, standby) = (pair.source.ports[0], pair.standby.ports[0]);
+    run_all(source, ["SET price old"]);
+    pair.catch_up();
+
+    // The first value fills a step of the link. One of the repeated marks is whole, wherever the stream is divided.
+    pair.cuts.stop_before(STOP_MARK.as_bytes());
+    let (large, marked) =
+        (format!("SET large {}", "v".repeat(1 << 20)), format!("SET price {}", STOP_MARK.repeat(3)));
+    run_all(source, ["MULTI", "SET price interim", &large, "FLUSHDB", &marked, "EXEC"]);
+    until("the link has stopped", || pair.cuts.has_stopped());
+    pair.source.fleet.take_node(source).stop(Signal::INT);
+    pair.standby.run("standby promote --force --yes");
+    assert_eq!([reply(standby, "GET price"), reply(standby, "DBSIZE")], ["old", ":1"]);
+}
+
+#[test]
+#[ignore = "slow"]
+fn blocked_reader_gets_an_entry_that_arrives_in_a_new_copy() {
+    let pair = followed(Links::Relayed, &["--plain", "--appendonly=no", SMALL_BACKLOG]);
+    let (source, standby) = (pair.source.ports[0], pair.standby.ports[0]);
+    let mut reader = Talk::to(standby);
+    reader.say("XREAD BLOCK 0 STREAMS events 0");
+    until("the reader is blocked", || reply(standby, "INFO clients").contains("blocked_clients:1"));
+
+    pair.cut_until_links_end();
+    run_all(source, ["XADD events 1-1 name entry"]);
+    run_all(source, (0..200).map(|number| format!("SET key:{number} {}", "v".repeat(10_000))));
+    pair.cuts.mend();
+    assert_contains(&reader.hear(), "1-1");
+    assert!(pair.source.has_logged(NEW_COPY));
+}
+
+#[test]
+#[ignore = "slow"]
+fn user_who_is_limited_to_some_keys_cannot_use_standby() {
+    let pair = followed(Links::Direct, &[]);
+    let source = pair.source.ports[0];
+    for (name, patterns, is_refused) in [
+        ("shop", "~cart:*", true),
+        ("selector", "(~cart:*)", true),
+        ("link", "resetkeys", false),
+        ("reader", "%R~*", false),
+    ] {
+        run_all(source, [format!("ACL SETUSER {name} on nopass +standby {patterns}")]);
+        let mut client = Talk::to(source);
+        assert_eq!(client.ask(&format!("AUTH {name} any")), "+OK");
+        for subcommand in ["CALL", "LINK"] {
+            let reply = client.ask(&format!("STANDBY {subcommand} ~"));
+            assert_contains(&reply, if is_refused { "-NOPERM" } else { "cannot be read" });
+        }
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn source_knows_no_lag_while_some_of_its_slots_are_not_followed() {
+    let size = Size::without_replicas(2);
+    let mut pair = Pair::start(size, Size::without_replicas(3), Links::Direct, &[]);
+    pair.follow();
+    let has_lag = |pair: &Pair| pair.source.status()["lag_ms"].is_u64();
+    until("the source knows the lag", || has_lag(&pair));
+
+    let (from, to) = (pair.source.ports[0], pair.source.ports[1]);
+    run_all(from, [format!("SET {} value", key_in(7))]);
+    run_all(to, [format!("CLUSTER SETSLOT 7 IMPORTING {}", reply(from, "CLUSTER MYID"))]);
+    run_all(from, [format!("CLUSTER SETSLOT 7 MIGRATING {}", reply(to, "CLUSTER MYID"))]);
+    until("an open slot makes the lag unknown", || !has_lag(&pair));
+    pair.source.retry("repair --yes");
+    until("the source knows the lag again", || has_lag(&pair));
+
+    // Both shards of the source keep a link to another shard of the standby.
+    pair.standby.fleet.take_node(pair.standby.ports[1]).stop(Signal::INT);
+    pair.source.wait_for_finding("standby-absent");
+    assert!(!has_lag(&pair));
+}
