@@ -69,7 +69,16 @@ pub(crate) async fn run(incarnation: Arc<IncarnationContext>, mut states: watch:
     let mut installer =
         Installer { incarnation: Arc::clone(&incarnation), receiver: None, log: None, local_view: None };
     let mut loaded_of = incarnation.core.services.disk.shard_at_start();
-    while states.changed().await.is_ok() {
+    let mut supersessions = incarnation.core.standby.supersessions();
+    loop {
+        // A superseded source applies its state once more, because the next one may never come.
+        tokio::select! {
+            biased;
+            changed = states.changed() => if changed.is_err() {
+                return;
+            },
+            Ok(()) = supersessions.changed(), if installer.local_view.is_some() => {}
+        }
         let topology = super::settings::next_state(&incarnation, &mut states).await;
         // Drop the data loaded from disk if the node left that shard while it was down. Do not decide that
         // from a state that does not list this incarnation yet, because it may be older than the data.
@@ -304,6 +313,7 @@ impl Installer {
         let (incarnation, now) = (Some(context.id), core.engine.wall_time());
         let shown = core.engine.view_snapshot();
         let view = shown.next(Arc::clone(topology), context.node, incarnation, ViewSource::Live, now);
+        let view = view.fenced_if(core.standby.is_superseded(topology.pairing.as_deref()));
         core.engine.log.set_successors(role::successors(topology, context.node));
         core.engine.log.follow_lag(LagParams::of(topology, context.node));
         core.engine

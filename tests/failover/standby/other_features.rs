@@ -3,11 +3,15 @@
 use super::interruptions::SMALL_BACKLOG;
 use super::pair::{NEW_COPY, Pair, Size};
 use super::{assert_contains, reply, run_all};
+use crate::cluster::ClusterAdmin;
 use crate::talk::{Talk, key_in};
 use crate::wired::Links;
 use capstan_proto::slot::SLOTS;
+use capstan_tests::ports::local;
 use capstan_tests::wait::until;
+use capstan_tests::wire::tell;
 use rustix::process::Signal;
+use serde_json::json;
 
 const ONE_NODE: Size = Size::without_replicas(1);
 
@@ -135,4 +139,21 @@ fn source_knows_no_lag_while_some_of_its_slots_are_not_followed() {
     pair.standby.fleet.take_node(pair.standby.ports[1]).stop(Signal::INT);
     pair.source.wait_for_finding("standby-absent");
     assert!(!has_lag(&pair));
+}
+
+#[test]
+#[ignore = "slow"]
+fn old_source_without_its_meta_group_refuses_writes_once_it_hears_of_a_promotion() {
+    let mut pair = Pair::start(Size { shards: 1, replicas: 1 }, ONE_NODE, Links::Direct, &[]);
+    pair.follow();
+    let source = pair.source.shard(1).primary;
+    until("the source has witnesses", || {
+        pair.source.json(&["status"])["shards_without_witnesses"] == json!([])
+    });
+    run_all(source, ["SET key old"]);
+    pair.source.fleet.kill_meta(1);
+    pair.standby.run("standby promote --force --yes");
+    let reply_to = |line| tell(local(source), line).unwrap_or_default();
+    until("the old source refuses writes", || reply_to("SET key old").starts_with("-READONLY"));
+    until("the old source serves reads", || reply_to("GET key") == "old");
 }

@@ -96,8 +96,8 @@ impl LocalView {
         settings.retain(|name, _| {
             !PACING_SETTINGS.contains(&name.as_str()) && !BACKUP_SETTINGS.contains(&name.as_str())
         });
-        let pairing = topology.pairing.as_ref().map(|pairing| LocalPairing {
-            role: pairing.role,
+        let pairing = topology.pairing.as_ref().zip(view.pair_role()).map(|(pairing, role)| LocalPairing {
+            role,
             generation: pairing.generation,
             attempt: pairing.attempt,
             uncopied: pairing.uncopied.clone(),

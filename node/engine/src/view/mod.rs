@@ -65,6 +65,8 @@ pub struct View {
     failed: FailedShards,
     coverage: Coverage,
     offsets: Offsets,
+    /// Whether the node has heard of the standby's promotion, which `topology` does not show yet.
+    is_superseded: bool,
     cached: Cached,
 }
 
@@ -108,7 +110,18 @@ impl View {
         let own = incarnation.and_then(|incarnation| lease::PrimaryRole::of(&topology, me, incarnation));
         let coverage = failed.coverage(shown_runs(&topology, me), own.map(|primary_role| primary_role.shard));
         let (offsets, cached) = (Arc::clone(&self.offsets), Cached::default());
-        Self { topology, me, incarnation, source, installed, failed, coverage, offsets, cached }
+        Self {
+            topology,
+            me,
+            incarnation,
+            source,
+            installed,
+            failed,
+            coverage,
+            offsets,
+            is_superseded: false,
+            cached,
+        }
     }
 
     /// Creates the view of a standalone node: one shard with one node that owns all slots.
@@ -155,6 +168,7 @@ impl View {
     pub fn unknown(me: NodeId, installed: UnixMs) -> Self {
         let (topology, failed, coverage, offsets, cached) = Default::default();
         Self {
+            is_superseded: false,
             topology,
             me,
             incarnation: None,

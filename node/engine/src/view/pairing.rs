@@ -7,10 +7,20 @@ use capstan_proto::slot::Slot;
 use capstan_proto::topology::SlotRun;
 
 impl View {
+    /// Returns this view, in which the cluster counts as fenced if it `is_superseded` by its promoted standby. Its meta
+    /// group may be unable to commit the fence.
+    #[must_use]
+    pub fn fenced_if(self, is_superseded: bool) -> Self {
+        Self { is_superseded, ..self }
+    }
+
     /// Returns the role of this node's cluster in its pair, or `None` if it is not paired.
     #[must_use]
     pub fn pair_role(&self) -> Option<PairRole> {
-        self.topology.pairing.as_ref().map(|pairing| pairing.role)
+        self.topology
+            .pairing
+            .as_ref()
+            .map(|pairing| if self.is_superseded { PairRole::Fenced } else { pairing.role })
     }
 
     /// Returns whether the pairing keeps clients, expiry and eviction from changing keys. That holds for a standby,

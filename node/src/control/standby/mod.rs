@@ -20,6 +20,7 @@ pub(crate) mod questions;
 pub(crate) mod status;
 pub(crate) mod summary;
 
+use capstan_proto::pairing::{PairGeneration, Pairing};
 use capstan_proto::rpc::v1;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -45,6 +46,8 @@ pub(crate) enum Part {
 #[derive(Debug, Default)]
 pub(crate) struct State {
     peer: watch::Sender<Option<Arc<v1::ClusterSummary>>>,
+    /// The generation in which this cluster is the source, if the other one has become the source of a later one.
+    superseded: watch::Sender<Option<PairGeneration>>,
     troubles: Mutex<BTreeMap<Part, String>>,
     digest: summary::DigestCache,
     pub(crate) links: status::LinkRecords,
@@ -63,6 +66,29 @@ impl State {
     /// Records the newest summary of the other cluster. The links follow it at once.
     pub(crate) fn set_peer(&self, summary: v1::ClusterSummary) {
         self.peer.send_replace(Some(Arc::new(summary)));
+    }
+
+    /// Records that the other cluster is the source in a later generation than that of the source `own`.
+    fn supersede(&self, own: &Pairing) {
+        if self.superseded.send_if_modified(|known| known.replace(own.generation) != Some(own.generation)) {
+            tracing::info!("the other cluster has become the source: this node refuses writes");
+        }
+    }
+
+    /// Returns whether a cluster with the pairing `own` must refuse writes, although it has not committed its fence.
+    /// Once it has another pairing, what was recorded is forgotten.
+    pub(crate) fn is_superseded(&self, own: Option<&Pairing>) -> bool {
+        let generation = own.filter(|own| own.role.is_source()).map(|own| own.generation);
+        self.superseded.send_if_modified(|known| {
+            known.take_if(|known| Some(*known) != generation);
+            false
+        });
+        self.superseded.borrow().is_some()
+    }
+
+    /// Returns a receiver that is notified when [`Self::is_superseded`] begins to hold.
+    pub(crate) fn supersessions(&self) -> watch::Receiver<Option<PairGeneration>> {
+        self.superseded.subscribe()
     }
 
     /// Returns the newest summary of the other cluster. It may be from an earlier pair.

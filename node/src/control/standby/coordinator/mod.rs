@@ -111,6 +111,12 @@ pub(super) async fn propose(core: &Control, own: Option<&Pairing>, change: Chang
 
 /// Records the summary of `peer` for the links and for the coordinator, unless a newer one is known.
 pub(super) fn publish(core: &Control, peer: &Peer) {
+    if let Some(own) = core.engine.topology().pairing.as_deref().filter(|own| own.role.is_source())
+        && let Some(Change::Fence(_)) =
+            peer.side_of(own).and_then(|theirs| decision::after_later_generation(own, theirs))
+    {
+        core.standby.supersede(own);
+    }
     if !core.standby.peer().is_some_and(|seen| peer.is_older_than(&seen)) {
         core.standby.set_peer(peer.summary.clone());
     }
