@@ -11,6 +11,8 @@ use crate::control::standby::SILENCE_TIMEOUT;
 use crate::control::standby::clock_line::ClockLine;
 use crate::control::standby::dial::LOST_DATA_CODE;
 use crate::control::standby::status::{LinkRecord, SERVED_LINKS_MAX, SharedRecord};
+use crate::control::standby::summary;
+use bytes::Bytes;
 use capstan_node_engine::engine::outbox::{Outbox, ReplyConditions};
 use capstan_node_engine::engine::{Engine, awake, flush};
 use capstan_node_engine::standby::source::{self, SourceError};
@@ -129,8 +131,16 @@ impl Connection {
         let (sender, mut updates) = mpsc::channel::<v1::LinkUpdate>(QUEUED_UPDATES_MAX);
         // The sender is dropped with this future, which ends `sending`.
         let serving = async move { Ok::<_, End>(source::serve(&standby, request, clock_ms, &sender).await) };
+        let control = Arc::clone(&self.core.control);
         let sending = async {
-            while let Some(update) = updates.recv().await {
+            let mut sent_digest = Bytes::new();
+            while let Some(mut update) = updates.recv().await {
+                if let Some(commit) = &mut update.commit {
+                    let digest = summary::own_digest(&control).await.ok_or(End::Closed)?;
+                    if digest != sent_digest {
+                        (commit.definitions_digest, sent_digest) = (digest.clone(), digest);
+                    }
+                }
                 note_update(record, &update);
                 self.send_bytes_now(encode_as_bulk(&update)).await?;
             }

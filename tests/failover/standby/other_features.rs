@@ -148,7 +148,7 @@ fn old_source_without_its_meta_group_refuses_writes_once_it_hears_of_a_promotion
     pair.follow();
     let source = pair.source.shard(1).primary;
     until("the source has witnesses", || {
-        pair.source.json(&["status"])["shards_without_witnesses"] == json!([])
+        pair.source.json(&["status"]).is_some_and(|status| status["shards_without_witnesses"] == json!([]))
     });
     run_all(source, ["SET key old"]);
     pair.source.fleet.kill_meta(1);
@@ -156,4 +156,26 @@ fn old_source_without_its_meta_group_refuses_writes_once_it_hears_of_a_promotion
     let reply_to = |line| tell(local(source), line).unwrap_or_default();
     until("the old source refuses writes", || reply_to("SET key old").starts_with("-READONLY"));
     until("the old source serves reads", || reply_to("GET key") == "old");
+}
+
+#[test]
+#[ignore = "slow"]
+fn reported_time_covers_users_and_functions() {
+    let pair = followed(Links::Direct, &[]);
+    let (source, standby) = (pair.source.ports[0], pair.standby.ports[0]);
+    // The summaries are a second apart, so a time that ignored the definitions would pass them in most rounds.
+    for name in ["first", "second", "third"] {
+        let library =
+            format!("#!lua name={name}\nredis.register_function('{name}', function() return 1 end)");
+        let loaded = Talk::to(source).0.call(&["FUNCTION", "LOAD", &library]).expect("a reply");
+        assert_eq!(loaded.error(), None);
+        run_all(source, [format!("ACL SETUSER {name} on nopass")]);
+        pair.catch_up();
+        assert_contains(&reply(standby, "FUNCTION LIST"), name);
+        assert_contains(&reply(standby, "ACL USERS"), name);
+
+        run_all(source, [format!("ACL DELUSER {name}")]);
+        pair.catch_up();
+        assert!(!reply(standby, "ACL USERS").contains(name));
+    }
 }

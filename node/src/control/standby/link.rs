@@ -5,11 +5,13 @@
 //! An error reply ends the link. After the first reply the standby sends only clock lines.
 
 use super::clock_line::ClockLine;
+use super::coordinator::mirror;
 use super::dial::{Failure, PeerConnection, PeerError, Replies};
 use super::lineage::{self, LineageError};
 use super::status::SharedRecord;
 use crate::control::Control;
 use crate::control::backoff::jittered;
+use bytes::Bytes;
 use capstan_node_engine::standby::{FollowError, Follower, Link, UPDATE_BYTES_MAX};
 use capstan_proto::env::Stream;
 use capstan_proto::ids::ShardId;
@@ -33,7 +35,7 @@ const OPERATOR_DELAY: Duration = Duration::from_secs(5);
 /// After this time, a link that cannot apply its first message no longer shows why the previous link has ended.
 const WAITING_NOTICE_DELAY: Duration = Duration::from_secs(2);
 /// The largest commit: four lists of up to 16,384 ranges of slots, at 8 bytes each, a descent at 40 bytes for each
-/// state, and a few numbers.
+/// state, a digest and a few numbers.
 const COMMIT_BYTES_MAX: usize = 4 * 16_384 * 8 + EARLIER_STATES_MAX * 40 + 1024;
 
 /// The primary of one of the source's shards.
@@ -161,13 +163,18 @@ impl LinkTask {
     }
 
     async fn receive(&self, link: &mut Link, mut replies: Replies) -> Result<Infallible, LinkError> {
-        let mut source_state = SourceState::Unknown;
+        let (mut source_state, mut digest) = (SourceState::Unknown, Bytes::new());
         loop {
             let message = replies.next(UPDATE_BYTES_MAX + COMMIT_BYTES_MAX).await?;
             let (bytes, copied_before) = (message.len() as u64, link.copied_slots());
-            let update = v1::LinkUpdate::decode(message).map_err(|_| replies.error(Failure::Garbled))?;
-            if let Some(commit) = &update.commit {
+            let mut update = v1::LinkUpdate::decode(message).map_err(|_| replies.error(Failure::Garbled))?;
+            if let Some(commit) = &mut update.commit {
                 source_state = self.check_source(source_state, link, commit).await?;
+                if !commit.definitions_digest.is_empty() {
+                    // A copy, so that the message's buffer is freed.
+                    digest = Bytes::copy_from_slice(&commit.definitions_digest);
+                }
+                commit.as_of_ms = mirror::limit_time(&self.core, commit.as_of_ms, &digest).await;
             }
             tokio::select! {
                 biased;
@@ -277,6 +284,7 @@ mod tests {
             joined: runs,
             as_of_ms: u64::MAX,
             final_attempt: u64::MAX,
+            definitions_digest: Bytes::from(vec![0; 32]),
         };
         let half = bytes::Bytes::from(vec![0; UPDATE_BYTES_MAX / 2]);
         let update =

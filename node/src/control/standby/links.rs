@@ -19,6 +19,7 @@ use capstan_proto::rpc::v1::{self, pairing_change::Change};
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -155,6 +156,8 @@ impl<'a> Supervisor<'a> {
         if !follower.is_current() {
             return None;
         }
+        // The time may be from another source.
+        core.standby.mirrored_as_of_ms.store(0, Relaxed);
         Some(Self { incarnation, core, follower, generation, shard, epoch })
     }
 

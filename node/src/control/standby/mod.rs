@@ -25,6 +25,7 @@ use capstan_proto::rpc::v1;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 use tokio::sync::watch;
 
@@ -50,6 +51,9 @@ pub(crate) struct State {
     superseded: watch::Sender<Option<PairGeneration>>,
     troubles: Mutex<BTreeMap<Part, String>>,
     digest: summary::DigestCache,
+    mirrored: watch::Sender<coordinator::mirror::Progress>,
+    /// This node has seen the definitions mirrored as the source had them at this Unix time, or later. 0 if it has not.
+    mirrored_as_of_ms: AtomicU64,
     pub(crate) links: status::LinkRecords,
 }
 

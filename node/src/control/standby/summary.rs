@@ -44,6 +44,12 @@ pub(super) async fn digest_of(core: &Control, definitions: Definitions) -> Optio
     Some(digest)
 }
 
+/// Returns the digest of the definitions in this node's newest cluster state, or `None` if the node is stopping.
+pub(crate) async fn own_digest(core: &Control) -> Option<Bytes> {
+    let definitions = Definitions::of(&core.engine.topology());
+    digest_of(core, definitions).await
+}
+
 /// Returns whether this node calls the other cluster with TLS.
 pub(super) fn dials_with_tls(core: &Control) -> bool {
     core.engine.config.number(Key::StandbyTls) != 0

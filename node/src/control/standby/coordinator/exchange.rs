@@ -31,7 +31,7 @@ const QUIET_FAILURES_MAX: usize = 3;
 /// Exchanges summaries whenever this node is a primary of a paired cluster. Never returns.
 pub(super) async fn run(shared: &Shared) {
     let mut in_force = shared.incarnation.in_force.subscribe();
-    let mut mirrored = shared.mirrored.subscribe();
+    let mut mirrored = shared.incarnation.core.standby.mirrored.subscribe();
     let mut session: Option<Session<'_>> = None;
     loop {
         let situation = shared.situation();
@@ -60,7 +60,7 @@ pub(super) async fn run(shared: &Shared) {
 
 async fn next_action(shared: &Shared, situation: &Situation) -> Option<Action> {
     let peer = shared.peer.borrow().clone().filter(|_| situation.duty == Duty::Coordinator)?;
-    let mirror = mirror::state(shared, &situation.topology, &peer).await;
+    let mirror = mirror::state(&shared.incarnation.core, &situation.topology, peer.digest()).await;
     let keeps_lineage = situation.topology.level >= Level::ELEVENTH;
     decision::next_action(&situation.own, &peer, mirror)
         .or_else(|| decision::advance_source(&situation.own, &peer).filter(|_| keeps_lineage))

@@ -6,6 +6,7 @@ use super::decision::{self, Duty, Mirror};
 use super::definitions::Definitions;
 use super::peer::Peer;
 use super::{Shared, propose};
+use crate::control::Control;
 use crate::control::standby::{Part, lineage, summary};
 use bytes::Bytes;
 use capstan_proto::pairing::Pairing;
@@ -14,6 +15,7 @@ use capstan_proto::rpc::v1::pairing_change::Change;
 use capstan_proto::rpc::v1::peer_call::Request;
 use capstan_proto::topology::{Row, Topology};
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 const FETCH_TIMEOUT: Duration = Duration::from_secs(30);
@@ -22,28 +24,45 @@ const FETCH_PAUSE: Duration = Duration::from_millis(100);
 const RETRY_DELAY: Duration = Duration::from_secs(2);
 
 /// How far this node has come in mirroring.
-#[derive(Debug)]
-pub(super) enum Progress {
+#[derive(Debug, Default)]
+pub(crate) enum Progress {
+    #[default]
     Unknown,
     /// Proposals may be in flight, so the definitions in the cluster state may be about to change.
     Copying,
     /// Nothing was left to mirror between the definitions with these digests. The digests can differ, because
     /// a standby keeps some ACL users of its own.
-    Copied {
-        source: Bytes,
-        standby: Bytes,
-    },
+    Copied { source: Bytes, standby: Bytes },
 }
 
-/// Returns whether the definitions in `topology` mirror those whose digest is in the summary of `peer`.
-pub(super) async fn state(shared: &Shared, topology: &Topology, peer: &Peer) -> Mirror {
-    let own = summary::digest_of(&shared.incarnation.core, Definitions::of(topology)).await;
-    let is_current = own.is_some_and(|own| match &*shared.mirrored.borrow() {
+/// Returns whether the definitions in `topology` mirror those with the digest `theirs`.
+pub(super) async fn state(core: &Control, topology: &Topology, theirs: &Bytes) -> Mirror {
+    let own = summary::digest_of(core, Definitions::of(topology)).await;
+    let is_current = own.is_some_and(|own| match &*core.standby.mirrored.borrow() {
         Progress::Copying => false,
-        Progress::Copied { source, standby } if source == peer.digest() && *standby == own => true,
-        Progress::Unknown | Progress::Copied { .. } => own == *peer.digest(),
+        Progress::Copied { source, standby } if source == theirs && *standby == own => true,
+        Progress::Unknown | Progress::Copied { .. } => own == *theirs,
     });
     if is_current { Mirror::Current } else { Mirror::Behind }
+}
+
+/// Returns the time that a link may record, if the source had the definitions with the digest `theirs` at `as_of_ms`.
+///
+/// On the coordinator, that is no later than the last time at which the definitions were mirrored. Its bookmarks
+/// therefore hold back the lag and the time of the whole standby, also after a restart.
+pub(crate) async fn limit_time(core: &Control, as_of_ms: u64, theirs: &Bytes) -> u64 {
+    let view = core.engine.view_snapshot();
+    let is_coordinator =
+        view.shard().is_some_and(|shard| Duty::of(view.topology(), shard.id) == Duty::Coordinator);
+    // A source of an earlier release sends no digest.
+    if !is_coordinator || theirs.is_empty() {
+        return as_of_ms;
+    }
+    let mirrored_as_of_ms = &core.standby.mirrored_as_of_ms;
+    if state(core, view.topology(), theirs).await == Mirror::Current {
+        mirrored_as_of_ms.fetch_max(as_of_ms, Relaxed);
+    }
+    as_of_ms.min(mirrored_as_of_ms.load(Relaxed))
 }
 
 /// Mirrors the definitions whenever this node is the coordinator of a standby. Never returns.
@@ -61,14 +80,18 @@ pub(super) async fn run(shared: &Shared) {
             }
             continue;
         };
-        shared.mirrored.send_replace(Progress::Copying);
+        standby.mirrored.send_replace(Progress::Copying);
+        let began_ms = shared.incarnation.core.engine.wall_time().0;
         let (progress, failure) = match copy_definitions(shared, &own, &address).await {
             Ok(progress) => (progress, None),
             // The meta group rejects such definitions. Writes may be paused, so fetch them again soon.
             Err(_) if has_switchover_advanced(shared, &own) => (Progress::Unknown, None),
             Err(why) => (Progress::Unknown, Some(why)),
         };
-        shared.mirrored.send_replace(progress);
+        if matches!(progress, Progress::Copied { .. }) {
+            standby.mirrored_as_of_ms.fetch_max(began_ms, Relaxed);
+        }
+        standby.mirrored.send_replace(progress);
         let pause = if failure.is_some() { RETRY_DELAY } else { FETCH_PAUSE };
         let trouble =
             failure.map(|why| format!("cannot mirror the source's functions, indexes and users: {why}"));
@@ -82,7 +105,7 @@ async fn due(shared: &Shared) -> Option<(Arc<Pairing>, String)> {
     let situation = shared.situation().filter(|it| it.duty == Duty::Coordinator)?;
     let peer = shared.peer.borrow().clone().filter(|peer| is_source(&situation.own, peer))?;
     let address = shared.address.borrow().clone()?;
-    let mirror = state(shared, &situation.topology, &peer).await;
+    let mirror = state(&shared.incarnation.core, &situation.topology, peer.digest()).await;
     (mirror == Mirror::Behind).then_some((situation.own, address))
 }
 

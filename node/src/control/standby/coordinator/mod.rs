@@ -12,7 +12,7 @@ pub(super) mod caller;
 pub(super) mod decision;
 pub(super) mod definitions;
 mod exchange;
-mod mirror;
+pub(super) mod mirror;
 pub(super) mod peer;
 #[cfg(test)]
 pub(super) mod tests;
@@ -41,7 +41,6 @@ struct Shared {
     peer: watch::Sender<Option<Arc<Peer>>>,
     /// The address of the other cluster's node that has most recently answered with a summary that was not stale.
     address: watch::Sender<Option<String>>,
-    mirrored: watch::Sender<mirror::Progress>,
 }
 
 /// The cluster state as a primary of a paired cluster sees it.
@@ -63,12 +62,8 @@ impl Shared {
 
 /// Does this node's part whenever it is a primary of a paired cluster. Never returns.
 pub(crate) async fn run(incarnation: Arc<IncarnationContext>) {
-    let shared = Shared {
-        incarnation,
-        peer: watch::Sender::new(None),
-        address: watch::Sender::new(None),
-        mirrored: watch::Sender::new(mirror::Progress::Unknown),
-    };
+    let shared = Shared { incarnation, peer: watch::Sender::new(None), address: watch::Sender::new(None) };
+    shared.incarnation.core.standby.mirrored.send_replace(mirror::Progress::Unknown);
     tokio::join!(exchange::run(&shared), mirror::run(&shared), abort_overdue_switchovers(&shared));
 }
 
