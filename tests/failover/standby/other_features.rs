@@ -179,3 +179,45 @@ fn reported_time_covers_users_and_functions() {
         assert!(!reply(standby, "ACL USERS").contains(name));
     }
 }
+
+#[test]
+#[ignore = "slow"]
+fn switchover_checks_the_memory_settings_and_calls_of_every_node() {
+    let size = Size { shards: 1, replicas: 1 };
+    let mut pair = Pair::start(size, size, Links::Direct, &["--maxmemory-policy=allkeys-lru"]);
+    let source = pair.source.shard(1);
+    run_all(source.primary, (0..40).map(|number| format!("SET key:{number} {}", "v".repeat(100_000))));
+    pair.follow();
+    let replica = pair.standby.shard(1).replicas[0];
+    until("the replica has the keys", || reply(replica, "DBSIZE") == ":40");
+
+    run_all(replica, ["CONFIG SET maxmemory 3900000"]);
+    let refusal = format!("node {} holds", local(replica));
+    until("the switchover is refused", || {
+        pair.standby.attempt("standby switchover --yes --timeout 2").1.contains(&refusal)
+    });
+    assert_contains(&pair.standby.run("standby promote --force --dry-run"), &format!("warning: {refusal}"));
+
+    run_all(replica, ["CONFIG SET maxmemory 0 appendfsync no"]);
+    run_all(source.replicas[0], ["CONFIG SET standby-tls yes"]);
+    let said = pair.standby.run("standby switchover --dry-run --timeout 60");
+    assert_contains(
+        &said,
+        "warning: appendfsync is everysec or no in this cluster, but everysec in the source",
+    );
+    assert_contains(&said, &format!("warning: the source's node {} cannot call", local(source.replicas[0])));
+    pair.switch_over();
+    assert_eq!(reply(pair.source.shard(1).primary, "DBSIZE"), ":40");
+}
+
+#[test]
+#[ignore = "slow"]
+fn switchover_is_refused_while_a_restore_at_the_source_is_unfinished() {
+    let mut pair = followed(Links::Direct, &[]);
+    // An interrupted restore leaves this setting.
+    pair.source.run("settings set unfinished-restore 1");
+    pair.standby.assert_refuses("standby switchover --yes --timeout 5", "has not finished");
+    pair.source.run("backup accept-partial");
+    until("the standby has heard that", || pair.standby.attempt("standby switchover --dry-run").0 == 0);
+    pair.switch_over();
+}

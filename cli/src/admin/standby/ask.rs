@@ -1,5 +1,6 @@
 //! Asks this cluster's nodes about the pair, and makes them call the other cluster.
 
+use super::concerns::Concerns;
 use super::report::{Answers, Report};
 use crate::admin::client::{Inspector, NoAnswer};
 use crate::admin::view::View;
@@ -20,6 +21,7 @@ pub(super) struct Peer {
     pub(super) pairing: Option<Pairing>,
     pub(super) descent: Option<Descent>,
     pub(super) slot_bytes: Vec<v1::SlotBytes>,
+    pub(super) nodes: Vec<v1::PeerNode>,
     /// Why the request has failed although the cluster has answered. Empty if it has succeeded.
     pub(super) failure: String,
 }
@@ -33,7 +35,7 @@ impl Peer {
         let pairing = pairing.transpose().map_err(|bad| cannot_call(caller, &bad.to_string()))?;
         let descent =
             Descent::read(summary.descent.as_ref()).map_err(|bad| cannot_call(caller, &bad.to_string()))?;
-        Ok(Self { summary, pairing, descent, slot_bytes: answer.slot_bytes, failure })
+        Ok(Self { summary, pairing, descent, slot_bytes: answer.slot_bytes, nodes: answer.nodes, failure })
     }
 
     /// Returns the other cluster's pairing if it belongs to the same pair as `own`.
@@ -48,6 +50,39 @@ pub(super) fn cannot_call(caller: &str, why: &str) -> String {
 
 pub(super) fn primaries(view: &View) -> Vec<NodeId> {
     view.shards().into_iter().map(|shard| shard.primary).collect()
+}
+
+/// Returns the members of all shards that have not failed.
+fn live_members(view: &View) -> Vec<NodeId> {
+    let members = view.topology.nodes.values().filter(|row| row.shard.is_some() && !row.is_failed());
+    members.map(|row| row.id).collect()
+}
+
+/// Checks the nodes of this standby before it becomes the source, without calling the other cluster.
+pub(super) async fn own_concerns(inspector: &Inspector, view: &View) -> Concerns {
+    Concerns::of(view, &answers(inspector, live_members(view)).await, &[], &[])
+}
+
+/// Checks the nodes of both clusters before a switchover, and makes each of them call the other cluster.
+pub(super) async fn concerns(inspector: &Inspector, view: &View) -> Result<Concerns, Ended> {
+    let (answers, calls, source) = tokio::join!(
+        answers(inspector, live_members(view)),
+        inspector.ask_each(live_members(view), v1::PeerQuestion::default()),
+        call(inspector, view, "", Some(Request::CheckNodes(true))),
+    );
+    let failure = |(node, answer): (NodeId, Result<v1::PeerAnswer, NoAnswer>)| {
+        let address = view.address(node);
+        answer
+            .map_err(|why| cannot_call(&address, &why.to_string()))
+            .and_then(|it| Peer::read(&address, it))
+            .err()
+    };
+    let mut failures = Vec::from_iter(calls.into_iter().filter_map(failure));
+    let source_nodes = source?.map(|source| source.nodes).unwrap_or_else(|why| {
+        failures.push(format!("the source's nodes cannot be checked: {why}"));
+        Vec::new()
+    });
+    Ok(Concerns::of(view, &answers, &failures, &source_nodes))
 }
 
 /// Asks each of `nodes` for its part in the pair.

@@ -6,6 +6,7 @@
 //! and login as the links.
 
 mod ask;
+mod concerns;
 mod detach;
 pub(super) mod findings;
 #[cfg(test)]

@@ -1,5 +1,6 @@
 //! `capstan standby promote`: makes a standby or a fenced cluster the source, without the other cluster.
 
+use super::concerns::Concerns;
 use super::report::Report;
 use super::{UNPAIRED, ask, commit, print_nothing_to_do, side};
 use crate::admin::client::Client;
@@ -12,7 +13,7 @@ use capstan_proto::pairing::{PairRole, Pairing};
 use capstan_proto::rpc::v1::pairing_change::Change;
 use std::time::Duration;
 
-/// How long to look for the source. A source that is gone must not delay the promotion much.
+/// How long to wait for the source, and for this cluster's replicas. A node that is gone must not delay the promotion much.
 const SOURCE_TIMEOUT: Duration = Duration::from_secs(2);
 const NEEDS_FORCE: &str = "nothing was changed: a promotion loses the writes that have not reached this cluster, \
     and cannot stop a source that it cannot reach. If the source runs, use `capstan standby switchover`, which \
@@ -42,6 +43,9 @@ pub(super) async fn run(mut client: Client, flags: &PromoteArgs, args: &StandbyA
     if is_source_reachable && own.role == PairRole::Standby && report.stop.is_none() {
         lines.print("warning: the source is reachable, so `capstan standby switchover` would lose nothing");
     }
+    let concerns = tokio::time::timeout(SOURCE_TIMEOUT, ask::own_concerns(&inspector, &view)).await;
+    let Concerns { grave, minor } = concerns.unwrap_or_default();
+    grave.iter().chain(&minor).for_each(|concern| lines.print(&format!("warning: {concern}")));
     if !steps.dry_run && !steps.yes {
         prompt::confirm(steps, STATEMENT).await?;
         // A failover may have lost a copy while the question was open.

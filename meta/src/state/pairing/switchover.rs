@@ -13,8 +13,10 @@ use crate::state::history::{WHY_MAX, clip};
 use crate::state::rejection::Rejection;
 use crate::state::{SHARDS_MAX, State};
 use capstan_proto::event::Kind;
+use capstan_proto::level::Level;
 use capstan_proto::lineage::Descent;
 use capstan_proto::pairing::{Handover, LogEnd, PairRole, Pairing};
+use capstan_proto::settings::UNFINISHED_RESTORE;
 use capstan_proto::slot::{SLOTS, SlotRange};
 use capstan_proto::slot_set::SlotSet;
 use capstan_proto::topology::Topology;
@@ -54,6 +56,9 @@ pub(super) fn demote(topology: &Topology, present: &Pairing, attempt: u64) -> Re
         }
     }
     check_slots_at_rest(topology)?;
+    if topology.level >= Level::ELEVENTH && topology.setting_number(UNFINISHED_RESTORE) > 0 {
+        return Err(refusal("a restore has not finished: see `capstan check`"));
+    }
     let pairing = Pairing { role: PairRole::Demoting, attempt, ..present.clone() };
     Ok(recorded(pairing, Kind::SwitchoverBegun, format!("began switchover {attempt}, and paused writes")))
 }

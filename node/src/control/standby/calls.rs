@@ -6,7 +6,7 @@ use super::coordinator::decision::after_later_generation;
 use super::coordinator::definitions::Definitions;
 use super::coordinator::peer::{Peer, quote};
 use super::coordinator::{propose, publish};
-use super::summary;
+use super::{node_check, summary};
 use crate::control::Control;
 use capstan_node_engine::engine::offload::Offload;
 use capstan_proto::level::Level;
@@ -24,20 +24,27 @@ const GENERATION_CHANGE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Answers a call from a node of another cluster. `is_tls` tells whether the call has come over TLS.
 pub(crate) async fn answer(core: Arc<Control>, call: v1::PeerCall, is_tls: bool) -> v1::PeerReply {
     let wants_definitions = matches!(call.request, Some(Request::Definitions(_)));
+    let wants_check = matches!(call.request, Some(Request::CheckNode(_)));
     let refused = obey(&core, call, is_tls).await.err();
+    let node = if wants_check && refused.is_none() { Some(node_check::with_call(&core).await) } else { None };
     let view = core.engine.view_snapshot();
     let summary = match summary::of(&core, &view, is_tls).await {
         Ok(summary) => Some(summary),
         Err(why) => return v1::PeerReply { refused: why.to_string(), ..Default::default() },
     };
     if !wants_definitions || refused.is_some() {
-        return v1::PeerReply { summary, refused: refused.unwrap_or_default(), definitions: Vec::new() };
+        return v1::PeerReply {
+            summary,
+            refused: refused.unwrap_or_default(),
+            definitions: Vec::new(),
+            node,
+        };
     }
     // The rows are of the same version as the summary, whose digest stands for them.
     let definitions = Definitions::of(view.topology());
     let encode = move || Vec::from_iter(definitions.rows().map(|row| v1::Row::from(&row)));
     match Offload::of(&core.engine.env).run(encode).await {
-        Some(definitions) => v1::PeerReply { summary, refused: String::new(), definitions },
+        Some(definitions) => v1::PeerReply { summary, definitions, ..Default::default() },
         None => v1::PeerReply { refused: "the node is stopping".to_owned(), ..Default::default() },
     }
 }
@@ -89,7 +96,7 @@ fn judge(topology: &Topology, caller: &Peer, request: Request) -> Result<Option<
         Request::AbortSwitchover(v1::AbortSwitchover { attempt, why }) => {
             Some(Change::AbortSwitchover(v1::AbortSwitchover { attempt, why: quote(&why) }))
         }
-        Request::Definitions(_) => None,
+        Request::Definitions(_) | Request::CheckNode(_) => None,
     };
     let Some((own, theirs)) = own.and_then(|own| Some((own, caller.side_of(own)?))) else {
         return Err("the called cluster is not paired with the caller".to_owned());

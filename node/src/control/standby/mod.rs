@@ -7,7 +7,7 @@
 //! * `links.rs` keeps the links of a standby's primary, and reports their progress to the meta group. `link.rs`
 //!   runs one link, and `clock_line.rs` defines what it sends back to the source.
 //! * `lineage.rs` keeps the links and the coordinator from following a source that was rolled back.
-//! * `status.rs` reports on all of this.
+//! * `status.rs` reports on all of this, and `node_check.rs` on the nodes before a switchover.
 
 pub(crate) mod calls;
 pub(crate) mod clock_line;
@@ -16,6 +16,7 @@ pub(crate) mod dial;
 mod lineage;
 mod link;
 pub(super) mod links;
+mod node_check;
 pub(crate) mod questions;
 pub(crate) mod status;
 pub(crate) mod summary;

@@ -3,6 +3,7 @@
 
 use super::coordinator::caller::{CALL_TIMEOUT, Caller, Reply};
 use super::coordinator::peer::{Peer, candidates, is_valid_address, quote};
+use super::node_check;
 use crate::control::Control;
 use capstan_proto::ids::GroupId;
 use capstan_proto::inspection::WORK_TIME_MAX;
@@ -34,7 +35,7 @@ pub(crate) async fn answer(core: &Arc<Control>, question: v1::PeerQuestion) -> v
 async fn ask(core: &Arc<Control>, question: v1::PeerQuestion) -> Result<v1::PeerAnswer, String> {
     let (mut caller, mut reply) = reach(core, &question.address).await?;
     let request = match question.request {
-        None | Some(Asked::Check(_)) => None,
+        None | Some(Asked::Check(_) | Asked::CheckNodes(_)) => None,
         Some(Asked::AcceptStandby(pair)) => Some(Request::AcceptStandby(pair)),
         Some(Asked::Detach(_)) => Some(Request::Detach(true)),
         Some(Asked::AbortSwitchover(attempt)) => {
@@ -50,7 +51,11 @@ async fn ask(core: &Arc<Control>, question: v1::PeerQuestion) -> Result<v1::Peer
         None if question.request == Some(Asked::Check(true)) => check_primaries(core, &reply.peer).await,
         None => Ok(Vec::new()),
     };
-    let answer = v1::PeerAnswer { summary: Some(reply.peer.summary), ..Default::default() };
+    let nodes = match question.request {
+        Some(Asked::CheckNodes(_)) => node_check::of_other_cluster(core, &reply.peer).await,
+        _ => Vec::new(),
+    };
+    let answer = v1::PeerAnswer { summary: Some(reply.peer.summary), nodes, ..Default::default() };
     Ok(match outcome {
         Ok(slot_bytes) => v1::PeerAnswer { slot_bytes, ..answer },
         Err(failure) => v1::PeerAnswer { failure, ..answer },
@@ -58,7 +63,7 @@ async fn ask(core: &Arc<Control>, question: v1::PeerQuestion) -> Result<v1::Peer
 }
 
 /// Exchanges summaries with the node at `address`. If that is empty, tries the other cluster's nodes.
-async fn reach(core: &Arc<Control>, address: &str) -> Result<(Caller, Reply), String> {
+pub(super) async fn reach(core: &Arc<Control>, address: &str) -> Result<(Caller, Reply), String> {
     if is_valid_address(address) {
         return greet(core, address).await;
     }

@@ -129,6 +129,8 @@ pub(crate) async fn answer(core: &Control) -> v1::StandbyAnswer {
         lacks_link: !core.standby.links.cover(&slots_to_serve(core), |record| &record.wanted),
         trouble: troubles.join("; "),
         peer_pairing: core.standby.peer().and_then(|peer| peer.pairing.clone()),
+        check: Some(super::node_check::of_this_node(core)),
+        peer_has_unfinished_restore: core.standby.peer().is_some_and(|peer| peer.has_unfinished_restore),
     }
 }
 

@@ -9,6 +9,7 @@ use capstan_node_engine::engine::offload::Offload;
 use capstan_node_engine::view::{View, ViewSource};
 use capstan_proto::pairing::write_slots;
 use capstan_proto::rpc::v1;
+use capstan_proto::settings::UNFINISHED_RESTORE;
 use capstan_proto::slot::SlotRange;
 use capstan_proto::topology::{EndpointType, NodeRow, ShardRow};
 use parking_lot::Mutex;
@@ -103,6 +104,7 @@ fn without_digest(view: &View, is_tls: bool) -> Result<v1::ClusterSummary, NoSum
         definitions_digest: Bytes::new(),
         call_trouble: String::new(),
         descent: None,
+        has_unfinished_restore: topology.setting_number(UNFINISHED_RESTORE) > 0,
     })
 }
 

@@ -24,7 +24,8 @@ const EVENTS_MAX: u32 = 1000;
 
 /// What is left to do.
 enum Next {
-    Begin(PairGeneration),
+    /// A switchover may begin from this generation, despite these warnings.
+    Begin(PairGeneration, Vec<String>),
     /// A switchover from this generation is under way.
     Await(PairGeneration),
     Nothing,
@@ -34,7 +35,11 @@ pub(super) async fn run(mut client: Client, args: &StandbyArgs) -> Result<Ended,
     let (steps, json) = (args.confirm_options(), args.options.json);
     let timeout = Duration::from_secs(args.options.timeout);
     let (mut view, mut next) = check_with_retries(&mut client, timeout).await?;
-    if matches!(next, Next::Begin(_)) && !steps.dry_run && !steps.yes {
+    if let Next::Begin(_, warnings) = &next {
+        let mut lines = StatusLines::new(json);
+        warnings.iter().for_each(|warning| lines.print(&format!("warning: {warning}")));
+    }
+    if matches!(next, Next::Begin(..)) && !steps.dry_run && !steps.yes {
         prompt::confirm(steps, "Pause the source's writes, and make this cluster the source?").await?;
         (view, next) = check_with_retries(&mut client, timeout).await?;
     }
@@ -43,13 +48,13 @@ pub(super) async fn run(mut client: Client, args: &StandbyArgs) -> Result<Ended,
             let said = "this cluster is already the source; to switch back, run the command on the standby";
             return finish(&mut client, &view, said, json).await;
         }
-        Next::Begin(_) | Next::Await(_) if steps.dry_run => {
+        Next::Begin(..) | Next::Await(_) if steps.dry_run => {
             return Ok(change::print_dry_run(
                 "this cluster becomes the source, and the source its standby",
                 json,
             ));
         }
-        Next::Begin(from) => {
+        Next::Begin(from, _) => {
             commit(&mut client, Some(from), Change::BeginSwitchover(true)).await?;
             from
         }
@@ -118,10 +123,17 @@ async fn check(client: &mut Client, view: &View) -> Result<Result<Next, Obstacle
         }
     };
     let report = ask::report(&inspector, view).await;
-    Ok(decide::check_standby(view, own, &health::assess(view, &group).1)
+    let checked = decide::check_standby(view, own, &health::assess(view, &group).1)
         .and_then(|()| decide::check_source(view, own, &source))
-        .and_then(|()| decide::check_links(&report))
-        .map(|()| Next::Begin(own.generation)))
+        .and_then(|()| decide::check_links(&report));
+    if let Err(obstacle) = checked {
+        return Ok(Err(obstacle));
+    }
+    let concerns = ask::concerns(&inspector, view).await?;
+    Ok(match concerns.grave.into_iter().next() {
+        Some(why) => Err(Obstacle::Passing(why)),
+        None => Ok(Next::Begin(own.generation, concerns.minor)),
+    })
 }
 
 /// Waits until this cluster is the source, and returns its view then. `before` is a view from before the end of

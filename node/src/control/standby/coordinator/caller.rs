@@ -27,6 +27,7 @@ pub(crate) struct Reply {
     /// Why the request has had no effect.
     pub(crate) refused: Option<String>,
     pub(crate) definitions: Vec<v1::Row>,
+    pub(crate) node: Option<v1::NodeCheck>,
 }
 
 impl Caller {
@@ -52,7 +53,7 @@ impl Caller {
         };
         let peer =
             Peer::read(summary).map_err(|bad| format!("{address} has sent an invalid reply: {bad}"))?;
-        Ok(Reply { peer, refused, definitions: reply.definitions })
+        Ok(Reply { peer, refused, definitions: reply.definitions, node: reply.node })
     }
 
     /// Like [`Self::call`], but fails unless the node belongs to the other cluster of the pairing `own`.
