@@ -54,7 +54,8 @@ impl KeyMoves {
     }
 
     /// Continues the gatherings that the predecessor of a new primary may have had: those of the slots that its shard
-    /// owns, and that are open only at another shard.
+    /// owns, and that are open only at another shard. A failed shard keeps its mark even after a repair, so it does not
+    /// count.
     pub(super) fn inherit_gatherings(self: &Arc<Self>, topology: &Topology, role: PrimaryRole) {
         let is_inherited = move |topology: &Topology, slot, other| {
             other != role.shard
@@ -62,7 +63,7 @@ impl KeyMoves {
                 && topology.owner(slot) == Some(role.shard)
                 && !is_migrating(topology, slot, role.shard)
         };
-        let open = topology.open.keys().copied();
+        let open = topology.open.keys().copied().filter(|(_, other)| has_live_primary(topology, *other));
         let inherited = Vec::from_iter(open.filter(|(slot, other)| is_inherited(topology, *slot, *other)));
         if inherited.len() > INHERITED_SLOTS_MAX {
             return;
@@ -106,4 +107,9 @@ impl KeyMoves {
 
 fn is_migrating(topology: &Topology, slot: Slot, shard: ShardId) -> bool {
     matches!(topology.open.get(&(slot, shard)), Some(Mark::Migrating { .. }))
+}
+
+fn has_live_primary(topology: &Topology, shard: ShardId) -> bool {
+    let primary = topology.shards.get(&shard).and_then(|shard| topology.nodes.get(&shard.primary));
+    primary.is_some_and(|primary| !primary.is_failed())
 }

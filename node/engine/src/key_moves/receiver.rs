@@ -123,7 +123,7 @@ fn judge(
     let Some(arrival) = arrival else { return Some(Verdict::NotMoved) };
     let lane = data.lane(key.slot);
     let is_sending = lane.moving.transfer_of(key.hash, moves.engine.now()).is_some();
-    // Only a sender that does not own the slot asks before it sends.
+    // Only a sender that does not own the slot asks before it sends, so `is_unsent` overrides an outdated `is_from_owner`.
     let is_from_owner = ticket.is_from_owner && !doubtful.is_unsent;
     let exposure = match lane.slot(key.slot).access() {
         Access::Importing if is_from_owner => Exposure::BehindSender,

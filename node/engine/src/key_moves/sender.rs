@@ -186,8 +186,12 @@ impl KeyMove {
 
     async fn reconcile_whole_slot(&self) -> Option<()> {
         let slot = self.slot;
-        let list = move |_: &Self, data: &mut Data<'_>| -> Names {
-            data.lane(slot).slot(slot).entries().map(|entry| entry.key().into()).collect()
+        let list = move |this: &Self, data: &mut Data<'_>| -> Names {
+            let mut names: Names =
+                data.lane(slot).slot(slot).entries().map(|entry| entry.key().into()).collect();
+            // Clients were redirected for an expired key, so the receiver's copy is a new one.
+            names.retain(|name| data.peek(this.moves.key(slot, name)).is_some());
+            names
         };
         self.reconcile(self.with_slot(list).await?).await?;
         self.hand_over(Step::HandOverEarlierMoves).await

@@ -97,8 +97,8 @@ const fn judge_key_not_being_sent(facts: Facts) -> Verdict {
         (Arrival::Pending, _, BehindSender | Closed, _) => Verdict::Withdrawn,
         // The copy may come from MIGRATE with COPY, whose client is about to delete the key at the sender.
         (Arrival::Unknown, Comparison::Equal, BehindSender, Memory::LostBeforeMove) => Verdict::Moved,
-        // Clients see the owner's copy. The other one differs if the owner's failover has lost a write, and would come
-        // to light once the key is deleted.
+        // Clients see the owner's copy. The other one differs if the owner's failover has lost a write, and would
+        // reappear if a client deleted the owner's copy.
         (
             Arrival::Unknown,
             Comparison::Equal | Comparison::Different,

@@ -264,7 +264,9 @@ impl<'c> Run<'_, 'c> {
                 lane.find(ctx.session.db, key).is_some_and(|entry| !Lane::has_expired(entry, ctx.now));
             Some((lane.slot(key.slot).access(), is_here))
         };
-        if undeclared().all(|key| find(key) == Some((Access::Migrating, true))) {
+        let is_held =
+            |slot| spec.flags.contains(Flags::WRITE) && ctx.core.engine.gatherings.holds_writes(slot);
+        if undeclared().all(|key| find(key) == Some((Access::Migrating, true)) && !is_held(key.slot)) {
             return Ok(());
         }
         // The source has redirected the script because of its declared keys, and may still have the others.
