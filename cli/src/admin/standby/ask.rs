@@ -9,6 +9,8 @@ use capstan_proto::ids::NodeId;
 use capstan_proto::lineage::Descent;
 use capstan_proto::pairing::Pairing;
 use capstan_proto::rpc::v1::{self, peer_question::Request};
+use futures_util::future::join_all;
+use std::time::Duration;
 
 /// How many primaries try a call before the other cluster counts as unreachable.
 const CALLERS_MAX: usize = 2;
@@ -52,15 +54,24 @@ pub(super) fn primaries(view: &View) -> Vec<NodeId> {
     view.shards().into_iter().map(|shard| shard.primary).collect()
 }
 
-/// Returns the members of all shards that have not failed.
+/// Returns the shard members that have not failed.
 fn live_members(view: &View) -> Vec<NodeId> {
     let members = view.topology.nodes.values().filter(|row| row.shard.is_some() && !row.is_failed());
     members.map(|row| row.id).collect()
 }
 
-/// Checks the nodes of this standby before it becomes the source, without calling the other cluster.
-pub(super) async fn own_concerns(inspector: &Inspector, view: &View) -> Concerns {
-    Concerns::of(view, &answers(inspector, live_members(view)).await, &[], &[])
+/// Checks the nodes of this standby before it becomes the source, without calling the other cluster. Each node has
+/// `limit` to answer.
+pub(super) async fn own_concerns(inspector: &Inspector, view: &View, limit: Duration) -> Concerns {
+    let ask = |node| async move {
+        let answer = tokio::time::timeout(limit, inspector.ask(node, v1::StandbyQuestion {})).await;
+        (node, answer.unwrap_or_else(|_| Err(NoAnswer::Lost("it has not answered in time".to_owned()))))
+    };
+    let answers = Answers::from_iter(join_all(live_members(view).into_iter().map(ask)).await);
+    // Only primaries hear from the source regularly.
+    let mut of_primaries = primaries(view).into_iter().filter_map(|id| answers.get(&id)?.as_ref().ok());
+    let is_restoring = of_primaries.any(|answer| answer.peer_has_unfinished_restore);
+    Concerns::of(view, &answers, &[], &[]).with_unfinished_restore(is_restoring)
 }
 
 /// Checks the nodes of both clusters before a switchover, and makes each of them call the other cluster.
@@ -78,11 +89,13 @@ pub(super) async fn concerns(inspector: &Inspector, view: &View) -> Result<Conce
             .err()
     };
     let mut failures = Vec::from_iter(calls.into_iter().filter_map(failure));
-    let source_nodes = source?.map(|source| source.nodes).unwrap_or_else(|why| {
+    let source = source?;
+    let is_restoring = source.as_ref().is_ok_and(|source| source.summary.has_unfinished_restore);
+    let source_nodes = source.map(|source| source.nodes).unwrap_or_else(|why| {
         failures.push(format!("the source's nodes cannot be checked: {why}"));
         Vec::new()
     });
-    Ok(Concerns::of(view, &answers, &failures, &source_nodes))
+    Ok(Concerns::of(view, &answers, &failures, &source_nodes).with_unfinished_restore(is_restoring))
 }
 
 /// Asks each of `nodes` for its part in the pair.

@@ -15,8 +15,8 @@ const FULL_MARGIN_DIVISOR: u64 = 64;
 
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Concerns {
-    pub(super) grave: Vec<String>,
-    pub(super) minor: Vec<String>,
+    pub(super) refusals: Vec<String>,
+    pub(super) warnings: Vec<String>,
 }
 
 impl Concerns {
@@ -31,25 +31,33 @@ impl Concerns {
         let answered = || answers.iter().filter_map(|(id, answer)| Some((*id, answer.as_ref().ok()?)));
         let own = Vec::from_iter(answered().filter_map(|(id, answer)| Some((id, answer.check.as_ref()?))));
         let theirs = Vec::from_iter(source_nodes.iter().filter_map(|node| node.check.as_ref()));
-        let mut concerns = Self { grave: Vec::new(), minor: call_failures.to_vec() };
+        let mut concerns = Self { refusals: Vec::new(), warnings: call_failures.to_vec() };
         let is_source_full = theirs.iter().any(|node| is_full(node));
-        concerns.grave.extend(own.iter().find_map(|(id, node)| excess(view, *id, node, is_source_full)));
-        if answered().any(|(_, answer)| answer.peer_has_unfinished_restore) {
-            concerns.grave.push(UNFINISHED_RESTORE.to_owned());
+        concerns.refusals.extend(own.iter().find_map(|(id, node)| excess(view, *id, node, is_source_full)));
+        for (id, why) in answers.iter().filter_map(|(id, answer)| Some((*id, answer.as_ref().err()?))) {
+            concerns.warnings.push(format!("node {} cannot be checked: {why}", view.address(id)));
         }
         source_nodes.iter().for_each(|node| concerns.add_source_node(node));
-        concerns.minor.extend(differences(own.iter().map(|(_, node)| *node), theirs.into_iter()));
+        concerns.warnings.extend(differences(own.iter().map(|(_, node)| *node), theirs.into_iter()));
         concerns
+    }
+
+    pub(super) fn with_unfinished_restore(mut self, is_unfinished: bool) -> Self {
+        self.refusals.extend(is_unfinished.then(|| UNFINISHED_RESTORE.to_owned()));
+        self
     }
 
     fn add_source_node(&mut self, node: &v1::PeerNode) {
         let address = printable(&node.address);
         if !node.failure.is_empty() {
-            self.minor
+            self.warnings
                 .push(format!("the source's node {address} cannot be checked: {}", printable(&node.failure)));
+        } else if node.check.is_none() {
+            self.warnings
+                .push(format!("the source's node {address} runs an earlier release, and was not checked"));
         }
         if let Some(check) = node.check.as_ref().filter(|check| !check.call_failure.is_empty()) {
-            let list = if node.is_primary { &mut self.grave } else { &mut self.minor };
+            let list = if node.is_primary { &mut self.refusals } else { &mut self.warnings };
             list.push(format!(
                 "the source's node {address} cannot call this cluster, and so could not follow it: {}. Check its \
                  `standby-*` settings",
@@ -127,7 +135,7 @@ mod tests {
 
     #[test]
     fn only_a_full_cache_may_exceed_maxmemory_and_only_slightly() {
-        let is_refused = |own, source| !concerns(own, source, true).grave.is_empty();
+        let is_refused = |own, source| !concerns(own, source, true).refusals.is_empty();
         let (roomy, full) = (holding(6400, 20_000), holding(6400, 6400));
         assert!(
             !is_refused(holding(6400, 6400), roomy.clone()) && !is_refused(holding(6400, 0), roomy.clone())
@@ -137,22 +145,25 @@ mod tests {
     }
 
     #[test]
-    fn differing_setting_is_a_minor_concern() {
+    fn differing_setting_is_only_a_warning() {
         let with = |value: &str| {
             let setting = v1::CheckedSetting { name: "write-safety".to_owned(), value: value.to_owned() };
             v1::NodeCheck { settings: vec![setting], ..Default::default() }
         };
         assert_eq!(concerns(with("strict"), with("strict"), true), Concerns::default());
-        let minor = vec!["write-safety is async in this cluster, but strict in the source".to_owned()];
-        assert_eq!(concerns(with("async"), with("strict"), true), Concerns { grave: Vec::new(), minor });
+        let warnings = vec!["write-safety is async in this cluster, but strict in the source".to_owned()];
+        assert_eq!(
+            concerns(with("async"), with("strict"), true),
+            Concerns { refusals: Vec::new(), warnings }
+        );
     }
 
     #[test]
-    fn source_node_that_cannot_call_back_is_grave_only_as_a_primary() {
+    fn source_node_that_cannot_call_back_is_a_refusal_only_as_a_primary() {
         let refused = v1::NodeCheck { call_failure: "WRONGPASS".to_owned(), ..Default::default() };
         let counts = [true, false].map(|is_primary| {
             let found = concerns(v1::NodeCheck::default(), refused.clone(), is_primary);
-            (found.grave.len(), found.minor.len())
+            (found.refusals.len(), found.warnings.len())
         });
         assert_eq!(counts, [(1, 0), (0, 1)]);
     }

@@ -43,9 +43,8 @@ pub(super) async fn run(mut client: Client, flags: &PromoteArgs, args: &StandbyA
     if is_source_reachable && own.role == PairRole::Standby && report.stop.is_none() {
         lines.print("warning: the source is reachable, so `capstan standby switchover` would lose nothing");
     }
-    let concerns = tokio::time::timeout(SOURCE_TIMEOUT, ask::own_concerns(&inspector, &view)).await;
-    let Concerns { grave, minor } = concerns.unwrap_or_default();
-    grave.iter().chain(&minor).for_each(|concern| lines.print(&format!("warning: {concern}")));
+    let Concerns { refusals, warnings } = ask::own_concerns(&inspector, &view, SOURCE_TIMEOUT).await;
+    refusals.iter().chain(&warnings).for_each(|concern| lines.print(&format!("warning: {concern}")));
     if !steps.dry_run && !steps.yes {
         prompt::confirm(steps, STATEMENT).await?;
         // A failover may have lost a copy while the question was open.

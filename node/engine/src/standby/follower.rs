@@ -139,7 +139,8 @@ impl Follower {
         until_logged(engine).await;
         let pairing = engine.topology().pairing.clone().ok_or(FollowError::Stopped)?;
         let uncopied = SlotSet::of(&pairing.uncopied).intersection(&self.slots);
-        if let Some(handover) = pairing.handover.as_ref().filter(|handover| self.has_end(handover))
+        if let Some(handover) =
+            pairing.handover.as_ref().filter(|handover| self.has_switchover_data(handover))
             && coverage::read_bookmarks(engine, self.scope).await.is_empty()
         {
             // The new source may have had writes for any time already, so `as_of_ms` is not known.
@@ -174,7 +175,7 @@ impl Follower {
 
     /// Returns whether this node's data is that of its shard at the switchover (rule `resume-from-same-data`). A dump has
     /// no bookmarks, so their absence does not show that the node has not followed since.
-    fn has_end(&self, handover: &Handover) -> bool {
+    fn has_switchover_data(&self, handover: &Handover) -> bool {
         let ends =
             || handover.source_ends.iter().filter(|end| end.shard == self.role.shard).map(|end| end.position);
         let engine = &self.core.engine;

@@ -15,6 +15,8 @@ use std::time::Duration;
 
 /// The number of bytes that are read at a time.
 const READ_BYTES: usize = 256 * 1024;
+/// The most bytes of frames that may wait for the end of a transaction with a flush.
+const UNFINISHED_BYTES_MAX: usize = 64 << 20;
 /// How long a read waits for a batch that is still open, or still queued for the disk.
 const BATCH_WAIT: Duration = Duration::from_millis(50);
 
@@ -63,11 +65,17 @@ impl<'a> LogReader<'a> {
         self.unfinished.extend(fetched);
         let count = match self.has_fetched_whole_log().await {
             true => self.unfinished.len(),
-            false => whole_frames(self.unfinished.iter().map(Frame::kind)),
+            false => count_committable_frames(self.unfinished.iter().map(Frame::kind)),
         };
         let frames = Vec::from_iter(self.unfinished.drain(..count));
         self.position = frames.last().map_or(self.position, Frame::position);
         Ok(frames)
+    }
+
+    /// Returns whether too many frames have been fetched without a point at which no transaction can continue.
+    pub(super) fn is_stuck(&self) -> bool {
+        self.unfinished.len() > 1
+            && self.unfinished.iter().map(|frame| frame.bytes().len()).sum::<usize>() > UNFINISHED_BYTES_MAX
     }
 
     fn fetched_position(&self) -> Position {
@@ -135,7 +143,7 @@ impl<'a> LogReader<'a> {
 }
 
 /// Returns how many of the frames with these `kinds` consist of whole transactions, whichever frame follows them.
-fn whole_frames(kinds: impl Iterator<Item = Kind>) -> usize {
+fn count_committable_frames(kinds: impl Iterator<Item = Kind>) -> usize {
     let (mut count, mut may_end) = (0, false);
     for (index, kind) in kinds.enumerate() {
         if may_end && kind != Kind::NodeWide {
@@ -153,7 +161,7 @@ mod tests {
     #[test]
     fn frames_next_to_a_node_wide_change_stay_together() {
         use Kind::{Effects, NodeWide};
-        let count = |kinds: &[Kind]| whole_frames(kinds.iter().copied());
+        let count = |kinds: &[Kind]| count_committable_frames(kinds.iter().copied());
         assert_eq!([count(&[]), count(&[Effects]), count(&[Effects, Effects])], [0, 0, 1]);
         assert_eq!(count(&[Effects, Effects, NodeWide, Effects]), 1);
         assert_eq!(count(&[Effects, NodeWide, Effects, NodeWide, NodeWide, Effects]), 0);

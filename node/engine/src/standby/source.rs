@@ -213,6 +213,11 @@ impl<'a> Session<'a> {
             }
             self.sample_clock();
             let is_caught_up = self.fill_step().await?;
+            if self.log.is_stuck() {
+                // The next link copies the slots.
+                self.followed.clone().slots().for_each(|slot| self.leave(slot));
+                self.copy = None;
+            }
             self.note_disowned();
             self.until_safe().await?;
             let final_attempt = self.final_attempt(self.check()?);
@@ -225,6 +230,11 @@ impl<'a> Session<'a> {
                 for update in self.end_step(final_attempt) {
                     updates.send(update).await.map_err(|_| SourceError::Closed)?;
                 }
+            }
+            if self.log.is_stuck() {
+                return Err(SourceError::LogGone(
+                    "it has too long a run of transactions with a flush".to_owned(),
+                ));
             }
             if is_caught_up {
                 tokio::time::sleep(STEP_INTERVAL).await;
@@ -294,6 +304,7 @@ impl<'a> Session<'a> {
         let (end, until) = (engine.log.last(), engine.now().after(STEP_TIME));
         let mut is_caught_up = false;
         while !is_caught_up
+            && !self.log.is_stuck()
             && self.step.effects.len() < STEP_BYTES
             && self.step.effects.len() + self.step.copy.len() < COPY_STEP_BYTES
             && engine.now() < until

@@ -75,8 +75,7 @@ fn read_message<M: Message + Default>(ctx: &Ctx<'_>, args: Args<'_>) -> Result<M
         ));
     }
     if acl_check::is_limited_to_some_keys(ctx.session) {
-        let refusal =
-            "NOPERM STANDBY reads all keys, so its user must have no key pattern, or the pattern ~*";
+        let refusal = "NOPERM STANDBY reads all keys, but this user is limited to some: grant %R~*, or remove its key patterns";
         return Err(Error::Custom(refusal.into()));
     }
     if args.at(2).len() > MESSAGE_BYTES_MAX {

@@ -174,7 +174,7 @@ impl LinkTask {
                     // A copy, so that the message's buffer is freed.
                     digest = Bytes::copy_from_slice(&commit.definitions_digest);
                 }
-                commit.as_of_ms = mirror::limit_time(&self.core, commit.as_of_ms, &digest).await;
+                commit.as_of_ms = mirror::cap_at_mirrored_time(&self.core, commit.as_of_ms, &digest).await;
             }
             tokio::select! {
                 biased;

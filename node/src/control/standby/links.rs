@@ -156,7 +156,7 @@ impl<'a> Supervisor<'a> {
         if !follower.is_current() {
             return None;
         }
-        // The time may be from another source.
+        // Reset the time, which may refer to an earlier pair or generation.
         core.standby.mirrored_as_of_ms.store(0, Relaxed);
         Some(Self { incarnation, core, follower, generation, shard, epoch })
     }

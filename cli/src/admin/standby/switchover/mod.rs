@@ -130,9 +130,9 @@ async fn check(client: &mut Client, view: &View) -> Result<Result<Next, Obstacle
         return Ok(Err(obstacle));
     }
     let concerns = ask::concerns(&inspector, view).await?;
-    Ok(match concerns.grave.into_iter().next() {
+    Ok(match concerns.refusals.into_iter().next() {
         Some(why) => Err(Obstacle::Passing(why)),
-        None => Ok(Next::Begin(own.generation, concerns.minor)),
+        None => Ok(Next::Begin(own.generation, concerns.warnings)),
     })
 }
 

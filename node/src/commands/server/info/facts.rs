@@ -204,7 +204,7 @@ impl Facts {
             rates: core.gauges.rates(),
             replication: ReplicationFacts::collect(&core.replication),
             standby: core.engine.topology().pairing.as_ref().map(|pairing| StandbyFacts {
-                role: pairing.role,
+                role: core.engine.view().pair_role().unwrap_or(pairing.role),
                 generation: pairing.generation.number,
                 lag: core.control.services.standby.lag().filter(|_| pairing.role == PairRole::Standby),
             }),

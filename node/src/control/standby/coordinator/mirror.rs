@@ -50,7 +50,7 @@ pub(super) async fn state(core: &Control, topology: &Topology, theirs: &Bytes) -
 ///
 /// On the coordinator, that is no later than the last time at which the definitions were mirrored. Its bookmarks
 /// therefore hold back the lag and the time of the whole standby, also after a restart.
-pub(crate) async fn limit_time(core: &Control, as_of_ms: u64, theirs: &Bytes) -> u64 {
+pub(crate) async fn cap_at_mirrored_time(core: &Control, as_of_ms: u64, theirs: &Bytes) -> u64 {
     let view = core.engine.view_snapshot();
     let is_coordinator =
         view.shard().is_some_and(|shard| Duty::of(view.topology(), shard.id) == Duty::Coordinator);
