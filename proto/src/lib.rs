@@ -12,6 +12,7 @@ pub mod access;
 pub mod autopilot;
 pub mod backups;
 pub mod balance;
+pub mod call_token;
 pub mod codec;
 pub mod copy_state;
 pub mod event;

@@ -1,6 +1,7 @@
 //! The pairing: one cluster's side of a pair of clusters, of which one is the standby of the other. It exists
 //! from feature level 10 on. `docs/internals/standby.md` describes the design.
 
+use crate::call_token::{CallToken, CallTokens, TokenDigest};
 use crate::ids::{BatchNumber, GroupId, Position, ShardEpoch, ShardId};
 use crate::lineage::{Ancestry, Descent};
 use crate::rpc::convert::{BadMessage, narrow};
@@ -79,6 +80,7 @@ pub struct Pairing {
     /// On a standby that was the source until a switchover: the ends from which it follows without a copy.
     pub handover: Option<Handover>,
     pub source: SeenSource,
+    pub tokens: CallTokens,
 }
 
 /// What a standby knows of its source's cluster state, from feature level 11 on (rule `same-lineage`).
@@ -219,6 +221,7 @@ impl TryFrom<&v1::Handover> for Handover {
     }
 }
 
+/// Omits the cluster's own token, which only its row in the cluster state has.
 impl From<&Pairing> for v1::Pairing {
     fn from(pairing: &Pairing) -> Self {
         Self {
@@ -236,6 +239,8 @@ impl From<&Pairing> for v1::Pairing {
             source_descent: pairing.source.descent.as_ref().map(Into::into),
             is_source_rolled_back: pairing.source.is_rolled_back,
             accepted_rollbacks: pairing.source.accepted_rollbacks,
+            call_token: CallToken::write(None),
+            peer_token_digest: TokenDigest::write(pairing.tokens.peer_digest),
         }
     }
 }
@@ -266,6 +271,10 @@ impl TryFrom<&v1::Pairing> for Pairing {
                 descent: Descent::read(pairing.source_descent.as_ref())?,
                 is_rolled_back: pairing.is_source_rolled_back,
                 accepted_rollbacks: pairing.accepted_rollbacks,
+            },
+            tokens: CallTokens {
+                own: CallToken::read(&pairing.call_token),
+                peer_digest: TokenDigest::read(&pairing.peer_token_digest),
             },
         })
     }

@@ -1,6 +1,7 @@
 //! What the pairing means for the rest of the cluster state, and its row as a message.
 
 use super::Topology;
+use crate::call_token::CallToken;
 use crate::ids::ShardId;
 use crate::pairing::{PairRole, Pairing};
 use crate::rpc::convert::BadMessage;
@@ -38,7 +39,8 @@ impl Topology {
 
 /// Encodes the row of the pairing. The id 0 stands for none.
 pub(crate) fn write_row(pairing: Option<&Pairing>) -> v1::Pairing {
-    pairing.map(v1::Pairing::from).unwrap_or_default()
+    let with_token = |it: &Pairing| v1::Pairing { call_token: CallToken::write(it.tokens.own), ..it.into() };
+    pairing.map(with_token).unwrap_or_default()
 }
 
 pub(crate) fn read_row(row: &v1::Pairing) -> Result<Option<Arc<Pairing>>, BadMessage> {

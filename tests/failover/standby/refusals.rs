@@ -3,9 +3,12 @@
 use super::pair::{Pair, Size, TLS_OFFSET, follow_command};
 use super::{assert_contains, reply, run_all};
 use crate::wired::Links;
+use capstan_proto::rpc::v1::{self, peer_call::Request};
 use capstan_tests::admin::run;
 use capstan_tests::ports::{free_port, local};
 use capstan_tests::process::capstan;
+use capstan_tests::wire::Wire;
+use prost::Message;
 
 const PASSWORD: &str = "password-of-the-link";
 
@@ -96,4 +99,39 @@ fn assert_follows_over_tls(pair: &Pair) {
     run_all(source, ["RPUSH list followed"]);
     pair.assert_equal("TLS");
     assert_eq!(pair.opened_links()[0]["peer"], local(source + TLS_OFFSET).to_string());
+}
+
+fn call(port: u16, call: &v1::PeerCall) -> v1::PeerReply {
+    let mut wire = Wire::connect(local(port)).expect("the node listens");
+    let reply = wire.call(&[&b"STANDBY"[..], b"CALL", &call.encode_to_vec()]).expect("a reply");
+    v1::PeerReply::decode(reply.bytes().expect("a bulk string")).expect("a message")
+}
+
+#[test]
+#[ignore = "slow"]
+fn client_that_replays_summaries_changes_no_role() {
+    let size = Size::without_replicas(1);
+    let mut pair = Pair::start(size, size, Links::Direct, &[]);
+    pair.follow();
+    let (source, standby) = (pair.source.ports[0], pair.standby.ports[0]);
+    for (callee, other) in [(source, standby), (standby, source)] {
+        let summary = call(other, &v1::PeerCall::default()).summary.expect("a summary");
+        let pairing = summary.pairing.clone().expect("a pairing");
+        assert!(pairing.call_token.is_empty(), "a reply reveals the token");
+        // The roles `active` and `standby` in the next generation would fence and activate the callee.
+        let later = [0, 2].map(|role| (v1::Pairing { generation: 2, role, ..pairing.clone() }, None));
+        let requests = [Request::Demote(1), Request::Detach(true)].map(|it| (pairing.clone(), Some(it)));
+        for (pairing, request) in later.into_iter().chain(requests) {
+            let caller = Some(v1::ClusterSummary { pairing: Some(pairing), ..summary.clone() });
+            let has_request = request.is_some();
+            let reply = call(callee, &v1::PeerCall { caller, request, token: summary.token_digest.clone() });
+            assert_eq!(reply.refused.is_empty(), !has_request, "{}", reply.refused);
+        }
+    }
+    assert_eq!(
+        [&pair.source, &pair.standby].map(|side| side.status()["role"].clone()),
+        ["active", "standby"]
+    );
+    run_all(source, ["SET key value"]);
+    pair.switch_over();
 }

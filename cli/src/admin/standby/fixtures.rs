@@ -4,6 +4,7 @@ use super::ask::Peer;
 use super::report::{Answers, Report};
 use crate::admin::fixtures::{PRIMARY, well};
 use crate::admin::view::View;
+use capstan_proto::call_token::CallTokens;
 use capstan_proto::ids::GroupId;
 use capstan_proto::level::Level;
 use capstan_proto::pairing::{PairGeneration, PairRole, Pairing, SeenSource, write_slots};
@@ -36,6 +37,7 @@ fn pairing(role: PairRole, generation: u64, peer_group: GroupId) -> Pairing {
         switchover: None,
         handover: None,
         source: SeenSource::default(),
+        tokens: CallTokens::default(),
     }
 }
 

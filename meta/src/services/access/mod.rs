@@ -26,10 +26,12 @@ mod table;
 pub(crate) use gate::Gate;
 
 use super::read_status;
+use bytes::Bytes;
 use capstan_proto::access::{Credential, Kind, Role};
 use capstan_proto::rpc::v1;
 use capstan_proto::topology::Row;
 use gate::Guard;
+use prost::Message;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -140,15 +142,28 @@ impl Caller {
         self.role() == Role::Owner
     }
 
-    /// Returns whether the caller may see `row`. Rows of ACL users need the `Owner` role, because their rules
-    /// contain password hashes.
-    pub(super) fn may_see(&self, row: &Row) -> bool {
-        self.is_owner() || !matches!(row, Row::User(_))
+    /// Returns the part of `row` that the caller may see. `encoded` is the whole row in wire format.
+    pub(super) fn visible_part(&self, row: &Row, encoded: &Bytes) -> Option<Bytes> {
+        if self.is_owner() || !matches!(row, Row::User(_) | Row::Pairing(_)) {
+            return Some(encoded.clone());
+        }
+        let mut rows = vec![row.into()];
+        self.remove_secrets(&mut rows);
+        rows.first().map(|row| row.encode_to_vec().into())
     }
 
-    /// Removes the rows that [`Caller::may_see`] forbids from a reply.
-    pub(super) fn remove_hidden_rows(&self, rows: &mut Vec<v1::Row>) {
-        rows.retain(|row| self.is_owner() || !matches!(row.row, Some(v1::row::Row::User(_))));
+    /// Removes what only the `Owner` role may see from a reply: the rows of ACL users, whose rules contain password
+    /// hashes, and the pairing's token.
+    pub(super) fn remove_secrets(&self, rows: &mut Vec<v1::Row>) {
+        if self.is_owner() {
+            return;
+        }
+        rows.retain_mut(|row| {
+            if let Some(v1::row::Row::Pairing(pairing)) = &mut row.row {
+                pairing.call_token.clear();
+            }
+            !matches!(row.row, Some(v1::row::Row::User(_)))
+        });
     }
 
     /// Returns the reply to WhoAmI.

@@ -368,7 +368,7 @@ impl v1::admin_server::Admin for AdminService {
             member.raft.read_index().await.map_err(read_status)?;
         }
         let mut reply = state(member);
-        Caller::of(&request)?.remove_hidden_rows(&mut reply.rows);
+        Caller::of(&request)?.remove_secrets(&mut reply.rows);
         let mut response = Response::new(reply);
         if let Some(stall) = member.controller.stall() {
             response.metadata_mut().insert(STALL_KEY, (stall.as_millis() as u64).into());
@@ -399,7 +399,7 @@ impl v1::admin_server::Admin for AdminService {
         let answer = tokio::task::spawn_blocking(move || past::answer(&state, asked.at)).await;
         let mut reply =
             answer.map_err(|why| Status::unavailable(why.to_string()))?.map_err(invalid_argument)?;
-        Caller::of(&request)?.remove_hidden_rows(&mut reply.rows);
+        Caller::of(&request)?.remove_secrets(&mut reply.rows);
         Ok(Response::new(reply))
     }
 

@@ -133,7 +133,7 @@ impl Watcher {
             needs: self.level()?.0,
             version: changes.last().map(|last| (&last.version).into()),
             whole,
-            rows: rows.filter(|(row, _)| self.caller.may_see(row)).map(|(_, bytes)| bytes.clone()).collect(),
+            rows: rows.filter_map(|(row, encoded)| self.caller.visible_part(row, encoded)).collect(),
         };
         send(events, event).await
     }

@@ -1,6 +1,7 @@
 //! The protobuf form of a change to the pairing, in a request and in the Raft log.
 
 use super::{PairingRequest, PairingStep, Source};
+use capstan_proto::call_token::{CallToken, CallTokens, TokenDigest};
 use capstan_proto::ids::GroupId;
 use capstan_proto::lineage::Descent;
 use capstan_proto::pairing::{Handover, LogEnd, PairGeneration};
@@ -31,6 +32,10 @@ impl From<&PairingRequest> for v1::PairingChange {
             PairingStep::PeerAddresses(addresses) => {
                 Wire::PeerAddresses(v1::PeerAddresses { addresses: addresses.clone() })
             }
+            PairingStep::Tokens(tokens) => Wire::Tokens(v1::CallTokens {
+                own: CallToken::write(tokens.own),
+                peer_digest: TokenDigest::write(tokens.peer_digest),
+            }),
             PairingStep::Promote => Wire::Promote(true),
             PairingStep::Fence { generation } => Wire::Fence(*generation),
             PairingStep::Detach => Wire::Detach(true),
@@ -81,6 +86,10 @@ impl TryFrom<v1::PairingChange> for PairingRequest {
                 PairingStep::AcceptStandby { pair, standby: GroupId::from_slice(&standby_group)?, addresses }
             }
             Wire::PeerAddresses(new) => PairingStep::PeerAddresses(new.addresses),
+            Wire::Tokens(new) => PairingStep::Tokens(CallTokens {
+                own: CallToken::read(&new.own),
+                peer_digest: TokenDigest::read(&new.peer_digest),
+            }),
             Wire::Promote(true) => PairingStep::Promote,
             Wire::Fence(generation) => PairingStep::Fence { generation },
             Wire::Detach(true) => PairingStep::Detach,

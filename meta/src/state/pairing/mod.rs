@@ -26,6 +26,7 @@ use super::State;
 use super::change::{Change, EventText};
 use super::outcome::Done;
 use super::rejection::Rejection;
+use capstan_proto::call_token::CallTokens;
 use capstan_proto::event::{Kind, Subject};
 use capstan_proto::ids::GroupId;
 use capstan_proto::level::Level;
@@ -52,6 +53,8 @@ pub enum PairingStep {
     AcceptStandby { pair: u64, standby: GroupId, addresses: Vec<String> },
     /// Replaces the addresses of the other cluster.
     PeerAddresses(Vec<String>),
+    /// Records the tokens with which the clusters recognise each other's calls.
+    Tokens(CallTokens),
     /// Makes a standby or a fenced cluster active, without the other cluster's agreement.
     Promote,
     /// Stops writes, because the other cluster is active in this higher generation.
@@ -97,13 +100,14 @@ pub struct Source {
 impl PairingRequest {
     /// Returns the feature level that the request needs.
     pub(super) const fn level(&self) -> Level {
-        let has_descent = matches!(
+        let is_eleventh = matches!(
             self.step,
             PairingStep::SeeSource(_)
+                | PairingStep::Tokens(_)
                 | PairingStep::Follow(Source { descent: Some(_), .. })
                 | PairingStep::Decide { descent: Some(_), .. }
         );
-        if has_descent { Level::ELEVENTH } else { Level::TENTH }
+        if is_eleventh { Level::ELEVENTH } else { Level::TENTH }
     }
 
     /// Returns the rows that the request mirrors from the source.
@@ -126,6 +130,7 @@ pub(super) fn judge(state: &State, request: &PairingRequest) -> Result<Change, R
             roles::accept_standby(topology, *pair, *standby, addresses)
         }
         PairingStep::PeerAddresses(addresses) => roles::set_addresses(paired()?, addresses),
+        PairingStep::Tokens(tokens) => Ok(roles::set_tokens(paired()?, *tokens)),
         PairingStep::Promote => roles::promote(paired()?),
         PairingStep::Fence { generation } => roles::fence(paired()?, *generation),
         PairingStep::Detach => Ok(present.map_or_else(unchanged, roles::detach)),
@@ -166,6 +171,7 @@ fn is_repeated(present: Option<&Pairing>, request: &PairingRequest) -> bool {
             present.role == PairRole::Fenced && fenced == Some(present.generation)
         }
         PairingStep::PeerAddresses(_)
+        | PairingStep::Tokens(_)
         | PairingStep::Detach
         | PairingStep::BeginSwitchover
         | PairingStep::Demote { .. }
@@ -211,6 +217,7 @@ fn begin_generation(pairing: &Pairing, generation: PairGeneration, role: PairRol
         switchover: None,
         handover: None,
         source: SeenSource { accepted_rollbacks: pairing.source.accepted_rollbacks, ..SeenSource::default() },
+        tokens: pairing.tokens,
     }
 }
 

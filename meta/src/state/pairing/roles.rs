@@ -7,6 +7,7 @@ use super::{
 use crate::state::change::Change;
 use crate::state::outcome::Done;
 use crate::state::rejection::Rejection;
+use capstan_proto::call_token::CallTokens;
 use capstan_proto::event::Kind;
 use capstan_proto::ids::GroupId;
 use capstan_proto::pairing::{PEER_ADDRESSES_MAX, PairGeneration, PairRole, Pairing, SeenSource};
@@ -69,6 +70,7 @@ pub(super) fn follow(topology: &Topology, source: &Source) -> Result<Change, Rej
         accepted_losses: source.losses,
         attempt: source.attempt,
         uncopied: SlotSet::all().ranges(),
+        tokens: present.map(|present| present.tokens).unwrap_or_default(),
         source: SeenSource {
             descent: source.descent.clone(),
             is_rolled_back: false,
@@ -122,6 +124,13 @@ fn accept_losses(present: &Pairing, source: &Source) -> Result<Change, Rejection
 pub(super) fn set_addresses(present: &Pairing, addresses: &[String]) -> Result<Change, Rejection> {
     check_addresses(addresses)?;
     Ok(silently(Pairing { peer_addresses: addresses.to_vec(), ..present.clone() }))
+}
+
+/// Records the digest of the other cluster's token, and this cluster's first token.
+pub(super) fn set_tokens(present: &Pairing, new: CallTokens) -> Change {
+    let CallTokens { own, peer_digest } = present.tokens;
+    let tokens = CallTokens { own: own.or(new.own), peer_digest: new.peer_digest.or(peer_digest) };
+    silently(Pairing { tokens, ..present.clone() })
 }
 
 /// Makes the cluster active by force. Slots without a copy are served with whatever keys they have, which is a loss.
@@ -191,6 +200,7 @@ fn new_pairing(
         switchover: None,
         handover: None,
         source: SeenSource::default(),
+        tokens: CallTokens::default(),
     })
 }
 

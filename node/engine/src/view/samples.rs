@@ -1,6 +1,7 @@
 //! Sample cluster states for the unit tests of this crate and of the node crate that builds on it.
 
 use super::{View, ViewSource};
+use capstan_proto::call_token::CallTokens;
 use capstan_proto::env::UnixMs;
 use capstan_proto::ids::{
     AttemptId, ConfigEpoch, GroupId, Incarnation, NodeId, ShardEpoch, ShardId, SpawnToken, Version,
@@ -135,6 +136,7 @@ pub fn pairing(role: PairRole) -> Pairing {
         switchover: None,
         handover: None,
         source: SeenSource::default(),
+        tokens: CallTokens::default(),
     }
 }
 

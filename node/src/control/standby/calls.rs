@@ -6,7 +6,7 @@ use super::coordinator::decision::after_later_generation;
 use super::coordinator::definitions::Definitions;
 use super::coordinator::peer::{Peer, quote};
 use super::coordinator::{propose, publish};
-use super::{node_check, summary};
+use super::{node_check, summary, tokens};
 use crate::control::Control;
 use capstan_node_engine::engine::offload::Offload;
 use capstan_proto::level::Level;
@@ -20,6 +20,9 @@ use std::time::Duration;
 
 /// How long a call waits for the fence or the activation that its summary causes. The next call tries again.
 const GENERATION_CHANGE_TIMEOUT: Duration = Duration::from_secs(2);
+
+const UNRECOGNISED: &str = "the called cluster cannot confirm that the call comes from its standby: check that it can \
+    call the standby, with `capstan standby` there";
 
 /// Answers a call from a node of another cluster. `is_tls` tells whether the call has come over TLS.
 pub(crate) async fn answer(core: Arc<Control>, call: v1::PeerCall, is_tls: bool) -> v1::PeerReply {
@@ -50,12 +53,14 @@ pub(crate) async fn answer(core: Arc<Control>, call: v1::PeerCall, is_tls: bool)
 }
 
 /// Commits what follows from the caller's summary and from its request. The error is the reason for a refusal.
-async fn obey(core: &Control, call: v1::PeerCall, is_tls: bool) -> Result<(), String> {
+async fn obey(core: &Arc<Control>, call: v1::PeerCall, is_tls: bool) -> Result<(), String> {
     summary::check_live(&core.engine.view()).map_err(|why| why.to_string())?;
     let caller = call.caller.ok_or("the call has no summary of the caller's cluster")?;
     let caller = Peer::read(caller).map_err(|bad| format!("the caller's summary is invalid: {bad}"))?;
     let before = core.engine.topology_snapshot();
-    if let Some(own) = before.pairing.as_deref().filter(|_| before.group != Some(caller.group))
+    let is_recognised = tokens::is_recorded(&before, &call.token);
+    if let Some(own) =
+        before.pairing.as_deref().filter(|_| is_recognised && before.group != Some(caller.group))
         && let Some(theirs) = caller.side_of(own)
     {
         // The caller's summary lists TLS ports only if it has called with TLS, so it fits only if this node dials
@@ -73,6 +78,9 @@ async fn obey(core: &Control, call: v1::PeerCall, is_tls: bool) -> Result<(), St
     let Some(request) = call.request else { return Ok(()) };
     let topology = core.engine.topology_snapshot();
     let Some(change) = judge(&topology, &caller, request)? else { return Ok(()) };
+    if topology.pairing.is_some() && !is_recognised && !tokens::is_confirmed(core, &call.token).await {
+        return Err(UNRECOGNISED.to_owned());
+    }
     propose(core, topology.pairing.as_deref(), change).await.map_err(|error| error.to_string())
 }
 

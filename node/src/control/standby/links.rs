@@ -327,6 +327,7 @@ async fn next(coverages: &mut watch::Receiver<Arc<Coverage>>) -> Result<Arc<Cove
 #[cfg(test)]
 mod tests {
     use super::*;
+    use capstan_proto::call_token::CallTokens;
     use capstan_proto::ids::{GroupId, Position};
     use capstan_proto::pairing::{Handover, LogEnd, SeenSource};
 
@@ -373,6 +374,7 @@ mod tests {
             switchover: Some(ends),
             handover: None,
             source: SeenSource::default(),
+            tokens: CallTokens::default(),
         };
         assert_eq!(running_attempt(&pairing), Some(3));
         assert!(has_reported(&pairing, listed) && !has_reported(&pairing, other));

@@ -4,6 +4,7 @@
 //! * `dial.rs` opens a connection to the other cluster.
 //! * `coordinator` exchanges summaries (`summary`) with it, and drives a switchover. `calls` answers at the
 //!   other end, and `questions` calls on an administrator's behalf.
+//! * `tokens.rs` recognises the other cluster's calls.
 //! * `links.rs` keeps the links of a standby's primary, and reports their progress to the meta group. `link.rs`
 //!   runs one link, and `clock_line.rs` defines what it sends back to the source.
 //! * `lineage.rs` keeps the links and the coordinator from following a source that was rolled back.
@@ -20,6 +21,7 @@ mod node_check;
 pub(crate) mod questions;
 pub(crate) mod status;
 pub(crate) mod summary;
+pub(crate) mod tokens;
 
 use capstan_proto::pairing::{PairGeneration, Pairing};
 use capstan_proto::rpc::v1;

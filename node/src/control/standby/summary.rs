@@ -7,11 +7,12 @@ use bytes::Bytes;
 use capstan_node_engine::config::Key;
 use capstan_node_engine::engine::offload::Offload;
 use capstan_node_engine::view::{View, ViewSource};
+use capstan_proto::call_token::{CallToken, TokenDigest};
 use capstan_proto::pairing::write_slots;
 use capstan_proto::rpc::v1;
 use capstan_proto::settings::UNFINISHED_RESTORE;
 use capstan_proto::slot::SlotRange;
-use capstan_proto::topology::{EndpointType, NodeRow, ShardRow};
+use capstan_proto::topology::{EndpointType, NodeRow, ShardRow, Topology};
 use parking_lot::Mutex;
 
 /// Why a node cannot speak for its cluster.
@@ -76,7 +77,13 @@ pub(super) async fn call(
     request: Option<v1::peer_call::Request>,
 ) -> Result<v1::PeerCall, NoSummary> {
     let view = core.engine.view_snapshot();
-    Ok(v1::PeerCall { caller: Some(of(core, &view, dials_with_tls(core)).await?), request })
+    let token = CallToken::write(own_token(view.topology()));
+    Ok(v1::PeerCall { caller: Some(of(core, &view, dials_with_tls(core)).await?), request, token })
+}
+
+/// Returns the token with which the cluster of `topology` calls the other one.
+pub(super) fn own_token(topology: &Topology) -> Option<CallToken> {
+    topology.pairing.as_ref()?.tokens.own
 }
 
 /// Fails unless the node of `view` can speak for its cluster.
@@ -105,6 +112,7 @@ fn without_digest(view: &View, is_tls: bool) -> Result<v1::ClusterSummary, NoSum
         call_trouble: String::new(),
         descent: None,
         has_unfinished_restore: topology.setting_number(UNFINISHED_RESTORE) > 0,
+        token_digest: TokenDigest::write(own_token(topology).as_ref().map(CallToken::digest)),
     })
 }
 

@@ -9,7 +9,7 @@ use super::decision::{self, Action, Duty};
 use super::peer::{Peer, candidates};
 use super::{Shared, Situation, mirror, propose, publish};
 use crate::control::Control;
-use crate::control::standby::Part;
+use crate::control::standby::{Part, tokens};
 use capstan_proto::env::BootInstant;
 use capstan_proto::level::Level;
 use capstan_proto::pairing::{PairGeneration, PairRole, Pairing};
@@ -90,6 +90,8 @@ struct Session<'a> {
     /// The generation and role that the last call has told the other cluster.
     told: Option<(PairGeneration, PairRole)>,
     exchange_at: BootInstant,
+    /// When tokens may be proposed again.
+    tokens_at: BootInstant,
     /// The last action, and when it may be repeated.
     last_action: Option<(Action, BootInstant)>,
 }
@@ -107,6 +109,7 @@ impl<'a> Session<'a> {
             failures: 0,
             told: None,
             exchange_at: BootInstant::default(),
+            tokens_at: BootInstant::default(),
             last_action: None,
         }
     }
@@ -114,6 +117,7 @@ impl<'a> Session<'a> {
     /// Performs the next action or exchange. If none is due, returns how long to wait.
     async fn step(&mut self, situation: &Situation) -> Option<Duration> {
         let own = &*situation.own;
+        self.record_tokens(situation).await;
         let action = next_action(self.shared, situation).await;
         let now = self.core.engine.now();
         let repeat_at = self.last_action.as_ref().filter(|(last, _)| Some(last) == action.as_ref());
@@ -137,6 +141,20 @@ impl<'a> Session<'a> {
             return None;
         }
         Some(repeat_at.map_or(self.exchange_at, |at| at.min(self.exchange_at)).since(now))
+    }
+
+    /// On the coordinator, commits the tokens that the pairing lacks, at most once in each [`SHORT_INTERVAL`].
+    async fn record_tokens(&mut self, situation: &Situation) {
+        let engine = &self.core.engine;
+        if situation.duty == Duty::Coordinator
+            && situation.topology.level >= Level::ELEVENTH
+            && self.tokens_at <= engine.now()
+            && let Some(change) =
+                tokens::change(&situation.own, self.newest().as_deref(), &*engine.env.random)
+        {
+            commit(self.core, &situation.own, change).await;
+            self.tokens_at = engine.now().after(SHORT_INTERVAL);
+        }
     }
 
     fn newest(&self) -> Option<Arc<Peer>> {

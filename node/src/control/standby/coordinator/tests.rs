@@ -5,6 +5,7 @@ use super::definitions::{Definitions, PROPOSAL_BYTES_MAX};
 use super::peer::{Peer, candidates, quote, refreshed_addresses};
 use bytes::Bytes;
 use capstan_node_engine::view::samples::{cluster, shard, slot, unassign};
+use capstan_proto::call_token::CallTokens;
 use capstan_proto::ids::{GroupId, Position, Version};
 use capstan_proto::library::Library;
 use capstan_proto::lineage::{Descent, StateId, TimelineId};
@@ -39,6 +40,7 @@ pub(crate) fn pairing(role: PairRole, number: u64) -> Pairing {
         switchover: None,
         handover: None,
         source: SeenSource::default(),
+        tokens: CallTokens::default(),
     }
 }
 
