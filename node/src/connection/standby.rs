@@ -11,7 +11,7 @@ use crate::control::standby::SILENCE_TIMEOUT;
 use crate::control::standby::clock_line::ClockLine;
 use crate::control::standby::dial::LOST_DATA_CODE;
 use crate::control::standby::status::{LinkRecord, SERVED_LINKS_MAX, SharedRecord};
-use crate::control::standby::summary;
+use crate::control::standby::{calls, summary};
 use bytes::Bytes;
 use capstan_node_engine::engine::outbox::{Outbox, ReplyConditions};
 use capstan_node_engine::engine::{Engine, awake, flush};
@@ -148,6 +148,9 @@ impl Connection {
         };
         let (why, ()) = tokio::try_join!(biased; serving, sending)?;
         note_error(record, &why);
+        if matches!(why, SourceError::UncountedLoss) {
+            calls::count_loss(&control, request).await;
+        }
         let code = if matches!(why, SourceError::LostData) { LOST_DATA_CODE } else { "ERR" };
         let error = Error::Custom(format!("{code} {why}").into());
         self.send_now(|out| out.error(&error)).await?;

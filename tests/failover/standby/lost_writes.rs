@@ -159,3 +159,23 @@ fn standby_stops_waiting_for_space_when_the_former_shard_returns() {
     });
     assert_nothing_is_set_aside(&pair.standby);
 }
+
+/// Rule `loss-stops-standby`.
+#[test]
+#[ignore = "slow"]
+fn loss_beyond_failover_max_loss_stops_the_standby_until_it_is_accepted() {
+    let mut pair = start(1, 1);
+    let standby = pair.standby.ports[0];
+    pair.source.run("settings set failover-max-loss 8");
+    // The second round shows that an acceptance covers only one loss.
+    for _ in 0..2 {
+        lose_write_during_cut(&mut pair);
+        pair.cuts.mend();
+        [&pair.standby, &pair.source].iter().for_each(|side| side.wait_for_finding("standby-stopped"));
+        assert_eq!(reply(standby, &format!("GET {}", lost_key())), "value");
+
+        pair.follow();
+        pair.assert_equal("accepted loss");
+        assert_eq!(reply(standby, &format!("EXISTS {}", lost_key())), ":0");
+    }
+}

@@ -5,7 +5,7 @@
 //! slots keep their owners, so any move aborts it. Both are derived from a command's `Change`, in one place for all
 //! commands.
 
-use super::{event, refusal, row, switchover};
+use super::{event, recorded, refusal, row, switchover, unchanged};
 use crate::state::change::Change;
 use crate::state::holders;
 use crate::state::promotion::{Consent, Promote};
@@ -43,6 +43,20 @@ pub(in crate::state) fn add_consequences(
     change.further_events.extend(switchover::end_attempt(&mut pairing, why));
     change.rows.push(row(pairing));
     Ok(change)
+}
+
+/// Counts the loss that a standby's link has revealed, unless the source has counted one since it had `before`.
+pub(super) fn count_lost_writes(present: &Pairing, before: u64) -> Change {
+    if !present.role.is_source() || present.losses != before {
+        return unchanged();
+    }
+    let mut pairing = Pairing { losses: before.saturating_add(1), ..present.clone() };
+    let aborted = switchover::end_attempt(&mut pairing, "the source has lost writes");
+    let what = "found that the standby has writes which this cluster has lost: the standby keeps its data, and stops \
+                following";
+    let mut change = recorded(pairing, Kind::PairingLossRecorded, what.to_owned());
+    change.further_events.extend(aborted);
+    change
 }
 
 /// Rejects a direct change of function libraries, search indexes or ACL users, unless the cluster takes writes.

@@ -52,6 +52,7 @@ impl From<&PairingRequest> for v1::PairingChange {
                 losses: *losses,
                 descent: descent.as_ref().map(Into::into),
             }),
+            PairingStep::CountLoss { before } => Wire::CountLoss(*before),
             PairingStep::Activate => Wire::Activate(true),
             PairingStep::AbortSwitchover { attempt, why } => {
                 Wire::AbortSwitchover(v1::AbortSwitchover { attempt: *attempt, why: why.clone() })
@@ -104,6 +105,7 @@ impl TryFrom<v1::PairingChange> for PairingRequest {
                 let handover = Handover::try_from(&handover.ok_or(BadMessage::Missing("handover"))?)?;
                 PairingStep::Decide { attempt, handover, losses, descent: Descent::read(descent.as_ref())? }
             }
+            Wire::CountLoss(before) => PairingStep::CountLoss { before },
             Wire::Activate(true) => PairingStep::Activate,
             Wire::AbortSwitchover(v1::AbortSwitchover { attempt, why }) => {
                 PairingStep::AbortSwitchover { attempt, why }

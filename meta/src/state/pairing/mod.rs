@@ -69,6 +69,8 @@ pub enum PairingStep {
     CaughtUp { attempt: u64, end: LogEnd, source_ends: Vec<LogEnd> },
     /// Makes a demoting source the standby (rule `source-decides`). `losses` and `descent` are those of the new source.
     Decide { attempt: u64, handover: Handover, losses: u64, descent: Option<Descent> },
+    /// Counts a loss, because the source's log lacks writes that the standby has. `before` is the count until then.
+    CountLoss { before: u64 },
     /// Makes the standby active, after the source's decision.
     Activate,
     /// Ends an attempt of a switchover that has not been decided.
@@ -104,6 +106,7 @@ impl PairingRequest {
             self.step,
             PairingStep::SeeSource(_)
                 | PairingStep::Tokens(_)
+                | PairingStep::CountLoss { .. }
                 | PairingStep::Follow(Source { descent: Some(_), .. })
                 | PairingStep::Decide { descent: Some(_), .. }
         );
@@ -142,6 +145,7 @@ pub(super) fn judge(state: &State, request: &PairingRequest) -> Result<Change, R
         PairingStep::Decide { attempt, handover, losses, descent } => {
             switchover::decide(state, paired()?, *attempt, handover, *losses, descent.as_ref())
         }
+        PairingStep::CountLoss { before } => Ok(consequences::count_lost_writes(paired()?, *before)),
         PairingStep::Activate => switchover::activate(paired()?),
         PairingStep::AbortSwitchover { attempt, why } => Ok(switchover::abort(paired()?, *attempt, why)),
         PairingStep::Copied(end) => copies::copied(state, paired()?, end),
@@ -172,6 +176,7 @@ fn is_repeated(present: Option<&Pairing>, request: &PairingRequest) -> bool {
         }
         PairingStep::PeerAddresses(_)
         | PairingStep::Tokens(_)
+        | PairingStep::CountLoss { .. }
         | PairingStep::Detach
         | PairingStep::BeginSwitchover
         | PairingStep::Demote { .. }

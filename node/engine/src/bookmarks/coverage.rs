@@ -30,10 +30,33 @@ impl Scope {
         Self { generation, accepted_rollbacks: stored.accepted_rollbacks }
     }
 
-    /// Returns a stored value that has only this scope.
-    pub(super) fn empty_value(self) -> v1::Bookmark {
+    /// Returns a stored value that has only this scope and `loss_bound`.
+    pub(super) fn stored_value(self, loss_bound: Option<LossBound>) -> v1::Bookmark {
         let Self { generation: PairGeneration { pair, number }, accepted_rollbacks } = self;
-        v1::Bookmark { pair, generation: number, accepted_rollbacks, ..Default::default() }
+        v1::Bookmark {
+            pair,
+            generation: number,
+            accepted_rollbacks,
+            loss_bound: loss_bound.map(|loss_bound| (&loss_bound.position).into()),
+            accepted_losses: loss_bound.map_or(0, |loss_bound| loss_bound.accepted_losses),
+            ..Default::default()
+        }
+    }
+}
+
+/// The position up to which the source's log must reach for the standby to go on by itself. Losing the writes after
+/// it is within the source's `failover-max-loss` (rule `loss-stops-standby`).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct LossBound {
+    pub(crate) position: Position,
+    /// The loss bound no longer applies once an operator has accepted another loss.
+    pub(crate) accepted_losses: u64,
+}
+
+impl LossBound {
+    pub(super) fn of_stored(stored: &v1::Bookmark) -> Option<Self> {
+        let position = read_position(Some(stored.loss_bound?));
+        Some(Self { position, accepted_losses: stored.accepted_losses })
     }
 }
 
@@ -48,6 +71,8 @@ pub struct Bookmark {
     pub as_of_ms: u64,
     /// The attempt of the switchover in which the slots have received their last write, or 0.
     pub final_attempt: u64,
+    /// `None` if the position dates from before feature level 11.
+    pub loss_bound: Option<LossBound>,
 }
 
 impl Bookmark {
@@ -57,7 +82,7 @@ impl Bookmark {
             position: self.source.map(|(_, position)| (&position).into()),
             as_of_ms: self.as_of_ms,
             final_attempt: self.final_attempt,
-            ..scope.empty_value()
+            ..scope.stored_value(self.loss_bound)
         };
         bookmark.encode_to_vec()
     }
@@ -70,6 +95,7 @@ impl Bookmark {
             source: shard.map(|shard| (shard, read_position(stored.position))),
             as_of_ms: stored.as_of_ms,
             final_attempt: stored.final_attempt,
+            loss_bound: LossBound::of_stored(&stored),
         })
     }
 }
@@ -128,7 +154,12 @@ impl Coverage {
     /// Iterates over the origins of the followed and the frozen slots.
     pub(crate) fn origins(&self) -> impl Iterator<Item = SlotOrigin> {
         let followed = self.groups().filter_map(|(bookmark, slots)| {
-            bookmark.source.map(|(shard, position)| SlotOrigin { shard, position, slots: slots.clone() })
+            bookmark.source.map(|(shard, position)| SlotOrigin {
+                shard,
+                position,
+                loss_bound: bookmark.loss_bound,
+                slots: slots.clone(),
+            })
         });
         followed.chain(self.frozen.iter().cloned())
     }

@@ -7,7 +7,7 @@
 //!
 //! The records are stored as bookmarks that cover no slot, because a slot loses its bookmark when it migrates.
 
-use super::coverage::{Coverage, Scope};
+use super::coverage::{Coverage, LossBound, Scope};
 use crate::engine::Engine;
 use capstan_node_store::Lane;
 use capstan_node_store::bookmarks::BookmarkId;
@@ -23,6 +23,7 @@ use std::collections::BTreeMap;
 pub(crate) struct SlotOrigin {
     pub(crate) shard: ShardId,
     pub(crate) position: Position,
+    pub(crate) loss_bound: Option<LossBound>,
     pub(crate) slots: SlotSet,
 }
 
@@ -34,7 +35,7 @@ impl SlotOrigin {
 
     fn encode(&self, scope: Scope) -> Vec<u8> {
         let end = LogEnd { shard: self.shard, position: self.position, slots: self.slots.ranges() };
-        let stored = v1::Bookmark { origin: Some((&end).into()), ..scope.empty_value() };
+        let stored = v1::Bookmark { origin: Some((&end).into()), ..scope.stored_value(self.loss_bound) };
         stored.encode_to_vec()
     }
 
@@ -42,10 +43,12 @@ impl SlotOrigin {
     fn decode(value: &[u8], scope: Scope) -> Option<Self> {
         let stored = v1::Bookmark::decode(value).ok()?;
         let is_current = Scope::of_stored(&stored) == scope;
+        let loss_bound = LossBound::of_stored(&stored);
         let end = stored.origin.filter(|_| is_current)?;
         Some(Self {
             shard: ShardId::from_slice(&end.shard).ok()?,
             position: read_position(end.position),
+            loss_bound,
             slots: SlotSet::of(&read_slots(&end.slots).ok()?),
         })
     }
@@ -71,14 +74,29 @@ pub(crate) fn origins_in(lane: &Lane, scope: Scope) -> Vec<(BookmarkId, SlotOrig
 
 /// Returns `frozen` and `positions_to_check` for the request of a link, given the `origins` from its shard.
 pub(crate) fn request_fields(origins: &[SlotOrigin], followed: &SlotSet) -> (SlotSet, Vec<Position>) {
-    let (mut frozen, mut last_positions) = (SlotSet::default(), BTreeMap::new());
-    for origin in origins {
-        frozen.add_all(&origin.slots);
-        let last = last_positions.entry(origin.position.epoch).or_insert(origin.position);
-        *last = origin.position.max(*last);
-    }
+    let mut frozen = SlotSet::default();
+    origins.iter().for_each(|origin| frozen.add_all(&origin.slots));
     frozen.remove_all(followed);
-    (frozen, last_positions.into_values().collect())
+    (frozen, last_of_each_epoch(origins.iter().map(|origin| origin.position)))
+}
+
+/// Returns `loss_bounds` for the request of a link, from a standby that has accepted `accepted_losses`.
+pub(crate) fn loss_bounds(origins: &[SlotOrigin], accepted_losses: u64) -> Vec<Position> {
+    let loss_bounds = origins.iter().filter_map(|origin| origin.loss_bound);
+    last_of_each_epoch(
+        loss_bounds
+            .filter(|loss_bound| loss_bound.accepted_losses == accepted_losses)
+            .map(|loss_bound| loss_bound.position),
+    )
+}
+
+fn last_of_each_epoch(positions: impl Iterator<Item = Position>) -> Vec<Position> {
+    let mut last_positions = BTreeMap::new();
+    for position in positions {
+        let last = last_positions.entry(position.epoch).or_insert(position);
+        *last = position.max(*last);
+    }
+    last_positions.into_values().collect()
 }
 
 /// Removes `removed(record)` from each record, and deletes the records that become empty.
@@ -107,7 +125,12 @@ mod tests {
 
     fn record(slots: SlotSet) -> SlotOrigin {
         let position = read_position(Some(v1::Position { epoch: 3, batch: 40 }));
-        SlotOrigin { shard: ShardId([1; 20]), position, slots }
+        SlotOrigin {
+            shard: ShardId([1; 20]),
+            position,
+            loss_bound: Some(LossBound { position, accepted_losses: 1 }),
+            slots,
+        }
     }
 
     #[test]
@@ -131,6 +154,15 @@ mod tests {
             .map(|at| SlotOrigin { position: position(at), ..record(SlotSet::all()) });
         let (frozen, positions) = request_fields(&origins, &Slot::all().skip(1).collect());
         assert_eq!((frozen.count(), positions), (1, [(3, 40), (4, 30)].map(position).to_vec()));
+    }
+
+    #[test]
+    fn loss_bound_applies_until_another_loss_is_accepted() {
+        let origins = [record(SlotSet::all())];
+        assert_eq!(
+            [loss_bounds(&origins, 1), loss_bounds(&origins, 2)],
+            [vec![origins[0].position], Vec::new()]
+        );
     }
 
     #[test]

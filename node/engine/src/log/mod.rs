@@ -186,6 +186,12 @@ impl Log {
         self.shared.lock().ring.has_prefix(position)
     }
 
+    /// Returns the oldest position in the backlog that lies at most `bytes_max` bytes before `position`.
+    #[must_use]
+    pub fn position_before(&self, position: Position, bytes_max: u64) -> Position {
+        self.shared.lock().ring.position_before(position, bytes_max)
+    }
+
     /// Returns whether a replica whose log ends at `position` can continue from there ([`Ring::continues`],
     /// rule `rewind-diverged-log`).
     #[must_use]

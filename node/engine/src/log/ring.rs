@@ -110,6 +110,16 @@ impl Ring {
         index.and_then(|index| self.offsets.get(index)).map_or(0, |offset| self.total_bytes - offset)
     }
 
+    /// Returns the oldest retained position that at most `bytes_max` bytes of frames separate from `position`, or
+    /// `position` itself if its frame is not retained.
+    pub(super) fn position_before(&self, position: Position, bytes_max: u64) -> Position {
+        let index = position.batch.0.checked_sub(self.first).and_then(|index| usize::try_from(index).ok());
+        let Some(index) = index.filter(|index| *index < self.frames.len()) else { return position };
+        let end = self.offsets.get(index + 1).copied().unwrap_or(self.total_bytes);
+        let first_within = self.offsets.partition_point(|offset| offset.saturating_add(bytes_max) < end);
+        self.frames.get(first_within.saturating_sub(1)).map_or(position, Frame::position)
+    }
+
     /// Returns the bytes that would be dropped if no reader needed them.
     pub(super) fn held_bytes(&self) -> usize {
         let newest = self.frames.back().map_or(0, |frame| frame.bytes().len());

@@ -7,7 +7,7 @@
 
 use super::replacing::AsideState;
 use super::{POLL_INTERVAL, Standby, until_logged, watermark};
-use crate::bookmarks::coverage::{self, Bookmark, Coverage, Scope};
+use crate::bookmarks::coverage::{self, Bookmark, Coverage, LossBound, Scope};
 use crate::bookmarks::origins;
 use crate::engine::offload::Offload;
 use crate::log::{Kind, Log};
@@ -20,6 +20,7 @@ use capstan_node_store::effect::KeyChange;
 use capstan_node_store::slot_set::SlotSet;
 use capstan_node_store::{Access, Change, Data, Effect, Lane, LaneGuard, Locked};
 use capstan_proto::ids::{Position, ShardId};
+use capstan_proto::level::Level;
 use capstan_proto::pairing::{Handover, LogEnd, PairRole, Pairing};
 use capstan_proto::rpc::convert::BadMessage;
 use capstan_proto::rules::Rule;
@@ -145,7 +146,10 @@ impl Follower {
         {
             // The new source may have had writes for any time already, so `as_of_ms` is not known.
             let group = |end: &LogEnd| {
-                let bookmark = Bookmark { source: Some((end.shard, end.position)), ..Bookmark::default() };
+                let loss_bound =
+                    (engine.topology().level >= Level::ELEVENTH).then(|| self.loss_bound_at(end.position));
+                let bookmark =
+                    Bookmark { source: Some((end.shard, end.position)), loss_bound, ..Bookmark::default() };
                 (bookmark, SlotSet::of(&end.slots).intersection(&self.slots))
             };
             self.add_bookmarks(handover.standby_ends.iter().map(group).collect()).await?;
@@ -202,6 +206,10 @@ impl Follower {
         let id = self.new_bookmark_id();
         data.lane(Slot::FIRST).set_bookmark(id, &bookmark.encode(self.scope));
         slots.slots().for_each(|slot| data.lane(slot).cover(slot, id));
+    }
+
+    pub(super) const fn loss_bound_at(&self, position: Position) -> LossBound {
+        LossBound { position, accepted_losses: self.accepted_losses }
     }
 
     pub(super) fn new_bookmark_id(&self) -> BookmarkId {

@@ -19,6 +19,7 @@ use capstan_node_store::effect::KeyChange;
 use capstan_node_store::shadow::Shadow;
 use capstan_node_store::slot_set::SlotSet;
 use capstan_node_store::{Change, Data, Effect, Lane, codec};
+use capstan_proto::call_token::CallToken;
 use capstan_proto::ids::ShardId;
 use capstan_proto::pairing::read_position;
 use capstan_proto::rpc::v1;
@@ -108,6 +109,13 @@ impl Link {
             position: bookmark.source.map(|(_, position)| (&position).into()),
             frozen: write_slot_set(&frozen),
             positions_to_check: positions.iter().map(v1::Position::from).collect(),
+            loss_bounds: origins::loss_bounds(&origins, follower.accepted_losses)
+                .iter()
+                .map(v1::Position::from)
+                .collect(),
+            token: CallToken::write(
+                engine.topology().pairing.as_ref().and_then(|pairing| pairing.tokens.own),
+            ),
             replaces_all_at_once: engine.is_in_plain_group() && (engine.has_keys() || serves_reads),
         };
         let (effects, copy, shadow, copy_batch, copied_slots) = Default::default();
@@ -254,6 +262,9 @@ impl Link {
         self.followed.add_all(&joined);
         let after = Bookmark {
             source: Some((self.source, read_position(commit.position))),
+            loss_bound: commit
+                .loss_bound
+                .map(|loss_bound| self.follower.loss_bound_at(read_position(Some(loss_bound)))),
             as_of_ms: if commit.as_of_ms == 0 { known_ms } else { commit.as_of_ms },
             final_attempt: match engine.env.rules.on(Rule::EveryPrimaryStops) {
                 true => commit.final_attempt,
@@ -375,7 +386,8 @@ impl Commit {
     /// Records the origin of the slots that leave, and deletes that of the slots that are replaceable or replaced.
     fn update_origins(&self, follower: &Follower, lane: &mut Lane) {
         if let Some((shard, position)) = self.after.source.filter(|_| !self.left.is_empty()) {
-            let record = SlotOrigin { shard, position, slots: self.left.clone() };
+            let record =
+                SlotOrigin { shard, position, loss_bound: self.after.loss_bound, slots: self.left.clone() };
             record.store(lane, follower.new_bookmark_id(), follower.scope);
         }
         if !(self.replaceable.is_empty() && self.joined.is_empty()) {

@@ -22,10 +22,12 @@ use capstan_node_store::effect::{KeyChange, SLOT_OPENED};
 use capstan_node_store::slot_set::SlotSet;
 use capstan_node_store::{Access, Change};
 use capstan_proto::ids::{Position, ShardId};
+use capstan_proto::level::Level;
 use capstan_proto::pairing::{PairGeneration, PairRole, read_position};
 use capstan_proto::rpc::convert::BadMessage;
 use capstan_proto::rpc::v1;
 use capstan_proto::rules::Rule;
+use capstan_proto::settings::FAILOVER_MAX_LOSS;
 use capstan_proto::slot::Slot;
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -62,6 +64,8 @@ pub enum SourceError {
          or copy the source again with `capstan standby follow`"
     )]
     LostData,
+    #[error("the source has lost data that this standby still has, and more than failover-max-loss allows")]
+    UncountedLoss,
     #[error(
         "the source has feature level {source_level}, and this standby only {level}: upgrade the standby"
     )]
@@ -111,6 +115,11 @@ fn admit(core: &Standby, request: &v1::LinkRequest) -> Result<(PrimaryRole, Opti
         role.ok_or(SourceError::NotPrimary)?,
         (pairing.role == PairRole::Demoting).then_some(pairing.attempt),
     ))
+}
+
+/// Returns whether this cluster counts a loss when its log lacks a standby's loss bound (rule `loss-stops-standby`).
+fn counts_losses(core: &Standby) -> bool {
+    core.engine.topology().level >= Level::ELEVENTH && core.engine.env.rules.on(Rule::LossStopsStandby)
 }
 
 /// What a step has gathered for its commit.
@@ -166,6 +175,12 @@ impl<'a> Session<'a> {
     ) -> Result<Self, SourceError> {
         let (role, _) = admit(core, request)?;
         until_logged(&core.engine).await;
+        let lacks = |position: &v1::Position| !core.engine.log.has_prefix(read_position(Some(*position)));
+        if counts_losses(core) && request.loss_bounds.iter().any(lacks) {
+            // A node that has just lost its role may have another log by now.
+            admit(core, request)?;
+            return Err(SourceError::UncountedLoss);
+        }
         let mut session = Self {
             core,
             request,
@@ -194,10 +209,7 @@ impl<'a> Session<'a> {
             session.step.left = std::mem::take(&mut session.followed);
             session.frozen.add_all(&session.step.left);
         }
-        session.step.has_diverged = request
-            .positions_to_check
-            .iter()
-            .any(|position| !core.engine.log.has_prefix(read_position(Some(*position))));
+        session.step.has_diverged = request.positions_to_check.iter().any(lacks);
         session.step.descent = core.descent_of(&core.engine.topology());
         session.relay.follow(&session.followed);
         session.is_copy_of_all = request.replaces_all_at_once && session.followed.is_empty();
@@ -407,8 +419,15 @@ impl<'a> Session<'a> {
     /// Returns the messages of the step, of which the last has the commit.
     fn end_step(&mut self, final_attempt: u64) -> Vec<v1::LinkUpdate> {
         let (position, is_copy_of_all) = (self.log.position(), self.is_copy_of_all);
-        let mut commit =
-            v1::LinkCommit { position: Some((&position).into()), final_attempt, ..Default::default() };
+        let engine = &self.core.engine;
+        let loss_bound =
+            engine.log.position_before(position, engine.topology().setting_number(FAILOVER_MAX_LOSS));
+        let mut commit = v1::LinkCommit {
+            position: Some((&position).into()),
+            loss_bound: counts_losses(self.core).then(|| (&loss_bound).into()),
+            final_attempt,
+            ..Default::default()
+        };
         // The standby may hold back the end of a copy until another link has disowned its slots. Disowned slots get
         // an earlier commit, so that two links never wait for each other.
         if let Some(mut copy) = self.copy.take_if(|copy| copy.is_complete() && self.step.disowned.is_empty())

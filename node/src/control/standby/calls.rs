@@ -18,8 +18,8 @@ use capstan_proto::topology::Topology;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long a call waits for the fence or the activation that its summary causes. The next call tries again.
-const GENERATION_CHANGE_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a call or a link waits for a commit that it causes without asking for it. The next one tries again.
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(2);
 
 const UNRECOGNISED: &str = "the called cluster cannot confirm that the call comes from its standby: check that it can \
     call the standby, with `capstan standby` there";
@@ -69,7 +69,7 @@ async fn obey(core: &Arc<Control>, call: v1::PeerCall, is_tls: bool) -> Result<(
             publish(core, &caller);
         }
         if let Some(change) = after_later_generation(own, theirs) {
-            let proposed = tokio::time::timeout(GENERATION_CHANGE_TIMEOUT, propose(core, Some(own), change));
+            let proposed = tokio::time::timeout(COMMIT_TIMEOUT, propose(core, Some(own), change));
             if let Ok(Err(error)) = proposed.await {
                 tracing::debug!(%error, "cannot follow the other cluster into its generation");
             }
@@ -82,6 +82,22 @@ async fn obey(core: &Arc<Control>, call: v1::PeerCall, is_tls: bool) -> Result<(
         return Err(UNRECOGNISED.to_owned());
     }
     propose(core, topology.pairing.as_deref(), change).await.map_err(|error| error.to_string())
+}
+
+/// Commits that this cluster has lost writes which the standby with `request` has. If that fails, the standby's next
+/// link tries again.
+pub(crate) async fn count_loss(core: &Arc<Control>, request: &v1::LinkRequest) {
+    let topology = core.engine.topology_snapshot();
+    let own = topology.pairing.as_deref().filter(|own| own.generation.number == request.generation);
+    if own.is_some()
+        && (tokens::is_recorded(&topology, &request.token)
+            || tokens::is_confirmed(core, &request.token).await)
+    {
+        let proposing = propose(core, own, Change::CountLoss(request.accepted_losses));
+        if let Ok(Err(error)) = tokio::time::timeout(COMMIT_TIMEOUT, proposing).await {
+            tracing::debug!(%error, "cannot count the loss that the standby has shown");
+        }
+    }
 }
 
 /// Returns the change that `request` asks for, `None` if it needs none, or the reason for refusing it.

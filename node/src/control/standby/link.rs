@@ -284,6 +284,7 @@ mod tests {
             joined: runs,
             as_of_ms: u64::MAX,
             final_attempt: u64::MAX,
+            loss_bound: Some(v1::Position { epoch: u64::MAX, batch: u64::MAX }),
             definitions_digest: Bytes::from(vec![0; 32]),
         };
         let half = bytes::Bytes::from(vec![0; UPDATE_BYTES_MAX / 2]);

@@ -176,8 +176,8 @@ mod tests {
     #[test]
     fn slots_without_a_bookmark_have_no_time() {
         let source = Some((ShardId([1; 20]), Position::default()));
-        let groups =
-            [source, None].map(|source| (Bookmark { source, as_of_ms: 5, final_attempt: 0 }, SlotSet::all()));
+        let groups = [source, None]
+            .map(|source| (Bookmark { source, as_of_ms: 5, ..Bookmark::default() }, SlotSet::all()));
         let shown = |uncovered: SlotSet| {
             let all = slots_as_of(groups.iter(), &uncovered);
             Vec::from_iter(all.iter().map(|group| (group.as_of_ms, group.is_followed)))
