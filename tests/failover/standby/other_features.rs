@@ -221,3 +221,22 @@ fn switchover_is_refused_while_a_restore_at_the_source_is_unfinished() {
     until("the standby has heard that", || pair.standby.attempt("standby switchover --dry-run").0 == 0);
     pair.switch_over();
 }
+
+#[test]
+#[ignore = "slow"]
+fn full_standby_follows_again_once_the_sources_data_fits() {
+    let pair = followed(Links::Direct, &[]);
+    let (source, standby) = (pair.source.ports[0], pair.standby.ports[0]);
+    run_all(standby, ["CONFIG SET maxmemory 8mb"]);
+    // The deletion directly follows the one large value, but lies far behind the limit with many small ones.
+    for (count, bytes, needs_copy) in [(1, 12 << 20, false), (300, 100_000, true)] {
+        run_all(source, (0..count).map(|number| format!("SET key:{number} {}", "v".repeat(bytes))));
+        until("the standby is full", || {
+            run_all(source, ["INCR counter"]);
+            pair.standby.links().iter().any(|link| link["trouble"].to_string().contains("maxmemory"))
+        });
+        run_all(source, (0..count).map(|number| format!("DEL key:{number}")));
+        pair.assert_equal("the source has shrunk");
+        assert_eq!(pair.source.has_logged(NEW_COPY), needs_copy);
+    }
+}

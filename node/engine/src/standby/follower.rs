@@ -67,6 +67,8 @@ pub struct Follower {
     /// The bookmarks that have lost a slot to another link. The source still treats that slot as followed, so the
     /// links of these bookmarks must start again.
     pub(super) displaced: Mutex<BTreeSet<BookmarkId>>,
+    /// The source's shards whose data fits into this node, although the writes that lead to it do not.
+    pub(super) needing_copy: Mutex<BTreeSet<ShardId>>,
     /// This cluster's `losses` when the follower was created.
     losses: u64,
     /// The shard's slot versions at that time. They change even if a slot leaves the shard and returns.
@@ -92,6 +94,7 @@ impl Follower {
             accepted_losses: pairing.accepted_losses,
             slots: view.topology().slot_set_of(shard.id),
             displaced: Mutex::default(),
+            needing_copy: Mutex::default(),
             losses: pairing.losses,
             versions: view.topology().slot_versions.of(shard.id),
             aside: AsideState::default(),

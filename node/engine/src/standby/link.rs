@@ -3,16 +3,18 @@
 //! A copy stays encoded in memory until it is complete, and then replaces its slots in one batch. The old keys are
 //! served until then, so a promotion never finds a partly copied value.
 //!
+//! A node that is full ends its links. It goes on once the source's present data fits, with a new copy if the writes
+//! in between do not.
+//!
 //! A plain group has transactions over all slots, so it must not replace them one by one. It builds a shadow,
 //! and swaps that in. Its log cannot express the swap, so its replicas get a full sync.
 
 use super::copy_buffer::CopyBuffer;
 use super::follower::{FollowError, Follower};
-use super::{POLL_INTERVAL, read_slot_set, watermark, write_slot_set};
+use super::{POLL_INTERVAL, occupied_bytes, read_slot_set, watermark, write_slot_set};
 use crate::bookmarks::coverage::{self, Bookmark};
 use crate::bookmarks::origins::{self, SlotOrigin};
 use crate::engine::offload::Offload;
-use crate::replication::snapshot::with_lane;
 use bytes::Bytes;
 use capstan_node_store::bookmarks::BookmarkId;
 use capstan_node_store::effect::KeyChange;
@@ -45,6 +47,8 @@ pub struct Link {
     /// The batch of this node's log that contains the previous copy, or 0.
     copy_batch: u64,
     copied_slots: u64,
+    /// The memory that the node used when the link began, if that was too much although the source's data fitted.
+    overfull_bytes: Option<usize>,
 }
 
 /// A validated commit.
@@ -96,6 +100,7 @@ impl Link {
         let origins = Vec::from_iter(coverage.origins().filter(|origin| origin.shard == source));
         let (bookmark, followed) = coverage.bookmarks.remove(&id).unwrap_or_default();
         let (frozen, positions) = origins::request_fields(&origins, &followed);
+        let needs_copy = follower.needing_copy.lock().contains(&source);
         let serves_reads =
             engine.topology().pairing.as_ref().is_some_and(|pairing| pairing.uncopied.is_empty());
         let request = v1::LinkRequest {
@@ -106,7 +111,7 @@ impl Link {
             source_shard: source.0.to_vec().into(),
             wanted: write_slot_set(&follower.slots),
             followed: write_slot_set(&followed),
-            position: bookmark.source.map(|(_, position)| (&position).into()),
+            position: bookmark.source.filter(|_| !needs_copy).map(|(_, position)| (&position).into()),
             frozen: write_slot_set(&frozen),
             positions_to_check: positions.iter().map(v1::Position::from).collect(),
             loss_bounds: origins::loss_bounds(&origins, follower.accepted_losses)
@@ -133,6 +138,7 @@ impl Link {
                 shadow,
                 copy_batch,
                 copied_slots,
+                overfull_bytes: None,
             },
             request,
         ))
@@ -158,6 +164,9 @@ impl Link {
 
     /// Buffers the next message of the source, and applies the buffered effects if the message has a commit.
     pub async fn receive(&mut self, update: v1::LinkUpdate) -> Result<(), FollowError> {
+        if let Some(present_bytes) = update.present_bytes {
+            self.compare_sizes(usize::try_from(present_bytes).unwrap_or(usize::MAX)).await;
+        }
         self.check_room(&update)?;
         self.effects.extend_from_slice(&update.effects);
         self.copy.add(&update);
@@ -195,23 +204,44 @@ impl Link {
         Ok(())
     }
 
+    /// Notes whether this node would have room if the link's slots occupied `present_bytes`, as they do at the source.
+    async fn compare_sizes(&mut self, present_bytes: usize) {
+        let (engine, mut slots) = (&self.follower.core.engine, SlotSet::default());
+        self.follower.needing_copy.lock().remove(&self.source);
+        let Some((_, bytes_max)) = self.memory_limits() else { return };
+        self.origins.iter().for_each(|origin| slots.add_all(&origin.slots));
+        let (replaced_bytes, counted) = (occupied_bytes(engine, &slots).await, engine.memory.counted());
+        let fits = counted.saturating_sub(replaced_bytes).saturating_add(present_bytes) <= bytes_max;
+        self.overfull_bytes = (fits && counted > bytes_max).then_some(counted);
+    }
+
     /// Returns `maxmemory`, and the most bytes that the node may store. A standby never evicts, so it is allowed
-    /// the same excess over `maxmemory` as a source that is evicting.
+    /// the same excess over `maxmemory` as a source that is evicting. A node that is too full gets that excess on
+    /// top of what it has, while it follows the source back to a size that fits.
     fn memory_limits(&self) -> Option<(usize, usize)> {
         let memory = &self.follower.core.engine.memory;
-        memory.limit().map(|limit| (limit, limit.saturating_add(memory.excess_max())))
+        let limit = memory.limit()?;
+        Some((limit, self.overfull_bytes.unwrap_or(limit).max(limit).saturating_add(memory.excess_max())))
     }
 
     /// Fails if this node cannot store more effects.
-    fn check_room(&self, update: &v1::LinkUpdate) -> Result<(), FollowError> {
+    fn check_room(&mut self, update: &v1::LinkUpdate) -> Result<(), FollowError> {
         if self.follower.core.disk.has_disk_failed() {
             return Err(FollowError::Disk);
         }
         let Some((limit, bytes_max)) = self.memory_limits() else { return Ok(()) };
-        let is_full = !update.effects.is_empty() && self.follower.core.engine.memory.counted() > bytes_max;
+        let counted = self.follower.core.engine.memory.counted();
+        let is_full = !update.effects.is_empty() && counted > bytes_max;
         // Encoded effects repeat their key, so they can be several times as large as the value that they build.
         let is_buffer_too_large = (self.effects.len() + self.copy.len()) / 4 > bytes_max;
-        if is_full || is_buffer_too_large { Err(FollowError::Memory { limit }) } else { Ok(()) }
+        if !is_full && !is_buffer_too_large {
+            self.overfull_bytes.take_if(|_| counted <= limit);
+            return Ok(());
+        }
+        if self.overfull_bytes.is_some() {
+            self.follower.needing_copy.lock().insert(self.source);
+        }
+        Err(FollowError::Memory { limit })
     }
 
     /// Fails if `commit` announces a copy that is larger than the slots which it replaces, and the growth would
@@ -220,11 +250,8 @@ impl Link {
         let Some((limit, bytes_max)) = self.memory_limits().filter(|_| commit.begun_bytes > 0) else {
             return Ok(());
         };
-        let (engine, mut replaced_bytes) = (&self.follower.core.engine, 0);
-        for slot in read_slot_set(&commit.begun)?.slots() {
-            replaced_bytes +=
-                with_lane(&engine.lanes, engine.lanes.of(slot), |lane| lane.slot(slot).occupied()).await;
-        }
+        let engine = &self.follower.core.engine;
+        let replaced_bytes = occupied_bytes(engine, &read_slot_set(&commit.begun)?).await;
         let growth = usize::try_from(commit.begun_bytes).unwrap_or(usize::MAX).saturating_sub(replaced_bytes);
         let fits = growth == 0 || engine.memory.counted().saturating_add(growth) <= bytes_max;
         fits.then_some(()).ok_or(FollowError::Memory { limit })

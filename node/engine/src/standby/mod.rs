@@ -34,6 +34,7 @@ use capstan_proto::rpc::convert::BadMessage;
 use capstan_proto::rpc::v1;
 use capstan_proto::rules::Rule;
 use capstan_proto::topology::Topology;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
@@ -114,6 +115,19 @@ fn read_slot_set(runs: &[v1::SlotRun]) -> Result<SlotSet, BadMessage> {
 
 fn write_slot_set(slots: &SlotSet) -> Vec<v1::SlotRun> {
     write_slots(&slots.ranges())
+}
+
+/// Returns the memory that the keys of `slots` occupy on this node.
+async fn occupied_bytes(engine: &Engine, slots: &SlotSet) -> usize {
+    let mut bytes = 0;
+    for number in BTreeSet::from_iter(slots.slots().map(|slot| engine.lanes.of(slot))) {
+        with_lane(&engine.lanes, number, |lane| {
+            bytes +=
+                lane.slots().filter(|(slot, _)| slots.has(*slot)).map(|(_, it)| it.occupied()).sum::<usize>();
+        })
+        .await;
+    }
+    bytes
 }
 
 /// Waits until effects are recorded. A primary without replicas keeps no log until its cluster has a pairing.

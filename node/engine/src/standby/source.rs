@@ -11,7 +11,9 @@
 
 use super::copy::{COPY_BYTES, SlotCopy, is_complete_here};
 use super::log_reader::LogReader;
-use super::{Standby, UPDATE_BYTES_MAX, read_slot_set, until_logged, watermark, write_slot_set};
+use super::{
+    Standby, UPDATE_BYTES_MAX, occupied_bytes, read_slot_set, until_logged, watermark, write_slot_set,
+};
 use crate::engine::offload::Offload;
 use crate::log::{Frame, FrameError};
 use crate::migration::relay::Relay;
@@ -133,6 +135,8 @@ struct Step {
     has_diverged: bool,
     /// The cluster state that the first commit names (rule `same-lineage`).
     descent: Option<v1::Descent>,
+    /// In the first step, the memory that the wanted slots occupy.
+    present_bytes: Option<u64>,
     /// The slots of the copy that has begun in this step, and their size in bytes.
     begun: (SlotSet, usize),
 }
@@ -211,6 +215,7 @@ impl<'a> Session<'a> {
         }
         session.step.has_diverged = request.positions_to_check.iter().any(lacks);
         session.step.descent = core.descent_of(&core.engine.topology());
+        session.step.present_bytes = Some(occupied_bytes(&core.engine, &session.wanted).await as u64);
         session.relay.follow(&session.followed);
         session.is_copy_of_all = request.replaces_all_at_once && session.followed.is_empty();
         Ok(session)
@@ -439,7 +444,7 @@ impl<'a> Session<'a> {
             (commit.ends_copy, commit.joined) = (true, write_slot_set(&copy.slots));
             self.is_copy_of_all &= copy.slots != self.wanted;
         }
-        let Step { effects, copy, left, disowned, as_of_ms, has_diverged, descent, begun } =
+        let Step { effects, copy, left, disowned, as_of_ms, has_diverged, descent, mut present_bytes, begun } =
             std::mem::take(&mut self.step);
         (commit.disowned, commit.descent) = (write_slot_set(&disowned), descent);
         (commit.begun, commit.begun_bytes) = (write_slot_set(&begun.0), begun.1 as u64);
@@ -448,8 +453,13 @@ impl<'a> Session<'a> {
         loop {
             let effects_part = effects.split_to(effects.len().min(UPDATE_BYTES_MAX));
             let copy_part = copy.split_to(copy.len().min(UPDATE_BYTES_MAX - effects_part.len()));
-            let update =
-                v1::LinkUpdate { effects: effects_part, copy: copy_part, is_copy_of_all, commit: None };
+            let update = v1::LinkUpdate {
+                effects: effects_part,
+                copy: copy_part,
+                is_copy_of_all,
+                commit: None,
+                present_bytes: present_bytes.take(),
+            };
             if effects.is_empty() && copy.is_empty() {
                 updates.push(v1::LinkUpdate { commit: Some(commit), ..update });
                 return updates;

@@ -288,8 +288,13 @@ mod tests {
             definitions_digest: Bytes::from(vec![0; 32]),
         };
         let half = bytes::Bytes::from(vec![0; UPDATE_BYTES_MAX / 2]);
-        let update =
-            v1::LinkUpdate { effects: half.clone(), copy: half, is_copy_of_all: true, commit: Some(commit) };
+        let update = v1::LinkUpdate {
+            effects: half.clone(),
+            copy: half,
+            is_copy_of_all: true,
+            commit: Some(commit),
+            present_bytes: Some(u64::MAX),
+        };
         assert!(update.encoded_len() <= UPDATE_BYTES_MAX + COMMIT_BYTES_MAX);
     }
 }
