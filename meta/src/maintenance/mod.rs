@@ -9,6 +9,7 @@
 //!   [`ABANDONED_AFTER`] and has no copy of a shard. Such a node is rejected if it returns with too old a
 //!   release. Rejecting a node with a copy would lose that copy, so such a node is waited for until an
 //!   operator declares it lost.
+//! * A source also waits until its standby has the level, because the standby could not follow it otherwise.
 //!
 //! [`Census::behind`] lists the processes that hold the level back, and `capstan status` shows them.
 //!
@@ -74,7 +75,17 @@ impl Census<'_> {
             }
             LevelSupport::Supported | LevelSupport::Gone => None,
         };
-        self.standings(level).into_iter().filter_map(behind).collect()
+        self.standings(level).into_iter().filter_map(behind).chain(self.standby_behind(level)).collect()
+    }
+
+    fn standby_behind(&self, level: Level) -> Option<String> {
+        self.topology.pairing.as_ref().filter(|pairing| pairing.role.is_source())?;
+        let heard =
+            self.reports.iter().filter_map(|report| report.last.as_ref()?.health.as_ref()?.peer_level);
+        match heard.max().map(Level) {
+            Some(theirs) => (theirs < level).then(|| format!("the standby (has level {theirs})")),
+            None => Some("the standby (not heard from: `capstan standby detach` gives it up)".to_owned()),
+        }
     }
 
     /// Describes, for the history, the nodes that raising the feature level to `level` ignores, because they
@@ -277,6 +288,7 @@ async fn propose(raft: &MetaRaft, command: Command) {
 mod tests {
     use super::*;
     use capstan_proto::ids::{MetaId, ShardId, SpawnToken};
+    use capstan_proto::pairing::{PairRole, Pairing};
     use capstan_proto::topology::{Addresses, ProcessPlace, Row};
 
     fn incarnation(counter: u64) -> Incarnation {
@@ -353,6 +365,30 @@ mod tests {
         let waits =
             behind(&reports, ABANDONED_AFTER, &[server(1, 2, true), server(2, 0, true), server(3, 0, false)]);
         assert_eq!(waits, ["meta server 2 at  (supports level 1)", "meta server 3 at  (unreachable)"]);
+    }
+
+    #[test]
+    fn source_waits_for_the_level_of_its_standby() {
+        let behind = |role: PairRole, peer_level| {
+            let row = v1::Pairing {
+                id: 1,
+                role: role as u32,
+                peer_group: vec![9; 16].into(),
+                ..Default::default()
+            };
+            let mut topology = Topology::default();
+            topology.set(Row::Pairing(Some(Arc::new(Pairing::try_from(&row).unwrap()))));
+            let health = Some(v1::Health { peer_level, ..Default::default() });
+            let last = Some(v1::HeartbeatRequest { health, ..Default::default() });
+            let reports = [v1::NodeReport { last, ..Default::default() }];
+            Census { topology: &topology, reports: &reports, listening: Duration::ZERO }
+                .behind(Level::ELEVENTH, &[])
+        };
+        assert_eq!(behind(PairRole::Active, Some(10)), ["the standby (has level 10)"]);
+        assert!(behind(PairRole::Active, None)[0].contains("not heard from"));
+        assert!(
+            behind(PairRole::Active, Some(11)).is_empty() && behind(PairRole::Standby, Some(10)).is_empty()
+        );
     }
 
     /// If the node were rejected for its level, it could not pass on its copy, and its replacement would

@@ -273,6 +273,7 @@ impl<'a> Stream<'a> {
             on_promises_ms: core.engine.serving.on_promises_for(core.engine.now()).as_millis() as u64,
             wall_ms: core.engine.wall_time().0,
             lag_ms: core.services.replication.log_lag_ms(core.engine.now()),
+            peer_level: core.standby.peer_level(core.engine.topology().pairing.as_deref()),
             password_tag: Some(password_tag(incarnation)),
             certificate_expires_ms: core
                 .engine

@@ -98,6 +98,12 @@ impl State {
         self.superseded.subscribe()
     }
 
+    /// Returns the feature level of the other cluster of the pairing `own`, if this node has heard from it.
+    pub(crate) fn peer_level(&self, own: Option<&Pairing>) -> Option<u32> {
+        let peer = self.peer()?;
+        (peer.pairing.as_ref()?.id == own?.generation.pair).then_some(peer.level)
+    }
+
     /// Returns the newest summary of the other cluster. It may be from an earlier pair.
     pub(crate) fn peer(&self) -> Option<Arc<v1::ClusterSummary>> {
         self.peer.borrow().clone()
