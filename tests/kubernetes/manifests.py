@@ -246,6 +246,10 @@ class Chart(unittest.TestCase):
         ca = {"name": "east-ca", "items": [{"key": "ca.crt", "path": "ca.crt"}]}
         self.assertEqual(volume["projected"]["sources"], [{"secret": password}, {"secret": ca}])
         self.assertNotIn("standby", json.dumps([paired.pod("meta"), paired.pod("shape"), paired.pod("test")]))
+        certified = Release({"standby": {"tls": True, "certificateSecret": "east-client"}})
+        self.assertIn(f"--standby-tls-key-file={folder}/tls.key", certified.container("node")["args"])
+        self.assertIn({"name": "standby", "mountPath": folder, "readOnly": True}, certified.container("node")["volumeMounts"])
+        self.assertIn("east-client", json.dumps(certified.pod("data")["volumes"]))
 
     def test_bad_values_are_refused(self) -> None:
         cases: list[tuple[dict[str, Any], str]] = [

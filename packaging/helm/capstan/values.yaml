@@ -143,6 +143,9 @@ standby:
   # A Secret with the CA of the other cluster's certificates, and its key. Empty means this cluster's CA.
   caSecret: ""
   caKey: ca.crt
+  # A Secret with a client certificate from that CA, under the keys tls.crt and tls.key. Needed if the other release has
+  # tls.authClients: "yes".
+  certificateSecret: ""
   # Where to reach the addresses that the other cluster announces, as FROM: TO. Each is HOST or HOST:PORT.
   addressMap: {}
 

@@ -135,3 +135,37 @@ fn client_that_replays_summaries_changes_no_role() {
     run_all(source, ["SET key value"]);
     pair.switch_over();
 }
+
+#[test]
+#[ignore = "slow"]
+fn clusters_with_separate_cas_pair_with_optional_and_required_client_certificates() {
+    let root = tempfile::tempdir().expect("a directory");
+    let file = |ca: &str, name: &str| root.path().join(ca).join(name).display().to_string();
+    for ca in ["east", "west"] {
+        let (code, _, err) = run(capstan(&["certs"]).arg(root.path().join(ca)));
+        assert_eq!(code, 0, "{err}");
+    }
+    let own_files = |ca| {
+        [("cert", "server.crt"), ("key", "server.key"), ("ca-cert", "ca.crt")]
+            .map(|(setting, name)| (format!("tls-{setting}-file"), file(ca, name)))
+    };
+    let [cert, key, ca] = own_files("east").map(|(setting, path)| format!("--{setting}={path}"));
+    let size = Size::without_replicas(1);
+    let flags = [&cert, &key, &ca, "--tls-cluster=no", "--standby-tls=yes"];
+    let mut pair = Pair::start(size, size, Links::Direct, &flags);
+    let (source, standby) = (pair.source.ports[0], pair.standby.ports[0]);
+    let west_files = own_files("west").map(|(setting, path)| format!("{setting} {path}"));
+    run_all(standby, [format!("CONFIG SET {}", west_files.join(" "))]);
+    run_all(standby, [format!("CONFIG SET standby-tls-ca-cert-file {}", file("east", "ca.crt"))]);
+    run_all(source, [format!("CONFIG SET standby-tls-ca-cert-file {}", file("west", "ca.crt"))]);
+    assert_refused(&pair, source + TLS_OFFSET, &["standby-tls-cert-file"]);
+
+    // The source requires a certificate, and the standby only asks for one.
+    let (cert, key) = (file("east", "server.crt"), file("east", "server.key"));
+    let settings =
+        format!("standby-tls-cert-file {cert} standby-tls-key-file {key} tls-auth-clients optional");
+    run_all(standby, [format!("CONFIG SET {settings}")]);
+    pair.standby.run(&follow_command(source + TLS_OFFSET));
+    pair.switch_over();
+    assert_follows_over_tls(&pair);
+}

@@ -118,6 +118,8 @@ const PER_NODE: &[Key] = &[
     Key::SecretFile,
     Key::StandbyPasswordFile,
     Key::StandbyTlsCaCertFile,
+    Key::StandbyTlsCertFile,
+    Key::StandbyTlsKeyFile,
     Key::TlsPort,
     Key::MetricsPort,
     Key::MetricsBind,

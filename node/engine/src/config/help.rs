@@ -40,6 +40,8 @@ impl Row {
                     (Key::StandbyUser, "USER"),
                     (Key::StandbyPasswordFile, "FILE"),
                     (Key::StandbyTlsCaCertFile, "FILE"),
+                    (Key::StandbyTlsCertFile, "FILE"),
+                    (Key::StandbyTlsKeyFile, "FILE"),
                     (Key::StandbyAddressMap, "FROM=TO,..."),
                     (Key::Logfile, "FILE"),
                     (Key::Pidfile, "FILE"),

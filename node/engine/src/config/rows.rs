@@ -172,6 +172,8 @@ rows! {
         StandbyPasswordFile "standby-password-file": Kind::Text, "", Node, Running, "File with the password of standby-user, read for each connection. CONFIG SET accepts only a file with 'standby' in its name";
         StandbyTls "standby-tls": Kind::YesNo, "no", Node, Running, "Whether this node connects to the other cluster of a pair with TLS";
         StandbyTlsCaCertFile "standby-tls-ca-cert-file": Kind::Text, "", Node, Running, "The CAs of the other cluster of a pair, whose certificates must then be valid for tls-peer-name or else for the dialled host; empty means this node's CAs";
+        StandbyTlsCertFile "standby-tls-cert-file": Kind::Text, "", Node, Running, "The client certificate for the other cluster of a pair; empty means this node's own, or none if that cluster rejects it";
+        StandbyTlsKeyFile "standby-tls-key-file": Kind::Text, "", Node, Running, "The private key of standby-tls-cert-file";
         StandbyAddressMap "standby-address-map": Kind::Checked(super::standby::check_address_map), "", Node, Running, "Where to reach the addresses that the other cluster of a pair announces: FROM=TO, separated by spaces or commas, each side as HOST or HOST:PORT";
         Requirepass "requirepass": Kind::Secret, "", Node, Running, "Password of the default user on this node; empty means none";
         Aclfile "aclfile": Kind::Text, "", Node, Start, "File with ACL users, read at startup and by ACL LOAD; a relative path starts at the data directory";

@@ -16,6 +16,7 @@ use capstan_proto::rpc::transport::MESSAGE_MAX;
 use capstan_proto::rpc::v1;
 use prost::Message;
 use std::io;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader, ReadHalf, WriteHalf};
 
@@ -48,7 +49,10 @@ pub(super) enum Failure {
         "cannot connect ({0}): is the other cluster running? If so, check the address, and standby-address-map"
     )]
     Connect(String),
-    #[error("the TLS handshake failed ({0}): check standby-tls and standby-tls-ca-cert-file")]
+    #[error(
+        "the TLS handshake failed ({0}): check standby-tls and standby-tls-ca-cert-file, and standby-tls-cert-file if \
+         the other cluster asks for client certificates"
+    )]
     Tls(String),
     #[error("the connection failed: {0}")]
     Io(String),
@@ -133,20 +137,53 @@ impl PeerConnection {
         let shown =
             if mapped == address { mapped.clone() } else { format!("{address} (mapped to {mapped})") };
         let shown = printable(shown.as_bytes());
+        let (engine, omits_certificate) = (&core.engine, &core.standby.omits_certificate);
         let opening = async {
-            let login = read_login(&core.engine).await?;
-            let (reader, writer) = tokio::io::split(connect(&core.engine, &mapped).await?);
-            let replies =
-                Replies { address: shown.clone(), reader: BufReader::new(reader), has_replied: false };
-            let mut connection = Self { replies, writer };
-            if let Some((user, password)) = login {
-                connection.log_in(&user, &password).await?;
+            let is_omitted = may_omit_certificate(engine) && omits_certificate.load(Relaxed);
+            let failure = match Self::dial(engine, &mapped, &shown, is_omitted).await {
+                Err(failure @ (Failure::Tls(_) | Failure::NoReply)) if may_omit_certificate(engine) => {
+                    failure
+                }
+                opened => return opened,
+            };
+            match Self::dial(engine, &mapped, &shown, !is_omitted).await {
+                Err(Failure::Tls(_) | Failure::NoReply) => Err(failure),
+                opened => opened.inspect(|_| omits_certificate.store(!is_omitted, Relaxed)),
             }
-            Ok::<_, Failure>(connection)
         };
         let opened = awake::timeout(OPEN_TIMEOUT, opening).await;
         let opened = opened.unwrap_or(Err(Failure::TimedOut(OPEN_TIMEOUT)));
         opened.map_err(|failure| PeerError { address: shown, failure })
+    }
+
+    /// Opens one connection to `address`, which messages call `shown`.
+    async fn dial(
+        engine: &Engine,
+        address: &str,
+        shown: &str,
+        omits_certificate: bool,
+    ) -> Result<Self, Failure> {
+        let login = read_login(engine).await?;
+        let (reader, writer) = tokio::io::split(connect(engine, address, omits_certificate).await?);
+        let replies =
+            Replies { address: shown.to_owned(), reader: BufReader::new(reader), has_replied: false };
+        let mut connection = Self { replies, writer };
+        match login {
+            Some((user, password)) => connection.log_in(&user, &password).await?,
+            None if may_omit_certificate(engine) => connection.confirm_handshake().await?,
+            None => {}
+        }
+        Ok(connection)
+    }
+
+    /// Waits for any reply, because with TLS 1.3 only a read shows that the server has rejected the client.
+    async fn confirm_handshake(&mut self) -> Result<(), Failure> {
+        self.send(&[b"PING"]).await?;
+        match read_line(&mut self.replies.reader).await {
+            Err(Failure::Closed | Failure::Io(_)) => Err(Failure::NoReply),
+            Err(failure @ (Failure::Tls(_) | Failure::TimedOut(_))) => Err(failure),
+            Ok(_) | Err(_) => Ok(()),
+        }
     }
 
     async fn log_in(&mut self, user: &str, password: &[u8]) -> Result<(), Failure> {
@@ -224,9 +261,18 @@ async fn read_login(engine: &Engine) -> Result<Option<(String, Vec<u8>)>, Failur
     Ok(Some((user, password)))
 }
 
-async fn connect(engine: &Engine, address: &str) -> Result<Stream, Failure> {
+/// Returns whether the other cluster has another CA, and so may reject this node's own certificate even if it needs
+/// none.
+fn may_omit_certificate(engine: &Engine) -> bool {
+    let config = &engine.config;
+    config.number(Key::StandbyTls) != 0
+        && config.path(Key::StandbyTlsCaCertFile).is_some()
+        && config.path(Key::StandbyTlsCertFile).is_none()
+}
+
+async fn connect(engine: &Engine, address: &str, omits_certificate: bool) -> Result<Stream, Failure> {
     let is_tls = engine.config.number(Key::StandbyTls) != 0;
-    let connector = if is_tls { Some(tls_connector(engine).await?) } else { None };
+    let connector = if is_tls { Some(tls_connector(engine, omits_certificate).await?) } else { None };
     let stream = engine.env.net.connect_plain(address).await;
     let stream = stream.map_err(|error| Failure::Connect(error.to_string()))?;
     let Some(connector) = connector else { return Ok(stream) };
@@ -234,18 +280,26 @@ async fn connect(engine: &Engine, address: &str) -> Result<Stream, Failure> {
     secured.map_err(|error| Failure::Tls(printable(error.to_string().as_bytes())))
 }
 
-/// Returns the connector that this node uses for its own cluster, unless the other cluster has another CA. Such
-/// a CA may be a public one, so the certificate must then be for `tls-peer-name`, or else for the dialled host.
-async fn tls_connector(engine: &Engine) -> Result<Connector, Failure> {
+/// Returns the connector that this node uses for its own cluster, unless the other cluster has files of its own. Its
+/// CA may be a public one, so its certificate must then be for `tls-peer-name`, or else for the dialled host.
+async fn tls_connector(engine: &Engine, omits_certificate: bool) -> Result<Connector, Failure> {
     let config = &engine.config;
-    let ca = config.path(Key::StandbyTlsCaCertFile);
-    if let Some(tls) = engine.env.net.tls().filter(|_| ca.is_none()) {
+    let (ca, given_cert) = (config.path(Key::StandbyTlsCaCertFile), config.path(Key::StandbyTlsCertFile));
+    if let Some(tls) = engine.env.net.tls().filter(|_| ca.is_none() && given_cert.is_none()) {
         return Ok(tls.connector());
     }
+    let (cert, key) = match given_cert {
+        Some(cert) => (Some(cert), config.path(Key::StandbyTlsKeyFile)),
+        None if omits_certificate => (None, None),
+        None => (
+            config.path(Key::TlsClientCertFile).or_else(|| config.path(Key::TlsCertFile)),
+            config.path(Key::TlsClientKeyFile).or_else(|| config.path(Key::TlsKeyFile)),
+        ),
+    };
     let options = ClientOptions {
         ca: ca.or_else(|| config.path(Key::TlsCaCertFile)).or_else(|| config.path(Key::TlsCaCertDir)),
-        cert: config.path(Key::TlsClientCertFile).or_else(|| config.path(Key::TlsCertFile)),
-        key: config.path(Key::TlsClientKeyFile).or_else(|| config.path(Key::TlsKeyFile)),
+        cert,
+        key,
         server_name: Some(config.shown(Key::TlsPeerName)).filter(|name| !name.is_empty()),
         insecure: false,
     };

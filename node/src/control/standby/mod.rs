@@ -28,7 +28,7 @@ use capstan_proto::rpc::v1;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 use tokio::sync::watch;
 
@@ -57,6 +57,8 @@ pub(crate) struct State {
     mirrored: watch::Sender<coordinator::mirror::Progress>,
     /// This node has seen the definitions mirrored as the source had them at this Unix time, or later. 0 if it has not.
     mirrored_as_of_ms: AtomicU64,
+    /// Whether the last connection to the other cluster has succeeded only without this node's certificate.
+    omits_certificate: AtomicBool,
     pub(crate) links: status::LinkRecords,
 }
 

@@ -5,7 +5,7 @@
 {{- range $name := concat (keys .Values.nodeSettings) (keys .Values.clusterSettings) -}}
   {{- if has $name $owned -}}
     {{- fail (printf "the chart sets %s itself: remove it from nodeSettings and clusterSettings" $name) -}}
-  {{- else if has $name (list "standby-user" "standby-password-file" "standby-tls" "standby-tls-ca-cert-file" "standby-address-map") -}}
+  {{- else if has $name (list "standby-user" "standby-password-file" "standby-tls" "standby-tls-ca-cert-file" "standby-tls-cert-file" "standby-tls-key-file" "standby-address-map") -}}
     {{- fail (printf "the chart sets %s itself: use the values under standby" $name) -}}
   {{- else if has $name (list "requirepass" "masterauth" "user") -}}
     {{- fail (printf "%s would show a password in the manifests: use auth.existingSecret, or extraEnv with a secretKeyRef" $name) -}}
@@ -61,8 +61,8 @@
   {{- end -}}
 {{- end -}}
 
-{{- if and (.Values.standby).caSecret (not (.Values.standby).tls) -}}
-  {{- fail "standby.caSecret has no effect without TLS: set standby.tls too" -}}
+{{- if and (or (.Values.standby).caSecret (.Values.standby).certificateSecret) (not (.Values.standby).tls) -}}
+  {{- fail "standby.caSecret and standby.certificateSecret have no effect without TLS: set standby.tls too" -}}
 {{- end -}}
 
 {{- if and .Values.backup.enabled (not .Values.backup.url) -}}

@@ -40,7 +40,7 @@ spec:
             items:
               - {key: {{ $.Values.auth.usersKey | default "users.acl" | quote }}, path: users.acl}
         {{- end }}
-        {{- if or $standby.existingSecret $standby.caSecret }}
+        {{- if or $standby.existingSecret $standby.caSecret $standby.certificateSecret }}
         - name: standby
           projected:
             defaultMode: 0440
@@ -56,6 +56,13 @@ spec:
                   name: {{ quote . }}
                   items:
                     - {key: {{ $standby.caKey | default "ca.crt" | quote }}, path: ca.crt}
+              {{- end }}
+              {{- with $standby.certificateSecret }}
+              - secret:
+                  name: {{ quote . }}
+                  items:
+                    - {key: tls.crt, path: tls.crt}
+                    - {key: tls.key, path: tls.key}
               {{- end }}
         {{- end }}
       {{- with .Values.affinity }}
@@ -108,6 +115,10 @@ spec:
             {{- if $standby.caSecret }}
             - --standby-tls-ca-cert-file=/run/secrets/capstan-standby/ca.crt
             {{- end }}
+            {{- if $standby.certificateSecret }}
+            - --standby-tls-cert-file=/run/secrets/capstan-standby/tls.crt
+            - --standby-tls-key-file=/run/secrets/capstan-standby/tls.key
+            {{- end }}
             {{- with $standby.addressMap }}
             {{- $pairs := list }}
             {{- range $from, $to := . }}
@@ -127,7 +138,7 @@ spec:
             {{- if .Values.auth.usersSecret }}
             - {name: users, mountPath: /run/secrets/capstan-users, readOnly: true}
             {{- end }}
-            {{- if or $standby.existingSecret $standby.caSecret }}
+            {{- if or $standby.existingSecret $standby.caSecret $standby.certificateSecret }}
             - {name: standby, mountPath: /run/secrets/capstan-standby, readOnly: true}
             {{- end }}
             {{- include "capstan.items" (list 12 .Values.extraVolumeMounts) }}
