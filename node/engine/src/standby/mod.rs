@@ -64,6 +64,13 @@ impl Standby {
         topology.descent().filter(|_| self.engine.env.rules.on(Rule::SameLineage)).as_ref().map(Into::into)
     }
 
+    /// Returns why this node cannot set its keys aside, if a copy waits for that.
+    #[must_use]
+    pub fn why_blocked(&self) -> Option<String> {
+        let why = self.disk.aside.why_blocked()?;
+        Some(format!("it must set its keys aside before it copies the source, and cannot: {why}"))
+    }
+
     /// Reads the bookmarks again for [`Self::lag`]. On a replica, the lag includes that behind its own primary.
     pub async fn refresh_lag(&self) {
         let pairing = self.engine.topology().pairing.clone();

@@ -119,7 +119,8 @@ pub(crate) async fn answer(core: &Control) -> v1::StandbyAnswer {
         slots = slots_as_of(coverage.groups(), &coverage.uncovered);
     }
     let (engine, now_ms) = (&core.engine, core.engine.wall_time().0);
-    let troubles = Vec::from_iter(core.standby.troubles.lock().values().cloned());
+    let mut troubles = Vec::from_iter(core.standby.troubles.lock().values().cloned());
+    troubles.extend(core.services.standby.why_blocked().filter(|_| !slots.is_empty()));
     v1::StandbyAnswer {
         now_ms,
         keys: engine.lanes.by_database().iter().map(|database| database.keys).sum(),

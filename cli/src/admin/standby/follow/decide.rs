@@ -30,6 +30,21 @@ pub(super) enum Start {
     Rejoin,
 }
 
+impl Start {
+    /// Says which of its meanings the subcommand has.
+    pub(super) const fn sentence(self) -> &'static str {
+        match self {
+            Self::Pair => "new pair: this cluster becomes the standby, and copies the source",
+            Self::Continue => "resume: this cluster is the standby already, and keeps its data",
+            Self::AcceptLoss => "accept a loss: this standby gives up the data that the source has lost",
+            Self::AcceptRollback => {
+                "accept a rollback: this standby gives up the data that the source has lost"
+            }
+            Self::Rejoin => "rejoin: this former source gives up its data, and becomes the standby",
+        }
+    }
+}
+
 /// Fails if this cluster can follow no source at all.
 pub(super) fn check_own(view: &View) -> Result<(), String> {
     let (level, unassigned) = (view.topology.level, view.unassigned_slots());

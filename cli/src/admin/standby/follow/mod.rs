@@ -47,6 +47,7 @@ pub(super) async fn run(mut client: Client, flags: &FollowArgs, args: &StandbyAr
     let mut checked = check(&mut client, address).await?;
     let (mut lines, consequences) =
         (StatusLines::new(json), decide::consequences(&checked.view, checked.start));
+    lines.print(checked.start.sentence());
     checked.unchecked.iter().chain(&consequences).for_each(|line| lines.print(line));
     let said = format!("this cluster follows {address}, and refuses writes");
     if steps.dry_run {

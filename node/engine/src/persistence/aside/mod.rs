@@ -136,6 +136,11 @@ impl Aside {
         !self.state.lock().blocked.is_empty()
     }
 
+    /// Returns why the node's keys cannot be set aside, if it waits for that.
+    pub fn why_blocked(&self) -> Option<String> {
+        Some(self.state.lock().blocked.clone()).filter(|why| !why.is_empty())
+    }
+
     /// Records that this node is the primary of `shard` in `epoch`. Clients can now change its keys, so this
     /// includes [`Self::mark_data_changed`].
     pub fn record_primary(&self, shard: ShardId, epoch: ShardEpoch) {
