@@ -381,7 +381,7 @@ fn hash_moves_although_a_field_expires_meanwhile() {
 #[test]
 #[ignore = "slow"]
 fn key_that_has_expired_at_the_source_keeps_its_new_value_through_failovers() {
-    let slot = OpenSlot::in_cluster(Cluster::start(SHAPE));
+    let slot = OpenSlot::in_cluster(Cluster::with_flags(SHAPE, &["--enable-debug-command=local"]));
     let key = &slot.keys[0];
     for port in [slot.source.primary, slot.source.replicas[0]] {
         assert_eq!(ask(port, "DEBUG SET-ACTIVE-EXPIRE 0"), "+OK");

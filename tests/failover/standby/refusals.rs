@@ -104,7 +104,7 @@ fn assert_follows_over_tls(pair: &Pair) {
 fn call(port: u16, call: &v1::PeerCall) -> v1::PeerReply {
     let mut wire = Wire::connect(local(port)).expect("the node listens");
     let reply = wire.call(&[&b"STANDBY"[..], b"CALL", &call.encode_to_vec()]).expect("a reply");
-    v1::PeerReply::decode(reply.bytes().expect("a bulk string")).expect("a message")
+    v1::PeerReply::decode(reply.bytes().expect("a bulk string").clone()).expect("a message")
 }
 
 #[test]

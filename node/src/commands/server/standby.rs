@@ -9,10 +9,17 @@ use capstan_node_engine::config::Mode;
 use capstan_node_resp::{Error, Reply, Resp};
 use capstan_proto::rpc::v1;
 use prost::Message;
+use prost::encoding::{DecodeContext, WireType, decode_key, skip_field};
 use std::sync::Arc;
 
 /// The largest argument. A call has a summary with the addresses of all nodes of its cluster.
 const MESSAGE_BYTES_MAX: usize = 4 << 20;
+
+/// The most strings and nested messages in an argument. An empty one takes 2 bytes there, but about 100 in memory.
+/// A call has up to five lists of slot ranges, and a few parts for each node and shard.
+const MESSAGE_PARTS_MAX: usize = 100_000;
+/// No message of `standby.proto` is nested more deeply.
+const MESSAGE_DEPTH_MAX: usize = 8;
 
 const BASE: Spec = Spec {
     container: "standby",
@@ -81,8 +88,29 @@ fn read_message<M: Message + Default>(ctx: &Ctx<'_>, args: Args<'_>) -> Result<M
     if args.at(2).len() > MESSAGE_BYTES_MAX {
         return Err(Error::err(format!("the message of STANDBY is larger than {MESSAGE_BYTES_MAX} bytes")));
     }
+    if count_parts(args.at(2), MESSAGE_DEPTH_MAX) > MESSAGE_PARTS_MAX {
+        return Err(Error::err(format!("the message of STANDBY has more than {MESSAGE_PARTS_MAX} parts")));
+    }
     M::decode(args.at(2))
         .map_err(|_| Error::err("the message of STANDBY cannot be read: use `capstan standby` instead"))
+}
+
+/// Counts the length-delimited fields in `message`, and in those that may be messages themselves, down to `depth`.
+fn count_parts(mut message: &[u8], depth: usize) -> usize {
+    let mut count = 0;
+    while count <= MESSAGE_PARTS_MAX
+        && let Ok((tag, wire_type)) = decode_key(&mut message)
+    {
+        let mut field = message;
+        if skip_field(wire_type, tag, &mut message, DecodeContext::default()).is_err() {
+            break;
+        }
+        if wire_type == WireType::LengthDelimited && depth > 0 {
+            let len = prost::decode_length_delimiter(&mut field).unwrap_or(0);
+            count += 1 + count_parts(field.get(..len).unwrap_or_default(), depth - 1);
+        }
+    }
+    count
 }
 
 fn call(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
@@ -106,8 +134,24 @@ fn link(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 
 #[cfg(test)]
 mod tests {
+    use super::*;
     use crate::commands::test_harness::TestNode;
     use capstan_proto::level::Level;
+
+    #[test]
+    fn nested_parts_count_against_the_limit() {
+        let parts = |shard_count, run_count| {
+            let slots = vec![v1::SlotRun { first: 1, last: 2, owner: None }; run_count];
+            let shards = vec![v1::ShardSummary { slots, ..Default::default() }; shard_count];
+            let caller = Some(v1::ClusterSummary { shards, ..Default::default() });
+            count_parts(&v1::PeerCall { caller, ..Default::default() }.encode_to_vec(), MESSAGE_DEPTH_MAX)
+        };
+        assert_eq!(parts(1000, 16), 1 + 1000 * 17);
+        assert!(
+            parts(MESSAGE_PARTS_MAX, 0) > MESSAGE_PARTS_MAX
+                && parts(1, MESSAGE_PARTS_MAX) > MESSAGE_PARTS_MAX
+        );
+    }
 
     #[test]
     fn only_a_readable_message_takes_the_connection_over() {
