@@ -273,3 +273,25 @@ fn point_in_time_restore_continues_only_a_backup_from_before_the_cold_copy() {
         [":100", ":0"]
     );
 }
+
+#[test]
+#[ignore = "slow"]
+fn source_from_before_a_move_sets_the_keys_of_the_moved_slots_aside() {
+    let mut servers = formed(2, 0);
+    let nodes = primaries(&servers);
+    assert_eq!(servers.set("b", "before-the-move"), "+OK");
+    let restart = |servers: &mut Servers, change: &dyn Fn(&Path, &Path)| {
+        for node in &nodes {
+            servers.stop_node(node);
+            change(&servers.dir(node), &servers.dir(node).with_extension("older"));
+            servers.node_at(node, &[]);
+            until_granted(servers, node);
+        }
+    };
+    // After this restart, the nodes' cached cluster states have their slots.
+    restart(&mut servers, &|_, _| {});
+    restart(&mut servers, &copy_dir);
+    until_succeeds(&servers, &format!("move-slots 1 2 {SLOT_OF_B} --yes"));
+    restart(&mut servers, &|dir, copy| put_back(copy, dir));
+    servers.wait("the keys are set aside", |all| all.verb(&["check"]).1.contains("slots that have left it"));
+}

@@ -109,13 +109,16 @@ impl Controller {
         let state = self.raft.state();
         leader.tidy(&state, now);
         let mut moment = leader.snapshot(&state, self.ttl_max(&state), now);
-        // A failover that has begun must still end, or its primary would stay stopped.
-        let has_no_failover = |id: &ShardId| {
-            let is_steady =
-                state.topology().shards.get(id).is_some_and(|shard| shard.phase.planned().is_none());
-            is_steady && !leader.asked.contains_key(id)
-        };
-        moment.skipped_shards.extend(self.shards_ahead(state.topology()).into_iter().filter(has_no_failover));
+        for id in self.shards_ahead(state.topology()) {
+            // The query may date from before the node's first call.
+            if let Some(query) = leader.asked.remove(&id) {
+                leader.resume(query.old, state.version());
+            }
+            // A planned failover that has begun must still end, or its primary would stay stopped.
+            if state.topology().shards.get(&id).is_some_and(|shard| shard.phase.planned().is_none()) {
+                moment.skipped_shards.insert(id);
+            }
+        }
         leader.excuse_silence(&mut moment);
         let mut detector = std::mem::take(&mut leader.detector);
         detector.leader_late_at = leader.lateness.last_late(now).unwrap_or_default();

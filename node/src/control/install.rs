@@ -69,6 +69,7 @@ pub(crate) async fn run(incarnation: Arc<IncarnationContext>, mut states: watch:
     let mut installer =
         Installer { incarnation: Arc::clone(&incarnation), receiver: None, log: None, local_view: None };
     let mut loaded_of = incarnation.core.services.disk.shard_at_start();
+    let mut saved = Some(incarnation.core.engine.topology_snapshot());
     let mut supersessions = incarnation.core.standby.supersessions();
     loop {
         // A superseded source applies its state once more, because the next one may never come.
@@ -94,6 +95,15 @@ pub(crate) async fn run(incarnation: Arc<IncarnationContext>, mut states: watch:
         let before = *incarnation.duty.borrow();
         let succession = succession_of(&incarnation.core, &before);
         let primary_role = duty.primary_role();
+        if let Some(role) = primary_role
+            && let Some(saved) = saved.take()
+            && incarnation.report.snapshot().synced_with.is_none()
+        {
+            let replication = Arc::clone(&incarnation.core.services.replication);
+            let preparing = replaced::before_leading(replication, role.shard, saved, Arc::clone(&topology));
+            // This fails only if the node is stopping.
+            let _ = incarnation.core.engine.spawn(preparing).await;
+        }
         let is_new_role = incarnation.with_lease(|lease, _| {
             let before = lease.primary_role();
             lease.set_attempt(duty.attempt().map(|attempt| attempt.id));

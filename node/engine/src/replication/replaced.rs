@@ -16,10 +16,13 @@ use crate::log::ring::Ring;
 use crate::persistence::aside::entries::Reason;
 use crate::persistence::aside::{self, Loss, Origin};
 use crate::replication::Replication;
+use crate::replication::snapshot::with_lane;
 use crate::view::role::DataOnLeave;
+use capstan_node_store::SlotTable;
 use capstan_proto::auth::Service;
 use capstan_proto::ids::{BatchNumber, Incarnation, Position, ShardEpoch, ShardId, SpawnToken};
 use capstan_proto::rpc::transport;
+use capstan_proto::slot::Slot;
 use capstan_proto::topology::Topology;
 use std::sync::Arc;
 use std::time::Duration;
@@ -98,6 +101,35 @@ async fn before_dropping(core: &Arc<Replication>, topology: &Topology) {
             tokio::time::sleep(PROBE_INTERVAL).await;
         }
     }
+    set_aside_before_leaving(core).await;
+}
+
+/// Prepares a node that has started with the cluster state `saved` for leading `shard` in `topology`.
+///
+/// A primary frees the keys of the slots that have moved away. If the node's directory dates from before the move
+/// began, it is an older copy, and the target's may be one too. The keys may then exist nowhere else.
+pub async fn before_leading(
+    core: Arc<Replication>,
+    shard: ShardId,
+    saved: Arc<Topology>,
+    topology: Arc<Topology>,
+) {
+    let (lanes, versions) = (&core.engine.lanes, topology.slot_versions.of(shard));
+    let has_moved_unseen = |slot: &Slot| {
+        saved.slot_versions.of(shard).of(*slot).is_released_by(versions.of(*slot))
+            && saved.migration_of(*slot).is_none()
+            && !saved.open.contains_key(&(*slot, shard))
+    };
+    for slot in Vec::from_iter(saved.slot_set_of(shard).slots().filter(has_moved_unseen)) {
+        let is_freed =
+            |table: &SlotTable| !table.is_empty() && table.version.is_released_by(versions.of(slot));
+        if with_lane(lanes, lanes.of(slot), |lane| is_freed(lane.slot(slot))).await {
+            return set_aside_before_leaving(&core).await;
+        }
+    }
+}
+
+async fn set_aside_before_leaving(core: &Replication) {
     aside::begin(&core.disk, Loss::All(Reason::Left));
     while !core.disk.aside.until_safe_to_replace().await {
         tokio::time::sleep(SET_ASIDE_WAIT).await;

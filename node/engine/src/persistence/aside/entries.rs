@@ -59,7 +59,7 @@ impl Reason {
             Self::Tail => "the keys of its last writes before a failover",
             Self::Writes => "the keys of writes that its primary never had",
             Self::Replaced => "the keys that it held before a full sync, or before a standby's new copy",
-            Self::Left => "the keys of a shard that it has left",
+            Self::Left => "the keys of a shard that it has left, or of slots that have left it",
             Self::Dump => "a dump that may hold keys which it has not loaded",
         }
     }

@@ -100,7 +100,13 @@ async fn back_up(series: &Series, keep: u32, options: &AdminOptions) -> Result<(
     let manifest = stored::manifest(&folder).await?;
     let retained = match reason_to_keep_all(&manifest, series) {
         Some(why) => Err(Ended::refused(why)),
-        None => async { series.apply_retention(began, keep, latest_loss(options).await?).await }.await,
+        None => {
+            async {
+                check_not_rolled_back(options).await?;
+                series.apply_retention(began, keep, latest_loss(options).await?).await
+            }
+            .await
+        }
     };
     let (removed, spared) =
         retained.as_ref().map_or((&[][..], &[][..]), |it| (&it.removed[..], &it.spared[..]));
@@ -113,6 +119,16 @@ async fn back_up(series: &Series, keep: u32, options: &AdminOptions) -> Result<(
         logging::error(&format!("warning: not all old backups were removed: {}", ended.why()));
     }
     Ok(())
+}
+
+/// Fails while nodes are ahead of the meta group, because the new backup then has the older state.
+async fn check_not_rolled_back(options: &AdminOptions) -> Result<(), Ended> {
+    match View::fetch(&mut connect_with_secret(options).await?).await?.ahead.is_empty() {
+        true => Ok(()),
+        false => Err(Ended::refused(
+            "the meta group was rolled back, so they may have writes that the new one lacks: see `capstan check`",
+        )),
+    }
 }
 
 /// Returns the version of the cluster state at which a shard last lost all its data, if the newest 10,000
