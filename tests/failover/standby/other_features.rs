@@ -240,3 +240,13 @@ fn full_standby_follows_again_once_the_sources_data_fits() {
         assert_eq!(pair.source.has_logged(NEW_COPY), needs_copy);
     }
 }
+
+#[test]
+#[ignore = "slow"]
+fn source_that_cannot_call_its_standby_is_still_fenced() {
+    let mut pair = Pair::start(ONE_NODE, ONE_NODE, Links::Direct, &[]);
+    run_all(pair.source.ports[0], ["CONFIG SET standby-user unknown"]);
+    pair.follow();
+    pair.standby.run("standby promote --force --yes");
+    pair.source.wait_for_role("fenced");
+}

@@ -138,8 +138,8 @@ pub(in crate::admin) fn require_copy(view: &View) -> Result<(), Ended> {
 /// the cluster is not a source.
 pub(in crate::admin) fn consequence_of_loss(view: &View) -> Option<&'static str> {
     view.topology.pairing.as_ref().filter(|pairing| pairing.role.is_source()).map(|_| {
-        "the standby stops following, and keeps its data, unless the loss is within failover-max-loss. To serve that \
-         data instead, run `capstan standby promote --force` on the standby"
+        "the standby stops following, and keeps its data. To serve that data instead, run `capstan standby \
+         promote --force` on the standby"
     })
 }
 

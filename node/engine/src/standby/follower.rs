@@ -27,7 +27,7 @@ use capstan_proto::rules::Rule;
 use capstan_proto::slot::Slot;
 use capstan_proto::topology::{ShardPhase, ShardVersions};
 use parking_lot::Mutex;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use tokio::sync::Notify;
@@ -67,7 +67,9 @@ pub struct Follower {
     /// The bookmarks that have lost a slot to another link. The source still treats that slot as followed, so the
     /// links of these bookmarks must start again.
     pub(super) displaced: Mutex<BTreeSet<BookmarkId>>,
-    /// The source's shards whose data fits into this node, although the writes that lead to it do not.
+    /// For each of the source's shards whose link waits for memory, how many bytes less its slots occupy at the source.
+    pub(super) savings: Mutex<BTreeMap<ShardId, usize>>,
+    /// The source's shards to copy again, because replaying their log would exceed `maxmemory`.
     pub(super) needing_copy: Mutex<BTreeSet<ShardId>>,
     /// This cluster's `losses` when the follower was created.
     losses: u64,
@@ -94,6 +96,7 @@ impl Follower {
             accepted_losses: pairing.accepted_losses,
             slots: view.topology().slot_set_of(shard.id),
             displaced: Mutex::default(),
+            savings: Mutex::default(),
             needing_copy: Mutex::default(),
             losses: pairing.losses,
             versions: view.topology().slot_versions.of(shard.id),

@@ -204,15 +204,23 @@ impl Link {
         Ok(())
     }
 
-    /// Notes whether this node would have room if the link's slots occupied `present_bytes`, as they do at the source.
+    /// Notes whether this node would have room if the link's slots occupied `present_bytes`, as they do at the source,
+    /// and the other waiting links had caught up too.
     async fn compare_sizes(&mut self, present_bytes: usize) {
         let (engine, mut slots) = (&self.follower.core.engine, SlotSet::default());
         self.follower.needing_copy.lock().remove(&self.source);
         let Some((_, bytes_max)) = self.memory_limits() else { return };
         self.origins.iter().for_each(|origin| slots.add_all(&origin.slots));
         let (replaced_bytes, counted) = (occupied_bytes(engine, &slots).await, engine.memory.counted());
-        let fits = counted.saturating_sub(replaced_bytes).saturating_add(present_bytes) <= bytes_max;
-        self.overfull_bytes = (fits && counted > bytes_max).then_some(counted);
+        let mut savings = self.follower.savings.lock();
+        savings.remove(&self.source);
+        if counted > bytes_max && present_bytes < replaced_bytes {
+            savings.insert(self.source, replaced_bytes - present_bytes);
+            if counted.saturating_sub(savings.values().sum()) <= bytes_max {
+                savings.remove(&self.source);
+                self.overfull_bytes = Some(counted);
+            }
+        }
     }
 
     /// Returns `maxmemory`, and the most bytes that the node may store. A standby never evicts, so it is allowed

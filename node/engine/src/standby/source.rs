@@ -66,7 +66,7 @@ pub enum SourceError {
          or copy the source again with `capstan standby follow`"
     )]
     LostData,
-    #[error("the source has lost data that this standby still has, and more than failover-max-loss allows")]
+    #[error("the source lacks writes that this standby has, perhaps more than failover-max-loss")]
     UncountedLoss,
     #[error(
         "the source has feature level {source_level}, and this standby only {level}: upgrade the standby"
@@ -180,8 +180,9 @@ impl<'a> Session<'a> {
         let (role, _) = admit(core, request)?;
         until_logged(&core.engine).await;
         let lacks = |position: &v1::Position| !core.engine.log.has_prefix(read_position(Some(*position)));
-        if counts_losses(core) && request.loss_bounds.iter().any(lacks) {
-            // A node that has just lost its role may have another log by now.
+        let has_diverged = request.positions_to_check.iter().any(lacks);
+        if has_diverged && counts_losses(core) && request.loss_bounds.iter().any(lacks) {
+            // Count no loss if this node has just lost its role.
             admit(core, request)?;
             return Err(SourceError::UncountedLoss);
         }
@@ -213,7 +214,7 @@ impl<'a> Session<'a> {
             session.step.left = std::mem::take(&mut session.followed);
             session.frozen.add_all(&session.step.left);
         }
-        session.step.has_diverged = request.positions_to_check.iter().any(lacks);
+        session.step.has_diverged = has_diverged;
         session.step.descent = core.descent_of(&core.engine.topology());
         session.step.present_bytes = Some(occupied_bytes(&core.engine, &session.wanted).await as u64);
         session.relay.follow(&session.followed);

@@ -22,7 +22,7 @@ use std::time::Duration;
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(2);
 
 const UNRECOGNISED: &str = "the called cluster cannot confirm that the call comes from its standby: check that it can \
-    call the standby, with `capstan standby` there";
+    call the standby, with `capstan standby` there, and that the caller is upgraded";
 
 /// Answers a call from a node of another cluster. `is_tls` tells whether the call has come over TLS.
 pub(crate) async fn answer(core: Arc<Control>, call: v1::PeerCall, is_tls: bool) -> v1::PeerReply {
@@ -58,7 +58,12 @@ async fn obey(core: &Arc<Control>, call: v1::PeerCall, is_tls: bool) -> Result<(
     let caller = call.caller.ok_or("the call has no summary of the caller's cluster")?;
     let caller = Peer::read(caller).map_err(|bad| format!("the caller's summary is invalid: {bad}"))?;
     let before = core.engine.topology_snapshot();
-    let is_recognised = tokens::is_recorded(&before, &call.token);
+    if let Some(own) = before.pairing.as_deref().filter(|own| caller.side_of(own).is_some())
+        && let Some(change) = tokens::record_first(&before, &call.token)
+    {
+        propose_briefly(core, own, change).await;
+    }
+    let is_recognised = tokens::is_recorded(&core.engine.topology(), &call.token);
     if let Some(own) =
         before.pairing.as_deref().filter(|_| is_recognised && before.group != Some(caller.group))
         && let Some(theirs) = caller.side_of(own)
@@ -69,10 +74,7 @@ async fn obey(core: &Arc<Control>, call: v1::PeerCall, is_tls: bool) -> Result<(
             publish(core, &caller);
         }
         if let Some(change) = after_later_generation(own, theirs) {
-            let proposed = tokio::time::timeout(COMMIT_TIMEOUT, propose(core, Some(own), change));
-            if let Ok(Err(error)) = proposed.await {
-                tracing::debug!(%error, "cannot follow the other cluster into its generation");
-            }
+            propose_briefly(core, own, change).await;
         }
     }
     let Some(request) = call.request else { return Ok(()) };
@@ -89,14 +91,18 @@ async fn obey(core: &Arc<Control>, call: v1::PeerCall, is_tls: bool) -> Result<(
 pub(crate) async fn count_loss(core: &Arc<Control>, request: &v1::LinkRequest) {
     let topology = core.engine.topology_snapshot();
     let own = topology.pairing.as_deref().filter(|own| own.generation.number == request.generation);
-    if own.is_some()
+    if let Some(own) = own
         && (tokens::is_recorded(&topology, &request.token)
             || tokens::is_confirmed(core, &request.token).await)
     {
-        let proposing = propose(core, own, Change::CountLoss(request.accepted_losses));
-        if let Ok(Err(error)) = tokio::time::timeout(COMMIT_TIMEOUT, proposing).await {
-            tracing::debug!(%error, "cannot count the loss that the standby has shown");
-        }
+        propose_briefly(core, own, Change::CountLoss(request.accepted_losses)).await;
+    }
+}
+
+/// Proposes `change`, and waits for at most [`COMMIT_TIMEOUT`].
+async fn propose_briefly(core: &Control, own: &Pairing, change: Change) {
+    if let Ok(Err(error)) = tokio::time::timeout(COMMIT_TIMEOUT, propose(core, Some(own), change)).await {
+        tracing::debug!(%error, "cannot commit what the other cluster has shown");
     }
 }
 

@@ -280,8 +280,8 @@ async fn connect(engine: &Engine, address: &str, omits_certificate: bool) -> Res
     secured.map_err(|error| Failure::Tls(printable(error.to_string().as_bytes())))
 }
 
-/// Returns the connector that this node uses for its own cluster, unless the other cluster has files of its own. Its
-/// CA may be a public one, so its certificate must then be for `tls-peer-name`, or else for the dialled host.
+/// Returns the connector that this node uses for its own cluster, unless a `standby-tls-*` file is set. The other
+/// cluster's CA may be a public one, so its certificate must then be for `tls-peer-name`, or else for the dialled host.
 async fn tls_connector(engine: &Engine, omits_certificate: bool) -> Result<Connector, Failure> {
     let config = &engine.config;
     let (ca, given_cert) = (config.path(Key::StandbyTlsCaCertFile), config.path(Key::StandbyTlsCertFile));

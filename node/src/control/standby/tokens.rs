@@ -1,7 +1,7 @@
 //! Tells the other cluster's calls from those of any client that has the password of the link's user.
 //!
 //! The coordinator records the digest of the other cluster's token from a reply, which comes from an address that this
-//! cluster has chosen. A call without that token is answered, but changes nothing.
+//! cluster has chosen. A call without that token is answered, but changes no existing pairing.
 
 use super::coordinator::caller::CALL_TIMEOUT;
 use super::coordinator::peer::Peer;
@@ -22,13 +22,25 @@ pub(crate) fn is_recorded(topology: &Topology, token: &[u8]) -> bool {
     topology.level < Level::ELEVENTH || has_digest(token, recorded)
 }
 
-/// Asks the other cluster whether `token` is its own. A new token is recorded only after a second or two.
+/// Asks the other cluster whether `token` is its own. This covers the seconds before the coordinator records a new
+/// token.
 pub(super) async fn is_confirmed(core: &Arc<Control>, token: &[u8]) -> bool {
     if CallToken::read(token).is_none() {
         return false;
     }
     let reached = tokio::time::timeout(CALL_TIMEOUT / 2, questions::reach(core, "")).await;
     matches!(reached, Ok(Ok((_, reply))) if has_digest(token, TokenDigest::read(&reply.peer.summary.token_digest)))
+}
+
+/// Returns the change with which a source that knows no token of its standby records the first caller's. It may be
+/// unable to call the standby, and must still hear of a promotion. A reply corrects the record.
+pub(super) fn record_first(topology: &Topology, token: &[u8]) -> Option<Change> {
+    topology.pairing.as_ref().filter(|own| own.role.is_source() && own.tokens.peer_digest.is_none())?;
+    let digest = CallToken::read(token).filter(|_| topology.level >= Level::ELEVENTH)?.digest();
+    Some(Change::Tokens(v1::CallTokens {
+        peer_digest: TokenDigest::write(Some(digest)),
+        ..Default::default()
+    }))
 }
 
 fn has_digest(token: &[u8], digest: Option<TokenDigest>) -> bool {

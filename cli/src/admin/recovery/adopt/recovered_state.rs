@@ -206,7 +206,8 @@ fn contradiction(survey: &Survey) -> Option<String> {
     (!forked.is_empty()).then(|| {
         format!(
             "the nodes have contradicting cluster states, because the meta group was put back from an older copy: {} on \
-             one side, and {} on the other. The nodes that were not put back still have the writes that the copy lacks. Stop the nodes \
+             one side, and {} on the other. Only the nodes that were not put back can have the writes that the copy lacks, \
+             but a node without a WAL loses them when it restarts, so compare `INFO keyspace` on both sides. Stop the nodes \
              of the side whose data you give up, move their directories away, and name them with --without",
             names(&forked),
             names(&others)
