@@ -287,13 +287,7 @@ pub(crate) struct Cluster(pub(crate) DevCluster);
 impl Cluster {
     /// Starts a cluster that records serving traces, at the newest feature level and with a steady lease.
     pub(crate) fn start(shape: Shape) -> Self {
-        Self::with_flags(shape, &[])
-    }
-
-    /// Like [`Self::start`], with further `flags` for `capstan dev`.
-    pub(crate) fn with_flags(shape: Shape, flags: &[&str]) -> Self {
-        let flags = [&["--trace-serving"], flags].concat();
-        let cluster = Self(DevCluster::start(shape, &flags).expect("capstan dev gets ready"));
+        let cluster = Self(DevCluster::start(shape, &["--trace-serving"]).expect("capstan dev gets ready"));
         cluster.0.nodes().iter().for_each(|node| cluster.wait_for_checkpoint(node.port()));
         cluster.wait_for_newest_level();
         cluster.set_lease(STEADY_LEASE_MS);

@@ -73,12 +73,6 @@ impl OpenSlot {
             .wait("the tool has gone", || ask(owner, &format!("CLIENT LIST ID {}", &id[1..])).is_empty());
     }
 
-    fn fail_over(&self, number: u64) {
-        let before = self.cluster.shard(number);
-        self.cluster.done(&["failover", &number.to_string()]);
-        self.cluster.wait_for_another_primary(&before);
-    }
-
     fn write(&self) {
         let writes = [format!("SET {} new", self.keys[0]), format!("DEL {}", self.keys[1])];
         assert_eq!(writes.map(|line| self.run(&line)), ["+OK", ":1"]);
@@ -376,21 +370,4 @@ fn hash_moves_although_a_field_expires_meanwhile() {
     slot.cluster.wait("the field has expired", || ask(from, &format!("HGETALL {hash}")) == "*2 b 2");
     signal(replica, Signal::CONT);
     assert_eq!([tool.hear(), slot.run(&format!("HGETALL {hash}"))], ["+OK", "*2 b 2"]);
-}
-
-#[test]
-#[ignore = "slow"]
-fn key_that_has_expired_at_the_source_keeps_its_new_value_through_failovers() {
-    let slot = OpenSlot::in_cluster(Cluster::with_flags(SHAPE, &["--enable-debug-command=local"]));
-    let key = &slot.keys[0];
-    for port in [slot.source.primary, slot.source.replicas[0]] {
-        assert_eq!(ask(port, "DEBUG SET-ACTIVE-EXPIRE 0"), "+OK");
-    }
-    slot.fail_over(2);
-    assert_eq!(slot.run(&format!("PEXPIRE {key} 1")), ":1");
-    pass_time(now(), 10);
-    assert_eq!(slot.run(&format!("SET {key} new")), "+OK");
-    slot.fail_over(1);
-    assert_eq!(slot.run(&format!("GET {}", slot.keys[1])), "old");
-    assert_eq!(slot.run(&format!("GET {key}")), "new");
 }

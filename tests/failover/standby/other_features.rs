@@ -12,6 +12,7 @@ use capstan_tests::wait::until;
 use capstan_tests::wire::tell;
 use rustix::process::Signal;
 use serde_json::json;
+use std::process::Stdio;
 
 const ONE_NODE: Size = Size::without_replicas(1);
 
@@ -214,10 +215,22 @@ fn switchover_checks_the_memory_settings_and_calls_of_every_node() {
 #[ignore = "slow"]
 fn switchover_is_refused_while_a_restore_at_the_source_is_unfinished() {
     let mut pair = followed(Links::Direct, &[]);
-    // An interrupted restore leaves this setting.
-    pair.source.run("settings set unfinished-restore 1");
+    let (source, backup) = (pair.source.ports[0], pair.source.fleet.path("backup").display().to_string());
+    let keys = Vec::from_iter((0..24).map(|number| key_in(number * 100)));
+    run_all(source, keys.iter().map(|key| format!("SETRANGE {key} 1048575 x")));
+    pair.source.run(&format!("backup create {backup}"));
+    let restored_count = || keys.iter().filter(|key| reply(source, &format!("STRLEN {key}")) != ":3").count();
+    until("a restore is killed half way", || {
+        run_all(source, keys.iter().map(|key| format!("SET {key} new")));
+        let mut command =
+            pair.source.fleet.meta_admin().command(&["backup", "restore", &backup, "--replace", "--yes"]);
+        let mut restore = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("it starts");
+        until("a key is restored", || restored_count() > 0);
+        restore.kill().and_then(|()| restore.wait()).expect("it ends");
+        pair.source.printed(&["check"]).contains("accept-partial")
+    });
     pair.standby.assert_refuses("standby switchover --yes --timeout 5", "has not finished");
-    pair.source.run("backup accept-partial");
+    pair.source.run("backup accept-partial --yes");
     until("the standby has heard that", || pair.standby.attempt("standby switchover --dry-run").0 == 0);
     pair.switch_over();
 }
