@@ -10,13 +10,17 @@ use serde_json::Value as Json;
 use std::io;
 use std::process::Command;
 
-/// Waits until `capstan check` passes and no slots migrate. Runs `capstan repair` whenever a finding advises it.
-pub(super) fn follow_until_healthy(cluster: &Cluster) {
+/// Waits until `capstan check` passes and no slots migrate. Runs `capstan repair` whenever a finding advises it,
+/// and `accept_loss` whenever a standby has stopped.
+pub(super) fn follow_until_healthy(cluster: &Cluster, accept_loss: impl Fn()) {
     let attempt = || {
         let errors = cluster.errors();
         if errors.iter().filter_map(|error| error["advice"].as_str()).any(|it| it.contains("capstan repair"))
         {
             repair(cluster);
+        }
+        if errors.iter().any(|error| error["kind"] == "standby-stopped") {
+            accept_loss();
         }
         let pending = [&errors, items(&cluster.json("migrations"))].concat();
         if pending.is_empty() { Ok(()) } else { Err(io::Error::other(Json::from(pending).to_string())) }

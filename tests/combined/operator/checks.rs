@@ -25,6 +25,14 @@ pub(super) fn await_agreement(cluster: &Cluster, model: &Model) {
     try_until(LIMIT, "the nodes do not match the model", attempt).expect("agreement");
 }
 
+/// Asserts that the primaries have exactly the model's keys now, because of what a report has claimed.
+pub(super) fn assert_primaries_have(cluster: &Cluster, model: &Model, claim: &str) {
+    for shard in cluster.shards() {
+        compare_keys(shard.primary, &shard, model)
+            .unwrap_or_else(|why| panic!("{claim}, but node {}: {why}", shard.primary));
+    }
+}
+
 fn require(holds: bool, failure: impl FnOnce() -> String) -> io::Result<()> {
     if holds { Ok(()) } else { Err(io::Error::other(failure())) }
 }

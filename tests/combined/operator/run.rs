@@ -4,7 +4,7 @@ use super::client::Client;
 use super::cluster::{Cluster, Shard, WriteSafety};
 use super::keys::Keys;
 use super::steps::Step;
-use super::{advice, checks};
+use super::{advice, checks, standby};
 use crate::documents::Format;
 use crate::searches;
 use crate::site::send;
@@ -22,7 +22,9 @@ const WRITER_PAUSE: Duration = Duration::from_millis(5);
 const CHURN_KEYS: usize = 120;
 
 pub(super) struct Run {
+    /// The cluster that takes the writes.
     pub(super) cluster: Cluster,
+    pub(super) standby: Option<Cluster>,
     pub(super) keys: Keys,
     /// The source of the operator's choices. The keys have their own, because timing decides how often they draw.
     pub(super) random: SmallRng,
@@ -33,22 +35,57 @@ impl Run {
         let (cluster, mut random) = (Cluster::start(safety), SmallRng::seed_from_u64(seed));
         send(cluster.shards()[0].primary, 0, &Format::ALL.map(Format::create_index));
         let keys = Keys::filled(Client::new(cluster.ports.clone()), SmallRng::seed_from_u64(random.r#gen()));
-        Self { cluster, keys, random }
+        Self { cluster, standby: None, keys, random }
+    }
+
+    pub(super) fn start_with_standby(seed: u64, safety: WriteSafety) -> Self {
+        let (run, standby) = (Self::start(seed, safety), Cluster::start(safety));
+        standby::follow(&standby, &run.cluster);
+        Self { standby: Some(standby), ..run }
+    }
+
+    pub(super) fn standby(&self) -> &Cluster {
+        self.standby.as_ref().expect("a pair")
+    }
+
+    /// Returns the source and the standby.
+    pub(super) fn both_clusters(&mut self) -> (&mut Cluster, &mut Cluster) {
+        (&mut self.cluster, self.standby.as_mut().expect("a pair"))
+    }
+
+    /// Sends the application to the standby, which has become the source.
+    pub(super) fn exchange_clusters(&mut self) {
+        let (source, standby) = self.both_clusters();
+        std::mem::swap(source, standby);
+        self.keys.client = Client::new(self.cluster.ports.clone());
+    }
+
+    /// Waits until the standby, if there is one, is healthy, and all its nodes match the model.
+    pub(super) fn await_standby(&self) {
+        let Some(standby) = &self.standby else { return };
+        advice::follow_until_healthy(standby, || standby::accept_any_loss(standby, &self.cluster));
+        standby::assert_catches_up(standby, &self.cluster, &self.keys.model);
+        checks::await_agreement(standby, &self.keys.model);
     }
 
     pub(super) fn take(&mut self, step: &Step) {
         self.churn();
         self.await_replicas();
+        self.await_standby();
         (step.take)(self);
         self.settle();
-        let primary = self.cluster.shards()[0].primary;
-        searches::assert_results(primary, &searches::of_model(&self.keys.model));
-        self.cluster.insist("verify");
+        self.await_standby();
+        for cluster in std::iter::once(&self.cluster).chain(&self.standby) {
+            searches::assert_results(cluster.shards()[0].primary, &searches::of_model(&self.keys.model));
+            cluster.insist("verify");
+        }
     }
 
     /// Follows the advice of `capstan check` until it passes, and asserts that it was right to pass.
     pub(super) fn settle(&mut self) {
-        advice::follow_until_healthy(&self.cluster);
+        advice::follow_until_healthy(&self.cluster, || {
+            self.standby.iter().for_each(|standby| standby::accept_any_loss(standby, &self.cluster));
+        });
         self.keys.assert_all_served("after `check` has passed");
         self.await_replicas();
     }

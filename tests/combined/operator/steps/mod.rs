@@ -3,6 +3,7 @@
 mod backups;
 mod failovers;
 mod open_slots;
+mod pairs;
 mod restarts;
 mod rollbacks;
 mod scaling;
@@ -49,5 +50,25 @@ pub(super) const STEPS: &[Step] = steps![
     rollbacks::meta_server,
     rollbacks::meta_server_and_primary,
     rollbacks::all_but_replicas,
+    rollbacks::whole_cluster,
+];
+
+/// The steps for a cluster with a standby. Those of other families act on the source.
+pub(super) const PAIR_STEPS: &[Step] = steps![
+    pairs::switchover,
+    pairs::interrupted_switchover,
+    pairs::promotion_and_rejoin,
+    pairs::standby_fails_during_a_move,
+    pairs::standby_restarts_from_dumps,
+    pairs::source_loses_too_much,
+    open_slots::abandoned_move,
+    open_slots::reshard,
+    failovers::interrupted,
+    failovers::forced_with_loss,
+    scaling::interrupted_move,
+    scaling::add_and_remove_shard,
+    backups::interrupted_restore,
+    restarts::all_killed,
+    restarts::from_final_dumps,
     rollbacks::whole_cluster,
 ];
