@@ -1,7 +1,7 @@
 //! Progress output for long subcommands: a bar on a terminal, otherwise periodic lines. Nothing is shown with
 //! `--json`.
 
-use crate::output;
+use crate::{logging, output};
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use std::time::Duration;
 
@@ -28,6 +28,12 @@ impl StatusLines {
             output::line(format!("  {what}"));
             what.clone_into(&mut self.last);
         }
+    }
+
+    /// Prints a warning. With `--json` it goes to stderr, so that a script's log has it too.
+    pub(crate) fn warn(&mut self, what: &str) {
+        let warning = format!("warning: {what}");
+        if self.json { logging::error(&warning) } else { self.print(&warning) }
     }
 }
 

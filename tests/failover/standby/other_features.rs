@@ -201,7 +201,7 @@ fn switchover_checks_the_memory_settings_and_calls_of_every_node() {
 
     run_all(replica, ["CONFIG SET maxmemory 0 appendfsync no"]);
     run_all(source.replicas[0], ["CONFIG SET standby-tls yes"]);
-    let said = pair.standby.run("standby switchover --dry-run --timeout 60");
+    let said = pair.standby.run("standby switchover --dry-run --json --timeout 60");
     assert_contains(
         &said,
         "warning: appendfsync is everysec or no in this cluster, but everysec in the source",

@@ -44,7 +44,7 @@ pub(super) async fn run(mut client: Client, flags: &PromoteArgs, args: &StandbyA
         lines.print("warning: the source is reachable, so `capstan standby switchover` would lose nothing");
     }
     let Concerns { refusals, warnings } = ask::own_concerns(&inspector, &view, SOURCE_TIMEOUT).await;
-    refusals.iter().chain(&warnings).for_each(|concern| lines.print(&format!("warning: {concern}")));
+    refusals.iter().chain(&warnings).for_each(|concern| lines.warn(concern));
     if !steps.dry_run && !steps.yes {
         prompt::confirm(steps, STATEMENT).await?;
         // A failover may have lost a copy while the question was open.

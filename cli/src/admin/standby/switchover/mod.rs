@@ -37,7 +37,7 @@ pub(super) async fn run(mut client: Client, args: &StandbyArgs) -> Result<Ended,
     let (mut view, mut next) = check_with_retries(&mut client, timeout).await?;
     if let Next::Begin(_, warnings) = &next {
         let mut lines = StatusLines::new(json);
-        warnings.iter().for_each(|warning| lines.print(&format!("warning: {warning}")));
+        warnings.iter().for_each(|warning| lines.warn(warning));
     }
     if matches!(next, Next::Begin(..)) && !steps.dry_run && !steps.yes {
         prompt::confirm(steps, "Pause the source's writes, and make this cluster the source?").await?;
