@@ -62,6 +62,22 @@ pub enum Mark {
         /// The source shard.
         from: ShardId,
     },
+    /// The shard has, or may have, keys that count, but the slot's owner no longer redirects clients to it. The owner
+    /// waits for those keys (rule `one-copy-counts`). Clients see the mark as IMPORTING. From feature level 11 on.
+    Emptying {
+        /// The slot's owner.
+        to: ShardId,
+    },
+}
+
+impl Mark {
+    /// Returns the shard that the mark names.
+    #[must_use]
+    pub const fn other_shard(self) -> ShardId {
+        let (Self::Migrating { to: shard } | Self::Importing { from: shard } | Self::Emptying { to: shard }) =
+            self;
+        shard
+    }
 }
 
 /// The slots and config epoch assigned to a node that has no shard yet. They take effect when it joins.

@@ -194,6 +194,9 @@ impl Controller {
         if self.raft.leads() != Some(leader_id) {
             return Err(not_leader());
         }
+        if beat.last.obeys.is_some() {
+            self.nodes_ahead.lock().forget(sender.0);
+        }
         if let Some(why) = self.raft.level().refuses(Level::announced(beat.last.level)) {
             // The node's software does not support the cluster's feature level, so it must not hold a lease
             // or be promoted. Reply with the reason, and keep the heartbeat only for status output.

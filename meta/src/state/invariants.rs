@@ -180,8 +180,7 @@ fn check_moving_slots(topology: &Topology) -> Result<(), InvariantViolation> {
         }
     }
     for ((slot, shard), mark) in &topology.open {
-        let (Mark::Migrating { to: other } | Mark::Importing { from: other }) = mark;
-        if !known(shard) || !known(other) {
+        if !known(shard) || !known(&mark.other_shard()) {
             return Err(InvariantViolation::InvalidOpenSlot(*slot));
         }
     }

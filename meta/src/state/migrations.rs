@@ -8,6 +8,7 @@
 
 use super::State;
 use super::change::{Change, EventText};
+use super::cluster_commands::open_slots;
 use super::key_moves::{Stage, Step};
 use super::outcome::Done;
 use super::rejection::Rejection;
@@ -20,6 +21,7 @@ use capstan_proto::rpc::v1;
 use capstan_proto::rules::{Rule, Rules};
 use capstan_proto::slot::{Slot, SlotRange};
 use capstan_proto::topology::{Row, ShardRow, SlotRun, SlotVersions};
+use std::collections::BTreeSet;
 
 /// The maximum number of concurrent migrations in a cluster.
 pub const MIGRATIONS_MAX: usize = 1024;
@@ -91,9 +93,10 @@ pub(super) fn begin(state: &State, request: &MigrationRequest, why: &str) -> Res
         if state.topology.owner(slot) != Some(*source) {
             return Err(Rejection::NotOwner { slot, shard: *source });
         }
-        let is_in_the_way =
-            |shard| state.topology.level >= Level::SIXTH || [Some(*source), *target].contains(&Some(shard));
-        match *way == MigrationKind::Copied && open_at(state, slot).any(is_in_the_way) {
+        let is_in_the_way = |(shard, _)| {
+            state.topology.level >= Level::SIXTH || [Some(*source), *target].contains(&Some(shard))
+        };
+        match *way == MigrationKind::Copied && state.topology.marks_of(slot).any(is_in_the_way) {
             true => Err(Rejection::SlotOpen { slot }),
             false => Ok(()),
         }
@@ -120,12 +123,6 @@ pub(super) fn begin(state: &State, request: &MigrationRequest, why: &str) -> Res
         EventText { facts, what, why: why.to_owned(), evidence: String::new(), subject: subject(row, to) };
     let rows = vec![Row::Shard(ShardRow { last_attempt: attempt, ..row.clone() }), Row::Migration(migration)];
     Ok(Change::with_event(Done::MigrationBegun { migration: id }, rows, told))
-}
-
-/// Returns the shards at which `slot` is open.
-fn open_at(state: &State, slot: Slot) -> impl Iterator<Item = ShardId> {
-    let marks = state.topology.open.range((slot, ShardId([0; 20]))..=(slot, ShardId([u8::MAX; 20])));
-    marks.map(|((_, shard), _)| *shard)
 }
 
 fn facts(kind: Kind, migration: &Migration, target: Option<&ShardRow>) -> Facts {
@@ -272,6 +269,12 @@ fn arrived(
     };
     let marks = migration.slots.iter().flat_map(marks_in).filter(|(_, shard)| closes(*shard));
     rows.extend(marks.map(|(slot, shard)| Row::Open { slot, shard, mark: None }));
+    if let Some(owner) = owner.filter(|_| migration.way == MigrationKind::Left) {
+        let open_slots = BTreeSet::from_iter(migration.slots.iter().flat_map(marks_in).map(|(slot, _)| slot));
+        for slot in open_slots {
+            rows.extend(open_slots::claiming_rows(&state.topology, slot, owner, migration.id.source));
+        }
+    }
     if let (Some(target), Some(floor)) = (target, floor) {
         let floor = Some(target.floor.map_or(floor, |before| before.max(floor)));
         rows.push(Row::Shard(ShardRow { floor, ..target.clone() }));
@@ -282,10 +285,8 @@ fn arrived(
 /// Returns the rows that clear the MIGRATING and IMPORTING marks that the removed shard `gone` has, or that
 /// name it.
 pub(super) fn marks_to(state: &State, gone: ShardId) -> impl Iterator<Item = Row> {
-    let leads = move |mark: &Mark| match mark {
-        Mark::Migrating { to: shard } | Mark::Importing { from: shard } => *shard == gone,
-    };
-    let open = state.topology.open.iter().filter(move |((_, at), mark)| *at == gone || leads(mark));
+    let open =
+        state.topology.open.iter().filter(move |((_, at), mark)| *at == gone || mark.other_shard() == gone);
     open.map(|((slot, shard), _)| Row::Open { slot: *slot, shard: *shard, mark: None })
 }
 

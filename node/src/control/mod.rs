@@ -26,6 +26,7 @@ pub(crate) mod contact;
 mod disconnected;
 pub mod ending;
 mod error;
+mod floor;
 pub(crate) mod graceful_shutdown;
 pub mod handover;
 pub(crate) mod heartbeat;
@@ -280,6 +281,7 @@ fn start_serving_tasks(
     tasks.start("hand-overs", handover::run(Arc::clone(context)));
     tasks.start("imports", install::import_slots(Arc::clone(context)));
     tasks.start("imported libraries", libraries::run(Arc::clone(context)));
+    tasks.start("floor", floor::run(Arc::clone(context)));
     tasks.start("unexplained keys", unexplained::run(Arc::clone(context)));
     let in_force = || context.in_force.subscribe();
     tasks.start(

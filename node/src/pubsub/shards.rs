@@ -29,7 +29,10 @@ impl Relation {
             Self::Own
         } else if topology.migrations.values().any(|it| it.target == Some(own.id) && it.has(slot)) {
             Self::Arriving
-        } else if matches!(topology.open.get(&(slot, own.id)), Some(Mark::Importing { .. })) {
+        } else if matches!(
+            topology.open.get(&(slot, own.id)),
+            Some(Mark::Importing { .. } | Mark::Emptying { .. })
+        ) {
             Self::Importing
         } else {
             Self::Foreign

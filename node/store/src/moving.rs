@@ -8,6 +8,7 @@
 use capstan_base::slot::Slot;
 use capstan_base::time::{BootInstant, Clock};
 use std::collections::HashMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::watch;
@@ -23,13 +24,20 @@ pub struct KeyTransfer {
     until: BootInstant,
     /// The slot of all the keys, once the transfer is binding.
     bound_slot: OnceLock<Slot>,
+    /// Whether this node has removed every key that may have arrived at the target.
+    is_decided: AtomicBool,
     over: watch::Sender<bool>,
 }
 
 impl KeyTransfer {
     #[must_use]
     pub fn new(until: BootInstant) -> Arc<Self> {
-        Arc::new(Self { until, bound_slot: OnceLock::new(), over: watch::Sender::new(false) })
+        Arc::new(Self {
+            until,
+            bound_slot: OnceLock::new(),
+            is_decided: AtomicBool::new(false),
+            over: watch::Sender::new(false),
+        })
     }
 
     /// Removes the time limit of the transfer, all of whose keys are in `slot`.
@@ -40,6 +48,17 @@ impl KeyTransfer {
     #[must_use]
     pub fn is_binding(&self) -> bool {
         self.bound_slot.get().is_some()
+    }
+
+    /// Records that the target's copies count. The lanes of the keys must be locked.
+    pub fn mark_decided(&self) {
+        self.is_decided.store(true, Ordering::Relaxed);
+    }
+
+    /// Returns whether the target may have a copy of a key that it will have to delete again.
+    #[must_use]
+    pub fn is_in_doubt(&self) -> bool {
+        self.is_binding() && !self.is_decided.load(Ordering::Relaxed)
     }
 
     /// Returns whether writers pass the transfer at `now` unless it is binding.

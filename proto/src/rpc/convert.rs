@@ -243,12 +243,13 @@ both_ways!(
 );
 
 fn open_row(open: v1::OpenSlot) -> Result<Row, BadMessage> {
-    let v1::OpenSlot { slot, shard, migrating_to, importing_from } = open;
+    let v1::OpenSlot { slot, shard, migrating_to, importing_from, is_emptying } = open;
     let number = slot;
     let slot = narrow("slot", number).map(Slot::new)?;
     let none = BadMessage::Field { field: "slot", why: format!("{number} is not a valid slot") };
     let mark = match (migrating_to, importing_from) {
         (Some(to), _) => Some(Mark::Migrating { to: ShardId::from_slice(&to)? }),
+        (None, Some(to)) if is_emptying => Some(Mark::Emptying { to: ShardId::from_slice(&to)? }),
         (None, Some(from)) => Some(Mark::Importing { from: ShardId::from_slice(&from)? }),
         (None, None) => None,
     };
@@ -259,9 +260,18 @@ fn open_out(slot: Slot, shard: ShardId, mark: Option<Mark>) -> v1::OpenSlot {
     let (migrating_to, importing_from) = match mark {
         None => (None, None),
         Some(Mark::Migrating { to }) => (Some(to_bytes(&to.0)), None),
-        Some(Mark::Importing { from }) => (None, Some(to_bytes(&from.0))),
+        Some(Mark::Importing { from: owner } | Mark::Emptying { to: owner }) => {
+            (None, Some(to_bytes(&owner.0)))
+        }
     };
-    v1::OpenSlot { slot: slot.number().into(), shard: to_bytes(&shard.0), migrating_to, importing_from }
+    let is_emptying = matches!(mark, Some(Mark::Emptying { .. }));
+    v1::OpenSlot {
+        slot: slot.number().into(),
+        shard: to_bytes(&shard.0),
+        migrating_to,
+        importing_from,
+        is_emptying,
+    }
 }
 
 both_ways!(
@@ -439,6 +449,7 @@ mod tests {
             Row::MigrationGone(id),
             open(Some(Mark::Migrating { to: ShardId([2; 20]) })),
             open(Some(Mark::Importing { from: ShardId([2; 20]) })),
+            open(Some(Mark::Emptying { to: ShardId([2; 20]) })),
             open(None),
             Row::SlotVersion {
                 shard: shard.id,

@@ -317,6 +317,21 @@ impl Default for Topology {
 }
 
 impl Topology {
+    /// Returns the shards at which `slot` is open, with their marks.
+    pub fn marks_of(&self, slot: Slot) -> impl Iterator<Item = (ShardId, Mark)> {
+        let marks = self.open.range((slot, ShardId([0; 20]))..=(slot, ShardId([u8::MAX; 20])));
+        marks.map(|((_, shard), mark)| (*shard, *mark))
+    }
+
+    /// Returns whether the primary of `shard` has failed, or the shard does not exist.
+    #[must_use]
+    pub fn has_failed_primary(&self, shard: ShardId) -> bool {
+        self.shards
+            .get(&shard)
+            .and_then(|shard| self.nodes.get(&shard.primary))
+            .is_none_or(NodeRow::is_failed)
+    }
+
     /// Applies a row.
     pub fn set(&mut self, row: Row) {
         self.change(row);

@@ -64,6 +64,9 @@ struct NodeEntry {
     is_stale: bool,
     #[serde(skip)]
     is_silent_and_behind: bool,
+    /// Whether it has seen a cluster state that the meta group lacks.
+    #[serde(skip)]
+    is_ahead: bool,
 }
 
 pub(super) async fn run(options: AdminOptions) -> Result<Ended, Ended> {
@@ -140,6 +143,7 @@ fn entry(view: &View, node: &NodeRow) -> NodeEntry {
         software: node.software.clone(),
         is_stale: view.stale.is_some(),
         is_silent_and_behind: view.is_silent_and_behind(node),
+        is_ahead: view.ahead.contains_key(&node.id),
     }
 }
 
@@ -148,6 +152,7 @@ fn entry(view: &View, node: &NodeRow) -> NodeEntry {
 fn state(row: &NodeEntry) -> (Health, String) {
     let (health, text) = match row {
         NodeEntry { lost: true, .. } => (Health::Bad, "lost"),
+        NodeEntry { is_ahead: true, .. } => (Health::Bad, "ahead of the meta group"),
         NodeEntry { dead: true, drained: true, .. } => (Health::Bad, "dead, drained"),
         NodeEntry { dead: true, .. } => (Health::Bad, "dead"),
         NodeEntry { is_stale: true, may_be_serving: false, .. } => (Health::Unknown, "unknown"),

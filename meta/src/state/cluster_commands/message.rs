@@ -50,6 +50,7 @@ pub(in crate::state) fn write(node: NodeId, ask: &ClusterRequest) -> v1::Asked {
             Wire::Open(v1::OpenedSlot { slot: slot.number().into(), migrating_to, importing_from })
         }
         ClusterRequest::Keep { ranges } => Wire::Keep(v1::SlotRuns { runs: runs(ranges) }),
+        ClusterRequest::RaiseFloor(floor) => Wire::RaiseFloor(floor.into()),
         ClusterRequest::Own { slot, owner } => {
             Wire::Own(v1::OwnedSlot { slot: slot.number().into(), owner: out(&owner.0) })
         }
@@ -81,6 +82,7 @@ pub(crate) fn read(asked: v1::Asked) -> Result<(NodeId, ClusterRequest), BadMess
             ClusterRequest::Open { slot: slot(number)?, side }
         }
         Wire::Keep(v1::SlotRuns { runs }) => ClusterRequest::Keep { ranges: ranges(runs)? },
+        Wire::RaiseFloor(floor) => ClusterRequest::RaiseFloor(floor.try_into()?),
         Wire::Own(v1::OwnedSlot { slot: number, owner }) => {
             ClusterRequest::Own { slot: slot(number)?, owner: NodeId::from_slice(&owner)? }
         }

@@ -8,6 +8,7 @@
 //! owner has stopped serving (rule `owner-stops-first`).
 
 mod message;
+pub(super) mod open_slots;
 
 pub(crate) use message::read;
 pub(super) use message::write;
@@ -15,16 +16,15 @@ pub(super) use message::write;
 use super::State;
 use super::change::{Change, EventText};
 use super::injected_bugs::Planted;
-use super::key_moves::{Stage, Step};
 use super::members::{joining, leaving};
 use super::migrations::{self, MigrationRequest};
 use super::outcome::Done;
 use super::rejection::Rejection;
 use super::slots;
 use capstan_proto::event::{Kind, Subject};
-use capstan_proto::ids::{ConfigEpoch, NodeId, ShardId};
+use capstan_proto::ids::{ConfigEpoch, NodeId, Position, ShardId};
 use capstan_proto::level::Level;
-use capstan_proto::migration::{Mark, MigrationKind, Staged};
+use capstan_proto::migration::{MigrationKind, Staged};
 use capstan_proto::slot::{Slot, SlotRange};
 use capstan_proto::topology::{NodeRow, Row, ShardRow, SlotRun};
 use std::collections::BTreeSet;
@@ -77,12 +77,20 @@ pub enum ClusterRequest {
         /// The primary of the slot's new shard.
         owner: NodeId,
     },
+    /// Raises the floor of this node's shard. A primary requests this when a replica lacks a part of a MIGRATE.
+    RaiseFloor(Position),
 }
 
 impl ClusterRequest {
     /// Returns the lowest feature level that can read this request.
     pub(super) const fn level(&self) -> Level {
-        if matches!(self, Self::Keep { .. }) { Level::FIFTH } else { Level::THIRD }
+        if matches!(self, Self::RaiseFloor(_)) {
+            Level::ELEVENTH
+        } else if matches!(self, Self::Keep { .. }) {
+            Level::FIFTH
+        } else {
+            Level::THIRD
+        }
     }
 
     /// Returns whether this request, sent to `node`, is a SETSLOT NODE that would be accepted in `state` and
@@ -112,6 +120,7 @@ impl ClusterRequest {
             | Self::Forget { .. }
             | Self::Reset
             | Self::Keep { .. }
+            | Self::RaiseFloor(_)
             | Self::Open { .. } => true,
         }
     }
@@ -154,9 +163,10 @@ pub(super) fn judge(
             leaving::judge(state, state.node(*node)?, "CLUSTER FORGET or `capstan remove-node` named it")
         }
         ClusterRequest::Reset => leaving::judge(state, asked, "it was reset"),
-        ClusterRequest::Open { slot, side } => open(state, asked, *slot, *side),
-        ClusterRequest::Keep { ranges } => keep(state, asked, ranges),
-        ClusterRequest::Own { slot, owner } => own(state, asked, *slot, *owner, planted),
+        ClusterRequest::Open { slot, side } => open_slots::open(state, asked, *slot, *side),
+        ClusterRequest::Keep { ranges } => open_slots::keep(state, asked, ranges),
+        ClusterRequest::Own { slot, owner } => open_slots::own(state, asked, *slot, *owner, planted),
+        ClusterRequest::RaiseFloor(floor) => raise_floor(state, asked, *floor),
     }
 }
 
@@ -267,129 +277,13 @@ fn bump_epoch(state: &State, asked: &NodeRow) -> Result<Change, Rejection> {
     Ok(Change::with_event(done, rows, EventText::plain(Kind::ConfigEpochRaised, told, subject)))
 }
 
-/// Handles SETSLOT MIGRATING, IMPORTING and STABLE.
-fn open(
-    state: &State,
-    asked: &NodeRow,
-    slot: Slot,
-    side: Option<OpenDirection>,
-) -> Result<Change, Rejection> {
-    let here = shard_led_by(state, asked.id)?;
-    let owner = state.topology.owner(slot);
-    let other = |node| shard_led_by(state, node).map(|shard| shard.id);
-    let mark = match side {
-        None => None,
-        Some(OpenDirection::Migrating { .. }) if owner != Some(here.id) => {
-            return Err(Rejection::NotOwner { slot, shard: here.id });
-        }
-        Some(OpenDirection::Importing { .. }) if owner == Some(here.id) => {
-            return Err(Rejection::OwnsAlready { slot, shard: here.id });
-        }
-        Some(OpenDirection::Migrating { to }) => Some(Mark::Migrating { to: other(to)? }),
-        Some(OpenDirection::Importing { from }) => Some(Mark::Importing { from: other(from)? }),
-    };
-    if let Some(Mark::Migrating { to: shard } | Mark::Importing { from: shard }) = mark
-        && shard == here.id
-    {
-        return Err(Rejection::OwnsAlready { slot, shard });
+/// Raises the floor of the shard whose primary is `asked`.
+fn raise_floor(state: &State, asked: &NodeRow, floor: Position) -> Result<Change, Rejection> {
+    let shard = shard_led_by(state, asked.id)?;
+    if floor.epoch != shard.epoch {
+        return Err(Rejection::StaleEpoch { shard: shard.id, expected: floor.epoch, current: shard.epoch });
     }
-    if let Some(migration) = state.topology.migration_of(slot) {
-        return Err(Rejection::SlotMoving { slot, migration: migration.id });
-    }
-    let present = state.topology.open.get(&(slot, here.id)).copied();
-    if present == mark {
-        return Ok(Change::nothing(Done::Updated));
-    }
-    // Clients would no longer be redirected to the keys that have moved to the first target.
-    if let (Some(Mark::Migrating { to }), Some(Mark::Migrating { .. })) = (present, mark)
-        && state.topology.open.contains_key(&(slot, to))
-        && state.topology.level >= Level::ELEVENTH
-    {
-        return Err(Rejection::SlotOpen { slot });
-    }
-    let what = match mark {
-        None => format!("slot {slot} is not open at shard {} any more", here.number),
-        Some(Mark::Migrating { .. }) => {
-            format!("slot {slot} is open at shard {}: its keys leave", here.number)
-        }
-        Some(Mark::Importing { .. }) => {
-            format!("slot {slot} is open at shard {}: its keys come", here.number)
-        }
-    };
-    let kind = if mark.is_some() { Kind::SlotsOpened } else { Kind::SlotClosed };
-    let told = EventText::plain(kind, what, Subject::shard(here.id, &[asked.id]));
-    let key_move = mark.map(|mark| match mark {
-        Mark::Migrating { to } => Step { stage: Stage::Opened, source: here.id, target: to, slot },
-        Mark::Importing { from } => Step { stage: Stage::Opened, source: from, target: here.id, slot },
-    });
-    let rows = vec![Row::Open { slot, shard: here.id, mark }];
-    Ok(Change { key_move, ..Change::with_event(Done::Updated, rows, told) })
-}
-
-/// Performs SETSLOT IMPORTING for many slots at once. Skips slots for which that would be rejected, and slots
-/// that are already open here.
-fn keep(state: &State, asked: &NodeRow, ranges: &[SlotRange]) -> Result<Change, Rejection> {
-    let (here, topology) = (shard_led_by(state, asked.id)?, &state.topology);
-    let opened = |slot| {
-        let from = topology.owner(slot).filter(|owner| *owner != here.id)?;
-        let rests = topology.migration_of(slot).is_none() && !topology.open.contains_key(&(slot, here.id));
-        rests.then_some(Row::Open { slot, shard: here.id, mark: Some(Mark::Importing { from }) })
-    };
-    let rows: Vec<Row> = slots::checked_slots(ranges, |_| Ok(()))?.into_iter().filter_map(opened).collect();
-    if rows.is_empty() {
-        return Ok(Change::nothing(Done::Updated));
-    }
-    let what = format!(
-        "{} slots of others are open at shard {}: a file has brought keys of them",
-        rows.len(),
-        here.number
-    );
-    let told = EventText::plain(Kind::SlotsOpened, what, Subject::shard(here.id, &[asked.id]));
-    Ok(Change::with_event(Done::Updated, rows, told))
-}
-
-/// Handles SETSLOT NODE. If another shard owns the slot, begins a migration that completes only if no keys
-/// are left there. When a client then repeats the command on other nodes, the slot already has its owner, and
-/// at most that shard's open mark is cleared.
-fn own(
-    state: &State,
-    asked: &NodeRow,
-    slot: Slot,
-    owner: NodeId,
-    planted: Planted,
-) -> Result<Change, Rejection> {
-    let (here, next) = (shard_led_by(state, asked.id)?, shard_led_by(state, owner)?);
-    let closed = Row::Open { slot, shard: here.id, mark: None };
-    let slots = vec![SlotRange { first: slot, last: slot }];
-    match state.topology.owner(slot) {
-        Some(present) if present == next.id => {
-            let rows =
-                if state.topology.open.contains_key(&(slot, here.id)) { vec![closed] } else { Vec::new() };
-            Ok(Change { rows, ..Change::nothing(Done::Updated) })
-        }
-        Some(present) => match state.topology.migration_of(slot) {
-            Some(under_way) if under_way.target == Some(next.id) && under_way.slots == slots => {
-                Ok(Change::nothing(Done::MigrationBegun { migration: under_way.id }))
-            }
-            Some(_) | None => {
-                let request = MigrationRequest {
-                    source: present,
-                    target: Some(next.id),
-                    slots,
-                    way: MigrationKind::Emptied,
-                };
-                let begun = migrations::begin(state, &request, "its keys were moved one by one")?;
-                let step = Step { stage: Stage::Begun, source: present, target: next.id, slot };
-                Ok(Change { key_move: Some(step), ..begun })
-            }
-        },
-        None => {
-            let given = slots::add_slots(state, next.id, &slots, planted)?;
-            Ok(Change {
-                rows: given.rows.into_iter().chain([closed]).collect(),
-                done: Done::Updated,
-                ..given
-            })
-        }
-    }
+    let raised =
+        (shard.floor < Some(floor)).then(|| Row::Shard(ShardRow { floor: Some(floor), ..shard.clone() }));
+    Ok(Change { rows: Vec::from_iter(raised), ..Change::nothing(Done::Updated) })
 }

@@ -84,7 +84,7 @@ fn why_needed(state: &State, shard: &ShardRow) -> Option<&'static str> {
         migration.target == Some(shard.id) || migration.id.source == shard.id
     };
     let comes =
-        |((_, at), mark): (&(Slot, _), &Mark)| *at == shard.id && matches!(mark, Mark::Importing { .. });
+        |((_, at), mark): (&(Slot, _), &Mark)| *at == shard.id && !matches!(mark, Mark::Migrating { .. });
     if Slot::all().any(|slot| topology.owner(slot) == Some(shard.id)) {
         Some("which has slots: move them first")
     } else if !shard.replicas.is_empty() {

@@ -6,19 +6,18 @@
 //! would create a duplicate key. So the commands that start this sequence keep the slot open on this node,
 //! for as long as their connection keeps working on that slot and a key moves within each `hold-limit`.
 //!
-//! Once the tool has claimed the slot, all writes to it wait too, so that two copies of a key stay equal. That lasts
-//! until the other shards have no keys left in the slot, even without the tool (`key_moves/gathered.rs`).
+//! If the slot was half moved, the cluster state also records which shards have keys of it. The owner then holds the slot
+//! until they have none left, even without the tool (`key_moves/gathered.rs`). All writes wait too, so that two copies
+//! of a key stay equal.
 
 use crate::engine::Engine;
 use crate::view::View;
 use crate::view::slot_pause::PauseUntil;
 use capstan_node_store::Access;
-use capstan_proto::env::BoxFuture;
-use capstan_proto::ids::ShardId;
 use capstan_proto::settings::HOLD_LIMIT;
 use capstan_proto::slot::{Slot, SlotRange};
 use parking_lot::Mutex;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -42,7 +41,16 @@ struct GatheredSlot {
     slot: Slot,
     /// Whether a key of the slot has moved since the last check for progress.
     has_progressed: bool,
-    holds_writes: bool,
+    cause: Cause,
+}
+
+/// Why a slot is kept open.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Cause {
+    /// A tool has sent a command that starts a gathering.
+    Tool { has_seen_marks: bool },
+    /// Another shard has keys that count.
+    KeysElsewhere,
 }
 
 impl Gatherings {
@@ -63,7 +71,17 @@ impl Gatherings {
     /// Returns whether writes to the keys of `slot` that are on this node must wait too.
     #[must_use]
     pub fn holds_writes(&self, slot: Slot) -> bool {
-        self.slots.lock().values().any(|gathered| gathered.slot == slot && gathered.holds_writes)
+        self.has(slot, Cause::KeysElsewhere)
+    }
+
+    /// Returns whether a tool is working on `slot`, and the slot was open when that tool began.
+    #[must_use]
+    pub fn was_open(&self, slot: Slot) -> bool {
+        self.has(slot, Cause::Tool { has_seen_marks: true })
+    }
+
+    fn has(&self, slot: Slot, cause: Cause) -> bool {
+        self.slots.lock().values().any(|gathered| gathered.slot == slot && gathered.cause == cause)
     }
 
     /// Marks the slots whose keys a tool is moving as open in the access table `table`: `Migrating` if this
@@ -84,33 +102,18 @@ impl Gatherings {
 #[derive(Debug)]
 pub struct Gathering {
     pub slot: Slot,
-    /// The other shards that could have keys of the slot when the tool began.
-    pub other_shards: BTreeSet<ShardId>,
     _keep_alive: oneshot::Sender<()>,
 }
 
 impl Gathering {
     /// Treats `slot` as open, so that commands for its missing keys wait, until the guard is dropped or no
-    /// key has moved for `hold-limit`, and then until `until_gathered` completes. With `until_gathered`, writes
-    /// wait too. It has no effect on a standalone node.
-    pub fn begin(
-        core: &Arc<Engine>,
-        slot: Slot,
-        other_shards: BTreeSet<ShardId>,
-        until_gathered: Option<BoxFuture<'static, ()>>,
-    ) -> Self {
-        let shared = Arc::clone(core);
-        let number = core.gatherings.begun.fetch_add(1, Ordering::Relaxed);
-        let (until, slots) =
-            (PauseUntil::Gathered(number), Arc::from([SlotRange { first: slot, last: slot }]));
-        core.pauses.begin_slots(core.env.clock.boot(), WAIT_MAX, until, slots);
-        core.gatherings.slots.lock().insert(
-            number,
-            GatheredSlot { slot, has_progressed: false, holds_writes: until_gathered.is_some() },
-        );
-        core.update_slot_access();
-        let (_goes_on, dropped) = oneshot::channel();
-        core.spawn(async move {
+    /// key has moved for `hold-limit`. It has no effect on a standalone node.
+    pub fn begin(engine: &Arc<Engine>, slot: Slot) -> Self {
+        let has_seen_marks =
+            engine.gatherings.was_open(slot) || engine.topology().marks_of(slot).next().is_some();
+        let number = begin(engine, slot, Cause::Tool { has_seen_marks });
+        let (shared, (keep_alive, dropped)) = (Arc::clone(engine), oneshot::channel());
+        engine.spawn(async move {
             tokio::select! {
                 biased;
                 _ = dropped => {}
@@ -118,15 +121,39 @@ impl Gathering {
                     tracing::warn!(%slot, "the migration of this slot has made no progress for hold-limit: `capstan repair` finishes it");
                 }
             }
-            if let Some(until_gathered) = until_gathered {
-                until_gathered.await;
-            }
-            shared.gatherings.slots.lock().remove(&number);
-            shared.update_slot_access();
-            shared.pauses.end(until);
+            end(&shared, number);
         });
-        Self { slot, other_shards, _keep_alive: _goes_on }
+        Self { slot, _keep_alive: keep_alive }
     }
+}
+
+/// Makes writes to `slot`, and commands for its missing keys, wait until `gathered` completes.
+pub(crate) fn hold_until(
+    engine: &Arc<Engine>,
+    slot: Slot,
+    gathered: impl Future<Output = ()> + Send + 'static,
+) {
+    let (shared, number) = (Arc::clone(engine), begin(engine, slot, Cause::KeysElsewhere));
+    engine.spawn(async move {
+        gathered.await;
+        end(&shared, number);
+    });
+}
+
+/// Opens `slot`, and returns the number of the new gathering.
+fn begin(engine: &Engine, slot: Slot, cause: Cause) -> u64 {
+    let number = engine.gatherings.begun.fetch_add(1, Ordering::Relaxed);
+    let slots = Arc::from([SlotRange { first: slot, last: slot }]);
+    engine.pauses.begin_slots(engine.now(), WAIT_MAX, PauseUntil::Gathered(number), slots);
+    engine.gatherings.slots.lock().insert(number, GatheredSlot { slot, has_progressed: false, cause });
+    engine.update_slot_access();
+    number
+}
+
+fn end(engine: &Engine, number: u64) {
+    engine.gatherings.slots.lock().remove(&number);
+    engine.update_slot_access();
+    engine.pauses.end(PauseUntil::Gathered(number));
 }
 
 /// Completes when no key has moved for one `hold-limit`.
@@ -148,7 +175,7 @@ mod tests {
     fn moved_key_counts_as_progress_for_one_check() {
         let gatherings = Gatherings::default();
         let [one, other] = [5, 9].map(|n| Slot::new(n).expect("a slot"));
-        let gathered = |slot| GatheredSlot { slot, has_progressed: false, holds_writes: false };
+        let gathered = |slot| GatheredSlot { slot, has_progressed: false, cause: Cause::KeysElsewhere };
         gatherings.slots.lock().extend([(0, gathered(one)), (1, gathered(other))]);
         gatherings.record_progress(one);
         assert_eq!([0, 1, 0].map(|number| gatherings.take_progress(number)), [true, false, false]);

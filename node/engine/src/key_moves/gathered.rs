@@ -1,15 +1,14 @@
-//! Tells the owner of a slot when the other shards have no keys left in it.
+//! Makes the owner of a slot wait for the keys at each shard that is marked as [`Mark::Emptying`].
 //!
-//! `redis-cli --cluster fix` claims a half-moved slot before it fetches the keys. Until they have all arrived, the
-//! owner must neither report a key as missing, nor let a client change a key of which another shard has a copy
-//! (`engine/gathering.rs`).
+//! `redis-cli --cluster fix` closes or claims a half-moved slot before it fetches the keys. Until they have all arrived,
+//! the owner must neither report a key as missing, nor let a client change a key of which another shard has a copy
+//! (`engine/gathering.rs`). The mark is in the cluster state, so the wait outlasts the tool and the primary.
 
 use super::durable::POLL_INTERVAL;
-use super::{KeyMove, KeyMoves};
-use crate::engine::gathering::Gathering;
+use super::{EpochState, KeyMove, KeyMoves};
+use crate::engine::gathering;
 use crate::view::lease::PrimaryRole;
-use capstan_proto::env::BoxFuture;
-use capstan_proto::ids::ShardId;
+use capstan_proto::ids::{ShardId, Version};
 use capstan_proto::migration::Mark;
 use capstan_proto::slot::Slot;
 use capstan_proto::topology::Topology;
@@ -17,99 +16,78 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The time within which a shard that has claimed a slot becomes its owner, if it does at all.
-const CLAIM_TIMEOUT: Duration = Duration::from_secs(10);
-/// A new primary continues at most this many gatherings. The tool works on one slot at a time, so a larger number of
-/// such slots comes from Redis files, whose keys no client has written in this cluster.
-const INHERITED_SLOTS_MAX: usize = 16;
+/// The pause after the first answer that a shard still has keys. It doubles up to [`POLL_INTERVAL`].
+const FIRST_PAUSE: Duration = Duration::from_millis(2);
+
+/// A slot that this node's shard owns, and another shard that is emptying it.
+pub(super) type EmptiedSlot = (Slot, ShardId);
+
+impl EpochState {
+    /// Records the slots that other shards are emptying in `topology`, and returns the new ones.
+    pub(super) fn follow_emptied_slots(&mut self, topology: &Topology) -> Vec<EmptiedSlot> {
+        let is_awaited = |(slot, other): EmptiedSlot| {
+            other != self.role.shard && topology.owner(slot) == Some(self.role.shard)
+        };
+        let marked = topology.open.iter().filter(|(_, mark)| matches!(mark, Mark::Emptying { .. }));
+        let emptied = BTreeSet::from_iter(marked.map(|(place, _)| *place).filter(|place| is_awaited(*place)));
+        let new = emptied.difference(&self.emptied_slots).copied().collect();
+        self.emptied_slots = emptied;
+        new
+    }
+}
 
 impl KeyMoves {
-    /// Returns a future that completes when the shards `others` have no keys in `slot`, which this node's shard is
-    /// claiming. It also completes if the slot belongs to another shard after all, or is marked as migrating again.
-    pub fn until_claim_is_gathered(
-        self: &Arc<Self>,
-        slot: Slot,
-        others: BTreeSet<ShardId>,
-    ) -> Option<BoxFuture<'static, ()>> {
-        let role = self.state.lock().as_ref().map(|state| state.role)?;
+    /// Holds the slot until the other shard has no keys that count. `version` is that of the cluster state which has
+    /// the mark, and which is about to take effect.
+    pub(super) fn await_keys(self: &Arc<Self>, role: PrimaryRole, emptied: EmptiedSlot, version: Version) {
         let moves = Arc::clone(self);
-        let gathering = async move {
-            let until_all_empty = async {
-                for other in others {
-                    moves.until_empty(role, slot, other).await;
-                }
-            };
-            let until_not_owned = async {
-                tokio::time::sleep(CLAIM_TIMEOUT).await;
-                moves.until_state(|topology| topology.owner(slot) != Some(role.shard)).await;
+        gathering::hold_until(&self.engine, emptied.0, async move {
+            moves.until_state(|topology| topology.version >= version, FIRST_PAUSE).await;
+            let is_over = |topology: &Topology| {
+                let has_role =
+                    topology.shards.get(&role.shard).is_some_and(|shard| shard.epoch == role.epoch);
+                !has_role || is_wait_needless(topology, role.shard, emptied)
             };
             tokio::select! {
                 biased;
-                () = until_all_empty => {}
-                () = until_not_owned => {}
-                () = moves.until_state(|topology| is_migrating(topology, slot, role.shard)) => {}
+                () = moves.until_state(is_over, POLL_INTERVAL) => {}
+                () = moves.until_empty(role, emptied) => {}
             }
-        };
-        Some(Box::pin(gathering))
+        });
     }
 
-    /// Continues the gatherings that the predecessor of a new primary may have had: those of the slots that its shard
-    /// owns, and that are open only at another shard. A failed shard keeps its mark even after a repair, so it does not
-    /// count.
-    pub(super) fn inherit_gatherings(self: &Arc<Self>, topology: &Topology, role: PrimaryRole) {
-        let is_inherited = move |topology: &Topology, slot, other| {
-            other != role.shard
-                && topology.open.contains_key(&(slot, other))
-                && topology.owner(slot) == Some(role.shard)
-                && !is_migrating(topology, slot, role.shard)
-        };
-        let open = topology.open.keys().copied().filter(|(_, other)| has_live_primary(topology, *other));
-        let inherited = Vec::from_iter(open.filter(|(slot, other)| is_inherited(topology, *slot, *other)));
-        if inherited.len() > INHERITED_SLOTS_MAX {
-            return;
-        }
-        for (slot, other) in inherited {
-            let (moves, version) = (Arc::clone(self), topology.version);
-            let until_gathered = async move {
-                // The cluster state with the new role has not taken effect yet.
-                moves.until_state(|topology| topology.version >= version).await;
-                tokio::select! {
-                    biased;
-                    () = moves.until_empty(role, slot, other) => {}
-                    () = moves.until_state(|topology| !is_inherited(topology, slot, other)) => {}
-                }
-            };
-            drop(Gathering::begin(&self.engine, slot, BTreeSet::new(), Some(Box::pin(until_gathered))));
-        }
-    }
-
-    /// Waits until the shard `other` has no keys in `slot`. Also returns if `role` ends, or `other` leaves the cluster.
-    async fn until_empty(self: &Arc<Self>, role: PrimaryRole, slot: Slot, other: ShardId) {
-        while self.with_state(role, |_| ()).is_some() {
-            let Some(epoch) = self.engine.topology().shards.get(&other).map(|shard| shard.epoch) else {
-                return;
-            };
+    /// Waits until the other shard says that it has no keys for this one.
+    async fn until_empty(self: &Arc<Self>, role: PrimaryRole, (slot, other): EmptiedSlot) {
+        let mut pause = FIRST_PAUSE;
+        loop {
+            let epoch =
+                self.engine.topology().shards.get(&other).map(|shard| shard.epoch).unwrap_or_default();
             // A move without keys, which only carries the request.
             let key_move = KeyMove::new(self, role, PrimaryRole { shard: other, epoch }, slot);
-            if key_move.until_receiver_is_empty().await.is_some() {
+            if key_move.is_receiver_empty().await {
                 return;
             }
-            tokio::time::sleep(POLL_INTERVAL).await;
+            tokio::time::sleep(pause).await;
+            pause = POLL_INTERVAL.min(2 * pause);
         }
     }
 
-    async fn until_state(&self, holds: impl Fn(&Topology) -> bool) {
+    async fn until_state(&self, holds: impl Fn(&Topology) -> bool, interval: Duration) {
         while !holds(&self.engine.topology()) {
-            tokio::time::sleep(POLL_INTERVAL).await;
+            tokio::time::sleep(interval).await;
         }
     }
 }
 
-fn is_migrating(topology: &Topology, slot: Slot, shard: ShardId) -> bool {
-    matches!(topology.open.get(&(slot, shard)), Some(Mark::Migrating { .. }))
-}
-
-fn has_live_primary(topology: &Topology, shard: ShardId) -> bool {
-    let primary = topology.shards.get(&shard).and_then(|shard| topology.nodes.get(&shard.primary));
-    primary.is_some_and(|primary| !primary.is_failed())
+/// Returns whether `owner` can stop waiting without an answer from the other shard.
+fn is_wait_needless(topology: &Topology, owner: ShardId, (slot, other): EmptiedSlot) -> bool {
+    let Some(other_row) = topology.shards.get(&other) else { return true };
+    let is_move_resumed = topology.open.get(&(slot, owner)) == Some(&Mark::Migrating { to: other });
+    let is_given_up = !topology.open.contains_key(&(slot, other)) && topology.has_failed_primary(other);
+    let is_lost =
+        |node| topology.nodes.get(node).is_none_or(|row| row.dead && topology.drained.contains(node));
+    topology.owner(slot) != Some(owner)
+        || is_move_resumed
+        || is_given_up
+        || other_row.replicas.iter().chain([&other_row.primary]).all(is_lost)
 }

@@ -53,8 +53,8 @@ pub(super) enum Step {
     HandOverEarlierMoves(Position),
     /// Decide about these keys. If any of them was sent, accept no more keys of the move.
     Reconcile(Vec<DoubtfulKey>),
-    /// Reply once the slot has no keys.
-    AwaitEmptySlot,
+    /// Carry this out only if the receiver has no keys in the slot that the sender has to wait for.
+    ConfirmEmpty,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]

@@ -35,7 +35,7 @@ use capstan_node_store::events::Class;
 use capstan_node_store::moving::KeyTransfer;
 use capstan_node_store::{Access, Change, Data, Locked};
 use capstan_proto::env::BootInstant;
-use capstan_proto::ids::ShardId;
+use capstan_proto::ids::{Position, ShardId};
 use capstan_proto::level::Level;
 use capstan_proto::migration::Mark;
 use capstan_proto::rules::Rule;
@@ -45,11 +45,13 @@ use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
+use tokio::sync::{Semaphore, watch};
 
 /// The only database of a sharded cluster.
 const DATABASE: u8 = 0;
 /// Maximum number of MIGRATE commands whose keys are being moved, handed over or reconciled.
 const MOVES_MAX: usize = 4096;
+const EMPTINESS_REQUESTS_MAX: usize = 16;
 
 /// This node's part in key-by-key moves.
 #[allow(missing_debug_implementations)]
@@ -59,10 +61,14 @@ pub struct KeyMoves {
     /// `None` unless this node is a primary.
     state: Mutex<Option<EpochState>>,
     links: link::IdleLinks,
+    /// Limits the connections that ask whether a shard has emptied a slot, however many slots wait.
+    emptiness_requests: Semaphore,
     /// The number of moves that this process has begun.
     begun: AtomicU64,
     /// The slot of each MIGRATE that has not finished, by the number of its move.
     unfinished: Mutex<BTreeMap<u64, Slot>>,
+    /// Passes [`EpochState::wanted_floor`] to the control path.
+    wanted_floor: watch::Sender<Position>,
 }
 
 /// The state of a primary, which ends with its epoch.
@@ -71,17 +77,31 @@ struct EpochState {
     arrivals: Arrivals,
     /// A batch that includes everything on which this node has based a verdict, or 0.
     verdict_batch: u64,
+    /// The highest position to which a move has needed the shard's floor to rise.
+    wanted_floor: Position,
     /// The slots that have been importing since before the epoch began.
     inherited_imports: BTreeSet<Slot>,
     /// The slots that were migrating when the epoch began, and that clients still wait for.
     unreconciled: BTreeMap<Slot, Arc<KeyTransfer>>,
+    /// The slots of this shard that other shards are emptying, including those that this node has stopped waiting for.
+    emptied_slots: BTreeSet<gathered::EmptiedSlot>,
 }
 
 impl KeyMoves {
     pub(crate) fn new(replication: Arc<Replication>) -> Arc<Self> {
-        let (engine, (state, links, begun, unfinished)) =
+        let (engine, (state, links, begun, unfinished, wanted_floor)) =
             (Arc::clone(&replication.engine), Default::default());
-        Arc::new(Self { engine, replication, state, links, begun, unfinished })
+        let emptiness_requests = Semaphore::new(EMPTINESS_REQUESTS_MAX);
+        Arc::new(Self {
+            engine,
+            replication,
+            state,
+            links,
+            emptiness_requests,
+            begun,
+            unfinished,
+            wanted_floor,
+        })
     }
 
     /// Returns whether moves within the cluster follow this module's protocol.
@@ -94,6 +114,15 @@ impl KeyMoves {
 
     /// Follows a new cluster state, in which this node has `role`. Must be called before that state takes effect.
     pub fn follow(self: &Arc<Self>, topology: &Topology, role: Option<PrimaryRole>) {
+        self.follow_own_marks(topology, role);
+        let Some(role) = role.filter(|_| self.is_in_force(topology)) else { return };
+        for emptied in self.with_state(role, |state| state.follow_emptied_slots(topology)).unwrap_or_default()
+        {
+            self.await_keys(role, emptied, topology.version);
+        }
+    }
+
+    fn follow_own_marks(self: &Arc<Self>, topology: &Topology, role: Option<PrimaryRole>) {
         let mut guard = self.state.lock();
         if let Some(state) = guard.as_mut().filter(|state| Some(state.role) == role) {
             // Clients may write any key of a slot that an operator has closed, so its keys can no longer be reconciled.
@@ -109,8 +138,10 @@ impl KeyMoves {
             role,
             arrivals: Arrivals::default(),
             verdict_batch: 0,
+            wanted_floor: Position::default(),
             inherited_imports: BTreeSet::new(),
             unreconciled: BTreeMap::new(),
+            emptied_slots: BTreeSet::new(),
         };
         let ended = std::mem::replace(&mut *guard, role.map(new_state));
         ended.iter().flat_map(|ended| ended.unreconciled.values()).for_each(|hold| hold.end());
@@ -124,7 +155,7 @@ impl KeyMoves {
                     state.unreconciled.insert(slot, hold);
                     by_receiver.entry(*to).or_default().push(slot);
                 }
-                Mark::Importing { .. } => _ = state.inherited_imports.insert(slot),
+                Mark::Importing { .. } | Mark::Emptying { .. } => _ = state.inherited_imports.insert(slot),
             }
         }
         for (receiver, slots) in by_receiver {
@@ -132,9 +163,6 @@ impl KeyMoves {
             let receiver = PrimaryRole { shard: receiver, epoch };
             self.engine.spawn(sender::reconcile_inherited(Arc::clone(self), state.role, receiver, slots));
         }
-        let role = state.role;
-        drop(guard);
-        self.inherit_gatherings(topology, role);
     }
 
     /// Returns what the commands for `slot` must wait for, if this node has not reconciled the slot since it became the
@@ -158,10 +186,10 @@ impl KeyMoves {
         }
     }
 
-    /// Returns whether this cluster is the source of a standby.
+    /// Returns a receiver of the position to which the control path must raise this shard's floor.
     #[must_use]
-    pub fn has_standby(&self) -> bool {
-        self.engine.topology().pairing.as_ref().is_some_and(|pairing| pairing.role.is_source())
+    pub fn wanted_floor(&self) -> watch::Receiver<Position> {
+        self.wanted_floor.subscribe()
     }
 
     /// Deletes `key`, if it exists, because the copy in another shard counts.

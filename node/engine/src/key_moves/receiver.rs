@@ -1,7 +1,6 @@
 //! The receiver's side of a key-by-key move: it records the keys that arrive, and answers the sender's requests.
 
 use super::KeyMoves;
-use super::durable::{POLL_INTERVAL, Replicas};
 use super::link::{DoubtfulKey, Request, Step};
 use super::ticket::{MoveId, Ticket};
 use super::verdict::{self, Comparison, Exposure, Facts, Memory, Verdict};
@@ -10,6 +9,7 @@ use crate::replication::snapshot::with_lane;
 use crate::view::lease::PrimaryRole;
 use capstan_node_resp::key::Key;
 use capstan_node_store::{Access, Data, digest};
+use capstan_proto::migration::Mark;
 use capstan_proto::slot::Slot;
 use std::sync::Arc;
 
@@ -46,12 +46,7 @@ pub(super) async fn answer(moves: &Arc<KeyMoves>, request: Request) -> Option<Ve
             .map(|()| Vec::new())
     };
     match step {
-        Step::Store => {
-            // An outdated replica could be promoted after the slot has closed, and a standby would then replace its
-            // own keys with that replica's copy of the slot.
-            let replicas = if moves.has_standby() { Replicas::All } else { Replicas::InSync };
-            moves.until_durable(role, moves.newest_batch(), replicas).await.map(|()| Vec::new())
-        }
+        Step::Store => moves.until_durable(role, moves.newest_batch()).await.map(|()| Vec::new()),
         Step::HandOver(position) => hand_over(ticket.id..=ticket.id, position),
         Step::HandOverEarlierMoves(position) => {
             hand_over(MoveId::default()..=MoveId { number: 0, ..ticket.id }, position)
@@ -62,14 +57,26 @@ pub(super) async fn answer(moves: &Arc<KeyMoves>, request: Request) -> Option<Ve
             }
             decide(moves, role, ticket, slot, keys).await
         }
-        Step::AwaitEmptySlot => {
-            let engine = &moves.engine;
-            while !with_lane(&engine.lanes, engine.lanes.of(slot), |lane| lane.slot(slot).is_empty()).await {
-                tokio::time::sleep(POLL_INTERVAL).await;
-            }
+        Step::ConfirmEmpty => {
+            is_emptied(moves, role, slot).await.then_some(())?;
             moves.with_state(role, |_| Vec::new())
         }
     }
+}
+
+/// Returns whether the owner of `slot` can stop waiting for the keys of this node's shard.
+async fn is_emptied(moves: &KeyMoves, role: PrimaryRole, slot: Slot) -> bool {
+    let (engine, topology) = (&moves.engine, moves.engine.topology_snapshot());
+    let mark = topology.open.get(&(slot, role.shard));
+    // This node has yet to learn of its mark, or to take over its role. Until then, it can get more keys.
+    let is_outdated = topology.owner(slot) == Some(role.shard)
+        || topology.shards.get(&role.shard).is_none_or(|shard| shard.epoch != role.epoch)
+        || matches!(mark, Some(Mark::Importing { .. } | Mark::Migrating { .. }));
+    // An operator who closes the slot at both shards gives the keys up. A tool that is still connected claims the slot next.
+    let is_closed = mark.is_none() && !engine.pauses.gathers(slot);
+    !is_outdated
+        && (is_closed
+            || with_lane(&engine.lanes, engine.lanes.of(slot), |lane| lane.slot(slot).is_empty()).await)
 }
 
 /// Judges `keys`, and waits until a failover can no longer make a verdict false.
@@ -102,7 +109,7 @@ async fn decide(
     };
     let (verdicts, batch) = Offload::of(&moves.engine.env).run(judge_all).await??;
     if batch > 0 {
-        moves.until_durable(role, batch, Replicas::InSync).await?;
+        moves.until_durable(role, batch).await?;
     }
     Some(verdicts)
 }

@@ -1,6 +1,6 @@
 //! The sender's side of a key-by-key move. The caller holds back the writes to the keys until the move has finished.
 
-use super::durable::{POLL_INTERVAL, Replicas};
+use super::durable::POLL_INTERVAL;
 use super::link::{self, DoubtfulKey, Reply, Request, Step};
 use super::ticket::{MoveId, Ticket};
 use super::verdict::Verdict;
@@ -23,6 +23,8 @@ const PAGE_BYTES_MAX: usize = 1 << 20;
 const NAME_BYTES_MAX: usize = 128 << 20;
 /// A request is repeated on a new connection if it has had no reply for this long.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(30);
+/// The same for the question whether a slot is empty, which the receiver answers at once.
+const EMPTINESS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A request that fails this many times in a row is logged, once.
 const FAILURES_BEFORE_WARNING: u32 = 20;
@@ -160,16 +162,19 @@ impl KeyMove {
         self.ask(Step::Store, is_same_primary).await.map(drop)
     }
 
-    /// Waits until the receiver has no keys in the slot.
-    pub(super) async fn until_receiver_is_empty(&self) -> Option<()> {
-        self.ask(Step::AwaitEmptySlot, |_| true).await.map(drop)
+    /// Asks the receiver once whether it has emptied the slot. Returns `false` if there is no answer.
+    pub(super) async fn is_receiver_empty(&self) -> bool {
+        let _permit = self.moves.emptiness_requests.acquire().await;
+        let Some((node, receiver_epoch)) = self.receiver() else { return false };
+        let request =
+            Request { ticket: self.ticket, slot: self.slot, receiver_epoch, step: Step::ConfirmEmpty };
+        let reply = tokio::time::timeout(EMPTINESS_TIMEOUT, link::ask(&self.moves, node, &request)).await;
+        matches!(reply, Ok(Ok(Reply::Done(_))))
     }
 
     /// Waits until this node's replicas have its writes so far. A deletion will then become durable soon.
     pub async fn until_replicas_follow(&self) -> Option<()> {
-        self.moves
-            .until_replicated(self.ticket.sender_role(), self.moves.newest_batch(), Replicas::InSync)
-            .await
+        self.moves.until_replicated(self.ticket.sender_role(), self.moves.newest_batch()).await
     }
 
     /// Records that the caller has deleted keys that are durable at the receiver.
@@ -249,7 +254,7 @@ impl KeyMove {
         // Report a batch at or after every deletion, and before every later write. Without a log, that is the next batch.
         let batch = BatchNumber(newest + u64::from(!has_replicas && !engine.log.wal().is_on()));
         let told = self.ask(step(Position { epoch: self.ticket.id.epoch, batch }), |_| true);
-        let durable = self.moves.until_durable(self.ticket.sender_role(), newest, Replicas::InSync);
+        let durable = self.moves.until_durable(self.ticket.sender_role(), newest);
         let (told, durable) = tokio::join!(told, durable);
         told.and(durable)
     }

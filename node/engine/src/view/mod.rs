@@ -357,8 +357,10 @@ impl View {
         let is_of_others = matches!(access, Access::Elsewhere | Access::Unassigned);
         match mark {
             Mark::Migrating { .. } if access == Access::Mine => Access::Migrating,
-            Mark::Importing { .. } if is_of_others && self.serves_its_shard() => Access::Importing,
-            Mark::Migrating { .. } | Mark::Importing { .. } => access,
+            Mark::Importing { .. } | Mark::Emptying { .. } if is_of_others && self.serves_its_shard() => {
+                Access::Importing
+            }
+            Mark::Migrating { .. } | Mark::Importing { .. } | Mark::Emptying { .. } => access,
         }
     }
 

@@ -78,7 +78,7 @@ impl ChangeRequest<'_> {
 /// Runs any subcommand in `VALIDATORS` for a client.
 pub(super) fn run(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let Some((name, judge)) = find_validator(args) else { return Err(Error::Syntax) };
-    may_gather(ctx, args, None);
+    may_gather(ctx, args);
     if wait_limit(ctx.core, args).is_some()
         && let Some(core) = ctx.core.me.upgrade()
     {
@@ -168,23 +168,11 @@ async fn propose_all(admin: &Proposer, name: &str, verbs: Vec<MetaRequest>) -> R
 
 /// Pauses a slot, by starting a `Gathering`, if the subcommand suggests that `redis-cli --cluster fix` is
 /// about to move that slot's keys to one node. Called before a subcommand runs, or before a transaction that
-/// starts with it and continues with `next`.
-pub(crate) fn may_gather(ctx: &mut Ctx<'_>, args: Args<'_>, next: Option<Args<'_>>) {
-    let view = ctx.core.engine.view_now();
-    let Some(slot) = slots::gathered(&view, args) else { return };
-    // The tool sends SETSLOT STABLE to the future owner, which removes a mark. It then claims the slot with DELSLOTS and
-    // ADDSLOTS.
-    let earlier = ctx.session.gathering.as_ref().filter(|earlier| earlier.slot == slot);
-    let mut other_shards = slots::other_shards(&view, slot);
-    other_shards.extend(earlier.iter().flat_map(|earlier| &earlier.other_shards));
-    let is_claim = args.is(1, "DELSLOTS") && next.is_some_and(|next| next.is(1, "ADDSLOTS"));
-    let key_moves = &ctx.core.key_moves;
-    let until_gathered = (is_claim && !other_shards.is_empty() && key_moves.is_in_force(view.topology()))
-        .then(|| key_moves.until_claim_is_gathered(slot, other_shards.clone()))
-        .flatten();
+/// starts with it.
+pub(crate) fn may_gather(ctx: &mut Ctx<'_>, args: Args<'_>) {
+    let Some(slot) = slots::gathered(&ctx.core.engine.view_now(), args) else { return };
     let registered = ctx.core.control.admin.get().and_then(|admin| admin.core().ok());
-    ctx.session.gathering =
-        registered.map(|core| Gathering::begin(&core.engine, slot, other_shards, until_gathered));
+    ctx.session.gathering = registered.map(|core| Gathering::begin(&core.engine, slot));
 }
 
 /// Runs a transaction that consists only of cluster changes, and returns its deferred reply. Returns `None`

@@ -203,7 +203,7 @@ impl OpenSlot {
     fn of(view: &View, (slot, shard): (Slot, ShardId), mark: Mark) -> Self {
         let (migrating_to, importing_from) = match mark {
             Mark::Migrating { to } => (number(view, to), None),
-            Mark::Importing { from } => (None, number(view, from)),
+            Mark::Importing { from: owner } | Mark::Emptying { to: owner } => (None, number(view, owner)),
         };
         Self { slot: slot.number(), shard: number(view, shard), migrating_to, importing_from }
     }

@@ -154,8 +154,7 @@ fn assign_ownerless_slots(plan: &mut Plan<'_>, found: &KeyCounts) {
 /// Adds steps that gather the keys of `slot` in one shard and close the slot everywhere.
 fn close(plan: &mut Plan<'_>, slot: Slot, holders: &BTreeMap<ShardId, u64>, strays: Duplicates) {
     let (topology, Some(owner)) = (&plan.view.topology, plan.owner(slot)) else { return };
-    let marks = topology.open.range((slot, ShardId([0; 20]))..=(slot, ShardId([u8::MAX; 20])));
-    let mut open: BTreeSet<ShardId> = marks.map(|((_, shard), _)| *shard).collect();
+    let mut open: BTreeSet<ShardId> = topology.marks_of(slot).map(|(shard, _)| shard).collect();
     // A shard without a node can neither take the slot nor close it.
     open.retain(|id| {
         let is_gone = topology.shards.get(id).is_some_and(|shard| has_no_copy(plan.view, shard));
@@ -163,7 +162,7 @@ fn close(plan: &mut Plan<'_>, slot: Slot, holders: &BTreeMap<ShardId, u64>, stra
     });
     let to = match topology.open.get(&(slot, owner)) {
         Some(Mark::Migrating { to }) if open.contains(to) || holders.contains_key(to) => *to,
-        Some(Mark::Migrating { .. } | Mark::Importing { .. }) | None => owner,
+        Some(Mark::Migrating { .. } | Mark::Importing { .. } | Mark::Emptying { .. }) | None => owner,
     };
     // A shard can migrate keys only from a slot that is open there.
     for &at in holders.keys().filter(|at| ![owner, to].contains(at)) {

@@ -133,7 +133,9 @@ impl Step {
                 let verb = cluster_command(primary(at)?, Ask::Open(open));
                 match *from {
                     Some(from) => {
-                        unless(topology.open.get(&(*slot, *at)) == Some(&Mark::Importing { from }), verb)
+                        let mark = topology.open.get(&(*slot, *at));
+                        let is_emptying = matches!(mark, Some(Mark::Emptying { .. }));
+                        unless(is_emptying || mark == Some(&Mark::Importing { from }), verb)
                     }
                     None => close(view, *slot, *at, verb),
                 }
@@ -293,7 +295,7 @@ fn close(view: &View, slot: Slot, at: ShardId, verb: Verb) -> Next {
     let away = match topology.open.get(&(slot, at)) {
         None => return Next::Done,
         Some(Mark::Migrating { to }) if topology.owner(slot) == Some(at) => *to,
-        Some(Mark::Migrating { .. } | Mark::Importing { .. }) => at,
+        Some(Mark::Migrating { .. } | Mark::Importing { .. } | Mark::Emptying { .. }) => at,
     };
     match topology.shards.get(&away) {
         Some(row) if topology.owner(slot) != Some(away) && !has_no_copy(view, row) => {
@@ -310,7 +312,7 @@ fn gather(view: &View, slot: Slot, [from, to]: [ShardId; 2], duplicates: Duplica
     let owner = view.topology.owner(slot);
     let goal = match owner.and_then(|owner| view.topology.open.get(&(slot, owner))) {
         Some(Mark::Migrating { to }) => Some(*to),
-        Some(Mark::Importing { .. }) | None => owner,
+        Some(Mark::Importing { .. } | Mark::Emptying { .. }) | None => owner,
     };
     if goal != Some(to) || (owner == Some(from)) != (duplicates == Duplicates::Replace) {
         return Err(format!("slot {slot} has changed its owner, or was opened or closed, meanwhile"));

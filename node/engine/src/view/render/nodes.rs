@@ -80,7 +80,7 @@ fn open_slots(view: &View, shard: &ShardRow, out: &mut String) {
     for ((slot, _), mark) in view.topology().open.iter().filter(|((_, at), _)| *at == shard.id) {
         let (sign, other) = match mark {
             Mark::Migrating { to } => ("->-", primary(to)),
-            Mark::Importing { from } => ("-<-", primary(from)),
+            Mark::Importing { from: owner } | Mark::Emptying { to: owner } => ("-<-", primary(owner)),
         };
         if let Some(other) = other {
             let _ = write!(out, " [{slot}{sign}{other}]");

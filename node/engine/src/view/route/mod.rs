@@ -168,7 +168,9 @@ pub fn decide_open(
             Err(next.map_or(Refusal::Down, |shard| Refusal::Ask(shard.primary)))
         }
         // If the MIGRATING mark is gone, the slot has just been closed, and the client should retry too.
-        Some(Mark::Migrating { .. } | Mark::Importing { .. }) | None => Err(Refusal::Split),
+        Some(Mark::Migrating { .. } | Mark::Importing { .. } | Mark::Emptying { .. }) | None => {
+            Err(Refusal::Split)
+        }
     }
 }
 

@@ -183,6 +183,7 @@ pub(super) fn take(given: &ChangeRequest<'_>, taken: &ChangeRequest<'_>) -> Opti
         return None;
     }
     let view = taken.view;
+    let reopening = slots.first().filter(|_| slots.len() == 1).and_then(|slot| reopen(taken, *slot));
     let mut by_holder: BTreeMap<SlotOwner, BTreeSet<Slot>> = BTreeMap::new();
     for slot in slots {
         by_holder.entry(slot_owner(view, slot)).or_default().insert(slot);
@@ -195,8 +196,21 @@ pub(super) fn take(given: &ChangeRequest<'_>, taken: &ChangeRequest<'_>) -> Opti
         }
         (SlotOwner::Elsewhere(_), None) | (SlotOwner::Unassigned, _) => Some(add_slots_command(taken, slots)),
     });
-    let verbs: Vec<MetaRequest> = verbs.collect();
+    let verbs: Vec<MetaRequest> = reopening.into_iter().chain(verbs).collect();
     Some(if verbs.is_empty() { ChangeAction::Done(Done::Applied) } else { ChangeAction::Propose(verbs) })
+}
+
+/// Returns the request that marks `slot` as importing again, if the tool that claims it here has just removed its last
+/// mark. The mark tells the meta group that the new owner has to wait for the former owner's keys.
+fn reopen(request: &ChangeRequest<'_>, slot: Slot) -> Option<MetaRequest> {
+    let (view, topology) = (request.view, request.view.topology());
+    let owner = view.owner(slot).filter(|owner| owner.primary != view.me())?;
+    let has_lost_marks =
+        request.core.engine.gatherings.was_open(slot) && topology.marks_of(slot).next().is_none();
+    let importing_from = Some(Bytes::copy_from_slice(&owner.primary.0));
+    let opened = v1::OpenedSlot { slot: slot.number().into(), migrating_to: None, importing_from };
+    (has_lost_marks && request.core.key_moves.is_in_force(topology))
+        .then(|| request.for_this_node(Ask::Open(opened)))
 }
 
 /// `CLUSTER SETSLOT slot IMPORTING node-id | MIGRATING node-id | NODE node-id | STABLE`
@@ -232,14 +246,19 @@ pub(super) fn set(request: &ChangeRequest<'_>) -> Result<ChangeAction, Error> {
             }
             Ok(open(None, Some(primary(request, "I don't know about node")?.0)))
         }
-        4 if args.is(3, "STABLE") => Ok(match mark {
-            Some(Mark::Migrating { .. } | Mark::Importing { .. }) => open(None, None),
-            None => ChangeAction::Done(Done::Applied),
-        }),
+        4 if args.is(3, "STABLE") => {
+            let awaits_keys = is_mine && view.topology().marks_of(slot).any(|(_, mark)| is_emptying(&mark));
+            Ok(if mark.is_some() || awaits_keys {
+                open(None, None)
+            } else {
+                ChangeAction::Done(Done::Applied)
+            })
+        }
         5 if args.is(3, "NODE") => {
             let (node, shard) = primary(request, "Unknown node")?;
-            // The slot already has that owner and is not open here, so there is nothing to change.
-            if mark.is_none() && shard.is_some() && view.topology().owner(slot) == shard {
+            // `redis-cli --cluster fix` names the owner before it fetches this shard's keys, so their mark must stay.
+            let keeps_mark = mark.is_some_and(is_emptying) && request.core.engine.pauses.gathers(slot);
+            if (mark.is_none() || keeps_mark) && shard.is_some() && view.topology().owner(slot) == shard {
                 return Ok(ChangeAction::Done(Done::Applied));
             }
             let owned = v1::OwnedSlot { slot: number, owner: Bytes::copy_from_slice(&node.0) };
@@ -252,6 +271,10 @@ pub(super) fn set(request: &ChangeRequest<'_>) -> Result<ChangeAction, Error> {
     }
 }
 
+const fn is_emptying(mark: &Mark) -> bool {
+    matches!(mark, Mark::Emptying { .. })
+}
+
 /// Returns whether `args` is a SETSLOT that would end a migration from this node while some keys may have two copies.
 /// Clients could then write a key here whose other copy stays. It is allowed if the target's primary has failed.
 pub(super) fn closes_slot_with_keys_in_transit(core: &NodeCore, view: &View, args: Args<'_>) -> bool {
@@ -262,15 +285,15 @@ pub(super) fn closes_slot_with_keys_in_transit(core: &NodeCore, view: &View, arg
     let target_in_transit = || {
         let slot = read(args.at(2)).ok().filter(|slot| core.key_moves.has_keys_in_transit(*slot))?;
         let Mark::Migrating { to } = topology.open.get(&(slot, view.shard()?.id))? else { return None };
-        topology.nodes.get(&topology.shards.get(to)?.primary)
+        Some(*to)
     };
-    closes && target_in_transit().is_some_and(|primary| !primary.is_failed())
+    closes && target_in_transit().is_some_and(|target| !topology.has_failed_primary(target))
 }
 
 /// Returns the slot whose keys `redis-cli --cluster fix` may move to one node after this subcommand, if any.
 /// There are two cases:
 ///
-/// * SETSLOT STABLE for a slot that is open on another shard.
+/// * SETSLOT STABLE for a slot that is open on another shard, or whose owner waits for this shard's keys.
 /// * DELSLOTS of a single slot, which the tool sends to the slot's future owner and to every other node that
 ///   has keys in it.
 pub(super) fn gathered(view: &View, args: Args<'_>) -> Option<Slot> {
@@ -278,24 +301,8 @@ pub(super) fn gathered(view: &View, args: Args<'_>) -> Option<Slot> {
     let gives_up = args.len() == 3 && args.is(1, "DELSLOTS");
     let here = view.topology().led_by(view.me()).filter(|_| closes || gives_up)?.id;
     let slot = read(args.at(2)).ok()?;
-    let is_open_elsewhere = || view.topology().open.keys().any(|(open, at)| *open == slot && *at != here);
-    (gives_up || is_open_elsewhere()).then_some(slot)
-}
-
-/// Returns the other shards that may have keys of `slot`, if it is open: its owner, and those where it is marked.
-/// Omits a shard whose primary has failed, because no tool can fetch keys from it.
-pub(super) fn other_shards(view: &View, slot: Slot) -> BTreeSet<ShardId> {
-    let topology = view.topology();
-    let marked = topology.open.keys().filter(|(open, _)| *open == slot).map(|(_, shard)| *shard);
-    let mut shards = BTreeSet::from_iter(marked);
-    if !shards.is_empty() {
-        shards.extend(topology.owner(slot));
-    }
-    let primary_of = |shard| topology.nodes.get(&topology.shards.get(&shard)?.primary);
-    shards.retain(|shard| {
-        primary_of(*shard).is_some_and(|primary| primary.id != view.me() && !primary.is_failed())
-    });
-    shards
+    let is_half_moved = |(shard, mark)| shard != here || is_emptying(&mark);
+    (gives_up || view.topology().marks_of(slot).any(is_half_moved)).then_some(slot)
 }
 
 /// Returns the id and the shard of the node named in the last argument of SETSLOT. Fails if the node is a

@@ -194,7 +194,7 @@ pub(crate) fn check_reconciled(core: &NodeCore, session: &Session, slot: Slot) -
 
 /// Makes a command wait for `transfer`, or refuses it if it has already waited in vain.
 #[cold]
-fn wait_for(session: &Session, transfer: &Arc<KeyTransfer>) -> Refused {
+pub(super) fn wait_for(session: &Session, transfer: &Arc<KeyTransfer>) -> Refused {
     match session.transfer_wait_timed_out && transfer.is_binding() {
         true => Error::Custom(KEY_IN_TRANSIT.into()).into(),
         false => WaitReason::Moving(transfer.clone()).into(),

@@ -4,7 +4,7 @@
 //! Only slots that their lane marks as open take this path, so other slots pay nothing for it. The lane is
 //! locked, so the result stays valid while the command runs.
 
-use super::locks::{Now, Refused, WaitReason};
+use super::locks::{Now, Refused, WaitReason, wait_for};
 use crate::commands::framework::session::{self, Session};
 use crate::commands::framework::{Flags, Spec};
 use crate::core::NodeCore;
@@ -12,6 +12,7 @@ use capstan_node_engine::view::route::{self, KeyPresence, Refusal};
 use capstan_node_engine::view::slot_pause::PauseAction;
 use capstan_node_resp::key::Key;
 use capstan_node_store::{Access, Busy, Lane, Locked};
+use capstan_proto::migration::Mark;
 
 /// The name of the command that moves keys out of an open slot. It is never redirected, because it must run
 /// on the node that it was sent to.
@@ -38,6 +39,11 @@ pub(crate) fn may_run<'k>(
     let mut found = KeyPresence::default();
     for key in keys {
         let entry = lane.find(session.db, key).filter(|entry| !Lane::has_expired(entry, now.wall));
+        // A key that was flushed or has expired on its way may be about to be withdrawn from the target.
+        let transfer = lane.moving.transfer_of(key.hash, now.boot).filter(|_| entry.is_none());
+        if let Some(transfer) = transfer.filter(|transfer| transfer.is_in_doubt()) {
+            return Err(wait_for(session, transfer));
+        }
         found.some_here |= entry.is_some();
         found.some_missing |= entry.is_none();
         found.are_several |= key.bytes != first.bytes;
@@ -56,11 +62,16 @@ pub(crate) fn may_run<'k>(
     }
     let decide = |access, sent_on| route::decide_open(&view, slot, access, found, sent_on);
     let in_words = |refusal: Refusal| refusal.error(&view, slot, &own_ip).into();
-    let sent_on = session.asking || brings_keys;
+    // A redirection to a shard that is emptying the slot is outdated, so a missing key may be at the owner.
+    let own_mark = view.shard().and_then(|shard| view.topology().open.get(&(slot, shard.id)));
+    let is_redirection_outdated = found.some_missing && matches!(own_mark, Some(Mark::Emptying { .. }));
+    let sent_on = session.asking && !is_redirection_outdated || brings_keys;
     if gathered && brings_keys {
         core.engine.gatherings.record_progress(slot);
     }
-    if gathered && (brings_keys || session.gathering.as_ref().is_some_and(|own| own.slot == slot)) {
+    let awaits_keys = gathered && core.engine.gatherings.holds_writes(slot);
+    let is_tool = !awaits_keys && session.gathering.as_ref().is_some_and(|own| own.slot == slot);
+    if gathered && (brings_keys || is_tool) {
         // The slot is paused while a tool moves its keys to this node, and this command is part of that move.
         // It must not wait for the pause, so route it by the slot's access in the cluster state.
         let stated = view.access(slot);
@@ -71,8 +82,8 @@ pub(crate) fn may_run<'k>(
     // The flags of a transaction are those of all its commands, so READONLY does not rule out a write.
     let may_write = flags.contains(Flags::WRITE)
         || flags.contains(Flags::SCRIPT) && (spec.is_none() || !flags.contains(Flags::READONLY));
-    let is_held = || may_write && access == Access::Migrating && core.engine.gatherings.holds_writes(slot);
-    let decided = if gathered && (found.some_missing || is_held()) {
+    let is_held = awaits_keys && may_write && access == Access::Migrating;
+    let decided = if gathered && (found.some_missing || is_held) {
         Err(Refusal::Split)
     } else {
         decide(access, sent_on)

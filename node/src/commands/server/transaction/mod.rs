@@ -58,7 +58,7 @@ pub(super) fn exec(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
         && let Some(later) = cluster::exec_cluster_changes(ctx.core, ctx.session.resp, &multi.queue)
     {
         if let Some((_, first)) = multi.queue.first() {
-            cluster::may_gather(ctx, first.args(), multi.queue.get(1).map(|(_, next)| next.args()));
+            cluster::may_gather(ctx, first.args());
         }
         ctx.session.later = Some(later);
         return Ok(());

@@ -2,7 +2,7 @@
 //! read.
 
 use super::MigrateArgs;
-use super::part::{Packed, Part};
+use super::part::{Expiry, Packed, Part};
 use crate::clients::deferred_reply::Answer;
 use crate::clients::outgoing::{Target, TargetIoError, count_promotable_replicas, refusal};
 use crate::commands::framework::invoke::relock::{self, ResumeError};
@@ -64,6 +64,11 @@ pub(super) struct Outcome {
 }
 
 impl MigratingKey {
+    /// Returns whether the key may exist both here and on the target.
+    const fn is_doubtful(&self) -> bool {
+        matches!(self.progress, Progress::Sent | Progress::Arrived)
+    }
+
     fn key(&self) -> Key<'_> {
         Key { bytes: &self.key, slot: self.slot, hash: self.hash }
     }
@@ -157,8 +162,7 @@ impl MigrateJob {
 
     /// Returns the keys that may exist both here and on the target.
     pub(super) fn doubtful_keys(&self) -> Vec<Box<[u8]>> {
-        let is_doubtful = |it: &&MigratingKey| matches!(it.progress, Progress::Sent | Progress::Arrived);
-        self.migrating_keys.iter().filter(is_doubtful).map(|it| it.key.clone()).collect()
+        self.migrating_keys.iter().filter(|it| it.is_doubtful()).map(|it| it.key.clone()).collect()
     }
 
     /// Returns whether the target has acknowledged any key.
@@ -168,14 +172,13 @@ impl MigrateJob {
 
     /// Serializes the next keys into a `Part`, to be sent in one round trip. Their lanes must be locked.
     pub(super) fn next_part(&mut self, data: &mut Data<'_>) -> Part {
-        let (mut part, now) = (Part::default(), data.now());
+        let mut part = Part::new(data.now());
         while let Some(migrating_key) = self.migrating_keys.get_mut(self.read).filter(|_| !part.is_full()) {
             let number = self.read;
             self.read += 1;
             let Some(entry) = data.peek(migrating_key.key()) else { continue };
             let (expires, value) = (entry.expires(), payload::write_unsealed(entry));
-            let ttl = expires.map_or(0, |at| at.0.saturating_sub(now.0).max(1));
-            part.add(number, &migrating_key.key, ttl, value);
+            part.add(number, &migrating_key.key, expires, value);
             migrating_key.expires = expires;
             if !self.order.copy {
                 let key =
@@ -203,6 +206,9 @@ impl MigrateJob {
         for migrating_key in unchanged {
             self.core.key_moves.delete(data, migrating_key.key());
             migrating_key.progress = Progress::Removed;
+        }
+        if !self.migrating_keys.iter().any(MigratingKey::is_doubtful) {
+            self.transfer.mark_decided();
         }
         all
     }
@@ -377,12 +383,14 @@ impl MigrateJob {
         let command = if self.core.engine.is_sharded { "RESTORE-ASKING" } else { "RESTORE" };
         let replace = self.order.replace.then(|| "REPLACE".to_owned());
         let ticket = self.ticket.iter().flat_map(|ticket| ["TICKET".to_owned(), ticket.clone()]);
+        // Within the cluster, the time in transit does not extend a key's life.
+        let expiry = if self.ticket.is_some() { Expiry::Absolute } else { Expiry::Relative };
         let options: Vec<String> = replace.into_iter().chain(ticket).collect();
         let packed = if part.is_heavy() {
-            let packing = tokio::task::spawn_blocking(move || part.pack(command, &options));
+            let packing = tokio::task::spawn_blocking(move || part.pack(command, expiry, &options));
             packing.await.map_err(|_| Error::err(CRASHED))?
         } else {
-            part.pack(command, &options)
+            part.pack(command, expiry, &options)
         };
         packed.numbers.iter().for_each(|number| self.set_progress(*number, Progress::Sent));
         if let Err(trouble) = self.exchange(&mut target, &packed, Progress::OnlyHere).await {

@@ -2,6 +2,7 @@
 
 use capstan_node_resp::{Reply, Resp};
 use capstan_node_store::rdb::payload;
+use capstan_proto::env::UnixMs;
 
 /// No more keys are added to a `Part` once it has this many bytes. A single value may be larger, but is held
 /// in memory only once.
@@ -15,15 +16,24 @@ const LARGE_VALUE_BYTES: usize = 64 * 1024;
 /// A serialized key.
 struct DumpedKey {
     key: Box<[u8]>,
-    /// The time to live in milliseconds, or 0 for no expiry.
-    ttl: u64,
+    expires: Option<UnixMs>,
     /// The serialized value, without the checksum.
     payload: Vec<u8>,
 }
 
+/// How a RESTORE states when its key expires.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Expiry {
+    /// As a time to live.
+    Relative,
+    /// As a time of day, with the option ABSTTL.
+    Absolute,
+}
+
 /// Keys that are sent together.
-#[derive(Default)]
 pub(super) struct Part {
+    /// When the keys were read.
+    read_at: UnixMs,
     dumped: Vec<DumpedKey>,
     /// The index of each key among the command's keys.
     numbers: Vec<usize>,
@@ -38,6 +48,10 @@ pub(super) struct Packed {
 }
 
 impl Part {
+    pub(super) const fn new(read_at: UnixMs) -> Self {
+        Self { read_at, dumped: Vec::new(), numbers: Vec::new(), bytes: 0 }
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.numbers.is_empty()
     }
@@ -51,17 +65,23 @@ impl Part {
         self.bytes >= LARGE_VALUE_BYTES
     }
 
-    pub(super) fn add(&mut self, number: usize, key: &[u8], ttl: u64, payload: Vec<u8>) {
+    pub(super) fn add(&mut self, number: usize, key: &[u8], expires: Option<UnixMs>, payload: Vec<u8>) {
         self.bytes += key.len() + payload.len();
         self.numbers.push(number);
-        self.dumped.push(DumpedKey { key: key.into(), ttl, payload });
+        self.dumped.push(DumpedKey { key: key.into(), expires, payload });
     }
 
     /// Encodes each key as a call of `command` that ends with `options`.
-    pub(super) fn pack(self, command: &str, options: &[String]) -> Packed {
+    pub(super) fn pack(self, command: &str, expiry: Expiry, options: &[String]) -> Packed {
         let mut pieces = Vec::new();
         let mut out = Reply::over(Vec::new(), Resp::Two);
-        for DumpedKey { key, ttl, mut payload } in self.dumped {
+        let (origin_ms, abs_ttl) = match expiry {
+            Expiry::Relative => (self.read_at.0, None),
+            Expiry::Absolute => (0, Some("ABSTTL")),
+        };
+        let options = Vec::from_iter(options.iter().map(String::as_str).chain(abs_ttl));
+        for DumpedKey { key, expires, mut payload } in self.dumped {
+            let ttl = expires.map_or(0, |at| at.0.saturating_sub(origin_ms).max(1));
             payload::seal(&mut payload);
             out.array(4 + options.len());
             out.bulk(command.as_bytes());

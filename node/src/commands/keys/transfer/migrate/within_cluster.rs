@@ -9,10 +9,7 @@ use capstan_node_resp::Error;
 use tokio::time::timeout;
 
 const NO_ANSWER: &str = "the target has not said in time which of the keys it already has, so none was sent";
-const NOT_STORED: &str =
-    "the target has not replicated the keys: its disk or its replicas have not answered in time";
-const NEEDS_ALL_REPLICAS: &str =
-    ", and a cluster with a standby needs all of them: bring failed replicas back, or remove them";
+const NOT_STORED: &str = "the target has not replicated the keys: its disk, its replicas or the meta group have not answered in time";
 const REPLICAS_LAG: &str =
     "a replica of this node has not answered in time, so the keys were not removed here";
 
@@ -83,9 +80,8 @@ impl MigrateJob {
         );
         let why = match waited {
             (Ok(Some(())), Ok(Some(()))) => return true,
-            (Ok(Some(())), _) => REPLICAS_LAG.to_owned(),
-            _ if self.core.key_moves.has_standby() => [NOT_STORED, NEEDS_ALL_REPLICAS].concat(),
-            _ => NOT_STORED.to_owned(),
+            (Ok(Some(())), _) => REPLICAS_LAG,
+            _ => NOT_STORED,
         };
         // This error replaces any earlier error such as BUSYKEY, from which the client would conclude that the other
         // keys were moved.
