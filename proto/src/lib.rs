@@ -15,6 +15,7 @@ pub mod balance;
 pub mod call_token;
 pub mod codec;
 pub mod copy_state;
+pub mod epoch_ends;
 pub mod event;
 pub mod holding;
 pub mod in_sync;

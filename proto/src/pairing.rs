@@ -2,6 +2,7 @@
 //! from feature level 10 on. `docs/internals/standby.md` describes the design.
 
 use crate::call_token::{CallToken, CallTokens, TokenDigest};
+use crate::epoch_ends::EpochEnds;
 use crate::ids::{BatchNumber, GroupId, Position, ShardEpoch, ShardId};
 use crate::lineage::{Ancestry, Descent};
 use crate::rpc::convert::{BadMessage, narrow};
@@ -81,6 +82,7 @@ pub struct Pairing {
     pub handover: Option<Handover>,
     pub source: SeenSource,
     pub tokens: CallTokens,
+    pub epoch_ends: EpochEnds,
 }
 
 /// What a standby knows of its source's cluster state, from feature level 11 on (rule `same-lineage`).
@@ -241,6 +243,7 @@ impl From<&Pairing> for v1::Pairing {
             accepted_rollbacks: pairing.source.accepted_rollbacks,
             call_token: CallToken::write(None),
             peer_token_digest: TokenDigest::write(pairing.tokens.peer_digest),
+            epoch_ends: pairing.epoch_ends.write(),
         }
     }
 }
@@ -272,6 +275,7 @@ impl TryFrom<&v1::Pairing> for Pairing {
                 is_rolled_back: pairing.is_source_rolled_back,
                 accepted_rollbacks: pairing.accepted_rollbacks,
             },
+            epoch_ends: EpochEnds::read(&pairing.epoch_ends)?,
             tokens: CallTokens {
                 own: CallToken::read(&pairing.call_token),
                 peer_digest: TokenDigest::read(&pairing.peer_token_digest),

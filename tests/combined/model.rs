@@ -13,8 +13,6 @@ use std::collections::BTreeMap;
 const ELEMENT_BYTES: usize = 450;
 /// The earliest expiry time, in Unix milliseconds. No key of the model expires during a run.
 const EXPIRY_BASE_MS: u64 = 9_000_000_000_000;
-/// The longest time that a key spends in MIGRATE commands, in milliseconds.
-const TRANSIT_MS_MAX: u64 = 60_000;
 
 pub(crate) type Command = Vec<String>;
 pub(crate) type Model = BTreeMap<Key, Entry>;
@@ -47,8 +45,6 @@ pub(crate) struct Entry {
     version: u32,
     bytes: usize,
     expires: bool,
-    /// The number of milliseconds by which the expiry time may be off.
-    expiry_tolerance_ms: u64,
 }
 
 pub(crate) fn command(words: &[&str]) -> Command {
@@ -75,24 +71,12 @@ impl Entry {
     /// Draws a value of about a kilobyte that has no indexed field.
     fn plain(random: &mut SmallRng) -> Self {
         let kind = [Kind::String, Kind::String, Kind::Hash, Kind::List][random.gen_range(0..4)];
-        Self {
-            kind,
-            version: random.r#gen(),
-            bytes: 2 * ELEMENT_BYTES,
-            expires: random.gen_bool(0.6),
-            expiry_tolerance_ms: 0,
-        }
+        Self { kind, version: random.r#gen(), bytes: 2 * ELEMENT_BYTES, expires: random.gen_bool(0.6) }
     }
 
     /// Draws a value that is large enough to be copied in parts and freed in the background.
     pub(crate) fn large(random: &mut SmallRng) -> Self {
         Self { bytes: random.gen_range(300..900) * ELEMENT_BYTES, ..Self::plain(random) }
-    }
-
-    /// Returns this entry for a key that MIGRATE may move. As in Redis, MIGRATE sends the remaining time to live, so
-    /// the expiry time shifts by the time in transit.
-    pub(crate) fn movable_by_migrate(self) -> Self {
-        Self { expiry_tolerance_ms: TRANSIT_MS_MAX, ..self }
     }
 
     /// Returns an upper estimate of the memory that the key and its index entries take, in bytes.
@@ -182,7 +166,7 @@ impl Entry {
             elements.sort();
         }
         let is_expected = |found: i64| match self.expiry_ms() {
-            Some(at) => found.abs_diff(at as i64) <= self.expiry_tolerance_ms,
+            Some(at) => found == at as i64,
             None => found == -1,
         };
         elements == self.elements() && expiry.integer().is_some_and(is_expected)

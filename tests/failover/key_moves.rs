@@ -73,6 +73,25 @@ impl OpenSlot {
             .wait("the tool has gone", || ask(owner, &format!("CLIENT LIST ID {}", &id[1..])).is_empty());
     }
 
+    /// Sends a DEL of the second key to `owner`, repairs the slot, and asserts that the DEL has found the key.
+    #[track_caller]
+    fn assert_deletion_waits_for_a_repair(&self, owner: u16) {
+        self.cluster.wait("the owner serves", || ask(owner, &format!("GET {}", self.keys[0])) == "old");
+        let mut client = Talk::to(owner);
+        client.say(&format!("GETDEL {}", self.keys[1]));
+        pass_time(now(), 300);
+        self.cluster.wait("the slot is repaired", || self.cluster.succeeds(&["repair", "--yes"]));
+        assert_eq!(client.hear(), "old");
+        self.cluster
+            .wait("missing keys are served", || ask(owner, &format!("EXISTS {}", self.keys[1])) == ":0");
+    }
+
+    /// Moves one key to the target.
+    fn move_key(&self, key: &str) {
+        let line = format!("MIGRATE 127.0.0.1 {} {key} 0 15000", self.target.primary);
+        assert_eq!(ask(self.source.primary, &line), "+OK");
+    }
+
     fn write(&self) {
         let writes = [format!("SET {} new", self.keys[0]), format!("DEL {}", self.keys[1])];
         assert_eq!(writes.map(|line| self.run(&line)), ["+OK", ":1"]);
@@ -94,6 +113,10 @@ impl OpenSlot {
 
 fn set_slot(port: u16, state: &str, other: u16) -> String {
     ask(port, &format!("CLUSTER SETSLOT {SLOT} {state} {}", ask(other, "CLUSTER MYID")))
+}
+
+fn close_slot(port: u16) {
+    assert_eq!(ask(port, &format!("CLUSTER SETSLOT {SLOT} STABLE")), "+OK");
 }
 
 fn count(port: u16) -> String {
@@ -215,9 +238,10 @@ fn keys_that_a_failed_migrate_has_brought_to_the_owner_stay_there() {
     let slot = OpenSlot::in_cluster(Cluster::with_long_lease(SHAPE));
     let (owner, other) = (slot.source.primary, slot.target.primary);
     assert_eq!(ask(owner, &slot.migrate(other, 15_000)), "+OK");
-    // These are the steps with which `redis-cli --cluster fix` undoes a move.
-    assert_eq!(ask(owner, &format!("CLUSTER SETSLOT {SLOT} STABLE")), "+OK");
+    // An operator gives the keys up, and later moves them back.
+    [owner, other].into_iter().for_each(close_slot);
     slot.cluster.wait("the handover has ended", || ask(owner, &format!("DEL {}", slot.keys[1])) == ":0");
+    assert_eq!(set_slot(other, "IMPORTING", owner), "+OK");
     let replica = slot.cluster.worker(slot.source.replicas[0]);
     pause(replica);
     slot.cluster.wait("the keys have arrived", || {
@@ -370,4 +394,121 @@ fn hash_moves_although_a_field_expires_meanwhile() {
     slot.cluster.wait("the field has expired", || ask(from, &format!("HGETALL {hash}")) == "*2 b 2");
     signal(replica, Signal::CONT);
     assert_eq!([tool.hear(), slot.run(&format!("HGETALL {hash}"))], ["+OK", "*2 b 2"]);
+}
+
+#[test]
+#[ignore = "slow"]
+fn slot_that_is_closed_only_at_its_owner_waits_for_the_moved_keys_after_a_failover() {
+    let slot = OpenSlot::in_cluster(Cluster::start(SHAPE));
+    slot.move_key(&slot.keys[1]);
+    close_slot(slot.source.primary);
+    slot.cluster.done(&["failover", "1"]);
+    slot.assert_deletion_waits_for_a_repair(slot.cluster.wait_for_another_primary(&slot.source).primary);
+}
+
+#[test]
+#[ignore = "slow"]
+fn new_primary_waits_for_the_keys_after_a_claim_whose_tool_has_gone() {
+    for is_closed_at_source in [false, true] {
+        let slot = OpenSlot::in_cluster(Cluster::start(SHAPE));
+        slot.move_key(&slot.keys[0]);
+        if is_closed_at_source {
+            close_slot(slot.source.primary);
+        }
+        slot.begin_fix(slot.target.primary);
+        slot.cluster.done(&["failover", "2"]);
+        slot.assert_deletion_waits_for_a_repair(slot.cluster.wait_for_another_primary(&slot.target).primary);
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn move_that_was_closed_at_its_source_can_be_resumed() {
+    let slot = OpenSlot::in_cluster(Cluster::start(SHAPE));
+    let (from, to) = (slot.source.primary, slot.target.primary);
+    slot.move_key(&slot.keys[1]);
+    close_slot(from);
+    assert_eq!([set_slot(to, "IMPORTING", from), set_slot(from, "MIGRATING", to)], ["+OK"; 2]);
+    slot.write();
+    slot.assert_writes_survive_a_repair();
+}
+
+#[test]
+#[ignore = "slow"]
+fn owner_waits_for_a_shard_that_is_down_until_the_operator_closes_the_slot_again() {
+    let slot = OpenSlot::in_cluster(Cluster::start(SHAPE));
+    let from = slot.source.primary;
+    slot.cluster.done(&["settings", "set", "cluster-require-full-coverage", "no"]);
+    slot.move_key(&slot.keys[1]);
+    close_slot(from);
+    let workers = [slot.target.replicas[0], slot.target.primary].map(|port| slot.cluster.worker(port));
+    workers.into_iter().for_each(pause);
+    slot.cluster.wait("the target counts as failed", || ask(from, "CLUSTER NODES").contains("master,fail"));
+    let is_held =
+        || ask(from, &format!("EVAL return(redis.call('set','{}','old')) 0", slot.keys[0])).starts_with('-');
+    assert!(is_held());
+    slot.cluster.wait("the slot is served", || {
+        close_slot(from);
+        !is_held()
+    });
+    workers.into_iter().for_each(|worker| signal(worker, Signal::CONT));
+}
+
+#[test]
+#[ignore = "slow"]
+fn replica_that_has_missed_a_move_is_not_promoted() {
+    for number in [1, 2] {
+        let slot = OpenSlot::in_cluster(Cluster::start(SHAPE));
+        let (shard, other) = (slot.cluster.shard(number), slot.cluster.shard(3 - number));
+        let (primary, replica) = (slot.cluster.worker(shard.primary), slot.cluster.worker(shard.replicas[0]));
+        pause(replica);
+        // These writes fill the socket to the replica, but stay below `failover-max-loss`.
+        let (mut client, ballast) = (Talk::to(shard.primary), key_in(if number == 1 { 0 } else { 16_383 }));
+        (0..12)
+            .for_each(|_| assert_eq!(client.ask(&format!("SET {ballast} {}", "x".repeat(1 << 20))), "+OK"));
+        assert_eq!(ask(slot.source.primary, &slot.migrate(slot.target.primary, 60_000)), "+OK");
+        slot.write();
+        // The other shard forgets which keys were moved.
+        slot.cluster.done(&["failover", &other.number.to_string()]);
+        slot.cluster.wait_for_another_primary(&other);
+
+        signal(primary, Signal::KILL);
+        signal(replica, Signal::CONT);
+        assert_eq!(slot.cluster.wait_for_another_epoch(&shard).primary, shard.primary);
+        slot.assert_writes_survive_a_repair();
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn key_that_is_flushed_on_its_way_is_never_read_at_the_target() {
+    let slot = OpenSlot::in_cluster(Cluster::with_long_lease(SHAPE));
+    let (mut tool, replica) = slot.stalled_migrate();
+    assert_eq!(ask(slot.source.primary, "FLUSHALL"), "+OK");
+    std::thread::scope(|scope| {
+        let reader = scope.spawn(|| slot.run(&format!("EXISTS {}", slot.keys[0])));
+        pass_time(now(), 300);
+        signal(replica, Signal::CONT);
+        assert_eq!(reader.join().expect("a reply"), ":0");
+    });
+    assert_eq!(tool.hear(), "+OK");
+}
+
+#[test]
+#[ignore = "slow"]
+fn key_that_is_written_at_the_target_after_it_has_expired_survives_a_failover_of_the_source() {
+    let slot = OpenSlot::in_cluster(Cluster::start(SHAPE));
+    let key = &slot.keys[0];
+    slot.cluster.done(&["failover", "2"]);
+    slot.cluster.wait_for_another_primary(&slot.target);
+    assert_eq!([slot.run(&format!("PEXPIRE {key} 500")), ask(slot.source.primary, "WAIT 1 0")], [":1", ":1"]);
+    // A pause keeps the source from deleting the expired key.
+    assert_eq!(ask(slot.source.primary, "CLIENT PAUSE 600000 WRITE"), "+OK");
+    slot.cluster
+        .wait("the key has expired", || ask(slot.source.primary, &format!("GET {key}")).starts_with("-ASK"));
+    let mut client = Talk::to(slot.cluster.shard(2).primary);
+    assert_eq!([client.ask("ASKING"), client.ask(&format!("SET {key} new"))], ["+OK"; 2]);
+    signal(slot.cluster.worker(slot.source.primary), Signal::KILL);
+    slot.cluster.wait_for_another_epoch(&slot.source);
+    assert_eq!(slot.run(&format!("GET {key}")), "new");
 }

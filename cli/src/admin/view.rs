@@ -7,7 +7,7 @@ use crate::output;
 use capstan_meta::monitor::promises;
 use capstan_meta::planner::witnesses::WaitingProcess;
 use capstan_proto::autopilot::Mode;
-use capstan_proto::ids::{Incarnation, NodeId, ShardEpoch, ShardId, Version};
+use capstan_proto::ids::{Incarnation, NodeId, Position, ShardEpoch, ShardId, Version};
 use capstan_proto::level::Level;
 use capstan_proto::refusal::Refusals;
 use capstan_proto::rpc::convert::BadMessage;
@@ -38,6 +38,8 @@ pub(crate) struct Report {
     pub(crate) stopped_serving: Vec<v1::LetGo>,
     /// The shard and epoch of the primary with which it is in sync.
     pub(crate) synced_with: Option<(ShardId, ShardEpoch)>,
+    /// The end of its log.
+    pub(crate) position: Option<Position>,
     /// The status of its WAL, if it keeps one.
     pub(crate) disk: Option<v1::DiskLog>,
     /// Its keys in slots of other shards, if it is a primary that has counted them.
@@ -165,6 +167,7 @@ impl View {
                 version,
                 health: last.health.unwrap_or_default(),
                 last_pause: last.held,
+                position: last.position.and_then(|position| position.try_into().ok()),
                 disk: last.disk,
                 unexplained: last.unexplained,
                 set_aside: last.set_aside,

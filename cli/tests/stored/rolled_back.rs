@@ -7,8 +7,10 @@ use crate::{addresses, list, node, text};
 use capstan_proto::level::Level;
 use capstan_testkit::fleet::meta_name;
 use capstan_testkit::process::utility;
+use capstan_testkit::wait::wait_until;
 use capstan_testkit::wire::info_field;
 use std::path::Path;
+use std::time::Duration;
 
 /// The slot of the key `b`, which shard 1 owns at first.
 const SLOT_OF_B: u16 = 3300;
@@ -294,4 +296,32 @@ fn source_from_before_a_move_sets_the_keys_of_the_moved_slots_aside() {
     until_succeeds(&servers, &format!("move-slots 1 2 {SLOT_OF_B} --yes"));
     restart(&mut servers, &|dir, copy| put_back(copy, dir));
     servers.wait("the keys are set aside", |all| all.verb(&["check"]).1.contains("slots that have left it"));
+}
+
+#[test]
+#[ignore = "slow"]
+fn rollback_is_remembered_while_the_node_that_is_ahead_is_down() {
+    let (mut servers, primary, replica) = host_rolled_back();
+    let epoch = |servers: &Servers| run(servers, "topology")["shards"][0]["epoch"].as_u64();
+    let epoch_before = epoch(&servers);
+    assert!(servers.verb(&["nodes"]).1.contains("ahead of the meta group"));
+    servers.stop_node(&replica);
+    servers.kill_worker(&primary);
+    // This is longer than the meta leader remembers a silent node that has no shard.
+    let is_forgotten =
+        || !servers.verb(&["check"]).1.contains("ahead of it") || epoch(&servers) != epoch_before;
+    assert!(!wait_until(Duration::from_secs(7), is_forgotten));
+}
+
+#[test]
+#[ignore = "slow"]
+fn schedule_removes_no_backup_while_a_node_is_ahead() {
+    let (servers, ..) = host_rolled_back();
+    let dir = servers.path("backups").display().to_string();
+    for _ in 0..2 {
+        let (code, _, errors) =
+            servers.verb(&["backup", "schedule", &dir, "--once", "--every", "1s", "--keep", "1"]);
+        assert!(code == 0 && errors.contains("the meta group was rolled back"), "{code} {errors}");
+    }
+    assert_eq!(list(&run(&servers, &format!("backup list {dir}"))).len(), 2);
 }

@@ -7,6 +7,7 @@ use super::key_moves::Step;
 use super::outcome::Done;
 use super::rejection::Rejection;
 use capstan_proto::env::UnixMs;
+use capstan_proto::epoch_ends::EpochEnd;
 use capstan_proto::event::{Facts, Subject};
 use capstan_proto::ids::ShardId;
 use capstan_proto::topology::Row;
@@ -27,6 +28,8 @@ pub(super) struct Change {
     pub(super) lost_shard: Option<ShardId>,
     /// The shard that the command gives a primary which may lack keys that MIGRATE has moved there.
     pub(super) shard_lacking_moved_keys: Option<ShardId>,
+    /// The epoch that the command ends by a promotion.
+    pub(super) ended_epoch: Option<EpochEnd>,
     /// Set if the event is a step of a key-by-key slot move.
     pub(super) key_move: Option<Step>,
     /// If the command lowers the lease duration, the old duration, for which existing leases may still run
@@ -83,6 +86,7 @@ impl Change {
             further_events: Vec::new(),
             lost_shard: None,
             shard_lacking_moved_keys: None,
+            ended_epoch: None,
             key_move: None,
             lowered: None,
             shards_created: 0,

@@ -91,6 +91,7 @@ pub(super) fn promote(
     Ok(Change {
         lost_shard,
         shard_lacking_moved_keys,
+        ended_epoch: Some(pairing::epoch_end(shard, candidate, promote)),
         ..Change::with_event(Done::Promoted { epoch, config_epoch }, rows, event)
     })
 }

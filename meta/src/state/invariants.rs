@@ -6,7 +6,6 @@
 use super::{MIGRATIONS_MAX, NODES_MAX, REPLICAS_MAX, SHARDS_MAX, State, pairing};
 use capstan_proto::ids::{NodeId, ShardId};
 use capstan_proto::level::Level;
-use capstan_proto::migration::Mark;
 use capstan_proto::settings::{ClusterSetting, HISTORY_LENGTH};
 use capstan_proto::slot::{Slot, SlotRange};
 use capstan_proto::topology::{ShardRow, Topology};

@@ -15,7 +15,7 @@ use super::rejection::Rejection;
 use capstan_proto::event::{Facts, Kind, Subject, legacy};
 use capstan_proto::ids::{AttemptId, LeaderId, Position, ShardEpoch, ShardId};
 use capstan_proto::level::Level;
-use capstan_proto::migration::{Mark, Migration, MigrationId, MigrationKind};
+use capstan_proto::migration::{Migration, MigrationId, MigrationKind};
 use capstan_proto::rpc::convert::BadMessage;
 use capstan_proto::rpc::v1;
 use capstan_proto::rules::{Rule, Rules};

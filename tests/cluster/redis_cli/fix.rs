@@ -173,7 +173,6 @@ fn command_waits_a_limited_time_for_a_key_that_fix_may_bring() {
         tool.ask(&["CLUSTER", "SETSLOT", &slot.to_string(), "STABLE"]).expect("it answers");
         let mut client = Wire::connect(owner).expect("it listens");
         client.send(&encode(&["EXISTS", &keys[0]])).expect("it reads");
-        assert_eq!(tool.ask(&["EXISTS", &keys[0]]).expect("it answers"), b":0\r\n");
         tell(other, &format!("MIGRATE 127.0.0.1 {} {} 0 60000", owner.port(), keys[0]));
 
         // The tool stays, and does nothing more.

@@ -13,7 +13,8 @@ pub(super) fn await_agreement(cluster: &Cluster, model: &Model) {
     let attempt = || {
         for shard in cluster.shards() {
             for port in shard.nodes() {
-                let compared = compare_role(port, &shard).and_then(|()| compare_keys(port, &shard, model));
+                let compared = compare_role(port, &shard, cluster.setup.is_plain)
+                    .and_then(|()| compare_keys(port, &shard, model));
                 compared.map_err(|why| {
                     let state = cluster.node(port).unwrap_or_default()["copy_state"].clone();
                     io::Error::other(format!("node {port} of shard {} ({state}): {why}", shard.number))
@@ -38,13 +39,17 @@ fn require(holds: bool, failure: impl FnOnce() -> String) -> io::Result<()> {
 }
 
 /// Checks that a primary serves exactly its shard's slots with none open, and that a replica follows that primary.
-fn compare_role(port: u16, shard: &Shard) -> io::Result<()> {
+fn compare_role(port: u16, shard: &Shard, is_plain: bool) -> io::Result<()> {
     if port != shard.primary {
         let info = tell(local(port), "INFO replication")?;
         let link = ["master_port", "master_link_status"].map(|field| info_field(&info, field));
         return require(link == [Some(&*shard.primary.to_string()), Some("up")], || {
             format!("follows {link:?}")
         });
+    }
+    if is_plain {
+        let info = tell(local(port), "INFO replication")?;
+        return require(info_field(&info, "role") == Some("master"), || "is not the primary".to_owned());
     }
     let nodes = tell(local(port), "CLUSTER NODES")?;
     let own = nodes.lines().find(|line| line.contains("myself,master")).unwrap_or_default();

@@ -1,5 +1,6 @@
 //! A cluster client that follows MOVED and ASK, and always learns the outcome of its commands.
 
+use super::cluster::Cluster;
 use crate::model::Command;
 use capstan_tests::ports::{local, port_of};
 use capstan_tests::wait::{LIMIT, try_until};
@@ -17,11 +18,13 @@ pub(super) struct Client {
     /// The ports on which nodes may run. The client asks the first, and rotates them after a failure.
     ports: Vec<u16>,
     connections: BTreeMap<u16, Wire>,
+    /// Whether the nodes form a plain group. The client then has to find the primary itself.
+    is_plain: bool,
 }
 
 impl Client {
-    pub(super) fn new(ports: Vec<u16>) -> Self {
-        Self { ports, connections: BTreeMap::new() }
+    pub(super) fn new(cluster: &Cluster) -> Self {
+        Self { ports: cluster.ports.clone(), connections: BTreeMap::new(), is_plain: cluster.setup.is_plain }
     }
 
     /// Sends commands for one key, and returns their replies. After a lost connection or a transient error, it
@@ -49,6 +52,7 @@ impl Client {
                     let at = self.ports.iter().position(|port| *port == port_of(address));
                     self.ports.rotate_left(at.expect("MOVED names a node of the cluster"));
                 }
+                ["READONLY" | "MASTERDOWN", ..] if self.is_plain => return Err(io::Error::other(error)),
                 [code, ..] if TRANSIENT_ERRORS.contains(&code) => return Err(io::Error::other(error)),
                 _ => return Ok(reply),
             }
@@ -59,7 +63,19 @@ impl Client {
     fn send(&mut self, port: u16, command: &[impl AsRef<[u8]>]) -> io::Result<Value> {
         let wire = match self.connections.entry(port) {
             Entry::Occupied(entry) => entry.into_mut(),
-            Entry::Vacant(entry) => entry.insert(Wire::connect(local(port))?),
+            Entry::Vacant(entry) => {
+                let mut wire = Wire::connect(local(port))?;
+                // A primary closes its clients' connections when it becomes a replica.
+                if self.is_plain
+                    && !wire
+                        .call(&["INFO", "replication"])?
+                        .text()
+                        .is_some_and(|it| it.contains("role:master"))
+                {
+                    return Err(io::Error::other("not the primary"));
+                }
+                entry.insert(wire)
+            }
         };
         let reply = wire.call(command);
         // A command that was given up could still run later, and undo a newer write.

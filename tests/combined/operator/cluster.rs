@@ -16,7 +16,8 @@ use std::path::PathBuf;
 const META: u64 = 1;
 /// The lease and failure timeout. A stall of the test machine is shorter, and a step can wait for it.
 pub(super) const NODE_TIMEOUT: &str = "5s";
-const MEMBERS: usize = 4;
+/// The `maxmemory` of a nearly full node.
+pub(super) const SMALL_MAXMEMORY: usize = 12 << 20;
 /// Ports for the nodes that steps add.
 const SPARE_PORTS: usize = 2;
 
@@ -24,6 +25,30 @@ const SPARE_PORTS: usize = 2;
 pub(super) enum WriteSafety {
     Async,
     Strict,
+}
+
+/// How a cluster differs from two shards with WALs and without a memory limit.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Setup {
+    pub(super) safety: WriteSafety,
+    /// Whether it is a plain group, and so has one shard.
+    pub(super) is_plain: bool,
+    pub(super) has_wal: bool,
+    /// Whether the nodes have [`SMALL_MAXMEMORY`], and would evict.
+    pub(super) is_nearly_full: bool,
+}
+
+impl Setup {
+    fn node_flags(self) -> Vec<String> {
+        let flags = [
+            (true, "--bind 127.0.0.1".to_owned()),
+            (self.is_plain, "--plain".to_owned()),
+            (!self.has_wal, "--appendonly no".to_owned()),
+            (self.is_nearly_full, format!("--maxmemory {SMALL_MAXMEMORY} --maxmemory-policy allkeys-lru")),
+        ];
+        let chosen = flags.iter().filter(|(is_chosen, _)| *is_chosen);
+        chosen.flat_map(|(_, line)| line.split(' ').map(str::to_owned)).collect()
+    }
 }
 
 /// A shard as the meta group describes it. Nodes are named by their client ports.
@@ -76,25 +101,27 @@ pub(super) struct Cluster {
     fleet: Fleet,
     /// Every port on which a data node may run.
     pub(super) ports: Vec<u16>,
-    pub(super) safety: WriteSafety,
+    pub(super) setup: Setup,
     /// The number of paths that [`Self::new_path`] has returned.
     paths: Cell<u32>,
 }
 
 impl Cluster {
-    /// Forms two shards with a replica each.
-    pub(super) fn start(safety: WriteSafety) -> Self {
-        let ports = Vec::from_iter((0..MEMBERS + SPARE_PORTS).map(|_| free_port().expect("a port")));
-        let mut cluster = Self { fleet: Fleet::default(), ports, safety, paths: 0.into() };
+    /// Forms shards with a replica each.
+    pub(super) fn start(setup: Setup) -> Self {
+        let (member_count, shape) = if setup.is_plain { (2, "--plain") } else { (4, "--replicas 1") };
+        let ports = Vec::from_iter((0..member_count + SPARE_PORTS).map(|_| free_port().expect("a port")));
+        let mut cluster = Self { fleet: Fleet::default(), ports, setup, paths: 0.into() };
         cluster.fleet.start_meta(META, free_port().expect("a port"), &[]);
-        let members = Vec::from_iter((0..MEMBERS).map(|_| local(cluster.start_empty_node()).to_string()));
+        let members =
+            Vec::from_iter((0..member_count).map(|_| local(cluster.start_empty_node()).to_string()));
         cluster.run(&format!("settings set cluster-node-timeout {NODE_TIMEOUT}"));
-        cluster.run(&format!("create --yes --replicas 1 {}", members.join(" ")));
+        cluster.run(&format!("create --yes {shape} {}", members.join(" ")));
         // A strict shard must accept writes while its replica is down.
         cluster.run("settings set min-in-sync 0");
         cluster.run("settings set cluster-allow-replica-migration no");
         cluster.run("settings set log-retention 3600");
-        if safety == WriteSafety::Strict {
+        if setup.safety == WriteSafety::Strict {
             cluster.run("settings set write-safety strict");
         }
         cluster
@@ -204,7 +231,8 @@ impl Cluster {
     /// Starts a node on its directory, and waits until it listens.
     pub(super) fn start_node(&mut self, port: u16) {
         println!("  start {port}");
-        self.fleet.start_cluster_node(port, &["--bind", "127.0.0.1"]);
+        let flags = self.setup.node_flags();
+        self.fleet.start_cluster_node(port, &Vec::from_iter(flags.iter().map(String::as_str)));
         until("the node listens", || tell(local(port), "PING").is_ok());
     }
 

@@ -76,7 +76,7 @@ impl Fault {
         start: impl FnOnce(&Cluster) -> Process,
         has_begun: impl Fn(&Cluster, &Process) -> bool,
     ) -> Outcome {
-        if self.may_lose_writes(run.cluster.safety) {
+        if self.may_lose_writes(run.cluster.setup.safety) {
             run.confirm_writes();
             self.interrupt_without_clients(&mut run.cluster, start, has_begun)
         } else {

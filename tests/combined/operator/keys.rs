@@ -19,16 +19,13 @@ pub(super) struct Keys {
     pub(super) model: Model,
     /// Every key that was ever written. Those that the model lacks must not exist.
     known: BTreeSet<Key>,
-    /// The slots that [`Self::crowd`] has prepared for MIGRATE.
-    crowded: BTreeSet<u16>,
     pub(super) client: Client,
     random: SmallRng,
 }
 
 impl Keys {
     pub(super) fn filled(client: Client, random: SmallRng) -> Self {
-        let mut keys =
-            Self { model: Model::new(), known: BTreeSet::new(), crowded: BTreeSet::new(), client, random };
+        let mut keys = Self { model: Model::new(), known: BTreeSet::new(), client, random };
         (0..SPREAD_KEYS).for_each(|number| keys.write(&key(format!("key:{number}"))));
         keys
     }
@@ -36,7 +33,6 @@ impl Keys {
     /// Prepares a slot for MIGRATE by writing many keys into it. Returns all keys of the slot.
     pub(super) fn crowd(&mut self, slot: u16) -> Vec<Key> {
         let tag = key_in(slot);
-        self.crowded.insert(slot);
         self.known.extend((0..CROWD_KEYS).map(|number| key(format!("{tag}{number}"))));
         let keys = Vec::from_iter(self.known.iter().filter(|key| key.slot() == slot).cloned());
         keys.iter().for_each(|key| self.write(key));
@@ -46,7 +42,17 @@ impl Keys {
     /// Gives a key a new value of any type.
     fn write(&mut self, key: &Key) {
         let entry = Entry::small(&mut self.random);
-        let entry = if self.crowded.contains(&key.slot()) { entry.movable_by_migrate() } else { entry };
+        self.store(key, entry);
+        self.known.insert(key.clone());
+    }
+
+    /// Writes a large value into `slot`. No step changes it.
+    pub(super) fn add_ballast(&mut self, slot: u16) {
+        let entry = Entry::large(&mut self.random);
+        self.store(&key(format!("{}ballast{}", key_in(slot), self.model.len())), entry);
+    }
+
+    fn store(&mut self, key: &Key, entry: Entry) {
         let mut commands = entry.writes(&key.name);
         // In an open slot, a key that is deleted first goes to the target. A plain SET keeps it at the source.
         if commands[1][0] == "SET" {
@@ -55,7 +61,6 @@ impl Keys {
         let error = self.client.call(&commands).iter().find_map(Value::error);
         assert_eq!(error, None, "a write of {} (slot {}) fails", key.name, key.slot());
         self.model.insert(key.clone(), entry);
-        self.known.insert(key.clone());
     }
 
     pub(super) fn delete(&mut self, key: &Key) {

@@ -1,7 +1,7 @@
 //! One seed's cluster and model, and what all steps do with them.
 
 use super::client::Client;
-use super::cluster::{Cluster, Shard, WriteSafety};
+use super::cluster::{Cluster, SMALL_MAXMEMORY, Setup, Shard};
 use super::keys::Keys;
 use super::steps::Step;
 use super::{advice, checks, standby};
@@ -9,7 +9,8 @@ use crate::documents::Format;
 use crate::searches;
 use crate::site::send;
 use crate::steps::StopOnDrop;
-use capstan_tests::talk::{Talk, key_in};
+use capstan_tests::talk::{Talk, ask, key_in};
+use capstan_tests::wire::info_field;
 use rand::rngs::SmallRng;
 use rand::seq::SliceRandom;
 use rand::{Rng, SeedableRng};
@@ -20,6 +21,15 @@ use std::time::Duration;
 const WRITER_PAUSE: Duration = Duration::from_millis(5);
 /// The number of keys that [`Run::churn`] draws.
 const CHURN_KEYS: usize = 120;
+/// How much of its `maxmemory` a nearly full node uses.
+const FILLED_PERCENT: usize = 88;
+
+/// Returns the memory of the node at `port` that counts towards `maxmemory`.
+fn used_bytes(port: u16) -> usize {
+    let info = ask(port, "INFO memory");
+    let bytes = |field| info_field(&info, field).and_then(|text| text.parse::<usize>().ok()).expect(field);
+    bytes("used_memory") - bytes("mem_not_counted_for_evict")
+}
 
 pub(super) struct Run {
     /// The cluster that takes the writes.
@@ -31,15 +41,21 @@ pub(super) struct Run {
 }
 
 impl Run {
-    pub(super) fn start(seed: u64, safety: WriteSafety) -> Self {
-        let (cluster, mut random) = (Cluster::start(safety), SmallRng::seed_from_u64(seed));
+    pub(super) fn start(seed: u64, setup: Setup) -> Self {
+        let (cluster, mut random) = (Cluster::start(setup), SmallRng::seed_from_u64(seed));
         send(cluster.shards()[0].primary, 0, &Format::ALL.map(Format::create_index));
-        let keys = Keys::filled(Client::new(cluster.ports.clone()), SmallRng::seed_from_u64(random.r#gen()));
+        let mut keys = Keys::filled(Client::new(&cluster), SmallRng::seed_from_u64(random.r#gen()));
+        for shard in cluster.shards().iter().filter(|_| setup.is_nearly_full) {
+            let mut slots = shard.slots.iter().step_by(100).cycle();
+            while used_bytes(shard.primary) < SMALL_MAXMEMORY / 100 * FILLED_PERCENT {
+                keys.add_ballast(*slots.next().expect("the shard has slots"));
+            }
+        }
         Self { cluster, standby: None, keys, random }
     }
 
-    pub(super) fn start_with_standby(seed: u64, safety: WriteSafety) -> Self {
-        let (run, standby) = (Self::start(seed, safety), Cluster::start(safety));
+    pub(super) fn start_with_standby(seed: u64, setup: Setup) -> Self {
+        let (run, standby) = (Self::start(seed, setup), Cluster::start(setup));
         standby::follow(&standby, &run.cluster);
         Self { standby: Some(standby), ..run }
     }
@@ -57,7 +73,7 @@ impl Run {
     pub(super) fn exchange_clusters(&mut self) {
         let (source, standby) = self.both_clusters();
         std::mem::swap(source, standby);
-        self.keys.client = Client::new(self.cluster.ports.clone());
+        self.keys.client = Client::new(&self.cluster);
     }
 
     /// Waits until the standby, if there is one, is healthy, and all its nodes match the model.
@@ -116,6 +132,11 @@ impl Run {
 
     pub(super) fn choose<T: Copy>(&mut self, options: &[T]) -> T {
         *options.choose(&mut self.random).expect("there are options")
+    }
+
+    /// Returns one of the shards.
+    pub(super) fn draw_shard(&mut self) -> Shard {
+        self.cluster.shards().choose(&mut self.random).expect("a shard").clone()
     }
 
     /// Returns the two shards in a random order.

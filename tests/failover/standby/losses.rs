@@ -83,7 +83,7 @@ fn forced_failover_of_a_shard_that_imports_keys_stops_the_standby() {
 
 #[test]
 #[ignore = "slow"]
-fn source_migrates_no_key_while_a_replica_of_the_target_is_down() {
+fn standby_keeps_a_moved_key_that_an_outdated_replica_of_the_target_lacks() {
     let mut pair =
         Pair::start(Size { shards: 2, replicas: 1 }, Size::without_replicas(1), Links::Direct, &[]);
     let (from, target, key) = (pair.source.shard(1).primary, pair.source.shard(2), key_in(0));
@@ -94,15 +94,16 @@ fn source_migrates_no_key_while_a_replica_of_the_target_is_down() {
     pair.source.fleet.take_node(target.replicas[0]).stop(Signal::INT);
     until("the replica counts as failed", || reply(from, "CLUSTER NODES").contains(",fail"));
 
-    let migrate = format!("MIGRATE 127.0.0.1 {} {key} 0 500 REPLACE", target.primary);
-    until("MIGRATE is refused", || {
-        let answer = tell(local(from), &migrate).expect("a reply");
-        // On a slow machine, an earlier step of MIGRATE may time out.
-        assert!(answer.starts_with('-'), "{answer}");
-        answer.contains("a cluster with a standby needs all of them")
-    });
-    assert_eq!(reply(from, &format!("GETDEL {key}")), "value");
-    assert_eq!(tell(local(target.primary), "CLUSTER COUNTKEYSINSLOT 0").expect("a reply"), ":0");
+    run_all(from, [format!("MIGRATE 127.0.0.1 {} {key} 0 15000", target.primary)]);
+    let assign = format!("CLUSTER SETSLOT 0 NODE {}", reply(target.primary, "CLUSTER MYID"));
+    [target.primary, from].into_iter().for_each(|port| run_all(port, [&assign]));
+    pair.catch_up();
+
+    pair.source.fleet.take_node(target.primary).stop(Signal::INT);
+    pair.source.start_node(target.replicas[0]);
+    pair.source.retry("failover 2 --force");
+    pair.standby.wait_for_finding("standby-stopped");
+    assert_eq!(reply(pair.standby.ports[0], &format!("GET {key}")), "value");
 }
 
 #[test]

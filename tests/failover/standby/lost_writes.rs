@@ -100,6 +100,37 @@ fn lost_write_is_set_aside_when_its_old_shard_does_not_answer() {
 
 #[test]
 #[ignore = "slow"]
+fn large_loss_stops_the_standby_although_its_shard_is_removed() {
+    let mut pair = start(2, 1);
+    let standby = pair.standby.ports[0];
+    pair.source.run("settings set failover-max-loss 8");
+    lose_write_during_cut(&mut pair);
+    scale_in(&pair);
+    pair.cuts.mend();
+    [&pair.standby, &pair.source].iter().for_each(|side| side.wait_for_finding("standby-stopped"));
+    assert_eq!(reply(standby, &format!("GET {}", lost_key())), "value");
+    pair.follow();
+    assert_keys_set_aside(&pair, standby, 3);
+}
+
+#[test]
+#[ignore = "slow"]
+fn shard_that_restarts_and_is_removed_during_a_cut_is_no_loss() {
+    let mut pair = start(2, 1);
+    pair.cut_until_links_end();
+    let (port, shard) = (pair.source.ports[1], pair.source.shard(2));
+    pair.source.fleet.take_node(port).stop(Signal::INT);
+    pair.source.start_node(port);
+    pair.source.wait_for_another_epoch(&shard);
+    pair.source.wait_until_ready();
+    scale_in(&pair);
+    pair.cuts.mend();
+    pair.assert_equal("scale-in during a cut");
+    assert_nothing_is_set_aside(&pair.standby);
+}
+
+#[test]
+#[ignore = "slow"]
 fn lost_write_is_set_aside_when_its_slot_moves_within_the_standby() {
     let mut pair = start(1, 2);
     lose_write_during_cut(&mut pair);
@@ -142,20 +173,15 @@ fn shards_that_exchange_slots_during_a_cut_do_not_wait_for_each_other() {
 
 #[test]
 #[ignore = "slow"]
-fn standby_stops_waiting_for_space_when_the_former_shard_returns() {
+fn former_shard_that_is_silent_without_a_failover_is_no_loss() {
     let mut pair = start(2, 1);
-    let former = pair.source.ports[1];
-    run_all(pair.standby.ports[0], ["CONFIG SET set-aside-limit 1"]);
     pair.cut_until_links_end();
-    pair.source.run(&format!("move-slots 2 1 {LOST_SLOT}"));
-    pair.source.fleet.take_node(former).stop(Signal::INT);
+    pair.source.run(&format!("move-slots 2 1 {UPPER_HALF}"));
+    run_all(pair.source.ports[0], [format!("SET {} later", key_in(LOST_SLOT))]);
+    pair.source.fleet.take_node(pair.source.ports[1]).stop(Signal::INT);
     pair.cuts.mend();
-    pair.standby.wait_for_finding("set-aside-blocked");
-
-    pair.source.start_node(former);
-    pair.assert_equal("the former shard has returned");
-    until("the standby needs no operator", || {
-        !pair.standby.printed(&["check", "--json"]).contains("set-aside")
+    until("the slot is copied again", || {
+        reply(pair.standby.ports[0], &format!("GET {}", key_in(LOST_SLOT))) == "later"
     });
     assert_nothing_is_set_aside(&pair.standby);
 }

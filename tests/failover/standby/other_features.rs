@@ -41,6 +41,22 @@ fn former_source_that_restarts_from_its_dump_repeats_no_write() {
 
 #[test]
 #[ignore = "slow"]
+fn standby_that_restarts_from_its_dump_counts_its_slots_as_not_copied() {
+    let mut pair = followed(Links::Relayed, &["--appendonly=no", "--save=3600 1"]);
+    let standby = pair.standby.ports[0];
+    run_all(pair.source.ports[0], ["SET key value"]);
+    pair.catch_up();
+    pair.cut_until_links_end();
+    pair.standby.fleet.take_node(standby).stop(Signal::TERM);
+    pair.standby.start_node(standby);
+    until("the slots count as not copied", || pair.standby.status()["uncopied_slots"] == SLOTS);
+    pair.standby.assert_refuses("standby promote --force --yes", "--allow-missing-slots");
+    pair.standby.retry("standby promote --force --yes --allow-missing-slots");
+    until("the dump's keys are served", || reply(standby, "GET key") == "value");
+}
+
+#[test]
+#[ignore = "slow"]
 fn dropindex_with_dd_ends_when_the_source_is_demoted() {
     let mut pair = Pair::start(Size::without_replicas(2), ONE_NODE, Links::Direct, &[]);
     pair.follow();

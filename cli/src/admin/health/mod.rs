@@ -173,7 +173,7 @@ fn waiting_advice(view: &View, shard: &ShardRow) -> Option<String> {
     let away: Vec<String> = holders.into_iter().filter(is_away).map(|row| view.address(row.id)).collect();
     let (names, number) = (away.join(", "), shard.number);
     let mut advice = match away[..] {
-        [] => return in_sync::waiting_advice(view, shard),
+        [] => return in_sync::waiting_advice(view, shard).or_else(|| floor_advice(view, shard)),
         [_] => format!(
             "it waits for {names}, whose disk may have newer data: start that node, or run `capstan lost {names}` if it \
              is gone for good"
@@ -188,6 +188,20 @@ fn waiting_advice(view: &View, shard: &ShardRow) -> Option<String> {
         advice += &format!("; `capstan failover {number} --force` promotes the best running copy");
     }
     Some(advice)
+}
+
+/// Returns advice if the shard has running replicas, but all of them are below its floor.
+fn floor_advice(view: &View, shard: &ShardRow) -> Option<String> {
+    let replicas = shard.replicas.iter().filter_map(|id| view.topology.nodes.get(id));
+    let running = replicas.filter(|row| row.whole && has_loaded(view, row));
+    let best = running.filter_map(|row| view.reports.get(&row.id)?.position).max()?;
+    (Some(best) < shard.floor).then(|| {
+        format!(
+            "no replica takes over by itself, because each has missed keys that moved to or from this shard; \
+             `capstan failover {} --force` promotes the best running copy",
+            shard.number
+        )
+    })
 }
 
 fn no_quorum(view: &View, members: &v1::MembersReply) -> Option<Finding> {

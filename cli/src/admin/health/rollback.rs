@@ -17,7 +17,7 @@ pub(super) fn finding(view: &View) -> Option<Finding> {
         first_names(view.ahead.values().map(|node| address(&node.addresses)).collect())
     );
     let adopt = format!(
-        "to keep the data of the nodes that are ahead, leave them running, move the meta servers' directories away, restart \
+        "to keep the data of the nodes that are ahead, keep them running, move the meta servers' directories away, restart \
          those servers, and run `capstan adopt {}`",
         address(&newest.addresses)
     );

@@ -5,6 +5,7 @@ use super::report::{Answers, Report};
 use crate::admin::fixtures::{PRIMARY, well};
 use crate::admin::view::View;
 use capstan_proto::call_token::CallTokens;
+use capstan_proto::epoch_ends::EpochEnds;
 use capstan_proto::ids::GroupId;
 use capstan_proto::level::Level;
 use capstan_proto::pairing::{PairGeneration, PairRole, Pairing, SeenSource, write_slots};
@@ -38,6 +39,7 @@ fn pairing(role: PairRole, generation: u64, peer_group: GroupId) -> Pairing {
         handover: None,
         source: SeenSource::default(),
         tokens: CallTokens::default(),
+        epoch_ends: EpochEnds::default(),
     }
 }
 

@@ -153,7 +153,7 @@ pub(in crate::admin) fn warning_of_loss(
     let members = shard.replicas.iter().chain([&shard.primary]).filter_map(|id| view.topology.nodes.get(id));
     let has_copy = members.filter(|row| is_candidate(row.id)).any(|row| row.whole && !row.dead);
     (!has_copy && !view.topology.runs_of(shard.id).is_empty())
-        .then(|| format!("warning: if shard {} goes on without its data, {consequence}", shard.number))
+        .then(|| format!("warning: if shard {} goes on without its data, or loses more than failover-max-loss, {consequence}", shard.number))
 }
 
 /// Returns a warning if the cluster is a source, and `shard` imports an open slot. A forced failover of such a

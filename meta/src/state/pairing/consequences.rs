@@ -10,8 +10,10 @@ use crate::state::change::Change;
 use crate::state::holders;
 use crate::state::promotion::{Consent, Promote};
 use crate::state::rejection::Rejection;
+use capstan_proto::epoch_ends::EpochEnd;
 use capstan_proto::event::{Kind, Loss};
 use capstan_proto::ids::{LeaderId, Position};
+use capstan_proto::level::Level;
 use capstan_proto::migration::MigrationKind;
 use capstan_proto::pairing::{PairRole, Pairing};
 use capstan_proto::slot::SlotRange;
@@ -28,10 +30,12 @@ pub(in crate::state) fn add_consequences(
     let Some(present) = before.pairing.as_deref() else { return Ok(change) };
     check_moves(before, present, &change.rows, leader)?;
     let (moves_slots, lost) = (change.rows.iter().any(is_move), lost_slots(before, &change));
-    if !moves_slots && lost.is_empty() {
+    let ends = ended_epochs(before, &change);
+    if !moves_slots && lost.is_empty() && ends.is_empty() {
         return Ok(change);
     }
     let mut pairing = present.clone();
+    ends.into_iter().for_each(|end| pairing.epoch_ends.record(end));
     if moves_slots {
         pairing.handover = None;
     }
@@ -39,8 +43,10 @@ pub(in crate::state) fn add_consequences(
         let what = record_loss(&mut pairing, &lost);
         change.further_events.push(event(Kind::PairingLossRecorded, what));
     }
-    let why = if lost.is_empty() { "slots began to move" } else { "the data of some slots was lost" };
-    change.further_events.extend(switchover::end_attempt(&mut pairing, why));
+    if moves_slots || !lost.is_empty() {
+        let why = if lost.is_empty() { "slots began to move" } else { "the data of some slots was lost" };
+        change.further_events.extend(switchover::end_attempt(&mut pairing, why));
+    }
     change.rows.push(row(pairing));
     Ok(change)
 }
@@ -73,19 +79,40 @@ pub(in crate::state) fn check_own_definitions(topology: &Topology) -> Result<(),
 /// Returns whether `candidate` lacks the data of its shard, and not only the latest writes: it has neither a
 /// complete nor a recovered copy, or its copy is from before some slots arrived.
 pub(in crate::state) fn loses_shard(shard: &ShardRow, candidate: &NodeRow, promote: &Promote) -> bool {
-    let position = match (&promote.consent, promote.observed.and_then(|observed| observed.loss)) {
-        (Consent::None | Consent::Recovered, _) => return false,
+    let position = kept_position(candidate, promote);
+    matches!(promote.consent, Consent::Operator { .. } | Consent::NoCopyLeft)
+        && (!candidate.whole && position == Position::default() || shard.floor > Some(position))
+}
+
+/// Returns the end of the present epoch of `shard` if `candidate` is promoted.
+pub(in crate::state) fn epoch_end(shard: &ShardRow, candidate: &NodeRow, promote: &Promote) -> EpochEnd {
+    EpochEnd { shard: shard.id, epoch: shard.epoch, kept: Some(kept_position(candidate, promote)) }
+}
+
+/// Returns the position up to which `candidate` has its shard's log.
+fn kept_position(candidate: &NodeRow, promote: &Promote) -> Position {
+    match (&promote.consent, promote.observed.and_then(|observed| observed.loss)) {
         // In a forced handover, `promote.position` is that of the old primary.
         (Consent::Operator { .. }, Some(Loss::Possible { after, .. })) => {
             after.or(candidate.whole.then_some(promote.position)).unwrap_or_default()
         }
-        (Consent::Operator { .. } | Consent::NoCopyLeft, _) => promote.position,
-    };
-    !candidate.whole && position == Position::default() || shard.floor > Some(position)
+        (Consent::None | Consent::Recovered | Consent::Operator { .. } | Consent::NoCopyLeft, _) => {
+            promote.position
+        }
+    }
+}
+
+/// Returns the epochs that `change` ends, by a promotion or by the removal of a shard.
+fn ended_epochs(before: &Topology, change: &Change) -> Vec<EpochEnd> {
+    let removed = change.rows.iter().filter_map(|row| {
+        let Row::ShardGone(shard) = row else { return None };
+        Some(EpochEnd { shard: *shard, epoch: before.shards.get(shard)?.epoch, kept: None })
+    });
+    removed.chain(change.ended_epoch).filter(|_| before.level >= Level::ELEVENTH).collect()
 }
 
 /// Returns whether `candidate` may lack keys that MIGRATE has moved to its shard. MIGRATE waits for no replica's
-/// disk, and before the pairing it waited only for the replicas that were in sync.
+/// disk.
 pub(in crate::state) fn may_lack_moved_keys(
     topology: &Topology,
     shard: &ShardRow,
@@ -94,6 +121,8 @@ pub(in crate::state) fn may_lack_moved_keys(
 ) -> bool {
     match promote.consent {
         Consent::Recovered => candidate.id != shard.primary,
+        // MIGRATE has raised the floor above each replica that it did not wait for.
+        Consent::None if topology.level >= Level::ELEVENTH => false,
         Consent::None => {
             holders::is_outdated(topology, shard, candidate)
                 || promote.observed.is_some_and(|observed| observed.is_lossy)

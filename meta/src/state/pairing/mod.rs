@@ -10,7 +10,8 @@
 //! * `copies` records what the shards of a standby have copied.
 //! * `lineage` records the source's cluster state, and stops the standby if the source was rolled back.
 //! * `mirror` writes the source's function libraries, search indexes and ACL users.
-//! * `consequences` applies to all other commands. It counts losses, and aborts a switchover.
+//! * `consequences` applies to all other commands. It counts losses, records the ends of epochs, and aborts a
+//!   switchover.
 
 mod consequences;
 mod copies;
@@ -20,7 +21,9 @@ mod mirror;
 mod roles;
 mod switchover;
 
-pub(super) use consequences::{add_consequences, check_own_definitions, loses_shard, may_lack_moved_keys};
+pub(super) use consequences::{
+    add_consequences, check_own_definitions, epoch_end, loses_shard, may_lack_moved_keys,
+};
 
 use super::State;
 use super::change::{Change, EventText};
@@ -223,6 +226,7 @@ fn begin_generation(pairing: &Pairing, generation: PairGeneration, role: PairRol
         handover: None,
         source: SeenSource { accepted_rollbacks: pairing.source.accepted_rollbacks, ..SeenSource::default() },
         tokens: pairing.tokens,
+        epoch_ends: pairing.epoch_ends.clone(),
     }
 }
 

@@ -8,6 +8,7 @@ use crate::state::change::Change;
 use crate::state::outcome::Done;
 use crate::state::rejection::Rejection;
 use capstan_proto::call_token::CallTokens;
+use capstan_proto::epoch_ends::EpochEnds;
 use capstan_proto::event::Kind;
 use capstan_proto::ids::GroupId;
 use capstan_proto::pairing::{PEER_ADDRESSES_MAX, PairGeneration, PairRole, Pairing, SeenSource};
@@ -201,6 +202,7 @@ fn new_pairing(
         handover: None,
         source: SeenSource::default(),
         tokens: CallTokens::default(),
+        epoch_ends: EpochEnds::default(),
     })
 }
 

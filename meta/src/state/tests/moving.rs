@@ -6,7 +6,7 @@ use crate::state::{
     ClusterRequest, Done, JoinRole, MigrationOutcome, MigrationRequest, NodeEvent, OpenDirection, Operation,
     Rejection,
 };
-use capstan_proto::ids::{AttemptId, BatchNumber, ConfigEpoch, NodeId, Position, ShardEpoch};
+use capstan_proto::ids::{AttemptId, BatchNumber, ConfigEpoch, NodeId, Position, ShardEpoch, ShardId};
 use capstan_proto::level::Level;
 use capstan_proto::migration::{Mark, MigrationId, MigrationKind};
 use capstan_proto::slot::{Slot, SlotRange};
@@ -380,4 +380,67 @@ fn migration_rate_and_pause_notes_of_earlier_attempts_need_level_4() {
     assert!(!bench.state.is_noted(shard(1), node(1), held(1)));
     bench.done(note(held(1)));
     assert!(bench.state.is_noted(shard(1), node(1), held(1)), "once");
+}
+
+/// Returns a cluster whose slot 7 is migrating from shard 1 to shard 2.
+fn half_moved() -> Fixture {
+    let mut bench = cluster();
+    bench.done(marks(4, Some(OpenDirection::Importing { from: node(1) })));
+    bench.done(marks(1, Some(OpenDirection::Migrating { to: node(4) })));
+    bench
+}
+
+fn marks(primary: u8, side: Option<OpenDirection>) -> Operation {
+    asks(primary, ClusterRequest::Open { slot: slot(7), side })
+}
+
+fn marks_of(bench: &Fixture) -> Vec<(ShardId, Mark)> {
+    bench.state.topology().marks_of(slot(7)).collect()
+}
+
+#[test]
+fn target_is_emptying_from_when_the_owner_closes_the_slot_until_it_resumes_the_move() {
+    let mut bench = half_moved();
+    let migrating = marks_of(&bench);
+    bench.done(marks(1, None));
+    bench.done(marks(4, Some(OpenDirection::Importing { from: node(1) })));
+    assert_eq!(marks_of(&bench), [(shard(2), Mark::Emptying { to: shard(1) })]);
+    bench.done(marks(1, Some(OpenDirection::Migrating { to: node(4) })));
+    assert_eq!(marks_of(&bench), migrating);
+}
+
+#[test]
+fn former_owner_is_emptying_after_a_claim_only_if_the_slot_was_open() {
+    for (mut bench, expected) in
+        [(half_moved(), vec![(shard(1), Mark::Emptying { to: shard(2) })]), (cluster(), vec![])]
+    {
+        let (target, slots) = (Some(shard(2)), vec![range(7, 7)]);
+        let request = MigrationRequest { source: shard(1), target, slots, way: MigrationKind::Left };
+        bench.done(Operation::BeginMigration { request, why: "claimed".into() });
+        let end = arrives(&bench, 1);
+        bench.done(end);
+        assert_eq!(marks_of(&bench), expected);
+    }
+}
+
+#[test]
+fn closing_a_slot_at_its_owner_gives_up_the_keys_of_a_failed_target() {
+    let mut bench = half_moved();
+    bench.done(Operation::Dead { node: node(4), token: bench.incarnation(4).token });
+    bench.done(marks(1, None));
+    assert_eq!(marks_of(&bench), []);
+}
+
+#[test]
+fn only_the_primary_of_the_present_epoch_raises_a_floor() {
+    let mut bench = cluster();
+    for batch in [9, 5] {
+        bench.done(asks(1, ClusterRequest::RaiseFloor(floor(batch))));
+    }
+    let why = bench.refused(asks(2, ClusterRequest::RaiseFloor(floor(20))));
+    assert!(matches!(why, Rejection::NotPrimary { .. }), "{why}");
+    let why =
+        bench.refused(asks(1, ClusterRequest::RaiseFloor(Position { epoch: ShardEpoch(2), ..floor(20) })));
+    assert!(matches!(why, Rejection::StaleEpoch { .. }), "{why}");
+    assert_eq!(bench.state.topology().shards[&shard(1)].floor, Some(floor(9)));
 }

@@ -43,6 +43,10 @@ pub enum FollowError {
         "slots have moved in the source, and the link to their former shard has not caught up with the move"
     )]
     FormerShardBehind,
+    #[error(
+        "slots have moved in the source, and their former shard may have lost more than failover-max-loss"
+    )]
+    FormerShardLostWrites,
     #[error("the source has sent an invalid message: {0}")]
     Message(#[from] BadMessage),
     #[error("the source has sent an invalid effect: {0}")]

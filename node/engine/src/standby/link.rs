@@ -28,6 +28,7 @@ use capstan_proto::rpc::v1;
 use capstan_proto::rules::Rule;
 use capstan_proto::slot::Slot;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::SeqCst;
 
 /// One link of a standby's primary. After an error, it must be dropped.
 #[allow(missing_debug_implementations)]
@@ -121,6 +122,7 @@ impl Link {
             token: CallToken::write(
                 engine.topology().pairing.as_ref().and_then(|pairing| pairing.tokens.own),
             ),
+            has_found_loss: follower.aside.has_found_loss.load(SeqCst),
             replaces_all_at_once: engine.is_in_plain_group() && (engine.has_keys() || serves_reads),
         };
         let (effects, copy, shadow, copy_batch, copied_slots) = Default::default();

@@ -3,6 +3,7 @@
 use super::{View, ViewSource};
 use capstan_proto::call_token::CallTokens;
 use capstan_proto::env::UnixMs;
+use capstan_proto::epoch_ends::EpochEnds;
 use capstan_proto::ids::{
     AttemptId, ConfigEpoch, GroupId, Incarnation, NodeId, ShardEpoch, ShardId, SpawnToken, Version,
 };
@@ -137,6 +138,7 @@ pub fn pairing(role: PairRole) -> Pairing {
         handover: None,
         source: SeenSource::default(),
         tokens: CallTokens::default(),
+        epoch_ends: EpochEnds::default(),
     }
 }
 

@@ -233,6 +233,7 @@ impl<'a> Supervisor<'a> {
             peer.pairing.as_ref().is_some_and(|pairing| pairing.id == self.generation.pair)
         };
         let Some(peer) = self.core.standby.peer().filter(is_of_pair) else { return };
+        self.follower.note_source(Arc::clone(&peer));
         let origin_shards = coverage.origin_shards();
         let wanted = wanted_links(&peer, self.follower.slots(), &origin_shards);
         // The last commits of a shard that the source has removed may still be on their way.
@@ -328,6 +329,7 @@ async fn next(coverages: &mut watch::Receiver<Arc<Coverage>>) -> Result<Arc<Cove
 mod tests {
     use super::*;
     use capstan_proto::call_token::CallTokens;
+    use capstan_proto::epoch_ends::EpochEnds;
     use capstan_proto::ids::{GroupId, Position};
     use capstan_proto::pairing::{Handover, LogEnd, SeenSource};
 
@@ -337,7 +339,7 @@ mod tests {
 
     fn shard(number: u8, slots: Vec<v1::SlotRun>) -> v1::ShardSummary {
         let addresses = vec![format!("primary:{number}"), format!("replica:{number}")];
-        v1::ShardSummary { id: vec![number; 20].into(), number: number.into(), slots, addresses }
+        v1::ShardSummary { id: vec![number; 20].into(), number: number.into(), slots, addresses, epoch: 1 }
     }
 
     #[test]
@@ -375,6 +377,7 @@ mod tests {
             handover: None,
             source: SeenSource::default(),
             tokens: CallTokens::default(),
+            epoch_ends: EpochEnds::default(),
         };
         assert_eq!(running_attempt(&pairing), Some(3));
         assert!(has_reported(&pairing, listed) && !has_reported(&pairing, other));

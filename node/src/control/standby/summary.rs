@@ -125,6 +125,7 @@ fn summarize(view: &View, shard: &ShardRow, is_tls: bool) -> v1::ShardSummary {
     v1::ShardSummary {
         id: Bytes::copy_from_slice(&shard.id.0),
         number: shard.number,
+        epoch: shard.epoch.0,
         slots: write_slots(&Vec::from_iter(slots)),
         addresses: addresses.unwrap_or_default(),
     }

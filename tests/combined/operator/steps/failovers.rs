@@ -12,7 +12,7 @@ use rustix::process::Signal;
 
 /// Fails over with the subcommand, or with CLUSTER FAILOVER.
 pub(super) fn planned(run: &mut Run) {
-    let [shard, _] = run.draw_shards();
+    let shard = run.draw_shard();
     if run.random.gen_bool(0.5) {
         let line = format!("failover {} --to {}", shard.number, local(shard.replica()));
         run.under_writes(|cluster| cluster.insist(&line));
@@ -26,7 +26,7 @@ pub(super) fn planned(run: &mut Run) {
 }
 
 pub(super) fn interrupted(run: &mut Run) {
-    let [shard, _] = run.draw_shards();
+    let shard = run.draw_shard();
     let epoch = |run: &Run| {
         let shards = run.cluster.json("shards");
         items(&shards).iter().find(|it| it["number"] == shard.number).and_then(|it| it["epoch"].as_u64())
@@ -42,7 +42,7 @@ pub(super) fn interrupted(run: &mut Run) {
 
 /// Drains a primary, and kills it as soon as the subcommand says that it may stop.
 pub(super) fn drain(run: &mut Run) {
-    let [shard, _] = run.draw_shards();
+    let shard = run.draw_shard();
     let address = local(shard.primary);
     run.under_writes(|cluster| {
         cluster.run(&format!("drain {address}"));
@@ -56,7 +56,7 @@ pub(super) fn drain(run: &mut Run) {
 
 /// Asks for a failover to a replica that is frozen, and has missed writes.
 pub(super) fn slow_replica(run: &mut Run) {
-    let [shard, _] = run.draw_shards();
+    let shard = run.draw_shard();
     let frozen = run.cluster.freeze(shard.replica());
     run.churn();
     let outcome = run.under_writes(|cluster| cluster.try_run(&format!("failover {}", shard.number)));
@@ -69,7 +69,7 @@ pub(super) fn slow_replica(run: &mut Run) {
 
 /// Leaves a shard with a dead primary, and a replica that has missed writes. The model gives up those writes.
 fn strand_writes_on_dead_primary(run: &mut Run) -> Shard {
-    let [shard, _] = run.draw_shards();
+    let shard = run.draw_shard();
     let replicated = run.keys.model.clone();
     run.cluster.stop_node(shard.replica(), Signal::TERM);
     run.churn();

@@ -8,6 +8,7 @@ mod restarts;
 mod rollbacks;
 mod scaling;
 
+use super::cluster::Setup;
 use super::run::Run;
 
 pub(super) struct Step {
@@ -53,22 +54,43 @@ pub(super) const STEPS: &[Step] = steps![
     rollbacks::whole_cluster,
 ];
 
-/// The steps for a cluster with a standby. Those of other families act on the source.
-pub(super) const PAIR_STEPS: &[Step] = steps![
+/// The steps for every pair. Those of other families act on the source.
+const ANY_PAIR_STEPS: &[Step] = steps![
     pairs::switchover,
     pairs::interrupted_switchover,
     pairs::promotion_and_rejoin,
-    pairs::standby_fails_during_a_move,
     pairs::standby_restarts_from_dumps,
     pairs::source_loses_too_much,
+    failovers::planned,
+    failovers::interrupted,
+    restarts::from_final_dumps,
+    backups::interrupted_restore,
+];
+
+/// The steps for a pair that has WALs.
+const WAL_PAIR_STEPS: &[Step] =
+    steps![failovers::forced_with_loss, restarts::all_killed, rollbacks::whole_cluster,];
+
+/// The steps for a pair of sharded clusters that have room for more slots.
+const SHARDED_PAIR_STEPS: &[Step] = steps![
+    pairs::standby_fails_during_a_move,
     open_slots::abandoned_move,
     open_slots::reshard,
-    failovers::interrupted,
-    failovers::forced_with_loss,
     scaling::interrupted_move,
     scaling::add_and_remove_shard,
-    backups::interrupted_restore,
-    restarts::all_killed,
-    restarts::from_final_dumps,
-    rollbacks::whole_cluster,
 ];
+
+/// The steps for such a pair if it also has WALs.
+const SHARDED_WAL_PAIR_STEPS: &[Step] = steps![pairs::source_scales_in_unseen,];
+
+/// Returns the steps that a pair with `setup` can take.
+pub(super) fn pair_steps(setup: Setup) -> Vec<&'static Step> {
+    let moves_slots = !setup.is_plain && !setup.is_nearly_full;
+    let tables = [
+        (true, ANY_PAIR_STEPS),
+        (setup.has_wal, WAL_PAIR_STEPS),
+        (moves_slots, SHARDED_PAIR_STEPS),
+        (moves_slots && setup.has_wal, SHARDED_WAL_PAIR_STEPS),
+    ];
+    tables.into_iter().filter(|(suits, _)| *suits).flat_map(|(_, table)| table).collect()
+}

@@ -214,7 +214,7 @@ pub(super) fn source_fails_over_to_lagging_replica(run: &mut Run) {
     run.cluster.kill_node(source.primary);
     drop(frozen);
     // A strict shard waits for its primary, because the replica has left the in-sync set.
-    if run.cluster.safety == WriteSafety::Async {
+    if run.cluster.setup.safety == WriteSafety::Async {
         let is_primary = || ask(source.replica(), "INFO replication").contains("role:master");
         println!("  the replica is promoted: {}", wait_until(FAILOVER_WAIT, is_primary));
     }

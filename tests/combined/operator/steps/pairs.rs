@@ -6,6 +6,7 @@ use crate::operator::faults::Fault;
 use crate::operator::run::Run;
 use crate::operator::{checks, standby};
 use crate::site::send;
+use capstan_tests::ports::local;
 use capstan_tests::talk::ask;
 use capstan_tests::wait::until;
 use rand::Rng;
@@ -73,8 +74,8 @@ pub(super) fn standby_fails_during_a_move(run: &mut Run) {
 
 /// Restarts a shard of the standby from dumps, which have no bookmarks, while the source takes writes.
 pub(super) fn standby_restarts_from_dumps(run: &mut Run) {
-    let index = run.choose(&[0, 1]);
-    let nodes = run.standby().shards()[index].nodes();
+    let shards = run.standby().shards();
+    let nodes = shards[run.random.gen_range(0..shards.len())].nodes();
     for port in &nodes {
         send(*port, 0, &[command(&["CONFIG", "SET", "appendonly", "no", "save", "3600 1"])]);
     }
@@ -86,7 +87,7 @@ pub(super) fn standby_restarts_from_dumps(run: &mut Run) {
 /// A shard of the source returns from older dumps. The standby keeps the lost writes until the operator gives them up.
 pub(super) fn source_loses_too_much(run: &mut Run) {
     run.cluster.run("settings set failover-max-loss 100");
-    let [shard, _] = run.draw_shards();
+    let shard = run.draw_shard();
     for port in shard.nodes() {
         assert_eq!([ask(port, "CONFIG SET appendonly no"), ask(port, "SAVE")], ["+OK"; 2]);
     }
@@ -99,4 +100,26 @@ pub(super) fn source_loses_too_much(run: &mut Run) {
     checks::assert_primaries_have(run.standby(), &run.keys.model, "the standby has stopped");
     run.keys.roll_back(&shard, dumped);
     run.cluster.run("settings set failover-max-loss 16777216");
+}
+
+/// Adds a shard to the source, and removes one while the standby's nodes are stopped. That is no loss.
+pub(super) fn source_scales_in_unseen(run: &mut Run) {
+    super::scaling::add_shard(run);
+    run.await_standby();
+    let count_entries = |run: &Run| {
+        let entries = |port| {
+            std::fs::read_dir(run.standby().node_directory(port).join("aside")).map_or(0, Iterator::count)
+        };
+        run.standby().running_nodes().into_iter().map(entries).sum::<usize>()
+    };
+    let (before, leaving, ports) = (count_entries(run), run.draw_shard(), run.standby().running_nodes());
+    ports.iter().for_each(|port| run.both_clusters().1.stop_node(*port, Signal::INT));
+    run.under_writes(|cluster| {
+        cluster.insist(&format!("failover {}", leaving.number));
+        cluster.insist(&format!("remove-node --yes {} {}", local(leaving.replica()), local(leaving.primary)));
+    });
+    super::scaling::retire(&mut run.cluster, &leaving.nodes());
+    ports.iter().for_each(|port| run.both_clusters().1.start_node(*port));
+    run.await_standby();
+    assert_eq!(count_entries(run), before, "the standby has set keys aside");
 }

@@ -42,7 +42,7 @@ pub(super) fn interrupted_rolling_restart(run: &mut Run) {
 
 /// Draws a shard, and turns off the WALs of its nodes until they restart.
 fn draw_shard_without_wal(run: &mut Run) -> Shard {
-    let [shard, _] = run.draw_shards();
+    let shard = run.draw_shard();
     for port in shard.nodes() {
         assert_eq!(ask(port, "CONFIG SET appendonly no"), "+OK");
     }

@@ -61,7 +61,7 @@ fn assert_share(shard: &Shard, share: f64) {
 }
 
 /// Stops nodes that `remove-node` has removed, and deletes them from the list of nodes.
-fn retire(cluster: &mut Cluster, ports: &[u16]) {
+pub(super) fn retire(cluster: &mut Cluster, ports: &[u16]) {
     let members = Vec::from_iter(cluster.shards().iter().flat_map(Shard::nodes));
     for port in ports {
         assert!(!members.contains(port), "`remove-node` has succeeded, but {port} is in a shard");
@@ -75,16 +75,7 @@ fn retire(cluster: &mut Cluster, ports: &[u16]) {
 
 /// Adds a third shard, and then removes any of the three, with an interruption.
 pub(super) fn add_and_remove_shard(run: &mut Run) {
-    let [primary, replica] = [(); 2].map(|()| run.cluster.start_empty_node());
-    run.under_writes(|cluster| {
-        cluster.run(&format!("add-node {} --new-shard", local(primary)));
-        let number = cluster.node(primary).and_then(|node| node["shard"].as_u64()).expect("a shard");
-        cluster.run(&format!("add-node {}", local(replica)));
-        assert_ready_replica(cluster, replica, number);
-        cluster.run("rebalance --yes");
-        cluster.shards().iter().for_each(|shard| assert_share(shard, 1.0 / 3.0));
-    });
-    run.settle();
+    add_shard(run);
     let shards = run.cluster.shards();
     let leaving = shards[run.random.gen_range(0..shards.len())].nodes();
     let line = format!("remove-node --yes {} {}", local(leaving[0]), local(leaving[1]));
@@ -110,4 +101,18 @@ pub(super) fn replace_node(run: &mut Run) {
     run.settle();
     run.under_writes(|cluster| cluster.insist(&format!("remove-node --yes {}", local(leaving))));
     retire(&mut run.cluster, &[leaving]);
+}
+
+/// Adds a third shard, and gives it a third of the slots.
+pub(super) fn add_shard(run: &mut Run) {
+    let [primary, replica] = [(); 2].map(|()| run.cluster.start_empty_node());
+    run.under_writes(|cluster| {
+        cluster.run(&format!("add-node {} --new-shard", local(primary)));
+        let number = cluster.node(primary).and_then(|node| node["shard"].as_u64()).expect("a shard");
+        cluster.run(&format!("add-node {}", local(replica)));
+        assert_ready_replica(cluster, replica, number);
+        cluster.run("rebalance --yes");
+        cluster.shards().iter().for_each(|shard| assert_share(shard, 1.0 / 3.0));
+    });
+    run.settle();
 }

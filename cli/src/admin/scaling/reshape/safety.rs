@@ -49,7 +49,7 @@ pub(super) fn notes(plan: &Plan<'_>, name: impl Fn(&ShardId) -> String) -> Vec<S
             format!("strict mode ends for {slots} of {}: {} is asynchronous", name(from), name(to))
         })
     });
-    refusing.chain(weakened).chain(stopped_standby(plan)).chain(removal_from_source(plan)).collect()
+    refusing.chain(weakened).chain(stopped_standby(plan)).collect()
 }
 
 /// Returns a note if a step counts as a loss of a source's data.
@@ -57,15 +57,6 @@ fn stopped_standby(plan: &Plan<'_>) -> Option<String> {
     let is_loss = |step: &Step| matches!(step, Step::PromoteEmpty { .. } | Step::Move { from: None, .. });
     let consequence = side::consequence_of_loss(plan.view).filter(|_| plan.steps.iter().any(is_loss))?;
     Some(format!("some slots may be served without their data, so {consequence}"))
-}
-
-/// Returns a note if a step removes a shard of a source.
-fn removal_from_source(plan: &Plan<'_>) -> Option<String> {
-    let is_source = plan.view.topology.pairing.as_ref().is_some_and(|pairing| pairing.role.is_source());
-    let note = "check with `capstan standby` that the standby has caught up: if it misses the removal of a shard, \
-                it sets its keys aside";
-    (is_source && plan.steps.iter().any(|step| matches!(step, Step::Dissolve { .. })))
-        .then(|| note.to_owned())
 }
 
 #[cfg(test)]
@@ -86,16 +77,5 @@ mod tests {
         let empty = Step::PromoteEmpty { node: REPLICA, shard: SHARD };
         assert!(warns(PairRole::Active, empty.clone()) && !warns(PairRole::Standby, empty));
         assert!(!warns(PairRole::Active, Step::Promote { node: REPLICA, shard: SHARD }));
-    }
-
-    #[test]
-    fn removal_of_a_shard_mentions_the_standby_only_in_a_source() {
-        let has_note = [PairRole::Active, PairRole::Standby].map(|role| {
-            let view = paired(role);
-            let mut plan = Plan::new(&view);
-            plan.steps.push(Step::Dissolve { shard: SHARD });
-            notes(&plan, |_| String::new()).iter().any(|note| note.contains("sets its keys aside"))
-        });
-        assert_eq!(has_note, [true, false]);
     }
 }

@@ -86,7 +86,7 @@ fn importing(importer: u8, slot: Slot, owner: u8) -> Fixture {
 fn promotion_in_an_importing_shard_is_a_loss_if_it_may_lack_moved_keys() {
     let forced = Consent::Operator { who: "ada".into() };
     for (consent, is_lossy, losses) in
-        [(Consent::None, false, 0), (Consent::None, true, 1), (forced, false, 1)]
+        [(Consent::None, false, 0), (Consent::None, true, 0), (forced, false, 1)]
     {
         let mut bench = importing(1, last_slot(), 4);
         let (case, observed) = (

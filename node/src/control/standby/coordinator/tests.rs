@@ -6,6 +6,7 @@ use super::peer::{Peer, candidates, quote, refreshed_addresses};
 use bytes::Bytes;
 use capstan_node_engine::view::samples::{cluster, shard, slot, unassign};
 use capstan_proto::call_token::CallTokens;
+use capstan_proto::epoch_ends::EpochEnds;
 use capstan_proto::ids::{GroupId, Position, Version};
 use capstan_proto::library::Library;
 use capstan_proto::lineage::{Descent, StateId, TimelineId};
@@ -41,6 +42,7 @@ pub(crate) fn pairing(role: PairRole, number: u64) -> Pairing {
         handover: None,
         source: SeenSource::default(),
         tokens: CallTokens::default(),
+        epoch_ends: EpochEnds::default(),
     }
 }
 
@@ -51,7 +53,13 @@ pub(crate) fn peer(pairing: Option<Pairing>) -> Peer {
         version: Some(v1::Version { generation: 0, index: 5 }),
         level: 10,
         pairing: pairing.as_ref().map(v1::Pairing::from),
-        shards: vec![v1::ShardSummary { id: vec![3; 20].into(), number: 1, slots: Vec::new(), addresses }],
+        shards: vec![v1::ShardSummary {
+            id: vec![3; 20].into(),
+            number: 1,
+            epoch: 1,
+            slots: Vec::new(),
+            addresses,
+        }],
         ..Default::default()
     };
     Peer::read(summary).unwrap()
