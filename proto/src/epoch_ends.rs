@@ -3,7 +3,7 @@
 //! A standby normally asks a shard of its source whether that shard's log has a position. If the shard is removed or
 //! silent, the standby looks the position up here (rule `loss-stops-standby`).
 
-use crate::ids::{Position, ShardEpoch, ShardId};
+use crate::ids::{BatchNumber, Position, ShardEpoch, ShardId};
 use crate::pairing::read_position;
 use crate::rpc::convert::BadMessage;
 use crate::rpc::v1;
@@ -16,8 +16,22 @@ const ENDS_MAX: usize = 128;
 pub struct EpochEnd {
     pub shard: ShardId,
     pub epoch: ShardEpoch,
-    /// The position up to which the next primary has the log, or `None` if the shard was removed.
-    pub kept: Option<Position>,
+    pub sequel: Sequel,
+}
+
+/// What has followed an epoch.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Sequel {
+    /// The next primary has the log up to this position.
+    KeptUpTo(Position),
+    /// The shard was removed.
+    Removed,
+}
+
+impl Sequel {
+    /// The sequel of an epoch whose shard had passed on all its keys, so that no loss of its log matters.
+    pub const ALL_KEPT: Self =
+        Self::KeptUpTo(Position { epoch: ShardEpoch(u64::MAX), batch: BatchNumber(u64::MAX) });
 }
 
 /// The latest ends of epochs, oldest first.
@@ -36,11 +50,12 @@ impl EpochEnds {
     pub fn has_kept(&self, shard: ShardId, present_epoch: Option<ShardEpoch>, position: Position) -> bool {
         let mut epoch = position.epoch;
         for end in self.0.iter().filter(|end| end.shard == shard && end.epoch >= position.epoch) {
-            match end.kept {
+            match end.sequel {
+                // The end of `epoch` is not recorded.
                 _ if end.epoch != epoch => return false,
-                None => return true,
-                Some(kept) if kept < position => return false,
-                Some(_) => epoch = epoch.next(),
+                Sequel::Removed => return true,
+                Sequel::KeptUpTo(kept) if kept < position => return false,
+                Sequel::KeptUpTo(_) => epoch = epoch.next(),
             }
         }
         present_epoch == Some(epoch)
@@ -51,24 +66,26 @@ impl EpochEnds {
         let write = |end: &EpochEnd| v1::EpochEnd {
             shard: end.shard.0.to_vec().into(),
             epoch: end.epoch.0,
-            kept: end.kept.as_ref().map(Into::into),
+            kept: match &end.sequel {
+                Sequel::KeptUpTo(position) => Some(position.into()),
+                Sequel::Removed => None,
+            },
         };
         self.0.iter().map(write).collect()
     }
 
     pub fn read(ends: &[v1::EpochEnd]) -> Result<Self, BadMessage> {
         let read = |end: &v1::EpochEnd| {
-            let kept = end.kept.is_some().then(|| read_position(end.kept));
-            Ok(EpochEnd { shard: ShardId::from_slice(&end.shard)?, epoch: ShardEpoch(end.epoch), kept })
+            let sequel = end.kept.map_or(Sequel::Removed, |kept| Sequel::KeptUpTo(read_position(Some(kept))));
+            Ok(EpochEnd { shard: ShardId::from_slice(&end.shard)?, epoch: ShardEpoch(end.epoch), sequel })
         };
-        ends.iter().rev().take(ENDS_MAX).rev().map(read).collect::<Result<_, _>>().map(Self)
+        ends.iter().map(read).collect::<Result<_, _>>().map(Self)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ids::BatchNumber;
 
     const SHARD: ShardId = ShardId([1; 20]);
 
@@ -79,7 +96,11 @@ mod tests {
     fn ends(ends: &[(u64, Option<Position>)]) -> EpochEnds {
         let mut recorded = EpochEnds::default();
         for &(epoch, kept) in ends {
-            recorded.record(EpochEnd { shard: SHARD, epoch: ShardEpoch(epoch), kept });
+            recorded.record(EpochEnd {
+                shard: SHARD,
+                epoch: ShardEpoch(epoch),
+                sequel: kept.map_or(Sequel::Removed, Sequel::KeptUpTo),
+            });
         }
         EpochEnds::read(&recorded.write()).expect("valid")
     }

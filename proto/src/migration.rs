@@ -62,7 +62,7 @@ pub enum Mark {
         /// The source shard.
         from: ShardId,
     },
-    /// The shard has, or may have, keys that count, but the slot's owner no longer redirects clients to it. The owner
+    /// The shard may have the only copies of some keys, but the slot's owner no longer redirects clients to it. The owner
     /// waits for those keys (rule `one-copy-counts`). Clients see the mark as IMPORTING. From feature level 11 on.
     Emptying {
         /// The slot's owner.
@@ -71,6 +71,11 @@ pub enum Mark {
 }
 
 impl Mark {
+    #[must_use]
+    pub const fn is_emptying(self) -> bool {
+        matches!(self, Self::Emptying { .. })
+    }
+
     /// Returns the shard that the mark names.
     #[must_use]
     pub const fn other_shard(self) -> ShardId {

@@ -402,6 +402,12 @@ fn slot_that_is_closed_only_at_its_owner_waits_for_the_moved_keys_after_a_failov
     let slot = OpenSlot::in_cluster(Cluster::start(SHAPE));
     slot.move_key(&slot.keys[1]);
     close_slot(slot.source.primary);
+    assert!(!slot.cluster.succeeds(&["status", "--check"]));
+    let mut reader = Talk::to(slot.source.replicas[0]);
+    assert_eq!(reader.ask("READONLY"), "+OK");
+    // No reply shows when the replica has the state without the MIGRATING mark.
+    pass_time(now(), 300);
+    assert!(reader.ask(&format!("GET {}", slot.keys[1])).starts_with("-MOVED"));
     slot.cluster.done(&["failover", "1"]);
     slot.assert_deletion_waits_for_a_repair(slot.cluster.wait_for_another_primary(&slot.source).primary);
 }
@@ -416,8 +422,9 @@ fn new_primary_waits_for_the_keys_after_a_claim_whose_tool_has_gone() {
             close_slot(slot.source.primary);
         }
         slot.begin_fix(slot.target.primary);
+        let owner = slot.cluster.shard(2);
         slot.cluster.done(&["failover", "2"]);
-        slot.assert_deletion_waits_for_a_repair(slot.cluster.wait_for_another_primary(&slot.target).primary);
+        slot.assert_deletion_waits_for_a_repair(slot.cluster.wait_for_another_primary(&owner).primary);
     }
 }
 
@@ -426,8 +433,13 @@ fn new_primary_waits_for_the_keys_after_a_claim_whose_tool_has_gone() {
 fn move_that_was_closed_at_its_source_can_be_resumed() {
     let slot = OpenSlot::in_cluster(Cluster::start(SHAPE));
     let (from, to) = (slot.source.primary, slot.target.primary);
+    slot.move_key(&slot.keys[0]);
     slot.move_key(&slot.keys[1]);
     close_slot(from);
+    // An interrupted `redis-cli --cluster fix` has left two copies.
+    assert_eq!(ask(to, &format!("MIGRATE 127.0.0.1 {from} {} 0 15000 COPY", slot.keys[1])), "+OK");
+    slot.cluster.done(&["failover", "2"]);
+    let to = slot.cluster.wait_for_another_primary(&slot.target).primary;
     assert_eq!([set_slot(to, "IMPORTING", from), set_slot(from, "MIGRATING", to)], ["+OK"; 2]);
     slot.write();
     slot.assert_writes_survive_a_repair();

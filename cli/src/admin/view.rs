@@ -258,7 +258,7 @@ impl View {
 
     /// Returns whether an operator has declared the node lost.
     pub(crate) fn is_lost(&self, node: &NodeRow) -> bool {
-        capstan_meta::planner::disks::is_declared_lost(&self.topology, node)
+        self.topology.is_declared_lost(node)
     }
 
     /// Returns whether `node` is ahead of the meta group, and is a member of a shard that the operator has not given up.

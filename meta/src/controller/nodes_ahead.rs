@@ -8,7 +8,6 @@
 
 use super::Controller;
 use crate::lease::StreamId;
-use crate::planner::disks::is_declared_lost;
 use crate::state::NODES_MAX;
 use capstan_proto::env::BootInstant;
 use capstan_proto::ids::{Incarnation, NodeId, ShardId, Version};
@@ -40,7 +39,7 @@ impl NodesAhead {
             let is_unchanged_member = |row: &NodeRow| {
                 row.shard.is_some()
                     && Some(row.incarnation) == call.incarnation
-                    && !is_declared_lost(topology, row)
+                    && !topology.is_declared_lost(row)
             };
             now.since(call.at) < FORGET_AFTER || topology.nodes.get(node).is_some_and(is_unchanged_member)
         });
@@ -85,7 +84,7 @@ impl Controller {
         let mut ahead = self.nodes_ahead.lock();
         ahead.forget_silent(topology, self.env.clock.boot());
         let rows = ahead.0.keys().filter_map(|node| topology.nodes.get(node));
-        rows.filter(|row| !is_declared_lost(topology, row)).filter_map(|row| row.shard).collect()
+        rows.filter(|row| !topology.is_declared_lost(row)).filter_map(|row| row.shard).collect()
     }
 
     /// Returns whether the leader must start no repair or move, because the operator has yet to decide whose data to keep.

@@ -79,7 +79,7 @@ pub(super) fn must_wait_for_primary(
     would_evict(view, shard, candidate)
         && !is_back
         && disks::keeps_log(view, shard, primary)
-        && !disks::is_declared_lost(view.topology, primary)
+        && !view.topology.is_declared_lost(primary)
         && (waited < disks::restart_wait(view) || disks::is_loading(view, shard, primary))
 }
 

@@ -5,9 +5,9 @@
 //! slow failover does not make a replica stale. A leader that has had no heartbeat from the primary cannot
 //! compute the time, and leaves the decision to [`super::disks`].
 
+use super::View;
 use super::candidates::CandidatePosition;
 use super::loss::Shortfall;
-use super::{View, disks};
 use capstan_proto::settings::VALIDITY_FACTOR;
 use capstan_proto::topology::{ShardRow, Topology};
 use std::time::Duration;
@@ -30,7 +30,7 @@ pub fn limit(topology: &Topology) -> Option<Duration> {
 pub(super) fn is_too_stale(view: &View<'_>, shard: &ShardRow, best: CandidatePosition) -> bool {
     let primary = view.topology.nodes.get(&shard.primary);
     limit(view.topology).is_some_and(|limit| missed_writes_for(view, shard, best) > limit)
-        && primary.is_some_and(|row| !disks::is_declared_lost(view.topology, row))
+        && primary.is_some_and(|row| !view.topology.is_declared_lost(row))
 }
 
 /// Returns what `best` lacks, if it was disconnected for longer than the failure timeout.

@@ -23,8 +23,7 @@ use capstan_proto::topology::{NodeRow, ShardRow, Topology};
 pub fn plan(view: &View<'_>, shard: &ShardRow) -> Option<Decision> {
     let node = view.topology.nodes.get(&shard.primary)?;
     let is_back = node.incarnation != shard.incarnation && disks::loaded_heartbeat(view, node).is_some();
-    if !(is_back || disks::is_declared_lost(view.topology, node)) || has_synced_replica(view.topology, shard)
-    {
+    if !(is_back || view.topology.is_declared_lost(node)) || has_synced_replica(view.topology, shard) {
         return None;
     }
     let has = |row: &NodeRow| disks::recovered(view, shard, row);

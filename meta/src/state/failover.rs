@@ -103,7 +103,7 @@ fn old_primary(state: &State, shard: &ShardRow, candidate: &NodeRow, promote: &P
     let old = state.node(shard.primary).ok().filter(|old| old.id != candidate.id)?;
     let may_lack_more = promote.consent != Consent::None
         || holders::is_outdated(&state.topology, shard, candidate) && promote.fence != Fence::HandedOver
-        || holders::is_declared_lost(&state.topology, old);
+        || state.topology.is_declared_lost(old);
     let holding = Holding { passed_over: may_lack_more || old.holding.passed_over, ..old.holding };
     let shard_failed_over = promote.attempt.is_none() && old.incarnation == shard.incarnation;
     let fresh = NodeRow { holding, reach: Reach { deposed: shard_failed_over, ..old.reach }, ..old.clone() };

@@ -5,25 +5,16 @@
 //! is not committed yet can cause a wait, but never data loss. A restart does not change this: a member stops
 //! being a holder only when it leaves its shard or an operator declares it lost.
 
+use super::State;
 use super::change::{Change, EventText};
 use super::outcome::Done;
 use super::rejection::Rejection;
-use super::{DIR_LOST, State};
 use capstan_proto::event::{Kind, Subject};
 use capstan_proto::holding::{DiskLog, Holding, LagCounter};
 use capstan_proto::ids::{NodeId, ShardEpoch, ShardId, Version};
 use capstan_proto::level::Level;
 use capstan_proto::rules::{Rule, Rules};
 use capstan_proto::topology::{NodeRow, Row, ShardRow, Topology};
-
-/// Returns whether an operator has declared the node lost. Below feature level 5, this cannot be
-/// distinguished from a drained node that has exited.
-#[must_use]
-pub fn is_declared_lost(topology: &Topology, row: &NodeRow) -> bool {
-    row.dead
-        && topology.drained.contains(&row.id)
-        && (topology.level < Level::FIFTH || row.place.folder == DIR_LOST)
-}
 
 /// Returns whether a member that is not declared lost may have a copy of its shard, in memory or on disk.
 #[must_use]
@@ -34,7 +25,7 @@ pub fn may_hold_copy(topology: &Topology, row: &NodeRow) -> bool {
         // Releases before feature level 5 have no WAL.
         DiskLog::Unknown => topology.level >= Level::FIFTH,
     };
-    !is_declared_lost(topology, row) && (on_disk || row.whole && !row.dead)
+    !topology.is_declared_lost(row) && (on_disk || row.whole && !row.dead)
 }
 
 /// Returns the members that may hold a copy of `shard`, primary first.
@@ -56,7 +47,7 @@ pub fn has_no_copy(
 ) -> bool {
     let has_none =
         |row: &NodeRow| !row.whole && (!rules.on(Rule::HoldersAreAwaited) || !row.dead && is_empty(row));
-    topology.nodes.get(&shard.primary).is_some_and(|row| is_declared_lost(topology, row))
+    topology.nodes.get(&shard.primary).is_some_and(|row| topology.is_declared_lost(row))
         && holders(topology, shard).into_iter().all(has_none)
 }
 

@@ -6,11 +6,11 @@
 //! revision (its change counter) rises. A proposal for an older revision is rejected. Every change to the set
 //! must therefore raise the revision, whoever makes it.
 
+use super::State;
 use super::change::{Change, EventText};
 use super::outcome::Done;
 use super::promotion::{Consent, Fence, Promote};
 use super::rejection::Rejection;
-use super::{State, holders};
 use capstan_proto::event::{Kind, Subject};
 use capstan_proto::ids::{NodeId, ShardEpoch, ShardId};
 use capstan_proto::in_sync::{InSyncSet, Member, Safety, WriteSafety};
@@ -33,7 +33,7 @@ pub fn may_succeed(topology: &Topology, shard: &ShardRow, node: NodeId, rules: R
     !topology.is_strict(shard)
         || !rules.on(Rule::OnlyMembersArePromoted)
         || members(topology, shard).any(|row| row.id == node)
-        || members(topology, shard).all(|row| holders::is_declared_lost(topology, row))
+        || members(topology, shard).all(|row| topology.is_declared_lost(row))
 }
 
 /// Checks that, in strict mode, the candidate of a promotion belongs to the in-sync set (I7). An operator's

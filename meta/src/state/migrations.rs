@@ -15,7 +15,7 @@ use super::rejection::Rejection;
 use capstan_proto::event::{Facts, Kind, Subject, legacy};
 use capstan_proto::ids::{AttemptId, LeaderId, Position, ShardEpoch, ShardId};
 use capstan_proto::level::Level;
-use capstan_proto::migration::{Migration, MigrationId, MigrationKind};
+use capstan_proto::migration::{Mark, Migration, MigrationId, MigrationKind};
 use capstan_proto::rpc::convert::BadMessage;
 use capstan_proto::rpc::v1;
 use capstan_proto::rules::{Rule, Rules};
@@ -274,6 +274,16 @@ fn arrived(
         for slot in open_slots {
             rows.extend(open_slots::claiming_rows(&state.topology, slot, owner, migration.id.source));
         }
+    } else if let Some(owner) = owner {
+        // The new owner takes over the wait for a third shard, also if the former owner is then removed.
+        let staying = migration.slots.iter().flat_map(marks_in).filter(|(_, shard)| !closes(*shard));
+        let emptying =
+            staying.filter(|place| state.topology.open.get(place).is_some_and(|mark| mark.is_emptying()));
+        rows.extend(emptying.map(|(slot, shard)| Row::Open {
+            slot,
+            shard,
+            mark: Some(Mark::Emptying { to: owner }),
+        }));
     }
     if let (Some(target), Some(floor)) = (target, floor) {
         let floor = Some(target.floor.map_or(floor, |before| before.max(floor)));

@@ -89,6 +89,7 @@ pub use witnesses::{WitnessChange, WitnessStep};
 
 use capstan_proto::env::UnixMs;
 use capstan_proto::ids::{GroupId, LeaderId, NodeId, RequestId, ShardId, Version};
+pub(crate) use capstan_proto::topology::DIR_LOST;
 use capstan_proto::topology::Topology;
 use notes::Notes;
 use past::Past;
@@ -97,9 +98,6 @@ use shard_versions::GrantVersions;
 
 /// The maximum number of data nodes registered with one meta group.
 pub const NODES_MAX: usize = 2000;
-/// The value that replaces the id of a node's data directory when the node is declared lost (from feature
-/// level 5 on). No promotion waits for the data of such a node.
-pub(crate) const DIR_LOST: (u64, u64) = (0, u64::MAX);
 /// The maximum number of shards in a cluster.
 pub const SHARDS_MAX: usize = 1000;
 /// The maximum number of replicas in a shard.

@@ -147,7 +147,7 @@ pub enum Rejection {
         "node {node} is not in sync with shard {shard}: promote a replica that is, wait for it, or consent to the loss"
     )]
     NotWhole { node: NodeId, shard: ShardId },
-    /// The candidate's log ends before the shard's floor, the position at which migrated slots arrived (rule
+    /// The candidate's log ends before the shard's floor, and so lacks a move of slots or keys (rule
     /// `validate-promotion`).
     #[error(
         "node {node} is at {position}, below the floor {floor} of shard {shard}: promote another, or consent to the loss"

@@ -86,7 +86,8 @@ impl Level {
     /// An operator's migration pauses autopilot if it empties a shard that autopilot would refill.
     pub const TENTH: Self = Self(10);
     /// Adds the lineage of the cluster state, and the command that begins a timeline. Adds tickets on the keys
-    /// that MIGRATE sends within the cluster, and the requests about those keys on the peer port.
+    /// that MIGRATE sends within the cluster, and the requests about those keys on the peer port. Adds the mark of a shard that
+    /// is emptying a slot, the request that raises a floor, and the ends of epochs in a pairing.
     ///
     /// A migrating slot gets no other target while the first one has it open.
     pub const ELEVENTH: Self = Self(11);

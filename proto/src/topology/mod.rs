@@ -77,6 +77,10 @@ pub struct NodeRow {
     pub reach: Reach,
 }
 
+/// The value that replaces the id of a node's data directory when the node is declared lost (from feature
+/// level 5 on). No promotion waits for the data of such a node.
+pub const DIR_LOST: (u64, u64) = (0, u64::MAX);
+
 impl NodeRow {
     /// Returns whether clients see the node as failed: its exit is confirmed, or it is unreachable.
     #[must_use]
@@ -321,6 +325,21 @@ impl Topology {
     pub fn marks_of(&self, slot: Slot) -> impl Iterator<Item = (ShardId, Mark)> {
         let marks = self.open.range((slot, ShardId([0; 20]))..=(slot, ShardId([u8::MAX; 20])));
         marks.map(|((_, shard), mark)| (*shard, *mark))
+    }
+
+    /// Returns whether the owner of `slot` may have to wait for the keys of another shard.
+    #[must_use]
+    pub fn is_being_emptied(&self, slot: Slot) -> bool {
+        self.marks_of(slot).any(|(_, mark)| mark.is_emptying())
+    }
+
+    /// Returns whether an operator has declared the node lost. Below feature level 5, this cannot be
+    /// distinguished from a drained node that has exited.
+    #[must_use]
+    pub fn is_declared_lost(&self, row: &NodeRow) -> bool {
+        row.dead
+            && self.drained.contains(&row.id)
+            && (self.level < Level::FIFTH || row.place.folder == DIR_LOST)
     }
 
     /// Returns whether the primary of `shard` has failed, or the shard does not exist.

@@ -201,7 +201,7 @@ impl Operator {
             let Some(shard) = state.shards.get(&SHARD) else { return };
             let incarnations = |row: &&NodeRow| !row.dead && last_heartbeat(&reports, row).is_some();
             let replicas = || shard.replicas.iter().filter_map(|id| state.nodes.get(id));
-            let is_lost = |row: &&NodeRow| disks::is_declared_lost(&state, row);
+            let is_lost = |row: &&NodeRow| state.is_declared_lost(row);
             let primary = state.nodes.get(&shard.primary).filter(incarnations);
             let is_led = primary.is_some_and(|row| row.incarnation == shard.incarnation);
             let no_copy = disks::has_no_copy(&state, shard, self.env.rules, |row| {

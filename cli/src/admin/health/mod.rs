@@ -25,6 +25,7 @@ use capstan_proto::refusal::Refusals;
 use capstan_proto::rpc::v1;
 use capstan_proto::rules::Rules;
 use capstan_proto::settings::{UNFINISHED_RESTORE, VALIDITY_FACTOR};
+use capstan_proto::slot::SlotRange;
 use capstan_proto::topology::{NodeRow, ShardRow};
 
 const LOADING_ADVICE: &str = "wait; the node's log shows its progress";
@@ -74,6 +75,7 @@ pub(super) fn assess(view: &View, members: &v1::MembersReply) -> (Service, Vec<F
         findings.extend(failover_findings(view, members, shard));
     }
     let ownerless = view.unassigned_slots();
+    findings.extend(emptying_finding(view));
     if ownerless > 0 && !view.topology.nodes.is_empty() && !view.has_member_ahead() {
         let what = format!("some keys cannot be read or written: {ownerless} slots belong to no shard");
         let finding = Finding::new(Kind::OwnerlessSlots, Subject::Cluster, what);
@@ -190,6 +192,19 @@ fn waiting_advice(view: &View, shard: &ShardRow) -> Option<String> {
     Some(advice)
 }
 
+/// Returns a finding if the owners of some slots may be waiting for the keys of other shards.
+fn emptying_finding(view: &View) -> Option<Finding> {
+    let marked = view.topology.open.iter().filter(|(_, mark)| mark.is_emptying());
+    let ranges = SlotRange::of(&marked.map(|((slot, _), _)| *slot).collect());
+    let list = Vec::from_iter(ranges.iter().map(ToString::to_string)).join(" ");
+    let what = format!(
+        "writes can wait or fail, because half-moved slots are still open at other shards than their owners: {list}"
+    );
+    let found = Finding::new(Kind::OpenSlots, Subject::Cluster, what);
+    (!ranges.is_empty())
+        .then(|| found.advise("run `capstan repair`, unless a tool is still moving their keys"))
+}
+
 /// Returns advice if the shard has running replicas, but all of them are below its floor.
 fn floor_advice(view: &View, shard: &ShardRow) -> Option<String> {
     let replicas = shard.replicas.iter().filter_map(|id| view.topology.nodes.get(id));
@@ -254,7 +269,12 @@ fn lease_finding(
     shard: &ShardRow,
     judged: &ShardService,
 ) -> Option<Finding> {
-    let is_target = || view.topology.open.values().any(|mark| *mark == Mark::Migrating { to: shard.id });
+    let is_target = || {
+        let mut marks = view.topology.open.iter();
+        marks.any(|((_, at), mark)| {
+            *mark == Mark::Migrating { to: shard.id } || *at == shard.id && mark.is_emptying()
+        })
+    };
     let finding = match judged.lease {
         _ if judged.slots == 0 && !is_target() => return None,
         Lease::Grant | Lease::Awaited => return None,

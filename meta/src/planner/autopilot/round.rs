@@ -4,7 +4,7 @@ use super::cost::{Extent, Placement};
 use super::spares::Spares;
 use super::{Facts, NodeFacts, Obstacle, Plan, Step, Task};
 use crate::planner::memory::fits;
-use crate::state::{Action, holders, replicas};
+use crate::state::{Action, replicas};
 use capstan_proto::autopilot::Autopilot;
 use capstan_proto::copy_state::CopyState;
 use capstan_proto::ids::{NodeId, ShardId};
@@ -86,7 +86,7 @@ impl Facts {
         let running_names = self.running_names(topology);
         let is_member = |row: &NodeRow| {
             row.shard.is_some()
-                && !holders::is_declared_lost(topology, row)
+                && !topology.is_declared_lost(row)
                 && (!running_names.is_taken_over(row) || topology.led_by(row.id).is_some())
         };
         let counted = Vec::from_iter(topology.nodes.values().filter(|row| is_member(row) || !is_down(row)));
@@ -414,7 +414,7 @@ impl<'a> Round<'a> {
     /// Returns why the node is not expected back, or `None` if it runs or may still return.
     pub(super) fn gone(&self, row: &NodeRow) -> Option<Gone> {
         let down_for = self.facts.node(row.id).down_for?;
-        if holders::is_declared_lost(self.topology, row) {
+        if self.topology.is_declared_lost(row) {
             return Some(Gone::DeclaredLost);
         }
         match down_for {

@@ -3,7 +3,7 @@
 use super::Facts;
 use super::cost::Cost;
 use super::round::{Name, Round, announced_hosts, name_of, natural_order};
-use crate::state::{Action, holders, witnesses};
+use crate::state::{Action, witnesses};
 use capstan_proto::ids::{NodeId, ShardId};
 use capstan_proto::topology::{FailureDomain, NodeRow, ShardRow, Topology};
 use std::cmp::Reverse;
@@ -199,7 +199,7 @@ pub(super) fn forget_gone(round: &mut Round<'_>) {
     let topology = round.topology;
     // A node that is down for maintenance must still be drained when it returns.
     let is_in_maintenance =
-        |row: &NodeRow| topology.drained.contains(&row.id) && !holders::is_declared_lost(topology, row);
+        |row: &NodeRow| topology.drained.contains(&row.id) && !topology.is_declared_lost(row);
     let unassigned = topology.nodes.values().filter(|row| row.shard.is_none() && !is_in_maintenance(row));
     // A node whose disk has failed still runs, and would register again.
     let unassigned = unassigned.filter(|row| !round.facts.node(row.id).is_unreliable);

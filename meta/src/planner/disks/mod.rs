@@ -24,7 +24,7 @@
 use super::candidates::{self, CandidatePosition};
 use super::loss::Shortfall;
 use super::{LastHeartbeat, View, lag, replica_validity};
-pub use crate::state::holders::{has_no_copy, holders, is_declared_lost, may_hold_copy};
+pub use crate::state::holders::{has_no_copy, holders, may_hold_copy};
 use crate::state::{Consent, EPOCH_JUMP, Fence};
 use capstan_proto::holding::DiskLog;
 use capstan_proto::ids::{Position, ShardId};
@@ -102,7 +102,7 @@ pub(super) fn loaded_heartbeat<'v>(view: &'v View<'_>, row: &NodeRow) -> Option<
 /// Returns the members that may have more data than `best` and have not reported otherwise.
 pub(super) fn missing<'a>(view: &View<'a>, shard: &ShardRow, best: CandidatePosition) -> Vec<&'a NodeRow> {
     let may_have_more = |row: &&NodeRow| match loaded_heartbeat(view, row) {
-        _ if row.id == best.node || is_declared_lost(view.topology, row) => false,
+        _ if row.id == best.node || view.topology.is_declared_lost(row) => false,
         Some(_) if !row.whole => recovered(view, shard, row) > Some(best.position),
         // An in-sync member may have received more batches since its last heartbeat, unless it is a replica
         // that sent the heartbeat after the leader asked for the positions.

@@ -80,7 +80,7 @@ pub(crate) fn assess(view: &View<'_>, shard: &ShardRow, promotion: &Promotion, t
         return Loss::All { until };
     }
     let after = candidate_position(view, shard, promotion);
-    // A candidate below the floor lacks migrated slots, whose keys may have been written at any time (rule
+    // A candidate below the floor lacks moved keys, which may have been written at any time (rule
     // `target-has-all-data`).
     let from = after.filter(|after| Some(*after) >= shard.floor).and_then(|after| {
         let ours = |at| UnixMs(times.now.0.saturating_sub(view.now.since(at).as_millis() as u64 + 1));

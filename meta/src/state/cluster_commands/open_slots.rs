@@ -30,11 +30,12 @@ pub(super) fn open(
         Some(OpenDirection::Migrating { .. }) if owner != Some(here.id) => {
             return Err(Rejection::NotOwner { slot, shard: here.id });
         }
-        Some(OpenDirection::Importing { .. }) if owner == Some(here.id) => {
+        Some(OpenDirection::Importing { .. } | OpenDirection::Emptying { .. }) if owner == Some(here.id) => {
             return Err(Rejection::OwnsAlready { slot, shard: here.id });
         }
         Some(OpenDirection::Migrating { to }) => Some(Mark::Migrating { to: other(to)? }),
         Some(OpenDirection::Importing { from }) => Some(Mark::Importing { from: other(from)? }),
+        Some(OpenDirection::Emptying { to }) => Some(Mark::Emptying { to: other(to)? }),
     };
     if mark.is_some_and(|mark| mark.other_shard() == here.id) {
         return Err(Rejection::OwnsAlready { slot, shard: here.id });
@@ -173,7 +174,7 @@ fn closing_rows(topology: &Topology, slot: Slot, here: ShardId) -> Vec<Row> {
     }
     let was_migrating = matches!(own_mark, Some(Mark::Migrating { .. }));
     for (shard, mark) in topology.marks_of(slot).filter(|(shard, _)| *shard != here) {
-        let is_awaited = was_migrating || matches!(mark, Mark::Emptying { .. });
+        let is_awaited = was_migrating || mark.is_emptying();
         if is_awaited && topology.has_failed_primary(shard) {
             rows.push(closed(shard));
         } else if was_migrating {

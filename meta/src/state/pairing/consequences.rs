@@ -10,7 +10,7 @@ use crate::state::change::Change;
 use crate::state::holders;
 use crate::state::promotion::{Consent, Promote};
 use crate::state::rejection::Rejection;
-use capstan_proto::epoch_ends::EpochEnd;
+use capstan_proto::epoch_ends::{EpochEnd, Sequel};
 use capstan_proto::event::{Kind, Loss};
 use capstan_proto::ids::{LeaderId, Position};
 use capstan_proto::level::Level;
@@ -58,7 +58,7 @@ pub(super) fn count_lost_writes(present: &Pairing, before: u64) -> Change {
     }
     let mut pairing = Pairing { losses: before.saturating_add(1), ..present.clone() };
     let aborted = switchover::end_attempt(&mut pairing, "the source has lost writes");
-    let what = "found that the standby has writes which this cluster has lost: the standby keeps its data, and stops \
+    let what = "found that this cluster may have lost writes which the standby has: the standby keeps its data, and stops \
                 following";
     let mut change = recorded(pairing, Kind::PairingLossRecorded, what.to_owned());
     change.further_events.extend(aborted);
@@ -77,7 +77,7 @@ pub(in crate::state) fn check_own_definitions(topology: &Topology) -> Result<(),
 }
 
 /// Returns whether `candidate` lacks the data of its shard, and not only the latest writes: it has neither a
-/// complete nor a recovered copy, or its copy is from before some slots arrived.
+/// complete nor a recovered copy, or its copy is from before a move of slots or keys.
 pub(in crate::state) fn loses_shard(shard: &ShardRow, candidate: &NodeRow, promote: &Promote) -> bool {
     let position = kept_position(candidate, promote);
     matches!(promote.consent, Consent::Operator { .. } | Consent::NoCopyLeft)
@@ -86,7 +86,11 @@ pub(in crate::state) fn loses_shard(shard: &ShardRow, candidate: &NodeRow, promo
 
 /// Returns the end of the present epoch of `shard` if `candidate` is promoted.
 pub(in crate::state) fn epoch_end(shard: &ShardRow, candidate: &NodeRow, promote: &Promote) -> EpochEnd {
-    EpochEnd { shard: shard.id, epoch: shard.epoch, kept: Some(kept_position(candidate, promote)) }
+    EpochEnd {
+        shard: shard.id,
+        epoch: shard.epoch,
+        sequel: Sequel::KeptUpTo(kept_position(candidate, promote)),
+    }
 }
 
 /// Returns the position up to which `candidate` has its shard's log.
@@ -106,9 +110,14 @@ fn kept_position(candidate: &NodeRow, promote: &Promote) -> Position {
 fn ended_epochs(before: &Topology, change: &Change) -> Vec<EpochEnd> {
     let removed = change.rows.iter().filter_map(|row| {
         let Row::ShardGone(shard) = row else { return None };
-        Some(EpochEnd { shard: *shard, epoch: before.shards.get(shard)?.epoch, kept: None })
+        Some(EpochEnd { shard: *shard, epoch: before.shards.get(shard)?.epoch, sequel: Sequel::Removed })
     });
-    removed.chain(change.ended_epoch).filter(|_| before.level >= Level::ELEVENTH).collect()
+    let is_empty =
+        |shard| before.runs_of(shard).is_empty() && before.slots_imported_by(shard).next().is_none();
+    let promoted = change
+        .ended_epoch
+        .map(|end| if is_empty(end.shard) { EpochEnd { sequel: Sequel::ALL_KEPT, ..end } } else { end });
+    removed.chain(promoted).filter(|_| before.level >= Level::ELEVENTH).collect()
 }
 
 /// Returns whether `candidate` may lack keys that MIGRATE has moved to its shard. MIGRATE waits for no replica's

@@ -123,7 +123,7 @@ fn rejected_loss_neither_drains_the_node_nor_marks_it_as_a_witness() {
     let logged = cluster.command(None, cluster.lost_and_powered_off(1)).for_log(Level::EIGHTH);
     cluster.done(logged.expect("it has a form").operation);
     let topology = cluster.state.topology();
-    assert!(crate::state::holders::is_declared_lost(topology, &topology.nodes[&node(1)]));
+    assert!(topology.is_declared_lost(&topology.nodes[&node(1)]));
 }
 
 #[test]

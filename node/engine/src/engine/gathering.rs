@@ -1,4 +1,4 @@
-//! Protects a slot while an external tool gathers its keys on one node without a MIGRATING or IMPORTING mark.
+//! Protects a slot while an external tool gathers its keys on one node that has no mark for the slot.
 //! Commands for a key that is not on this node wait.
 //!
 //! `redis-cli --cluster fix` finishes an interrupted move by closing or claiming the slot, and only then
@@ -48,8 +48,11 @@ struct GatheredSlot {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Cause {
     /// A tool has sent a command that starts a gathering.
-    Tool { has_seen_marks: bool },
-    /// Another shard has keys that count.
+    Tool {
+        /// Whether this shard was emptying the slot when the tool began.
+        has_seen_emptying: bool,
+    },
+    /// Another shard is emptying the slot.
     KeysElsewhere,
 }
 
@@ -74,10 +77,16 @@ impl Gatherings {
         self.has(slot, Cause::KeysElsewhere)
     }
 
-    /// Returns whether a tool is working on `slot`, and the slot was open when that tool began.
+    /// Returns whether a tool is working on `slot`.
     #[must_use]
-    pub fn was_open(&self, slot: Slot) -> bool {
-        self.has(slot, Cause::Tool { has_seen_marks: true })
+    pub fn has_tool(&self, slot: Slot) -> bool {
+        [false, true].into_iter().any(|has_seen_emptying| self.has(slot, Cause::Tool { has_seen_emptying }))
+    }
+
+    /// Returns whether a tool is working on `slot`, and this shard was emptying the slot when that tool began.
+    #[must_use]
+    pub fn has_tool_seen_emptying(&self, slot: Slot) -> bool {
+        self.has(slot, Cause::Tool { has_seen_emptying: true })
     }
 
     fn has(&self, slot: Slot, cause: Cause) -> bool {
@@ -109,9 +118,11 @@ impl Gathering {
     /// Treats `slot` as open, so that commands for its missing keys wait, until the guard is dropped or no
     /// key has moved for `hold-limit`. It has no effect on a standalone node.
     pub fn begin(engine: &Arc<Engine>, slot: Slot) -> Self {
-        let has_seen_marks =
-            engine.gatherings.was_open(slot) || engine.topology().marks_of(slot).next().is_some();
-        let number = begin(engine, slot, Cause::Tool { has_seen_marks });
+        let view = engine.view_snapshot();
+        let own_mark = view.shard().and_then(|shard| view.topology().open.get(&(slot, shard.id)));
+        let has_seen_emptying =
+            own_mark.is_some_and(|mark| mark.is_emptying()) || engine.gatherings.has_tool_seen_emptying(slot);
+        let number = begin(engine, slot, Cause::Tool { has_seen_emptying });
         let (shared, (keep_alive, dropped)) = (Arc::clone(engine), oneshot::channel());
         engine.spawn(async move {
             tokio::select! {

@@ -69,7 +69,7 @@ impl KeyMoves {
     }
 }
 
-/// Returns whether each replica that `is_awaited` has `batch`.
+/// Returns whether `batch` has reached all replicas for which `is_awaited` holds.
 fn all_have(
     log: &Log,
     topology: &Topology,

@@ -20,44 +20,51 @@ use std::time::Duration;
 const FIRST_PAUSE: Duration = Duration::from_millis(2);
 
 /// A slot that this node's shard owns, and another shard that is emptying it.
-pub(super) type EmptiedSlot = (Slot, ShardId);
+pub(super) type AwaitedSlot = (Slot, ShardId);
 
 impl EpochState {
-    /// Records the slots that other shards are emptying in `topology`, and returns the new ones.
-    pub(super) fn follow_emptied_slots(&mut self, topology: &Topology) -> Vec<EmptiedSlot> {
-        let is_awaited = |(slot, other): EmptiedSlot| {
+    /// Records the slots that other shards are emptying in `topology`, and returns the new ones. Also returns those
+    /// that are migrating to the other shard again.
+    pub(super) fn follow_awaited_slots(
+        &mut self,
+        topology: &Topology,
+    ) -> (Vec<AwaitedSlot>, Vec<AwaitedSlot>) {
+        let is_awaited = |(slot, other): AwaitedSlot| {
             other != self.role.shard && topology.owner(slot) == Some(self.role.shard)
         };
-        let marked = topology.open.iter().filter(|(_, mark)| matches!(mark, Mark::Emptying { .. }));
-        let emptied = BTreeSet::from_iter(marked.map(|(place, _)| *place).filter(|place| is_awaited(*place)));
-        let new = emptied.difference(&self.emptied_slots).copied().collect();
-        self.emptied_slots = emptied;
-        new
+        let marked = topology.open.iter().filter(|(_, mark)| mark.is_emptying());
+        let awaited = BTreeSet::from_iter(marked.map(|(place, _)| *place).filter(|place| is_awaited(*place)));
+        let new = awaited.difference(&self.awaited_slots).copied().collect();
+        let ended = self.awaited_slots.difference(&awaited).copied();
+        let resumed = ended.filter(|place| is_move_resumed(topology, self.role.shard, *place)).collect();
+        self.awaited_slots = awaited;
+        (new, resumed)
     }
 }
 
 impl KeyMoves {
-    /// Holds the slot until the other shard has no keys that count. `version` is that of the cluster state which has
+    /// Holds the slot until the other shard has no keys left in it. `version` is that of the cluster state which has
     /// the mark, and which is about to take effect.
-    pub(super) fn await_keys(self: &Arc<Self>, role: PrimaryRole, emptied: EmptiedSlot, version: Version) {
+    pub(super) fn await_keys(self: &Arc<Self>, role: PrimaryRole, awaited: AwaitedSlot, version: Version) {
+        tracing::info!(slot = %awaited.0, shard = %awaited.1, "writes to the slot wait until the other shard has no keys left in it");
         let moves = Arc::clone(self);
-        gathering::hold_until(&self.engine, emptied.0, async move {
+        gathering::hold_until(&self.engine, awaited.0, async move {
             moves.until_state(|topology| topology.version >= version, FIRST_PAUSE).await;
             let is_over = |topology: &Topology| {
                 let has_role =
                     topology.shards.get(&role.shard).is_some_and(|shard| shard.epoch == role.epoch);
-                !has_role || is_wait_needless(topology, role.shard, emptied)
+                !has_role || is_wait_needless(topology, role.shard, awaited)
             };
             tokio::select! {
                 biased;
                 () = moves.until_state(is_over, POLL_INTERVAL) => {}
-                () = moves.until_empty(role, emptied) => {}
+                () = moves.until_empty(role, awaited) => {}
             }
         });
     }
 
     /// Waits until the other shard says that it has no keys for this one.
-    async fn until_empty(self: &Arc<Self>, role: PrimaryRole, (slot, other): EmptiedSlot) {
+    async fn until_empty(self: &Arc<Self>, role: PrimaryRole, (slot, other): AwaitedSlot) {
         let mut pause = FIRST_PAUSE;
         loop {
             let epoch =
@@ -80,14 +87,16 @@ impl KeyMoves {
 }
 
 /// Returns whether `owner` can stop waiting without an answer from the other shard.
-fn is_wait_needless(topology: &Topology, owner: ShardId, (slot, other): EmptiedSlot) -> bool {
+fn is_wait_needless(topology: &Topology, owner: ShardId, (slot, other): AwaitedSlot) -> bool {
     let Some(other_row) = topology.shards.get(&other) else { return true };
-    let is_move_resumed = topology.open.get(&(slot, owner)) == Some(&Mark::Migrating { to: other });
     let is_given_up = !topology.open.contains_key(&(slot, other)) && topology.has_failed_primary(other);
-    let is_lost =
-        |node| topology.nodes.get(node).is_none_or(|row| row.dead && topology.drained.contains(node));
+    let is_lost = |node| topology.nodes.get(node).is_none_or(|row| topology.is_declared_lost(row));
     topology.owner(slot) != Some(owner)
-        || is_move_resumed
+        || is_move_resumed(topology, owner, (slot, other))
         || is_given_up
         || other_row.replicas.iter().chain([&other_row.primary]).all(is_lost)
+}
+
+fn is_move_resumed(topology: &Topology, owner: ShardId, (slot, other): AwaitedSlot) -> bool {
+    topology.open.get(&(slot, owner)) == Some(&Mark::Migrating { to: other })
 }

@@ -53,7 +53,7 @@ pub(super) enum Step {
     HandOverEarlierMoves(Position),
     /// Decide about these keys. If any of them was sent, accept no more keys of the move.
     Reconcile(Vec<DoubtfulKey>),
-    /// Carry this out only if the receiver has no keys in the slot that the sender has to wait for.
+    /// Confirm that the slot's owner, which asks, need not wait for any more keys. Otherwise the reply is `Unavailable`.
     ConfirmEmpty,
 }
 

@@ -51,6 +51,7 @@ use tokio::sync::{Semaphore, watch};
 const DATABASE: u8 = 0;
 /// Maximum number of MIGRATE commands whose keys are being moved, handed over or reconciled.
 const MOVES_MAX: usize = 4096;
+/// Maximum number of simultaneous questions whether a shard has emptied a slot.
 const EMPTINESS_REQUESTS_MAX: usize = 16;
 
 /// This node's part in key-by-key moves.
@@ -81,10 +82,10 @@ struct EpochState {
     wanted_floor: Position,
     /// The slots that have been importing since before the epoch began.
     inherited_imports: BTreeSet<Slot>,
-    /// The slots that were migrating when the epoch began, and that clients still wait for.
+    /// The migrating slots that clients wait for, because any of their keys may have two copies.
     unreconciled: BTreeMap<Slot, Arc<KeyTransfer>>,
     /// The slots of this shard that other shards are emptying, including those that this node has stopped waiting for.
-    emptied_slots: BTreeSet<gathered::EmptiedSlot>,
+    awaited_slots: BTreeSet<gathered::AwaitedSlot>,
 }
 
 impl KeyMoves {
@@ -116,9 +117,31 @@ impl KeyMoves {
     pub fn follow(self: &Arc<Self>, topology: &Topology, role: Option<PrimaryRole>) {
         self.follow_own_marks(topology, role);
         let Some(role) = role.filter(|_| self.is_in_force(topology)) else { return };
-        for emptied in self.with_state(role, |state| state.follow_emptied_slots(topology)).unwrap_or_default()
-        {
-            self.await_keys(role, emptied, topology.version);
+        let (new, resumed) =
+            self.with_state(role, |state| state.follow_awaited_slots(topology)).unwrap_or_default();
+        new.into_iter().for_each(|awaited| self.await_keys(role, awaited, topology.version));
+        // An interrupted tool may have left two copies of a key, which only the wait has kept equal.
+        self.with_state(role, |state| self.reconcile_slots(state, topology, resumed));
+    }
+
+    /// Holds back the clients of each slot until all its keys are reconciled with the shard that it is migrating to.
+    fn reconcile_slots(
+        self: &Arc<Self>,
+        state: &mut EpochState,
+        topology: &Topology,
+        slots: Vec<(Slot, ShardId)>,
+    ) {
+        let mut by_receiver = BTreeMap::<ShardId, Vec<Slot>>::new();
+        for (slot, receiver) in slots {
+            let hold = KeyTransfer::new(self.engine.now());
+            hold.bind(slot);
+            state.unreconciled.insert(slot, hold);
+            by_receiver.entry(receiver).or_default().push(slot);
+        }
+        for (receiver, slots) in by_receiver {
+            let Some(epoch) = topology.shards.get(&receiver).map(|shard| shard.epoch) else { continue };
+            let receiver = PrimaryRole { shard: receiver, epoch };
+            self.engine.spawn(sender::reconcile_inherited(Arc::clone(self), state.role, receiver, slots));
         }
     }
 
@@ -141,28 +164,19 @@ impl KeyMoves {
             wanted_floor: Position::default(),
             inherited_imports: BTreeSet::new(),
             unreconciled: BTreeMap::new(),
-            emptied_slots: BTreeSet::new(),
+            awaited_slots: BTreeSet::new(),
         };
         let ended = std::mem::replace(&mut *guard, role.map(new_state));
         ended.iter().flat_map(|ended| ended.unreconciled.values()).for_each(|hold| hold.end());
         let Some(state) = guard.as_mut().filter(|_| self.is_in_force(topology)) else { return };
-        let mut by_receiver = BTreeMap::<ShardId, Vec<Slot>>::new();
+        let mut migrating = Vec::new();
         for (&(slot, _), mark) in topology.open.iter().filter(|((_, shard), _)| *shard == state.role.shard) {
             match mark {
-                Mark::Migrating { to } => {
-                    let hold = KeyTransfer::new(self.engine.now());
-                    hold.bind(slot);
-                    state.unreconciled.insert(slot, hold);
-                    by_receiver.entry(*to).or_default().push(slot);
-                }
+                Mark::Migrating { to } => migrating.push((slot, *to)),
                 Mark::Importing { .. } | Mark::Emptying { .. } => _ = state.inherited_imports.insert(slot),
             }
         }
-        for (receiver, slots) in by_receiver {
-            let Some(epoch) = topology.shards.get(&receiver).map(|shard| shard.epoch) else { continue };
-            let receiver = PrimaryRole { shard: receiver, epoch };
-            self.engine.spawn(sender::reconcile_inherited(Arc::clone(self), state.role, receiver, slots));
-        }
+        self.reconcile_slots(state, topology, migrating);
     }
 
     /// Returns what the commands for `slot` must wait for, if this node has not reconciled the slot since it became the

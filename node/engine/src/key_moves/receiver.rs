@@ -59,7 +59,8 @@ pub(super) async fn answer(moves: &Arc<KeyMoves>, request: Request) -> Option<Ve
         }
         Step::ConfirmEmpty => {
             is_emptied(moves, role, slot).await.then_some(())?;
-            moves.with_state(role, |_| Vec::new())
+            // A failover must not bring the last keys back.
+            moves.until_durable(role, moves.newest_batch()).await.map(|()| Vec::new())
         }
     }
 }
@@ -73,7 +74,7 @@ async fn is_emptied(moves: &KeyMoves, role: PrimaryRole, slot: Slot) -> bool {
         || topology.shards.get(&role.shard).is_none_or(|shard| shard.epoch != role.epoch)
         || matches!(mark, Some(Mark::Importing { .. } | Mark::Migrating { .. }));
     // An operator who closes the slot at both shards gives the keys up. A tool that is still connected claims the slot next.
-    let is_closed = mark.is_none() && !engine.pauses.gathers(slot);
+    let is_closed = mark.is_none() && !engine.gatherings.has_tool(slot);
     !is_outdated
         && (is_closed
             || with_lane(&engine.lanes, engine.lanes.of(slot), |lane| lane.slot(slot).is_empty()).await)

@@ -55,7 +55,7 @@ pub struct KeyMove {
     moves: Arc<KeyMoves>,
     ticket: Ticket,
     slot: Slot,
-    /// Whether the move reconciles a slot for a new primary.
+    /// Whether the move reconciles a whole slot, for a new primary or a resumed move.
     is_inherited: bool,
     /// Whether this node may have deleted keys that it has not handed over yet.
     has_deleted: Arc<AtomicBool>,
@@ -95,7 +95,7 @@ impl KeyMoves {
     }
 }
 
-/// Reconciles `slots`, which were migrating to `receiver` when this node got `role`, and then lets clients use them.
+/// Reconciles `slots`, which are migrating to `receiver`, and then lets clients use them.
 pub(super) async fn reconcile_inherited(
     moves: Arc<KeyMoves>,
     role: PrimaryRole,

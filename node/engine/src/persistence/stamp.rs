@@ -8,15 +8,13 @@
 //! * `node=ID`: the node that wrote the dump.
 //! * `ahead`: the data started from the WAL on disk, but later writes did not go to that WAL.
 //! * `at=SHARD:EPOCH:BATCH`: the dump contains the shard's log at least up to this position.
-//! * `last`: the primary of that epoch wrote the dump at shutdown, so the epoch has no later write. A standby
-//!   omits the word.
+//! * `last`: the primary of that epoch wrote the dump at shutdown, so the epoch has no later write.
 
 use super::Persistence;
 use super::aside::{self, Origin};
 use super::recovery::StoredLog;
 use crate::log::wal::dir::WalDir;
 use capstan_proto::ids::{BatchNumber, NodeId, Position, ShardEpoch};
-use capstan_proto::pairing::PairRole;
 use std::sync::atomic::Ordering::Relaxed;
 
 /// The end of a WAL: its stream id and last batch.
@@ -56,11 +54,7 @@ pub(super) fn stamp_words(core: &Persistence, on_disk: Option<End>, last: Positi
     }
     if let Some((shard, Position { epoch, batch })) = aside::origin(core) {
         words.push(format!("at={shard}:{}:{}", epoch.0, batch.0));
-        // A dump has no bookmarks, so a standby that starts from it must count its slots as not copied.
-        let is_standby =
-            core.engine.topology().pairing.as_ref().is_some_and(|it| it.role == PairRole::Standby);
         if core.engine.stopping.has_begun()
-            && !is_standby
             && core.frontend.upgrade().is_none_or(|it| !it.has_clients())
             && core.engine.log.primary_epoch() == epoch
         {

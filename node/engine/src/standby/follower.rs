@@ -5,6 +5,7 @@
 //! [`Follower::write`] logs its changes in one batch (rule `bookmark-with-data`). Only the swap of a plain group's
 //! shadow, in `link.rs`, bypasses the log.
 
+use super::former_shards::SourceNews;
 use super::replacing::AsideState;
 use super::{POLL_INTERVAL, Standby, until_logged, watermark};
 use crate::bookmarks::coverage::{self, Bookmark, Coverage, LossBound, Scope};
@@ -23,6 +24,7 @@ use capstan_proto::ids::{Position, ShardId};
 use capstan_proto::level::Level;
 use capstan_proto::pairing::{Handover, LogEnd, PairRole, Pairing};
 use capstan_proto::rpc::convert::BadMessage;
+use capstan_proto::rpc::v1;
 use capstan_proto::rules::Rule;
 use capstan_proto::slot::Slot;
 use capstan_proto::topology::{ShardPhase, ShardVersions};
@@ -80,6 +82,9 @@ pub struct Follower {
     /// The shard's slot versions at that time. They change even if a slot leaves the shard and returns.
     versions: ShardVersions,
     pub(super) aside: AsideState,
+    pub(super) news: Mutex<SourceNews>,
+    /// Whether a removed or silent shard may lack a loss bound. Each later link tells the source, which counts a loss.
+    pub(super) suspects_loss: AtomicBool,
     is_stopped: AtomicBool,
     /// Notified when slots have joined or left a link, are disowned, or have got their last write of a switchover.
     pub coverage_changed: Notify,
@@ -105,6 +110,8 @@ impl Follower {
             losses: pairing.losses,
             versions: view.topology().slot_versions.of(shard.id),
             aside: AsideState::default(),
+            news: Mutex::default(),
+            suspects_loss: AtomicBool::new(false),
             is_stopped: AtomicBool::new(false),
             coverage_changed: Notify::new(),
         }))
@@ -114,6 +121,16 @@ impl Follower {
     #[must_use]
     pub const fn slots(&self) -> &SlotSet {
         &self.slots
+    }
+
+    /// Records the newest summary of the source.
+    pub fn note_source(&self, summary: Arc<v1::ClusterSummary>) {
+        self.news.lock().summary = Some(summary);
+    }
+
+    /// Records that the source's shard `source` has sent a commit.
+    pub(super) fn note_commit(&self, source: ShardId) {
+        self.news.lock().last_commits.insert(source, self.core.engine.now());
     }
 
     /// Returns whether the follower has not been stopped, and the newest cluster state still calls for it.

@@ -122,7 +122,7 @@ impl Link {
             token: CallToken::write(
                 engine.topology().pairing.as_ref().and_then(|pairing| pairing.tokens.own),
             ),
-            has_found_loss: follower.aside.has_found_loss.load(SeqCst),
+            suspects_loss: follower.suspects_loss.load(SeqCst),
             replaces_all_at_once: engine.is_in_plain_group() && (engine.has_keys() || serves_reads),
         };
         let (effects, copy, shadow, copy_batch, copied_slots) = Default::default();

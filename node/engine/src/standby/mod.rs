@@ -13,6 +13,7 @@
 mod copy;
 mod copy_buffer;
 mod follower;
+mod former_shards;
 mod link;
 mod log_reader;
 mod replacing;

@@ -3,30 +3,22 @@
 //!
 //! When a link opens, the source's shard checks that its log contains the positions of the slots' origins. If it
 //! does, the next owner of such a slot has received those writes too. A copy from another shard therefore waits
-//! until the origin's shard reports that it no longer owns the slot. If that shard is removed or silent, the source's
-//! record of its epochs answers in its place, and the same rule applies: a loss beyond the loss bound stops the standby.
+//! until the origin's shard reports that it no longer owns the slot. `former_shards.rs` decides if that shard is
+//! removed or silent.
 
 use super::POLL_INTERVAL;
 use super::follower::{FollowError, Follower};
+use super::former_shards::{Fate, SILENCE};
 use crate::bookmarks::coverage::Coverage;
 use crate::bookmarks::origins::SlotOrigin;
 use crate::persistence::aside::entries::Reason;
 use crate::persistence::aside::{self, Loss};
 use capstan_node_store::slot_set::SlotSet;
-use capstan_proto::env::BootInstant;
-use capstan_proto::epoch_ends::EpochEnds;
-use capstan_proto::ids::{Position, ShardEpoch, ShardId};
-use capstan_proto::rpc::v1;
+use capstan_proto::ids::{Position, ShardId};
 use parking_lot::Mutex;
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
-use std::time::Duration;
+use std::collections::BTreeSet;
+use std::sync::atomic::Ordering::SeqCst;
 use tokio::sync::Semaphore;
-
-/// How long a copy waits for the former shard of its slots, and after how long without a commit that shard counts
-/// as silent. It is long enough for the shard to fail over.
-const FORMER_SHARD_WAIT: Duration = Duration::from_secs(10);
 
 /// What the links of one primary share to decide when to set keys aside.
 pub(super) struct AsideState {
@@ -34,18 +26,11 @@ pub(super) struct AsideState {
     turn: Semaphore,
     /// The origins of the keys that were last set aside.
     saved_origins: Mutex<BTreeSet<(ShardId, Position)>>,
-    /// When each shard of the source has last sent a commit.
-    last_commits: Mutex<BTreeMap<ShardId, BootInstant>>,
-    /// The newest summary of the source.
-    source: Mutex<Arc<v1::ClusterSummary>>,
-    /// Whether a removed or silent shard may lack a loss bound. The next link tells the source, which counts a loss.
-    pub(super) has_found_loss: AtomicBool,
 }
 
 impl Default for AsideState {
     fn default() -> Self {
-        let (saved_origins, last_commits, source, has_found_loss) = Default::default();
-        Self { turn: Semaphore::new(1), saved_origins, last_commits, source, has_found_loss }
+        Self { turn: Semaphore::new(1), saved_origins: Mutex::default() }
     }
 }
 
@@ -53,70 +38,39 @@ impl AsideState {
     fn is_saved(&self, origin: &SlotOrigin) -> bool {
         self.saved_origins.lock().contains(&(origin.shard, origin.position))
     }
-
-    /// Returns the epoch of the source's `shard`, or `None` if the source has removed it.
-    fn epoch_of(source: &v1::ClusterSummary, shard: ShardId) -> Option<ShardEpoch> {
-        source
-            .shards
-            .iter()
-            .find(|summary| summary.id == shard.0[..])
-            .map(|summary| ShardEpoch(summary.epoch))
-    }
-
-    fn is_removed(&self, shard: ShardId) -> bool {
-        Self::epoch_of(&self.source.lock(), shard).is_none()
-    }
-
-    /// Returns whether the source's cluster state shows that the log of `shard` has kept `position`.
-    fn is_known_to_keep(&self, shard: ShardId, position: Position) -> bool {
-        let source = Arc::clone(&self.source.lock());
-        let ends = source.pairing.as_ref().and_then(|pairing| EpochEnds::read(&pairing.epoch_ends).ok());
-        ends.is_some_and(|ends| ends.has_kept(shard, Self::epoch_of(&source, shard), position))
-    }
 }
 
 impl Follower {
-    /// Records that the source's shard `source` has sent a commit.
-    pub(super) fn note_commit(&self, source: ShardId) {
-        self.aside.last_commits.lock().insert(source, self.core.engine.now());
-    }
-
-    /// Records the newest summary of the source.
-    pub fn note_source(&self, source: Arc<v1::ClusterSummary>) {
-        *self.aside.source.lock() = source;
-    }
-
     /// Returns once a copy from the source's shard `source` may replace `slots`: their former shards have passed on
     /// all writes that this node has, or have lost only a few, and all keys are set aside.
     ///
-    /// Fails if a former shard may have lost more. Also fails if the former shards send commits, but do not disown the
-    /// slots. They are then catching up, or own the slots again.
+    /// Fails if a former shard may have lost more. Also fails if a former shard sends commits, but does not disown the
+    /// slots. It is then catching up, or owns the slots again.
     pub(super) async fn wait_or_set_aside(
         &self,
         source: ShardId,
         slots: &SlotSet,
     ) -> Result<(), FollowError> {
         let reported = async {
-            while !self.unconfirmed_origins(source, slots).await.is_empty() {
+            while !self.obstacles(source, slots).await.is_empty() {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
         };
         let timed_out = async {
-            tokio::time::sleep(FORMER_SHARD_WAIT).await;
-            let origins = self.unconfirmed_origins(source, slots).await;
-            let Some(silent) = origins.iter().find(|origin| self.cannot_answer(origin.shard)) else {
-                return origins.is_empty().then_some(()).ok_or(FollowError::FormerShardBehind);
-            };
-            if origins
-                .iter()
-                .any(|origin| self.cannot_answer(origin.shard) && self.may_lack_loss_bound(origin))
-            {
-                self.aside.has_found_loss.store(true, SeqCst);
+            tokio::time::sleep(SILENCE).await;
+            let (origins, fates): (Vec<SlotOrigin>, Vec<Fate>) =
+                self.obstacles(source, slots).await.into_iter().unzip();
+            if fates.contains(&Fate::PossibleLargeLoss) {
+                self.suspects_loss.store(true, SeqCst);
                 return Err(FollowError::FormerShardLostWrites);
             }
+            if fates.contains(&Fate::NotKnownYet) {
+                return Err(FollowError::FormerShardBehind);
+            }
+            let Some(first) = origins.first() else { return Ok(()) };
             tracing::warn!(
-                former_shard = %silent.shard,
-                slots = silent.slots.count(),
+                former_shard = %first.shard,
+                slots = first.slots.count(),
                 "slots have moved in the source, and their former shard may have lost its last writes: setting all \
                  keys aside"
             );
@@ -130,31 +84,22 @@ impl Follower {
         }
     }
 
-    fn may_lack_loss_bound(&self, origin: &SlotOrigin) -> bool {
-        let bound = origin.loss_bound.filter(|bound| bound.accepted_losses == self.accepted_losses);
-        bound.is_some_and(|bound| !self.aside.is_known_to_keep(origin.shard, bound.position))
-    }
-
-    /// Returns the origins other than `source` of the keys in `slots`, unless those keys are set aside, or the source is
-    /// known to have their writes.
-    async fn unconfirmed_origins(&self, source: ShardId, slots: &SlotSet) -> Vec<SlotOrigin> {
+    /// Returns the origins that keep a copy from `source` from replacing `slots`, with their fates.
+    async fn obstacles(&self, source: ShardId, slots: &SlotSet) -> Vec<(SlotOrigin, Fate)> {
         let coverage = Coverage::read(&self.core.engine, self.scope, slots).await;
-        let mut unconfirmed = Vec::new();
+        let mut obstacles = Vec::new();
         for origin in coverage.origins().filter(|origin| origin.shard != source) {
-            let is_passed_on = self.cannot_answer(origin.shard)
-                && self.aside.is_known_to_keep(origin.shard, origin.position);
-            if !is_passed_on && !self.aside.is_saved(&origin) && self.has_keys_in(&origin.slots).await {
-                unconfirmed.push(origin);
+            let fate = self.news.lock().fate_of(&origin, self.accepted_losses, self.core.engine.now());
+            let is_obstacle = match fate {
+                Fate::PassedOn => false,
+                Fate::TolerableLoss => !self.aside.is_saved(&origin) && self.has_keys_in(&origin.slots).await,
+                Fate::PossibleLargeLoss | Fate::NotKnownYet => true,
+            };
+            if is_obstacle {
+                obstacles.push((origin, fate));
             }
         }
-        unconfirmed
-    }
-
-    /// Returns whether the source's `shard` is removed or silent.
-    fn cannot_answer(&self, shard: ShardId) -> bool {
-        let last_commit = self.aside.last_commits.lock().get(&shard).copied();
-        self.aside.is_removed(shard)
-            || last_commit.is_none_or(|at| self.core.engine.now().since(at) >= FORMER_SHARD_WAIT)
+        obstacles
     }
 
     /// Sets all keys aside, unless those of `origins` are set aside already. If the space for such keys is used up,

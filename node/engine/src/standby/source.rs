@@ -182,7 +182,7 @@ impl<'a> Session<'a> {
         let lacks = |position: &v1::Position| !core.engine.log.has_prefix(read_position(Some(*position)));
         let has_diverged = request.positions_to_check.iter().any(lacks);
         let has_lost_too_much =
-            request.has_found_loss || has_diverged && request.loss_bounds.iter().any(lacks);
+            request.suspects_loss || has_diverged && request.loss_bounds.iter().any(lacks);
         if has_lost_too_much && counts_losses(core) {
             // Count no loss if this node has just lost its role.
             admit(core, request)?;

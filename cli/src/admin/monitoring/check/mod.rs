@@ -115,7 +115,14 @@ fn print(report: &CheckReport) {
 /// Returns a finding if any slots are open. Open slots are still served, so `status` does not report them.
 /// `check` does, because multi-key commands can fail in them and they cannot be migrated.
 fn open_slots(view: &View) -> Option<Finding> {
-    let open = SlotRange::of(&view.topology.open.keys().map(|(slot, _)| *slot).collect());
+    // The health findings name the slots that are being emptied.
+    let slots = view
+        .topology
+        .open
+        .keys()
+        .map(|(slot, _)| *slot)
+        .filter(|slot| !view.topology.is_being_emptied(*slot));
+    let open = SlotRange::of(&slots.collect());
     let list: Vec<String> = open.iter().map(ToString::to_string).collect();
     let what = format!("commands with several keys can fail, because slots are open: {}", list.join(" "));
     let found = Finding::new(Kind::OpenSlots, Subject::Cluster, what)

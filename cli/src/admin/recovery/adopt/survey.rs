@@ -9,7 +9,6 @@ use crate::admin::view::{View, address};
 use crate::args::options::AdminOptions;
 use crate::args::recovery::AdoptArgs;
 use crate::output::Ended;
-use capstan_meta::planner::disks::is_declared_lost;
 use capstan_proto::ids::{GroupId, NodeId, Version};
 use capstan_proto::topology::{Addresses, NodeRow, Topology};
 use capstan_proto::witness::WitnessSet;
@@ -118,7 +117,7 @@ impl Survey {
 
     /// Returns the nodes that have not responded and may hold data.
     pub(super) fn missing_members(&self) -> impl Iterator<Item = &NodeRow> {
-        self.absent().filter(|row| row.shard.is_some() && !is_declared_lost(&self.newest.topology, row))
+        self.absent().filter(|row| row.shard.is_some() && !self.newest.topology.is_declared_lost(row))
     }
 
     /// Returns the nodes that have not responded, if they could keep a shard serving on promises without any
@@ -129,7 +128,7 @@ impl Survey {
         // A node that was declared lost while it was only cut off can still give promises.
         let is_witness =
             |row: &NodeRow| sets().any(|(_, set)| set.listed().iter().any(|it| it.node == row.id));
-        let is_member = |row: &NodeRow| row.shard.is_some() && !is_declared_lost(topology, row);
+        let is_member = |row: &NodeRow| row.shard.is_some() && !topology.is_declared_lost(row);
         let counts = |row: &&NodeRow| !row.dead || is_member(row) || is_witness(row);
         let left_out = Vec::from_iter(self.absent().filter(counts).map(|row| row.id));
         let is_alone = |(primary, set): (NodeId, &WitnessSet)| {

@@ -31,7 +31,8 @@ pub(super) type KeyCounts = BTreeMap<Slot, BTreeMap<ShardId, u64>>;
 
 /// The kinds of health findings that the repair plan deals with itself. Other findings are listed as "not
 /// repaired".
-const HANDLED_KINDS: [Kind; 3] = [Kind::ClusterDown, Kind::OwnerlessSlots, Kind::ReplicasLost];
+const HANDLED_KINDS: [Kind; 4] =
+    [Kind::ClusterDown, Kind::OpenSlots, Kind::OwnerlessSlots, Kind::ReplicasLost];
 const START_NODE_ADVICE: &str = "start another node, and run `capstan repair` again";
 
 pub(crate) async fn run(args: RepairArgs) -> Result<Ended, Ended> {

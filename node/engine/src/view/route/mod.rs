@@ -111,7 +111,8 @@ fn elsewhere(
     let reads_here = intent == Intent::Read
         && preference == ReadPreference::ReadReplicas
         && view.has_complete_copy()
-        && !view.topology().open.contains_key(&(slot, shard.id));
+        && !view.topology().open.contains_key(&(slot, shard.id))
+        && !view.topology().is_being_emptied(slot);
     match access {
         Access::Replica if reads_here && shard.replicas.contains(&view.me()) => Ok(()),
         // The cluster state names an earlier incarnation of this node as the primary. There is no other node

@@ -183,7 +183,8 @@ pub(super) fn take(given: &ChangeRequest<'_>, taken: &ChangeRequest<'_>) -> Opti
         return None;
     }
     let view = taken.view;
-    let reopening = slots.first().filter(|_| slots.len() == 1).and_then(|slot| reopen(taken, *slot));
+    let restoring =
+        slots.first().filter(|_| slots.len() == 1).and_then(|slot| restore_emptying_mark(taken, *slot));
     let mut by_holder: BTreeMap<SlotOwner, BTreeSet<Slot>> = BTreeMap::new();
     for slot in slots {
         by_holder.entry(slot_owner(view, slot)).or_default().insert(slot);
@@ -196,20 +197,23 @@ pub(super) fn take(given: &ChangeRequest<'_>, taken: &ChangeRequest<'_>) -> Opti
         }
         (SlotOwner::Elsewhere(_), None) | (SlotOwner::Unassigned, _) => Some(add_slots_command(taken, slots)),
     });
-    let verbs: Vec<MetaRequest> = reopening.into_iter().chain(verbs).collect();
+    let verbs: Vec<MetaRequest> = restoring.into_iter().chain(verbs).collect();
     Some(if verbs.is_empty() { ChangeAction::Done(Done::Applied) } else { ChangeAction::Propose(verbs) })
 }
 
-/// Returns the request that marks `slot` as importing again, if the tool that claims it here has just removed its last
-/// mark. The mark tells the meta group that the new owner has to wait for the former owner's keys.
-fn reopen(request: &ChangeRequest<'_>, slot: Slot) -> Option<MetaRequest> {
-    let (view, topology) = (request.view, request.view.topology());
+/// Returns the request that marks this shard as emptying `slot` again, if the tool that claims the slot has just removed
+/// that mark. The owner then goes on waiting if the claim fails, and this shard waits for the owner's keys otherwise.
+fn restore_emptying_mark(request: &ChangeRequest<'_>, slot: Slot) -> Option<MetaRequest> {
+    let view = request.view;
     let owner = view.owner(slot).filter(|owner| owner.primary != view.me())?;
-    let has_lost_marks =
-        request.core.engine.gatherings.was_open(slot) && topology.marks_of(slot).next().is_none();
     let importing_from = Some(Bytes::copy_from_slice(&owner.primary.0));
-    let opened = v1::OpenedSlot { slot: slot.number().into(), migrating_to: None, importing_from };
-    (has_lost_marks && request.core.key_moves.is_in_force(topology))
+    let opened =
+        v1::OpenedSlot { slot: slot.number().into(), migrating_to: None, importing_from, is_emptying: true };
+    request
+        .core
+        .engine
+        .gatherings
+        .has_tool_seen_emptying(slot)
         .then(|| request.for_this_node(Ask::Open(opened)))
 }
 
@@ -227,7 +231,7 @@ pub(super) fn set(request: &ChangeRequest<'_>) -> Result<ChangeAction, Error> {
     let open = |migrating_to: Option<NodeId>, importing_from: Option<NodeId>| {
         let [migrating_to, importing_from] =
             [migrating_to, importing_from].map(|node| node.map(|node| Bytes::copy_from_slice(&node.0)));
-        let opened = v1::OpenedSlot { slot: number, migrating_to, importing_from };
+        let opened = v1::OpenedSlot { slot: number, migrating_to, importing_from, is_emptying: false };
         ChangeAction::Propose(vec![request.for_this_node(Ask::Open(opened))])
     };
     if closes_slot_with_keys_in_transit(request.core, view, args) {
@@ -247,7 +251,7 @@ pub(super) fn set(request: &ChangeRequest<'_>) -> Result<ChangeAction, Error> {
             Ok(open(None, Some(primary(request, "I don't know about node")?.0)))
         }
         4 if args.is(3, "STABLE") => {
-            let awaits_keys = is_mine && view.topology().marks_of(slot).any(|(_, mark)| is_emptying(&mark));
+            let awaits_keys = is_mine && view.topology().is_being_emptied(slot);
             Ok(if mark.is_some() || awaits_keys {
                 open(None, None)
             } else {
@@ -257,7 +261,8 @@ pub(super) fn set(request: &ChangeRequest<'_>) -> Result<ChangeAction, Error> {
         5 if args.is(3, "NODE") => {
             let (node, shard) = primary(request, "Unknown node")?;
             // `redis-cli --cluster fix` names the owner before it fetches this shard's keys, so their mark must stay.
-            let keeps_mark = mark.is_some_and(is_emptying) && request.core.engine.pauses.gathers(slot);
+            let keeps_mark =
+                mark.is_some_and(|mark| mark.is_emptying()) && request.core.engine.gatherings.has_tool(slot);
             if (mark.is_none() || keeps_mark) && shard.is_some() && view.topology().owner(slot) == shard {
                 return Ok(ChangeAction::Done(Done::Applied));
             }
@@ -269,10 +274,6 @@ pub(super) fn set(request: &ChangeRequest<'_>) -> Result<ChangeAction, Error> {
             Err(Error::err(text))
         }
     }
-}
-
-const fn is_emptying(mark: &Mark) -> bool {
-    matches!(mark, Mark::Emptying { .. })
 }
 
 /// Returns whether `args` is a SETSLOT that would end a migration from this node while some keys may have two copies.
@@ -301,8 +302,8 @@ pub(super) fn gathered(view: &View, args: Args<'_>) -> Option<Slot> {
     let gives_up = args.len() == 3 && args.is(1, "DELSLOTS");
     let here = view.topology().led_by(view.me()).filter(|_| closes || gives_up)?.id;
     let slot = read(args.at(2)).ok()?;
-    let is_half_moved = |(shard, mark)| shard != here || is_emptying(&mark);
-    (gives_up || view.topology().marks_of(slot).any(is_half_moved)).then_some(slot)
+    let may_follow_a_move = |(shard, mark): (ShardId, Mark)| shard != here || mark.is_emptying();
+    (gives_up || view.topology().marks_of(slot).any(may_follow_a_move)).then_some(slot)
 }
 
 /// Returns the id and the shard of the node named in the last argument of SETSLOT. Fails if the node is a

@@ -130,6 +130,7 @@ fn is_still_ours(core: &NodeCore, lane: &LaneGuard<'_>, slot: Slot, has_slot: bo
             let mut moving = topology.migrations.values().flat_map(|migration| &migration.slots);
             !moving.any(|range| range.has(slot))
                 && !topology.open.contains_key(&(slot, shard.id))
+                && !topology.is_being_emptied(slot)
                 && !table.version.is_released_by(topology.slot_versions.of(shard.id).of(slot))
         }
         _ => false,
