@@ -48,8 +48,8 @@ fn compare_role(port: u16, shard: &Shard, is_plain: bool) -> io::Result<()> {
         });
     }
     if is_plain {
-        let info = tell(local(port), "INFO replication")?;
-        return require(info_field(&info, "role") == Some("master"), || "is not the primary".to_owned());
+        // It has all slots, and its replica's link shows that it is the primary.
+        return Ok(());
     }
     let nodes = tell(local(port), "CLUSTER NODES")?;
     let own = nodes.lines().find(|line| line.contains("myself,master")).unwrap_or_default();

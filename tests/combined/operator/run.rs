@@ -9,8 +9,9 @@ use crate::documents::Format;
 use crate::searches;
 use crate::site::send;
 use crate::steps::StopOnDrop;
-use capstan_tests::talk::{Talk, ask, key_in};
-use capstan_tests::wire::info_field;
+use capstan_tests::ports::local;
+use capstan_tests::talk::{Talk, key_in};
+use capstan_tests::wire::{info_field, tell};
 use rand::rngs::SmallRng;
 use rand::seq::SliceRandom;
 use rand::{Rng, SeedableRng};
@@ -26,7 +27,7 @@ const FILLED_PERCENT: usize = 88;
 
 /// Returns the memory of the node at `port` that counts towards `maxmemory`.
 fn used_bytes(port: u16) -> usize {
-    let info = ask(port, "INFO memory");
+    let info = tell(local(port), "INFO memory").expect("the node answers");
     let bytes = |field| info_field(&info, field).and_then(|text| text.parse::<usize>().ok()).expect(field);
     bytes("used_memory") - bytes("mem_not_counted_for_evict")
 }

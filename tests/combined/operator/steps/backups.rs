@@ -81,8 +81,8 @@ pub(super) fn interrupted_restore(run: &mut Run) {
     let backup = Backup::create(run);
     run.churn();
     run.await_replicas();
-    let shards = run.draw_shards();
-    let key_counts = || shards.each_ref().map(|shard| ask(shard.primary, "DBSIZE"));
+    let shards = run.cluster.shards();
+    let key_counts = || Vec::from_iter(shards.iter().map(|shard| ask(shard.primary, "DBSIZE")));
     let (counts_before, strikes_early) = (key_counts(), run.random.gen_bool(0.3));
     let outcome = Fault::draw(run, &shards).interrupt_without_clients(
         &mut run.cluster,

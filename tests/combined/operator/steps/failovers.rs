@@ -13,7 +13,7 @@ use rustix::process::Signal;
 /// Fails over with the subcommand, or with CLUSTER FAILOVER.
 pub(super) fn planned(run: &mut Run) {
     let shard = run.draw_shard();
-    if run.random.gen_bool(0.5) {
+    if run.cluster.setup.is_plain || run.random.gen_bool(0.5) {
         let line = format!("failover {} --to {}", shard.number, local(shard.replica()));
         run.under_writes(|cluster| cluster.insist(&line));
         assert_eq!(run.cluster.shard(shard.number).primary, shard.replica());

@@ -64,33 +64,27 @@ const ANY_PAIR_STEPS: &[Step] = steps![
     failovers::planned,
     failovers::interrupted,
     restarts::from_final_dumps,
-    backups::interrupted_restore,
 ];
 
-/// The steps for a pair that has WALs.
-const WAL_PAIR_STEPS: &[Step] =
-    steps![failovers::forced_with_loss, restarts::all_killed, rollbacks::whole_cluster,];
-
-/// The steps for a pair of sharded clusters that have room for more slots.
-const SHARDED_PAIR_STEPS: &[Step] = steps![
-    pairs::standby_fails_during_a_move,
-    open_slots::abandoned_move,
-    open_slots::reshard,
-    scaling::interrupted_move,
-    scaling::add_and_remove_shard,
-];
-
-/// The steps for such a pair if it also has WALs.
-const SHARDED_WAL_PAIR_STEPS: &[Step] = steps![pairs::source_scales_in_unseen,];
-
-/// Returns the steps that a pair with `setup` can take.
+/// Returns the steps that a pair with `setup` can take. A restore or a move of slots needs room for more keys.
 pub(super) fn pair_steps(setup: Setup) -> Vec<&'static Step> {
-    let moves_slots = !setup.is_plain && !setup.is_nearly_full;
-    let tables = [
+    let (has_room, moves_slots) = (!setup.is_nearly_full, !setup.is_nearly_full && !setup.is_plain);
+    let tables: [(bool, &'static [Step]); 6] = [
         (true, ANY_PAIR_STEPS),
-        (setup.has_wal, WAL_PAIR_STEPS),
-        (moves_slots, SHARDED_PAIR_STEPS),
-        (moves_slots && setup.has_wal, SHARDED_WAL_PAIR_STEPS),
+        (setup.has_wal, steps![failovers::forced_with_loss, restarts::all_killed,]),
+        (has_room, steps![backups::interrupted_restore,]),
+        (has_room && setup.has_wal, steps![rollbacks::whole_cluster,]),
+        (moves_slots && setup.has_wal, steps![pairs::source_scales_in_unseen,]),
+        (
+            moves_slots,
+            steps![
+                pairs::standby_fails_during_a_move,
+                open_slots::abandoned_move,
+                open_slots::reshard,
+                scaling::interrupted_move,
+                scaling::add_and_remove_shard,
+            ],
+        ),
     ];
     tables.into_iter().filter(|(suits, _)| *suits).flat_map(|(_, table)| table).collect()
 }
