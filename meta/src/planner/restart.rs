@@ -7,8 +7,8 @@
 //! have one on disk, [`super::failover`] promotes that member or waits for it. A copy that lacks slots which
 //! migrated to the shard later (rule `target-has-all-data`) is still preferred to no data.
 //!
-//! A member without a WAL may have loaded a dump. That does not affect which member is promoted, but the
-//! history must not call it empty, so the promotion waits until the member has reported what it has.
+//! A member without a WAL may have loaded a dump. It is preferred to an empty primary, and the history must not
+//! call it empty, so the promotion waits until the member has reported what it has.
 
 use super::candidates::{self, CandidatePosition};
 use super::{Contents, Decision, Promotion, View, disks, heartbeat_age_ms, holder, last_heartbeat};
@@ -27,7 +27,20 @@ pub fn plan(view: &View<'_>, shard: &ShardRow) -> Option<Decision> {
         return None;
     }
     let has = |row: &NodeRow| disks::recovered(view, shard, row);
-    let best = disks::members(view, shard).into_iter().max_by_key(|row| (has(row), row.id == node.id))?;
+    let has_dump = |row: &NodeRow| {
+        let is_available = !row.dead && !candidates::is_unreachable(view, row.id);
+        final_dump(view, shard, row.id).is_some()
+            || is_available
+                && in_sync::may_succeed(view.topology, shard, row.id, view.rules)
+                && has_keys_of_unknown_age(view, row.id, Position::default())
+    };
+    // A primary that is still loading may turn out to have keys.
+    let is_loading =
+        |row: &NodeRow| view.current_heartbeat(row.id).is_some_and(|it| it.contents == Contents::Loading);
+    let rank = |row: &&NodeRow| {
+        (has(row), has_dump(row) || row.id == node.id && is_back && is_loading(row), row.id == node.id)
+    };
+    let best = disks::members(view, shard).into_iter().max_by_key(rank)?;
     let position = has(best).unwrap_or_default();
     let missing = disks::missing(view, shard, CandidatePosition { node: best.id, position });
     let may_succeed = in_sync::may_succeed(view.topology, shard, best.id, view.rules);
@@ -103,7 +116,7 @@ fn has_synced_replica(topology: &Topology, shard: &ShardRow) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::super::scene::{PRIMARY, SHARD, Scene, at, nth_incarnation};
+    use super::super::scene::{PRIMARY, REPLICA, SHARD, Scene, at, nth_incarnation};
     use super::*;
     use capstan_proto::ids::ShardEpoch;
 
@@ -148,6 +161,27 @@ mod tests {
             assert_eq!(promotion.observed.has_keys_of_unknown_age, !is_complete);
             assert_eq!(promotion.why.ends_with(KEYS_OF_UNKNOWN_AGE), !is_complete, "{}", promotion.why);
         }
+    }
+
+    #[test]
+    fn replica_with_a_dump_is_preferred_only_to_a_primary_that_is_known_to_be_empty() {
+        let promoted = |contents| {
+            let mut scene = Scene::new(&[REPLICA]);
+            for node in [PRIMARY, REPLICA] {
+                (scene.node(node).incarnation, scene.node(node).whole) = (nth_incarnation(2), false);
+            }
+            scene.heartbeat(REPLICA).contents = Contents::Keys;
+            scene.heartbeat(PRIMARY).contents = contents;
+            let Some(Decision::Promote(promotion)) = plan(&scene.view(), &scene.topology.shards[&SHARD])
+            else {
+                return None;
+            };
+            Some(promotion.candidate)
+        };
+        assert_eq!(
+            [Contents::Empty, Contents::Keys, Contents::Loading].map(promoted),
+            [Some(REPLICA), Some(PRIMARY), None]
+        );
     }
 
     #[test]

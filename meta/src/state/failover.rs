@@ -85,7 +85,9 @@ pub(super) fn promote(
     ];
     rows.extend(old_primary(state, shard, candidate, promote).map(Row::Node));
     let event = promotion_event(shard, candidate, promote, epoch, proposed_at, state.topology.level);
-    let lost_shard = pairing::loses_shard(shard, candidate, promote).then_some(shard.id);
+    let is_lost = pairing::loses_shard(shard, candidate, promote)
+        || pairing::lacks_bookmarks(&state.topology, shard, candidate);
+    let lost_shard = is_lost.then_some(shard.id);
     let shard_lacking_moved_keys =
         pairing::may_lack_moved_keys(&state.topology, shard, candidate, promote).then_some(shard.id);
     Ok(Change {

@@ -3,10 +3,13 @@
 use super::interruptions::SMALL_BACKLOG;
 use super::pair::{NEW_COPY, Pair, Size};
 use super::{assert_contains, reply, run_all};
+use crate::aside::listed;
 use crate::cluster::ClusterAdmin;
+use crate::holders;
 use crate::talk::{Talk, key_in};
 use crate::wired::Links;
 use capstan_proto::slot::SLOTS;
+use capstan_tests::fleet::node_name;
 use capstan_tests::ports::local;
 use capstan_tests::wait::until;
 use capstan_tests::wire::tell;
@@ -37,6 +40,35 @@ fn former_source_that_restarts_from_its_dump_repeats_no_write() {
     pair.standby.wait_until_ready();
     pair.catch_up();
     assert_eq!(Talk::to(standby).ask("LRANGE jobs 0 -1"), "*3 b c d");
+    assert_eq!(
+        listed(&pair.standby.fleet.path(&node_name(standby)), "name"),
+        [""; 0],
+        "nothing is set aside"
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn standby_that_restarts_from_its_dump_still_stops_if_the_source_has_lost_writes() {
+    let mut pair = followed(Links::Relayed, &["--appendfsync=always"]);
+    let (source, standby) = (pair.source.ports[0], pair.standby.ports[0]);
+    pair.source.run("settings set failover-max-loss 8");
+    let data = pair.source.fleet.path(&node_name(source)).join("data");
+    let earlier_data = data.with_extension("earlier");
+    holders::copy(&data, &earlier_data);
+    run_all(source, ["SET lost value"]);
+    pair.catch_up();
+    pair.cut_until_links_end();
+    run_all(standby, ["CONFIG SET appendonly no", "SAVE"]);
+    pair.standby.fleet.take_node(standby).stop(Signal::TERM);
+    pair.standby.start_node(standby);
+    pair.source.fleet.take_node(source).stop(Signal::INT);
+    std::fs::remove_dir_all(&data).expect("the node has stored data");
+    std::fs::rename(earlier_data, data).expect("the copy exists");
+    pair.source.start_node(source);
+    pair.cuts.mend();
+    pair.standby.wait_for_finding("standby-stopped");
+    assert_eq!(reply(standby, "DBSIZE"), ":1");
 }
 
 #[test]

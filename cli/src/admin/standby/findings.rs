@@ -109,7 +109,7 @@ fn findings(view: &View, report: &Report) -> Vec<Finding> {
         let slots = counted(report.side.uncopied_slots.into(), "slot");
         let what = format!("some keys answer LOADING: the standby has no copy of {slots} yet");
         findings.push(
-            about_cluster(Kind::StandbyCopying, what).advise("wait; `capstan standby` shows the progress"),
+            about_cluster(Kind::StandbyCopying, what).advise("wait; `capstan standby` shows the progress. If there is none, run `capstan check` on the source: an open slot is not copied"),
         );
     } else if report.lag_ms.map_or(is_standby && findings.is_empty(), |lag_ms| lag_ms > LAG_MS_MAX) {
         let what =

@@ -90,8 +90,8 @@ fn check(own: &Pairing, flags: &PromoteArgs) -> Result<(), String> {
     }
     match side::uncopied_slots(own) {
         slots @ 1.. if !flags.allow_missing_slots => Err(format!(
-            "nothing was changed: {slots} of the slots have no copy, and would lack the source's keys. To accept \
-             that, add --allow-missing-slots"
+            "nothing was changed: {slots} of the slots have no copy, and would be empty or have outdated keys. To \
+             accept that, add --allow-missing-slots"
         )),
         _ => Ok(()),
     }

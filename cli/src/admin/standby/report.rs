@@ -203,7 +203,7 @@ impl Report {
             return writes(self.complete_before_ms);
         }
         let slots = output::counted(self.side.uncopied_slots.into(), "slot");
-        let keys = format!("the keys of {slots} without a copy");
+        let keys = format!("the current keys of {slots} without a copy");
         // An unknown time is less than any known one.
         match self.ranges.iter().filter(|range| range.has_copy).map(|range| range.complete_before_ms).min() {
             Some(oldest_ms) => format!("{keys} and, in the other slots, {}", writes(oldest_ms)),
@@ -345,7 +345,7 @@ mod tests {
         assert_eq!(report.lag_ms, None);
         assert_eq!(
             report.loss(),
-            format!("the keys of 1 slot without a copy and, in the other slots, {others}")
+            format!("the current keys of 1 slot without a copy and, in the other slots, {others}")
         );
     }
 

@@ -12,6 +12,7 @@ use crate::state::promotion::{Consent, Promote};
 use crate::state::rejection::Rejection;
 use capstan_proto::epoch_ends::{EpochEnd, Sequel};
 use capstan_proto::event::{Kind, Loss};
+use capstan_proto::holding::DiskLog;
 use capstan_proto::ids::{LeaderId, Position};
 use capstan_proto::level::Level;
 use capstan_proto::migration::MigrationKind;
@@ -82,6 +83,16 @@ pub(in crate::state) fn loses_shard(shard: &ShardRow, candidate: &NodeRow, promo
     let position = kept_position(candidate, promote);
     matches!(promote.consent, Consent::Operator { .. } | Consent::NoCopyLeft)
         && (!candidate.whole && position == Position::default() || shard.floor > Some(position))
+}
+
+/// Returns whether `candidate` is the primary of a standby that has restarted without a WAL. Even a complete dump has no
+/// bookmarks, so its slots count as not copied.
+pub(in crate::state) fn lacks_bookmarks(topology: &Topology, shard: &ShardRow, candidate: &NodeRow) -> bool {
+    topology.level >= Level::ELEVENTH
+        && topology.pairing.as_ref().is_some_and(|pairing| pairing.role == PairRole::Standby)
+        && candidate.id == shard.primary
+        && candidate.incarnation != shard.incarnation
+        && candidate.holding.log == DiskLog::Absent
 }
 
 /// Returns the end of the present epoch of `shard` if `candidate` is promoted.

@@ -22,7 +22,7 @@ mod roles;
 mod switchover;
 
 pub(super) use consequences::{
-    add_consequences, check_own_definitions, epoch_end, loses_shard, may_lack_moved_keys,
+    add_consequences, check_own_definitions, epoch_end, lacks_bookmarks, loses_shard, may_lack_moved_keys,
 };
 
 use super::State;

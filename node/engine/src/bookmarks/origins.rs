@@ -3,20 +3,24 @@
 //! (`standby/replacing.rs`).
 //!
 //! A record is deleted when that shard has confirmed the position and no longer owns the slot, or when the keys are
-//! replaced or set aside. When a slot migrates within the standby, its origin moves with it.
+//! replaced or set aside. When a slot migrates within the standby, its origin moves with it. A dump has the
+//! origins of all its slots.
 //!
 //! The records are stored as bookmarks that cover no slot, because a slot loses its bookmark when it migrates.
 
-use super::coverage::{Coverage, LossBound, Scope};
+use super::coverage::{Coverage, LossBound, Scope, bookmarks_in};
 use crate::engine::Engine;
-use capstan_node_store::Lane;
-use capstan_node_store::bookmarks::BookmarkId;
+use capstan_node_store::bookmarks::{BOOKMARK_LANE, BookmarkId};
 use capstan_node_store::slot_set::SlotSet;
+use capstan_node_store::{Lane, LaneGuard};
 use capstan_proto::ids::{Position, ShardId};
 use capstan_proto::pairing::{LogEnd, PairRole, read_position, read_slots};
 use capstan_proto::rpc::v1;
 use prost::Message;
 use std::collections::BTreeMap;
+
+/// The auxiliary field of a dump that has the origins of its slots.
+pub(crate) const DUMP_FIELD: &str = "capstan-origins";
 
 /// Slots of a standby that may have the writes of the source's `shard` up to `position`, and have no later ones.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -57,14 +61,50 @@ impl SlotOrigin {
 /// Returns the encoded records that a migration of `slots` takes along, which are none unless the cluster is a
 /// standby. The slots must be paused.
 pub(crate) async fn export(engine: &Engine, slots: &SlotSet) -> Vec<Vec<u8>> {
-    let pairing = engine.topology().pairing.clone().filter(|pairing| pairing.role == PairRole::Standby);
-    let Some(scope) = pairing.as_deref().map(Scope::of) else { return Vec::new() };
+    let Some(scope) = standby_scope(engine) else { return Vec::new() };
     Coverage::read(engine, scope, slots).await.origins().map(|origin| origin.encode(scope)).collect()
 }
 
 /// Stores a record from [`export`] in the lane of the bookmarks.
 pub(crate) fn import(engine: &Engine, lane: &mut Lane, encoded: &[u8]) {
     lane.set_bookmark(BookmarkId(engine.env.random.u64()), encoded);
+}
+
+/// Returns the origins of all followed and frozen slots, as the value of a dump's field [`DUMP_FIELD`]. `all` are the
+/// guards of all lanes. Returns `None` unless the cluster is a standby.
+pub(crate) fn for_dump(engine: &Engine, all: &[LaneGuard<'_>]) -> Option<String> {
+    let scope = standby_scope(engine)?;
+    let lane = all.get(BOOKMARK_LANE)?;
+    let mut covered = BTreeMap::<BookmarkId, SlotSet>::new();
+    for lane in all {
+        for (slot, _) in lane.slots() {
+            lane.bookmark_of(slot).into_iter().for_each(|id| covered.entry(id).or_default().add(slot));
+        }
+    }
+    let followed = bookmarks_in(lane, scope).into_iter().filter_map(|(id, bookmark)| {
+        let (shard, position) = bookmark.source?;
+        Some(SlotOrigin { shard, position, loss_bound: bookmark.loss_bound, slots: covered.remove(&id)? })
+    });
+    let records = followed.chain(origins_in(lane, scope).into_iter().map(|(_, record)| record));
+    let hexadecimal =
+        |record: SlotOrigin| String::from_iter(record.encode(scope).iter().map(|byte| format!("{byte:02x}")));
+    Some(Vec::from_iter(records.map(hexadecimal)).join(" "))
+}
+
+/// Stores the origins that [`for_dump`] has written, so that the slots of a loaded dump are frozen. Blocking.
+pub(crate) fn load_from_dump(engine: &Engine, field: &[u8]) {
+    let Some(scope) = standby_scope(engine) else { return };
+    let byte = |digits: &[u8]| u8::from_str_radix(std::str::from_utf8(digits).ok()?, 16).ok();
+    let words = field.split(|character| *character == b' ');
+    let records = words.filter_map(|word| {
+        SlotOrigin::decode(&word.chunks(2).map(byte).collect::<Option<Vec<u8>>>()?, scope)
+    });
+    let mut lane = engine.lanes.lock(BOOKMARK_LANE);
+    records.for_each(|record| record.store(&mut lane, BookmarkId(engine.env.random.u64()), scope));
+}
+
+fn standby_scope(engine: &Engine) -> Option<Scope> {
+    engine.topology().pairing.as_deref().filter(|pairing| pairing.role == PairRole::Standby).map(Scope::of)
 }
 
 /// Returns the records of `scope` in the lane of the bookmarks.
@@ -112,12 +152,11 @@ pub(crate) fn remove_slots(lane: &mut Lane, scope: Scope, removed: impl Fn(&Slot
 
 #[cfg(test)]
 mod tests {
-    use super::super::coverage::{Bookmark, bookmarks_in};
+    use super::super::coverage::Bookmark;
     use super::*;
     use crate::replication::wire::Message;
     use crate::replication::wire::migration::MigrationMessage;
     use capstan_node_store::Lanes;
-    use capstan_node_store::bookmarks::BOOKMARK_LANE;
     use capstan_proto::pairing::PairGeneration;
     use capstan_proto::slot::Slot;
 

@@ -7,6 +7,7 @@
 
 use super::completeness::{self, CopyError, Purpose};
 use super::{Persistence, stamp, versions};
+use crate::bookmarks::origins;
 use crate::engine::offload::Offload;
 use crate::{CAPSTAN_VERSION, REDIS_VERSION};
 use capstan_node_resp::key::Key;
@@ -115,6 +116,8 @@ impl Dump {
         });
         let mut facts = Vec::from_iter((!ends.is_empty()).then_some((LOG_FIELD, &*ends)));
         facts.push((versions::FIELD, &field));
+        let origins = origins::for_dump(engine, &all);
+        facts.extend(origins.as_deref().map(|origins| (origins::DUMP_FIELD, origins)));
         let dump = Self::with_facts(engine.wall_time(), Format::REDIS, &facts);
         let dump = dump.with_keys(core, &mut all, purpose)?;
         let libraries = Arc::clone(&engine.libraries.load());

@@ -104,14 +104,6 @@ fn led_shard(core: &Persistence) -> Option<(ShardId, ShardEpoch)> {
     core.engine.topology().led_by(*core.engine.id()?).map(|shard| (shard.id, shard.epoch))
 }
 
-/// Like [`led_shard`], if imported data may pass for the end of that epoch. In a standby it must not, because it has no
-/// bookmarks. The shard's slots then count as not copied.
-fn continuable_epoch(core: &Persistence) -> Option<(ShardId, ShardEpoch)> {
-    let is_standby =
-        core.engine.topology().pairing.as_ref().is_some_and(|pairing| pairing.role == PairRole::Standby);
-    led_shard(core).filter(|_| core.engine.mode == Mode::Cluster && !is_standby)
-}
-
 /// Returns the shard and log position after which imported data (a dump or Redis files) can be placed, as the
 /// last write of the epoch in which this node was the primary.
 ///
@@ -123,7 +115,10 @@ fn import_follows(
     outcome: &ImportOutcome,
     log: Option<&Recovered>,
 ) -> Option<Origin> {
-    let (shard, epoch) = continuable_epoch(core)?;
+    // Imported data has no bookmarks, so it must not pass for the WAL of a standby.
+    let is_standby =
+        core.engine.topology().pairing.as_ref().is_some_and(|pairing| pairing.role == PairRole::Standby);
+    let (shard, epoch) = led_shard(core).filter(|_| core.engine.mode == Mode::Cluster && !is_standby)?;
     let origin = match (&outcome.stamp, log) {
         (Some(stamp), Some(_)) => stamp.origin().filter(|_| stamp.has("last")),
         (Some(_), None) => None,
@@ -145,9 +140,9 @@ fn remember_origin(core: &Persistence, outcome: &ImportOutcome) {
 /// at shutdown. That dump has every write that the replicas have, so they need not set their keys aside.
 fn continue_epoch(core: &Persistence, outcome: &ImportOutcome) {
     let last = outcome.stamp.as_ref().filter(|stamp| stamp.has("last")).and_then(Stamp::origin);
-    let Some((shard, mut position)) =
-        last.filter(|(shard, at)| continuable_epoch(core) == Some((*shard, at.epoch)))
-    else {
+    let Some((shard, mut position)) = last.filter(|(shard, at)| {
+        core.engine.mode == Mode::Cluster && led_shard(core) == Some((*shard, at.epoch))
+    }) else {
         return remember_origin(core, outcome);
     };
     position.batch.0 = position.batch.0.saturating_add(IMPORT_BATCHES);

@@ -182,9 +182,11 @@ impl Follower {
             self.add_bookmarks(handover.standby_ends.iter().map(group).collect()).await?;
         }
         let coverage = self.coverage().await;
-        // An uncopied slot without a bookmark has keys only on a former source that rejoins, or after a rollback of
-        // the source.
-        if self.has_keys_in(&coverage.uncovered.intersection(&uncopied)).await {
+        // An uncopied slot has keys without a bookmark or an origin on a former source that rejoins, after a rollback of
+        // the source, and from an older dump. No link can tell whether the source has those keys.
+        let mut untraceable = coverage.uncovered.intersection(&uncopied);
+        coverage.origins().for_each(|origin| untraceable.remove_all(&origin.slots));
+        if self.has_keys_in(&untraceable).await {
             self.set_keys_aside(None).await?;
         }
         // The bookmark of an uncopied slot cannot be trusted: it may date from before a detach, or from before the

@@ -124,7 +124,14 @@ fn open_slots(view: &View) -> Option<Finding> {
         .filter(|slot| !view.topology.is_being_emptied(*slot));
     let open = SlotRange::of(&slots.collect());
     let list: Vec<String> = open.iter().map(ToString::to_string).collect();
-    let what = format!("commands with several keys can fail, because slots are open: {}", list.join(" "));
+    let topology = &view.topology;
+    let is_redirected =
+        |slot| topology.owner(slot).is_some_and(|owner| topology.open.contains_key(&(slot, owner)));
+    let effect = match open.iter().flat_map(SlotRange::slots).all(is_redirected) {
+        true => "commands with several keys can fail",
+        false => "clients may not find some keys",
+    };
+    let what = format!("{effect}, because slots are open: {}", list.join(" "));
     let found = Finding::new(Kind::OpenSlots, Subject::Cluster, what)
         .advise("run `capstan repair`, unless a tool is still moving them");
     (!open.is_empty()).then_some(found)

@@ -11,12 +11,13 @@ pub mod sources;
 
 use super::stamp::{Age, Stamp};
 use super::{Persistence, dump, saving};
+use crate::bookmarks::origins;
 use crate::config::Mode;
 use crate::log::wal::error::DiskError;
 use crate::persistence;
 use capstan_node_store::NodeWide;
 use reading::Unreadable;
-use sources::{Source, aux_field, error_in};
+use sources::{Source, aux_field, error_in, long_aux_field};
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -156,6 +157,11 @@ pub(crate) fn read(
     }
     let has_log = chosen.is_some() && matches!(age, Some(Age::Newer | Age::Same));
     core.ignores_log.store(core.would_replace_unread() && !has_log, Relaxed);
+    if let Some(field) =
+        ours.filter(|_| chosen == ours).and_then(|dump| long_aux_field(dump.path(), origins::DUMP_FIELD))
+    {
+        origins::load_from_dump(&core.engine, &field);
+    }
     Ok(ImportOutcome { was_read: chosen.is_some(), stamp: stamp.filter(|_| chosen == ours), renames: aside })
 }
 

@@ -18,8 +18,8 @@ const APPEND_ONLY_NAMES: [&str; 2] = ["appendonlydir", "appendonly.aof"];
 const MAGICS: [&[u8]; 2] = [b"REDIS0", b"VALKEY0"];
 /// Number of leading bytes of a dump that are searched for auxiliary fields.
 const AUX_FIELDS_BYTES: u64 = 512;
-/// Number of leading bytes of a dump that are searched for its last auxiliary field, the slots' version
-/// numbers, which can take about 35 bytes per slot.
+/// Number of leading bytes of a dump that are searched for its last auxiliary fields: the slots' version
+/// numbers, which can take about 35 bytes per slot, and their origins.
 const LONG_AUX_FIELDS_BYTES: u64 = 1 << 20;
 /// Maximum bytes read from the manifest of a Redis append-only directory, which normally has a few lines.
 const MANIFEST_BYTES_MAX: u64 = 1 << 20;
