@@ -11,6 +11,7 @@
 mod addresses;
 mod coverage;
 mod location;
+mod open_slots;
 mod owners;
 pub(crate) mod pairing;
 mod place;
@@ -321,18 +322,6 @@ impl Default for Topology {
 }
 
 impl Topology {
-    /// Returns the shards at which `slot` is open, with their marks.
-    pub fn marks_of(&self, slot: Slot) -> impl Iterator<Item = (ShardId, Mark)> {
-        let marks = self.open.range((slot, ShardId([0; 20]))..=(slot, ShardId([u8::MAX; 20])));
-        marks.map(|((_, shard), mark)| (*shard, *mark))
-    }
-
-    /// Returns whether the owner of `slot` may have to wait for the keys of another shard.
-    #[must_use]
-    pub fn is_being_emptied(&self, slot: Slot) -> bool {
-        self.marks_of(slot).any(|(_, mark)| mark.is_emptying())
-    }
-
     /// Returns whether an operator has declared the node lost. Below feature level 5, this cannot be
     /// distinguished from a drained node that has exited.
     #[must_use]
@@ -340,15 +329,6 @@ impl Topology {
         row.dead
             && self.drained.contains(&row.id)
             && (self.level < Level::FIFTH || row.place.folder == DIR_LOST)
-    }
-
-    /// Returns whether the primary of `shard` has failed, or the shard does not exist.
-    #[must_use]
-    pub fn has_failed_primary(&self, shard: ShardId) -> bool {
-        self.shards
-            .get(&shard)
-            .and_then(|shard| self.nodes.get(&shard.primary))
-            .is_none_or(NodeRow::is_failed)
     }
 
     /// Applies a row.

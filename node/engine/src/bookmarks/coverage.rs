@@ -2,7 +2,7 @@
 
 use super::origins::{self, SlotOrigin};
 use crate::engine::Engine;
-use crate::replication::snapshot::with_lane;
+use crate::engine::lane_lock::with_lane;
 use capstan_node_store::Lane;
 use capstan_node_store::bookmarks::{BOOKMARK_LANE, BookmarkId};
 use capstan_node_store::slot_set::SlotSet;

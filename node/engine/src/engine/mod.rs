@@ -9,6 +9,7 @@ pub mod awake;
 pub mod flush;
 pub mod gathering;
 pub mod group_binding;
+pub mod lane_lock;
 pub mod memory;
 pub mod offload;
 pub mod outbox;

@@ -2,11 +2,13 @@
 //! under one hold of its lane lock (rule `marker-begins-copy`). The copy is paced to leave CPU time for
 //! clients.
 
+pub use crate::engine::lane_lock::with_lane;
+pub(crate) use crate::engine::lane_lock::write_in_lane;
 use crate::engine::offload::Offload;
 use crate::engine::{Engine, flush};
+use capstan_node_store::Lane;
 use capstan_node_store::slot_set::SlotSet;
 use capstan_node_store::slot_stream::{self, Budget, SlotPiece, StreamCursor};
-use capstan_node_store::{Lane, Lanes, Written};
 use capstan_proto::env::BootInstant;
 use capstan_proto::level::Level;
 use capstan_proto::rules::Rule;
@@ -149,26 +151,6 @@ impl<'a> PieceTaker<'a> {
             tokio::time::sleep((2 * worked).min(REST_MAX)).await;
         }
         *stretch = WorkStretch::begin(self.core);
-    }
-}
-
-/// Runs `act` under the lock of lane `number`, after waiting for any long command that holds it.
-pub async fn with_lane<T>(lanes: &Lanes, number: usize, act: impl FnOnce(&mut Lane) -> T) -> T {
-    write_in_lane(lanes, number, act).await.0
-}
-
-/// Like [`with_lane`], but also returns what `act` has written.
-pub(crate) async fn write_in_lane<T>(
-    lanes: &Lanes,
-    number: usize,
-    act: impl FnOnce(&mut Lane) -> T,
-) -> (T, Written) {
-    loop {
-        let busy = match lanes.enter(number) {
-            Ok(mut lane) => return (act(&mut lane), lane.release()),
-            Err(busy) => busy,
-        };
-        lanes.turn(busy).await;
     }
 }
 

@@ -1,5 +1,7 @@
 //! Tests that each key of an open slot keeps its last write when MIGRATE or a primary fails (rule `one-copy-counts`).
 
+mod emptying;
+
 use crate::cluster::{Cluster, ClusterAdmin, Shard, now, pass_time, pause, signal};
 use crate::talk::{Talk, ask, key_in};
 use capstan_tests::dev::Shape;
@@ -394,76 +396,6 @@ fn hash_moves_although_a_field_expires_meanwhile() {
     slot.cluster.wait("the field has expired", || ask(from, &format!("HGETALL {hash}")) == "*2 b 2");
     signal(replica, Signal::CONT);
     assert_eq!([tool.hear(), slot.run(&format!("HGETALL {hash}"))], ["+OK", "*2 b 2"]);
-}
-
-#[test]
-#[ignore = "slow"]
-fn slot_that_is_closed_only_at_its_owner_waits_for_the_moved_keys_after_a_failover() {
-    let slot = OpenSlot::in_cluster(Cluster::start(SHAPE));
-    slot.move_key(&slot.keys[1]);
-    close_slot(slot.source.primary);
-    assert!(!slot.cluster.succeeds(&["status", "--check"]));
-    let mut reader = Talk::to(slot.source.replicas[0]);
-    assert_eq!(reader.ask("READONLY"), "+OK");
-    // No reply shows when the replica has the state without the MIGRATING mark.
-    pass_time(now(), 300);
-    assert!(reader.ask(&format!("GET {}", slot.keys[1])).starts_with("-MOVED"));
-    slot.cluster.done(&["failover", "1"]);
-    slot.assert_deletion_waits_for_a_repair(slot.cluster.wait_for_another_primary(&slot.source).primary);
-}
-
-#[test]
-#[ignore = "slow"]
-fn new_primary_waits_for_the_keys_after_a_claim_whose_tool_has_gone() {
-    for is_closed_at_source in [false, true] {
-        let slot = OpenSlot::in_cluster(Cluster::start(SHAPE));
-        slot.move_key(&slot.keys[0]);
-        if is_closed_at_source {
-            close_slot(slot.source.primary);
-        }
-        slot.begin_fix(slot.target.primary);
-        let owner = slot.cluster.shard(2);
-        slot.cluster.done(&["failover", "2"]);
-        slot.assert_deletion_waits_for_a_repair(slot.cluster.wait_for_another_primary(&owner).primary);
-    }
-}
-
-#[test]
-#[ignore = "slow"]
-fn move_that_was_closed_at_its_source_can_be_resumed() {
-    let slot = OpenSlot::in_cluster(Cluster::start(SHAPE));
-    let (from, to) = (slot.source.primary, slot.target.primary);
-    slot.move_key(&slot.keys[0]);
-    slot.move_key(&slot.keys[1]);
-    close_slot(from);
-    // An interrupted `redis-cli --cluster fix` has left two copies.
-    assert_eq!(ask(to, &format!("MIGRATE 127.0.0.1 {from} {} 0 15000 COPY", slot.keys[1])), "+OK");
-    slot.cluster.done(&["failover", "2"]);
-    let to = slot.cluster.wait_for_another_primary(&slot.target).primary;
-    assert_eq!([set_slot(to, "IMPORTING", from), set_slot(from, "MIGRATING", to)], ["+OK"; 2]);
-    slot.write();
-    slot.assert_writes_survive_a_repair();
-}
-
-#[test]
-#[ignore = "slow"]
-fn owner_waits_for_a_shard_that_is_down_until_the_operator_closes_the_slot_again() {
-    let slot = OpenSlot::in_cluster(Cluster::start(SHAPE));
-    let from = slot.source.primary;
-    slot.cluster.done(&["settings", "set", "cluster-require-full-coverage", "no"]);
-    slot.move_key(&slot.keys[1]);
-    close_slot(from);
-    let workers = [slot.target.replicas[0], slot.target.primary].map(|port| slot.cluster.worker(port));
-    workers.into_iter().for_each(pause);
-    slot.cluster.wait("the target counts as failed", || ask(from, "CLUSTER NODES").contains("master,fail"));
-    let is_held =
-        || ask(from, &format!("EVAL return(redis.call('set','{}','old')) 0", slot.keys[0])).starts_with('-');
-    assert!(is_held());
-    slot.cluster.wait("the slot is served", || {
-        close_slot(from);
-        !is_held()
-    });
-    workers.into_iter().for_each(|worker| signal(worker, Signal::CONT));
 }
 
 #[test]
