@@ -123,7 +123,7 @@ impl Run {
         let [from, to] = [source, target]
             .map(|node| self.state(|state| Bytes::from(at(state, node).expect("a node").id.0.to_vec())));
         let open = |migrating_to, importing_from| {
-            Ask::Open(v1::OpenedSlot { slot: 0, migrating_to, importing_from, is_emptying: false })
+            Ask::Open(v1::OpenedSlot { slot: 0, migrating_to, importing_from })
         };
         let commands = [
             (to.clone(), open(None, Some(from.clone()))),

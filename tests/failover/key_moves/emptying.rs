@@ -1,6 +1,6 @@
 //! The owner of a half-moved slot stops redirecting, and waits for the keys of the other shard.
 
-use super::{OpenSlot, SHAPE, close_slot, set_slot};
+use super::{OpenSlot, SHAPE, SLOT, close_slot, set_slot};
 use crate::cluster::{Cluster, ClusterAdmin, now, pass_time, pause, signal};
 use crate::talk::{Talk, ask};
 use rustix::process::Signal;
@@ -56,21 +56,66 @@ fn move_that_was_closed_at_its_source_can_be_resumed() {
 
 #[test]
 #[ignore = "slow"]
-fn owner_waits_for_a_shard_that_is_down_until_the_operator_closes_the_slot_again() {
+fn owner_waits_for_a_shard_that_is_down() {
+    let slot = OpenSlot::in_cluster(Cluster::start(SHAPE));
+    let from = slot.source.primary;
+    slot.cluster.done(&["settings", "set", "cluster-require-full-coverage", "no"]);
+    slot.move_key(&slot.keys[1]);
+    let workers = [slot.target.replicas[0], slot.target.primary].map(|port| slot.cluster.worker(port));
+    workers.into_iter().for_each(pause);
+    slot.cluster.wait("the target counts as failed", || ask(from, "CLUSTER NODES").contains("master,fail"));
+    close_slot(from);
+    let write = format!("EVAL return(redis.call('set','{}','new')) 0", slot.keys[0]);
+    assert!(ask(from, &write).starts_with('-'));
+    workers.into_iter().for_each(|worker| signal(worker, Signal::CONT));
+    slot.assert_deletion_waits_for_a_repair(from);
+}
+
+#[test]
+#[ignore = "slow"]
+fn owner_stops_waiting_for_a_shard_that_is_declared_lost() {
     let slot = OpenSlot::in_cluster(Cluster::start(SHAPE));
     let from = slot.source.primary;
     slot.cluster.done(&["settings", "set", "cluster-require-full-coverage", "no"]);
     slot.move_key(&slot.keys[1]);
     close_slot(from);
-    let workers = [slot.target.replicas[0], slot.target.primary].map(|port| slot.cluster.worker(port));
-    workers.into_iter().for_each(pause);
-    slot.cluster.wait("the target counts as failed", || ask(from, "CLUSTER NODES").contains("master,fail"));
-    let is_held =
-        || ask(from, &format!("EVAL return(redis.call('set','{}','old')) 0", slot.keys[0])).starts_with('-');
-    assert!(is_held());
-    slot.cluster.wait("the slot is served", || {
+    let ports = [slot.target.replicas[0], slot.target.primary];
+    ports.into_iter().for_each(|port| pause(slot.cluster.worker(port)));
+    for address in ports.map(|port| format!("127.0.0.1:{port}")) {
+        slot.cluster
+            .wait("the node is declared lost", || slot.cluster.succeeds(&["lost", &address, "--yes"]));
+    }
+    assert_eq!(ask(from, &format!("EXISTS {}", slot.keys[1])), ":0");
+}
+
+#[test]
+#[ignore = "slow"]
+fn slot_stays_open_at_a_target_that_has_keys_of_it() {
+    for is_target_first in [false, true] {
+        let slot = OpenSlot::in_cluster(Cluster::start(SHAPE));
+        let (from, to) = (slot.source.primary, slot.target.primary);
+        slot.move_key(&slot.keys[1]);
+        if is_target_first {
+            close_slot(to);
+            assert_eq!(slot.run(&format!("GET {}", slot.keys[1])), "old");
+        }
         close_slot(from);
-        !is_held()
-    });
-    workers.into_iter().for_each(|worker| signal(worker, Signal::CONT));
+        close_slot(to);
+        assert_eq!(set_slot(to, "NODE", from), "+OK");
+        assert!(ask(to, "CLUSTER NODES").contains(&format!("[{SLOT}-<-")), "the slot was closed");
+        slot.assert_deletion_waits_for_a_repair(from);
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn slot_closes_once_the_operator_has_deleted_the_moved_keys() {
+    let slot = OpenSlot::in_cluster(Cluster::start(SHAPE));
+    let (from, to) = (slot.source.primary, slot.target.primary);
+    slot.move_key(&slot.keys[1]);
+    close_slot(from);
+    assert_eq!(ask(to, &format!("CLUSTER FLUSHSLOT {SLOT}")), "+OK");
+    close_slot(to);
+    assert!(!ask(to, "CLUSTER NODES").contains(&format!("[{SLOT}-<-")), "the slot is open");
+    assert_eq!(ask(from, &format!("EXISTS {} {}", slot.keys[0], slot.keys[1])), ":1");
 }

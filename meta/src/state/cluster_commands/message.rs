@@ -45,17 +45,9 @@ pub(in crate::state) fn write(node: NodeId, ask: &ClusterRequest) -> v1::Asked {
             let (migrating_to, importing_from) = match side {
                 None => (None, None),
                 Some(OpenDirection::Migrating { to }) => (Some(out(&to.0)), None),
-                Some(OpenDirection::Importing { from: owner } | OpenDirection::Emptying { to: owner }) => {
-                    (None, Some(out(&owner.0)))
-                }
+                Some(OpenDirection::Importing { from }) => (None, Some(out(&from.0))),
             };
-            let is_emptying = matches!(side, Some(OpenDirection::Emptying { .. }));
-            Wire::Open(v1::OpenedSlot {
-                slot: slot.number().into(),
-                migrating_to,
-                importing_from,
-                is_emptying,
-            })
+            Wire::Open(v1::OpenedSlot { slot: slot.number().into(), migrating_to, importing_from })
         }
         ClusterRequest::Keep { ranges } => Wire::Keep(v1::SlotRuns { runs: runs(ranges) }),
         ClusterRequest::RaiseFloor(floor) => Wire::RaiseFloor(floor.into()),
@@ -81,12 +73,9 @@ pub(crate) fn read(asked: v1::Asked) -> Result<(NodeId, ClusterRequest), BadMess
         },
         Wire::Forget(node) => ClusterRequest::Forget { node: NodeId::from_slice(&node)? },
         Wire::Reset(v1::Nothing {}) => ClusterRequest::Reset,
-        Wire::Open(v1::OpenedSlot { slot: number, migrating_to, importing_from, is_emptying }) => {
+        Wire::Open(v1::OpenedSlot { slot: number, migrating_to, importing_from }) => {
             let side = match (migrating_to, importing_from) {
                 (Some(to), _) => Some(OpenDirection::Migrating { to: NodeId::from_slice(&to)? }),
-                (None, Some(to)) if is_emptying => {
-                    Some(OpenDirection::Emptying { to: NodeId::from_slice(&to)? })
-                }
                 (None, Some(from)) => Some(OpenDirection::Importing { from: NodeId::from_slice(&from)? }),
                 (None, None) => None,
             };

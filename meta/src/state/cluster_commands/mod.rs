@@ -84,8 +84,7 @@ pub enum ClusterRequest {
 impl ClusterRequest {
     /// Returns the lowest feature level that can read this request.
     pub(super) const fn level(&self) -> Level {
-        if matches!(self, Self::RaiseFloor(_) | Self::Open { side: Some(OpenDirection::Emptying { .. }), .. })
-        {
+        if matches!(self, Self::RaiseFloor(_)) {
             Level::ELEVENTH
         } else if matches!(self, Self::Keep { .. }) {
             Level::FIFTH
@@ -139,11 +138,6 @@ pub enum OpenDirection {
     Importing {
         /// The primary of the current owner.
         from: NodeId,
-    },
-    /// The slot's owner has to wait for this shard's keys. From feature level 11 on.
-    Emptying {
-        /// The primary of the current owner.
-        to: NodeId,
     },
 }
 

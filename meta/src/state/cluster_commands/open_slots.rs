@@ -7,11 +7,12 @@ use crate::state::key_moves::{Stage, Step};
 use crate::state::migrations::{self, MigrationRequest};
 use crate::state::outcome::Done;
 use crate::state::rejection::Rejection;
-use crate::state::{State, slots};
+use crate::state::{State, holders, slots};
 use capstan_proto::event::{Kind, Subject};
 use capstan_proto::ids::{NodeId, ShardId};
 use capstan_proto::level::Level;
 use capstan_proto::migration::{Mark, MigrationKind};
+use capstan_proto::rules::Rules;
 use capstan_proto::slot::{Slot, SlotRange};
 use capstan_proto::topology::{NodeRow, Row, Topology};
 
@@ -30,12 +31,11 @@ pub(super) fn open(
         Some(OpenDirection::Migrating { .. }) if owner != Some(here.id) => {
             return Err(Rejection::NotOwner { slot, shard: here.id });
         }
-        Some(OpenDirection::Importing { .. } | OpenDirection::Emptying { .. }) if owner == Some(here.id) => {
+        Some(OpenDirection::Importing { .. }) if owner == Some(here.id) => {
             return Err(Rejection::OwnsAlready { slot, shard: here.id });
         }
         Some(OpenDirection::Migrating { to }) => Some(Mark::Migrating { to: other(to)? }),
         Some(OpenDirection::Importing { from }) => Some(Mark::Importing { from: other(from)? }),
-        Some(OpenDirection::Emptying { to }) => Some(Mark::Emptying { to: other(to)? }),
     };
     if mark.is_some_and(|mark| mark.other_shard() == here.id) {
         return Err(Rejection::OwnsAlready { slot, shard: here.id });
@@ -154,17 +154,24 @@ pub(in crate::state) fn claiming_rows(
     former_owner: ShardId,
 ) -> Vec<Row> {
     let marked = topology.marks_of(slot).map(|(shard, _)| shard).filter(|shard| *shard != former_owner);
-    let others =
-        marked.chain([former_owner]).filter(|shard| *shard != owner && topology.level >= Level::ELEVENTH);
-    // No tool can fetch keys from a shard that is down.
-    let running = others.filter(|shard| !topology.has_failed_primary(*shard));
-    running.map(|shard| Row::Open { slot, shard, mark: Some(Mark::Emptying { to: owner }) }).collect()
+    // A claim of a slot whose owner is down is the operator's decision to go on without that shard.
+    let running_owner = Some(former_owner).filter(|shard| !topology.has_failed_primary(*shard));
+    let others = marked.filter(|shard| !is_lost(topology, *shard)).chain(running_owner);
+    let awaited = others.filter(|shard| *shard != owner && topology.level >= Level::ELEVENTH);
+    awaited.map(|shard| Row::Open { slot, shard, mark: Some(Mark::Emptying { to: owner }) }).collect()
+}
+
+/// Returns whether the primary of `shard` is declared lost, and no other node may have the shard's keys.
+fn is_lost(topology: &Topology, shard: ShardId) -> bool {
+    topology
+        .shards
+        .get(&shard)
+        .is_none_or(|shard| holders::has_no_copy(topology, shard, Rules::ALL, |_| false))
 }
 
 /// Returns the rows that close `slot` at the shard `here`.
 ///
-/// If that is the owner, it stops redirecting clients, and so has to wait for the keys that have left. By closing the
-/// slot while the other shard is down, the operator chooses to go on without that shard's keys.
+/// If that is the owner, it stops redirecting clients, and so has to wait for the keys that have left, unless they are lost.
 fn closing_rows(topology: &Topology, slot: Slot, here: ShardId) -> Vec<Row> {
     let closed = |shard| Row::Open { slot, shard, mark: None };
     let own_mark = topology.open.get(&(slot, here));
@@ -175,7 +182,7 @@ fn closing_rows(topology: &Topology, slot: Slot, here: ShardId) -> Vec<Row> {
     let was_migrating = matches!(own_mark, Some(Mark::Migrating { .. }));
     for (shard, mark) in topology.marks_of(slot).filter(|(shard, _)| *shard != here) {
         let is_awaited = was_migrating || mark.is_emptying();
-        if is_awaited && topology.has_failed_primary(shard) {
+        if is_awaited && is_lost(topology, shard) {
             rows.push(closed(shard));
         } else if was_migrating {
             rows.push(Row::Open { slot, shard, mark: Some(Mark::Emptying { to: here }) });

@@ -424,11 +424,11 @@ fn former_owner_is_emptying_after_a_claim_only_if_the_slot_was_open() {
 }
 
 #[test]
-fn closing_a_slot_at_its_owner_gives_up_the_keys_of_a_failed_target() {
+fn closing_a_slot_at_its_owner_awaits_the_keys_of_a_failed_target() {
     let mut bench = half_moved();
     bench.done(Operation::Dead { node: node(4), token: bench.incarnation(4).token });
     bench.done(marks(1, None));
-    assert_eq!(marks_of(&bench), []);
+    assert_eq!(marks_of(&bench), [(shard(2), Mark::Emptying { to: shard(1) })]);
 }
 
 #[test]

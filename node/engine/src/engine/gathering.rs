@@ -48,10 +48,7 @@ struct GatheredSlot {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Cause {
     /// A tool has sent a command that starts a gathering.
-    Tool {
-        /// Whether this shard was emptying the slot when the tool began.
-        has_seen_emptying: bool,
-    },
+    Tool,
     /// Another shard is emptying the slot.
     KeysElsewhere,
 }
@@ -74,23 +71,10 @@ impl Gatherings {
     /// Returns whether writes to the keys of `slot` that are on this node must wait too.
     #[must_use]
     pub fn holds_writes(&self, slot: Slot) -> bool {
-        self.has(slot, Cause::KeysElsewhere)
-    }
-
-    /// Returns whether a tool is working on `slot`.
-    #[must_use]
-    pub fn has_tool(&self, slot: Slot) -> bool {
-        [false, true].into_iter().any(|has_seen_emptying| self.has(slot, Cause::Tool { has_seen_emptying }))
-    }
-
-    /// Returns whether a tool is working on `slot`, and this shard was emptying the slot when that tool began.
-    #[must_use]
-    pub fn has_tool_seen_emptying(&self, slot: Slot) -> bool {
-        self.has(slot, Cause::Tool { has_seen_emptying: true })
-    }
-
-    fn has(&self, slot: Slot, cause: Cause) -> bool {
-        self.slots.lock().values().any(|gathered| gathered.slot == slot && gathered.cause == cause)
+        self.slots
+            .lock()
+            .values()
+            .any(|gathered| gathered.slot == slot && gathered.cause == Cause::KeysElsewhere)
     }
 
     /// Marks the slots whose keys a tool is moving as open in the access table `table`: `Migrating` if this
@@ -118,11 +102,7 @@ impl Gathering {
     /// Treats `slot` as open, so that commands for its missing keys wait, until the guard is dropped or no
     /// key has moved for `hold-limit`. It has no effect on a standalone node.
     pub fn begin(engine: &Arc<Engine>, slot: Slot) -> Self {
-        let view = engine.view_snapshot();
-        let own_mark = view.shard().and_then(|shard| view.topology().open.get(&(slot, shard.id)));
-        let has_seen_emptying =
-            own_mark.is_some_and(|mark| mark.is_emptying()) || engine.gatherings.has_tool_seen_emptying(slot);
-        let number = begin(engine, slot, Cause::Tool { has_seen_emptying });
+        let number = begin(engine, slot, Cause::Tool);
         let (shared, (keep_alive, dropped)) = (Arc::clone(engine), oneshot::channel());
         engine.spawn(async move {
             tokio::select! {

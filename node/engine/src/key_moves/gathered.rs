@@ -89,6 +89,7 @@ impl KeyMoves {
 /// Returns whether `owner` can stop waiting without an answer from the other shard.
 fn is_wait_needless(topology: &Topology, owner: ShardId, (slot, other): AwaitedSlot) -> bool {
     let Some(other_row) = topology.shards.get(&other) else { return true };
+    // The meta group removes the mark of a shard that has no copy left.
     let is_given_up = !topology.open.contains_key(&(slot, other)) && topology.has_failed_primary(other);
     let is_lost = |node| topology.nodes.get(node).is_none_or(|row| topology.is_declared_lost(row));
     topology.owner(slot) != Some(owner)

@@ -73,8 +73,8 @@ async fn is_emptied(moves: &KeyMoves, role: PrimaryRole, slot: Slot) -> bool {
     let is_outdated = topology.owner(slot) == Some(role.shard)
         || topology.shards.get(&role.shard).is_none_or(|shard| shard.epoch != role.epoch)
         || matches!(mark, Some(Mark::Importing { .. } | Mark::Migrating { .. }));
-    // An operator who closes the slot at both shards gives the keys up. A tool that is still connected claims the slot next.
-    let is_closed = mark.is_none() && !engine.gatherings.has_tool(slot);
+    // A shard keeps its mark for as long as it has keys of the move.
+    let is_closed = mark.is_none();
     !is_outdated
         && (is_closed
             || with_lane(&engine.lanes, engine.lanes.of(slot), |lane| lane.slot(slot).is_empty()).await)

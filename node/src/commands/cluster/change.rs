@@ -9,10 +9,11 @@
 //! ADDSLOTS of the same slots never leaves them without an owner in between.
 
 use super::super::{Args, Ctx, Outcome};
+use super::slots::half_moved;
 use super::{epochs, members, slots};
 use crate::clients::deferred_reply::{Answer, DeferredReply, OnDisconnect};
 use crate::commands::framework::lookup::Command;
-use crate::control::admin::{Done, MetaRequest};
+use crate::control::admin::{AdminError, Done, MetaRequest};
 use crate::control::propose::Proposer;
 use crate::core::NodeCore;
 use capstan_node_engine::config::Mode;
@@ -158,12 +159,31 @@ pub(super) fn meta_proposer(core: &NodeCore, name: &str) -> Result<Arc<Proposer>
 async fn propose_all(admin: &Proposer, name: &str, verbs: Vec<MetaRequest>) -> Result<Done, Error> {
     let mut done = Done::Applied;
     for verb in verbs {
-        done = admin.change(verb).await.map_err(|error| {
+        done = propose(admin, verb).await.map_err(|error| {
             tracing::info!(verb = name, %error, "a client asked for a change of the cluster");
             error.reply(&format!("CLUSTER {name}"))
         })?;
     }
     Ok(done)
+}
+
+/// Proposes `request`, unless it would close a slot that has to stay open.
+async fn propose(admin: &Proposer, request: MetaRequest) -> Result<Done, AdminError> {
+    let core = admin.core()?;
+    let Some(slot) = half_moved::closed_slot(&core.engine.topology_snapshot(), &request) else {
+        return admin.change(request).await;
+    };
+    let opening = match half_moved::required_opening(&core, slot).await {
+        Some(opening) => opening,
+        None => {
+            let done = admin.change(request).await?;
+            // A key may have arrived before the commit.
+            let Some(opening) = half_moved::required_opening(&core, slot).await else { return Ok(done) };
+            opening
+        }
+    };
+    tracing::warn!(%slot, "the slot stays open, because some of its keys are on this node: `capstan repair` closes it");
+    admin.change(opening).await
 }
 
 /// Pauses a slot, by starting a `Gathering`, if the subcommand suggests that `redis-cli --cluster fix` is

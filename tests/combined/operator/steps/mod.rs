@@ -22,6 +22,7 @@ macro_rules! steps {
 
 pub(super) const STEPS: &[Step] = steps![
     open_slots::abandoned_move,
+    open_slots::move_closed_by_hand,
     open_slots::migrate_times_out_at_target,
     open_slots::migrate_times_out_at_replica,
     open_slots::delete_while_migrate_waits,

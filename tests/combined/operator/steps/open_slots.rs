@@ -135,6 +135,26 @@ pub(super) fn abandoned_move(run: &mut Run) {
     write_and_close(run, &open.keys);
 }
 
+/// Tries to abort a move with SETSLOT STABLE at both shards, which must not hide the keys that have moved.
+pub(super) fn move_closed_by_hand(run: &mut Run) {
+    let open = OpenSlot::open(run);
+    run.keys.change(&open.keys);
+    let mut ports = [open.source.primary, open.target.primary];
+    ports.shuffle(&mut run.random);
+    for port in ports {
+        println!("  close slot {} at {port}", open.slot);
+        assert_eq!(ask(port, &format!("CLUSTER SETSLOT {} STABLE", open.slot)), "+OK");
+    }
+    let uses_redis_cli = run.random.gen_bool(0.5);
+    let outcome = std::thread::scope(|scope| {
+        let client = scope.spawn(|| run.keys.change(&open.keys));
+        wait_until(IMPATIENT, || client.is_finished());
+        if uses_redis_cli { advice::fix(&run.cluster, ports[0]) } else { advice::repair(&run.cluster) }
+    });
+    assert!(outcome.is_success(), "the slot cannot be closed: {}", outcome.text);
+    run.keys.assert_served(&open.keys, "after the slot was closed");
+}
+
 /// Lets MIGRATE time out at a frozen target, which runs the commands later.
 pub(super) fn migrate_times_out_at_target(run: &mut Run) {
     migrate_times_out(run, |target| target.primary);

@@ -129,12 +129,7 @@ impl Step {
             Self::Move { from, to, slots } => move_slots(view, *from, shard_row(view, *to)?, slots)?,
             Self::Open { slot, at, from } => {
                 let importing_from = from.as_ref().map(primary).transpose()?.map(|node| wire(node.0));
-                let open = v1::OpenedSlot {
-                    slot: slot.number().into(),
-                    migrating_to: None,
-                    importing_from,
-                    is_emptying: false,
-                };
+                let open = v1::OpenedSlot { slot: slot.number().into(), migrating_to: None, importing_from };
                 let verb = cluster_command(primary(at)?, Ask::Open(open));
                 match *from {
                     Some(from) => {

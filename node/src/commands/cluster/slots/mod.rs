@@ -5,6 +5,8 @@
 //! slot changes nothing. To take such a slot, Redis' tools send DELSLOTS and ADDSLOTS in one transaction.
 //! That changes the owner but leaves the keys where they are, for the tool to migrate.
 
+pub(super) mod half_moved;
+
 use super::change::{ChangeAction, ChangeRequest};
 use crate::commands::Args;
 use crate::commands::framework::invoke::locks::KEY_IN_TRANSIT;
@@ -183,8 +185,6 @@ pub(super) fn take(given: &ChangeRequest<'_>, taken: &ChangeRequest<'_>) -> Opti
         return None;
     }
     let view = taken.view;
-    let restoring =
-        slots.first().filter(|_| slots.len() == 1).and_then(|slot| restore_emptying_mark(taken, *slot));
     let mut by_holder: BTreeMap<SlotOwner, BTreeSet<Slot>> = BTreeMap::new();
     for slot in slots {
         by_holder.entry(slot_owner(view, slot)).or_default().insert(slot);
@@ -197,24 +197,8 @@ pub(super) fn take(given: &ChangeRequest<'_>, taken: &ChangeRequest<'_>) -> Opti
         }
         (SlotOwner::Elsewhere(_), None) | (SlotOwner::Unassigned, _) => Some(add_slots_command(taken, slots)),
     });
-    let verbs: Vec<MetaRequest> = restoring.into_iter().chain(verbs).collect();
+    let verbs: Vec<MetaRequest> = verbs.collect();
     Some(if verbs.is_empty() { ChangeAction::Done(Done::Applied) } else { ChangeAction::Propose(verbs) })
-}
-
-/// Returns the request that marks this shard as emptying `slot` again, if the tool that claims the slot has just removed
-/// that mark. The owner then goes on waiting if the claim fails, and this shard waits for the owner's keys otherwise.
-fn restore_emptying_mark(request: &ChangeRequest<'_>, slot: Slot) -> Option<MetaRequest> {
-    let view = request.view;
-    let owner = view.owner(slot).filter(|owner| owner.primary != view.me())?;
-    let importing_from = Some(Bytes::copy_from_slice(&owner.primary.0));
-    let opened =
-        v1::OpenedSlot { slot: slot.number().into(), migrating_to: None, importing_from, is_emptying: true };
-    request
-        .core
-        .engine
-        .gatherings
-        .has_tool_seen_emptying(slot)
-        .then(|| request.for_this_node(Ask::Open(opened)))
 }
 
 /// `CLUSTER SETSLOT slot IMPORTING node-id | MIGRATING node-id | NODE node-id | STABLE`
@@ -231,7 +215,7 @@ pub(super) fn set(request: &ChangeRequest<'_>) -> Result<ChangeAction, Error> {
     let open = |migrating_to: Option<NodeId>, importing_from: Option<NodeId>| {
         let [migrating_to, importing_from] =
             [migrating_to, importing_from].map(|node| node.map(|node| Bytes::copy_from_slice(&node.0)));
-        let opened = v1::OpenedSlot { slot: number, migrating_to, importing_from, is_emptying: false };
+        let opened = v1::OpenedSlot { slot: number, migrating_to, importing_from };
         ChangeAction::Propose(vec![request.for_this_node(Ask::Open(opened))])
     };
     if closes_slot_with_keys_in_transit(request.core, view, args) {
@@ -260,10 +244,7 @@ pub(super) fn set(request: &ChangeRequest<'_>) -> Result<ChangeAction, Error> {
         }
         5 if args.is(3, "NODE") => {
             let (node, shard) = primary(request, "Unknown node")?;
-            // `redis-cli --cluster fix` names the owner before it fetches this shard's keys, so their mark must stay.
-            let keeps_mark =
-                mark.is_some_and(|mark| mark.is_emptying()) && request.core.engine.gatherings.has_tool(slot);
-            if (mark.is_none() || keeps_mark) && shard.is_some() && view.topology().owner(slot) == shard {
+            if mark.is_none() && shard.is_some() && view.topology().owner(slot) == shard {
                 return Ok(ChangeAction::Done(Done::Applied));
             }
             let owned = v1::OwnedSlot { slot: number, owner: Bytes::copy_from_slice(&node.0) };

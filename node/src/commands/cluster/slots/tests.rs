@@ -123,9 +123,8 @@ fn setslot_errors_match_redis_in_text_and_order() {
 fn setslot_opens_closes_and_hands_over() {
     let mut topology = cluster();
     let id = |byte| Some(Bytes::copy_from_slice(&node(byte).0));
-    let opened = |slot, migrating_to, importing_from| {
-        Ask::Open(v1::OpenedSlot { slot, migrating_to, importing_from, is_emptying: false })
-    };
+    let opened =
+        |slot, migrating_to, importing_from| Ask::Open(v1::OpenedSlot { slot, migrating_to, importing_from });
     assert_eq!(
         proposed(1, &topology, &format!("setslot 100 migrating {}", node(2))),
         opened(100, id(2), None)
