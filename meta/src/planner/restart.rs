@@ -27,19 +27,17 @@ pub fn plan(view: &View<'_>, shard: &ShardRow) -> Option<Decision> {
         return None;
     }
     let has = |row: &NodeRow| disks::recovered(view, shard, row);
-    let has_dump = |row: &NodeRow| {
+    // A member that is still loading may turn out to have keys.
+    let is_loading =
+        |row: &NodeRow| view.current_heartbeat(row.id).is_some_and(|it| it.contents == Contents::Loading);
+    let may_have_keys = |row: &NodeRow| {
         let is_available = !row.dead && !candidates::is_unreachable(view, row.id);
         final_dump(view, shard, row.id).is_some()
             || is_available
                 && in_sync::may_succeed(view.topology, shard, row.id, view.rules)
-                && has_keys_of_unknown_age(view, row.id, Position::default())
+                && (is_loading(row) || has_keys_of_unknown_age(view, row.id, Position::default()))
     };
-    // A primary that is still loading may turn out to have keys.
-    let is_loading =
-        |row: &NodeRow| view.current_heartbeat(row.id).is_some_and(|it| it.contents == Contents::Loading);
-    let rank = |row: &&NodeRow| {
-        (has(row), has_dump(row) || row.id == node.id && is_back && is_loading(row), row.id == node.id)
-    };
+    let rank = |row: &&NodeRow| (has(row), may_have_keys(row), row.id == node.id);
     let best = disks::members(view, shard).into_iter().max_by_key(rank)?;
     let position = has(best).unwrap_or_default();
     let missing = disks::missing(view, shard, CandidatePosition { node: best.id, position });
@@ -165,13 +163,13 @@ mod tests {
 
     #[test]
     fn replica_with_a_dump_is_preferred_only_to_a_primary_that_is_known_to_be_empty() {
-        let promoted = |contents| {
+        let promoted = |contents: [Contents; 2]| {
             let mut scene = Scene::new(&[REPLICA]);
             for node in [PRIMARY, REPLICA] {
                 (scene.node(node).incarnation, scene.node(node).whole) = (nth_incarnation(2), false);
             }
-            scene.heartbeat(REPLICA).contents = Contents::Keys;
-            scene.heartbeat(PRIMARY).contents = contents;
+            scene.heartbeat(REPLICA).contents = contents[1];
+            scene.heartbeat(PRIMARY).contents = contents[0];
             let Some(Decision::Promote(promotion)) = plan(&scene.view(), &scene.topology.shards[&SHARD])
             else {
                 return None;
@@ -179,9 +177,11 @@ mod tests {
             Some(promotion.candidate)
         };
         assert_eq!(
-            [Contents::Empty, Contents::Keys, Contents::Loading].map(promoted),
+            [Contents::Empty, Contents::Keys, Contents::Loading]
+                .map(|primary| promoted([primary, Contents::Keys])),
             [Some(REPLICA), Some(PRIMARY), None]
         );
+        assert_eq!(promoted([Contents::Empty, Contents::Loading]), None);
     }
 
     #[test]

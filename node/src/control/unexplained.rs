@@ -3,7 +3,8 @@
 //!
 //! Such keys come from a Redis file, from a former standalone server, or from DELSLOTS. When a node becomes a
 //! primary, the slots that hold such keys are opened as importing, because `redis-cli --cluster fix` checks
-//! only open slots. Nothing else depends on that mark.
+//! only open slots. So is a slot that its owner is migrating to this shard, if a key has arrived just as an operator
+//! closed the slot here. The owner waits only for the keys of shards that have a mark.
 
 use super::admin::MetaRequest;
 use super::incarnation::IncarnationContext;
@@ -97,6 +98,8 @@ impl Counter<'_> {
         let mut elsewhere = self.found.clone();
         elsewhere.retain(|slot, _| topology.owner(*slot).is_some());
         core.engine.report.set_unexplained(primary_role, report(version, &elsewhere));
+        self.to_open
+            .extend(elsewhere.keys().filter(|slot| topology.is_migrating_to(**slot, primary_role.shard)));
         let can_open = |slot: &Slot| elsewhere.contains_key(slot) && topology.migration_of(*slot).is_none();
         let slots: BTreeSet<Slot> = self.to_open.iter().copied().filter(can_open).collect();
         if !slots.is_empty() && topology.level >= Level::FIFTH && open(incarnation, &slots).await {

@@ -18,6 +18,13 @@ impl Topology {
         self.marks_of(slot).any(|(_, mark)| mark.is_emptying())
     }
 
+    /// Returns whether the owner of `slot` has marked it as migrating to `target`.
+    #[must_use]
+    pub fn is_migrating_to(&self, slot: Slot, target: ShardId) -> bool {
+        let owners_mark = self.owner(slot).and_then(|owner| self.open.get(&(slot, owner)));
+        owners_mark == Some(&Mark::Migrating { to: target })
+    }
+
     /// Returns whether the primary of `shard` has failed, or the shard does not exist.
     #[must_use]
     pub fn has_failed_primary(&self, shard: ShardId) -> bool {

@@ -2,7 +2,8 @@
 
 use super::{OpenSlot, SHAPE, SLOT, close_slot, set_slot};
 use crate::cluster::{Cluster, ClusterAdmin, now, pass_time, pause, signal};
-use crate::talk::{Talk, ask};
+use crate::talk::{Talk, ask, key_in};
+use crate::wired::{Links, Wired};
 use rustix::process::Signal;
 
 #[test]
@@ -74,18 +75,19 @@ fn owner_waits_for_a_shard_that_is_down() {
 #[test]
 #[ignore = "slow"]
 fn owner_stops_waiting_for_a_shard_that_is_declared_lost() {
-    let slot = OpenSlot::in_cluster(Cluster::start(SHAPE));
-    let from = slot.source.primary;
-    slot.cluster.done(&["settings", "set", "cluster-require-full-coverage", "no"]);
-    slot.move_key(&slot.keys[1]);
+    let mut cluster = Wired::start(2, 0, Links::Direct);
+    let ([from, to], key) = ([1, 2].map(|number| cluster.shard(number).primary), key_in(SLOT));
+    cluster.done(&["settings", "set", "cluster-require-full-coverage", "no"]);
+    assert_eq!(ask(from, &format!("SET {key} old")), "+OK");
+    assert_eq!([set_slot(to, "IMPORTING", from), set_slot(from, "MIGRATING", to)], ["+OK"; 2]);
+    assert_eq!(ask(from, &format!("MIGRATE 127.0.0.1 {to} {key} 0 15000")), "+OK");
     close_slot(from);
-    let ports = [slot.target.replicas[0], slot.target.primary];
-    ports.into_iter().for_each(|port| pause(slot.cluster.worker(port)));
-    for address in ports.map(|port| format!("127.0.0.1:{port}")) {
-        slot.cluster
-            .wait("the node is declared lost", || slot.cluster.succeeds(&["lost", &address, "--yes"]));
-    }
-    assert_eq!(ask(from, &format!("EXISTS {}", slot.keys[1])), ":0");
+    let target = cluster.node(to).id;
+    cluster.stop(to);
+    cluster.wait("the target is declared lost", || cluster.succeeds(&["lost", &target]));
+    assert_eq!(ask(from, &format!("EXISTS {key}")), ":0");
+    cluster.verb(&["repair", "--yes"]);
+    assert!(!cluster.printed(&["check", "--json"]).contains("open-slots"));
 }
 
 #[test]

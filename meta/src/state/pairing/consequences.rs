@@ -85,7 +85,7 @@ pub(in crate::state) fn loses_shard(shard: &ShardRow, candidate: &NodeRow, promo
         && (!candidate.whole && position == Position::default() || shard.floor > Some(position))
 }
 
-/// Returns whether `candidate` is the primary of a standby that has restarted without a WAL. Even a complete dump has no
+/// Returns whether `candidate` is a primary that has restarted without a WAL, in a standby cluster. Even a complete dump has no
 /// bookmarks, so its slots count as not copied.
 pub(in crate::state) fn lacks_bookmarks(topology: &Topology, shard: &ShardRow, candidate: &NodeRow) -> bool {
     topology.level >= Level::ELEVENTH

@@ -1,4 +1,4 @@
-//! Makes the owner of a slot wait for the keys at each shard that is marked as [`Mark::Emptying`].
+//! Makes the owner of a slot wait for the keys at each shard that is marked as emptying it.
 //!
 //! `redis-cli --cluster fix` closes or claims a half-moved slot before it fetches the keys. Until they have all arrived,
 //! the owner must neither report a key as missing, nor let a client change a key of which another shard has a copy
@@ -9,7 +9,6 @@ use super::{EpochState, KeyMove, KeyMoves};
 use crate::engine::gathering;
 use crate::view::lease::PrimaryRole;
 use capstan_proto::ids::{ShardId, Version};
-use capstan_proto::migration::Mark;
 use capstan_proto::slot::Slot;
 use capstan_proto::topology::Topology;
 use std::collections::BTreeSet;
@@ -36,7 +35,9 @@ impl EpochState {
         let awaited = BTreeSet::from_iter(marked.map(|(place, _)| *place).filter(|place| is_awaited(*place)));
         let new = awaited.difference(&self.awaited_slots).copied().collect();
         let ended = self.awaited_slots.difference(&awaited).copied();
-        let resumed = ended.filter(|place| is_move_resumed(topology, self.role.shard, *place)).collect();
+        let resumed = ended
+            .filter(|&(slot, other)| is_awaited((slot, other)) && topology.is_migrating_to(slot, other))
+            .collect();
         self.awaited_slots = awaited;
         (new, resumed)
     }
@@ -89,15 +90,12 @@ impl KeyMoves {
 /// Returns whether `owner` can stop waiting without an answer from the other shard.
 fn is_wait_needless(topology: &Topology, owner: ShardId, (slot, other): AwaitedSlot) -> bool {
     let Some(other_row) = topology.shards.get(&other) else { return true };
-    // The meta group removes the mark of a shard that has no copy left.
-    let is_given_up = !topology.open.contains_key(&(slot, other)) && topology.has_failed_primary(other);
+    // A shard loses its mark only if it has no keys in the slot, or is lost.
+    let is_closed_and_down =
+        !topology.open.contains_key(&(slot, other)) && topology.has_failed_primary(other);
     let is_lost = |node| topology.nodes.get(node).is_none_or(|row| topology.is_declared_lost(row));
     topology.owner(slot) != Some(owner)
-        || is_move_resumed(topology, owner, (slot, other))
-        || is_given_up
+        || topology.is_migrating_to(slot, other)
+        || is_closed_and_down
         || other_row.replicas.iter().chain([&other_row.primary]).all(is_lost)
-}
-
-fn is_move_resumed(topology: &Topology, owner: ShardId, (slot, other): AwaitedSlot) -> bool {
-    topology.open.get(&(slot, owner)) == Some(&Mark::Migrating { to: other })
 }

@@ -183,7 +183,7 @@ impl Follower {
         }
         let coverage = self.coverage().await;
         // An uncopied slot has keys without a bookmark or an origin on a former source that rejoins, after a rollback of
-        // the source, and from an older dump. No link can tell whether the source has those keys.
+        // the source, and from the dump of an older release. No link can tell whether the source has those keys.
         let mut untraceable = coverage.uncovered.intersection(&uncopied);
         coverage.origins().for_each(|origin| untraceable.remove_all(&origin.slots));
         if self.has_keys_in(&untraceable).await {

@@ -52,14 +52,14 @@ impl Follower {
         slots: &SlotSet,
     ) -> Result<(), FollowError> {
         let reported = async {
-            while !self.obstacles(source, slots).await.is_empty() {
+            while !self.blockers(source, slots).await.is_empty() {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
         };
         let timed_out = async {
             tokio::time::sleep(SILENCE).await;
             let (origins, fates): (Vec<SlotOrigin>, Vec<Fate>) =
-                self.obstacles(source, slots).await.into_iter().unzip();
+                self.blockers(source, slots).await.into_iter().unzip();
             if fates.contains(&Fate::PossibleLargeLoss) {
                 self.suspects_loss.store(true, SeqCst);
                 return Err(FollowError::FormerShardLostWrites);
@@ -85,9 +85,9 @@ impl Follower {
     }
 
     /// Returns the origins that keep a copy from `source` from replacing `slots`, with their fates.
-    async fn obstacles(&self, source: ShardId, slots: &SlotSet) -> Vec<(SlotOrigin, Fate)> {
+    async fn blockers(&self, source: ShardId, slots: &SlotSet) -> Vec<(SlotOrigin, Fate)> {
         let coverage = Coverage::read(&self.core.engine, self.scope, slots).await;
-        let mut obstacles = Vec::new();
+        let mut blockers = Vec::new();
         for origin in coverage.origins().filter(|origin| origin.shard != source) {
             let fate = self.news.lock().fate_of(&origin, self.accepted_losses, self.core.engine.now());
             let is_obstacle = match fate {
@@ -96,10 +96,10 @@ impl Follower {
                 Fate::PossibleLargeLoss | Fate::NotKnownYet => true,
             };
             if is_obstacle {
-                obstacles.push((origin, fate));
+                blockers.push((origin, fate));
             }
         }
-        obstacles
+        blockers
     }
 
     /// Sets all keys aside, unless those of `origins` are set aside already. If the space for such keys is used up,

@@ -169,21 +169,11 @@ async fn propose_all(admin: &Proposer, name: &str, verbs: Vec<MetaRequest>) -> R
 
 /// Proposes `request`, unless it would close a slot that has to stay open.
 async fn propose(admin: &Proposer, request: MetaRequest) -> Result<Done, AdminError> {
-    let core = admin.core()?;
-    let Some(slot) = half_moved::closed_slot(&core.engine.topology_snapshot(), &request) else {
+    let Some(slot) = half_moved::slot_to_keep_open(&*admin.core()?, &request).await else {
         return admin.change(request).await;
     };
-    let opening = match half_moved::required_opening(&core, slot).await {
-        Some(opening) => opening,
-        None => {
-            let done = admin.change(request).await?;
-            // A key may have arrived before the commit.
-            let Some(opening) = half_moved::required_opening(&core, slot).await else { return Ok(done) };
-            opening
-        }
-    };
-    tracing::warn!(%slot, "the slot stays open, because some of its keys are on this node: `capstan repair` closes it");
-    admin.change(opening).await
+    tracing::warn!(%slot, "the slot stays open, because some of its keys have moved to this shard: `capstan repair` closes it");
+    Ok(Done::Applied)
 }
 
 /// Pauses a slot, by starting a `Gathering`, if the subcommand suggests that `redis-cli --cluster fix` is

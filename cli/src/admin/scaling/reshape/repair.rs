@@ -161,6 +161,10 @@ fn close(plan: &mut Plan<'_>, slot: Slot, holders: &BTreeMap<ShardId, u64>, stra
         let is_gone = topology.shards.get(id).is_some_and(|shard| has_no_copy(plan.view, shard));
         !is_gone || *id == owner || planned_primary(plan, *id).is_some()
     });
+    // Closing the slot at its owner removes the mark of such a shard if it is emptying the slot.
+    if topology.marks_of(slot).any(|(shard, mark)| mark.is_emptying() && !open.contains(&shard)) {
+        open.insert(owner);
+    }
     let to = match topology.open.get(&(slot, owner)) {
         Some(Mark::Migrating { to }) if open.contains(to) || holders.contains_key(to) => *to,
         Some(Mark::Migrating { .. } | Mark::Importing { .. } | Mark::Emptying { .. }) | None => owner,

@@ -292,7 +292,11 @@ fn leave(view: &View, node: NodeId) -> Result<Next, String> {
 /// its owner, so there must be none.
 fn close(view: &View, slot: Slot, at: ShardId, verb: Verb) -> Next {
     let topology = &view.topology;
+    let is_lost = |shard| topology.shards.get(&shard).is_some_and(|row| has_no_copy(view, row));
+    let awaits_lost_shard = topology.owner(slot) == Some(at)
+        && topology.marks_of(slot).any(|(shard, mark)| mark.is_emptying() && is_lost(shard));
     let away = match topology.open.get(&(slot, at)) {
+        None if awaits_lost_shard => return Next::Propose(verb),
         None => return Next::Done,
         Some(Mark::Migrating { to }) if topology.owner(slot) == Some(at) => *to,
         Some(Mark::Migrating { .. } | Mark::Importing { .. } | Mark::Emptying { .. }) => at,

@@ -197,7 +197,7 @@ pub(super) fn take(given: &ChangeRequest<'_>, taken: &ChangeRequest<'_>) -> Opti
         }
         (SlotOwner::Elsewhere(_), None) | (SlotOwner::Unassigned, _) => Some(add_slots_command(taken, slots)),
     });
-    let verbs: Vec<MetaRequest> = verbs.collect();
+    let verbs = Vec::from_iter(verbs);
     Some(if verbs.is_empty() { ChangeAction::Done(Done::Applied) } else { ChangeAction::Propose(verbs) })
 }
 
@@ -235,6 +235,7 @@ pub(super) fn set(request: &ChangeRequest<'_>) -> Result<ChangeAction, Error> {
             Ok(open(None, Some(primary(request, "I don't know about node")?.0)))
         }
         4 if args.is(3, "STABLE") => {
+            // At the owner, the command removes the marks of emptying shards that are lost.
             let awaits_keys = is_mine && view.topology().is_being_emptied(slot);
             Ok(if mark.is_some() || awaits_keys {
                 open(None, None)
