@@ -19,8 +19,8 @@ pub(crate) const CA_CERT: &str = "ca.crt";
 const CA_KEY: &str = "ca.key";
 pub(crate) const SERVER_CERT: &str = "server.crt";
 pub(crate) const SERVER_KEY: &str = "server.key";
-const CLIENT_CERT: &str = "client.crt";
-const CLIENT_KEY: &str = "client.key";
+pub(crate) const CLIENT_CERT: &str = "client.crt";
+pub(crate) const CLIENT_KEY: &str = "client.key";
 const ADMIN_CERT: &str = "admin.crt";
 const ADMIN_KEY: &str = "admin.key";
 

@@ -99,7 +99,14 @@ pub(crate) fn program() -> PathBuf {
 /// Runs a data node until it is stopped. In a cluster, this process becomes the supervisor and starts a
 /// worker that serves.
 pub(crate) fn node(args: NodeArgs, flags: Settings, announce: Announce) -> Ended {
-    let started = settings(&args, flags).and_then(|config| {
+    let named = args.file.clone().or_else(|| args.config.clone());
+    let started = settings(named.as_deref(), flags.clone()).and_then(|config| {
+        config.set_loader(move || {
+            settings(named.as_deref(), flags.clone()).map_err(|ended| match ended {
+                Ended::Failure { message, .. } => message,
+                Ended::Success | Ended::Reported { .. } | Ended::Reexec => "it cannot be loaded".to_owned(),
+            })
+        });
         capstan_node::server::check_settings(&config).map_err(Ended::usage)?;
         if let Some(dir) = config.path(Key::Dir).filter(|dir| has_files_in(&config, dir)) {
             // The node reports a failure when it opens the directory.
@@ -192,11 +199,11 @@ async fn wait_for_stop(mut signals: Signals, core: Arc<NodeCore>) {
 }
 
 /// Loads a node's settings from its file, the environment and the flags, in increasing order of precedence.
-fn settings(args: &NodeArgs, mut flags: Settings) -> Result<Config, Ended> {
+/// `named` is the file that the command line names.
+fn settings(named: Option<&Path>, mut flags: Settings) -> Result<Config, Ended> {
     let variable = |name: &str| std::env::var(name).ok();
     let flag = flags.iter().rev().find(|(name, _)| name == "dir").map(|(_, value)| value.clone());
     let dir = flag.or_else(|| variable(&Key::Dir.row().variable())).filter(|dir| !dir.is_empty());
-    let named = args.file.as_deref().or(args.config.as_deref());
     let mut file = load::file_of(named, dir.as_deref().map(Path::new));
     let mut contents = match file.as_deref().map(|file| (file, config_file::bytes(file))) {
         None => Contents::default(),

@@ -99,7 +99,21 @@ impl TlsArgs {
 
     /// Formats the flags as one string, each preceded by a space.
     pub(crate) fn hint(&self) -> String {
-        self.flags().iter().flat_map(|flag| [" ", flag.as_str()]).collect()
+        self.flags().iter().map(|flag| format!(" {}", capstan_proto::shell::word(flag))).collect()
+    }
+
+    /// Returns these options with the clients' certificate in place of the servers', if `capstan certs` has made both.
+    pub(crate) fn for_client(&self) -> Self {
+        let beside_server_key = |name| {
+            let key = self.tls_key_file.as_ref().filter(|key| key.ends_with(certs::SERVER_KEY))?;
+            Some(key.with_file_name(name)).filter(|path| path.exists())
+        };
+        match [certs::CLIENT_CERT, certs::CLIENT_KEY].map(beside_server_key) {
+            [tls_cert_file @ Some(_), tls_key_file @ Some(_)] => {
+                Self { tls_cert_file, tls_key_file, ..self.clone() }
+            }
+            _ => self.clone(),
+        }
     }
 }
 

@@ -25,6 +25,7 @@ mod released_api;
 mod reshape;
 mod servers;
 mod stored;
+mod wanted_settings;
 mod watching;
 
 use serde_json::Value;

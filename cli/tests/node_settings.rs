@@ -59,11 +59,11 @@ fn replica_with_another_eviction_policy_is_found_and_corrected() {
     expect(&dev, "settings get maxmemory-policy", 0, "noeviction");
     expect(&dev, "settings set maxmemory-policy allkeys-lru --shard 1 --yes", 0, "survives a restart");
     assert!(!run(&dev, "check --json").1.contains("setting-differs"));
-    until("check is content", || run(&dev, "check --strict").0 == 0);
     assert!(dev.log(&format!("node-{}", replica.port())).contains("maxmemory-policy"));
-    let file = dev.dir().join(format!("node-{}/capstan.toml", primary.port()));
-    let saved = std::fs::read_to_string(file).expect("the file");
-    assert!(saved.contains("allkeys-lru") && !saved.contains("hunter2"), "{saved}");
+    assert!(!dev.dir().join(format!("node-{}/capstan.toml", primary.port())).exists());
+    expect(&dev, "check --strict", 1, "a restart changes tls-key-file-pass");
+    assert_eq!(tell(primary, "CONFIG REWRITE"), "+OK");
+    until("check is content", || run(&dev, "check --strict").0 == 0);
 
     expect(&dev, "settings set maxmemory 1mb", 1, "would start to evict keys");
     expect(&dev, "settings set maxmemory lots", 1, "nothing was done");
@@ -86,7 +86,7 @@ fn replica_with_another_eviction_policy_is_found_and_corrected() {
 
 #[test]
 #[ignore = "slow"]
-fn change_survives_a_restart_unless_a_flag_overrides_it_and_a_missed_node_is_named() {
+fn change_survives_a_restart_unless_a_flag_overrides_it_and_reaches_a_missed_node_later() {
     let mut dev = DevCluster::start(Shape { shards: 1, replicas: 1, meta: 1 }, &["--timeout", "500"])
         .expect("a cluster");
     assert_eq!(set(&dev, "appendfsync", "always")["survives_restart"], true);
@@ -103,9 +103,8 @@ fn change_survives_a_restart_unless_a_flag_overrides_it_and_a_missed_node_is_nam
     pause(pid);
     let (code, said) = run(&dev, "settings set slowlog-max-len 7");
     signal(pid, Signal::CONT);
-    assert!(code == 3 && said.contains("1 node missed") && said.contains(&address.to_string()), "{said}");
-    until("a second run reaches it", || run(&dev, "settings set slowlog-max-len 7").0 == 0);
-    assert_eq!(value("slowlog-max-len"), "7");
+    assert!(code == 0 && said.contains("1 node will get") && said.contains(&address.to_string()), "{said}");
+    until("the node has the value", || tell(address, "CONFIG GET slowlog-max-len").ends_with(" 7"));
 }
 
 #[test]
@@ -126,10 +125,14 @@ fn without_a_quorum_only_the_cluster_secret_changes_a_setting() {
         pause(*pid);
     }
     until("the secret changes the setting", || run(&dev, "settings set timeout 200").0 == 0);
+    expect(&dev, "settings set timeout 200", 0, "the cluster state wants another value");
+    expect(&dev, "settings set maxclients 99", 0, "because the meta group has no quorum");
     let (code, _, error) = set_with_token("300");
     for pid in pids {
         signal(pid, Signal::CONT);
     }
+    let file = dev.dir().join(format!("node-{}/capstan.toml", dev.nodes()[0].port()));
+    assert!(std::fs::read_to_string(file).expect("the file").contains("maxclients"));
     assert!(code == 1 && error.contains("confirms that token:ada is still valid"), "{error}");
     assert!(tell(dev.nodes()[0], "CONFIG GET timeout").contains("200"));
 }

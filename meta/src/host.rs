@@ -205,6 +205,7 @@ impl Host {
             level: Level::NEWEST.0,
             lives_ms: self.env.clock.boot().since(self.started).as_millis().max(1) as u64,
             certificate_expires_ms: self.env.net.tls().and_then(|tls| tls.expires()).map_or(0, |at| at.0),
+            certificate_error: self.env.net.tls().map(|tls| tls.reload_error()).unwrap_or_default(),
             location: self.location.to_wire(),
             calling_nodes: self.callers.count(),
             ..v1::ServerStatus::default()

@@ -14,8 +14,9 @@
 //! scan, is a series of questions with a cursor. So the work stops by itself when the administrator goes
 //! away.
 
+use capstan_proto::access::Role;
 use capstan_proto::ids::NodeId;
-use capstan_proto::inspection::OPEN_QUESTIONS_MAX;
+use capstan_proto::inspection::{OPEN_QUESTIONS_MAX, reserved_quarters, unreserved};
 use capstan_proto::rpc::v1;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -73,26 +74,30 @@ impl QuestionRouter {
         questions
     }
 
-    /// Queues `question` for `node`.
+    /// Queues `question` for `node`. A caller with `role` cannot use up what higher roles need.
     pub(crate) fn ask(
         &self,
         node: NodeId,
         question: v1::Question,
         author: String,
+        role: Role,
     ) -> Result<OpenQuestion<'_>, NotAsked> {
         let mut routes = self.0.lock();
         let number = routes.last_number.wrapping_add(1);
         let queue =
             routes.nodes.get(&node).filter(|queue| !queue.is_closed()).ok_or(NotAsked::NotConnected)?;
-        if routes.waiting.len() >= WAITING_MAX {
+        let (reserved_quarters, queued) = (reserved_quarters(role), OPEN_QUESTIONS_MAX - queue.capacity());
+        if routes.waiting.len() >= unreserved(WAITING_MAX, reserved_quarters)
+            || queued >= unreserved(OPEN_QUESTIONS_MAX, reserved_quarters)
+        {
             return Err(NotAsked::Busy);
         }
-        queue.try_send(v1::NumberedQuestion { number, question: Some(question), author }).map_err(
-            |error| match error {
+        queue
+            .try_send(v1::NumberedQuestion { number, question: Some(question), author, reserved_quarters })
+            .map_err(|error| match error {
                 mpsc::error::TrySendError::Full(_) => NotAsked::Busy,
                 mpsc::error::TrySendError::Closed(_) => NotAsked::NotConnected,
-            },
-        )?;
+            })?;
         let (sender, answer) = oneshot::channel();
         routes.last_number = number;
         routes.waiting.insert(number, sender);
@@ -130,7 +135,17 @@ mod tests {
     const NODE: NodeId = NodeId([1; 20]);
 
     fn ask(router: &QuestionRouter, node: NodeId) -> Result<OpenQuestion<'_>, NotAsked> {
-        router.ask(node, v1::Question::default(), "ada".to_owned())
+        router.ask(node, v1::Question::default(), "ada".to_owned(), Role::Owner)
+    }
+
+    #[test]
+    fn each_role_leaves_questions_for_the_higher_ones() {
+        let router = QuestionRouter::new(0);
+        let _questions = router.connect(NODE);
+        let admitted = [Role::Viewer, Role::Operator, Role::Owner].map(|role| {
+            std::iter::from_fn(|| router.ask(NODE, v1::Question::default(), String::new(), role).ok()).count()
+        });
+        assert_eq!(admitted, [8, 4, 4]);
     }
 
     #[tokio::test]

@@ -12,6 +12,22 @@ pub const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 /// The maximum number of questions that a node works on at the same time.
 pub const OPEN_QUESTIONS_MAX: usize = 16;
 
+/// Returns how many quarters of each limit on open questions are left for the roles above `role`.
+#[must_use]
+pub const fn reserved_quarters(role: Role) -> u32 {
+    match role {
+        Role::Viewer => 2,
+        Role::Operator => 1,
+        Role::Owner => 0,
+    }
+}
+
+/// Returns the part of `limit` that is not reserved for higher roles.
+#[must_use]
+pub const fn unreserved(limit: usize, reserved_quarters: u32) -> usize {
+    limit.saturating_sub(limit / 4 * reserved_quarters as usize)
+}
+
 /// One kind of question.
 pub trait Question: Into<v1::Question> {
     type Answer;
@@ -67,6 +83,8 @@ questions! {
     Index: IndexQuestion -> IndexAnswer, Viewer, "reading the state of a search index";
     Standby: StandbyQuestion -> StandbyAnswer, Viewer, "reading the state of a standby's links";
     Peer: PeerQuestion -> PeerAnswer, Owner, "calling another cluster";
+    Restart: RestartQuestion -> RestartAnswer, Viewer, "predicting a node's settings after a restart";
+    Login: LoginQuestion -> LoginAnswer, Owner, "logging in to a node's client port";
 }
 
 /// Returns how long `question` asks a node to measure, or to wait for another cluster, before it answers. The
@@ -83,6 +101,8 @@ pub fn measuring_time(question: &v1::Question) -> Duration {
             | question::About::Settings(_)
             | question::About::SettingChange(_)
             | question::About::Index(_)
+            | question::About::Restart(_)
+            | question::About::Login(_)
             | question::About::Standby(_),
         )
         | None => 0,

@@ -33,9 +33,11 @@ pub mod refusal;
 pub mod rpc;
 pub mod search_index;
 pub mod settings;
+pub mod shell;
 pub mod topology;
 pub mod usage;
 pub mod users;
+pub mod wanted;
 pub mod witness;
 
 pub use capstan_base::{ids, level, rules, slot, slot_set, timing};

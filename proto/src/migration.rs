@@ -34,6 +34,8 @@ pub struct Migration {
     pub slots: Vec<SlotRange>,
     /// Whether the keys are copied to the target, were already moved one by one, or stay on the source.
     pub way: MigrationKind,
+    /// Whether the target waits for room, instead of evicting keys as its `maxmemory-policy` allows.
+    pub forbids_eviction: bool,
 }
 
 /// What happens to the keys of migrating slots.

@@ -12,6 +12,7 @@ use crate::output::{Ended, counted};
 use capstan_proto::env::{Clock, RealClock};
 use capstan_proto::ids::{NodeId, ShardId, Version};
 use capstan_proto::level::Level;
+use capstan_proto::shell;
 use capstan_proto::topology::NodeRow;
 use std::time::Duration;
 
@@ -127,7 +128,9 @@ pub(crate) fn not_empty(view: &View, node: NodeId, keys: u64) -> String {
     let address = view.address(node);
     let way_in = match view.topology.shards.is_empty() {
         true => "`capstan create` forms a cluster that keeps them".to_owned(),
-        false => format!("`capstan add-node {address} --with-keys` adds it anyway"),
+        false => {
+            format!("`capstan add-node {quoted} --with-keys` adds it anyway", quoted = shell::word(&address))
+        }
     };
     format!("{address} is not empty: it has {}. Start it on an empty --dir; {way_in}", counted(keys, "key"))
 }

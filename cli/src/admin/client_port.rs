@@ -1,9 +1,11 @@
 //! A minimal RESP client of a data node's client port. Every error names its node.
 
+use super::client::{Client, Inspector};
 use super::view::{View, address};
 use capstan_io::tls::Connector;
 use capstan_proto::env::{Env, Stream};
 use capstan_proto::ids::NodeId;
+use capstan_proto::rpc::v1;
 use capstan_proto::topology::Addresses;
 use std::io;
 use std::time::Duration;
@@ -53,7 +55,12 @@ pub(super) struct NodeCredentials {
     pub(super) password: Option<String>,
     /// The connector for nodes that have a TLS port.
     pub(super) tls: Option<Connector>,
+    /// Asks the nodes for tickets. A node that issues one needs no `password`.
+    pub(super) inspector: Option<Inspector>,
 }
+
+/// The arguments of AUTH: a password, or a user and its password. Empty if there is no login.
+pub(super) type LoginWords = Vec<String>;
 
 /// The address of a client port.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -79,12 +86,31 @@ impl ClientPort {
 }
 
 impl NodeCredentials {
-    pub(super) async fn dial(&self, view: &View, node: NodeId) -> Result<NodeConnection, NodeError> {
-        self.connect(&ClientPort::of(view, node)).await
+    /// Returns credentials that use only `password`, and so work without the meta group.
+    pub(super) fn with_password(client: &Client, password: Option<String>) -> Self {
+        Self { password, tls: client.connector(), inspector: None }
     }
 
-    /// Connects to `port`, and logs in if there is a password.
-    async fn connect(&self, port: &ClientPort) -> Result<NodeConnection, NodeError> {
+    /// Returns these credentials, which now prefer a ticket to the password.
+    pub(super) fn with_tickets(self, inspector: Inspector) -> Self {
+        Self { inspector: Some(inspector), ..self }
+    }
+
+    /// Returns a login for `node`. Only an owner gets a ticket, and only from a release after 0.6.0.
+    pub(super) async fn login(&self, node: NodeId) -> LoginWords {
+        if let Some(inspector) = &self.inspector
+            && let Ok(ticket) = inspector.ask(node, v1::LoginQuestion {}).await
+        {
+            return vec![ticket.user, ticket.password];
+        }
+        Vec::from_iter(self.password.clone())
+    }
+
+    pub(super) async fn dial(&self, view: &View, node: NodeId) -> Result<NodeConnection, NodeError> {
+        self.connect(&ClientPort::of(view, node), self.login(node).await).await
+    }
+
+    async fn connect(&self, port: &ClientPort, login: LoginWords) -> Result<NodeConnection, NodeError> {
         let (at, net) = (port.name.clone(), Env::real().net);
         let stream = match (&port.tls, &self.tls) {
             (Some(address), Some(tls)) => within(CONNECT_TIMEOUT, tls.connect(address)).await,
@@ -92,8 +118,9 @@ impl NodeCredentials {
         };
         let stream = stream.map_err(|why| NodeError::Failed { at: at.clone(), why: why.to_string() })?;
         let mut connection = NodeConnection { at, stream: BufReader::new(stream), unsent: Vec::new() };
-        if let Some(password) = &self.password {
-            connection.call(&[b"AUTH", password.as_bytes()]).await?;
+        if !login.is_empty() {
+            let words = [&b"AUTH"[..]].into_iter().chain(login.iter().map(String::as_bytes));
+            connection.call(&Vec::from_iter(words)).await?;
         }
         Ok(connection)
     }
@@ -105,7 +132,8 @@ impl NodeCredentials {
         words: &[&[u8]],
         limit: Duration,
     ) -> Result<String, NodeError> {
-        let exchange = async { self.connect(port).await?.text(words).await };
+        let exchange =
+            async { self.connect(port, Vec::from_iter(self.password.clone())).await?.text(words).await };
         let late = |_| Err(NodeError::Failed { at: port.name.clone(), why: "no answer in time".to_owned() });
         tokio::time::timeout(limit, exchange).await.unwrap_or_else(late)
     }

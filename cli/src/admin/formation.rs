@@ -117,7 +117,13 @@ impl Formation {
             let runs = slots.iter().map(|run| SlotRun { first: run.first, last: run.last, owner: None });
             let said = format!("slots {} move to shard {}", view::runs(&Vec::from_iter(runs)), target.number);
             let id = MigrationId { source, attempt: AttemptId(0) };
-            let wanted = Migration { id, target: Some(target.id), slots, way: MigrationKind::Copied };
+            let wanted = Migration {
+                id,
+                target: Some(target.id),
+                slots,
+                way: MigrationKind::Copied,
+                forbids_eviction: false,
+            };
             (!wanted.slots.is_empty())
                 .then(|| Step::Propose { verb: Verb::BeginMigration((&wanted).into()), summary: said })
         };

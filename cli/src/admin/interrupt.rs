@@ -1,4 +1,4 @@
-//! The exit status and message after Ctrl-C. Requests that were already sent continue in the cluster, so the
+//! The exit status and message after Ctrl-C or SIGTERM. Requests that were already sent continue in the cluster, so the
 //! message explains how to resume or cancel them.
 
 use crate::args::AdminCommand;
@@ -11,16 +11,18 @@ use crate::output::{self, Code, Ended};
 use capstan_proto::env::UnixMs;
 use tokio::signal::unix::{SignalKind, signal};
 
-/// Returns a future that completes at SIGTERM if `command` may have an unfinished backup to remove. Other
-/// subcommands are ended by the signal itself.
-pub(super) fn terminated(command: &AdminCommand) -> impl Future<Output = ()> + use<> {
-    let writes_a_backup = matches!(command, AdminCommand::Recovery(Recovery::Backup(args))
-        if matches!(args.command, BackupCommand::Create(_) | BackupCommand::Schedule(_) | BackupCommand::Restore(_)));
-    async move {
-        match writes_a_backup.then(|| signal(SignalKind::terminate())) {
-            Some(Ok(mut signals)) => drop(signals.recv().await),
-            Some(Err(_)) | None => std::future::pending().await,
-        }
+/// Completes at the next Ctrl-C or SIGTERM. SIGTERM needs a handler, because the kernel drops it for PID 1 of a container.
+///
+/// If a handler cannot be installed, its signal terminates the process, which is acceptable.
+pub(super) async fn signalled() {
+    let next = async |kind| match signal(kind) {
+        Ok(mut signals) => drop(signals.recv().await),
+        Err(_) => std::future::pending().await,
+    };
+    tokio::select! {
+        biased;
+        () = next(SignalKind::interrupt()) => {}
+        () = next(SignalKind::terminate()) => {}
     }
 }
 

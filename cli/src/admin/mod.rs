@@ -57,18 +57,15 @@ pub(crate) fn run(command: AdminCommand) -> Ended {
     };
     let interrupted = interrupt::result_if_interrupted(&command, Env::real().clock.wall());
     let ended = runtime.block_on(async {
-        let terminated = interrupt::terminated(&command);
         let ended = tokio::select! {
             biased;
-            () = terminated => interrupted,
             ended = dispatch(command) => ended.unwrap_or_else(|ended| ended),
-            // If the handler cannot be installed, the signal terminates the process, which is acceptable.
-            Ok(()) = tokio::signal::ctrl_c() => interrupted,
+            () = interrupt::signalled() => interrupted,
         };
         tokio::select! {
             biased;
             () = cleanup::finish() => {}
-            Ok(()) = tokio::signal::ctrl_c() => {}
+            () = interrupt::signalled() => {}
         }
         ended
     });

@@ -31,7 +31,7 @@ pub(super) async fn confirm(steps: ConfirmOptions, question: &str) -> Result<(),
     });
     let answer = tokio::select! {
         biased;
-        Ok(()) = tokio::signal::ctrl_c() => {
+        () = super::interrupt::signalled() => {
             let _ = writeln!(std::io::stderr());
             let message = "interrupted: nothing was done".to_owned();
             return Err(Ended::Failure { code: Code::Interrupted, message });

@@ -30,6 +30,12 @@ pub(crate) enum AccessCommand {
     List,
     /// Show how this command logs in, and its role
     Whoami,
+    /// Change the clients' password on all nodes for good. It overrides requirepass from any source
+    SetPassword {
+        /// File with the new password [default: standard input]
+        #[arg(long, value_name = "FILE")]
+        password_file: Option<PathBuf>,
+    },
     /// Create a named token. It is shown once: the cluster keeps only its hash
     CreateToken {
         /// Name under which the history shows its changes

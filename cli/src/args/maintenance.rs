@@ -99,13 +99,13 @@ pub(crate) struct SettingsArgs {
 }
 
 impl SettingsArgs {
-    /// Returns the setting that `get` or `set` names, if each node has its own value of it.
+    /// Returns the setting that `get`, `set` or `unset` names, if each node has its own value of it.
     pub(crate) fn node_setting(&self) -> Option<&'static Row> {
         match self.command.as_ref()? {
-            SettingsCommand::Get { name, .. } | SettingsCommand::Set { name, .. } => {
-                rows::find(name).filter(|row| row.scope == Scope::Node)
-            }
-            SettingsCommand::Nodes { .. } => None,
+            SettingsCommand::Get { name, .. }
+            | SettingsCommand::Set { name, .. }
+            | SettingsCommand::Unset { name, .. } => rows::find(name).filter(|row| row.scope == Scope::Node),
+            SettingsCommand::Nodes { .. } | SettingsCommand::Wanted => None,
         }
     }
 }
@@ -148,7 +148,9 @@ pub(crate) enum SettingsCommand {
         #[arg(long, value_name = "SHARD")]
         shard: Option<String>,
     },
-    /// Change a setting on every node
+    /// List the values that the cluster state holds for the nodes' own settings
+    Wanted,
+    /// Change a setting on every node, also on those that return or join later
     Set {
         /// Setting name, as in CONFIG GET
         name: String,
@@ -161,6 +163,14 @@ pub(crate) enum SettingsCommand {
         /// Retry the request with this id; it is applied at most once
         #[arg(long, value_name = "ID")]
         request_id: Option<RequestId>,
+    },
+    /// Remove a wanted value, so that the nodes use the cluster's value or their own configuration again
+    Unset {
+        /// Setting name, as in CONFIG GET
+        name: String,
+        /// Remove only this shard's value
+        #[arg(long, value_name = "SHARD")]
+        shard: Option<String>,
     },
 }
 

@@ -169,6 +169,9 @@ pub(crate) struct ReshapeOptions {
     /// Stop after this long without progress
     #[arg(long, value_name = "SECONDS", default_value = "10m", value_parser = duration(Unit::Seconds, 1..=86_400))]
     pub(crate) wait: u64,
+    /// Let a shard with an allkeys maxmemory-policy evict keys to make room for those that it gets
+    #[arg(long)]
+    pub(crate) allow_eviction: bool,
     #[command(flatten)]
     pub(crate) options: AdminOptions,
 }

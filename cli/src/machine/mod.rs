@@ -33,6 +33,7 @@ use capstan_node::config::{Key, load};
 use capstan_proto::auth::Secret;
 use capstan_proto::autopilot::REPLICAS;
 use capstan_proto::env::{BootInstant, Env};
+use capstan_proto::shell;
 use capstan_proto::topology::Location;
 use layout::Layout;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -265,6 +266,20 @@ impl Machine {
         node
     }
 
+    /// Returns the URL of this machine's console, if it has one.
+    fn console_url(&self) -> Option<String> {
+        let (console, has_tls) =
+            (&self.args.console, self.tls.tls_cluster.as_deref().is_some_and(|mode| mode != "no"));
+        let named = console.console_bind.as_deref().map(|bind| bind.trim().trim_start_matches('-'));
+        let host = match named.filter(|bind| !bind.is_empty()).map(str::parse::<IpAddr>) {
+            Some(Ok(ip)) if !ip.is_unspecified() => Host::Ip(ip),
+            None if !has_tls || self.args.secret_file.is_none() => Host::Ip(Ipv4Addr::LOCALHOST.into()),
+            Some(_) | None => self.layout.own.clone(),
+        };
+        let scheme = if has_tls { "https" } else { "http" };
+        (console.console_port != 0).then(|| format!("{scheme}://{}/", host.at(console.console_port)))
+    }
+
     fn secret_flag(&self) -> Option<String> {
         self.args.secret_file.as_ref().map(|path| format!("--secret-file={}", path.display()))
     }
@@ -303,13 +318,17 @@ impl Machine {
             }
             tokio::time::sleep(if is_idle { IDLE_POLL_INTERVAL } else { POLL_INTERVAL }).await;
         }
-        let secret = self.secret_flag().map(|flag| format!(" {flag}")).unwrap_or_default() + &self.tls.hint();
+        let secret = self.secret_flag().map(|flag| format!(" {}", shell::word(flag))).unwrap_or_default()
+            + &self.tls.for_client().hint();
         if let Some(port) = self.sentinel_port {
             let addresses = Vec::from_iter(layout.machines.iter().map(|host| host.at(port)));
             output::verbatim(format!("  sentinels: {}", addresses.join(",")));
         }
         ready::print_ready(env.clock.boot().since(begin));
-        output::verbatim(format!("  look:  capstan status --meta={}{secret}", meta.join(",")));
+        output::verbatim(format!("  look:  capstan status --meta={}{secret}", shell::word(meta.join(","))));
+        if let Some(url) = self.console_url() {
+            output::verbatim(format!("  console: {url}"));
+        }
         output::line(format!("  stop:  kill {} hands over first, Ctrl-C does not", std::process::id()));
         Ok(())
     }

@@ -2,6 +2,7 @@
 //! exactly what its dry run showed, and no key may be lost.
 
 mod balance;
+mod room;
 
 use crate::servers::Servers;
 use crate::{addresses, list, node, shows_no_long_id, text};

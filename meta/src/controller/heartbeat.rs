@@ -36,11 +36,16 @@ pub(super) fn parse_heartbeat(
     mut last: v1::HeartbeatRequest,
 ) -> Result<ParsedHeartbeat, BadMessage> {
     let health = last.health.take().unwrap_or_default();
+    if health.certificate_error.len() > TEXT_MAX {
+        return Err(BadMessage::Field { field: "certificate error", why: "it is too long".to_owned() });
+    }
     if health.busy_command.len() > TEXT_MAX {
         return Err(BadMessage::Field { field: "busy command", why: "it is too long".to_owned() });
     }
     if health.settings.len() > TEXT_MAX
         || health.settings.iter().any(|it| it.name.len() + it.value.len() > TEXT_MAX)
+        || health.unmet_settings.len() > capstan_proto::wanted::REPORTED_MAX
+        || health.unmet_settings.iter().any(|it| it.name.len() + it.value.len() + it.why.len() > TEXT_MAX)
     {
         return Err(BadMessage::Field { field: "settings", why: "they are too long".to_owned() });
     }

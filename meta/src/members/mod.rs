@@ -353,6 +353,7 @@ pub(crate) async fn show(raft: &MetaRaft) -> v1::MembersReply {
             level: status.level,
             lives_ms: status.lives_ms,
             certificate_expires_ms: status.certificate_expires_ms,
+            certificate_error: status.certificate_error.clone(),
             location: status.location,
         }
     };

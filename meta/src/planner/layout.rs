@@ -262,8 +262,13 @@ impl LayoutPass<'_> {
             return Err(Wait::Turn);
         }
         let what = format!("moving slots from shard {} to shard {}", source.number, target.number);
-        let request =
-            MigrationRequest { source: source.id, target: Some(to), slots, way: MigrationKind::Copied };
+        let request = MigrationRequest {
+            source: source.id,
+            target: Some(to),
+            slots,
+            way: MigrationKind::Copied,
+            forbids_eviction: true,
+        };
         Ok(Some((
             LayoutStep { what, operation: Operation::BeginMigration { request, why: self.why() } },
             vec![source.id, to],

@@ -33,9 +33,10 @@ pub(super) async fn prepare(
     }
 }
 
-/// Returns whether `operation` is the first to store the default ACL user, directly or from a standby's source.
+/// Returns whether `operation` is the first to store the clients' password or the default ACL user, directly or from a
+/// standby's source.
 fn stores_first_default_user(topology: &Topology, operation: &Operation) -> bool {
-    if topology.users.get(DEFAULT_USER).is_some() {
+    if topology.users.get(DEFAULT_USER).is_some() || topology.users.password().is_some() {
         return false;
     }
     if let Operation::Pairing(request) = operation {
@@ -45,6 +46,9 @@ fn stores_first_default_user(topology: &Topology, operation: &Operation) -> bool
             && request.mirrored_rows().iter().any(is_default);
     }
     let Operation::Users(change) = operation else { return false };
+    if change.password.is_some() {
+        return topology.level >= change.level();
+    }
     change.edits.iter().any(|edit| edit.name == DEFAULT_USER)
         && topology.owns_definitions()
         && topology.users.judge(change, 1).is_ok()

@@ -172,6 +172,7 @@ impl State {
             Operation::Users(change) => users::judge(self, change),
             Operation::Witnesses(change) => witnesses::judge(self, change, command.leader, rules),
             Operation::Outage(outage) => Ok(outage.record(self)),
+            Operation::Want(rows) => super::wanted::judge(self, rows),
             Operation::BeginTimeline(timeline) => Ok(timelines::begin(self, *timeline)),
             Operation::Autopilot(change) => autopilot::judge(self, change),
             Operation::AutopilotStep(step) => autopilot::steps::judge(self, step, command, rules),

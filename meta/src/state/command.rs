@@ -257,6 +257,9 @@ pub enum Operation {
     /// Begins the timeline of a meta leader (rule `same-lineage`).
     #[serde(skip)]
     BeginTimeline(capstan_proto::lineage::TimelineId),
+    /// Sets or removes wanted settings of the data nodes.
+    #[serde(skip)]
+    Want(Vec<capstan_proto::wanted::WantedRow>),
     /// Changes what autopilot aims at, or switches it.
     #[serde(skip)]
     Autopilot(super::AutopilotChange),

@@ -40,6 +40,8 @@ pub struct MigrationRequest {
     pub slots: Vec<SlotRange>,
     /// What happens to the keys in the slots.
     pub way: MigrationKind,
+    /// As in [`Migration`]. It has no effect below feature level 11.
+    pub forbids_eviction: bool,
 }
 
 /// How a migration ends.
@@ -82,7 +84,7 @@ impl MigrationOutcome {
 
 /// Validates a new migration, and assigns it the source shard's next attempt number.
 pub(super) fn begin(state: &State, request: &MigrationRequest, why: &str) -> Result<Change, Rejection> {
-    let MigrationRequest { source, target, slots, way } = request;
+    let MigrationRequest { source, target, slots, way, forbids_eviction } = request;
     let row = state.shard(*source)?;
     let to = target.map(|target| state.shard(target)).transpose()?;
     if *target == Some(*source) {
@@ -112,7 +114,9 @@ pub(super) fn begin(state: &State, request: &MigrationRequest, why: &str) -> Res
     }
     let attempt = row.last_attempt.next();
     let id = MigrationId { source: *source, attempt };
-    let migration = Migration { id, target: *target, slots: SlotRange::of(&named), way: *way };
+    let forbids_eviction = *forbids_eviction && state.topology.level >= Level::ELEVENTH;
+    let migration =
+        Migration { id, target: *target, slots: SlotRange::of(&named), way: *way, forbids_eviction };
     let what = format!(
         "began migration {attempt} of shard {}: {}",
         row.number,
@@ -304,7 +308,14 @@ impl From<&MigrationRequest> for v1::Migration {
     fn from(request: &MigrationRequest) -> Self {
         let id = MigrationId { source: request.source, attempt: AttemptId(0) };
         let (target, way) = (request.target, request.way);
-        (&Migration { id, target, slots: request.slots.clone(), way }).into()
+        (&Migration {
+            id,
+            target,
+            slots: request.slots.clone(),
+            way,
+            forbids_eviction: request.forbids_eviction,
+        })
+            .into()
     }
 }
 
@@ -312,8 +323,8 @@ impl TryFrom<v1::Migration> for MigrationRequest {
     type Error = BadMessage;
 
     fn try_from(read: v1::Migration) -> Result<Self, BadMessage> {
-        let Migration { id, target, slots, way } = read.try_into()?;
-        Ok(Self { source: id.source, target, slots, way })
+        let Migration { id, target, slots, way, forbids_eviction } = read.try_into()?;
+        Ok(Self { source: id.source, target, slots, way, forbids_eviction })
     }
 }
 

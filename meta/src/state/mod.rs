@@ -54,6 +54,7 @@ mod snapshot;
 mod stored;
 mod timelines;
 mod users;
+mod wanted;
 pub mod witnesses;
 
 #[cfg(test)]

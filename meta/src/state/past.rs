@@ -180,7 +180,9 @@ pub(super) fn replaced_by(before: &Topology, row: &Row) -> Vec<Row> {
         Row::ShardGone(id) => {
             let marks = before.open.keys().copied().filter(|(_, at)| at == id).map(open);
             let versions = before.slot_versions.of(*id);
-            marks.chain(versions.runs().iter().copied().map(versioned(*id))).chain([shard(*id)]).collect()
+            let wanted = before.wanted.rows().filter(|row| row.shard == Some(*id)).map(Row::Wanted);
+            let others = marks.chain(versions.runs().iter().copied().map(versioned(*id))).chain(wanted);
+            others.chain([shard(*id)]).collect()
         }
         Row::Slots(run) => owners(before, run).into_iter().map(Row::Slots).collect(),
         Row::Setting { name, .. } => {
@@ -207,6 +209,10 @@ pub(super) fn replaced_by(before: &Topology, row: &Row) -> Vec<Row> {
         Row::Layout(_) => vec![Row::Layout(before.layout.clone())],
         Row::Autopilot(_) => vec![Row::Autopilot(before.autopilot.clone())],
         Row::Pairing(_) => vec![Row::Pairing(before.pairing.clone())],
+        Row::Wanted(row) => {
+            let value = before.wanted.get(row.shard, &row.name).cloned();
+            vec![Row::Wanted(capstan_proto::wanted::WantedRow { value, ..row.clone() })]
+        }
         Row::Lineage(_) => vec![Row::Lineage(before.lineage.clone())],
         Row::SlotVersion { shard, slots, .. } => {
             before.slot_versions.of(*shard).within(*slots).into_iter().map(versioned(*shard)).collect()

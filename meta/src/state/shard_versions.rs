@@ -154,6 +154,7 @@ pub(super) fn affected_shards(before: &Topology, row: &Row) -> Vec<ShardId> {
         | Row::Cluster { .. }
         | Row::Layout(_)
         | Row::Lineage(_)
+        | Row::Wanted(_)
         | Row::Autopilot(_)
         | Row::Drain { .. }
         | Row::Level(_)

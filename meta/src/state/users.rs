@@ -24,7 +24,11 @@ pub(super) fn judge(state: &State, change: &UserChange) -> Result<Change, Reject
         return Ok(Change::nothing(Done::Updated));
     }
     let told = rows.iter().filter_map(|row| {
-        let UserRow::User(name, user) = row else { return None };
+        let (name, user) = match row {
+            UserRow::User(name, user) => (name, user),
+            UserRow::Password(_) => return Some("changed the clients' password".to_owned()),
+            UserRow::Stage(_) => return None,
+        };
         let verb = match (before.get(name), user) {
             (_, None) => "deleted",
             (None, Some(_)) if name != capstan_proto::users::DEFAULT_USER => "created",

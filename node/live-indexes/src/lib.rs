@@ -25,6 +25,7 @@ mod readiness;
 mod registry;
 mod scan;
 mod schema;
+mod shares;
 mod size;
 mod stored_graphs;
 #[cfg(test)]
@@ -38,4 +39,5 @@ pub use query::{Command, Plan, Query};
 pub use registry::Indexes;
 pub use scan::SlotScan;
 pub use schema::Schema;
+pub use shares::IndexSpread;
 pub use size::TrialIndexes;

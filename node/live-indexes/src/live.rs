@@ -41,6 +41,8 @@ const FAILED_KEY_BYTES_MAX: usize = 256;
 
 pub(crate) struct LiveIndex {
     schema: ArcSwap<Schema>,
+    /// The number of searches on this node, and their nanoseconds.
+    pub(crate) search_totals: [std::sync::atomic::AtomicU64; 2],
     /// The schema at the creation. FT.ALTER changes neither its name nor its slots.
     original: Arc<Schema>,
     pub(crate) progress: Mutex<Progress>,
@@ -75,6 +77,7 @@ impl LiveIndex {
             index: RwLock::new(Index::new(Arc::clone(&schema.definition))),
             schema: ArcSwap::new(Arc::clone(&schema)),
             original: schema,
+            search_totals: Default::default(),
             progress: Mutex::new(progress),
             link_queue: LinkQueue::default(),
             stored_changes: StoredChanges::default(),
@@ -132,6 +135,13 @@ impl LiveIndex {
     pub(crate) fn bytes_in(&self, slots: &SlotSet) -> u64 {
         let index = self.index.read_recursive();
         (index.memory_bytes() / index.key_count().max(1)) as u64 * index.key_count_in(slots)
+    }
+
+    /// Blocking, but it waits for no search.
+    pub(crate) fn spread(&self) -> crate::IndexSpread {
+        let index = self.index.read_recursive();
+        let (name, bytes) = (self.name().to_owned(), index.memory_bytes() as u64);
+        crate::IndexSpread { name, bytes, keys_by_slot: index.key_counts().collect() }
     }
 
     /// Records the current `entry` of `key`. The caller holds its lane, which orders the updates of one key.

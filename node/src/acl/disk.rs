@@ -7,7 +7,7 @@
 use super::lease::Lease;
 use super::table::UserMap;
 use super::{Acl, file};
-use capstan_node_engine::config::{Key, Mode};
+use capstan_node_engine::config::{Config, Key, Mode};
 use capstan_proto::ids::Version;
 use capstan_proto::users::{self, Stage, Users};
 use std::io;
@@ -16,13 +16,28 @@ use std::path::{Path, PathBuf};
 /// The name of the file in the data directory that holds the cluster's ACL users.
 const USERS_FILE: &str = "users";
 
+fn acl_file(config: &Config) -> Option<PathBuf> {
+    config.path(Key::Aclfile).map(|name| Path::new(&*config.text(Key::Dir)).join(name))
+}
+
 impl Acl {
     /// Returns the path of the `aclfile`, if one is configured. As in Redis, a relative path starts at the
     /// data directory.
     #[must_use]
     pub fn file(&self) -> Option<PathBuf> {
-        let name = self.engine.config.text(Key::Aclfile);
-        (!name.is_empty()).then(|| Path::new(&*self.engine.config.text(Key::Dir)).join(&*name))
+        acl_file(&self.engine.config)
+    }
+
+    /// Reads the users that `config` defines.
+    pub(crate) fn read_configured(&self, config: &Config) -> Result<UserMap, String> {
+        let lines = config.text(Key::User);
+        match acl_file(config) {
+            Some(_) if !lines.is_empty() => {
+                Err("both aclfile and user lines are configured: use only one of them".to_owned())
+            }
+            Some(path) => self.read_file(&path),
+            None => file::read_setting(&lines, &self.reader()),
+        }
     }
 
     /// Reads the users from an ACL file.
@@ -52,14 +67,8 @@ impl Acl {
     /// before it restarted, which take precedence. Runs before the first client is accepted. An error
     /// explains why the node cannot start.
     pub fn start(&self) -> Result<(), String> {
-        let (config, lines) = (&self.engine.config, self.engine.config.text(Key::User));
-        let configured = match self.file() {
-            Some(_) if !lines.is_empty() => {
-                return Err("both aclfile and user lines are configured: use only one of them".to_owned());
-            }
-            Some(path) => self.read_file(&path)?,
-            None => file::read_setting(&lines, &self.reader())?,
-        };
+        let config = &self.engine.config;
+        let configured = self.read_configured(config)?;
         if !configured.is_empty() {
             self.change(|table| table.with_users(table.add_default_user(configured.clone(), &self.catalog)));
             // This cannot fail, because no other code sets `configured`.

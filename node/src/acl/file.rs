@@ -12,6 +12,10 @@ use std::sync::Arc;
 /// Maximum number of bad lines that one error lists.
 const ERRORS_MAX: usize = 16;
 
+/// Valkey's rules that have no effect here. Valkey 9.1 writes `alldbs` for every user, and Capstan never limits a user to
+/// some databases. CLUSTER SYNCSLOTS is internal to Valkey's migration of slots.
+const VALKEY_RULES: [&str; 3] = ["alldbs", "+cluster|syncslots", "-cluster|syncslots"];
+
 /// Parses the contents of an ACL file. `name` is used in error messages.
 pub fn read(name: &str, text: &[u8], reader: &RuleParser<'_>) -> Result<UserMap, String> {
     let (mut users, mut errors) = (UserMap::new(), Vec::new());
@@ -75,12 +79,22 @@ fn add(users: &mut UserMap, words: &[&[u8]], reader: &RuleParser<'_>) -> Result<
     if users.contains_key(name) {
         return Err(format!("Duplicate user '{name}' found"));
     }
-    // Valkey 9.1 writes `alldbs` for every user. It can be ignored, because Capstan never limits a user to
-    // some databases.
-    let rules = rules.iter().copied().filter(|rule| !rule.eq_ignore_ascii_case(b"alldbs"));
-    let user = User::new(name, reader).with_rules(reader, rules).map_err(without_passwords)?;
+    let is_ignored =
+        |rule: &&[u8]| VALKEY_RULES.iter().any(|known| rule.eq_ignore_ascii_case(known.as_bytes()));
+    let user =
+        User::new(name, reader).with_rules(reader, rules.iter().copied().filter(|rule| !is_ignored(rule)));
+    let user = user.map_err(|error| with_position(error, rules))?;
     users.insert(name.to_owned(), Arc::new(user));
     Ok(())
+}
+
+/// Describes `error`. A word that is no rule may be a password, so it is named by its position in `rules`.
+fn with_position(error: UserError, rules: &[&[u8]]) -> String {
+    let UserError::Rule(rule, RuleError::Syntax) = &error else { return without_passwords(error) };
+    let position = rules.iter().position(|word| *word == rule.as_bytes());
+    let place =
+        position.map(|index| format!(" in word {} after the user name", index + 1)).unwrap_or_default();
+    format!("{}{place}", RuleError::Syntax)
 }
 
 fn without_passwords(error: UserError) -> String {

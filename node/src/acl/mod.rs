@@ -16,6 +16,7 @@ pub mod table;
 #[cfg(test)]
 mod tests;
 pub mod throttle;
+mod tickets;
 pub mod user;
 
 use crate::clients::{Client, Clients};
@@ -87,6 +88,7 @@ pub struct Acl {
     pub log: Mutex<log::Log>,
     /// Delays the replies to repeated failed logins.
     pub throttle: Mutex<throttle::Throttle>,
+    pub(crate) tickets: Mutex<tickets::Tickets>,
     engine: Arc<Engine>,
     clients: Arc<Clients>,
     pubsub: Arc<PubSub>,
@@ -111,6 +113,7 @@ impl Acl {
             catalog,
             log: Mutex::default(),
             throttle: Mutex::default(),
+            tickets: Mutex::default(),
             engine,
             clients,
             pubsub,

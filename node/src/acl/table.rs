@@ -2,7 +2,7 @@
 //!
 //! On a standalone node, setting `requirepass` replaces the default user's passwords, as in Redis. In a
 //! cluster it is an additional password of the default user, on this node only, and never enters the cluster
-//! state.
+//! state. Once the cluster state has a password, that one takes its place.
 
 use super::catalog::Catalog;
 use super::user::{PasswordHash, RuleParser, User};
@@ -26,6 +26,8 @@ pub struct Table {
     pub is_unknown: bool,
     /// The default user against which clients are checked, with `requirepass` applied.
     pub default: Arc<User>,
+    /// The user of the connections that have logged in with a ticket. It accepts no password.
+    pub(crate) ticket_holder: Arc<User>,
     /// The value of `requirepass` from which `default` was built.
     pub(super) requirepass: Arc<String>,
     mode: Mode,
@@ -50,6 +52,7 @@ impl Table {
             cluster: Users::default(),
             is_unknown: false,
             default,
+            ticket_holder: Arc::new(User::ticket_holder(&plain(catalog))),
             requirepass,
             mode,
         };
@@ -61,6 +64,7 @@ impl Table {
     pub fn get(&self, name: &[u8]) -> Option<&Arc<User>> {
         match std::str::from_utf8(name).ok()? {
             DEFAULT_USER => Some(&self.default),
+            users::TICKET_USER => self.users.get(users::TICKET_USER).or(Some(&self.ticket_holder)),
             name => self.users.get(name),
         }
     }
@@ -82,10 +86,13 @@ impl Table {
     #[must_use]
     pub fn with_users(&self, users: UserMap) -> Self {
         let mut default = Arc::clone(users.get(DEFAULT_USER).unwrap_or(&self.default));
-        if self.mode == Mode::Cluster && !self.requirepass.is_empty() {
-            Arc::make_mut(&mut default).add_password(PasswordHash::of(self.requirepass.as_bytes()));
+        let has_own_password = self.mode == Mode::Cluster && !self.requirepass.is_empty();
+        let own = has_own_password.then(|| PasswordHash::of(self.requirepass.as_bytes()));
+        if let Some(password) = self.cluster.password().map(PasswordHash::from).or(own) {
+            Arc::make_mut(&mut default).add_password(password);
         }
-        Self { users, default, cluster: self.cluster.clone(), requirepass: self.requirepass.clone(), ..*self }
+        let (cluster, ticket_holder) = (self.cluster.clone(), Arc::clone(&self.ticket_holder));
+        Self { users, default, cluster, ticket_holder, requirepass: self.requirepass.clone(), ..*self }
     }
 
     /// Returns a copy of the table with `is_unknown` replaced.
@@ -96,8 +103,8 @@ impl Table {
     /// Returns a table with the `configured` users instead of the saved cluster users. It has `is_unknown`
     /// set until the node learns whether its own cluster has users.
     pub(super) fn without_cluster(&self, configured: UserMap, catalog: &Catalog) -> Self {
-        let table = self.with_users(self.add_default_user(configured, catalog));
-        Self { cluster: Users::default(), is_unknown: true, ..table }
+        let table = Self { cluster: Users::default(), is_unknown: true, ..self.clone() };
+        table.with_users(self.add_default_user(configured, catalog))
     }
 
     /// Returns a copy of the table with a new `requirepass`.
@@ -127,7 +134,7 @@ impl Table {
             Stage::Unused | Stage::Announced => self.users.clone(),
         };
         let is_unknown = self.is_unknown && cluster.stage() == Stage::Unused;
-        Self { cluster: cluster.clone(), is_unknown, ..self.with_users(users) }
+        Self { cluster: cluster.clone(), is_unknown, ..self.clone() }.with_users(users)
     }
 
     /// Returns the edits to the cluster state that make `wanted` the cluster's ACL users.
@@ -157,7 +164,7 @@ impl Table {
         // The change must fit into one Raft entry.
         match edits.iter().map(|edit| users::size(&edit.name, edit.rules.as_ref())).sum::<usize>() {
             bytes if bytes > BYTES_MAX => Err(Conflict::TooLarge(bytes)),
-            _ => Ok(UserChange { edits, is_first }),
+            _ => Ok(UserChange { edits, is_first, password: None }),
         }
     }
 }

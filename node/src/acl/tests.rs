@@ -93,7 +93,11 @@ fn requirepass_stays_on_its_node_and_configured_users_yield_to_the_cluster() {
         (true, vec!["a"])
     );
     let mut cluster = Users::default();
-    let change = UserChange { edits: vec![cluster.edit("b", Some(user("on").stored()))], is_first: true };
+    let change = UserChange {
+        edits: vec![cluster.edit("b", Some(user("on").stored()))],
+        is_first: true,
+        password: None,
+    };
     cluster.judge(&change, 1).expect("allowed").into_iter().for_each(|row| _ = cluster.change(row));
     let table = table.with_cluster(&cluster, &CATALOG);
     assert_eq!(Vec::from_iter(table.users.keys()), ["b", "default"]);

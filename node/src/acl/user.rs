@@ -14,6 +14,12 @@ const LIST_MAX: usize = 4096;
 #[derive(Clone, Copy)]
 pub struct PasswordHash([u8; 32]);
 
+impl From<capstan_proto::users::PasswordDigest> for PasswordHash {
+    fn from(digest: capstan_proto::users::PasswordDigest) -> Self {
+        Self(digest.0)
+    }
+}
+
 impl PasswordHash {
     /// Hashes a password.
     #[must_use]
@@ -166,6 +172,15 @@ impl User {
             debug_assert!(applied.is_ok(), "{rule}");
         }
         user
+    }
+
+    /// Returns a user that may do everything, and has no password.
+    pub(super) fn ticket_holder(reader: &RuleParser<'_>) -> Self {
+        Self {
+            name: capstan_proto::users::TICKET_USER.to_owned(),
+            nopass: false,
+            ..Self::initial_default(reader)
+        }
     }
 
     /// Builds a user by parsing its rules from the cluster state.

@@ -270,6 +270,7 @@ impl<'a> Stream<'a> {
             paused_index: core.engine.indexes.paused_build(),
             disk_ms: incarnation.cache_write.elapsed(&*core.engine.env.clock).as_millis() as u64,
             settings: super::settings::differing(&core.engine.config, &self.seen.borrow()),
+            unmet_settings: core.engine.config.unmet_settings(),
             on_promises_ms: core.engine.serving.on_promises_for(core.engine.now()).as_millis() as u64,
             wall_ms: core.engine.wall_time().0,
             lag_ms: core.services.replication.log_lag_ms(core.engine.now()),
@@ -282,6 +283,7 @@ impl<'a> Stream<'a> {
                 .tls()
                 .and_then(|tls| tls.expires())
                 .map_or(0, |at| at.0),
+            certificate_error: core.engine.env.net.tls().map(|tls| tls.reload_error()).unwrap_or_default(),
             ..v1::Health::default()
         }
     }
@@ -376,9 +378,12 @@ fn interval(ttl: Duration) -> Duration {
     Duration::from_millis(heartbeat_every_ms(u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX)))
 }
 
-/// Returns a digest of `requirepass`, keyed by the cluster secret, or 0 if none is set. It lets
+/// Returns a digest of the clients' password, keyed by the cluster secret, or 0 if none is set. It lets
 /// `capstan check` compare the nodes' passwords without revealing them.
 fn password_tag(incarnation: &IncarnationContext) -> u32 {
+    if let Some(digest) = incarnation.core.engine.topology().users.password() {
+        return incarnation.secret.tag_of(&digest.0);
+    }
     let password = incarnation.core.engine.config.text(capstan_node_engine::config::Key::Requirepass);
     if password.is_empty() { 0 } else { incarnation.secret.tag_of(password.as_bytes()) }
 }

@@ -3,7 +3,7 @@
 
 use super::incarnation::IncarnationContext;
 use bytes::Bytes;
-use capstan_proto::inspection::{ANSWER_TIMEOUT, OPEN_QUESTIONS_MAX, declined};
+use capstan_proto::inspection::{ANSWER_TIMEOUT, OPEN_QUESTIONS_MAX, declined, unreserved};
 use capstan_proto::rpc::transport::MESSAGE_MAX;
 use capstan_proto::rpc::v1;
 use capstan_proto::rpc::v1::inspection_client::InspectionClient;
@@ -90,7 +90,7 @@ async fn take_questions(
         if incarnation.is_ahead() {
             let ahead = declined("it has seen changes that the meta group lacks: see `capstan check`");
             reply(&mut server, numbered.number, ahead).await;
-        } else if answering.len() >= OPEN_QUESTIONS_MAX {
+        } else if answering.len() >= unreserved(OPEN_QUESTIONS_MAX, numbered.reserved_quarters) {
             let busy = declined("it is working on too many other questions: try again later");
             reply(&mut server, numbered.number, busy).await;
         } else {
@@ -103,7 +103,7 @@ async fn take_questions(
 async fn answer(
     workers: mpsc::Sender<AskedQuestion>,
     mut server: InspectionClient<Channel>,
-    v1::NumberedQuestion { number, question, author }: v1::NumberedQuestion,
+    v1::NumberedQuestion { number, question, author, .. }: v1::NumberedQuestion,
 ) {
     let (answer, answered) = oneshot::channel();
     // A failure drops `answer`.

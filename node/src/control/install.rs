@@ -87,6 +87,9 @@ pub(crate) async fn run(incarnation: Arc<IncarnationContext>, mut states: watch:
         if own.is_some_and(|row| loaded_of.take().is_some_and(|shard| row.shard != Some(shard))) {
             installer.run_step(&topology, RoleStep::Leave(DataOnLeave::Dropped)).await;
         }
+        if own.is_some() {
+            super::wanted::follow(&incarnation, &topology).await;
+        }
         let version = topology.version;
         // Update the definitions before a heartbeat reports this version, because FUNCTION LOAD and FT.CREATE
         // reply once the nodes have reported it.

@@ -54,6 +54,7 @@ pub(crate) mod topology_cache;
 pub(crate) mod unexplained;
 mod usage;
 mod users;
+pub(crate) mod wanted;
 pub mod watch;
 pub(crate) mod watch_lag;
 mod witness;
@@ -320,6 +321,7 @@ async fn open(core: &Arc<Control>) -> Result<(Opened, Option<Adoption>), Control
         let (known, complete) = saved.map(|saved| (saved.topology, saved.complete)).unwrap_or_default();
         let checked = of_disk.acl.check_saved(&known.users, identity.group.is_none() && adopted.is_none());
         checked.map_err(|error| DataDirError::Io { path: dir.as_str().into(), error })?;
+        wanted::load(&of_disk, &data_dir)?;
         let place = data_dir.place();
         let now = of_disk.engine.wall_time();
         let shown = with_own_row(known.clone(), &of_disk, identity.node);
@@ -462,6 +464,7 @@ pub struct Control {
     /// The figures for the next usage report.
     pub(crate) usage: parking_lot::Mutex<UsageLog>,
     pub(crate) questions: inspection::Questions,
+    pub(crate) wanted: wanted::WantedSettings,
     pub(crate) standby: standby::State,
     pub(crate) clients: Arc<Clients>,
     pub(crate) blocking: Arc<Blocking>,

@@ -178,7 +178,7 @@ impl Proposer {
         let (me, bytes) = (Bytes::copy_from_slice(&self.node.0), |id: &[u8; 20]| Bytes::copy_from_slice(id));
         let migration = |slots, source, target, way| {
             let id = MigrationId { source, attempt: AttemptId(0) };
-            Wire::BeginMigration((&Migration { id, target, slots, way }).into())
+            Wire::BeginMigration((&Migration { id, target, slots, way, forbids_eviction: false }).into())
         };
         Ok(match verb {
             MetaRequest::SetSetting { name, value } => {

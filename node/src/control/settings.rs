@@ -10,6 +10,7 @@ use capstan_proto::env::BootInstant;
 use capstan_proto::ids::ShardEpoch;
 use capstan_proto::level::Level;
 use capstan_proto::rpc::v1;
+use capstan_proto::shell;
 use capstan_proto::topology::Topology;
 use std::sync::Arc;
 use std::time::Duration;
@@ -72,12 +73,14 @@ impl Conflicts {
         let warning = |v1::Setting { name, value }| match topology.settings.get(&name) {
             Some(set) => Some(format!(
                 "{name} is {value} in this node's configuration, but the cluster's value {set} applies: \
-                 remove it from the configuration, or run `capstan settings set {name} {value}`"
+                 remove it from the configuration, or run `capstan settings set {name} {quoted}`",
+                quoted = shell::word(&value)
             )),
             None => is_upgrading.then(|| {
                 format!(
                     "{name} {value} in this node's configuration has no effect below feature level 6: \
-                 finish the upgrade, or run `capstan settings set {name} {value}`"
+                 finish the upgrade, or run `capstan settings set {name} {quoted}`",
+                    quoted = shell::word(&value)
                 )
             }),
         };

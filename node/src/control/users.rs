@@ -45,6 +45,7 @@ impl Stamps {
 /// Returns the SHA-256 of `users`. Its input is part of the peer protocol.
 fn digest(users: &Users) -> [u8; 32] {
     let mut hash = Sha256::new_with_prefix([users.stage() as u8]);
+    users.password().inspect(|password| hash.update(password.0));
     for (name, user) in users.iter() {
         hash.update(user.serial.to_le_bytes());
         for field in [name.as_bytes(), &user.rules.0] {

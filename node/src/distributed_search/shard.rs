@@ -73,7 +73,11 @@ impl Search {
             conditions.batch = engine.lanes.open_batch().newest();
             answer
         } else {
-            engine.indexes.answer(query, part, engine.wall_time(), pace)?
+            let answer = engine.indexes.answer(query, part, engine.wall_time(), pace);
+            // A search that is too long for a worker thread is tried twice, but is one call.
+            let calls = u64::from(!matches!(answer, Err(Failure::Stopped)));
+            engine.indexes.record_searches(&query.schema.name, calls, engine.now().since(now));
+            answer?
         };
         if rewinds.is_none() || rewinds != engine.readers.completed_rewinds() {
             return Err(Failure::Unavailable("a replica was being rewound".into()));

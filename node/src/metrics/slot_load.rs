@@ -45,19 +45,38 @@ struct Counters {
 
 /// The load of all slots. The counters of a range of slots are allocated with its first command.
 #[derive(Debug)]
-pub struct SlotLoads(Box<[OnceLock<Box<[Counters; RANGE_SLOTS]>>]>);
-
-impl Default for SlotLoads {
-    fn default() -> Self {
-        Self((0..SLOT_RANGES).map(|_| OnceLock::new()).collect())
-    }
+pub struct SlotLoads {
+    ranges: Box<[OnceLock<Box<[Counters; RANGE_SLOTS]>>]>,
+    /// The calls and the nanoseconds of the commands without keys, by command id.
+    keyless: Box<[[AtomicU64; 2]]>,
 }
 
 impl SlotLoads {
+    /// Creates the counters for a table of `commands` commands.
+    pub(crate) fn new(commands: usize) -> Self {
+        let ranges = (0..SLOT_RANGES).map(|_| OnceLock::new()).collect();
+        Self { ranges, keyless: (0..commands).map(|_| Default::default()).collect() }
+    }
+
+    /// Counts a call without keys, `weight` times.
+    pub(crate) fn record_keyless(&self, command: usize, nanos: u64, weight: u64) {
+        let [calls, total_nanos] = &self.keyless[command];
+        calls.fetch_add(weight, Relaxed);
+        total_nanos.fetch_add(nanos.saturating_mul(weight), Relaxed);
+    }
+
+    /// Returns the load of each command that was called without keys since the node started, by command id.
+    pub(crate) fn keyless(&self) -> impl Iterator<Item = (usize, Load)> {
+        let load = |[calls, nanos]: &[AtomicU64; 2]| {
+            Load::from_array([calls.load(Relaxed), nanos.load(Relaxed), 0, 0])
+        };
+        self.keyless.iter().map(load).enumerate().filter(|(_, load)| load.commands > 0)
+    }
+
     /// Adds `load` to the totals of `slot`, `weight` times.
     pub(crate) fn record(&self, slot: Slot, load: Load, weight: u64) {
         let counters =
-            &self.0[slot.index() / RANGE_SLOTS].get_or_init(Box::default)[slot.index() % RANGE_SLOTS];
+            &self.ranges[slot.index() / RANGE_SLOTS].get_or_init(Box::default)[slot.index() % RANGE_SLOTS];
         for (total, amount) in counters.totals.iter().zip(load.to_array()) {
             total.fetch_add(amount.saturating_mul(weight), Relaxed);
         }
@@ -86,7 +105,7 @@ impl SlotLoads {
     }
 
     fn counters(&self, slot: Slot) -> Option<&Counters> {
-        Some(&self.0[slot.index() / RANGE_SLOTS].get()?[slot.index() % RANGE_SLOTS])
+        Some(&self.ranges[slot.index() / RANGE_SLOTS].get()?[slot.index() % RANGE_SLOTS])
     }
 
     fn all(&self) -> impl Iterator<Item = (Slot, &Counters)> {
@@ -102,7 +121,7 @@ mod tests {
 
     #[test]
     fn a_sample_counts_as_often_as_its_weight_until_its_slot_is_reset() {
-        let (loads, [first, last]) = (SlotLoads::default(), [0, 16383].map(|it| Slot::new(it).unwrap()));
+        let (loads, [first, last]) = (SlotLoads::new(0), [0, 16383].map(|it| Slot::new(it).unwrap()));
         loads.record(first, GET, 1);
         loads.record(last, GET, 1);
         let earlier = loads.of(last);

@@ -57,6 +57,7 @@ impl NodeCore {
                 ending: Default::default(),
                 usage: Default::default(),
                 questions: Default::default(),
+                wanted: wanted_settings(me.clone()),
                 standby: Default::default(),
                 clients,
                 blocking,
@@ -92,11 +93,17 @@ impl NodeCore {
                 slow: Default::default(),
                 latencies: Histograms::new(table.all().len()),
                 sampled_times: SampledTimes::new(table.all().len()),
-                slot_loads: Default::default(),
+                slot_loads: crate::metrics::slot_load::SlotLoads::new(table.all().len()),
                 trace: OnceLock::new(),
             }
         })
     }
+}
+
+fn wanted_settings(node: Weak<NodeCore>) -> crate::control::wanted::WantedSettings {
+    crate::control::wanted::WantedSettings::new(move |row, value| {
+        super::inspection::settings::set(&*node.upgrade().ok_or("it is stopping")?, row, value)
+    })
 }
 
 /// Parses the setting `rename-command`.

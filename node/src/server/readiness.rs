@@ -1,7 +1,7 @@
 //! Reports whether the node is ready, to the server log and to the supervisor or service manager.
 //!
 //! A standalone node is ready when its data is loaded. A cluster node must also have registered with the meta
-//! group.
+//! group, and have applied its wanted settings.
 
 use crate::core::NodeCore;
 use capstan_node_engine::config::{Key, Mode};
@@ -60,7 +60,7 @@ pub(super) async fn follow(core: &NodeCore, report: impl Fn(ServiceState)) {
 fn state(core: &NodeCore) -> ServiceState {
     if !core.disk.is_open() {
         ServiceState::Loading
-    } else if core.engine.mode == Mode::Cluster && core.control.admin.get().is_none() {
+    } else if core.engine.mode == Mode::Cluster && !core.control.wanted.has_followed_cluster() {
         ServiceState::Registering
     } else {
         ServiceState::Ready

@@ -43,6 +43,7 @@ kinds! {
     MetaChangeBegun = "meta-change-begun", "Autopilot began to change the members of the meta group.";
     SettingChanged = "setting-changed", "A cluster-wide setting was set.";
     ShardSettingChanged = "shard-setting-changed", "The `write-safety` of one shard was set.";
+    NodeSettingChanged = "node-setting-changed", "A wanted setting of the data nodes was set or removed.";
     AccessChanged = "access-changed", "An admin role was granted or revoked.";
     UsersChanged = "users-changed", "ACL users were created, changed or deleted.";
     LibrariesChanged = "libraries-changed", "Function libraries were loaded, replaced or deleted.";

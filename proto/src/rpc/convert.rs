@@ -223,11 +223,13 @@ both_ways!(
             MigrationKind::Emptied => 1,
             MigrationKind::Left => 2,
         },
+        forbids_eviction: d.forbids_eviction,
     },
     |w| Ok(Self {
         id: w.id.ok_or(BadMessage::Missing("migration"))?.try_into()?,
         target: w.target.as_deref().map(ShardId::from_slice).transpose()?,
         slots: w.slots.into_iter().map(TryInto::try_into).collect::<Result<_, _>>()?,
+        forbids_eviction: w.forbids_eviction,
         way: match w.way {
             0 => MigrationKind::Copied,
             1 => MigrationKind::Emptied,
@@ -302,6 +304,7 @@ both_ways!(
                 Row::Autopilot(row) => W::Autopilot(row.as_ref().into()),
                 Row::Pairing(row) => W::Pairing(pairing::write_row(row.as_deref())),
                 Row::Lineage(lineage) => W::Lineage(lineage.as_ref().into()),
+                Row::Wanted(row) => W::Wanted(row.into()),
                 Row::Migration(migration) => W::Migration(migration.into()),
                 Row::MigrationGone(id) => W::MigrationGone(id.into()),
                 Row::Layout(plan) => W::Layout(LayoutPlan::to_row(plan.as_deref())),
@@ -343,6 +346,7 @@ both_ways!(
             W::Autopilot(row) => Self::Autopilot(Arc::new(row.try_into()?)),
             W::Pairing(row) => Self::Pairing(pairing::read_row(&row)?),
             W::Lineage(lineage) => Self::Lineage(Arc::new(lineage.try_into()?)),
+            W::Wanted(row) => Self::Wanted(row.try_into()?),
             W::Migration(migration) => Self::Migration(migration.try_into()?),
             W::MigrationGone(id) => Self::MigrationGone(id.try_into()?),
             W::Open(open) => open_row(open)?,
@@ -440,7 +444,9 @@ mod tests {
         };
         let (slots, slot) = (vec![SlotRange { first: run.first, last: run.last }], run.last);
         let id = MigrationId { source: shard.id, attempt: AttemptId(3) };
-        let moved = |target, way| Row::Migration(Migration { id, target, slots: slots.clone(), way });
+        let moved = |target, way| {
+            Row::Migration(Migration { id, target, slots: slots.clone(), way, forbids_eviction: false })
+        };
         let open = |mark| Row::Open { slot, shard: ShardId([1; 20]), mark };
         let staged = Staged { slots: slots.clone(), config_epoch: ConfigEpoch(2) };
         let rows = [

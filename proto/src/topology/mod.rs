@@ -45,6 +45,7 @@ use crate::reach::Reach;
 use crate::search_index::{Catalog, IndexRow};
 use crate::slot::{Slot, SlotRange};
 use crate::users::{UserRow, Users};
+use crate::wanted::{WantedRow, WantedSettings};
 use crate::witness::WitnessSet;
 use owners::Owners;
 use serde::{Deserialize, Serialize};
@@ -250,6 +251,9 @@ pub enum Row {
     /// A meta leader has begun a timeline.
     #[serde(skip)]
     Lineage(Arc<Lineage>),
+    /// A wanted setting of the data nodes was set or removed.
+    #[serde(skip)]
+    Wanted(WantedRow),
 }
 
 /// One version of the cluster as data nodes, clients and tools see it. Clones share the nodes, shards and
@@ -291,6 +295,7 @@ pub struct Topology {
     pub pairing: Option<Arc<Pairing>>,
     /// The timelines that have led to this state.
     pub lineage: Arc<Lineage>,
+    pub wanted: Arc<WantedSettings>,
     owners: Owners,
 }
 
@@ -316,6 +321,7 @@ impl Default for Topology {
             autopilot: Arc::default(),
             pairing: None,
             lineage: Arc::default(),
+            wanted: Arc::default(),
             owners: Owners::default(),
         }
     }
@@ -349,6 +355,7 @@ impl Topology {
             Row::ShardGone(id) => {
                 self.open.retain(|(_, shard), _| *shard != id);
                 self.slot_versions.remove(id);
+                Arc::make_mut(&mut self.wanted).remove_shard(id);
                 self.shards.remove(&id)
             }
             Row::Slots(run) => self.owners.set(run),
@@ -378,6 +385,7 @@ impl Topology {
             Row::Autopilot(row) => std::mem::replace(&mut self.autopilot, row) != self.autopilot,
             Row::Pairing(pairing) => std::mem::replace(&mut self.pairing, pairing) != self.pairing,
             Row::Lineage(lineage) => std::mem::replace(&mut self.lineage, lineage) != self.lineage,
+            Row::Wanted(row) => Arc::make_mut(&mut self.wanted).change(row),
         }
     }
 
@@ -410,6 +418,7 @@ impl Topology {
         rows.extend(staged.map(|(node, staged)| Row::Staged { node: *node, staged: staged.clone() }));
         let settings = self.settings.iter();
         rows.extend(settings.map(|(name, value)| Row::Setting { name: name.clone(), value: value.clone() }));
+        rows.extend(self.wanted.rows().map(Row::Wanted));
         rows.extend(self.libraries.iter().cloned().map(Row::Library));
         rows.extend(self.search_indexes.iter().cloned().map(Row::SearchIndex));
         rows.extend(self.users.rows().map(Row::User));

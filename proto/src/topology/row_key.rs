@@ -38,6 +38,10 @@ pub enum RowKey {
     /// The pairing or its end.
     Pairing,
     Lineage,
+    /// A wanted setting of one shard, or of all data nodes.
+    Wanted(Option<ShardId>, String),
+    /// The hash of the clients' password.
+    Password,
 }
 
 impl Row {
@@ -61,6 +65,8 @@ impl Row {
             Self::Layout(_) => RowKey::Layout,
             Self::Library(library) => RowKey::Library(library.name.clone()),
             Self::LibraryGone(name) => RowKey::Library(name.clone()),
+            Self::User(crate::users::UserRow::Password(_)) => RowKey::Password,
+            Self::Wanted(row) => RowKey::Wanted(row.shard, row.name.clone()),
             Self::User(row) => RowKey::User(row.name().map(str::to_owned)),
             Self::Autopilot(_) => RowKey::Autopilot,
             Self::Pairing(_) => RowKey::Pairing,

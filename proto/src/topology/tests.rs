@@ -20,8 +20,13 @@ fn rows_of_a_topology_rebuild_it() {
     topology.set(Row::Level(Level::SECOND));
     let slots = vec![SlotRange { first: at(3), last: at(9) }];
     let id = MigrationId { source: shard(1), attempt: AttemptId(4) };
-    let migration =
-        Migration { id, target: Some(shard(2)), slots: slots.clone(), way: MigrationKind::Copied };
+    let migration = Migration {
+        id,
+        target: Some(shard(2)),
+        slots: slots.clone(),
+        way: MigrationKind::Copied,
+        forbids_eviction: false,
+    };
     topology.set(Row::Migration(migration));
     topology.set(Row::Open { slot: at(7), shard: shard(1), mark: Some(Mark::Migrating { to: shard(2) }) });
     let staged = Staged { slots, config_epoch: ConfigEpoch(3) };

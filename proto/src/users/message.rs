@@ -1,6 +1,6 @@
 //! Protobuf conversions for ACL users and their changes, and the file format for the users.
 
-use super::{NAME_MAX, RuleText, Stage, StoredUser, UserChange, UserEdit, UserRow, Users};
+use super::{NAME_MAX, PasswordDigest, RuleText, Stage, StoredUser, UserChange, UserEdit, UserRow, Users};
 use crate::ids::Version;
 use crate::rpc::convert::BadMessage;
 use crate::rpc::v1;
@@ -18,15 +18,26 @@ fn name(name: String) -> Result<String, BadMessage> {
     if name.len() <= NAME_MAX { Ok(name) } else { Err(bad("a name is too long")) }
 }
 
+fn read_password(bytes: Option<Bytes>) -> Result<Option<PasswordDigest>, BadMessage> {
+    bytes.map(|bytes| bytes[..].try_into().map(PasswordDigest)).transpose().map_err(bad)
+}
+
+fn write_password(password: PasswordDigest) -> Bytes {
+    Bytes::copy_from_slice(&password.0)
+}
+
 impl From<&UserRow> for v1::UserRow {
     fn from(row: &UserRow) -> Self {
         match row {
             UserRow::Stage(stage) => Self { stage: Some(*stage as u32), ..Self::default() },
+            UserRow::Password(password) => {
+                Self { password: Some(write_password(*password)), ..Self::default() }
+            }
             UserRow::User(name, user) => Self {
                 name: name.clone(),
                 rules: user.as_ref().map(|user| Bytes::copy_from_slice(&user.rules.0)),
                 serial: user.as_ref().map_or(0, |user| user.serial),
-                stage: None,
+                ..Self::default()
             },
         }
     }
@@ -36,6 +47,9 @@ impl TryFrom<v1::UserRow> for UserRow {
     type Error = BadMessage;
 
     fn try_from(row: v1::UserRow) -> Result<Self, BadMessage> {
+        if let Some(password) = read_password(row.password)? {
+            return Ok(Self::Password(password));
+        }
         Ok(match row.stage {
             Some(0) => Self::Stage(Stage::Unused),
             Some(1) => Self::Stage(Stage::Announced),
@@ -57,7 +71,11 @@ impl From<&UserChange> for v1::UserChange {
             expected: edit.expected.map(|digest| Bytes::copy_from_slice(&digest)),
             rules: edit.rules.as_ref().map(|rules| Bytes::copy_from_slice(&rules.0)),
         };
-        Self { edits: change.edits.iter().map(edit).collect(), is_first: change.is_first }
+        Self {
+            edits: change.edits.iter().map(edit).collect(),
+            is_first: change.is_first,
+            password: change.password.map(write_password),
+        }
     }
 }
 
@@ -71,7 +89,7 @@ impl TryFrom<v1::UserChange> for UserChange {
             Ok::<_, BadMessage>(UserEdit { name: name(edit.name)?, expected: expected.map_err(bad)?, rules })
         };
         let edits = change.edits.into_iter().map(edit).collect::<Result<_, _>>()?;
-        Ok(Self { edits, is_first: change.is_first })
+        Ok(Self { edits, is_first: change.is_first, password: read_password(change.password)? })
     }
 }
 

@@ -12,12 +12,15 @@ mod message;
 
 pub use message::{decode, encode};
 
+use crate::level::Level;
 use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// The ACL user that a connection starts as.
 pub const DEFAULT_USER: &str = "default";
+/// The user of a connection that has logged in with a ticket. An ACL user with this name takes its place.
+pub const TICKET_USER: &str = "capstan-ticket";
 /// The maximum total size of all ACL users, as measured by [`Users::bytes`].
 pub const BYTES_MAX: usize = 1 << 20;
 /// The maximum length of a user name, in bytes.
@@ -36,6 +39,23 @@ pub struct RuleText(pub Arc<[u8]>);
 impl std::fmt::Debug for RuleText {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "({} bytes of rules)", self.0.len())
+    }
+}
+
+/// The SHA-256 of the clients' password, which replaces `requirepass` on every node. From feature level 11 on.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub struct PasswordDigest(pub [u8; 32]);
+
+impl PasswordDigest {
+    #[must_use]
+    pub fn of(password: &[u8]) -> Self {
+        Self(Sha256::digest(password).into())
+    }
+}
+
+impl std::fmt::Debug for PasswordDigest {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("PasswordDigest(..)")
     }
 }
 
@@ -65,15 +85,16 @@ pub enum UserRow {
     /// A user's name and new value; `None` if the user was deleted.
     User(String, Option<StoredUser>),
     Stage(Stage),
+    Password(PasswordDigest),
 }
 
 impl UserRow {
-    /// Returns the ACL user's name, or `None` for a `UserRow::Stage`.
+    /// Returns the ACL user's name, or `None` for a row that is not about one user.
     #[must_use]
     pub fn name(&self) -> Option<&str> {
         match self {
             Self::User(name, _) => Some(name),
-            Self::Stage(_) => None,
+            Self::Stage(_) | Self::Password(_) => None,
         }
     }
 
@@ -82,7 +103,7 @@ impl UserRow {
     pub fn bytes(&self) -> usize {
         match self {
             Self::User(name, user) => size(name, user.as_ref().map(|user| &user.rules)),
-            Self::Stage(_) => 0,
+            Self::Stage(_) | Self::Password(_) => 0,
         }
     }
 }
@@ -112,6 +133,16 @@ pub struct UserChange {
     /// Whether the change was computed from the ACL users in the sender's own configuration. Such a change is
     /// rejected once cluster-wide users apply ([`Stage::InUse`]).
     pub is_first: bool,
+    /// A new password of the clients.
+    pub password: Option<PasswordDigest>,
+}
+
+impl UserChange {
+    /// Returns the feature level that this change needs.
+    #[must_use]
+    pub const fn level(&self) -> Level {
+        if self.password.is_some() { Level::ELEVENTH } else { Level::SIXTH }
+    }
 }
 
 /// Why a change is refused.
@@ -134,12 +165,13 @@ pub enum Conflict {
 #[derive(Debug, Clone, Default)]
 pub struct Users {
     stage: Stage,
+    password: Option<PasswordDigest>,
     by_name: Arc<BTreeMap<String, StoredUser>>,
 }
 
 impl PartialEq for Users {
     fn eq(&self, other: &Self) -> bool {
-        self.stage == other.stage
+        (self.stage, self.password) == (other.stage, other.password)
             && (Arc::ptr_eq(&self.by_name, &other.by_name) || self.by_name == other.by_name)
     }
 }
@@ -150,6 +182,12 @@ impl Users {
     #[must_use]
     pub const fn stage(&self) -> Stage {
         self.stage
+    }
+
+    /// Returns the hash of the clients' password, if the cluster has one.
+    #[must_use]
+    pub const fn password(&self) -> Option<PasswordDigest> {
+        self.password
     }
 
     /// Looks up a user. The default user is stored only after it has been changed.
@@ -173,6 +211,7 @@ impl Users {
     pub fn change(&mut self, row: UserRow) -> bool {
         match row {
             UserRow::Stage(stage) => std::mem::replace(&mut self.stage, stage) != stage,
+            UserRow::Password(password) => self.password.replace(password) != Some(password),
             UserRow::User(name, user) if self.get(&name) == user.as_ref() => false,
             UserRow::User(name, user) => {
                 let all = Arc::make_mut(&mut self.by_name);
@@ -185,11 +224,12 @@ impl Users {
         }
     }
 
-    /// Returns the `Stage`, unless it is `Unused`, and all ACL users as rows of the cluster state.
+    /// Returns the `Stage`, unless it is `Unused`, the password and all ACL users as rows of the cluster state.
     pub fn rows(&self) -> impl Iterator<Item = UserRow> {
         let stage = (self.stage != Stage::Unused).then_some(UserRow::Stage(self.stage));
         stage
             .into_iter()
+            .chain(self.password.map(UserRow::Password))
             .chain(self.iter().map(|(name, user)| UserRow::User(name.clone(), Some(user.clone()))))
     }
 
@@ -210,6 +250,7 @@ impl Users {
         }
         let stage = if change.edits.is_empty() { Stage::Announced } else { Stage::InUse };
         let mut rows = Vec::from_iter((stage > self.stage).then_some(UserRow::Stage(stage)));
+        rows.extend(change.password.filter(|new| self.password != Some(*new)).map(UserRow::Password));
         let mut next = self.clone();
         for UserEdit { name, expected, rules } in &change.edits {
             if name == DEFAULT_USER && rules.is_none() {
@@ -238,7 +279,7 @@ mod tests {
 
     fn set(users: &Users, name: &str, rules: Option<&str>) -> UserChange {
         let rules = rules.map(|rules| RuleText(rules.as_bytes().into()));
-        UserChange { edits: vec![users.edit(name, rules)], is_first: false }
+        UserChange { edits: vec![users.edit(name, rules)], ..UserChange::default() }
     }
 
     fn after(users: &Users, change: &UserChange, serial: u64) -> Users {
@@ -258,6 +299,14 @@ mod tests {
         let deleted = after(&changed, &set(&changed, "a", None), 3);
         assert_eq!(deleted.judge(&create, 4), Err(Conflict::Outdated));
         assert_eq!(after(&deleted, &UserChange::default(), 4).stage(), Stage::InUse);
+    }
+
+    #[test]
+    fn password_is_saved_and_leaves_the_users_of_the_nodes_in_force() {
+        let change = UserChange { password: Some(PasswordDigest::of(b"new")), ..UserChange::default() };
+        let users = after(&Users::default(), &change, 1);
+        assert_eq!((users.stage(), users.password()), (Stage::Announced, change.password));
+        assert_eq!(decode(&encode(&users, Version::default())), Ok((users, Version::default())));
     }
 
     #[test]

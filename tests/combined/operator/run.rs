@@ -95,6 +95,7 @@ impl Run {
         for cluster in std::iter::once(&self.cluster).chain(&self.standby) {
             searches::assert_results(cluster.shards()[0].primary, &searches::of_model(&self.keys.model));
             cluster.insist("verify");
+            super::steps::settings::assert_wanted_settings(cluster);
         }
     }
 

@@ -88,6 +88,7 @@ impl Migrations {
                     target: Some(SHARDS[1]),
                     slots,
                     way: MigrationKind::Copied,
+                    forbids_eviction: false,
                 };
                 self.commit(world, Operation::BeginMigration { request, why: String::new() })?;
             }

@@ -176,7 +176,13 @@ impl Run {
     fn begin(&mut self) -> Result<(), String> {
         let id = MigrationId { source: self.shard(Side::Source), attempt: AttemptId(0) };
         let target = Some(self.shard(Side::Target));
-        let wanted = Migration { id, target, slots: vec![self.slots], way: MigrationKind::Copied };
+        let wanted = Migration {
+            id,
+            target,
+            slots: vec![self.slots],
+            way: MigrationKind::Copied,
+            forbids_eviction: false,
+        };
         self.world.stage.wishes(|wishes| wishes.migration = Some(wanted));
         self.world.stage.count("moves");
         self.users.at_work.store(true, Relaxed);

@@ -157,7 +157,13 @@ impl World {
         let source = self.owner(side).ok_or("the moving slots have no owner")?;
         let target = self.state(side).shards.values().map(|shard| shard.id).find(|id| *id != source);
         let id = MigrationId { source, attempt: AttemptId(0) };
-        let migration = Migration { id, target, slots: vec![moving(side)], way: MigrationKind::Copied };
+        let migration = Migration {
+            id,
+            target,
+            slots: vec![moving(side)],
+            way: MigrationKind::Copied,
+            forbids_eviction: false,
+        };
         self.stages[side].wishes(|wishes| wishes.migration = Some(migration));
         Ok(())
     }

@@ -99,6 +99,7 @@ pub(super) async fn page(console: &Console, context: Context<'_>, page_url: &Pag
             let nodes = pages::search_index::nodes_to_ask(picture, query);
             pages::search_index::page(context, query, &console.index_reports(context, query, &nodes).await)
         }
+        PageUrl::Indexes => super::pages::indexes::page(context.picture),
         PageUrl::BigKeys => inspection::big_keys::page(context, &console.measurements.big_keys.status()),
         PageUrl::HotKeys => inspection::hot_keys::page(context, &console.measurements.hot_keys.status()),
         PageUrl::SlowLog(query) => {

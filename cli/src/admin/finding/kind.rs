@@ -164,7 +164,12 @@ kinds! {
         ClusterFenced = "cluster-fenced", Error,
             "The cluster refuses writes, because the other cluster of its pair was promoted.";
     }
+    "migration-stalled" {
+        MigrationStalled = "migration-stalled", Warning, "A migration waits, for example for memory on its target.";
+    }
     "certificate-expiry" {
+        CertificateNotLoaded = "certificate-not-loaded", Warning,
+            "A server cannot load its changed TLS files, and still uses the previous ones.";
         CertificateExpired = "certificate-expired", Error,
             "A server's TLS certificate, or its CA, has expired.";
         CertificateExpires = "certificate-expires", Warning,
@@ -196,6 +201,16 @@ kinds! {
         SettingDiffers = "setting-differs", Warning,
             "A replica differs from its primary in a setting that matters after a failover.";
         PasswordDiffers = "password-differs", Warning, "The nodes do not all have the same `requirepass`.";
+        WantedSettingDiffers = "wanted-setting-differs", Warning,
+            "A node's setting differs from the wanted value in the cluster state.";
+    }
+    "a-restart-would-change-a-node" {
+        InvalidConfiguration = "invalid-configuration", Warning,
+            "A node would not start again with its configuration file, ACL file or certificates.";
+        RestartUndoesPassword = "restart-undoes-password", Warning,
+            "A restart would remove a node's password, or bring back an earlier one.";
+        RestartChangesSetting = "restart-changes-setting", Warning,
+            "A restart would give a node another value of a setting.";
     }
     "node-overloaded" {
         Busy = "busy", Warning, "A node has been executing one command for a second or more.";

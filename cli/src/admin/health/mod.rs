@@ -25,6 +25,7 @@ use capstan_proto::refusal::Refusals;
 use capstan_proto::rpc::v1;
 use capstan_proto::rules::Rules;
 use capstan_proto::settings::{UNFINISHED_RESTORE, VALIDITY_FACTOR};
+use capstan_proto::shell;
 use capstan_proto::slot::SlotRange;
 use capstan_proto::topology::{NodeRow, ShardRow};
 
@@ -177,8 +178,9 @@ fn waiting_advice(view: &View, shard: &ShardRow) -> Option<String> {
     let mut advice = match away[..] {
         [] => return in_sync::waiting_advice(view, shard).or_else(|| floor_advice(view, shard)),
         [_] => format!(
-            "it waits for {names}, whose disk may have newer data: start that node, or run `capstan lost {names}` if it \
-             is gone for good"
+            "it waits for {names}, whose disk may have newer data: start that node, or run `capstan lost {}` if it \
+             is gone for good",
+            shell::word(&names)
         ),
         _ => format!(
             "it waits for {names}, whose disks may have newer data: start those nodes, or run `capstan lost NODE` for \
@@ -317,7 +319,8 @@ fn failover_findings(view: &View, members: &v1::MembersReply, shard: &ShardRow) 
 
 fn replica_finding(view: &View, shard: &ShardRow, row: &NodeRow) -> Option<Finding> {
     let replica = view.address(row.id);
-    let lost = format!("if its host is gone for good, run `capstan lost {replica}`");
+    let lost =
+        format!("if its host is gone for good, run `capstan lost {quoted}`", quoted = shell::word(&replica));
     let (kind, why, advice) = match view.unreachable_for(row.id) {
         _ if view.unreadable(row.id).is_some() => return None,
         _ if row.dead => {

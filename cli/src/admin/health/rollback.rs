@@ -19,7 +19,7 @@ pub(super) fn finding(view: &View) -> Option<Finding> {
     let adopt = format!(
         "to keep the data of the nodes that are ahead, keep them running, move the meta servers' directories away, restart \
          those servers, and run `capstan adopt {}`",
-        address(&newest.addresses)
+        capstan_proto::shell::word(address(&newest.addresses))
     );
     let others =
         view.topology.nodes.values().filter(|row| row.shard.is_some() && !view.ahead.contains_key(&row.id));

@@ -14,12 +14,18 @@ use std::time::Duration;
 
 pub(in crate::admin) const NO_HOT_KEYS: &str = "No command has used a key during the measurement.";
 
+/// Work without keys is listed from a thousandth of a core on, and a whole process from a tenth.
+const OTHER_NS_PER_SECOND_MIN: u64 = 1_000_000;
+const PROCESS_NS_PER_SECOND_MIN: u64 = 100_000_000;
+
 #[derive(Debug, Clone, Serialize)]
 pub(in crate::admin) struct HotKeys {
     /// All commands of the nodes that have answered.
     pub(in crate::admin) commands_per_second: u64,
     /// Busiest first.
     pub(in crate::admin) keys: Vec<HotKey>,
+    /// The work that no key accounts for, longest first.
+    pub(in crate::admin) other: Vec<OtherWork>,
     pub(in crate::admin) missed: Vec<MissedNode>,
 }
 
@@ -33,6 +39,46 @@ impl HotKeys {
 /// Returns the sentence that explains two columns of a table of hot keys, which it calls `node` and `share`.
 pub(in crate::admin) fn explain_columns(node: &str, share: &str) -> String {
     format!("{node} ran most of the key's commands, and {share} is the key's part of that node's commands.")
+}
+
+/// The searches of an index, or the calls of a command without keys, on one node. Or all work of that node's process.
+#[derive(Debug, Clone, Serialize)]
+pub(in crate::admin) struct OtherWork {
+    #[serde(flatten)]
+    pub(in crate::admin) node: NodeName,
+    /// `index`, `command` or `process`.
+    kind: &'static str,
+    name: String,
+    pub(in crate::admin) commands_per_second: u64,
+    pub(in crate::admin) time_ns_per_second: u64,
+}
+
+impl OtherWork {
+    /// Returns what `answer` has, as far as it takes at least [`OTHER_NS_PER_SECOND_MIN`].
+    fn all(node: &NodeName, answer: &v1::HotKeysAnswer) -> Vec<Self> {
+        let Some(other) = &answer.other else { return Vec::new() };
+        let rate = |count: u64| (count as f64 * 1e6 / answer.elapsed_us.max(1) as f64).ceil() as u64;
+        let entry = |kind, name: &str, calls, time_ns| Self {
+            node: node.clone(),
+            kind,
+            name: crate::output::printable(name),
+            commands_per_second: rate(calls),
+            time_ns_per_second: rate(time_ns),
+        };
+        let kind = |work: &v1::KeylessWork| if work.is_index { "index" } else { "command" };
+        let work = other.work.iter().map(|work| entry(kind(work), &work.name, work.calls, work.time_ns));
+        let process = Some(entry("process", "", answer.commands, other.cpu_ns));
+        let process = process.filter(|it| it.time_ns_per_second >= PROCESS_NS_PER_SECOND_MIN);
+        work.filter(|it| it.time_ns_per_second >= OTHER_NS_PER_SECOND_MIN).chain(process).collect()
+    }
+
+    pub(in crate::admin) fn describe(&self) -> String {
+        match self.kind {
+            "index" => format!("searches of the index {}", self.name),
+            "command" => format!("{} without keys", self.name.to_uppercase().replace('|', " ")),
+            _ => "the CPU time of the whole process".to_owned(),
+        }
+    }
 }
 
 /// The load of a key on all nodes together. Rates are rounded up.
@@ -110,7 +156,11 @@ fn merge(answers: Answers<v1::HotKeysAnswer>, order: HotKeyOrder, limit: u32) ->
         })
     });
     keys.truncate(limit as usize);
-    HotKeys { commands_per_second, keys, missed: answers.missed }
+    let mut other =
+        Vec::from_iter(answers.given.iter().flat_map(|(node, answer)| OtherWork::all(node, answer)));
+    other.sort_by_key(|work| Reverse(work.time_ns_per_second));
+    other.truncate(limit as usize);
+    HotKeys { commands_per_second, keys, other, missed: answers.missed }
 }
 
 #[cfg(test)]

@@ -9,6 +9,7 @@ use crate::output::counted;
 use capstan_meta::monitor::service::ShardService;
 use capstan_proto::ids::NodeId;
 use capstan_proto::rpc::v1;
+use capstan_proto::shell;
 
 /// A disk is slow if each of the recent samples has a write or an fsync that took this long.
 const SLOW_DISK_US: u64 = 40_000;
@@ -98,7 +99,10 @@ fn slow_disk(usage: &v1::NodeUsage, node: &Subject, is_primary: bool) -> Option<
     );
     let advice = match is_primary {
         true => {
-            format!("check the disk and what else uses it; `capstan drain {node}` hands its shard over")
+            format!(
+                "check the disk and what else uses it; `capstan drain {quoted}` hands its shard over",
+                quoted = shell::word(&node)
+            )
         }
         false => "check the disk and what else uses it".to_owned(),
     };

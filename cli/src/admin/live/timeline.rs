@@ -86,6 +86,7 @@ impl Topic {
             | Kind::MetaChangeBegun
             | Kind::SettingChanged
             | Kind::ShardSettingChanged
+            | Kind::NodeSettingChanged
             | Kind::AccessChanged
             | Kind::UsersChanged
             | Kind::LibrariesChanged

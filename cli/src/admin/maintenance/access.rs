@@ -33,6 +33,14 @@ pub(super) async fn run(AccessArgs { command, step, options }: AccessArgs) -> Re
             let asked = Credential { expires, ..Credential::asked(name, role, None) };
             return create(&mut client, asked, output.as_deref(), options.json).await;
         }
+        AccessCommand::SetPassword { password_file } => {
+            let password = super::password::read(password_file).await?;
+            if step.dry_run {
+                client.credentials(true).await?;
+                return Ok(change::print_dry_run(super::password::DESCRIPTION, options.json));
+            }
+            return super::password::set(&mut client, password, options.json).await;
+        }
         AccessCommand::GrantCert { name, role } => {
             let said = format!("{name} has the role {role}");
             (AccessChange::Grant(Credential::asked(name, role, None)), said)

@@ -39,7 +39,7 @@ pub(super) async fn run(args: LostArgs) -> Result<Ended, Ended> {
     let node = names::unreachable_node(&view, &args.node).map_err(Ended::refused)?;
     let said = format!("{} is declared lost", view.address(node));
     if args.powered_off {
-        let credentials = NodeCredentials { password: args.password.requirepass, tls: client.connector() };
+        let credentials = NodeCredentials::with_password(&client, args.password.requirepass);
         powered_off::refuse_needless_loss(&args.request.options, &view, node).await?;
         powered_off::require_silence(&args.request.options, &credentials, &view, node).await?;
     }
@@ -67,7 +67,7 @@ pub(super) async fn confirm_stopped(args: ConfirmStoppedArgs) -> Result<Ended, E
     let shard = &view.topology.shards[&names::shard(&view, &args.shard).map_err(Ended::refused)?];
     let nodes = Vec::from_iter(listed(shard).map(|process| view.address(process.node))).join(", ");
     let said = format!("the old processes of shard {} ({nodes}) count as stopped", shard.number);
-    let credentials = NodeCredentials { password: args.password.requirepass, tls: client.connector() };
+    let credentials = NodeCredentials::with_password(&client, args.password.requirepass);
     let silence =
         powered_off::require_listed_silence(&args.request.options, &credentials, &view, shard).await;
     if silence.is_err() && view.holds_lease(shard.primary) {

@@ -6,7 +6,8 @@ pub(super) mod failover;
 mod lost;
 mod members;
 mod outcome;
-mod restart;
+mod password;
+pub(super) mod restart;
 pub(super) mod settings;
 
 use super::client::connect;

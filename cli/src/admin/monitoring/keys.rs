@@ -36,7 +36,10 @@ pub(super) async fn run(args: KeysArgs) -> Result<Ended, Ended> {
     let found = hot_keys::measure(&inspector, &view, duration, args.sort, args.limit).await?;
     match json {
         true => stale::json(&found, mark),
-        false => print_hot(&found),
+        false => {
+            print_hot(&found);
+            print_other_work(&found);
+        }
     }
     Ok(fail_if_missed(&found.missed))
 }
@@ -83,6 +86,19 @@ fn print_big(found: &BigKeys) {
     output::line("");
     let types = found.types.iter().map(|group| cells(group, group.name.clone()));
     output::table(&["MEMORY", "SHARE", "KEYS", "TYPE"], types);
+}
+
+fn print_other_work(found: &HotKeys) {
+    if found.other.is_empty() {
+        return;
+    }
+    let rows = found.other.iter().map(|work| {
+        let (commands, time) =
+            (figures::count(work.commands_per_second), figures::nanos(work.time_ns_per_second));
+        vec![commands, time, shard_cell(work.node.shard), work.node.address.clone(), work.describe()]
+    });
+    output::line("");
+    output::table(&["COMMANDS/S", "TIME/S", "SHARD", "NODE", "OTHER WORK"], rows);
 }
 
 fn print_hot(found: &HotKeys) {

@@ -103,7 +103,7 @@ pub(super) fn connect(options: &AdminOptions, data_nodes: &DataNodeOptions) -> R
 }
 
 fn credentials(client: &Client, options: &DataNodeOptions) -> NodeCredentials {
-    NodeCredentials { password: options.password.requirepass.clone(), tls: client.connector() }
+    NodeCredentials::with_password(client, options.password.requirepass.clone())
 }
 
 /// Asks the primaries of which the meta group cannot tell whether they serve, and records their answers in

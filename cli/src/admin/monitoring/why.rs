@@ -14,6 +14,7 @@ use capstan_proto::env::{Clock, RealClock};
 use capstan_proto::event::{self, Facts, Kind};
 use capstan_proto::ids::{NodeId, ShardEpoch, ShardId};
 use capstan_proto::rpc::v1;
+use capstan_proto::shell;
 use capstan_proto::slot::Slot;
 use capstan_proto::topology::{NodeRow, ShardRow};
 use serde::Serialize;
@@ -189,7 +190,8 @@ pub(in crate::admin) fn resolve_subject(view: &View, name: &str) -> Result<Subje
             Err(format!("{name} is not a shard number, and slots range from 0 to 16383"))
         }
         (Err(_), Err(why), None) if why.starts_with("no node ") => Err(format!(
-            "no shard or node '{name}' in the cluster; if it is a key, run `capstan why --key {name}`"
+            "no shard or node '{name}' in the cluster; if it is a key, run `capstan why --key {quoted}`",
+            quoted = shell::word(&name)
         )),
         (Err(_), Err(why), None) => Err(why),
     }

@@ -4,6 +4,7 @@
 use crate::args::recovery::{AsideArgs, AsideCommand};
 use crate::output::{self, Ended};
 use capstan_node::persistence::aside::entries::{Directory, Entry};
+use capstan_proto::shell;
 use serde_json::json;
 use std::io::{IsTerminal, Write};
 use std::path::Path;
@@ -47,7 +48,10 @@ fn chosen(dir: &Path, names: Option<&Vec<String>>) -> Result<(Directory, Vec<Ent
     if let Some(name) = names.into_iter().flatten().find(|name| all.iter().all(|entry| entry.name != **name))
     {
         let dir = dir.display();
-        return Err(Ended::refused(format!("{dir} has no entry {name}: see `capstan aside list {dir}`")));
+        return Err(Ended::refused(format!(
+            "{dir} has no entry {name}: see `capstan aside list {quoted}`",
+            quoted = shell::word(&dir)
+        )));
     }
     all.retain(|entry| names.is_none_or(|names| names.contains(&entry.name)));
     Ok((directory, all))

@@ -16,7 +16,12 @@ pub(super) async fn run(command: RecoveryCommand) -> Result<Ended, Ended> {
         RecoveryCommand::Standby(args) => standby::run(args).await,
         RecoveryCommand::Verify(args) => verify::run(args).await,
         RecoveryCommand::Adopt(args) => adopt::run(args).await,
-        RecoveryCommand::Inspect(args) => Ok(inspect::run(args)),
-        RecoveryCommand::Aside(args) => Ok(aside::run(args)),
+        RecoveryCommand::Inspect(args) => off_thread(move || inspect::run(args)).await,
+        RecoveryCommand::Aside(args) => off_thread(move || aside::run(args)).await,
     }
+}
+
+/// Runs a subcommand that blocks, so that a signal can still end it.
+async fn off_thread(run: impl FnOnce() -> Ended + Send + 'static) -> Result<Ended, Ended> {
+    tokio::task::spawn_blocking(run).await.map_err(Ended::refused)
 }

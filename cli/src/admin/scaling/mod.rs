@@ -2,6 +2,7 @@
 
 pub(super) mod autopilot;
 mod create;
+mod evictions;
 mod join;
 mod migrations;
 mod move_slots;

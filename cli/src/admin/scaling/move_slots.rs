@@ -5,6 +5,7 @@
 //! Stopping the subcommand ends only the retries, while `capstan migrations --cancel` also cancels the
 //! migration in progress.
 
+use super::evictions::{self, EvictionCount};
 use crate::admin::change::{author, request_id, with_readable_names};
 use crate::admin::client::{Client, connect};
 use crate::admin::migration::{MigrationProgress, name, why_undone};
@@ -50,6 +51,8 @@ struct MoveReport {
     took_ms: u64,
     /// The number of attempts.
     tries: u32,
+    /// The keys that the target has evicted meanwhile.
+    evicted_keys: u64,
 }
 
 pub(super) async fn run(args: MoveSlotsArgs) -> Result<Ended, Ended> {
@@ -83,6 +86,7 @@ pub(super) async fn run(args: MoveSlotsArgs) -> Result<Ended, Ended> {
     let clock = Env::real().clock;
     let (began, mut pause, mut tries) = (clock.boot(), BACKOFF_INITIAL, 0);
     let mut request = request_id(args.request.request_id);
+    let evictions = EvictionCount::begin(&mut client, &view, [plan.to].into_iter()).await;
     loop {
         tries += 1;
         let id = begin(&mut client, &plan, request).await?;
@@ -97,16 +101,25 @@ pub(super) async fn run(args: MoveSlotsArgs) -> Result<Ended, Ended> {
         }
         let after = tokio::select! {
             biased;
-            _ = tokio::signal::ctrl_c() => return Err(interrupted(&migration_name)),
+            () = crate::admin::interrupt::signalled() => return Err(interrupted(&migration_name)),
             after = wait_for_end(&mut client, id, json) => after?,
         };
         if has_moved(&after.topology, &plan) {
             let hold_us =
                 pause_duration_us(&mut client, &after, id, clock.boot().after(PAUSE_REPORT_TIMEOUT)).await?;
             let took_ms = clock.boot().since(began).as_millis() as u64;
-            let (from, to) = (args.from, args.to);
+            let (from, to, evicted_keys) = (args.from, args.to, evictions.finish().await);
             print_result(
-                &MoveReport { migration: migration_name, slots, from, to, hold_us, took_ms, tries },
+                &MoveReport {
+                    migration: migration_name,
+                    slots,
+                    from,
+                    to,
+                    hold_us,
+                    took_ms,
+                    tries,
+                    evicted_keys,
+                },
                 json,
             );
             return Ok(Ended::Success);
@@ -126,6 +139,7 @@ fn print_result(done: &MoveReport, json: bool) {
     if json {
         return output::json(done);
     }
+    evictions::line(done.evicted_keys).into_iter().for_each(output::line);
     output::line(format!("moved in {}{}", output::duration(done.took_ms), output::paused(done.hold_us)));
 }
 
@@ -179,8 +193,13 @@ fn last(topology: &Topology, shard: ShardId, count: u16) -> Result<BTreeSet<Slot
 
 async fn begin(client: &mut Client, plan: &SlotMove, request: RequestId) -> Result<MigrationId, Ended> {
     let id = MigrationId { source: plan.from, attempt: AttemptId(0) };
-    let wanted =
-        Migration { id, target: Some(plan.to), slots: plan.slots.clone(), way: MigrationKind::Copied };
+    let wanted = Migration {
+        id,
+        target: Some(plan.to),
+        slots: plan.slots.clone(),
+        way: MigrationKind::Copied,
+        forbids_eviction: false,
+    };
     let reply = client.propose(request, &author(), Verb::BeginMigration((&wanted).into())).await?;
     let reply = with_readable_names(client, reply).await;
     if !reply.done {

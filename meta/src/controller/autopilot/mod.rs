@@ -204,7 +204,7 @@ impl Controller {
     async fn propose_step(&self, leader_id: LeaderId, step: AutopilotStep) -> Result<(), String> {
         if let Action::MoveSlots { source, target, slots } = &step.action {
             let (target, slots, way) = (Some(*target), slots.clone(), MigrationKind::Copied);
-            let request = MigrationRequest { source: *source, target, slots, way };
+            let request = MigrationRequest { source: *source, target, slots, way, forbids_eviction: true };
             let checked =
                 self.check_migration_target(&Operation::BeginMigration { request, why: String::new() }).await;
             checked.map_err(|why| why.to_string())?;

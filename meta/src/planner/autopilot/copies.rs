@@ -241,6 +241,11 @@ fn retire_primary<'a>(round: &mut Round<'a>, shard: &'a ShardRow, primary: &Node
                 format!("{why}, and a replica of shard {} has too little memory or no WAL", shard.number),
                 "give it the maxmemory and appendonly settings of the shard's primary",
             ),
+        None if round.replicas(shard).any(|row| round.facts.node(row.id).lacks_wanted_setting) => round
+            .obstacle(
+                format!("{why}, and a replica of shard {} differs from a wanted setting", shard.number),
+                "`capstan check` names the setting",
+            ),
         None if round
             .replicas(shard)
             .any(|row| round.is_ready(row) && round.topology.drained.contains(&row.id)) =>

@@ -72,6 +72,8 @@ pub struct NodeFacts {
     pub capacity_bytes: Option<u64>,
     /// Whether the node has a WAL.
     pub is_durable: bool,
+    /// Whether a setting of the node differs from its wanted value.
+    pub lacks_wanted_setting: bool,
 }
 
 impl NodeFacts {

@@ -33,6 +33,7 @@ static JUST_DOWN: NodeFacts = NodeFacts {
     memory_bytes: 0,
     capacity_bytes: None,
     is_durable: false,
+    lacks_wanted_setting: false,
 };
 
 /// The name by which an operator or an orchestrator knows a node: its host name or IP address, and its port.
@@ -402,6 +403,7 @@ impl<'a> Round<'a> {
             && self.matches_primary(replica)
             && !self.is_retiring(replica)
             && !self.facts.node(replica.id).is_unreliable
+            && !self.facts.node(replica.id).lacks_wanted_setting
             && !self.topology.drained.contains(&replica.id)
     }
 

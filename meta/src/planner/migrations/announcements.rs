@@ -37,6 +37,7 @@ pub fn to_announce(topology: &Topology, node: NodeId, request: &ClusterRequest) 
         target: Some(target.id),
         slots: vec![SlotRange { first: slot, last: slot }],
         way: MigrationKind::Emptied,
+        forbids_eviction: false,
     })
 }
 

@@ -23,7 +23,7 @@ fn scene(way: MigrationKind) -> (Scene, MigrationId) {
         Row::Node(node),
         Row::Shard(shard),
         Row::Slots(SlotRun { first, last, owner: Some(SHARD) }),
-        Row::Migration(Migration { id, target: Some(TARGET), slots, way }),
+        Row::Migration(Migration { id, target: Some(TARGET), slots, way, forbids_eviction: false }),
     ] {
         scene.topology.set(row);
     }

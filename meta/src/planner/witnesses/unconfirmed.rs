@@ -5,6 +5,7 @@ use capstan_proto::ids::NodeId;
 use capstan_proto::in_sync::Member;
 use capstan_proto::rpc::convert::BadMessage;
 use capstan_proto::rpc::v1;
+use capstan_proto::shell;
 use capstan_proto::topology::{Addresses, ShardRow, Topology};
 use capstan_proto::witness::{Witness, WitnessStatus};
 
@@ -129,7 +130,8 @@ pub fn explain(
     );
     if primary_restart.is_none() {
         advice += &format!(
-            "; if the primary's host is off and its disk is gone for good, run `capstan lost --powered-off {primary}`"
+            "; if the primary's host is off and its disk is gone for good, run `capstan lost --powered-off {quoted}`",
+            quoted = shell::word(&primary)
         );
     }
     Explanation { cause, advice }

@@ -117,7 +117,7 @@ fn command_role(verb: &Verb) -> (Role, &'static str) {
         Verb::SetSetting(setting) if OPERATOR_SETTINGS.contains(&&*setting.name) => {
             (Operator, "changing this setting")
         }
-        Verb::SetSetting(_) => (Owner, "changing this setting"),
+        Verb::SetSetting(_) | Verb::Want(_) => (Owner, "changing this setting"),
         Verb::Autopilot(change) if [Switch::Pause, Switch::Resume].map(switch_only).contains(change) => {
             (Operator, "pausing or resuming autopilot")
         }
@@ -208,7 +208,14 @@ mod tests {
         let moved = |(way, has_target): (u32, bool)| {
             let id = Some(v1::MigrationId { source: vec![1; 20].into(), attempt: 0 });
             let (target, slots) = (has_target.then(|| vec![2; 20].into()), vec![v1::SlotRun::default()]);
-            command_role(&Verb::BeginMigration(v1::Migration { id, target, slots, way })).0
+            command_role(&Verb::BeginMigration(v1::Migration {
+                id,
+                target,
+                slots,
+                way,
+                forbids_eviction: false,
+            }))
+            .0
         };
         assert_eq!([(0, true), (0, false), (1, true), (2, true)].map(moved), [Operator, Owner, Owner, Owner]);
         let autopilot = |(switch, shards): (Switch, Option<u32>)| {

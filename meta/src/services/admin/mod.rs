@@ -133,7 +133,13 @@ fn awaited_level(operation: &Operation) -> Option<Level> {
     if matches!(operation, Operation::Pairing(_)) {
         return Some(Level::TENTH);
     }
-    let is_sixth = matches!(operation, Operation::Libraries(_) | Operation::Users(_));
+    if matches!(operation, Operation::Want(_)) {
+        return Some(Level::ELEVENTH);
+    }
+    if let Operation::Users(change) = operation {
+        return Some(change.level());
+    }
+    let is_sixth = matches!(operation, Operation::Libraries(_));
     is_sixth.then_some(Level::SIXTH).or(matches!(operation, Operation::Autopilot(_)).then_some(Level::EIGHTH))
 }
 

@@ -36,6 +36,9 @@ pub(super) fn operation(verb: v1::Verb, who: &str) -> Result<Operation, Status> 
         v1::verb::Verb::SetSetting(setting) => {
             Operation::SetSetting { name: setting.name, value: setting.value }
         }
+        v1::verb::Verb::Want(change) => {
+            Operation::Want(capstan_proto::wanted::read_change(change).map_err(invalid_argument)?)
+        }
         v1::verb::Verb::Drain(drain) => Operation::Drain {
             node: NodeId::from_slice(&drain.node).map_err(invalid_argument)?,
             what: if drain.end { Draining::Ends } else { Draining::Begins },

@@ -36,7 +36,10 @@ impl v1::inspection_server::Inspection for InspectionService {
         })?;
         let (role, what) = required_role(&question);
         caller.require(role, what)?;
-        if matches!(question.about, Some(v1::question::About::SettingChange(_))) {
+        if matches!(
+            question.about,
+            Some(v1::question::About::SettingChange(_) | v1::question::About::Login(_))
+        ) {
             // A server that is cut off must not refuse a change that another server can pass on.
             if !self.0.inspection.is_connected(node) {
                 return Ok(Response::new(v1::InspectReply { answer: None }));
@@ -44,7 +47,7 @@ impl v1::inspection_server::Inspection for InspectionService {
             caller.is_valid_now().await?;
         }
         let timeout = measuring_time(&question) + ANSWER_TIMEOUT;
-        let open = match self.0.inspection.ask(node, question, caller.name()) {
+        let open = match self.0.inspection.ask(node, question, caller.name(), caller.role()) {
             Ok(open) => open,
             Err(NotAsked::NotConnected) => return Ok(Response::new(v1::InspectReply { answer: None })),
             Err(NotAsked::Busy) => {

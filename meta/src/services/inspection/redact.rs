@@ -18,9 +18,24 @@ pub(super) fn for_role(answer: &mut v1::Answer, role: Role) {
             index.last_error_key.clear();
         }
         // A viewer cannot ask for these.
-        Some(About::BigKeys(_) | About::HotKeys(_) | About::SettingChange(_) | About::Peer(_)) => {
-            answer.about = None
+        Some(
+            About::BigKeys(_)
+            | About::HotKeys(_)
+            | About::SettingChange(_)
+            | About::Peer(_)
+            | About::Login(_),
+        ) => answer.about = None,
+        // An error can quote the name or the rules of an ACL user.
+        Some(About::Restart(restart)) if !restart.error.is_empty() => {
+            "its configuration is invalid; the role operator can see why".clone_into(&mut restart.error);
         }
-        Some(About::Settings(_) | About::SlotLoad(_) | About::Standby(_) | About::Refused(_)) | None => {}
+        Some(
+            About::Settings(_)
+            | About::Restart(_)
+            | About::SlotLoad(_)
+            | About::Standby(_)
+            | About::Refused(_),
+        )
+        | None => {}
     }
 }

@@ -77,6 +77,7 @@ impl Interest {
             Row::Slots(run) => run.owner.is_some_and(own),
             Row::Migration(migration) => own(migration.id.source) || migration.target.is_some_and(own),
             Row::MigrationGone(id) => own(id.source) || self.arriving.contains(id),
+            Row::Wanted(row) => row.shard.is_none_or(own),
             Row::Setting { .. }
             | Row::Level(_)
             | Row::Library(_)
@@ -116,6 +117,7 @@ mod tests {
             target: Some(SHARD),
             slots: Vec::new(),
             way: MigrationKind::Copied,
+            forbids_eviction: false,
         });
         scene.topology.set(begun.clone());
         let [member, other] = [REPLICA, NodeId([77; 20])].map(|node| Interest::of(&scene.topology, node));

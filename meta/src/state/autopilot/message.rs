@@ -75,7 +75,10 @@ impl From<&AutopilotStep> for v1::AutopilotStep {
             }),
             Action::MoveSlots { source, target, slots } => {
                 let (target, slots, way) = (Some(*target), slots.clone(), MigrationKind::Copied);
-                Wire::MoveSlots((&MigrationRequest { source: *source, target, slots, way }).into())
+                Wire::MoveSlots(
+                    (&MigrationRequest { source: *source, target, slots, way, forbids_eviction: true })
+                        .into(),
+                )
             }
             Action::CancelMove { migration } => Wire::CancelMove(migration.into()),
             Action::EndRebalance => Wire::EndRebalance(v1::Nothing {}),

@@ -58,6 +58,7 @@ fn would_be_undone(before: &Topology, row: &Row) -> bool {
         | Row::User(_)
         | Row::Pairing(_)
         | Row::Lineage(_)
+        | Row::Wanted(_)
         | Row::Autopilot(_) => false,
     }
 }

@@ -124,8 +124,11 @@ pub(in crate::state) fn judge(
         }
         Action::MoveSlots { source, target, slots } => {
             let (target, slots, way) = (Some(*target), slots.clone(), MigrationKind::Copied);
-            let mut change =
-                migrations::begin(state, &MigrationRequest { source: *source, target, slots, way }, "")?;
+            let mut change = migrations::begin(
+                state,
+                &MigrationRequest { source: *source, target, slots, way, forbids_eviction: true },
+                "",
+            )?;
             let migration =
                 Some(MigrationId { source: *source, attempt: state.shard(*source)?.last_attempt.next() });
             change.rows.push(row(Autopilot { migration, ..state.topology.autopilot_while_rebalancing() }));

@@ -250,6 +250,7 @@ fn del_slots(state: &State, asked: &NodeRow, ranges: &[SlotRange]) -> Result<Cha
         target: None,
         slots: SlotRange::of(&named),
         way: MigrationKind::Left,
+        forbids_eviction: false,
     };
     migrations::begin(state, &request, "a client asked its primary to give them up")
 }

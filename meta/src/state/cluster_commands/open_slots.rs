@@ -128,6 +128,7 @@ pub(super) fn own(
                     target: Some(next.id),
                     slots,
                     way: MigrationKind::Emptied,
+                    forbids_eviction: false,
                 };
                 let begun = migrations::begin(state, &request, "its keys were moved one by one")?;
                 let step = Step { stage: Stage::Begun, source: present, target: next.id, slot };

@@ -171,7 +171,13 @@ fn weighing(weight: u32) -> Operation {
 fn emptying_a_shard_pauses_autopilot_from_level_10_on_unless_its_weight_is_0() {
     let moving = |last| {
         let (slots, way) = (vec![range(0, last)], MigrationKind::Copied);
-        let request = MigrationRequest { source: shard(1), target: Some(shard(2)), slots, way };
+        let request = MigrationRequest {
+            source: shard(1),
+            target: Some(shard(2)),
+            slots,
+            way,
+            forbids_eviction: false,
+        };
         Operation::BeginMigration { request, why: String::new() }
     };
     assert_eq!([8190, 8191].map(|last| mode_after(piloted(), moving(last))), [Mode::On, Mode::Paused]);

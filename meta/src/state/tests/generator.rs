@@ -78,7 +78,13 @@ impl Generator {
             (topology.shards.get(&topology.owner(slot)?)?, topology.shards.get(&self.shard())?);
         let id = MigrationId { source: source.id, attempt: source.last_attempt.next() };
         let slots = vec![SlotRange { first: slot, last: slot }];
-        let migration = Migration { id, target: Some(target.id), slots, way: MigrationKind::Emptied };
+        let migration = Migration {
+            id,
+            target: Some(target.id),
+            slots,
+            way: MigrationKind::Emptied,
+            forbids_eviction: false,
+        };
         let complete = AnnouncementEnd::Complete { migration, source: source.epoch, target: target.epoch };
         let own = Operation::Asked {
             node: target.primary,
@@ -130,7 +136,13 @@ impl Generator {
                     .unwrap_or(&MigrationKind::Left);
                 let target = (way != MigrationKind::Left).then(|| self.shard());
                 Operation::BeginMigration {
-                    request: MigrationRequest { source, target, slots: vec![range], way },
+                    request: MigrationRequest {
+                        source,
+                        target,
+                        slots: vec![range],
+                        way,
+                        forbids_eviction: false,
+                    },
                     why: "asked for".into(),
                 }
             }

@@ -42,6 +42,7 @@ fn begin_move() -> Operation {
         target: Some(shard(2)),
         slots: vec![range(4096, 8191)],
         way: MigrationKind::Copied,
+        forbids_eviction: false,
     };
     Operation::BeginMigration { request, why: String::new() }
 }

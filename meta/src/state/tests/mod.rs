@@ -27,4 +27,5 @@ mod planned;
 mod replicas;
 mod restores;
 mod returns;
+mod wanted;
 mod witnesses;

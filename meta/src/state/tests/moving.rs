@@ -22,6 +22,7 @@ pub(super) fn begins(slots: SlotRange) -> Operation {
         target: Some(shard(2)),
         slots: vec![slots],
         way: MigrationKind::Copied,
+        forbids_eviction: false,
     };
     Operation::BeginMigration { request, why: "asked for".into() }
 }
@@ -415,7 +416,13 @@ fn former_owner_is_emptying_after_a_claim_only_if_the_slot_was_open() {
         [(half_moved(), vec![(shard(1), Mark::Emptying { to: shard(2) })]), (cluster(), vec![])]
     {
         let (target, slots) = (Some(shard(2)), vec![range(7, 7)]);
-        let request = MigrationRequest { source: shard(1), target, slots, way: MigrationKind::Left };
+        let request = MigrationRequest {
+            source: shard(1),
+            target,
+            slots,
+            way: MigrationKind::Left,
+            forbids_eviction: false,
+        };
         bench.done(Operation::BeginMigration { request, why: "claimed".into() });
         let end = arrives(&bench, 1);
         bench.done(end);

@@ -42,6 +42,7 @@ fn restore_keeps_nodes_and_slots_aborts_attempts_and_begins_a_generation() {
         target: Some(shard(2)),
         slots: vec![range(0, 9)],
         way: MigrationKind::Copied,
+        forbids_eviction: false,
     };
     bench.done(Operation::BeginMigration { request, why: why() });
     let lost = bench.state.topology().clone();

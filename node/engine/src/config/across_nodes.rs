@@ -116,10 +116,6 @@ const PER_NODE: &[Key] = &[
     Key::Logfile,
     Key::Pidfile,
     Key::SecretFile,
-    Key::StandbyPasswordFile,
-    Key::StandbyTlsCaCertFile,
-    Key::StandbyTlsCertFile,
-    Key::StandbyTlsKeyFile,
     Key::TlsPort,
     Key::MetricsPort,
     Key::MetricsBind,
@@ -155,6 +151,8 @@ impl Row {
             "holds passwords: change users with ACL SETUSER, which applies to the whole cluster"
         } else if self.when == Mutability::Start {
             "is read only at startup: change it in each node's configuration, then run `capstan rolling-restart`"
+        } else if self.key == Key::Requirepass {
+            "is a secret, which a command line shows to other users: change it with `capstan access set-password`"
         } else if self.kind.is_secret() {
             "is a secret, which a command line shows to other users: put it into each node's file or environment, \
              and restart the node or send it CONFIG SET"
@@ -221,9 +219,10 @@ mod tests {
     }
 
     #[test]
-    fn secrets_are_neither_shown_nor_changed_and_free_text_is_not_changed() {
+    fn secrets_are_neither_shown_nor_changed_and_only_link_files_are_free_text() {
         for row in ROWS.iter().filter(|row| matches!(row.kind, Kind::Secret | Kind::Text)) {
-            assert!(row.check_changeable_on_all_nodes().is_err(), "{}", row.name);
+            let is_link_file = row.name.starts_with("standby-") && row.name.ends_with("-file");
+            assert_eq!(row.check_changeable_on_all_nodes().is_ok(), is_link_file, "{}", row.name);
         }
         for row in ROWS.iter().filter(|row| row.kind.is_secret()) {
             let config = Config::default();

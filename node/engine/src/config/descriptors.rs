@@ -8,7 +8,7 @@ use super::{Config, Key, Value};
 const RESERVED_DESCRIPTORS: u64 = 256;
 
 /// How many clients fit into a limit on open files.
-fn clients_max(descriptors: usize) -> u64 {
+pub(super) fn clients_max(descriptors: usize) -> u64 {
     let descriptors = descriptors as u64;
     descriptors - RESERVED_DESCRIPTORS.min(descriptors / 2)
 }

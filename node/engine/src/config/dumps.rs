@@ -72,7 +72,7 @@ pub(crate) fn is_dump_due(text: &str, since: Duration, changed: u64) -> bool {
 
 /// The names of the node's own files in a data directory, up to the first dot. `dbfilename` must not collide
 /// with them.
-const RESERVED_STEMS: &str = "adoption appendonly appendonlydir aside capstan cluster-state data functions identity lock reached secret users";
+const RESERVED_STEMS: &str = "adoption appendonly appendonlydir aside capstan cluster-state data functions identity lock reached secret users wanted-settings";
 
 /// Validates `dbfilename`. A dump must not overwrite another file in the data directory.
 pub(crate) fn dump_name(text: &str) -> Result<String, String> {

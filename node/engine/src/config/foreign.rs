@@ -47,12 +47,13 @@ const GROUPS: &[(Omission, &str)] = &[
         Unsafe(
             "this version lacks the TLS setting, and connections would be less protected than it asks for",
         ),
-        "tls-port=0, tls-auth-clients=yes, tls-auto-reload-interval, tls-ca-cert-dir=, \
+        "tls-port=0, tls-auth-clients=yes, tls-ca-cert-dir=, \
          tls-ca-cert-file=, tls-cert-file=, tls-ciphers=, tls-ciphersuites=, tls-client-cert-file=, \
          tls-client-key-file=, tls-client-key-file-pass=, tls-cluster=no, tls-dh-params-file=, tls-key-file=, \
          tls-key-file-pass=, tls-prefer-server-ciphers=no, tls-protocols=, tls-replication=no, \
          tls-session-cache-size=20480, tls-session-cache-timeout=300, tls-session-caching=yes",
     ),
+    (Harmless("the node reloads its certificates within a second of a change"), "tls-auto-reload-interval"),
     (Harmless(LOG), "syslog-enabled=no"),
     (Harmless("systemd is notified whenever it sets NOTIFY_SOCKET"), "supervised=no"),
     (Harmless("the node has no RDMA listener"), "rdma-port"),
@@ -141,7 +142,6 @@ impl Directive {
         let is_off = match self.name {
             "loadmodule" => return modules::omission(value),
             "replicaof" | "slaveof" => value.eq_ignore_ascii_case("no one"),
-            "tls-auto-reload-interval" => ["off", "0"].contains(&value),
             _ => false,
         };
         if is_off || self.is_default(value) { Harmless("") } else { self.omission }

@@ -21,11 +21,13 @@ pub mod memory;
 mod memory_percent;
 mod mode;
 mod modules;
+mod next_start;
 mod origin;
 pub(crate) mod output_limits;
 mod percentiles;
 pub mod redis_conf;
 pub mod rows;
+mod saving;
 mod sentinel_port;
 mod slot_stats;
 mod standby;
@@ -33,6 +35,7 @@ mod tls;
 mod toml;
 pub mod units;
 mod unix_socket;
+mod wanted;
 
 pub use kind::{Kind, Value};
 pub use output_limits::{Limit, LimitVerdict, OutputLimits};
@@ -46,7 +49,7 @@ use capstan_proto::level::Level;
 use capstan_proto::settings::ClusterSetting;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering::Relaxed};
 use tokio::sync::watch;
@@ -103,6 +106,7 @@ struct Bookkeeping {
     ignored_values: BTreeMap<String, String>,
     /// The values that the node was started with.
     configured: BTreeMap<Key, configured::Configured>,
+    wanted: wanted::Wanted,
 }
 
 /// All settings of one node.
@@ -115,6 +119,7 @@ pub struct Config {
     /// Held from reading the configuration file until it is rewritten.
     pub rewriting: Mutex<()>,
     changes: watch::Sender<u64>,
+    loader: std::sync::OnceLock<next_start::Loader>,
 }
 
 impl Default for Config {
@@ -127,6 +132,7 @@ impl Default for Config {
             book: Mutex::default(),
             rewriting: Mutex::default(),
             changes: watch::Sender::new(0),
+            loader: Default::default(),
         };
         for row in ROWS {
             // A test in `rows` checks that every default parses.
@@ -421,44 +427,6 @@ impl Config {
                 if key == Key::Maxmemory {
                     self.resolve_maxmemory();
                 }
-            }
-        }
-    }
-
-    /// Returns the file that CONFIG REWRITE writes, if the node has one.
-    #[must_use]
-    pub fn file(&self) -> Option<PathBuf> {
-        self.book.lock().file.clone()
-    }
-
-    /// Sets the file that CONFIG REWRITE writes.
-    pub fn set_file(&self, path: &Path) {
-        self.book.lock().file = Some(path.to_owned());
-    }
-
-    /// Returns the settings that CONFIG REWRITE must write, with their canonical values: those changed at
-    /// runtime. In a cluster the meta group stores the cluster-wide settings, so one of those is included
-    /// only if the configuration file sets it to an outdated value.
-    #[must_use]
-    pub fn unsaved(&self) -> Vec<(&'static Row, String)> {
-        let kept_elsewhere = |row: &Row| self.in_cluster() && row.scope == Scope::Cluster;
-        let keys: Vec<Key> = self.book.lock().unsaved.iter().copied().collect();
-        let rows = keys.into_iter().map(Key::row).filter(|row| !kept_elsewhere(row));
-        rows.chain(self.outdated_in_file()).map(|row| (row, self.shown(row.key))).collect()
-    }
-
-    /// Records that these values were written to the configuration file. A setting that has changed again
-    /// since stays unsaved.
-    pub fn mark_saved(&self, written: &[(&'static Row, String)]) {
-        let mut book = self.book.lock();
-        for (row, value) in written {
-            if self.shown(row.key) == *value {
-                book.unsaved.remove(&row.key);
-            }
-            if let Some(configured) =
-                book.configured.get_mut(&row.key).filter(|it| it.source == load::Source::File)
-            {
-                configured.value.clone_from(value);
             }
         }
     }

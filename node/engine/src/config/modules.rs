@@ -6,7 +6,7 @@ use super::foreign::Omission;
 /// The names of the files that provide each module in Redis and Valkey, as [`stem`] returns them.
 const FILES: [(&str, &[&str]); 4] = [
     ("ReJSON", &["json", "redisjson", "rejson", "valkeyjson"]),
-    ("bf", &["rebloom", "redisbloom", "valkeybloom"]),
+    ("bf", &["bloom", "rebloom", "redisbloom", "valkeybloom"]),
     ("search", &["redisearch", "search", "valkeysearch"]),
     ("vectorset", &["vset"]),
 ];

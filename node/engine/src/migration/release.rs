@@ -121,7 +121,7 @@ mod tests {
         let id = MigrationId { source: ours, attempt: AttemptId(1) };
         let target = topology.led_by(node(owners[0])).map(|shard| shard.id);
         let slots = vec![SlotRange { first: slot, last: slot }];
-        topology.set(Row::Migration(Migration { id, target, slots, way }));
+        topology.set(Row::Migration(Migration { id, target, slots, way, forbids_eviction: false }));
         seen.follow(&topology, Some(ours));
         topology.set(Row::MigrationGone(id));
         for byte in owners {

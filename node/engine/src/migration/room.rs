@@ -78,7 +78,9 @@ impl<'a> Room<'a> {
         permit: &mut Permit<'_>,
     ) -> Result<(), NoRoom> {
         let memory = &self.engine.memory;
-        let is_autopilots = self.engine.topology().autopilot.migration == Some(self.migration.id);
+        // Below feature level 11, a migration of autopilot lacks the mark.
+        let forbids_eviction = self.migration.forbids_eviction
+            || self.engine.topology().autopilot.migration == Some(self.migration.id);
         (self.key_bytes, self.index_bytes) = (key_bytes, index_bytes);
         if !std::mem::replace(&mut self.catalog, self.engine.indexes.catalog()).is_same(&self.catalog) {
             self.measured_ratio = 0.0;
@@ -88,14 +90,14 @@ impl<'a> Room<'a> {
         }
         let staged_bytes =
             (self.staged_key_bytes().await + estimate_indexes(self.engine, &self.slots).await) as usize;
-        let incoming = match is_autopilots {
+        let incoming = match forbids_eviction {
             true => Incoming::SlotsWithoutEviction { staged_bytes },
             false => Incoming::Slots { staged_bytes },
         };
         let Some(room) = memory.room_for(incoming) else { return Ok(()) };
         let bytes = self.expected_bytes();
         permit.reserve(bytes, room.free_bytes as u64).map_err(|left| NoRoom { bytes, left })?;
-        self.staging = (is_autopilots || !memory.evicts_any_key()).then(|| memory.begin_staging());
+        self.staging = (forbids_eviction || !memory.evicts_any_key()).then(|| memory.begin_staging());
         Ok(())
     }
 

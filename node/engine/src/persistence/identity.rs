@@ -12,6 +12,7 @@ use capstan_proto::codec::{self, CodecError};
 use capstan_proto::env::{DirLock, Env};
 use capstan_proto::ids::{GroupId, Incarnation, NodeId, SpawnToken};
 use capstan_proto::topology::{ProcessPlace, Topology};
+use capstan_proto::wanted;
 use serde::{Deserialize, Serialize};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -25,6 +26,7 @@ const IDENTITY: &str = "identity";
 const ADOPTION: &str = "adoption";
 const ENDED: &str = "ended";
 const CLUSTER_STATE: &str = "cluster-state";
+const WANTED_SETTINGS: &str = "wanted-settings";
 
 /// A node's persistent identity.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -194,6 +196,18 @@ impl DataDir {
     /// Replaces the adoption record. Blocking.
     pub fn save_adoption(&self, adoption: &Adoption) -> Result<(), DataDirError> {
         self.write(ADOPTION, || codec::encode(FORMAT, adoption))
+    }
+
+    /// Reads the wanted settings that the node has last applied. Blocking.
+    pub fn wanted_settings(&self) -> Result<wanted::Values, DataDirError> {
+        let remedy =
+            "remove it, and give the node the values of `capstan settings wanted` as flags for one start";
+        Ok(self.read(WANTED_SETTINGS, remedy)?.unwrap_or_default())
+    }
+
+    /// Replaces the copy of the wanted settings. Blocking.
+    pub fn save_wanted_settings(&self, values: &wanted::Values) -> Result<(), DataDirError> {
+        self.write(WANTED_SETTINGS, || codec::encode(FORMAT, values))
     }
 
     /// Reads the cached cluster state, which only speeds up startup. Returns `None` if it is missing, damaged

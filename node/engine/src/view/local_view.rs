@@ -160,8 +160,15 @@ mod tests {
         let [own, other] = [1, 2].map(|byte| topology.led_by(node(byte)).expect("it leads").clone());
         let moved = topology.runs_of(own.id)[0].first;
         let id = MigrationId { source: own.id, attempt: own.last_attempt.next() };
-        let migration =
-            |way| Row::Migration(Migration { id, target: Some(other.id), slots: Vec::new(), way });
+        let migration = |way| {
+            Row::Migration(Migration {
+                id,
+                target: Some(other.id),
+                slots: Vec::new(),
+                way,
+                forbids_eviction: false,
+            })
+        };
         // The source's primary and replica, and the target's primary.
         let changes = |rows: &[Row]| [1, 4, 2].map(|byte| change(byte, rows));
         let (nothing, slots) = (ViewChange::Nothing, ViewChange::Slots);
@@ -193,6 +200,7 @@ mod tests {
                 target: Some(target),
                 slots: Vec::new(),
                 way: MigrationKind::Copied,
+                forbids_eviction: false,
             })
         };
         for row in [

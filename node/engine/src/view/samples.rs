@@ -112,7 +112,13 @@ pub fn moving(attempt: u64) -> Topology {
     let id = MigrationId { source: shard(1), attempt: AttemptId(attempt) };
     let slots = vec![SlotRange { first: slot(200), last: slot(200) }];
     let mut topology = cluster();
-    topology.set(Row::Migration(Migration { id, target: Some(shard(2)), slots, way: MigrationKind::Copied }));
+    topology.set(Row::Migration(Migration {
+        id,
+        target: Some(shard(2)),
+        slots,
+        way: MigrationKind::Copied,
+        forbids_eviction: false,
+    }));
     topology
 }
 

@@ -4,7 +4,7 @@
 //! kept, and each write updates it.
 
 use super::record::Record;
-use super::{Id, Index};
+use super::{Id, Index, Slot};
 use crate::Error;
 use crate::deadline::Deadline;
 use capstan_base::slot_set::SlotSet;
@@ -74,6 +74,11 @@ impl Index {
         subsets.insert(0, Arc::clone(&subset));
         subsets.truncate(SUBSETS_MAX);
         Ok(Some(subset))
+    }
+
+    /// Returns the slots that have keys, with their number.
+    pub fn key_counts(&self) -> impl Iterator<Item = (Slot, u64)> {
+        self.keys_by_slot.iter().filter(|(_, keys)| **keys > 0).map(|(slot, keys)| (*slot, u64::from(*keys)))
     }
 
     /// Returns the number of keys in `slots`.

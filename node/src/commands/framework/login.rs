@@ -15,6 +15,7 @@ use capstan_io::tls;
 use capstan_node_engine::config::Key;
 use capstan_node_resp::Error;
 use capstan_proto::env::BootInstant;
+use capstan_proto::users::TICKET_USER;
 use capstan_proto::users::{DEFAULT_USER, Stage};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -46,13 +47,15 @@ enum Credential {
     Password(Option<PasswordHash>),
     /// A certificate that names the user.
     Certificate,
+    /// A ticket that an owner has got through the meta group.
+    Ticket,
 }
 
 impl Credential {
     fn is_valid_for(self, user: &User) -> bool {
         match self {
             Self::Password(password) => user.accepts(password),
-            Self::Certificate => user.is_on(),
+            Self::Certificate | Self::Ticket => user.is_on(),
         }
     }
 }
@@ -85,7 +88,7 @@ fn renew(core: &NodeCore, session: &mut Session, now: BootInstant) {
     });
     if trust == Trust::Confirmed
         && let Some(credential) = login.unconfirmed.take()
-        && table.cluster.stage() == Stage::InUse
+        && (table.cluster.stage() == Stage::InUse || table.cluster.password().is_some())
         && !credential.is_valid_for(&user)
     {
         return reset_to_default_user(core, session);
@@ -177,6 +180,11 @@ pub(crate) fn log_in(ctx: &mut Ctx<'_>, args: Args<'_>, name: &[u8], password: &
     if let Some(user) = table.get(name).filter(|user| core.acl.admits(user, hash, client.as_deref())) {
         ctx.session.authenticated = true;
         switch_user(core, ctx.session, user, trust, Credential::Password(hash), now);
+        return Ok(true);
+    }
+    if name == TICKET_USER.as_bytes() && hash.is_some_and(|hash| core.acl.tickets.lock().accepts(hash, now)) {
+        ctx.session.authenticated = true;
+        switch_user(core, ctx.session, &table.ticket_holder, trust, Credential::Ticket, now);
         return Ok(true);
     }
     let error = match trust {

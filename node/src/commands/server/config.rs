@@ -130,6 +130,10 @@ pub(crate) fn plan(core: &NodeCore, pairs: &[(&[u8], &[u8])]) -> Result<Vec<Chan
         crate::metrics::cgroup::refresh_available_memory(core.config());
     }
     let changes = core.config().plan(pairs)?;
+    if changes.iter().any(|it| it.key == Key::Requirepass) && core.acl.table().cluster.password().is_some() {
+        let why = "the cluster has one password for all nodes: change it with `capstan access set-password`";
+        return Err(SetError::Refused { name: Key::Requirepass.row().name.to_owned(), why: why.to_owned() });
+    }
     let begins_a_log = changes.iter().any(|it| it.key == Key::Appendonly && it.value == Value::Number(1));
     if begins_a_log && core.disk.would_replace_unread() {
         return Err(SetError::UnreadData);
@@ -219,10 +223,14 @@ pub(crate) fn save(core: &NodeCore, path: &Path, rows: &[&'static Row]) -> Resul
     let _alone = config.rewriting.lock();
     // Read the values under the lock, so that the last of two concurrent saves writes the newest value.
     let settings = Vec::from_iter(rows.iter().map(|row| (*row, config.shown(row.key))));
-    let old = disk.read(path).map_err(|error| failed(&error))?.unwrap_or_default();
-    let new = config.rewritten(&old, &settings).map_err(|error| failed(&error))?;
-    if new != old {
-        disk.rewrite(path, &new).map_err(|error| failed(&error))?;
+    let edit = |old: &[u8]| config.rewritten(old, &settings).map_err(std::io::Error::other);
+    disk.edit(path, &edit).map_err(|error| failed(&error))?;
+    for (row, value) in &settings {
+        let wanted = config.wanted_value(row.key).filter(|wanted| wanted != value);
+        let by_cluster = wanted.map(|_| "the wanted value in the cluster state".to_owned());
+        if let Some(place) = config.overriding_place(row.key, value).or(by_cluster) {
+            tracing::warn!(setting = row.name, "{place} overrides the saved value at the next start");
+        }
     }
     config.mark_saved(&settings);
     tracing::info!(file = %path.display(), settings = settings.len(), "settings written");

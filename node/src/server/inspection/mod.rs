@@ -7,7 +7,10 @@ mod big_keys;
 mod commands;
 mod hot_keys;
 mod index;
-mod settings;
+mod login;
+mod other_load;
+mod restart;
+pub(super) mod settings;
 mod slot_load;
 
 use crate::control::inspection::AskedQuestion;
@@ -47,7 +50,9 @@ async fn work_out(core: &Arc<NodeCore>, question: v1::Question, author: &str) ->
         About::Commands(asked) => commands::report(core, &asked).into(),
         About::Settings(asked) => settings::report(core, &asked).into(),
         About::SettingChange(asked) => settings::change(core, &asked, author).await?.into(),
-        About::SlotLoad(_) => slot_load::measure(core, duration).await.into(),
+        About::Restart(_) => restart::predict(core).await?.into(),
+        About::Login(_) => login::issue_ticket(core, author).into(),
+        About::SlotLoad(asked) => slot_load::measure(core, asked, duration).await.into(),
         About::Index(asked) => index::report(core, &asked)?.into(),
         About::Standby(_) => standby::status::answer(&core.control).await.into(),
         About::Peer(asked) => standby::questions::answer(&core.control, asked).await.into(),

@@ -1,8 +1,9 @@
 //! Reports this node's settings to administrators, and changes one for `capstan settings set`.
 //!
-//! A change runs the code of CONFIG SET and CONFIG REWRITE, but saves only its own setting: other unsaved
-//! changes may be experiments. Only the admin role is checked: ACL users do not apply, and renaming CONFIG
-//! does not prevent a change. A node on which `rename-command` has removed CONFIG refuses every change.
+//! A change runs the code of CONFIG SET. Unless the cluster state holds the change, it is also saved as by CONFIG
+//! REWRITE, but without other unsaved changes, which may be experiments. Only the admin role is checked: ACL users do
+//! not apply, and renaming CONFIG does not prevent a change. A node on which `rename-command` has removed CONFIG refuses
+//! every change.
 
 use crate::commands::server::config;
 use crate::core::NodeCore;
@@ -10,11 +11,13 @@ use capstan_node_engine::config::{Change, Key, ROWS, Row, Scope, SetError, rows}
 use capstan_node_engine::engine::offload::Offload;
 use capstan_proto::inspection::ANSWER_TIMEOUT;
 use capstan_proto::rpc::v1;
+use capstan_proto::wanted::VALUE_BYTES_MAX;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The maximum length of a new value.
-const VALUE_BYTES_MAX: usize = 1024;
+/// How long a change waits until the node has taken it from the cluster state, which also saves it.
+const WANTED_TIMEOUT: Duration = Duration::from_secs(2);
+const WANTED_POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// How long the answer waits for the configuration file, so that a stalled disk does not hide the change.
 const SAVE_TIMEOUT: Duration = Duration::from_secs(3);
 const _: () = assert!(SAVE_TIMEOUT.as_secs() < ANSWER_TIMEOUT.as_secs());
@@ -35,7 +38,13 @@ pub(super) fn report(core: &NodeCore, asked: &v1::SettingsQuestion) -> v1::Setti
         value: config.shown_to_admins(row.key),
     };
     let settings = ROWS.iter().filter(is_wanted).map(value).collect();
-    v1::SettingsAnswer { settings, memory_max_bytes: config.size(Key::Maxmemory) }
+    let memory = &core.engine.memory;
+    v1::SettingsAnswer {
+        settings,
+        memory_max_bytes: config.size(Key::Maxmemory),
+        evicted_keys: core.lanes().stats().evicted,
+        is_evicting: memory.needs_background_eviction() && config.shown(Key::MaxmemoryPolicy) != "noeviction",
+    }
 }
 
 pub(super) async fn change(
@@ -45,11 +54,19 @@ pub(super) async fn change(
 ) -> Result<v1::SettingChangeAnswer, String> {
     let row = rows::find(&asked.name).ok_or("its release has no such setting")?;
     row.check_changeable_on_all_nodes()?;
-    if !core.renames.is_available("config") {
-        return Err("rename-command has removed CONFIG, so its settings change only at a restart".to_owned());
-    }
+    require_config_command(core)?;
     if asked.value.len() > VALUE_BYTES_MAX {
         return Err(format!("the value is longer than {VALUE_BYTES_MAX} bytes"));
+    }
+    if asked.is_wanted && asked.apply && core.control.wanted.has_followed_cluster() {
+        let expected = Some(&asked.value).filter(|_| !asked.to_own_value);
+        let has_arrived = async {
+            while core.config().wanted_value(row.key).as_ref() != expected {
+                tokio::time::sleep(WANTED_POLL_INTERVAL).await;
+            }
+        };
+        // A node whose watch lags gets the value all the same.
+        let _ = tokio::time::timeout(WANTED_TIMEOUT, has_arrived).await;
     }
     // A change may read the files of the cgroup, or certificates.
     let offload = Offload::of(&core.engine.env);
@@ -58,6 +75,10 @@ pub(super) async fn change(
         offload.run(move || change_in_memory(&core, row, &asked, &author))
     };
     let mut answer = changing.await.ok_or("it is shutting down")??;
+    if asked.is_wanted {
+        return Ok(answer);
+    }
+    answer.wanted = core.config().wanted_value(row.key).filter(|wanted| *wanted != answer.after);
     let Some(path) = core.config().file() else {
         return Ok(v1::SettingChangeAnswer { unsaved_why: NO_FILE.to_owned(), ..answer });
     };
@@ -73,6 +94,18 @@ pub(super) async fn change(
     Ok(answer)
 }
 
+/// Gives `row` a value from the cluster state. Blocking.
+pub(in crate::server) fn set(core: &NodeCore, row: &Row, value: &str) -> Result<(), String> {
+    require_config_command(core)?;
+    let changes = config::plan(core, &[(row.name.as_bytes(), value.as_bytes())]).map_err(reason)?;
+    config::apply(core, changes).map_err(reason)
+}
+
+fn require_config_command(core: &NodeCore) -> Result<(), String> {
+    let refusal = "rename-command has removed CONFIG, so only its own configuration changes its settings";
+    core.renames.is_available("config").then_some(()).ok_or_else(|| refusal.to_owned())
+}
+
 /// Validates the change, and applies it if `asked` says so. Blocking.
 fn change_in_memory(
     core: &NodeCore,
@@ -80,7 +113,8 @@ fn change_in_memory(
     asked: &v1::SettingChangeQuestion,
     author: &str,
 ) -> Result<v1::SettingChangeAnswer, String> {
-    let changes = config::plan(core, &[(row.name.as_bytes(), asked.value.as_bytes())]).map_err(reason)?;
+    let value = if asked.to_own_value { core.config().own_value(row.key) } else { asked.value.clone() };
+    let changes = config::plan(core, &[(row.name.as_bytes(), value.as_bytes())]).map_err(reason)?;
     let change = changes.first().ok_or("its release has no such setting")?;
     let (before, after) = (core.config().shown(row.key), row.kind.show(&change.value));
     let warning = if before == after { None } else { warning_of(core, change, &after) };
@@ -92,13 +126,16 @@ fn change_in_memory(
             config::apply(core, changes).map_err(reason)?;
             tracing::info!(setting = row.name, before, after, author, "an administrator changed a setting");
         }
+        if asked.is_wanted {
+            core.config().leave_to_cluster(row.key);
+        }
     }
     Ok(v1::SettingChangeAnswer {
         overridden_by: core.config().overriding_place(row.key, &after).unwrap_or_default(),
         warning: warning.unwrap_or_default(),
-        unsaved_why: String::new(),
         before,
         after,
+        ..Default::default()
     })
 }
 

@@ -86,6 +86,12 @@ pub trait Disk: Send + Sync + 'static {
     fn rewrite(&self, path: &Path, bytes: &[u8]) -> io::Result<()> {
         self.replace(path, bytes)
     }
+    /// Like [`Self::rewrite`], with the contents that `edit` derives from the present ones. A missing file counts as
+    /// empty. No other process rewrites the file in between.
+    fn edit(&self, path: &Path, edit: &dyn Fn(&[u8]) -> io::Result<Vec<u8>>) -> io::Result<()> {
+        let old = self.read(path)?.unwrap_or_default();
+        edit(&old).and_then(|new| if new == old { Ok(()) } else { self.rewrite(path, &new) })
+    }
     /// Sets a file's mode to 600, before a password or hash is written to it. A missing file is not an error:
     /// it is created with that mode later.
     fn restrict(&self, _path: &Path) -> io::Result<()> {
@@ -189,7 +195,11 @@ impl Disk for RealDisk {
     }
 
     fn rewrite(&self, path: &Path, bytes: &[u8]) -> io::Result<()> {
-        super::rewrite::rewrite(path, bytes)
+        self.edit(path, &|_| Ok(bytes.to_vec()))
+    }
+
+    fn edit(&self, path: &Path, edit: &dyn Fn(&[u8]) -> io::Result<Vec<u8>>) -> io::Result<()> {
+        super::rewrite::edit(path, edit)
     }
 
     fn exchange(&self, path: &Path, bytes: &[u8]) -> io::Result<()> {

@@ -32,6 +32,8 @@ const LOG_TARGET: &str = "capstan_proto::tls::credentials";
 
 /// How often the files are checked for changes.
 const RELOAD_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// A heartbeat has room for this much of an error.
+const REPORTED_ERROR_BYTES_MAX: usize = 400;
 
 /// Whether a client must present a certificate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -238,6 +240,8 @@ pub struct Tls {
     /// The current settings, and a fingerprint of their files at the last try to load them. Locked while the
     /// files are read.
     source: Mutex<(Settings, Stamp)>,
+    /// Why the files could not be loaded after their last change, or empty if they were.
+    reload_error: Mutex<String>,
     /// Each kind of port has its own turns, so that a storm of clients delays neither servers nor probes.
     pub(super) client_turns: Turns,
     server_turns: Turns,
@@ -253,6 +257,7 @@ impl Tls {
         let tls = Arc::new(Self {
             loaded,
             source: Mutex::new((settings, stamp)),
+            reload_error: Mutex::default(),
             client_turns: Turns::new(),
             server_turns: Turns::new(),
             metrics_turns: Turns::new(),
@@ -274,6 +279,7 @@ impl Tls {
         let loaded = Arc::new(Loaded::read_and_check(&settings)?);
         *self.loaded.lock() = loaded;
         *source = (settings, stamp);
+        self.reload_error.lock().clear();
         Ok(())
     }
 
@@ -287,12 +293,27 @@ impl Tls {
         match Loaded::read_and_check(&source.0) {
             Ok(loaded) => {
                 *self.loaded.lock() = Arc::new(loaded);
+                self.reload_error.lock().clear();
                 tracing::info!(target: LOG_TARGET, "reloaded the TLS certificates");
             }
             Err(error) => {
-                tracing::warn!(target: LOG_TARGET, %error, "the changed TLS files are invalid: keeping the previous ones")
+                tracing::warn!(target: LOG_TARGET, %error, "the changed TLS files are invalid: keeping the previous ones");
+                let text = error.to_string();
+                *self.reload_error.lock() =
+                    text[..text.floor_char_boundary(REPORTED_ERROR_BYTES_MAX)].to_owned();
             }
         }
+    }
+
+    /// Returns why the files could not be loaded after their last change, or an empty text if they were.
+    #[must_use]
+    pub fn reload_error(&self) -> String {
+        self.reload_error.lock().clone()
+    }
+
+    /// Checks that [`Self::load`] would accept the files. This blocks on disk I/O.
+    pub fn check(settings: &Settings) -> Result<(), TlsError> {
+        Loaded::read_and_check(settings).map(drop)
     }
 
     /// Returns the earliest expiry time of this server's certificates and the CAs that signed them.

@@ -7,6 +7,7 @@ mod pairs;
 mod restarts;
 mod rollbacks;
 mod scaling;
+pub(super) mod settings;
 
 use super::cluster::Setup;
 use super::run::Run;
@@ -42,6 +43,7 @@ pub(super) const STEPS: &[Step] = steps![
     scaling::interrupted_rebalance,
     scaling::add_and_remove_shard,
     scaling::replace_node,
+    settings::interrupted_change,
     backups::interrupted_restore,
     backups::restore_until,
     restarts::all_killed,
@@ -62,6 +64,7 @@ const ANY_PAIR_STEPS: &[Step] = steps![
     pairs::promotion_and_rejoin,
     pairs::standby_restarts_from_dumps,
     pairs::source_loses_too_much,
+    settings::interrupted_change,
     failovers::planned,
     failovers::interrupted,
     restarts::from_final_dumps,

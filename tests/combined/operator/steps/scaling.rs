@@ -88,6 +88,11 @@ pub(super) fn add_and_remove_shard(run: &mut Run) {
 /// Gives a shard a new replica, and removes its primary or its old replica.
 pub(super) fn replace_node(run: &mut Run) {
     let [shard, _] = run.draw_shards();
+    run.cluster.insist(&format!(
+        "settings set slowlog-max-len {} --shard {}",
+        run.random.gen_range(5..60),
+        shard.number
+    ));
     let (leaving, new) = (run.choose(&shard.nodes()), run.cluster.start_empty_node());
     let line = format!("add-node {} --shard {}", local(new), shard.number);
     let outcome = Fault::draw(run, std::slice::from_ref(&shard)).interrupt(

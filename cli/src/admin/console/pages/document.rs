@@ -62,14 +62,14 @@ fn navigation(page_url: Option<&PageUrl>, shards: &str) -> Markup {
         PageUrl::SlowLog(_) => Some("/slow-log"),
         PageUrl::Settings(_) => Some("/settings"),
         PageUrl::History(_) | PageUrl::Event(_) => Some("/history"),
-        PageUrl::Search(_) | PageUrl::Index(_) | PageUrl::Manual(_) | PageUrl::Plan(_) | PageUrl::Job(_) => {
-            None
-        }
+        PageUrl::Indexes | PageUrl::Index(_) => Some("/indexes"),
+        PageUrl::Search(_) | PageUrl::Manual(_) | PageUrl::Plan(_) | PageUrl::Job(_) => None,
     });
     let entries = [
         ("/", "Overview"),
         ("/shards", shards),
         ("/nodes", "Nodes"),
+        ("/indexes", "Indexes"),
         ("/history", "History"),
         ("/big-keys", "Big keys"),
         ("/hot-keys", "Hot keys"),

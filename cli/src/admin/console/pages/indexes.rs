@@ -1,6 +1,6 @@
-//! The card with the search indexes: their size on the primaries, and how far they are built.
+//! The page and the card with the search indexes: their size on the primaries, and how far they are built.
 
-use super::parts;
+use super::{Page, parts};
 use crate::admin::console::page_url::PageUrl;
 use crate::admin::live::{Picture, figures};
 use crate::output::printable;
@@ -9,6 +9,13 @@ use capstan_proto::usage::REPORTED_INDEXES_MAX;
 use maud::{Markup, html};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
+
+pub(in crate::admin::console) fn page(picture: &Picture) -> Page {
+    let has_none = picture.view.topology.search_indexes.iter().next().is_none();
+    let heading =
+        html! { h1 { "Indexes" } @if has_none { p.muted.blank { "The cluster has no search index." } } };
+    Page::new("Indexes", [heading, card(picture)])
+}
 
 /// Returns nothing if the cluster has no index.
 pub(super) fn card(picture: &Picture) -> Markup {

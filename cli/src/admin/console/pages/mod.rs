@@ -8,7 +8,7 @@ mod chart;
 pub(super) mod details;
 pub(super) mod document;
 pub(super) mod history;
-mod indexes;
+pub(super) mod indexes;
 pub(super) mod inspection;
 pub(super) mod lists;
 pub(super) mod manual;

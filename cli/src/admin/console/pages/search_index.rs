@@ -49,7 +49,8 @@ pub(in crate::admin::console) fn page(
     let own =
         picture.findings.iter().filter(|(_, it)| parts::index_of(picture, it) == Some(row.name.as_str()));
     let findings = parts::findings(picture, own, &PageUrl::index(&row.name));
-    let sections = [html! { h1 { (title) } }, findings, nodes(context, query, reports), definition(row)];
+    let sections =
+        [html! { h1 { (title) } }, findings, nodes(context, query, reports), definition(context, row)];
     Page::new(title, sections)
 }
 
@@ -105,20 +106,22 @@ fn node_row(context: Context<'_>, line: &NodeLine, name: &str, reports: &IndexRe
     }
 }
 
-fn definition(row: &IndexRow) -> Markup {
+fn definition(context: Context<'_>, row: &IndexRow) -> Markup {
+    let shows_prefixes = context.shows_user_data();
     let content = match Schema::parse(&row.name, &row.parts) {
-        Ok(schema) => outline(&schema, row),
+        Ok(schema) => outline(context, &schema, row),
+        Err(_) if !shows_prefixes => html! { p.muted { "This server cannot parse the definition." } },
         Err(why) => {
             html! { p.muted { "This server cannot parse the definition: " (printable(&why.to_string())) } }
         }
     };
     let arguments = row.parts.iter().flatten().map(|argument| escaped(argument));
     let arguments = Vec::from_iter(arguments).join(" ");
-    let content = html! { (content) details.arguments { summary { "All arguments" } code { (arguments) } } };
+    let content = html! { (content) @if shows_prefixes { details.arguments { summary { "All arguments" } code { (arguments) } } } };
     parts::card("Definition", &html! {}, &content)
 }
 
-fn outline(schema: &Schema, row: &IndexRow) -> Markup {
+fn outline(context: Context<'_>, schema: &Schema, row: &IndexRow) -> Markup {
     let outline = schema.outline();
     let head = html! { th { "Field" } th { "Type" } th { "Read from" } };
     let fields = html! {
@@ -132,7 +135,9 @@ fn outline(schema: &Schema, row: &IndexRow) -> Markup {
             dt { "Prefixes" }
             dd {
                 @for prefix in outline.prefixes {
-                    @if prefix.is_empty() { "All keys " } @else { code { (escaped(prefix)) } " " }
+                    @if prefix.is_empty() { "All keys " }
+                    @else if !context.shows_user_data() { span.muted { "(hidden) " } }
+                    @else { code { (escaped(prefix)) } " " }
                 }
             }
             @if !row.aliases.is_empty() {
@@ -189,7 +194,7 @@ mod tests {
         replies.view = replies.view.marked(Stale::of(&v1::MembersReply::default()));
         for text in [of_viewer, text_of(replies, &query, Role::Owner)] {
             assert!(
-                text.contains(">90<") && !text.contains("no number") && !text.contains(r"\x00"),
+                text.contains(">90<") && !text.contains("no number") && !text.contains("item:"),
                 "{text}"
             );
         }

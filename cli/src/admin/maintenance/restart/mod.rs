@@ -1,10 +1,12 @@
 //! `capstan rolling-restart`: upgrades a cluster by having each process in turn re-execute the binary now at
 //! its path. [`order`] picks the next process. This module requests each restart and waits for it.
 
+pub(in crate::admin) mod forecast;
 mod order;
 
 use crate::admin::change::{self, author};
 use crate::admin::client::{AskError, Client, connect};
+use crate::admin::finding::Finding;
 use crate::admin::view::View;
 use crate::admin::{in_sync, prompt};
 use crate::args::maintenance::RestartArgs;
@@ -16,6 +18,7 @@ use capstan_proto::ids::{Incarnation, NodeId, ShardId};
 use capstan_proto::rpc::v1;
 use capstan_proto::rpc::v1::renew_request::Process;
 use capstan_proto::rpc::v1::verb::Verb;
+use forecast::Forecast;
 use order::RestartStep;
 use serde::Serialize;
 use std::collections::BTreeMap;
@@ -74,6 +77,13 @@ pub(super) async fn run(args: RestartArgs) -> Result<Ended, Ended> {
             StatusLines::new(args.options.json).print(&note);
         }
     }
+    let nodes = view.topology.nodes.values().map(|row| row.id).collect();
+    let forecast = Forecast::ask(&client.inspector_of(&members), &view, nodes).await;
+    require_no_hazard(&forecast, &view)
+        .map_err(|why| Ended::refused(format!("nothing was restarted: {why}")))?;
+    for change in forecast.changes(&view) {
+        StatusLines::new(args.options.json).print(&change.what);
+    }
     if args.steps.dry_run {
         match args.options.json {
             true => output::json(&planned),
@@ -107,6 +117,11 @@ pub(super) async fn run(args: RestartArgs) -> Result<Ended, Ended> {
         false => output::line(format!("{} processes were restarted", done.len())),
     }
     Ok(Ended::Success)
+}
+
+fn require_no_hazard(forecast: &Forecast, view: &View) -> Result<(), String> {
+    let hazards = Vec::from_iter(forecast.hazards(view).iter().map(Finding::line));
+    if hazards.is_empty() { Ok(()) } else { Err(hazards.join(". ")) }
 }
 
 struct Restart {
@@ -233,6 +248,11 @@ impl Restart {
         members: &v1::MembersReply,
         now: BootInstant,
     ) -> Result<(), String> {
+        if let (RestartStep::Node(node), None) = (&turn, &self.current) {
+            // The node's files may have changed since the rolling restart began.
+            let inspector = self.client.inspector_of(members);
+            require_no_hazard(&Forecast::ask(&inspector, view, vec![*node]).await, view)?;
+        }
         let current = self.current.get_or_insert_with(|| CurrentStep::new(turn, view, members, now));
         if current.requested_at.is_some_and(|told| now.since(told) < RESEND_INTERVAL) {
             return Ok(());

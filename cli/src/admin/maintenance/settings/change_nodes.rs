@@ -1,25 +1,41 @@
 //! `capstan settings set` for a setting that each node has.
 //!
-//! The first round only validates the change, and one refusal ends the command. The second round applies it.
-//! A node that is down does not hold up the others, because a limit is often changed during an incident. The
-//! command names such a node and fails, and repeating it changes only the nodes that still differ.
+//! The first round only validates the change, and one refusal ends the command. The change is then committed as a wanted
+//! value, and the second round applies it at once, also on nodes that have it as a flag. A node that is down does not
+//! hold up the others, because a limit is often changed during an incident. It gets the value when it returns.
+//!
+//! Without a quorum, or below feature level 11, nothing is committed. Each node then saves the value in its file, and the
+//! command fails if it has missed a node.
 
 use super::survey::{Group, readable};
+use super::wanted;
 use crate::admin::client::{Inspector, NoAnswer};
 use crate::admin::inspect::{MissedNode, NodeName, missed_lines, nodes_of};
 use crate::admin::view::View;
-use crate::admin::{prompt, stale};
+use crate::admin::{change, names, prompt, stale};
 use crate::args::options::{AdminOptions, ConfirmOptions};
 use crate::logging;
 use crate::output::{self, Code, Ended, counted};
-use capstan_node::config::Row;
-use capstan_proto::ids::NodeId;
-use capstan_proto::rpc::v1;
+use capstan_node::config::{Key, Row};
+use capstan_proto::ids::{NodeId, RequestId};
+use capstan_proto::level::Level;
+use capstan_proto::rpc::v1::{self, verb::Verb};
+use capstan_proto::wanted::write_change;
 use serde::Serialize;
 use std::collections::BTreeMap;
 
 /// The maximum number of different warnings, and of different effects of a restart, that are printed.
 const MESSAGES_MAX: usize = 8;
+
+/// A change of one setting.
+#[derive(Clone, Copy)]
+pub(super) struct Request<'a> {
+    pub(super) row: &'static Row,
+    /// The new value, or `None` to remove the wanted value.
+    pub(super) value: Option<&'a str>,
+    pub(super) shard: Option<&'a str>,
+    pub(super) id: Option<RequestId>,
+}
 
 /// The answers of the nodes to one round.
 #[derive(Default)]
@@ -28,12 +44,16 @@ struct Round {
     failures: Vec<(NodeId, NoAnswer)>,
     /// Whether a node that has failed may have applied the change all the same.
     is_in_doubt: bool,
+    /// Whether the cluster state holds the change, or is to hold it.
+    is_wanted: bool,
 }
 
 #[derive(Serialize)]
 struct ChangeReport {
-    /// Whether every node has the new value.
+    /// Whether every node has the new value, or gets it when it returns.
     done: bool,
+    /// Whether the cluster state holds the change.
+    wanted: bool,
     said: String,
     name: &'static str,
     /// Whether every node that has answered keeps the value when it restarts.
@@ -56,52 +76,115 @@ struct NodeChange {
 pub(super) async fn run(
     options: &AdminOptions,
     steps: ConfirmOptions,
-    row: &'static Row,
-    value: &str,
-    shard: Option<&str>,
+    request: Request<'_>,
 ) -> Result<Ended, Ended> {
+    let Request { row, shard, .. } = request;
     row.check_changeable_on_all_nodes().map_err(Ended::refused)?;
-    let value = if value.is_empty() { row.default_in_cluster() } else { value };
     let mut client = stale::connect(options)?;
     let view = stale::view(&mut client).await?;
     let nodes = nodes_of(&view, shard).map_err(Ended::refused)?;
-    let (inspector, total) = (client.inspector().await?, nodes.len());
-    let question = v1::SettingChangeQuestion {
+    let shard = shard.map(|shard| names::shard(&view, shard)).transpose().map_err(Ended::refused)?;
+    let obstacle = why_not_committed(&view);
+    if let Some(why) = obstacle.filter(|_| request.value.is_none()) {
+        return Err(Ended::refused(format!("no wanted value can be removed while {why}")));
+    }
+    // A shard that loses its own value gets the cluster's.
+    let value = request.value.or(shard.and(view.topology.wanted.get(None, row.name)).map(String::as_str));
+    let mut question = v1::SettingChangeQuestion {
         name: row.name.to_owned(),
-        value: value.to_owned(),
+        value: value.unwrap_or_default().to_owned(),
+        to_own_value: value.is_none(),
+        is_wanted: obstacle.is_none(),
         ..Default::default()
     };
+    let (inspector, total) = (client.inspector().await?, nodes.len());
 
-    let mut round = Round::default();
+    let mut round = Round { is_wanted: question.is_wanted, ..Round::default() };
     round.ask(&inspector, nodes, question.clone()).await;
-    round.require_valid(&view, row, value)?;
-    let warnings = Group::all(&view, round.warnings());
-    for line in message_lines(&warnings, total, "warning for") {
-        logging::error(&line);
-    }
+    round.require_valid(&view, row, &question.value)?;
+    let mut warnings = round.warnings();
+    warnings.extend(round.unvalidated_limits(&view, row));
+    let has_warnings = print_warnings(&view, warnings, total);
+    let rows = match request.value {
+        Some(value) if round.is_wanted => {
+            question.value = round.canonical_value(row, value)?;
+            wanted::rows_of(&view.topology, shard, row.name, Some(question.value.clone()))
+        }
+        Some(_) | None => wanted::rows_of(&view.topology, shard, row.name, None),
+    };
     if !steps.dry_run {
-        if !warnings.is_empty() {
+        if has_warnings {
             prompt::confirm(steps, &format!("Change {} all the same?", row.name)).await?;
         }
-        // A node whose warning arises only now refuses the change.
-        let validated = std::mem::take(&mut round.answers);
-        for accept_warning in [false, true] {
-            let nodes = validated.iter().filter(|(_, answer)| answer.warning.is_empty() != accept_warning);
-            let question = v1::SettingChangeQuestion { apply: true, accept_warning, ..question.clone() };
-            round.ask(&inspector, nodes.map(|(node, _)| *node).collect(), question).await;
+        if round.is_wanted {
+            change::ask(&mut client, request.id, Verb::Want(write_change(&rows))).await?;
         }
+        round.apply(&inspector, question).await;
     }
 
     let report = round.report(&view, row, steps);
     if options.json {
         stale::json(&report, view.stale);
-    } else if !round.answers.is_empty() {
+    } else if !round.answers.is_empty() || round.is_wanted {
         output::line(format!("{}: {}", if steps.dry_run { "would be done" } else { "done" }, report.said));
         round.restart_lines(&view, total).iter().for_each(output::line);
+        obstacle
+            .into_iter()
+            .for_each(|why| output::line(format!("a node that joins later does not get it, because {why}")));
     }
-    if report.missed.is_empty() {
+    if round.is_wanted && !report.missed.is_empty() && !options.json {
+        let count = counted(report.missed.len() as u64, "node");
+        output::line(format!(
+            "{count} will get the change from the meta group later:{}",
+            missed_lines(&report.missed)
+        ));
+    }
+    if round.is_wanted || report.missed.is_empty() {
         return Ok(Ended::Success);
     }
+    Err(missed_failure(&round, &report, steps))
+}
+
+/// Validates the wanted values of a plan on the nodes that would get them. Returns the warnings that need confirmation.
+/// A value of `None` is the node's own.
+pub(in crate::admin) async fn validate_wanted(
+    inspector: &Inspector,
+    view: &View,
+    row: &'static Row,
+    value: Option<&str>,
+    nodes: Vec<NodeId>,
+) -> Result<Vec<String>, Ended> {
+    let question = v1::SettingChangeQuestion {
+        name: row.name.to_owned(),
+        value: value.unwrap_or_default().to_owned(),
+        to_own_value: value.is_none(),
+        is_wanted: true,
+        ..Default::default()
+    };
+    let mut round = Round { is_wanted: true, ..Round::default() };
+    round.ask(inspector, nodes, question).await;
+    round.require_valid(view, row, value.unwrap_or_default())?;
+    let warnings = Group::all(view, [round.warnings(), round.unvalidated_limits(view, row)].concat());
+    Ok(message_lines(&warnings, usize::MAX, &format!("warning about {} for", row.name)))
+}
+
+/// Returns why the cluster state cannot hold a wanted value at present.
+fn why_not_committed(view: &View) -> Option<&'static str> {
+    // A new cluster reaches the newest level before it applies the change.
+    let is_below_level =
+        view.topology.level < Level::ELEVENTH && view.levels.is_upgrading(view.topology.level);
+    (view.stale.map(|_| "the meta group has no quorum"))
+        .or(is_below_level.then_some("the cluster is below feature level 11"))
+}
+
+/// Returns whether there was a warning to print.
+fn print_warnings(view: &View, warnings: Vec<(NodeId, String)>, total: usize) -> bool {
+    let lines = message_lines(&Group::all(view, warnings), total, "warning for");
+    lines.iter().for_each(|line| logging::error(line));
+    !lines.is_empty()
+}
+
+fn missed_failure(round: &Round, report: &ChangeReport, steps: ConfirmOptions) -> Ended {
     let has_changed = !steps.dry_run && (round.is_in_doubt || !round.answers.is_empty());
     let message = format!(
         "{} {} the change; run the same command again when this is resolved:{}",
@@ -113,7 +196,7 @@ pub(super) async fn run(
         },
         missed_lines(&report.missed)
     );
-    Err(Ended::Failure { code: if has_changed { Code::Unknown } else { Code::Refused }, message })
+    Ended::Failure { code: if has_changed { Code::Unknown } else { Code::Refused }, message }
 }
 
 impl Round {
@@ -122,6 +205,43 @@ impl Round {
         for (node, answer) in inspector.ask_each(nodes, question).await {
             self.note(node, answer, is_applying);
         }
+    }
+
+    /// Applies the change on the nodes that have validated it.
+    async fn apply(&mut self, inspector: &Inspector, question: v1::SettingChangeQuestion) {
+        let validated = std::mem::take(&mut self.answers);
+        for has_warned in [false, true] {
+            let nodes = validated.iter().filter(|(_, answer)| answer.warning.is_empty() != has_warned);
+            // Unless the change is committed, a node whose warning arises only now refuses it.
+            let accept_warning = has_warned || self.is_wanted;
+            let question = v1::SettingChangeQuestion { apply: true, accept_warning, ..question.clone() };
+            self.ask(inspector, nodes.map(|(node, _)| *node).collect(), question).await;
+        }
+        // The nodes have usually taken a wanted value from the cluster state by now.
+        for (node, answer) in self.answers.iter_mut().filter(|_| self.is_wanted) {
+            if let Some(first) = validated.get(node) {
+                (answer.before, answer.warning) = (first.before.clone(), first.warning.clone());
+            }
+        }
+    }
+
+    /// Returns `value` in the form in which the nodes show it.
+    fn canonical_value(&self, row: &Row, value: &str) -> Result<String, Ended> {
+        match self.answers.values().next() {
+            Some(answer) => Ok(answer.after.clone()),
+            None => wanted::canonical(row, value).map_err(Ended::refused),
+        }
+    }
+
+    /// Returns a warning for each primary that would get a memory limit unseen, because no node of its shard has answered.
+    fn unvalidated_limits(&self, view: &View, row: &Row) -> Vec<(NodeId, String)> {
+        let is_limit = self.is_wanted && [Key::Maxmemory, Key::MaxmemoryPolicy].contains(&row.key);
+        let shards = self.failures.iter().filter_map(|(node, _)| view.topology.led_by(*node));
+        let unseen =
+            shards.filter(|shard| is_limit && !shard.replicas.iter().any(|it| self.answers.contains_key(it)));
+        let warning =
+            "its shard does not answer, and may start to evict keys or refuse writes when it returns";
+        unseen.map(|shard| (shard.primary, warning.to_owned())).collect()
     }
 
     fn note(&mut self, node: NodeId, answer: Result<v1::SettingChangeAnswer, NoAnswer>, is_applying: bool) {
@@ -169,7 +289,12 @@ impl Round {
         if kept > 0 {
             let nodes =
                 if lost.is_empty() { "each node".to_owned() } else { counted(kept as u64, "other node") };
-            lines.push(format!("the change survives a restart, in the configuration of {nodes}"));
+            lines.push(match self.is_wanted {
+                true => {
+                    format!("the change survives a restart of {nodes}, and nodes that join later get it too")
+                }
+                false => format!("the change survives a restart, in the configuration of {nodes}"),
+            });
         }
         lines
     }
@@ -185,6 +310,9 @@ impl Round {
         let nodes = Vec::from_iter(self.answers.iter().map(change));
         let missed = |(node, why): &(NodeId, NoAnswer)| MissedNode::new(view, *node, why);
         let mut said = match nodes.first() {
+            Some(first) if nodes.iter().any(|node| node.after != first.after) => {
+                format!("{} has each node's own value on {}", row.name, counted(nodes.len() as u64, "node"))
+            }
             Some(first) => {
                 format!(
                     "{} = {} on {}",
@@ -193,6 +321,7 @@ impl Round {
                     counted(nodes.len() as u64, "node")
                 )
             }
+            None if self.is_wanted => format!("the wanted value of {} is changed", row.name),
             None => format!("no node has confirmed the change of {}", row.name),
         };
         let unchanged = nodes.iter().filter(|node| node.before == node.after).count();
@@ -200,10 +329,12 @@ impl Round {
             said += &format!(", of which {unchanged} had that value already");
         }
         ChangeReport {
-            done: !steps.dry_run && self.failures.is_empty(),
+            done: !steps.dry_run && (self.is_wanted || self.failures.is_empty()),
+            wanted: self.is_wanted,
             said,
             name: row.name,
-            survives_restart: !nodes.is_empty() && nodes.iter().all(|node| node.lost_at_restart.is_none()),
+            survives_restart: (self.is_wanted || !nodes.is_empty())
+                && nodes.iter().all(|node| node.lost_at_restart.is_none()),
             missed: self.failures.iter().map(missed).collect(),
             nodes,
         }
@@ -213,15 +344,18 @@ impl Round {
 /// Returns why a restart undoes the change on a node, and what to do about it.
 fn lost_at_restart(answer: &v1::SettingChangeAnswer) -> Option<String> {
     match (answer.overridden_by.as_str(), answer.unsaved_why.as_str()) {
+        ("", _) if answer.wanted.is_some() => Some(
+            "the cluster state wants another value. Run this command again when there is a quorum".to_owned(),
+        ),
         ("", "") => None,
         ("", why) => Some(format!("{why}. Put the value into the node's configuration yourself")),
         (flag, _) if flag.starts_with("--") => Some(format!(
-            "the flag {flag} overrides the node's configuration file. Change the flag where `capstan node`, `dev` or `machine` gets it \
-             (for `machine` also its --config file, or OPTIONS in /etc/capstan/machine.env), and restart that process"
+            "the flag {flag} overrides it. Remove the flag where `capstan node`, `dev` or `machine` gets it (for `machine` also its \
+             --config file, or OPTIONS in /etc/capstan/machine.env), and restart that process"
         )),
         (variable, _) => Some(format!(
-            "the variable {variable} overrides the node's configuration file. Change the variable where it is set (in the Helm chart, \
-             under nodeSettings), and restart the process that gets it"
+            "the variable {variable} overrides it. Remove the variable where it is set (in the Helm chart, under nodeSettings), and \
+             restart the process that gets it"
         )),
     }
 }
@@ -248,7 +382,7 @@ mod tests {
             after: "1".into(),
             warning: warning.into(),
             overridden_by: overridden_by.into(),
-            unsaved_why: String::new(),
+            ..Default::default()
         }
     }
 

@@ -138,9 +138,15 @@ pub(crate) fn validate(
     let kept = row
         .check(&without_unit(name, value)?)
         .map_err(|want| format!("{name} cannot be '{value}': {want}"))?;
+    let is_bare = value.trim().bytes().all(|byte| byte.is_ascii_digit()) && row.unit == "ms";
+    let hint = if is_bare {
+        format!(". A number without a unit counts milliseconds: did you mean \"{value}s\"?")
+    } else {
+        String::new()
+    };
     let note = kept
         .clamped
-        .then(|| format!("{value} is below the minimum of {name}: it is raised to {}", kept.value));
+        .then(|| format!("{value} is below the minimum of {name}: it is raised to {}{hint}", kept.value));
     Ok((row.name, kept.value, note.or_else(|| no_effect(name))))
 }
 

@@ -1,21 +1,23 @@
 //! `capstan settings`: shows and changes settings, both the cluster-wide ones and those that each node has.
 //!
-//! The meta group stores a cluster-wide setting ([`cluster_wide`]). A node's own setting is only on that
-//! node, so every node is asked: [`survey`] gathers the values, [`show`] prints them, and [`change_nodes`]
-//! changes one. Storing those in the meta group too would give them a second source beside each node's
-//! configuration, and nodes of different sizes need different values.
+//! The meta group stores a cluster-wide setting ([`cluster_wide`]). Of any other setting each node has its own copy, so
+//! every node is asked: [`survey`] gathers the values, [`show`] prints them, and [`change_nodes`] changes one. The cluster
+//! state holds the result of that change as a wanted value ([`wanted`]).
 
 mod change_nodes;
 mod cluster_wide;
 mod show;
 pub(in crate::admin) mod survey;
+pub(in crate::admin) mod wanted;
 
+pub(in crate::admin) use change_nodes::validate_wanted;
 pub(crate) use cluster_wide::validate;
 
 use crate::args::maintenance::{SettingsArgs, SettingsCommand};
 use crate::output::Ended;
 use capstan_node::config::{ROWS, foreign, rows};
 use capstan_proto::settings::{CLUSTER_SETTINGS, closest};
+use change_nodes::Request;
 
 pub(super) async fn run(args: SettingsArgs) -> Result<Ended, Ended> {
     let options = &args.options;
@@ -27,9 +29,22 @@ pub(super) async fn run(args: SettingsArgs) -> Result<Ended, Ended> {
         (Some(SettingsCommand::Get { shard, .. }), Some(row)) => {
             show::get(options, row, shard.as_deref()).await
         }
-        (Some(SettingsCommand::Set { value, shard, .. }), Some(row)) => {
-            change_nodes::run(options, args.confirm.into(), row, value, shard.as_deref()).await
+        (Some(SettingsCommand::Set { value, shard, request_id, .. }), Some(row)) => {
+            let value = Some(if value.is_empty() { row.default_in_cluster() } else { value });
+            let request = Request { row, value, shard: shard.as_deref(), id: *request_id };
+            change_nodes::run(options, args.confirm.into(), request).await
         }
+        (Some(SettingsCommand::Unset { shard, .. }), Some(row)) => {
+            let request = Request { row, value: None, shard: shard.as_deref(), id: None };
+            change_nodes::run(options, args.confirm.into(), request).await
+        }
+        (Some(SettingsCommand::Unset { name, .. }), None) => Err(Ended::refused(match rows::find(name) {
+            Some(row) => {
+                format!("{0} is cluster-wide: `capstan settings set {0} ''` restores its default", row.name)
+            }
+            None => crate::output::printable(&why_unknown(name)),
+        })),
+        (Some(SettingsCommand::Wanted), _) => wanted::list(options).await,
         (Some(SettingsCommand::Get { name, shard }), None) => {
             cluster_wide::get(options, name, shard.as_deref())
                 .await
@@ -62,7 +77,8 @@ fn explain_unknown(ended: Ended, name: &str) -> Ended {
 fn why_unknown(name: &str) -> String {
     if name.contains(['*', '?', '[']) {
         return format!(
-            "'{name}' is a pattern: `capstan settings nodes '{name}'` shows the settings that match it"
+            "'{name}' is a pattern: `capstan settings nodes {}` shows the settings that match it",
+            capstan_proto::shell::word(name)
         );
     }
     if foreign::find(name).is_some() {

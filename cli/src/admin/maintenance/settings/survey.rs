@@ -53,7 +53,10 @@ pub(in crate::admin) struct Group {
 
 impl Group {
     /// Groups nodes by their values. The largest group comes first.
-    pub(super) fn all(view: &View, values: impl IntoIterator<Item = (NodeId, String)>) -> Vec<Self> {
+    pub(in crate::admin) fn all(
+        view: &View,
+        values: impl IntoIterator<Item = (NodeId, String)>,
+    ) -> Vec<Self> {
         let mut nodes: BTreeMap<String, Vec<String>> = BTreeMap::new();
         for (node, value) in values {
             nodes.entry(value).or_default().push(view.address(node));
@@ -160,6 +163,11 @@ pub(in crate::admin) fn readable(name: &str, value: &str) -> String {
     if value.is_empty() { "\"\"".to_owned() } else { units::with_unit(name, value) }
 }
 
+/// Formats a value of the setting `name` as an argument of `capstan settings set` in a shell.
+pub(in crate::admin) fn as_argument(name: &str, value: &str) -> String {
+    capstan_proto::shell::word(units::with_unit(name, value))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -175,7 +183,7 @@ mod tests {
         ];
         let settings =
             values.map(|(name, value)| v1::NodeSettingValue { name: name.into(), value: value.into() });
-        v1::SettingsAnswer { settings: settings.into(), memory_max_bytes: 0 }
+        v1::SettingsAnswer { settings: settings.into(), ..Default::default() }
     }
 
     #[test]

@@ -30,13 +30,14 @@ fn blocked(at: &Subject, aside: &v1::SetAside) -> Option<Finding> {
     let advice = format!(
         "free space on its host (`capstan aside list {}`), or send it `CONFIG SET set-aside-limit BYTES`; \
          `CONFIG SET set-aside no` lets it erase these keys",
-        aside.directory
+        capstan_proto::shell::word(&aside.directory)
     );
     (!aside.blocked.is_empty()).then(|| Finding::new(Kind::SetAsideBlocked, at.clone(), what).advise(advice))
 }
 
 fn entries(at: &Subject, aside: &v1::SetAside) -> Vec<Finding> {
-    let (dir, mut findings, mut kind) = (&aside.directory, Vec::new(), Kind::SetAsideTail);
+    let (dir, mut findings, mut kind) =
+        (capstan_proto::shell::word(&aside.directory), Vec::new(), Kind::SetAsideTail);
     for v1::AsideEntry { name, bytes, why, .. } in &aside.entries {
         let export = format!("on its host: `capstan aside export {dir} {name} FILE`");
         let advice;

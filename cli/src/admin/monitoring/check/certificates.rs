@@ -1,4 +1,4 @@
-//! TLS certificates that have expired, or will soon.
+//! TLS certificates that have expired, will soon, or cannot be loaded.
 
 use crate::admin::finding::{Finding, Kind, Subject};
 use crate::admin::view::View;
@@ -11,6 +11,22 @@ use std::collections::BTreeMap;
 const WARN_WITHIN_MS: u64 = 30 * 86_400_000;
 /// Maximum number of servers listed in one finding.
 const LISTED_SERVERS_MAX: usize = 5;
+
+/// Returns a finding for each of the first servers whose changed TLS files are invalid.
+pub(super) fn not_loaded(view: &View, members: &v1::MembersReply) -> Vec<Finding> {
+    let metas = members.members.iter();
+    let metas =
+        metas.map(|it| (&it.certificate_error, Subject::MetaServer(format!("meta server {}", it.id))));
+    let nodes = view.topology.nodes.values().filter(|node| !node.dead).filter_map(|node| {
+        Some((&view.reports.get(&node.id)?.health.certificate_error, Subject::node(view, node.id)))
+    });
+    let finding = |(error, server): (&String, Subject)| {
+        let what = format!("{server} still uses its previous TLS files, and would not start again: {error}");
+        Finding::new(Kind::CertificateNotLoaded, server, output::printable(&what))
+            .advise("correct the files; the server reloads them without a restart")
+    };
+    metas.chain(nodes).filter(|(error, _)| !error.is_empty()).take(LISTED_SERVERS_MAX).map(finding).collect()
+}
 
 /// Returns `(errors, warnings)` for expired and expiring certificates, with one finding per expiry time.
 pub(super) fn findings(view: &View, members: &v1::MembersReply, now: UnixMs) -> (Vec<Finding>, Vec<Finding>) {

@@ -6,7 +6,7 @@
 
 use crate::admin::client::Client;
 use crate::admin::finding::{Finding, Kind, Subject};
-use crate::admin::maintenance::settings::survey::readable;
+use crate::admin::maintenance::settings::survey::{as_argument, readable};
 use crate::admin::view::View;
 use crate::output::{self, counted};
 use capstan_node::config::Key;
@@ -70,8 +70,7 @@ fn finding(view: &View, reports: &Reports, setting: &FailoverSetting) -> Option<
         setting.effect
     );
     let other_shards = BTreeSet::from_iter(all.iter().map(|found| found.shard.number)).len() - 1;
-    let word = if wanted.contains(' ') { format!("'{wanted}'") } else { wanted };
-    let command = format!("capstan settings set {name} {word}");
+    let command = format!("capstan settings set {name} {}", as_argument(name, first.primary_value));
     let mut advice = format!("`{command} --shard {number}` gives the shard its primary's value");
     if other_shards > 0 {
         what += &format!("; it also differs within {}", counted(other_shards as u64, "other shard"));
@@ -89,6 +88,12 @@ fn differences<'a>(view: &'a View, reports: &'a Reports, setting: &FailoverSetti
         let is_alive = view.topology.nodes.get(&node).is_some_and(|row| !row.dead);
         reports.get(&node).filter(|report| is_alive && report.age_ms < REPORT_AGE_MS_MAX)
     };
+    // `wanted.rs` names the node that differs from a wanted value, which may be the primary.
+    let is_wanted = |shard: &ShardRow| {
+        [None, Some(shard.id)]
+            .iter()
+            .any(|scope| view.topology.wanted.get(*scope, setting.key.row().name).is_some())
+    };
     let compare = |shard: &'a ShardRow, replica: NodeId| {
         let (of_primary, of_replica) = (report_of(shard.primary)?, report_of(replica)?);
         let (primary_value, replica_value) =
@@ -97,6 +102,7 @@ fn differences<'a>(view: &'a View, reports: &'a Reports, setting: &FailoverSetti
             setting.only_with.is_none_or(|key| !matches!(value(of_replica, key), Some("0" | "no")));
         let is_exposed = match setting.matters_if {
             _ if primary_value == replica_value || !is_in_effect => false,
+            _ if is_wanted(shard) => false,
             MattersIf::Different => true,
             MattersIf::Lower => replica_value.parse::<u64>().ok()? < primary_value.parse::<u64>().ok()?,
             MattersIf::Weaker(order) => {

@@ -7,14 +7,17 @@ mod aside;
 pub(in crate::admin) mod backups;
 mod certificates;
 pub(in crate::admin) mod differences;
+mod migrations;
 mod passwords;
 pub(in crate::admin) mod placement;
 mod settings;
+mod wanted;
 
 use super::primaries::{self, NoReport, PrimaryLease};
 use super::status::{self, Patience};
 use crate::admin::finding::{Finding, Kind, Severity, Subject};
 use crate::admin::health;
+use crate::admin::maintenance::restart::forecast::Forecast;
 use crate::admin::scaling::autopilot;
 use crate::admin::stale;
 use crate::admin::unexplained::{self, Unexplained};
@@ -24,6 +27,7 @@ use crate::args::monitoring::CheckArgs;
 use crate::output::{self, Ended, counted};
 use capstan_proto::env::{Env, UnixMs};
 use capstan_proto::rpc::v1;
+use capstan_proto::shell;
 use capstan_proto::slot::SlotRange;
 use capstan_proto::topology::{NodeRow, ShardRow};
 use serde::Serialize;
@@ -51,6 +55,9 @@ pub(super) async fn run(args: CheckArgs) -> Result<Ended, Ended> {
     let now = Env::real().clock.wall();
     let (mut wrong, mut soon) = findings(&view, &members, now);
     soon.extend(differences::fetch(&mut client, &view, &members).await);
+    let nodes = view.topology.nodes.values().map(|row| row.id).collect();
+    let forecast = Forecast::ask(&client.inspector_of(&members), &view, nodes).await;
+    soon.extend([forecast.hazards(&view), forecast.changes(&view)].concat());
     let pair = standby::findings::Observation::fetch(&mut client, &view, &members).await;
     wrong.extend(pair.findings(&view, Severity::Error));
     soon.extend(pair.findings(&view, Severity::Warning));
@@ -78,7 +85,7 @@ pub(super) async fn run(args: CheckArgs) -> Result<Ended, Ended> {
     }
 }
 
-/// Returns the errors and the warnings, except those of [`differences`] and of a pair, which need more than
+/// Returns the errors and the warnings, except those of [`differences`], of a restart and of a pair, which need more than
 /// the view.
 pub(in crate::admin) fn findings(
     view: &View,
@@ -153,6 +160,9 @@ fn warnings(view: &View, members: &v1::MembersReply) -> Vec<Finding> {
     }
     findings.extend(upgrade_warning(view, members));
     findings.extend(settings::conflicts(view));
+    findings.extend(wanted::findings(view));
+    findings.extend(migrations::stalled(view));
+    findings.extend(certificates::not_loaded(view, members));
     findings.extend(passwords::differing(view));
     findings
 }
@@ -224,7 +234,10 @@ fn node_warning(view: &View, node: &NodeRow) -> Option<Finding> {
             Subject::node(view, node.id),
             format!("node {at} is drained: it will not be promoted"),
         );
-        return Some(found.advise(format!("run `capstan drain {at} --end` when the maintenance is done")));
+        return Some(found.advise(format!(
+            "run `capstan drain {quoted} --end` when the maintenance is done",
+            quoted = shell::word(&at)
+        )));
     }
     if free && view.unreachable_for(node.id).is_none() {
         let found =
@@ -234,9 +247,9 @@ fn node_warning(view: &View, node: &NodeRow) -> Option<Finding> {
         if refusal.is_none() && view.has_autopilot() {
             return None;
         }
-        return Some(
-            found.advise(refusal.unwrap_or_else(|| format!("`capstan add-node {at}` makes it a replica"))),
-        );
+        return Some(found.advise(refusal.unwrap_or_else(|| {
+            format!("`capstan add-node {quoted}` makes it a replica", quoted = shell::word(&at))
+        })));
     }
     let busy = health.filter(|health| health.busy_ms >= BUSY_MS)?;
     let (command, lasting) = (&busy.busy_command, output::duration(busy.busy_ms));

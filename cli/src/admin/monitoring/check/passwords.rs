@@ -36,9 +36,5 @@ pub(super) fn differing(view: &View) -> Option<Finding> {
         Subject::Setting("requirepass".to_owned()),
         format!("some nodes refuse a client's password, because requirepass differs between nodes: {groups}"),
     );
-    Some(
-        finding.advise(
-            "set the same password on every node, or use ACL users, which apply to the whole cluster",
-        ),
-    )
+    Some(finding.advise("`capstan access set-password` gives all nodes one password"))
 }

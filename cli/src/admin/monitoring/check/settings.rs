@@ -27,8 +27,10 @@ pub(super) fn conflicts(view: &View) -> Vec<Finding> {
         let what = format!(
             "{name} is {own} in the configuration of {named}, but the cluster's value {value} applies"
         );
-        Finding::new(Kind::SettingConflict, Subject::Setting(name.to_owned()), what)
-            .advise(format!("remove it from the configuration, or run `capstan settings set {name} {own}`"))
+        Finding::new(Kind::SettingConflict, Subject::Setting(name.to_owned()), what).advise(format!(
+            "remove it from the configuration, or run `capstan settings set {name} {}`",
+            capstan_proto::shell::word(own)
+        ))
     };
     nodes.into_iter().map(finding).collect()
 }

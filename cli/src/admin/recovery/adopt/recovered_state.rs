@@ -284,6 +284,7 @@ mod tests {
                 target: Some(OTHER),
                 slots,
                 way: MigrationKind::Copied,
+                forbids_eviction: false,
             }));
         }
         survey

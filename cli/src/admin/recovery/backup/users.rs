@@ -31,7 +31,7 @@ pub(super) fn plan(
         descriptions
             .push(format!("the backup's ACL users {names} are not restored, because of --keep-settings"));
     } else if is_first || args.replace {
-        requests.push(Verb::Users((&UserChange { edits, is_first }).into()));
+        requests.push(Verb::Users((&UserChange { edits, is_first, password: None }).into()));
         descriptions.push(format!("the cluster gets the ACL users {names}"));
     } else {
         descriptions.push(format!("the cluster keeps its ACL users: --replace would restore {names}"));

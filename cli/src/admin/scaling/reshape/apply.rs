@@ -7,19 +7,26 @@
 
 use super::declared::{self, Declared, Safety, Shard};
 use super::plan::{Plan, members};
+use super::step::Next;
 use super::step::{Step, is_running};
+use super::tuning::want_step;
 use super::{balance, dragonfly, execute, recheck, remove};
+use crate::admin::client::Client;
 use crate::admin::client::connect;
 use crate::admin::client_port::NodeCredentials;
+use crate::admin::maintenance::settings::validate_wanted;
 use crate::admin::view::View;
 use crate::admin::{admission, change, stale};
 use crate::args::scaling::{ApplyArgs, Format, Measure, WEIGHT_ONE};
 use crate::output::{self, Ended};
+use capstan_node::config::rows;
+use capstan_proto::autopilot::Mode;
 use capstan_proto::copy_state::CopyState;
 use capstan_proto::ids::{NodeId, ShardId};
 use capstan_proto::layout::json;
 use capstan_proto::slot::{SLOTS, Slot};
 use capstan_proto::topology::Distance;
+use capstan_proto::wanted::Values;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -50,13 +57,69 @@ pub(crate) async fn run(args: ApplyArgs) -> Result<Ended, Ended> {
     let view = admission::wait_for_key_counts(&mut client, view, &free, &args.reshape.options).await?;
     admission::must_be_empty(&view, &free).map_err(Ended::refused)?;
     let mut plan = plan(&view, &declared, change::new_shard_id).map_err(Ended::refused)?;
+    let warnings = validate_node_settings(&mut client, &plan).await?;
+    plan.notes.extend(warnings);
     plan.rechecks =
         [recheck::settings(&plan, &declared), recheck::pin_changing_defaults(&view, &declared)].concat();
     let idle = format!("the cluster is as {file} says");
     execute::run(&mut client, &NodeCredentials::default(), &plan, &args.reshape, &idle).await
 }
 
+/// Asks each node whether it can take the values that `plan` wants for it. Returns their warnings.
+async fn validate_node_settings(client: &mut Client, plan: &Plan<'_>) -> Result<Vec<String>, Ended> {
+    let (view, mut after) = (plan.view, plan.view.topology.wanted.as_ref().clone());
+    let mut shard_of = BTreeMap::from_iter(view.topology.nodes.values().map(|row| (row.id, row.shard)));
+    for step in &plan.steps {
+        if let Step::Want(rows) = step {
+            rows.iter().for_each(|row| _ = after.change(row.clone()));
+        } else if let Step::CreateShard { node, shard } | Step::Replicate { node, shard } = step {
+            shard_of.insert(*node, Some(*shard));
+        }
+    }
+    if after == *view.topology.wanted {
+        return Ok(Vec::new());
+    }
+    let mut nodes_by_change = BTreeMap::<(String, Option<String>), Vec<NodeId>>::new();
+    for (node, shard) in shard_of {
+        let (old, new) = (view.topology.wanted_for(node), after.for_member_of(shard));
+        for name in
+            BTreeSet::from_iter(old.keys().chain(new.keys()).filter(|name| old.get(*name) != new.get(*name)))
+        {
+            nodes_by_change.entry((name.clone(), new.get(name).cloned())).or_default().push(node);
+        }
+    }
+    let (inspector, mut warnings) = (client.inspector().await?, Vec::new());
+    for ((name, value), nodes) in nodes_by_change {
+        if let Some(row) = rows::find(&name).filter(|row| row.check_changeable_on_all_nodes().is_ok()) {
+            warnings.extend(validate_wanted(&inspector, view, row, value.as_deref(), nodes).await?);
+        }
+    }
+    Ok(warnings)
+}
+
 pub(super) fn plan<'v>(
+    view: &'v View,
+    declared: &Declared,
+    fresh: impl FnMut() -> ShardId,
+) -> Result<Plan<'v>, String> {
+    let mut plan = plan_settings_and_layout(view, declared, fresh)?;
+    let Some(mut goal) = declared.autopilot else { return Ok(plan) };
+    let is_setting = |step: &Step| matches!(step, Step::Set { .. } | Step::Want(_) | Step::Safety { .. });
+    let changes_layout = !plan.steps.iter().all(is_setting);
+    if goal.mode == Mode::On && changes_layout && !goal.agrees_with(declared) {
+        plan.notes.push("autopilot would undo this plan, and so will not act: give [autopilot] the numbers of the [[shard]] tables".to_owned());
+        goal.mode = Mode::Paused;
+    }
+    // A change of the layout can pause autopilot.
+    if goal.mode == Mode::On && (changes_layout || goal.next(&view.topology) != Next::Done) {
+        plan.steps.push(Step::Autopilot(goal));
+    } else if goal.next(&view.topology) != Next::Done {
+        plan.steps.insert(0, Step::Autopilot(goal));
+    }
+    Ok(plan)
+}
+
+fn plan_settings_and_layout<'v>(
     view: &'v View,
     declared: &Declared,
     mut fresh: impl FnMut() -> ShardId,
@@ -69,21 +132,37 @@ pub(super) fn plan<'v>(
             plan.push(Step::Set { name, value: value.clone() });
         }
     }
+    let ids = match_shards(view, &declared.shards).into_iter().map(|id| id.unwrap_or_else(&mut fresh));
+    let shards: Vec<(ShardId, &Shard)> = ids.zip(&declared.shards).collect();
+    // With `[node-settings]`, a shard that lists no values of its own has none.
+    let no_values = declared.node_settings.as_ref().map(|_| Values::new());
+    let own_values = shards
+        .iter()
+        .filter_map(|(id, it)| Some((Some(*id), it.node_settings.as_ref().or(no_values.as_ref())?)));
+    let (existing, new): (Vec<_>, Vec<_>) =
+        own_values.partition(|(id, _)| id.is_some_and(|id| view.topology.shards.contains_key(&id)));
+    plan.steps
+        .extend(want_step(view, declared.node_settings.iter().map(|values| (None, values)).chain(existing)));
     if declared.shards.is_empty() {
         return Ok(plan);
     }
-    let ids = match_shards(view, &declared.shards).into_iter().map(|id| id.unwrap_or_else(&mut fresh));
-    let shards: Vec<(ShardId, &Shard)> = ids.zip(&declared.shards).collect();
     let places = view.topology.nodes.values().filter_map(|row| Some((row.id, row.shard?))).collect();
     let mut planner = LayoutPlanner { plan, shards: &shards, shard_of: places, primaries: BTreeSet::new() };
     let stays = |shard: ShardId| shards.iter().any(|(id, _)| *id == shard);
     planner.add_replicas(|from, to| from.is_none() && view.topology.shards.contains_key(&to))?;
     planner.hand_over()?;
     planner.create_shards()?;
+    planner.plan.steps.extend(want_step(view, new.into_iter()));
     planner.add_replicas(|from, _| from.is_none_or(stays))?;
     planner.set_safety();
     planner.assign_slots()?;
-    planner.keep_balance();
+    match declared.balance_by {
+        Some(by) => {
+            let weights = shards.iter().map(|(id, shard)| (*id, shard.balance_weight.unwrap_or(WEIGHT_ONE)));
+            balance::record_balance(&mut planner.plan, by, &Vec::from_iter(weights));
+        }
+        None => planner.keep_balance(),
+    }
     for shard in view.shards().into_iter().filter(|shard| !stays(shard.id)) {
         if !view.topology.runs_of(shard.id).is_empty() {
             remove::require_primary(view, shard)?;

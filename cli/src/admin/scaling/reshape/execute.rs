@@ -10,6 +10,7 @@ use super::step::{Next, Step, is_same_primary};
 use crate::admin::change::{self, author, request_id};
 use crate::admin::client::Client;
 use crate::admin::client_port::{NodeCredentials, NodeError};
+use crate::admin::scaling::evictions::{self, EvictionCount};
 use crate::admin::view::View;
 use crate::admin::{migration, prompt};
 use crate::args::scaling::ReshapeOptions;
@@ -17,7 +18,7 @@ use crate::output::{self, Code, Ended, counted};
 use crate::progress::StatusLines;
 use capstan_proto::env::{BootInstant, Env};
 use capstan_proto::migration::MigrationId;
-use capstan_proto::rpc::v1::verb::Verb;
+use capstan_proto::rpc::v1::{self, verb::Verb};
 use std::time::Duration;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -66,6 +67,9 @@ pub(super) async fn run(
     if !args.options.json {
         shown.print();
     }
+    if !args.allow_eviction {
+        super::room::require(client, plan).await?;
+    }
     let end = if plan.steps.is_empty() {
         end_without_steps(plan, args.steps.dry_run, idle)
     } else if args.steps.dry_run {
@@ -75,7 +79,8 @@ pub(super) async fn run(
         if let Some(verb) = &plan.request_before {
             change::ask(client, None, verb.clone()).await?;
         }
-        let began = clock.boot();
+        let targets = plan.steps.iter().filter_map(Step::receiver).filter(|_| args.allow_eviction);
+        let (evictions, began) = (EvictionCount::begin(client, plan.view, targets).await, clock.boot());
         let mut pending = Pending::all(plan, &shown).peekable();
         let moves = |it: &Pending<'_>| matches!(it.step, Step::Move { .. });
         while let Some(first) = pending.next() {
@@ -85,6 +90,8 @@ pub(super) async fn run(
             }
             run_concurrently(client, primaries, together, args).await.map_err(with_resume_hint)?;
         }
+        shown.evicted_keys = evictions.finish().await;
+        evictions::line(shown.evicted_keys).into_iter().filter(|_| !args.options.json).for_each(output::line);
         format!("done: {all} in {}", output::duration(clock.boot().since(began).as_millis() as u64))
     };
     for verb in plan.request_after.iter().chain(&plan.rechecks).filter(|_| !args.steps.dry_run) {
@@ -125,7 +132,7 @@ async fn run_concurrently(
     'looks: while !pending.is_empty() {
         let (view, mut awaited) = (View::fetch(client).await?, Vec::new());
         for at in 0..pending.len() {
-            match pending[at].advance(client, primaries, &view).await? {
+            match pending[at].advance(client, primaries, &view, args).await? {
                 StepPoll::Done => progress.print(&pending.remove(at).label),
                 StepPoll::Acted => {}
                 StepPoll::Waiting(what) => {
@@ -176,6 +183,7 @@ impl<'c> Pending<'c> {
         client: &mut Client,
         primaries: &NodeCredentials,
         view: &View,
+        args: &ReshapeOptions,
     ) -> Result<StepPoll, Ended> {
         let stopped = |why: &str| Ended::refused(format!("stopped at step {}: {why}", self.label));
         let (next, clock) = (self.step.next(view).map_err(|why| stopped(&why))?, Env::real().clock);
@@ -203,6 +211,10 @@ impl<'c> Pending<'c> {
             Next::Done => return Ok(StepPoll::Done),
             Next::AwaitTurn => return Ok(StepPoll::Waiting(None)),
             Next::Await(what) => return Ok(StepPoll::Waiting(Some(what.clone()))),
+            Next::Propose(Verb::BeginMigration(migration)) if args.allow_eviction => {
+                let migration = v1::Migration { forbids_eviction: false, ..migration.clone() };
+                ask(client, &Verb::BeginMigration(migration)).await?
+            }
             Next::Propose(verb) => ask(client, verb).await?,
             Next::Close { slot, empty, verb } => match primaries.count(view, *empty, &[*slot]).await {
                 Ok(keys) if keys != [0] => {

@@ -6,8 +6,10 @@ use super::step::Duplicates;
 use crate::admin::client_port::{MIGRATE_TIMEOUT_MS, NodeConnection, NodeCredentials, NodeError, number};
 use crate::admin::view::View;
 use crate::args::scaling::Measure;
-use capstan_proto::ids::{NodeId, ShardId};
+use capstan_proto::ids::{NodeId, ShardId, Version};
+use capstan_proto::rpc::v1;
 use capstan_proto::slot::Slot;
+use capstan_proto::topology::ShardRow;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -27,10 +29,34 @@ impl NodeCredentials {
             Measure::Bytes => b"memory-bytes",
         };
         for shard in view.shards() {
+            if let Some(sizes) = self.ask_for_sizes(view, shard, by).await {
+                loads.reported.extend(sizes);
+                continue;
+            }
             let mut connection = self.dial(view, shard.primary).await?;
             loads.reported.extend(connection.loads(view, shard.id, metric).await?);
         }
         Ok(loads)
+    }
+
+    /// Asks through the meta group, which every role may do. Returns `None` if the primary does not answer there, or
+    /// has not seen the cluster state of `view`.
+    async fn ask_for_sizes(&self, view: &View, shard: &ShardRow, by: Measure) -> Option<BTreeMap<Slot, u64>> {
+        let question = v1::SlotLoadQuestion { duration_ms: 0, has_foreign_slots: false };
+        for _ in 0..SLOT_STATS_TRIES_MAX {
+            let answer = self.inspector.as_ref()?.ask(shard.primary, question).await.ok()?;
+            if Version::try_from(answer.version?).ok()? >= view.topology.version {
+                let size =
+                    |slot: &v1::SlotLoad| if by == Measure::Keys { slot.keys } else { slot.memory_bytes };
+                let sizes = answer
+                    .slots
+                    .iter()
+                    .filter_map(|it| Some((Slot::new(it.slot.try_into().ok()?)?, size(it))));
+                return Some(sizes.collect());
+            }
+            tokio::time::sleep(RETRY_INTERVAL).await;
+        }
+        None
     }
 
     /// Returns the number of keys that `node` has in each of `slots`, whether or not it owns them.
@@ -64,23 +90,29 @@ impl NodeCredentials {
         duplicates: Duplicates,
     ) -> Result<(), NodeError> {
         let mut connection = self.dial(view, from).await?;
+        let mut login = self.login(to).await;
         let to = view.topology.nodes.get(&to).ok_or_else(|| connection.failed("the other node is gone"))?;
         let is_tls = view.topology.nodes.get(&from).is_some_and(|from| from.addresses.tls_port != 0);
         let (port, limit) = (to.addresses.port_for(is_tls).to_string(), MIGRATE_TIMEOUT_MS.to_string());
         let mut migrate = vec!["MIGRATE", to.machine(), &port, "", "0", &limit];
         migrate.extend((duplicates == Duplicates::Replace).then_some("REPLACE"));
-        migrate.extend(self.password.iter().flat_map(|password| ["AUTH", password]));
-        migrate.push("KEYS");
-        let (slot, mut batch) = (slot.to_string(), BATCH);
+        let (slot, mut batch, mut may_renew_login) = (slot.to_string(), BATCH, false);
         loop {
             let most = batch.to_string();
             let keys =
                 connection.call(&[b"CLUSTER", b"GETKEYSINSLOT", slot.as_bytes(), most.as_bytes()]).await?;
             let Some(first) = keys.first() else { return Ok(()) };
-            let words = migrate.iter().map(|word| word.as_bytes()).chain(keys.iter().map(Vec::as_slice));
+            let auth = [None, Some("AUTH"), Some("AUTH2")].get(login.len()).copied().flatten();
+            let words =
+                migrate.iter().copied().chain(auth).chain(login.iter().map(String::as_str)).chain(["KEYS"]);
+            let words = words.map(str::as_bytes).chain(keys.iter().map(Vec::as_slice));
             connection.enqueue(&words.collect::<Vec<_>>());
             match connection.read_reply().await? {
-                Ok(_) => {}
+                Ok(_) => may_renew_login = true,
+                // A large slot can outlast a ticket.
+                Err(why) if why.contains("WRONGPASS") && std::mem::take(&mut may_renew_login) => {
+                    login = self.login(to.id).await;
+                }
                 Err(why) if !why.contains("BUSYKEY") => return Err(connection.failed(why)),
                 // BUSYKEY does not name the key, so continue one key at a time.
                 Err(_) if keys.len() > 1 => batch = 1,

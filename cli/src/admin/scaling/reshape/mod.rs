@@ -16,8 +16,10 @@ pub(in crate::admin) mod rebalance;
 mod recheck;
 pub(super) mod remove;
 pub(super) mod repair;
+mod room;
 mod safety;
 mod show;
 mod step;
 #[cfg(test)]
 mod tests;
+mod tuning;

@@ -22,7 +22,8 @@ pub(crate) async fn run(mut client: Client, args: RebalanceArgs) -> Result<Ended
     if args.by == Measure::Load {
         return load::run(&mut client, &view, &args).await;
     }
-    let primaries = NodeCredentials { password: args.password.requirepass, tls: client.connector() };
+    let primaries = NodeCredentials::with_password(&client, args.password.requirepass)
+        .with_tickets(client.inspector().await?);
     let loads = primaries.loads(&view, args.by).await.map_err(Ended::refused)?;
     let plan = plan(&view, &args.weight, loads, percent).map_err(Ended::refused)?;
     let idle = format!("each shard is within {percent} % of its share, or as near as whole slots allow");

@@ -14,6 +14,7 @@ use crate::admin::view::View;
 use crate::args::scaling::RemoveNodeArgs;
 use crate::output::Ended;
 use capstan_proto::ids::{NodeId, ShardId};
+use capstan_proto::shell;
 use capstan_proto::slot::Slot;
 use capstan_proto::topology::ShardRow;
 use std::collections::BTreeSet;
@@ -106,8 +107,9 @@ pub(super) fn require_primary(view: &View, shard: &ShardRow) -> Result<(), Strin
         true => Ok(()),
         false => Err(format!(
             "shard {number} is not being served, so a node that leaves it may have the last copy. Wait for {primary} or a \
-             successor; if it is gone for good, `capstan lost {primary}` gives up the data that only it had, and `capstan \
-             repair` puts another node in its place"
+             successor; if it is gone for good, `capstan lost {quoted}` gives up the data that only it had, and `capstan \
+             repair` puts another node in its place",
+            quoted = shell::word(&primary)
         )),
     }
 }

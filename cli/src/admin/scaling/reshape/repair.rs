@@ -44,7 +44,8 @@ pub(crate) async fn run(args: RepairArgs) -> Result<Ended, Ended> {
     if view.topology.shards.is_empty() {
         return Err(Ended::refused("the cluster has no shard yet: `capstan create` forms one"));
     }
-    let primaries = NodeCredentials { password: args.password.requirepass, tls: client.connector() };
+    let primaries = NodeCredentials::with_password(&client, args.password.requirepass)
+        .with_tickets(client.inspector_of(&servers));
     let unknown = |why| Ended::refused(format!("nothing was done, since not all keys can be found: {why}"));
     let found = search(&view, &primaries).await.map_err(unknown)?;
     if !found.is_empty() {

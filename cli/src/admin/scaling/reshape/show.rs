@@ -3,11 +3,13 @@
 use super::plan::{Plan, members};
 use super::safety;
 use super::step::{Duplicates, Step};
+use crate::admin::maintenance::settings::survey::readable;
 use crate::args::scaling::Measure;
 use crate::output::{self, counted};
 use capstan_proto::ids::{NodeId, ShardId};
 use capstan_proto::in_sync::WriteSafety;
 use capstan_proto::slot::{Slot, SlotRange};
+use capstan_proto::wanted::WantedRow;
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,6 +26,8 @@ pub(super) struct PlanReport {
     shards: Vec<Shard>,
     pub(super) steps: Vec<StepEntry>,
     notes: Vec<String>,
+    /// The keys that the receiving shards have evicted meanwhile, with `--allow-eviction`.
+    pub(super) evicted_keys: u64,
 }
 
 #[derive(Serialize, Default)]
@@ -60,7 +64,7 @@ impl PlanReport {
     pub(super) fn of(plan: &Plan<'_>) -> Self {
         let steps = plan.steps.iter().map(|step| entry(plan, step)).collect();
         let notes = [safety::notes(plan, |shard| shard_name(plan, shard)), plan.notes.clone()].concat();
-        Self { done: false, by: plan.loads.by, shards: shards(plan), steps, notes }
+        Self { done: false, by: plan.loads.by, shards: shards(plan), steps, notes, evicted_keys: 0 }
     }
 
     pub(super) fn print(&self) {
@@ -159,6 +163,17 @@ fn entry(plan: &Plan<'_>, step: &Step) -> StepEntry {
         Step::Set { name, value } => {
             ('~', "set", format!("{name}: {} -> {value}", view.topology.setting(name).unwrap_or_default()))
         }
+        Step::Want(rows) => {
+            let describe = |row: &WantedRow| {
+                let nodes = row.shard.as_ref().map_or_else(|| "all data nodes".to_owned(), name);
+                match &row.value {
+                    Some(value) => format!("{} of {nodes} = {}", row.name, readable(&row.name, value)),
+                    None => format!("{} of {nodes} is no longer set", row.name),
+                }
+            };
+            ('~', "set", output::printable(&Vec::from_iter(rows.iter().map(describe)).join(", ")))
+        }
+        Step::Autopilot(goal) => ('~', "set", goal.describe()),
         Step::Safety { shard, own } => {
             let value = own.map_or("the cluster's value", WriteSafety::name);
             ('~', "set", format!("write-safety of {} = {value}", name(shard)))

@@ -17,38 +17,83 @@ use capstan_proto::rpc::v1::asked::Ask;
 use capstan_proto::rpc::v1::verb::Verb;
 use capstan_proto::slot::{Slot, SlotRange};
 use capstan_proto::topology::{NodeRow, ShardRow};
+use capstan_proto::wanted::{self, WantedRow};
 use std::collections::BTreeSet;
 
 /// A goal that the plan is to reach.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Step {
     /// Set a cluster setting. `value` is in canonical form.
-    Set { name: &'static str, value: String },
+    Set {
+        name: &'static str,
+        value: String,
+    },
+    /// Set or remove wanted settings of the data nodes, in one commit.
+    Want(Vec<WantedRow>),
+    Autopilot(super::tuning::AutopilotGoal),
     /// Set a shard's `write-safety` override, or clear it with `None`.
-    Safety { shard: ShardId, own: Option<WriteSafety> },
+    Safety {
+        shard: ShardId,
+        own: Option<WriteSafety>,
+    },
     /// Make an unassigned node the primary of a new shard.
-    CreateShard { node: NodeId, shard: ShardId },
+    CreateShard {
+        node: NodeId,
+        shard: ShardId,
+    },
     /// Make a node a replica of a shard, and wait until it could take over. If the shard's primary is lost,
     /// the step is done as soon as the node has joined.
-    Replicate { node: NodeId, shard: ShardId },
+    Replicate {
+        node: NodeId,
+        shard: ShardId,
+    },
     /// Make a replica the primary of its shard.
-    Promote { node: NodeId, shard: ShardId },
+    Promote {
+        node: NodeId,
+        shard: ShardId,
+    },
     /// Make an empty node the primary of a shard that has no copy left.
-    PromoteEmpty { node: NodeId, shard: ShardId },
+    PromoteEmpty {
+        node: NodeId,
+        shard: ShardId,
+    },
     /// Remove a replica from its shard.
-    Leave { node: NodeId },
+    Leave {
+        node: NodeId,
+    },
     /// Remove a dead, unassigned node from the cluster state.
-    Forget { node: NodeId },
+    Forget {
+        node: NodeId,
+    },
     /// Remove a shard that has no slots. Its nodes become unassigned.
-    Dissolve { shard: ShardId },
+    Dissolve {
+        shard: ShardId,
+    },
     /// Move slots with their keys to shard `to`. `from` is `None` for slots without an owner.
-    Move { from: Option<ShardId>, to: ShardId, slots: BTreeSet<Slot> },
+    Move {
+        from: Option<ShardId>,
+        to: ShardId,
+        slots: BTreeSet<Slot>,
+    },
     /// Mark a slot at shard `at` as importing from `from`, or close it there if `from` is `None`.
-    Open { slot: Slot, at: ShardId, from: Option<ShardId> },
+    Open {
+        slot: Slot,
+        at: ShardId,
+        from: Option<ShardId>,
+    },
     /// Migrate the keys that shard `from` has in an open slot to shard `to`.
-    Gather { slot: Slot, from: ShardId, to: ShardId, keys: u64, duplicates: Duplicates },
+    Gather {
+        slot: Slot,
+        from: ShardId,
+        to: ShardId,
+        keys: u64,
+        duplicates: Duplicates,
+    },
     /// Assign an open slot to the shard to which all its keys have moved.
-    AssignSlot { slot: Slot, shard: ShardId },
+    AssignSlot {
+        slot: Slot,
+        shard: ShardId,
+    },
 }
 
 /// What to do with a key that exists on both the source and the target shard.
@@ -88,6 +133,11 @@ pub(super) enum Next {
 }
 
 impl Step {
+    /// Returns the shard that gets keys in this step.
+    pub(super) const fn receiver(&self) -> Option<ShardId> {
+        if let Self::Move { to, .. } | Self::Gather { to, .. } = self { Some(*to) } else { None }
+    }
+
     /// Returns the next action, or an error if the cluster has changed so that the step cannot be done as it
     /// was shown.
     pub(super) fn next(&self, view: &View) -> Result<Next, String> {
@@ -99,6 +149,11 @@ impl Step {
                 let setting = v1::Setting { name: (*name).to_owned(), value: value.clone() };
                 unless(topology.setting(name) == Some(value), Verb::SetSetting(setting))
             }
+            Self::Want(rows) => unless(
+                rows.iter().all(|row| topology.wanted.get(row.shard, &row.name) == row.value.as_ref()),
+                Verb::Want(wanted::write_change(rows)),
+            ),
+            Self::Autopilot(goal) => goal.next(topology),
             Self::Safety { shard, own } => {
                 unless(shard_row(view, *shard)?.safety.own == *own, in_sync::set_override(*shard, *own))
             }
@@ -362,7 +417,8 @@ fn move_slots(
         return Ok(Next::Propose(Verb::AddSlots(v1::AddSlotsVerb { shard: wire(to.id.0), runs })));
     };
     let id = MigrationId { source, attempt: AttemptId(0) };
-    let wanted = Migration { id, target: Some(to.id), slots, way: MigrationKind::Copied };
+    let wanted =
+        Migration { id, target: Some(to.id), slots, way: MigrationKind::Copied, forbids_eviction: true };
     let unserved = until_served(view, shard_row(view, source)?).or(until_served(view, to));
     let refusing =
         in_sync::refusal(topology, to.safety.own, in_sync::running_replicas(view, to)).map(|why| {

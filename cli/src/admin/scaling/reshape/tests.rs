@@ -100,6 +100,7 @@ fn migrating_slots_are_awaited_and_not_planned_again() {
         target: Some(shard(2)),
         slots,
         way: MigrationKind::Copied,
+        forbids_eviction: false,
     }));
     let plan = rebalance::plan(&view, &[("h:4".into(), 3000)], Loads::default(), 2.0).expect("a plan");
     assert!(matches!(plan.steps[0].next(&view), Ok(Next::Await(_))));

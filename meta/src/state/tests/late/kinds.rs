@@ -2,7 +2,7 @@
 
 use crate::state::Operation;
 
-pub(super) const KINDS: [&str; 37] = [
+pub(super) const KINDS: [&str; 38] = [
     "Found",
     "Register",
     "Dead",
@@ -40,6 +40,7 @@ pub(super) const KINDS: [&str; 37] = [
     "AutopilotStep",
     "Pairing",
     "BeginTimeline",
+    "Want",
 ];
 
 /// Returns the name of the command's kind. A new kind needs a name here and a test case.
@@ -81,6 +82,7 @@ pub(super) fn kind(operation: &Operation) -> &'static str {
         Operation::Autopilot(_) => "Autopilot",
         Operation::AutopilotStep(_) => "AutopilotStep",
         Operation::Pairing(_) => "Pairing",
+        Operation::Want(_) => "Want",
         Operation::BeginTimeline(_) => "BeginTimeline",
         // Another encoding of one of the other kinds.
         Operation::Message(_) => "Message",

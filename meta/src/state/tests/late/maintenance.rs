@@ -61,6 +61,7 @@ pub(super) fn cases() -> Vec<Case> {
         loss(),
         outage(),
         timeline(),
+        wanted_setting(),
         autopilot_change(),
         autopilot_step(),
         demotion(),
@@ -134,11 +135,11 @@ fn configured_user() -> Case {
         command: |bench| {
             bench.done(Operation::Raise { level: Level::SIXTH, evidence: String::new() });
             let edit = bench.state.topology().users.edit("a", Some(RuleText(b"on"[..].into())));
-            Operation::Users(UserChange { edits: vec![edit], is_first: true })
+            Operation::Users(UserChange { edits: vec![edit], is_first: true, password: None })
         },
         moves_on: |bench| {
             let edits = vec![bench.state.topology().users.edit("a", None)];
-            bench.done(Operation::Users(UserChange { edits, is_first: false }));
+            bench.done(Operation::Users(UserChange { edits, is_first: false, password: None }));
         },
         then: Expected::Refused("USERCHANGED"),
     }
@@ -247,6 +248,18 @@ fn timeline() -> Case {
         moves_on: |bench| {
             bench.done(Operation::BeginTimeline(TimelineId(2)));
         },
+        then: Expected::NoChange(Done::Updated),
+    }
+}
+
+fn wanted_setting() -> Case {
+    Case {
+        what: "a wanted setting, after more changes",
+        command: |bench| {
+            bench.done(Operation::Raise { level: Level::ELEVENTH, evidence: String::new() });
+            crate::state::tests::wanted::wants(None, "timeout", Some("5"))
+        },
+        moves_on: |bench| next_incarnation(bench, 2),
         then: Expected::NoChange(Done::Updated),
     }
 }

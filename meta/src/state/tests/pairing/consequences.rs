@@ -23,8 +23,13 @@ fn restart(bench: &mut Fixture, consent: Consent, position: Position) {
 
 /// Migrates slots 0 to 9 from shard 1 to shard 2.
 fn migrate(bench: &mut Fixture, way: MigrationKind) {
-    let request =
-        MigrationRequest { source: shard(1), target: Some(shard(2)), slots: vec![range(0, 9)], way };
+    let request = MigrationRequest {
+        source: shard(1),
+        target: Some(shard(2)),
+        slots: vec![range(0, 9)],
+        way,
+        forbids_eviction: false,
+    };
     commit(bench, Operation::BeginMigration { request, why: String::new() });
     bench.done(arrives(bench, 1));
 }

@@ -43,7 +43,7 @@ fn only_an_active_cluster_takes_direct_changes_of_definitions() {
             name: "a".into(),
             ..IndexRow::default()
         }))),
-        Operation::Users(UserChange { edits, is_first: true }),
+        Operation::Users(UserChange { edits, is_first: true, password: None }),
     ];
     let (mut active, mut fenced) = (source(), source());
     take(&mut fenced, PairingStep::Fence { generation: 2 });

@@ -26,6 +26,7 @@ fn migration(attempt: u64, number: u16) -> Migration {
         target: Some(shard(2)),
         slots: vec![SlotRange { first: slot(number), last: slot(number) }],
         way: MigrationKind::Emptied,
+        forbids_eviction: false,
     }
 }
 

@@ -40,7 +40,7 @@ pub enum Incoming {
         /// data.
         staged_bytes: usize,
     },
-    /// The slots of a migration that autopilot has begun, for which no key may be evicted.
+    /// The slots of a migration for which no key may be evicted.
     SlotsWithoutEviction {
         /// As in [`Self::Slots`].
         staged_bytes: usize,

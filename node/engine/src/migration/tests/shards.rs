@@ -238,6 +238,7 @@ impl Shards {
             target: Some(TO),
             slots,
             way: MigrationKind::Copied,
+            forbids_eviction: false,
         }));
         self.install_on_all().await;
         id

@@ -117,7 +117,7 @@ impl<'c> Account<'c> {
             self.core.sampled_times.record(command.id, nanos, self.weight);
             // A script counts as one command, with all that it calls.
             if within != Within::Script {
-                record_load(self.core, command.spec, args, nanos, reply_bytes, self.weight);
+                record_load(self.core, command, args, nanos, reply_bytes, self.weight);
             }
         }
         if self.watch.thresholds.want_histograms() {
@@ -160,9 +160,20 @@ impl<'c> Account<'c> {
     }
 }
 
-/// Adds a sampled command to the load of the slot of its first key or shard channel.
+/// The commands whose time counts for the commands in them, or for their index.
+const COUNTED_ELSEWHERE: [&str; 4] = ["exec", "ft.search", "ft.aggregate", "ft.hybrid"];
+
+/// Adds a sampled command to the load of the slot of its first key or shard channel, if it has one.
 #[inline(never)]
-fn record_load(core: &NodeCore, spec: &Spec, args: Args<'_>, nanos: u64, reply_bytes: usize, weight: u64) {
+fn record_load(
+    core: &NodeCore,
+    command: Command,
+    args: Args<'_>,
+    nanos: u64,
+    reply_bytes: usize,
+    weight: u64,
+) {
+    let spec = command.spec;
     let has_shard_channel = spec.flags.contains(Flags::PUBSUB) && !spec.keys.specs().is_empty();
     let channel_slot = || args.get(1).filter(|_| has_shard_channel).map(Slot::of_key);
     if let Some(slot) = args.keys().next().map(|key| key.slot).or_else(channel_slot) {
@@ -172,5 +183,7 @@ fn record_load(core: &NodeCore, spec: &Spec, args: Args<'_>, nanos: u64, reply_b
             Load { commands: 1, execution_nanos: nanos, request_bytes, reply_bytes },
             weight,
         );
+    } else if !COUNTED_ELSEWHERE.contains(&spec.name) {
+        core.slot_loads.record_keyless(command.id, nanos, weight);
     }
 }

@@ -52,7 +52,10 @@ impl Definitions {
     pub(crate) fn rows(&self) -> impl Iterator<Item = Row> {
         let libraries = self.libraries.iter().cloned().map(Row::Library);
         let indexes = self.indexes.iter().cloned().map(Row::SearchIndex);
-        let users = self.users.rows().filter(move |_| self.users.stage() == Stage::InUse).map(Row::User);
+        // Like `requirepass`, the clients' password belongs to one cluster.
+        let is_mirrored =
+            |row: &UserRow| self.users.stage() == Stage::InUse && !matches!(row, UserRow::Password(_));
+        let users = self.users.rows().filter(is_mirrored).map(Row::User);
         libraries.chain(indexes).chain(users)
     }
 

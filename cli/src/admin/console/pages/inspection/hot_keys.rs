@@ -52,9 +52,26 @@ pub(in crate::admin::console) fn page(context: Context<'_>, status: &Status<HotK
             html! { p.lead { "The last measurement ended " (since(picture, last.ended)) " ago. " (last.found.totals()) } },
             missed_nodes(context, &last.found.missed),
             parts::card("Busiest keys", &note, &busiest(context, &last.found)),
+            other_work(context, &last.found),
         ]);
     }
     Page::new(TITLE, sections)
+}
+
+fn other_work(context: Context<'_>, found: &HotKeys) -> Markup {
+    let head = html! { th { "Work" } th.figure { "Commands/s" } th.figure { "Time/s" } th { "Node" } };
+    let rows = html! {
+        @for work in &found.other {
+            tr {
+                td.text { (work.describe()) }
+                td.figure { (figures::count(work.commands_per_second)) }
+                td.figure { (figures::nanos(work.time_ns_per_second)) }
+                td { (node_in_shard(context, &work.node)) }
+            }
+        }
+    };
+    let table = parts::table("Other work", &head, &rows);
+    html! { @if !found.other.is_empty() { (parts::card("Other work", &html! {}, &table)) } }
 }
 
 fn busiest(context: Context<'_>, found: &HotKeys) -> Markup {

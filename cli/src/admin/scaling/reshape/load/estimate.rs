@@ -2,7 +2,7 @@
 //!
 //! A slot's load is the work that its commands cause, in nanoseconds per second. Execution time alone would
 //! miss most of it, because reading a request and sending its reply cost far more than a GET does. So each
-//! command and each byte of traffic add a fixed cost.
+//! command and each byte of traffic add a fixed cost. The searches of an index count for the slots of its keys.
 //!
 //! Execution time is elapsed time. If a node is preempted during a sampled command, milliseconds land on one
 //! slot, multiplied by the sampling scale. So a slot's time per command is its median over the windows: a
@@ -33,7 +33,28 @@ pub(super) struct SlotEstimate {
     pub(super) load: f64,
     pub(super) commands_per_second: f64,
     pub(super) keys: u64,
+    /// With the share of the search indexes.
     pub(super) memory_bytes: u64,
+}
+
+/// The work of a shard's primary that stays when slots move, in nanoseconds per second.
+#[derive(Debug, Clone, Copy, Default, PartialEq)]
+pub(super) struct ShardEstimate {
+    /// The load of the commands without keys.
+    pub(super) keyless_load: f64,
+    /// The CPU time of the whole process.
+    pub(super) cpu: f64,
+}
+
+impl ShardEstimate {
+    /// Adds the answer for one of `windows` windows.
+    pub(super) fn add_window(&mut self, answer: &v1::SlotLoadAnswer, windows: u64) {
+        let Some(other) = &answer.other else { return };
+        let seconds = answer.duration_ms.max(1) as f64 / 1000.0 * windows as f64;
+        let work = other.work.iter().map(|work| work.calls as f64 * COMMAND_NS + work.time_ns as f64);
+        self.keyless_load += work.sum::<f64>() / seconds;
+        self.cpu += other.cpu_ns as f64 / seconds;
+    }
 }
 
 /// The sums of one slot over the windows so far.
@@ -41,6 +62,7 @@ pub(super) struct SlotEstimate {
 struct Sums {
     commands_per_second: f64,
     bytes_per_second: f64,
+    search_ns_per_second: f64,
     /// The execution time per command in each window that had a command.
     command_times_ns: Vec<f64>,
     keys: u64,
@@ -69,7 +91,9 @@ impl Measurement {
                 if reported.commands > 0 {
                     sums.command_times_ns.push(reported.execution_ns as f64 / reported.commands as f64);
                 }
-                (sums.keys, sums.memory_bytes) = (reported.keys, reported.memory_bytes);
+                (sums.keys, sums.memory_bytes) =
+                    (reported.keys, reported.memory_bytes.saturating_add(reported.index_bytes));
+                sums.search_ns_per_second += reported.search_ns as f64 / seconds;
             }
         }
     }
@@ -87,8 +111,9 @@ impl Measurement {
             let median_ns = percentile(sums.command_times_ns, 50);
             let measured_ns = if is_rare { median_ns.min(rare_ns_max) } else { median_ns };
             let execution_ns = typical_ns.clamp(measured_ns - tolerance_ns, measured_ns + tolerance_ns);
-            let work =
-                sums.commands_per_second * (COMMAND_NS + execution_ns) + sums.bytes_per_second * BYTE_NS;
+            let work = sums.commands_per_second * (COMMAND_NS + execution_ns)
+                + sums.bytes_per_second * BYTE_NS
+                + sums.search_ns_per_second;
             SlotEstimate {
                 load: work / windows,
                 commands_per_second: sums.commands_per_second / windows,
@@ -122,7 +147,7 @@ mod tests {
             slots.push(v1::SlotLoad { reply_bytes: 1_000_000, ..slot(2, 50_000) });
             slots.extend((window == 2).then(|| slot(3, 500_000_000)));
             slots.push(slot(70_000, 1));
-            measurement.add_window(&[v1::SlotLoadAnswer { duration_ms: 500, slots }]);
+            measurement.add_window(&[v1::SlotLoadAnswer { duration_ms: 500, slots, ..Default::default() }]);
         }
         let loads = Vec::from_iter(measurement.finish().values().map(|slot| slot.load.round() as u64));
         assert_eq!(loads[..5], [600_000, 100_300_000, 2_600_000, 120_000, 600_000]);
@@ -135,7 +160,7 @@ mod tests {
         let node = |slots: std::ops::Range<u32>, execution_ns| {
             let slots =
                 slots.map(|slot| v1::SlotLoad { slot, commands: 100, execution_ns, ..Default::default() });
-            v1::SlotLoadAnswer { duration_ms: 1000, slots: slots.collect() }
+            v1::SlotLoadAnswer { duration_ms: 1000, slots: slots.collect(), ..Default::default() }
         };
         (0..5).for_each(|_| measurement.add_window(&[node(0..10, 100_000), node(10..20, 250_000)]));
         assert!(measurement.finish().values().all(|slot| slot.load.round() == 600_000.0));

@@ -19,8 +19,9 @@ use crate::output::{self, Ended};
 use crate::progress::StatusLines;
 use capstan_proto::ids::NodeId;
 use capstan_proto::rpc::v1;
-use estimate::Measurement;
+use estimate::{Measurement, ShardEstimate};
 use planning::Measured;
+use std::collections::BTreeMap;
 
 const DURATION_DEFAULT_SECONDS: u64 = 5;
 /// A measurement has one window per second, within these bounds. The longest `--duration` then gives windows
@@ -58,16 +59,22 @@ async fn measure(
     let (inspector, mut measurement) = (client.inspector().await?, Measurement::default());
     let windows = seconds.clamp(WINDOWS_MIN, WINDOWS_MAX);
     let duration_ms = seconds * 1000 / windows;
+    let mut shards = BTreeMap::<_, ShardEstimate>::new();
     for _ in 0..windows {
         let mut answers = Vec::new();
-        for (node, answer) in
-            inspector.ask_each(primaries.to_vec(), v1::SlotLoadQuestion { duration_ms }).await
+        for (node, answer) in inspector
+            .ask_each(primaries.to_vec(), v1::SlotLoadQuestion { duration_ms, has_foreign_slots: false })
+            .await
         {
-            answers.push(answer.map_err(|why| unmeasured(view, node, &why))?);
+            let answer = answer.map_err(|why| unmeasured(view, node, &why))?;
+            if let Some(shard) = view.topology.led_by(node) {
+                shards.entry(shard.id).or_default().add_window(&answer, windows);
+            }
+            answers.push(answer);
         }
         measurement.add_window(&answers);
     }
-    Ok(Measured { slots: measurement.finish(), seconds: seconds as f64 })
+    Ok(Measured { slots: measurement.finish(), shards, seconds: seconds as f64 })
 }
 
 fn unmeasured(view: &View, primary: NodeId, why: &NoAnswer) -> Ended {

@@ -39,6 +39,8 @@ pub(super) struct Allowance {
     pub(super) weight: u32,
     /// The bytes that the shard may receive. Bundles that leave add nothing, because they may leave last.
     pub(super) room_bytes: u64,
+    /// The load that stays on the shard whatever slots it has.
+    pub(super) fixed_load: f64,
 }
 
 /// An assignment of bundles to shards. All shards and bundles are named by their indexes.
@@ -78,7 +80,8 @@ impl<'p> Placement<'p> {
     }
 
     fn new(bundles: &'p [SlotBundle], shards: &[Allowance]) -> Self {
-        let (mut held, mut loads) = (vec![Vec::new(); shards.len()], vec![0.0; shards.len()]);
+        let (mut held, mut loads) =
+            (vec![Vec::new(); shards.len()], Vec::from_iter(shards.iter().map(|shard| shard.fixed_load)));
         for (index, bundle) in bundles.iter().enumerate() {
             held[bundle.home].push(index);
             loads[bundle.home] += bundle.load;

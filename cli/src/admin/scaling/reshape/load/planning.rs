@@ -7,7 +7,7 @@
 use super::super::plan::{Loads, Plan, members};
 use super::super::step::Step;
 use super::super::{balance, rebalance};
-use super::estimate::SlotEstimate;
+use super::estimate::{ShardEstimate, SlotEstimate};
 use super::placement::{Allowance, Placement, SlotBundle};
 use crate::admin::view::View;
 use crate::args::scaling::Measure;
@@ -16,6 +16,7 @@ use capstan_meta::planner::memory::with_migration_margin;
 use capstan_proto::balance::Quantity;
 use capstan_proto::ids::ShardId;
 use capstan_proto::slot::{SLOTS, Slot};
+use capstan_proto::topology::ShardRow;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// About how many commands a node samples in a second.
@@ -30,6 +31,10 @@ const RUNS_PER_SHARD: usize = 64;
 /// commands give it this load: a tenth of a core.
 const MEASURABLE_COMMANDS: f64 = 1000.0;
 const MEASURABLE_LOAD: f64 = 1e8;
+/// Commands without keys get a note from this load on: a hundredth of a core.
+const NOTED_LOAD_MIN: f64 = 1e7;
+/// The load underestimates the CPU time of commands by up to this factor.
+const UNEXPLAINED_CPU_FACTOR: f64 = 5.0;
 /// A slot with this many times the mean number of keys probably holds keys that share a hash tag.
 const HASH_TAG_FACTOR: u64 = 10;
 /// Memory counts as the limit if the busiest shard's ratio would be this much lower without it.
@@ -38,6 +43,7 @@ const MEMORY_LIMIT_RATIO_MIN: f64 = 0.02;
 /// A finished measurement.
 pub(super) struct Measured {
     pub(super) slots: BTreeMap<Slot, SlotEstimate>,
+    pub(super) shards: BTreeMap<ShardId, ShardEstimate>,
     pub(super) seconds: f64,
 }
 
@@ -51,6 +57,31 @@ impl Measured {
         let estimates = || slots.iter().map(|slot| self.of(*slot));
         let commands_per_second: f64 = estimates().map(|it| it.commands_per_second).sum();
         (estimates().map(|it| it.load).sum(), commands_per_second * self.seconds)
+    }
+
+    fn keyless_load(&self, shard: ShardId) -> f64 {
+        self.shards.get(&shard).map_or(0.0, |it| it.keyless_load)
+    }
+
+    /// Returns the notes about work of `shard` that moving its `slots` does not take away.
+    fn immovable_work_notes(&self, shard: &ShardRow, slots: &[Slot]) -> Vec<String> {
+        let ShardEstimate { keyless_load, cpu } = self.shards.get(&shard.id).copied().unwrap_or_default();
+        let (number, load) = (shard.number, self.sums(slots).0 + keyless_load);
+        let keyless = (keyless_load > NOTED_LOAD_MIN && keyless_load > load / 10.0).then(|| {
+            format!(
+                "shard {number} also has {:.1} ms/s of commands without keys, which count in the plan but cannot move. \
+                 `capstan keys --hot` names them",
+                keyless_load / 1e6
+            )
+        });
+        let background = (cpu > MEASURABLE_LOAD + UNEXPLAINED_CPU_FACTOR * load).then(|| {
+            format!(
+                "shard {number} uses {:.0} ms/s of CPU, far more than its commands explain: it may be building an index, \
+                 syncing a replica or writing a checkpoint",
+                cpu / 1e6
+            )
+        });
+        keyless.into_iter().chain(background).collect()
     }
 
     fn needed_bytes(&self, slots: &[Slot]) -> u64 {
@@ -89,6 +120,11 @@ pub(super) fn plan<'v>(
     let slots_of =
         |shard: ShardId| Vec::from_iter(Slot::all().filter(|slot| plan.owner(*slot) == Some(shard)));
     let owned = Vec::from_iter(weights.iter().map(|(shard, _)| slots_of(*shard)));
+    let rows = weights
+        .iter()
+        .zip(&owned)
+        .filter_map(|((id, _), slots)| Some((view.topology.shards.get(id)?, slots)));
+    plan.notes.extend(rows.flat_map(|(shard, slots)| measured.immovable_work_notes(shard, slots)));
     let mut sums = owned.iter().map(|slots| measured.sums(slots));
     let is_measurable =
         sums.any(|(load, commands)| commands >= MEASURABLE_COMMANDS || load >= MEASURABLE_LOAD);
@@ -110,6 +146,7 @@ pub(super) fn plan<'v>(
             Vec::from_iter(slots.iter().copied().filter(|it| view.topology.owner(*it) != Some(shard)));
         Allowance {
             weight,
+            fixed_load: if is_measurable && weight > 0 { measured.keyless_load(shard) } else { 0.0 },
             room_bytes: room_bytes(view, shard).saturating_sub(measured.needed_bytes(&arriving)),
         }
     }));

@@ -21,7 +21,11 @@ fn busy(commands_per_second: f64, memory_bytes: u64) -> SlotEstimate {
 }
 
 fn measured(slots: impl IntoIterator<Item = (u16, SlotEstimate)>) -> Measured {
-    Measured { slots: slots.into_iter().map(|(number, it)| (slot(number), it)).collect(), seconds: 5.0 }
+    Measured {
+        slots: slots.into_iter().map(|(number, it)| (slot(number), it)).collect(),
+        shards: Default::default(),
+        seconds: 5.0,
+    }
 }
 
 fn planned<'v>(view: &'v View, given: &[(String, u32)], measured: &Measured) -> Plan<'v> {
@@ -139,7 +143,7 @@ fn bundle(home: usize, load: f64) -> SlotBundle {
     SlotBundle { slots: vec![slot(0)], load, bytes: 0, home }
 }
 
-const THREE_EQUAL: [Allowance; 3] = [Allowance { weight: 1, room_bytes: 0 }; 3];
+const THREE_EQUAL: [Allowance; 3] = [Allowance { weight: 1, room_bytes: 0, fixed_load: 0.0 }; 3];
 
 #[test]
 fn slot_that_is_too_heavy_for_any_shard_is_exchanged_for_light_ones() {

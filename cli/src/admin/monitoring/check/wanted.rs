@@ -1,0 +1,46 @@
+//! Detects nodes whose settings differ from the wanted values in the cluster state.
+
+use crate::admin::finding::{Finding, Kind, Subject};
+use crate::admin::maintenance::settings::survey::{Group, as_argument, readable};
+use crate::admin::view::View;
+use crate::output::printable;
+use capstan_proto::ids::{NodeId, ShardId};
+use std::collections::BTreeMap;
+
+/// A setting, the shard that has its own wanted value of it, and the wanted value.
+type Wanted<'a> = (&'a str, Option<ShardId>, &'a str);
+
+/// Returns a finding for each wanted value and each reason for which nodes lack it.
+pub(super) fn findings(view: &View) -> Vec<Finding> {
+    let (settings, mut unmet) = (&view.topology.wanted, BTreeMap::<Wanted<'_>, Vec<(NodeId, String)>>::new());
+    for node in view.topology.nodes.values().filter(|node| !node.dead) {
+        for found in view.reports.get(&node.id).iter().flat_map(|report| &report.health.unmet_settings) {
+            let shard = node.shard.filter(|shard| settings.get(Some(*shard), &found.name).is_some());
+            // The report may be older than the cluster state.
+            let Some(wanted) = settings.get(shard, &found.name).filter(|it| **it != found.value) else {
+                continue;
+            };
+            let difference = format!("{}: {}", readable(&found.name, &found.value), found.why);
+            unmet.entry((&found.name, shard, wanted)).or_default().push((node.id, difference));
+        }
+    }
+    let groups = unmet.into_iter().map(|(wanted, nodes)| (wanted, Group::all(view, nodes)));
+    groups
+        .flat_map(|(wanted, groups)| groups.into_iter().map(move |group| finding(view, wanted, &group)))
+        .collect()
+}
+
+fn finding(view: &View, (name, shard, wanted): Wanted<'_>, group: &Group) -> Finding {
+    let (nodes, argument, wanted) =
+        (group.listed(usize::MAX), as_argument(name, wanted), readable(name, wanted));
+    let what = format!("the wanted value of {name} is {wanted}, but on {nodes} it is {}", group.value);
+    let shard = shard.and_then(|id| view.topology.shards.get(&id));
+    let scope = shard.map(|shard| format!(" --shard {}", shard.number)).unwrap_or_default();
+    let advice = if group.value.ends_with("overrides it") {
+        "remove that flag or variable, and restart the process that gets it".to_owned()
+    } else {
+        format!("`capstan settings set {name} {argument}{scope}` applies the wanted value again")
+    };
+    Finding::new(Kind::WantedSettingDiffers, Subject::Setting(name.to_owned()), printable(&what))
+        .advise(printable(&advice))
+}

@@ -1,0 +1,181 @@
+//! Tests that the cluster state owns the nodes' settings and the clients' password, and that a restart changes neither by
+//! surprise.
+
+use crate::servers::Servers;
+use crate::{addresses, list};
+use capstan_testkit::dev::{DevCluster, Shape};
+use capstan_testkit::wait::until;
+use capstan_testkit::wire::Wire;
+use std::net::SocketAddr;
+
+const PAIR_OF_NODES: Shape = Shape { shards: 1, replicas: 1, meta: 1 };
+
+#[track_caller]
+fn expect(dev: &DevCluster, line: &str, code: i32, words: &str) {
+    let (exit, out, err) = dev.admin.run(&Vec::from_iter(line.split(' ')));
+    assert!(exit == code && (out.clone() + &err).contains(words), "{line}: exit code {exit}: {out}{err}");
+}
+
+/// Sends `commands` over one connection, and returns the last reply.
+fn tell(node: SocketAddr, commands: &[&str]) -> String {
+    let mut wire = Wire::connect(node).expect("a connection");
+    commands.iter().fold(String::new(), |_, command| wire.tell(command).expect("a reply"))
+}
+
+fn has_finding(dev: &DevCluster, kind: &str) -> bool {
+    dev.admin.run(&["check", "--json"]).1.contains(&format!("\"{kind}\""))
+}
+
+/// Starts `count` nodes in no shard, and returns their addresses.
+fn empty_cluster(count: usize) -> (Servers, Vec<String>) {
+    let servers = Servers::start(1, &vec!["127.0.0.1"; count]);
+    servers.wait("all have registered", |all| addresses(all).len() == count);
+    let nodes = addresses(&servers);
+    (servers, nodes)
+}
+
+#[track_caller]
+fn done(servers: &Servers, line: &str) -> String {
+    let (code, out, err) = servers.verb(&Vec::from_iter(line.split(' ')));
+    assert_eq!(code, 0, "{line}: {out}{err}");
+    out
+}
+
+fn value_on(servers: &Servers, node: &str, name: &str) -> String {
+    servers.tell(node, &format!("CONFIG GET {name}")).rsplit(' ').next().unwrap_or_default().to_owned()
+}
+
+#[test]
+fn node_that_joins_later_gets_the_values_of_the_cluster_and_of_its_shard() {
+    let (mut servers, nodes) = empty_cluster(2);
+    done(&servers, &format!("create {} --replicas 0 --yes", nodes.join(" ")));
+    done(&servers, "settings set maxmemory 50mb");
+    done(&servers, "settings set maxmemory 60mb --shard 2");
+    let late = servers.node("127.0.0.1");
+    servers.wait("it has the cluster's value", |all| value_on(all, &late, "maxmemory") == "52428800");
+    done(&servers, &format!("add-node {late} --shard 2"));
+    assert_eq!(value_on(&servers, &late, "maxmemory"), "62914560");
+    assert!(done(&servers, "history").contains("wanted maxmemory '62914560' for the nodes of shard 2"));
+
+    assert_eq!(servers.tell(&late, "CONFIG SET maxmemory 0"), "+OK");
+    let advice = "`capstan settings set maxmemory 60MiB --shard 2`";
+    servers.wait("check names the node", |all| all.verb(&["check"]).1.contains(advice));
+    done(&servers, "settings set maxmemory 70mb");
+    assert_eq!(list(&servers.json(&["settings", "wanted"])).len(), 1);
+    done(&servers, "settings unset maxmemory");
+    assert_eq!(value_on(&servers, &late, "maxmemory"), "0");
+
+    done(&servers, &format!("remove-node {late} --yes"));
+    servers.stop_node(&late);
+    assert!(done(&servers, "settings set timeout 300").contains("1 node will get the change"));
+}
+
+#[test]
+#[ignore = "slow"]
+fn wanted_wal_is_loaded_at_the_next_start_although_the_file_turns_it_off() {
+    let mut dev = DevCluster::start(Shape { replicas: 0, ..PAIR_OF_NODES }, &[]).expect("a cluster");
+    let node = dev.nodes()[0];
+    assert_eq!(tell(node, &["CONFIG SET appendonly no", "CONFIG REWRITE"]), "+OK");
+    expect(&dev, "settings set appendonly yes", 0, "survives a restart");
+    until("the write is in the WAL", || tell(node, &["SET kept 1", "WAITAOF 1 0 1000"]).contains(":1"));
+    dev.stop().expect("it stops");
+    // The cached cluster state may lack the latest change.
+    std::fs::remove_file(dev.dir().join(format!("node-{}/cluster-state", node.port()))).expect("the cache");
+    dev.restart().expect("it starts");
+    assert_eq!(tell(node, &["GET kept"]), "1");
+}
+
+#[test]
+#[ignore = "slow"]
+fn rolling_restart_stops_at_an_invalid_file_or_a_reverted_password_until_it_is_set_for_good() {
+    let mut dev = DevCluster::start(PAIR_OF_NODES, &["--requirepass", "leaked"]).expect("a cluster");
+    let file = dev.dir().join(format!("node-{}/capstan.toml", dev.nodes()[1].port()));
+    std::fs::write(&file, "maxmemroy = 1\n").expect("a file");
+    assert!(has_finding(&dev, "invalid-configuration"));
+    expect(&dev, "rolling-restart --dry-run", 1, "'maxmemroy': there is no such setting");
+    std::fs::write(&file, "timeout = 9\n").expect("a file");
+    expect(&dev, "rolling-restart --dry-run", 0, "");
+    assert!(has_finding(&dev, "restart-changes-setting"));
+
+    for node in dev.nodes() {
+        assert_eq!(tell(node, &["AUTH leaked", "CONFIG SET requirepass fresh", "CONFIG REWRITE"]), "+OK");
+    }
+    assert!(has_finding(&dev, "restart-undoes-password"));
+    expect(&dev, "rolling-restart --yes", 1, "`capstan access set-password`");
+
+    let password = dev.dir().join("password");
+    std::fs::write(&password, "newest\n").expect("a file");
+    expect(&dev, &format!("access set-password --password-file {}", password.display()), 0, "done");
+    let assert_only_newest = |dev: &DevCluster| {
+        for node in dev.nodes() {
+            let logins =
+                ["leaked", "fresh", "newest"].map(|it| tell(node, &[&format!("AUTH {it}")]) == "+OK");
+            assert_eq!(logins, [false, false, true]);
+        }
+    };
+    assert_only_newest(&dev);
+    assert!(tell(dev.nodes()[0], &["AUTH newest", "CONFIG SET requirepass x"]).contains("set-password"));
+    expect(&dev, "rolling-restart --yes", 0, "were restarted");
+    assert_only_newest(&dev);
+    dev.stop().expect("it stops");
+    dev.restart().expect("it starts");
+    assert_only_newest(&dev);
+}
+
+#[test]
+fn repair_and_rebalance_need_no_client_password() {
+    let dev = DevCluster::start(Shape { shards: 2, replicas: 0, meta: 1 }, &[]).expect("a cluster");
+    let (source, target) = (dev.nodes()[0], dev.nodes()[1]);
+    let id = |node| tell(node, &["CLUSTER MYID"]);
+    assert_eq!(tell(source, &["MSET {hello}1 1 {hello}2 2"]), "+OK");
+    assert_eq!(tell(target, &[&format!("CLUSTER SETSLOT 866 IMPORTING {}", id(source))]), "+OK");
+    assert_eq!(tell(source, &[&format!("CLUSTER SETSLOT 866 MIGRATING {}", id(target))]), "+OK");
+    let lock = ["ACL SETUSER admin on >secret ~* &* +@all", "AUTH admin secret", "ACL SETUSER default off"];
+    assert_eq!(tell(source, &lock), "+OK");
+    assert!(tell(target, &["AUTH capstan-ticket guess"]).starts_with("-WRONGPASS"));
+    expect(&dev, "repair --yes", 0, "done");
+    assert_eq!(tell(target, &["AUTH admin secret", "EXISTS {hello}1 {hello}2"]), ":2");
+    expect(&dev, "rebalance --by keys --dry-run", 0, "");
+}
+
+#[test]
+#[ignore = "slow"]
+fn exported_file_brings_a_new_cluster_to_the_same_settings_and_shape() {
+    let (tuned, old_nodes) = empty_cluster(4);
+    done(&tuned, &format!("create {} --replicas 1 --yes", old_nodes.join(" ")));
+    for line in [
+        "settings set hold-limit 5s",
+        "settings set maxmemory 50mb",
+        "settings set notify-keyspace-events KEg$x",
+        "settings set standby-password-file /etc/standby-password",
+        "settings set maxmemory 90mb --shard 2",
+        "rebalance --weight 2=1.5 --yes",
+        "autopilot set --replace-after 20m --yes",
+    ] {
+        done(&tuned, line);
+    }
+    let exported = done(&tuned, "apply --export");
+    let (fresh, new_nodes) = empty_cluster(4);
+    // Replace the addresses in two passes, in case the clusters' port numbers have a common prefix.
+    let marked =
+        old_nodes.iter().enumerate().fold(exported, |text, (at, old)| text.replace(old, &format!("<{at}>")));
+    let file =
+        new_nodes.iter().enumerate().fold(marked, |text, (at, new)| text.replace(&format!("<{at}>"), new));
+    let dir = tempfile::tempdir().expect("a directory");
+    let apply = |text: &str| {
+        std::fs::write(dir.path().join("cluster.toml"), text).expect("a file");
+        done(&fresh, &format!("apply --yes -f {}", dir.path().join("cluster.toml").display()))
+    };
+    apply(&file);
+    assert_eq!(done(&fresh, "apply --export"), file);
+    assert!(file.contains("balance-weight = 1.5") && file.contains("replace-after = \"1200s\""), "{file}");
+    let values = |servers: &Servers, shard| {
+        ["maxmemory", "notify-keyspace-events"]
+            .map(|name| done(servers, &format!("settings get {name} --shard {shard}")))
+    };
+    assert_eq!([1, 2].map(|shard| values(&fresh, shard)), [1, 2].map(|shard| values(&tuned, shard)));
+    assert!(apply(&file).contains("nothing to do"));
+    // A file of 0.6.0 has none of the new tables.
+    apply("[settings]\nhold-limit = 5000");
+    assert_eq!(done(&fresh, "apply --export"), file);
+}

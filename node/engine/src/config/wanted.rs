@@ -1,0 +1,214 @@
+//! Gives the node's settings the values that the cluster state wants for it. It does no I/O.
+//!
+//! A flag or a variable overrides a wanted value, and a wanted value overrides the file. A value is applied only when it
+//! arrives or changes, so CONFIG SET can still give one node another value.
+
+use super::load::Source;
+use super::{Config, Key, ROWS, Row, rows};
+use capstan_proto::rpc::v1;
+use capstan_proto::wanted::{REPORTED_MAX, Values};
+use std::collections::BTreeMap;
+
+/// The maximum length of a value or a reason in a heartbeat, in bytes.
+const REPORTED_TEXT_BYTES_MAX: usize = 200;
+
+/// What the node knows of its wanted settings.
+#[derive(Debug, Default)]
+pub(super) struct Wanted {
+    /// The values that were last followed, as the cluster state has them.
+    values: Values,
+    /// Why the node has not taken some of those values, by name.
+    refusals: BTreeMap<String, String>,
+    /// The values that apply without wanted settings: those of the start, or of a later CONFIG REWRITE.
+    own_values: BTreeMap<Key, String>,
+}
+
+impl Wanted {
+    pub(super) fn record_saved(&mut self, key: Key, value: &str) {
+        self.own_values.entry(key).and_modify(|own| value.clone_into(own));
+    }
+}
+
+impl Config {
+    /// Returns whether `values` are the wanted values that were last followed.
+    #[must_use]
+    pub fn has_followed(&self, values: &Values) -> bool {
+        self.book.lock().wanted.values == *values
+    }
+
+    /// Calls `set` for each value that differs from the last call's. A setting that is no longer wanted gets the
+    /// node's own value again. `set` must act like CONFIG SET. Must not be called concurrently.
+    pub fn follow_wanted(&self, values: &Values, set: impl Fn(&'static Row, &str) -> Result<(), String>) {
+        let earlier = {
+            let wanted = &mut self.book.lock().wanted;
+            if wanted.own_values.is_empty() {
+                let changeable = ROWS.iter().filter(|row| row.check_changeable_on_all_nodes().is_ok());
+                wanted.own_values = changeable.map(|row| (row.key, self.shown(row.key))).collect();
+            }
+            wanted.values.clone()
+        };
+        let removed = earlier.keys().filter(|name| !values.contains_key(*name)).map(|name| (name, None));
+        let changed = values.iter().filter(|(name, value)| earlier.get(*name) != Some(value));
+        let mut outcomes = Vec::new();
+        for (name, value) in removed.chain(changed.map(|(name, value)| (name, Some(value)))) {
+            let outcome = self.take_wanted(name, value, &set);
+            if let Err(why) = &outcome {
+                tracing::warn!(
+                    setting = name,
+                    value,
+                    why,
+                    "this node does not take the cluster's change of a setting"
+                );
+            }
+            outcomes.push((name, outcome.err().filter(|_| value.is_some())));
+        }
+        let wanted = &mut self.book.lock().wanted;
+        for (name, refusal) in outcomes {
+            wanted.refusals.remove(name);
+            wanted.refusals.extend(refusal.map(|why| (name.clone(), why)));
+        }
+        wanted.values.clone_from(values);
+    }
+
+    fn take_wanted(
+        &self,
+        name: &str,
+        value: Option<&String>,
+        set: impl Fn(&'static Row, &str) -> Result<(), String>,
+    ) -> Result<(), String> {
+        let row = rows::find(name).ok_or("its release has no such setting")?;
+        row.check_changeable_on_all_nodes()?;
+        let value = value.cloned().unwrap_or_else(|| self.own_value(row.key));
+        let canonical = self.canonical(row, &value);
+        if canonical != self.shown(row.key) {
+            if let Some(place) = self.overriding_place(row.key, &canonical) {
+                return Err(format!("{place} overrides it"));
+            }
+            set(row, &value)?;
+        }
+        self.leave_to_cluster(row.key);
+        Ok(())
+    }
+
+    /// Records that the present value of `key` comes from the cluster state, so that CONFIG REWRITE does not save it.
+    pub fn leave_to_cluster(&self, key: Key) {
+        self.book.lock().unsaved.remove(&key);
+    }
+
+    /// Returns the value that `key` has if no value is wanted.
+    #[must_use]
+    pub fn own_value(&self, key: Key) -> String {
+        let own = self.book.lock().wanted.own_values.get(&key).cloned();
+        own.unwrap_or_else(|| self.shown(key))
+    }
+
+    /// Returns the wanted value of `key`, in canonical form.
+    #[must_use]
+    pub fn wanted_value(&self, key: Key) -> Option<String> {
+        let value = self.book.lock().wanted.values.get(key.row().name).cloned();
+        value.map(|value| self.canonical(key.row(), &value))
+    }
+
+    /// Returns the first settings that do not have their wanted values, for a heartbeat.
+    #[must_use]
+    pub fn unmet_settings(&self) -> Vec<v1::UnmetSetting> {
+        let wanted = &self.book.lock().wanted;
+        let unmet = wanted.values.iter().filter_map(|(name, wanted_value)| {
+            let row = rows::find(name);
+            let value = row.map(|row| self.shown_to_admins(row.key)).unwrap_or_default();
+            let is_met = row.is_some_and(|row| self.canonical(row, wanted_value) == value);
+            let why = wanted.refusals.get(name).map_or("it was changed on that node", String::as_str);
+            (!is_met).then(|| v1::UnmetSetting {
+                name: name.clone(),
+                value: shortened(&value),
+                why: shortened(why),
+            })
+        });
+        unmet.take(REPORTED_MAX).collect()
+    }
+
+    /// Returns the canonical form of `text`, or `text` itself if it is invalid.
+    pub(super) fn canonical(&self, row: &Row, text: &str) -> String {
+        self.try_canonical(row, text).unwrap_or_else(|_| text.to_owned())
+    }
+
+    /// Returns the canonical form of `text`, or why it is no value of `row`.
+    pub fn try_canonical(&self, row: &Row, text: &str) -> Result<String, String> {
+        self.read(row, text).map(|value| row.kind.show(&value))
+    }
+
+    /// Returns the flag or the variable that sets `key`, if any.
+    pub(super) fn flag_or_variable(&self, key: Key) -> Option<String> {
+        self.book
+            .lock()
+            .configured
+            .get(&key)
+            .filter(|it| it.source != Source::File)
+            .map(|it| it.place.clone())
+    }
+}
+
+fn shortened(text: &str) -> String {
+    text[..text.floor_char_boundary(REPORTED_TEXT_BYTES_MAX)].to_owned()
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use super::*;
+    use crate::config::load;
+
+    pub(in crate::config) fn set(config: &Config, name: &str, value: &str) -> Result<(), String> {
+        let changes = config.plan(&[(name.as_bytes(), value.as_bytes())]).map_err(|why| why.to_string())?;
+        config.apply(changes);
+        Ok(())
+    }
+
+    pub(in crate::config) fn follow(config: &Config, values: &[(&str, &str)]) {
+        let values = values.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
+        config.follow_wanted(&values, |row, value| set(config, row.name, value));
+    }
+
+    fn unmet(config: &Config) -> Vec<String> {
+        config
+            .unmet_settings()
+            .into_iter()
+            .map(|it| format!("{}={}: {}", it.name, it.value, it.why))
+            .collect()
+    }
+
+    #[test]
+    fn wanted_value_overrides_the_file_but_no_flag_or_variable() {
+        let variable = |name: &str| (name == "CAPSTAN_TIMEOUT").then(|| "2".to_owned());
+        let flags = [("maxmemory".to_owned(), "1024".to_owned())];
+        let config = load::load(Some("maxclients = 11"), variable, flags).expect("valid");
+        follow(&config, &[("maxclients", "12"), ("maxmemory", "2kb"), ("timeout", "3")]);
+        assert_eq!(config.shown(Key::Maxclients), "12");
+        assert_eq!(
+            unmet(&config),
+            ["maxmemory=1024: --maxmemory overrides it", "timeout=2: CAPSTAN_TIMEOUT overrides it"]
+        );
+        assert!(config.unsaved().is_empty());
+        follow(&config, &[]);
+        assert_eq!((config.shown(Key::Maxclients), unmet(&config).len()), ("11".to_owned(), 0));
+    }
+
+    #[test]
+    fn config_set_lasts_until_its_wanted_value_changes() {
+        let config = Config::default();
+        follow(&config, &[("timeout", "3")]);
+        set(&config, "timeout", "4").expect("valid");
+        follow(&config, &[("timeout", "3"), ("maxclients", "12")]);
+        assert_eq!(unmet(&config), ["timeout=4: it was changed on that node"]);
+        follow(&config, &[("timeout", "5")]);
+        assert_eq!(config.shown(Key::Timeout), "5");
+    }
+
+    #[test]
+    fn invalid_unknown_and_secret_values_are_reported_and_change_nothing() {
+        let config = Config::default();
+        follow(&config, &[("later", "1"), ("requirepass", "x"), ("timeout", "soon")]);
+        let unmet = unmet(&config);
+        assert!(unmet[0].ends_with("no such setting") && unmet[1].contains("is a secret"), "{unmet:?}");
+        assert!(unmet[2].starts_with("timeout=0: ") && config.text(Key::Requirepass).is_empty(), "{unmet:?}");
+    }
+}
