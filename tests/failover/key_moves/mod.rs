@@ -239,11 +239,11 @@ fn writes_at_the_target_survive_the_promotion_of_an_outdated_replica_of_the_sour
 fn keys_that_a_failed_migrate_has_brought_to_the_owner_stay_there() {
     let slot = OpenSlot::in_cluster(Cluster::with_long_lease(SHAPE));
     let (owner, other) = (slot.source.primary, slot.target.primary);
-    assert_eq!(ask(owner, &slot.migrate(other, 15_000)), "+OK");
-    // An operator gives the keys up, and later moves them back.
+    // An operator moves the keys away although the owner does not redirect clients, and later moves them back.
     [owner, other].into_iter().for_each(close_slot);
-    slot.cluster.wait("the handover has ended", || ask(owner, &format!("DEL {}", slot.keys[1])) == ":0");
     assert_eq!(set_slot(other, "IMPORTING", owner), "+OK");
+    assert_eq!(ask(owner, &slot.migrate(other, 15_000)), "+OK");
+    slot.cluster.wait("the handover has ended", || ask(owner, &format!("DEL {}", slot.keys[1])) == ":0");
     let replica = slot.cluster.worker(slot.source.replicas[0]);
     pause(replica);
     slot.cluster.wait("the keys have arrived", || {
