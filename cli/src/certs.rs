@@ -35,7 +35,7 @@ pub(crate) fn run(args: &CertsArgs) -> Ended {
         Ok(names) => names,
         Err(why) => return Ended::refused(why),
     };
-    let at = |name| args.dir.join(name).display().to_string();
+    let at = |name| capstan_proto::shell::word(args.dir.join(name).display());
     let (ca, cert, key) = (at(CA_CERT), at(SERVER_CERT), at(SERVER_KEY));
     output::verbatim(format!(
         "wrote {} to {}, valid for {} days",
@@ -45,7 +45,10 @@ pub(crate) fn run(args: &CertsArgs) -> Ended {
     ));
     if let Some(name) = &args.admin {
         let (cert, key) = (at(ADMIN_CERT), at(ADMIN_KEY));
-        output::verbatim(format!("  an owner runs:  capstan access grant-cert '{name}' --role ROLE"));
+        output::verbatim(format!(
+            "  an owner runs:  capstan access grant-cert {} --role ROLE",
+            capstan_proto::shell::word(name)
+        ));
         output::verbatim(format!(
             "  subcommands:    --tls-cert-file {cert} --tls-key-file {key} --tls-ca-cert-file {ca}"
         ));

@@ -29,7 +29,7 @@ pub(crate) enum Code {
     Usage = 2,
     /// The request was sent but not answered. It may have taken effect.
     Unknown = 3,
-    /// Interrupted by Ctrl-C. A request that was already sent is not cancelled. Shells use the same code for
+    /// Interrupted by Ctrl-C or SIGTERM. A request that was already sent is not cancelled. Shells use the same code for
     /// a program killed by SIGINT.
     Interrupted = 130,
 }

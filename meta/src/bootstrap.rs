@@ -161,11 +161,13 @@ fn check_founder(host: &Host, peer: &Peer, status: &v1::ServerStatus) -> Result<
         return Err(match known {
             Some(known) => format!(
                 "{peer} belongs to a group that knows this address as meta server {}, with another directory. If that directory is lost: capstan meta members replace {} NEW-ID {}",
-                known.id, known.id, host.address
+                known.id,
+                known.id,
+                capstan_proto::shell::word(&host.address)
             ),
             None => format!(
                 "{peer} belongs to a group already. To add this server: capstan meta members add NEW-ID {}",
-                host.address
+                capstan_proto::shell::word(&host.address)
             ),
         });
     }

@@ -122,7 +122,7 @@ impl Formation {
                 target: Some(target.id),
                 slots,
                 way: MigrationKind::Copied,
-                forbids_eviction: false,
+                forbids_eviction: true,
             };
             (!wanted.slots.is_empty())
                 .then(|| Step::Propose { verb: Verb::BeginMigration((&wanted).into()), summary: said })

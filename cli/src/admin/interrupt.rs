@@ -9,6 +9,9 @@ use crate::args::scaling::ScalingCommand as Scaling;
 use crate::args::standby::StandbyCommand;
 use crate::output::{self, Code, Ended};
 use capstan_proto::env::UnixMs;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 use tokio::signal::unix::{SignalKind, signal};
 
 /// Completes at the next Ctrl-C or SIGTERM. SIGTERM needs a handler, because the kernel drops it for PID 1 of a container.
@@ -24,6 +27,27 @@ pub(super) async fn signalled() {
         () = next(SignalKind::interrupt()) => {}
         () = next(SignalKind::terminate()) => {}
     }
+}
+
+/// Ends the process soon after a signal if the subcommand's thread is blocked, as in a write to a pipe that nobody reads.
+/// The subcommand sets the result once it has noticed the signal, and may then take its time to clean up.
+pub(super) fn exit_if_signal_goes_unnoticed() -> Arc<AtomicBool> {
+    const GRACE: Duration = Duration::from_secs(2);
+    let is_noticed = Arc::new(AtomicBool::new(false));
+    let shared = Arc::clone(&is_noticed);
+    let watch = move || {
+        let Ok(runtime) = tokio::runtime::Builder::new_current_thread().enable_all().build() else { return };
+        runtime.block_on(async {
+            signalled().await;
+            tokio::time::sleep(GRACE).await;
+        });
+        if !shared.load(Ordering::SeqCst) {
+            signal_hook::low_level::exit(Code::Interrupted as i32);
+        }
+    };
+    // Without the thread, only a blocked subcommand outlasts a signal.
+    let _ = std::thread::Builder::new().name("capstan-signals".to_owned()).spawn(watch);
+    is_noticed
 }
 
 /// Returns the result to report if `command` is interrupted. `now` is the time at which it started.

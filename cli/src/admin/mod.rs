@@ -56,12 +56,14 @@ pub(crate) fn run(command: AdminCommand) -> Ended {
         Err(why) => return Ended::refused(format!("cannot start the async runtime: {why}")),
     };
     let interrupted = interrupt::result_if_interrupted(&command, Env::real().clock.wall());
+    let is_signal_noticed = interrupt::exit_if_signal_goes_unnoticed();
     let ended = runtime.block_on(async {
         let ended = tokio::select! {
             biased;
             ended = dispatch(command) => ended.unwrap_or_else(|ended| ended),
             () = interrupt::signalled() => interrupted,
         };
+        is_signal_noticed.store(true, std::sync::atomic::Ordering::SeqCst);
         tokio::select! {
             biased;
             () = cleanup::finish() => {}

@@ -268,7 +268,7 @@ impl Cluster {
                 let meta = self.layout.meta_addresses().join(",");
                 format!(
                     " --meta {meta} --secret-file {}{}",
-                    self.keeper.dir.join("secret").display(),
+                    capstan_proto::shell::word(self.keeper.dir.join("secret").display()),
                     self.tls.hint()
                 )
             }
@@ -283,7 +283,11 @@ impl Cluster {
             output::verbatim(format!("  sentinels: {}", addresses.join(",")));
         }
         ready::print_ready(self.keeper.env.clock.boot().since(begin));
-        let tls = self.tls.tls_ca_cert_file.as_ref().map(|ca| format!(" --tls --cacert {}", ca.display()));
+        let tls = self
+            .tls
+            .tls_ca_cert_file
+            .as_ref()
+            .map(|ca| format!(" --tls --cacert {}", capstan_proto::shell::word(ca.display())));
         let client_flags =
             tls.unwrap_or_default() + if has_password(&self.settings) { " --askpass" } else { "" };
         output::verbatim(match sentinel_ports.first() {

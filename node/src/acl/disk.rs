@@ -28,16 +28,28 @@ impl Acl {
         acl_file(&self.engine.config)
     }
 
-    /// Reads the users that `config` defines.
+    /// Reads the users that `config` defines. Fails if other hosts could use `default` without a password.
     pub(crate) fn read_configured(&self, config: &Config) -> Result<UserMap, String> {
         let lines = config.text(Key::User);
-        match acl_file(config) {
+        let users = match acl_file(config) {
             Some(_) if !lines.is_empty() => {
-                Err("both aclfile and user lines are configured: use only one of them".to_owned())
+                return Err("both aclfile and user lines are configured: use only one of them".to_owned());
             }
-            Some(path) => self.read_file(&path),
-            None => file::read_setting(&lines, &self.reader()),
+            Some(path) => self.read_file(&path)?,
+            None => file::read_setting(&lines, &self.reader())?,
+        };
+        // On a standalone node, the rules of a configured default user replace `requirepass`.
+        let default = users.get(users::DEFAULT_USER);
+        let has_requirepass =
+            !config.text(Key::Requirepass).is_empty() && (config.in_cluster() || default.is_none());
+        if !config.listens_on_loopback_only()
+            && !has_requirepass
+            && default.is_none_or(|user| user.accepts(None))
+        {
+            let why = "bind: beyond loopback the default user needs a password: set requirepass, or give it one in its rules";
+            return Err(why.to_owned());
         }
+        Ok(users)
     }
 
     /// Reads the users from an ACL file.
@@ -73,10 +85,6 @@ impl Acl {
             self.change(|table| table.with_users(table.add_default_user(configured.clone(), &self.catalog)));
             // This cannot fail, because no other code sets `configured`.
             let _ = self.configured.set(configured);
-        }
-        if !config.listens_on_loopback_only() && self.table().default.accepts(None) {
-            let why = "bind: beyond loopback the default user needs a password: set requirepass, or give it one in its rules";
-            return Err(why.to_owned());
         }
         self.load_saved();
         Ok(())

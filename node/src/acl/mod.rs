@@ -231,6 +231,9 @@ impl Acl {
     /// permits one of its subscriptions.
     pub(crate) fn review(&self, client: &Client, old: &Table, new: &Table) {
         let name = client.names().user;
+        if name == capstan_proto::users::TICKET_USER && old.get(name.as_bytes()).is_none() {
+            return;
+        }
         let is_same = |user: &&Arc<User>| old.get(name.as_bytes()).is_none_or(|old| old.is_same(user));
         let user = new.get(name.as_bytes()).filter(is_same);
         let may_keep = |user: &Arc<User>, kind| {

@@ -26,7 +26,7 @@ pub struct Table {
     pub is_unknown: bool,
     /// The default user against which clients are checked, with `requirepass` applied.
     pub default: Arc<User>,
-    /// The user of the connections that have logged in with a ticket. It accepts no password.
+    /// The user of the connections that have logged in with a ticket. No name leads to it.
     pub(crate) ticket_holder: Arc<User>,
     /// The value of `requirepass` from which `default` was built.
     pub(super) requirepass: Arc<String>,
@@ -64,9 +64,17 @@ impl Table {
     pub fn get(&self, name: &[u8]) -> Option<&Arc<User>> {
         match std::str::from_utf8(name).ok()? {
             DEFAULT_USER => Some(&self.default),
-            users::TICKET_USER => self.users.get(users::TICKET_USER).or(Some(&self.ticket_holder)),
             name => self.users.get(name),
         }
+    }
+
+    /// Returns the present form of a connection's `user`, or `None` if that user was deleted.
+    #[must_use]
+    pub fn successor_of(&self, user: &Arc<User>) -> Option<&Arc<User>> {
+        if Arc::ptr_eq(user, &self.ticket_holder) {
+            return Some(&self.ticket_holder);
+        }
+        self.get(user.name.as_bytes()).filter(|present| user.is_same(present))
     }
 
     /// Adds the initial default user to `users` if they have no default user.

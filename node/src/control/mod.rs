@@ -464,7 +464,7 @@ pub struct Control {
     /// The figures for the next usage report.
     pub(crate) usage: parking_lot::Mutex<UsageLog>,
     pub(crate) questions: inspection::Questions,
-    pub(crate) wanted: wanted::WantedSettings,
+    pub(crate) wanted: wanted::WantedFollower,
     pub(crate) standby: standby::State,
     pub(crate) clients: Arc<Clients>,
     pub(crate) blocking: Arc<Blocking>,

@@ -1,46 +1,46 @@
 //! Applies the cluster's wanted settings to this node, and keeps a copy of them in the data directory.
 //!
-//! The next start applies that copy before it loads any data, because settings such as `appendonly` and `dbfilename`
-//! decide which files it loads. The cached cluster state is written too late for that.
+//! The next start applies that copy before it loads any data, because `appendonly`
+//! decides which files it loads. The cached cluster state is written too late for that.
 
 use super::Control;
 use super::incarnation::IncarnationContext;
 use capstan_node_engine::config::Row;
 use capstan_node_engine::persistence::identity::{DataDir, DataDirError};
+use capstan_proto::ids::Version;
 use capstan_proto::topology::Topology;
 use capstan_proto::wanted::Values;
 use parking_lot::Mutex;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
-/// How long a stalled disk may delay new values, and with them the cluster state that has them.
+/// How long a stalled disk may delay a cluster state that has new values.
 const SAVE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Changes one setting as CONFIG SET does, or returns why it cannot. Blocking.
 type Setter = Box<dyn Fn(&'static Row, &str) -> Result<(), String> + Send + Sync>;
 
 /// The state of a node's wanted settings, apart from what its `Config` has.
-pub(crate) struct WantedSettings {
+pub(crate) struct WantedFollower {
     set: Setter,
     /// The values that the data directory does not have yet.
     unsaved: Mutex<Option<Values>>,
     /// Held during a write, so that older values cannot replace newer ones.
     saving: Mutex<()>,
-    has_followed_cluster: AtomicBool,
+    /// The version of the newest cluster state whose values are applied, if one lists this incarnation.
+    applied_version: Mutex<Option<Version>>,
 }
 
-impl WantedSettings {
+impl WantedFollower {
     pub(crate) fn new(
         set: impl Fn(&'static Row, &str) -> Result<(), String> + Send + Sync + 'static,
     ) -> Self {
-        let (unsaved, saving, has_followed_cluster) = Default::default();
-        Self { set: Box::new(set), unsaved, saving, has_followed_cluster }
+        let (unsaved, saving, applied_version) = Default::default();
+        Self { set: Box::new(set), unsaved, saving, applied_version }
     }
 
-    /// Returns whether the node has applied the values of a cluster state that is newer than its registration.
-    pub(crate) fn has_followed_cluster(&self) -> bool {
-        self.has_followed_cluster.load(Relaxed)
+    pub(crate) fn applied_version(&self) -> Option<Version> {
+        *self.applied_version.lock()
     }
 
     /// Writes the unsaved values, unless another write is running. After a failure, the next cluster state causes
@@ -63,12 +63,18 @@ pub(super) fn load(core: &Control, dir: &DataDir) -> Result<(), DataDirError> {
     Ok(())
 }
 
-/// Saves and applies the values that `topology` has for this node.
+/// Applies and saves the values that `topology` has for this node.
 pub(super) async fn follow(incarnation: &IncarnationContext, topology: &Topology) {
     let (core, values) = (&incarnation.core, topology.wanted_for(incarnation.node));
-    let is_new = !core.engine.config.has_followed(&values);
+    let is_new = !core.engine.config.is_following(&values);
     if is_new {
-        *core.wanted.unsaved.lock() = Some(values.clone());
+        let shared = Arc::clone(core);
+        incarnation
+            .offload
+            .run(move || shared.engine.config.follow_wanted(&values, &shared.wanted.set))
+            .await;
+        *core.wanted.unsaved.lock() = Some(core.engine.config.accepted_values());
+        incarnation.heartbeat_now.notify_one();
     }
     if core.wanted.unsaved.lock().is_some() {
         let (shared, dir) = (Arc::clone(core), incarnation.dir.clone());
@@ -76,13 +82,5 @@ pub(super) async fn follow(incarnation: &IncarnationContext, topology: &Topology
         // The write goes on after the timeout.
         let _ = tokio::time::timeout(if is_new { SAVE_TIMEOUT } else { Duration::ZERO }, saving).await;
     }
-    if is_new {
-        let shared = Arc::clone(core);
-        incarnation
-            .offload
-            .run(move || shared.engine.config.follow_wanted(&values, &shared.wanted.set))
-            .await;
-        incarnation.heartbeat_now.notify_one();
-    }
-    core.wanted.has_followed_cluster.store(true, Relaxed);
+    *core.wanted.applied_version.lock() = Some(topology.version);
 }

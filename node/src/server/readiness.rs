@@ -60,7 +60,7 @@ pub(super) async fn follow(core: &NodeCore, report: impl Fn(ServiceState)) {
 fn state(core: &NodeCore) -> ServiceState {
     if !core.disk.is_open() {
         ServiceState::Loading
-    } else if core.engine.mode == Mode::Cluster && !core.control.wanted.has_followed_cluster() {
+    } else if core.engine.mode == Mode::Cluster && core.control.wanted.applied_version().is_none() {
         ServiceState::Registering
     } else {
         ServiceState::Ready

@@ -3,13 +3,15 @@
 //!
 //! Guests are limited so that they cannot use up the file descriptors or connection capacity that servers
 //! need. Guests that have logged in and guests that have not are kept in separate queues, each of which
-//! evicts its oldest connection when full. Unauthenticated clients therefore cannot evict an administrator.
+//! evicts its oldest connection when full. Unauthenticated clients therefore cannot evict an administrator. Viewers
+//! have a third queue, so that they cannot evict a higher role.
 
 use crate::env::{BoxFuture, RealNet};
 use capstan_io::admission::sleep_while_running;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::time::Duration;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot};
 
@@ -17,9 +19,9 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot};
 /// within this time.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(30);
 /// The maximum number of standard gRPC connections that have logged in. The same limit applies separately to
-/// those that have not.
+/// those of viewers, and to those that have not logged in.
 const QUEUE_CONNECTIONS_MAX: usize = 256;
-/// Each of the two queues of `Guests` may use at most the process's file descriptor limit divided by this
+/// Each of the three queues of `Guests` may use at most the process's file descriptor limit divided by this
 /// number.
 const FD_SHARE_DIVISOR: usize = 8;
 /// The maximum number of concurrent calls on one connection.
@@ -32,6 +34,7 @@ pub struct Guest {
     pub certificate: Option<String>,
     calls: Arc<Semaphore>,
     logged_in: Notify,
+    is_viewer: AtomicBool,
 }
 
 impl Guest {
@@ -47,6 +50,12 @@ impl Guest {
         self.logged_in.notify_one();
     }
 
+    /// Like [`Self::mark_logged_in`], for the credential of a viewer.
+    pub fn mark_logged_in_as_viewer(&self) {
+        self.is_viewer.store(true, SeqCst);
+        self.mark_logged_in();
+    }
+
     /// The former name of [`Self::mark_logged_in`].
     #[deprecated(since = "0.4.0", note = "renamed to `mark_logged_in`")]
     pub fn has_logged_in(&self) {
@@ -59,6 +68,7 @@ impl Guest {
 pub(super) struct Guests {
     anonymous: Arc<Mutex<EvictionQueue>>,
     authenticated: Arc<Mutex<EvictionQueue>>,
+    viewers: Arc<Mutex<EvictionQueue>>,
 }
 
 /// A bounded set of connections in arrival order. When it is full, a new connection evicts the oldest.
@@ -117,14 +127,20 @@ impl Guests {
 
     fn with_capacity(places: usize) -> Self {
         let line = || Arc::new(Mutex::new(EvictionQueue::new(places)));
-        Self { anonymous: line(), authenticated: line() }
+        Self { anonymous: line(), authenticated: line(), viewers: line() }
     }
 
     /// Registers a new connection as not yet logged in. Returns its state, and a future that completes when
     /// it must be closed because it was evicted or did not log in in time.
     pub(super) fn add(&self, certificate: Option<String>) -> (Arc<Guest>, BoxFuture<'static, ()>) {
         let calls = Arc::new(Semaphore::new(CALLS_MAX));
-        let guest = Arc::new(Guest { certificate, calls, logged_in: Notify::new() });
+        let guest = Arc::new(Guest {
+            certificate,
+            calls,
+            logged_in: Notify::new(),
+            is_viewer: AtomicBool::new(false),
+        });
+        let viewers = Arc::clone(&self.viewers);
         let (first, known, watched) =
             (QueueEntry::take(&self.anonymous), Arc::clone(&self.authenticated), Arc::clone(&guest));
         let stay = async move {
@@ -135,7 +151,7 @@ impl Guests {
                 _ = &mut place.evicted => return,
                 () = sleep_while_running(LOGIN_TIMEOUT) => return,
             }
-            place = QueueEntry::take(&known);
+            place = QueueEntry::take(if watched.is_viewer.load(SeqCst) { &viewers } else { &known });
             let _ = (&mut place.evicted).await;
         };
         (guest, Box::pin(stay))
@@ -149,6 +165,20 @@ mod tests {
 
     fn is_closed(stay: &mut BoxFuture<'static, ()>) -> bool {
         stay.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_ready()
+    }
+
+    #[tokio::test]
+    async fn viewers_evict_no_higher_role() {
+        let guests = Guests::with_capacity(1);
+        let logins =
+            [Guest::mark_logged_in, Guest::mark_logged_in_as_viewer, Guest::mark_logged_in_as_viewer];
+        let mut stays = logins.map(|log_in| {
+            let (guest, mut stay) = guests.add(None);
+            log_in(&guest);
+            assert!(!is_closed(&mut stay));
+            stay
+        });
+        assert_eq!(stays.each_mut().map(is_closed), [false, true, false]);
     }
 
     #[tokio::test]

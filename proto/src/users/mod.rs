@@ -19,7 +19,7 @@ use std::sync::Arc;
 
 /// The ACL user that a connection starts as.
 pub const DEFAULT_USER: &str = "default";
-/// The user of a connection that has logged in with a ticket. An ACL user with this name takes its place.
+/// The name with which a ticket logs in. It is no ACL user, even if one has this name.
 pub const TICKET_USER: &str = "capstan-ticket";
 /// The maximum total size of all ACL users, as measured by [`Users::bytes`].
 pub const BYTES_MAX: usize = 1 << 20;
@@ -188,6 +188,11 @@ impl Users {
     #[must_use]
     pub const fn password(&self) -> Option<PasswordDigest> {
         self.password
+    }
+
+    /// Forgets the clients' password.
+    pub const fn remove_password(&mut self) {
+        self.password = None;
     }
 
     /// Looks up a user. The default user is stored only after it has been changed.

@@ -17,7 +17,7 @@ const INTERVAL_MIN: Duration = Duration::from_secs(5);
 const INTERVAL_PER_NODE: Duration = Duration::from_millis(50);
 /// A round is forgotten this long after the next one was due.
 const OVERDUE_MAX: Duration = Duration::from_secs(25);
-/// The maximum number of rounds of one kind. Beyond that, a page gets no answers until one of them is due.
+/// The maximum number of rounds of one kind and role. Beyond that, a page gets no answers until one of them is due.
 const ROUNDS_MAX: usize = 64;
 
 /// The latest round of questions on one subject for one role.
@@ -81,10 +81,12 @@ impl<S: PartialEq, A: Clone + Default> Rounds<S, A> {
         };
         let known = earlier.as_ref().map(|round| A::clone(&round.answers.borrow()));
         let (sender, answers) = watch::channel(known.unwrap_or_default());
-        if rounds.len() >= ROUNDS_MAX {
+        let has_room =
+            |rounds: &[Round<_, _>]| rounds.iter().filter(|round| round.role == role).count() < ROUNDS_MAX;
+        if !has_room(&rounds) {
             rounds.retain(|round| !round.is_due(now));
         }
-        if rounds.len() < ROUNDS_MAX {
+        if has_room(&rounds) {
             let due = now.after(INTERVAL_MIN.max(INTERVAL_PER_NODE.saturating_mul(node_count as u32)));
             let task = tokio::task::spawn_local(ask(sender));
             rounds.push(Round { role, subject, due, answers: answers.clone(), task });
@@ -178,7 +180,8 @@ mod tests {
                 counted.show(Role::Viewer, subject, 6, 0).await;
             }
             assert_eq!(counted.show(Role::Viewer, ROUNDS_MAX, 6, 4).await, 0);
-            assert_eq!(counted.show(Role::Viewer, ROUNDS_MAX, 6, 5).await as usize, ROUNDS_MAX + 1);
+            assert_eq!(counted.show(Role::Operator, 0, 6, 4).await as usize, ROUNDS_MAX + 1);
+            assert_eq!(counted.show(Role::Viewer, ROUNDS_MAX, 6, 5).await as usize, ROUNDS_MAX + 2);
         };
         LocalSet::new().run_until(test).await;
     }

@@ -25,6 +25,8 @@ pub(super) const PATH: &str = "/updates";
 pub(super) const POLL_PATH: &str = "/sections";
 /// The maximum number of open streams.
 pub(super) const STREAMS_MAX: usize = 64;
+/// A viewer gets a stream only while fewer than this are open.
+const VIEWER_STREAMS_MAX: usize = 48;
 /// A stream ends after this time, and the browser opens another.
 pub(super) const STREAM_LIFETIME: Duration = Duration::from_secs(300);
 /// The longest time between two events. The page's script takes a longer silence for a lost connection.
@@ -79,13 +81,16 @@ pub(super) async fn open(
     headers: HeaderMap,
     Query(query): Query<UpdatesQuery>,
 ) -> Response {
-    if let Err(refusal) = admit(&console, &headers).await {
-        return refusal.text();
-    }
+    let streams_max = match admit(&console, &headers).await {
+        Ok((user, _)) if user.may_act() => STREAMS_MAX,
+        Ok(_) => VIEWER_STREAMS_MAX,
+        Err(refusal) => return refusal.text(),
+    };
     let Some(page_url) = query.live_page() else { return NO_SUCH_PAGE.into_response() };
-    let Ok(_permit) = Arc::clone(&console.streams).try_acquire_owned() else {
+    let has_room = STREAMS_MAX - console.streams.available_permits() < streams_max;
+    let Some(_permit) = Arc::clone(&console.streams).try_acquire_owned().ok().filter(|_| has_room) else {
         let text =
-            format!("{STREAMS_MAX} pages are open. Close one, or use another meta server's console.\n");
+            format!("{streams_max} pages are open. Close one, or use another meta server's console.\n");
         return (StatusCode::TOO_MANY_REQUESTS, text).into_response();
     };
     let (pictures, ends) = (console.pictures.subscribe(), console.env.clock.boot().after(STREAM_LIFETIME));

@@ -173,7 +173,10 @@ mod tests {
         let key =
             |name: &'static str, commands| v1::HotKey { name: name.into(), commands, ..Default::default() };
         let answer = |node, keys| {
-            (NodeName::of(&well(), node), v1::HotKeysAnswer { elapsed_us: 2_000_000, commands: 1000, keys })
+            (
+                NodeName::of(&well(), node),
+                v1::HotKeysAnswer { elapsed_us: 2_000_000, commands: 1000, keys, other: None },
+            )
         };
         let given =
             vec![answer(PRIMARY, vec![key("a", 600), key("b", 300)]), answer(REPLICA, vec![key("b", 500)])];

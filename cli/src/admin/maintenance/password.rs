@@ -9,7 +9,7 @@ use capstan_proto::users::{PasswordDigest, UserChange};
 use std::io::{IsTerminal, Read};
 use std::path::{Path, PathBuf};
 
-/// A client that has not logged in may send no longer argument.
+/// The limit on the arguments of a client that has not logged in.
 const PASSWORD_BYTES_MAX: u64 = 16 << 10;
 pub(super) const DESCRIPTION: &str =
     "the clients' password is changed on all nodes, and requirepass no longer applies";
@@ -56,7 +56,7 @@ fn parse(bytes: &[u8]) -> Result<&[u8], &'static str> {
     if password.is_empty() || password.len() as u64 > PASSWORD_BYTES_MAX {
         Err("the password must have between 1 byte and 16 KiB")
     } else if password.iter().any(|byte| b"\0\r\n".contains(byte)) {
-        Err("the password must be one line of UTF-8 text")
+        Err("the password must be one line, without zero bytes")
     } else {
         Ok(password)
     }

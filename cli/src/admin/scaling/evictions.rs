@@ -2,7 +2,8 @@
 
 use crate::admin::client::{Client, Inspector};
 use crate::admin::view::View;
-use crate::output::counted;
+use crate::logging;
+use crate::output::{self, counted};
 use capstan_proto::ids::{NodeId, ShardId};
 use capstan_proto::rpc::v1;
 use std::collections::BTreeMap;
@@ -19,17 +20,14 @@ pub(super) struct EvictionCount {
 }
 
 impl EvictionCount {
-    /// Reads the counters of the primaries of `targets` that have a `maxmemory`.
+    /// Reads the counters of the primaries of `targets`.
     pub(super) async fn begin(
         client: &mut Client,
         view: &View,
         targets: impl Iterator<Item = ShardId>,
     ) -> Self {
-        let has_limit =
-            |node: &NodeId| view.reports.get(node).is_some_and(|report| report.health.has_maxmemory);
         let primaries = targets.filter_map(|shard| Some(view.topology.shards.get(&shard)?.primary));
-        let mut count =
-            Self { inspector: None, before: primaries.filter(has_limit).map(|node| (node, 0)).collect() };
+        let mut count = Self { inspector: None, before: primaries.map(|node| (node, 0)).collect() };
         if !count.before.is_empty() {
             count.inspector = client.inspector().await.ok();
             count.before = count.ask().await.into_iter().map(|(node, it)| (node, it.evicted_keys)).collect();
@@ -37,8 +35,9 @@ impl EvictionCount {
         count
     }
 
-    /// Returns how many keys those primaries have evicted since [`Self::begin`], for any reason.
-    pub(super) async fn finish(self) -> u64 {
+    /// Returns how many keys those primaries have evicted since [`Self::begin`], for any reason. Unless the output is
+    /// `json`, also prints that.
+    pub(super) async fn report(&self, json: bool) -> u64 {
         let mut answers = self.ask().await;
         for _ in 0..POLLS_MAX {
             if !answers.iter().any(|(_, answer)| answer.is_evicting) {
@@ -47,7 +46,19 @@ impl EvictionCount {
             tokio::time::sleep(POLL_INTERVAL).await;
             answers = self.ask().await;
         }
-        answers.iter().filter_map(|(node, it)| it.evicted_keys.checked_sub(*self.before.get(node)?)).sum()
+        let counts = Vec::from_iter(
+            answers.iter().filter_map(|(node, it)| it.evicted_keys.checked_sub(*self.before.get(node)?)),
+        );
+        let keys = counts.iter().sum();
+        if keys > 0 && !json {
+            output::line(format!("evicted meanwhile, to stay within maxmemory: {}", counted(keys, "key")));
+        }
+        if counts.len() < self.before.len() {
+            logging::error(
+                "a primary has restarted or does not answer, so the keys that it has evicted are not counted",
+            );
+        }
+        keys
     }
 
     async fn ask(&self) -> Vec<(NodeId, v1::SettingsAnswer)> {
@@ -56,9 +67,4 @@ impl EvictionCount {
         let answers = inspector.ask_each(self.before.keys().copied().collect(), question).await;
         answers.into_iter().filter_map(|(node, answer)| Some((node, answer.ok()?))).collect()
     }
-}
-
-/// Returns the line that reports `keys` evicted keys, unless that is 0.
-pub(super) fn line(keys: u64) -> Option<String> {
-    (keys > 0).then(|| format!("evicted meanwhile, to stay within maxmemory: {}", counted(keys, "key")))
 }

@@ -5,7 +5,7 @@
 //! Stopping the subcommand ends only the retries, while `capstan migrations --cancel` also cancels the
 //! migration in progress.
 
-use super::evictions::{self, EvictionCount};
+use super::evictions::EvictionCount;
 use crate::admin::change::{author, request_id, with_readable_names};
 use crate::admin::client::{Client, connect};
 use crate::admin::migration::{MigrationProgress, name, why_undone};
@@ -86,7 +86,10 @@ pub(super) async fn run(args: MoveSlotsArgs) -> Result<Ended, Ended> {
     let clock = Env::real().clock;
     let (began, mut pause, mut tries) = (clock.boot(), BACKOFF_INITIAL, 0);
     let mut request = request_id(args.request.request_id);
-    let evictions = EvictionCount::begin(&mut client, &view, [plan.to].into_iter()).await;
+    let has_limit = |node| view.reports.get(node).is_some_and(|report| report.health.has_maxmemory);
+    let limited =
+        view.topology.shards.get(&plan.to).filter(|shard| has_limit(&shard.primary) && !args.no_wait);
+    let evictions = EvictionCount::begin(&mut client, &view, limited.map(|shard| shard.id).into_iter()).await;
     loop {
         tries += 1;
         let id = begin(&mut client, &plan, request).await?;
@@ -108,7 +111,7 @@ pub(super) async fn run(args: MoveSlotsArgs) -> Result<Ended, Ended> {
             let hold_us =
                 pause_duration_us(&mut client, &after, id, clock.boot().after(PAUSE_REPORT_TIMEOUT)).await?;
             let took_ms = clock.boot().since(began).as_millis() as u64;
-            let (from, to, evicted_keys) = (args.from, args.to, evictions.finish().await);
+            let (from, to, evicted_keys) = (args.from, args.to, evictions.report(json).await);
             print_result(
                 &MoveReport {
                     migration: migration_name,
@@ -124,6 +127,7 @@ pub(super) async fn run(args: MoveSlotsArgs) -> Result<Ended, Ended> {
             );
             return Ok(Ended::Success);
         }
+        evictions.report(json).await;
         let why = why_undone(&mut client, id, view.topology.version.index).await?;
         if !json {
             let pause = output::duration(pause.as_millis() as u64);
@@ -139,7 +143,6 @@ fn print_result(done: &MoveReport, json: bool) {
     if json {
         return output::json(done);
     }
-    evictions::line(done.evicted_keys).into_iter().for_each(output::line);
     output::line(format!("moved in {}{}", output::duration(done.took_ms), output::paused(done.hold_us)));
 }
 

@@ -211,7 +211,7 @@ fn require_room<'a>(round: &mut Round<'a>, moves: &[Move<'a>]) -> bool {
     round.obstacle(
         format!("shard {number} needs {needed_mib} MiB for its new slots, and has {room_mib} MiB without eviction"),
         match round.ending.is_empty() {
-            true => "raise maxmemory on its nodes; for a cache that may evict, run `capstan rebalance`, and then \
+            true => "raise maxmemory on its nodes; for a cache that may evict, run `capstan rebalance --allow-eviction`, and then \
                      `capstan autopilot resume`",
             false => "raise maxmemory on its nodes, delete keys, or keep more shards with `capstan autopilot set --shards N`",
         },

@@ -208,7 +208,11 @@ impl Gate {
         if need != Requirement::Nothing {
             let shown = PresentedCredential::of(request.headers(), &guest);
             let admin = self.guard.check(need, what, &shown, from).await?;
-            guest.mark_logged_in();
+            if admin.credential.role == Role::Viewer {
+                guest.mark_logged_in_as_viewer();
+            } else {
+                guest.mark_logged_in();
+            }
             match admin.credential.role {
                 Role::Viewer => {}
                 Role::Operator => routes = self.for_operators,

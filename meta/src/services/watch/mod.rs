@@ -11,6 +11,7 @@ mod pace;
 use super::access::Caller;
 use crate::host::Host;
 use crate::raft::{Change, MetaRaft, Start};
+use capstan_proto::access::Role;
 use capstan_proto::ids::{NodeId, Version};
 use capstan_proto::level::Level;
 use capstan_proto::rpc::v1;
@@ -26,7 +27,8 @@ use tonic::{Request, Response, Status};
 
 /// The maximum number of concurrent watchers with the cluster secret: one per data node, plus tools.
 const WATCHERS_MAX: usize = 8192;
-/// Watchers without the cluster secret have a separate limit, so that they cannot lock out data nodes.
+/// Watchers without the cluster secret have a separate limit, so that they cannot lock out data nodes. Viewers
+/// have the same limit again for themselves.
 const GUEST_WATCHERS_MAX: usize = 512;
 /// The maximum number of events queued for one watcher.
 const QUEUED_EVENTS_MAX: usize = 16;
@@ -44,13 +46,14 @@ pub(crate) struct WatchService {
     host: Arc<Host>,
     permits: Arc<Semaphore>,
     guest_permits: Arc<Semaphore>,
+    viewer_permits: Arc<Semaphore>,
 }
 
 impl WatchService {
     pub(crate) fn new(host: Arc<Host>) -> Self {
-        let [places, guest_places] =
-            [WATCHERS_MAX, GUEST_WATCHERS_MAX].map(|it| Arc::new(Semaphore::new(it)));
-        Self { host, permits: places, guest_permits: guest_places }
+        let [permits, guest_permits, viewer_permits] =
+            [WATCHERS_MAX, GUEST_WATCHERS_MAX, GUEST_WATCHERS_MAX].map(|it| Arc::new(Semaphore::new(it)));
+        Self { host, permits, guest_permits, viewer_permits }
     }
 }
 
@@ -68,6 +71,7 @@ impl v1::watch_server::Watch for WatchService {
         let (node, permits) = (NodeId::from_slice(&request.node).ok(), Arc::clone(&self.permits));
         let (own_places, most) = match caller {
             Caller::Secret => (&self.permits, WATCHERS_MAX),
+            Caller::Admin(_) if caller.role() == Role::Viewer => (&self.viewer_permits, GUEST_WATCHERS_MAX),
             Caller::Admin(_) => (&self.guest_permits, GUEST_WATCHERS_MAX),
         };
         let watcher = Watcher { caller, raft, node, permits, from, reads: Level::announced(request.level) };

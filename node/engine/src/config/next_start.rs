@@ -23,6 +23,7 @@ impl Config {
     pub fn changes_at_start(&self, next: &Self, descriptors: usize) -> Vec<v1::SettingAtRestart> {
         let change = |row: &Row| {
             let place = next.flag_or_variable(row.key);
+            let is_flag_or_variable = place.is_some();
             let wanted = self.wanted_value(row.key).filter(|_| row.check_changeable_on_all_nodes().is_ok());
             let (value, source) = match (place, wanted) {
                 (None, Some(wanted)) => (wanted, "the cluster state".to_owned()),
@@ -41,6 +42,7 @@ impl Config {
                 running: self.shown_to_admins(row.key),
                 next: if row.kind.is_secret() { next.shown_to_admins(row.key) } else { value },
                 source,
+                is_flag_or_variable,
             })
         };
         // A cluster reads its nodes' `user` lines only once.

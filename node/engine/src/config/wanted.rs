@@ -32,7 +32,7 @@ impl Wanted {
 impl Config {
     /// Returns whether `values` are the wanted values that were last followed.
     #[must_use]
-    pub fn has_followed(&self, values: &Values) -> bool {
+    pub fn is_following(&self, values: &Values) -> bool {
         self.book.lock().wanted.values == *values
     }
 
@@ -49,8 +49,12 @@ impl Config {
         };
         let removed = earlier.keys().filter(|name| !values.contains_key(*name)).map(|name| (name, None));
         let changed = values.iter().filter(|(name, value)| earlier.get(*name) != Some(value));
+        let mut changes = Vec::from_iter(removed.chain(changed.map(|(name, value)| (name, Some(value)))));
+        // Between the two changes, the old policy must not meet a lower limit, nor the new policy the old, lower one.
+        let (limit_name, lowers_limit) = (Key::Maxmemory.row().name, self.lowers_limit(values));
+        changes.sort_by_key(|(name, _)| (*name == limit_name) == lowers_limit);
         let mut outcomes = Vec::new();
-        for (name, value) in removed.chain(changed.map(|(name, value)| (name, Some(value)))) {
+        for (name, value) in changes {
             let outcome = self.take_wanted(name, value, &set);
             if let Err(why) = &outcome {
                 tracing::warn!(
@@ -70,6 +74,22 @@ impl Config {
         wanted.values.clone_from(values);
     }
 
+    fn lowers_limit(&self, values: &Values) -> bool {
+        let row = Key::Maxmemory.row();
+        let text = values.get(row.name).cloned().unwrap_or_else(|| self.own_value(row.key));
+        let new_bytes = self.read(row, &text).map_or(0, |value| self.maxmemory_bytes(&value));
+        new_bytes != 0 && (self.size(row.key) == 0 || new_bytes < self.size(row.key))
+    }
+
+    /// Returns the wanted values that the node has not refused. Only those may be applied before the data is loaded,
+    /// because a refusal can depend on the data.
+    #[must_use]
+    pub fn accepted_values(&self) -> Values {
+        let wanted = &self.book.lock().wanted;
+        let accepted = wanted.values.iter().filter(|(name, _)| !wanted.refusals.contains_key(*name));
+        accepted.map(|(name, value)| (name.clone(), value.clone())).collect()
+    }
+
     fn take_wanted(
         &self,
         name: &str,
@@ -82,7 +102,8 @@ impl Config {
         let canonical = self.canonical(row, &value);
         if canonical != self.shown(row.key) {
             if let Some(place) = self.overriding_place(row.key, &canonical) {
-                return Err(format!("{place} overrides it"));
+                tracing::warn!(setting = name, value, "{place} overrides the wanted value");
+                return Ok(());
             }
             set(row, &value)?;
         }
@@ -92,7 +113,9 @@ impl Config {
 
     /// Records that the present value of `key` comes from the cluster state, so that CONFIG REWRITE does not save it.
     pub fn leave_to_cluster(&self, key: Key) {
-        self.book.lock().unsaved.remove(&key);
+        let mut book = self.book.lock();
+        book.unsaved.remove(&key);
+        book.wanted.refusals.remove(key.row().name);
     }
 
     /// Returns the value that `key` has if no value is wanted.
@@ -112,17 +135,22 @@ impl Config {
     /// Returns the first settings that do not have their wanted values, for a heartbeat.
     #[must_use]
     pub fn unmet_settings(&self) -> Vec<v1::UnmetSetting> {
-        let wanted = &self.book.lock().wanted;
-        let unmet = wanted.values.iter().filter_map(|(name, wanted_value)| {
+        let book = self.book.lock();
+        let unmet = book.wanted.values.iter().filter_map(|(name, wanted_value)| {
             let row = rows::find(name);
             let value = row.map(|row| self.shown_to_admins(row.key)).unwrap_or_default();
-            let is_met = row.is_some_and(|row| self.canonical(row, wanted_value) == value);
-            let why = wanted.refusals.get(name).map_or("it was changed on that node", String::as_str);
-            (!is_met).then(|| v1::UnmetSetting {
-                name: name.clone(),
-                value: shortened(&value),
-                why: shortened(why),
-            })
+            if row.is_some_and(|row| self.canonical(row, wanted_value) == value) {
+                return None;
+            }
+            let configured = row.and_then(|row| book.configured.get(&row.key));
+            let overriding = configured.filter(|it| it.source != Source::File && it.value == value);
+            let why = match (overriding, book.wanted.refusals.get(name)) {
+                (Some(configured), _) => format!("{} overrides it", configured.place),
+                (None, Some(refusal)) => shortened(refusal),
+                (None, None) => "it was changed on that node".to_owned(),
+            };
+            let is_overridden = overriding.is_some();
+            Some(v1::UnmetSetting { name: name.clone(), value: shortened(&value), why, is_overridden })
         });
         unmet.take(REPORTED_MAX).collect()
     }
@@ -193,6 +221,23 @@ pub(super) mod tests {
     }
 
     #[test]
+    fn policy_changes_before_a_lower_limit_and_after_a_higher_one() {
+        let config = Config::default();
+        let first_set = |limit: &str, policy: &str| {
+            let values = [("maxmemory", limit), ("maxmemory-policy", policy)]
+                .map(|(name, it)| (name.into(), it.into()));
+            let first = std::cell::OnceCell::new();
+            config.follow_wanted(&values.into(), |row, value| {
+                first.get_or_init(|| row.name);
+                set(&config, row.name, value)
+            });
+            first.into_inner()
+        };
+        assert_eq!(first_set("2048", "allkeys-lru"), Some("maxmemory-policy"));
+        assert_eq!(first_set("4096", "noeviction"), Some("maxmemory"));
+    }
+
+    #[test]
     fn config_set_lasts_until_its_wanted_value_changes() {
         let config = Config::default();
         follow(&config, &[("timeout", "3")]);
@@ -207,6 +252,7 @@ pub(super) mod tests {
     fn invalid_unknown_and_secret_values_are_reported_and_change_nothing() {
         let config = Config::default();
         follow(&config, &[("later", "1"), ("requirepass", "x"), ("timeout", "soon")]);
+        assert!(config.accepted_values().is_empty());
         let unmet = unmet(&config);
         assert!(unmet[0].ends_with("no such setting") && unmet[1].contains("is a secret"), "{unmet:?}");
         assert!(unmet[2].starts_with("timeout=0: ") && config.text(Key::Requirepass).is_empty(), "{unmet:?}");

@@ -223,7 +223,11 @@ impl DataDir {
 
     /// Replaces the cached cluster state. Blocking.
     pub fn save_cluster_state(&self, topology: &Topology) -> Result<(), DataDirError> {
-        if let Some(dir) = self.dir.as_ref().filter(|_| topology.users.iter().next().is_some()) {
+        if let Some(dir) = self
+            .dir
+            .as_ref()
+            .filter(|_| topology.users.iter().next().is_some() || topology.users.password().is_some())
+        {
             // Restrict the file's permissions, because it is about to hold ACL users' password hashes. Older
             // software may have created it with wider ones.
             let path = dir.join(CLUSTER_STATE);

@@ -22,7 +22,8 @@ use capstan_node_engine::view::{View, ViewSource};
 use capstan_node_resp::args::OwnedArgs;
 use capstan_node_resp::{Error, Reply, Resp};
 use capstan_node_store::moving;
-use capstan_proto::rpc::v1::asked::Ask;
+use capstan_proto::rpc::v1::{self, asked::Ask};
+use capstan_proto::slot::SlotRange;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -169,11 +170,16 @@ async fn propose_all(admin: &Proposer, name: &str, verbs: Vec<MetaRequest>) -> R
 
 /// Proposes `request`, unless it would close a slot that has to stay open.
 async fn propose(admin: &Proposer, request: MetaRequest) -> Result<Done, AdminError> {
-    let Some(slot) = half_moved::slot_to_keep_open(&*admin.core()?, &request).await else {
-        return admin.change(request).await;
-    };
-    tracing::warn!(%slot, "the slot stays open, because some of its keys have moved to this shard: `capstan repair` closes it");
-    Ok(Done::Applied)
+    let core = admin.core()?;
+    if let Some(slot) = half_moved::slot_to_keep_open(&core, &request).await {
+        tracing::warn!(%slot, "the slot stays open, because this shard may have some of its keys: `capstan repair` closes it");
+        return Ok(Done::Applied);
+    }
+    let done = admin.change(request.clone()).await?;
+    // A key may have arrived before the commit. The slot must be open again before the client closes it at its owner.
+    let Some(slot) = half_moved::slot_to_keep_open(&core, &request).await else { return Ok(done) };
+    let ask = Ask::Keep(v1::SlotRuns { runs: vec![(&SlotRange { first: slot, last: slot }).into()] });
+    admin.change(MetaRequest::Ask { node: core.engine.view_snapshot().me(), ask }).await
 }
 
 /// Pauses a slot, by starting a `Gathering`, if the subcommand suggests that `redis-cli --cluster fix` is

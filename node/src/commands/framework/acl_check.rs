@@ -315,7 +315,7 @@ fn permit_blocked(
         return Err(untrusted(trust));
     }
     let user = match old {
-        Some(old) => table.get(old.name.as_bytes()).filter(|user| old.is_same(user)),
+        Some(old) => table.successor_of(old),
         None => Some(&table.default),
     };
     let (user, command) = user.zip(command).ok_or_else(|| noperm("The user was deleted"))?;

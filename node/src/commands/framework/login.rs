@@ -81,8 +81,8 @@ pub(crate) fn refresh(core: &NodeCore, session: &mut Session, now: BootInstant) 
 fn renew(core: &NodeCore, session: &mut Session, now: BootInstant) {
     let (trust, generation, table) = (core.acl.trust(now), core.acl.generation(), core.acl.table());
     let login = &mut session.login;
-    let is_same = |user: &&Arc<User>| login.user.as_ref().is_none_or(|old| old.is_same(user));
-    let user = table.get(login.name().as_bytes()).filter(is_same).cloned().unwrap_or_else(|| {
+    let present = login.user.as_ref().map_or(Some(&table.default), |old| table.successor_of(old));
+    let user = present.cloned().unwrap_or_else(|| {
         session.closing = true;
         Arc::new(User::new(login.name(), &core.acl.reader()))
     });

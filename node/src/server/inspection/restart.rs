@@ -11,7 +11,8 @@ use std::sync::Arc;
 pub(super) async fn predict(core: &Arc<NodeCore>) -> Result<v1::RestartAnswer, String> {
     let shared = Arc::clone(core);
     let predicting = Offload::of(&core.engine.env).run(move || compare(&shared));
-    predicting.await.flatten().ok_or_else(|| "it cannot load its settings again".to_owned())
+    // A node that another program embeds has no files to load.
+    Ok(predicting.await.ok_or("it is shutting down")?.unwrap_or_default())
 }
 
 /// Blocking.

@@ -9,13 +9,14 @@ use crate::commands::server::config;
 use crate::core::NodeCore;
 use capstan_node_engine::config::{Change, Key, ROWS, Row, Scope, SetError, rows};
 use capstan_node_engine::engine::offload::Offload;
+use capstan_proto::ids::Version;
 use capstan_proto::inspection::ANSWER_TIMEOUT;
 use capstan_proto::rpc::v1;
 use capstan_proto::wanted::VALUE_BYTES_MAX;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long a change waits until the node has taken it from the cluster state, which also saves it.
+/// How long a change waits for the cluster state that holds it.
 const WANTED_TIMEOUT: Duration = Duration::from_secs(2);
 const WANTED_POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// How long the answer waits for the configuration file, so that a stalled disk does not hide the change.
@@ -29,7 +30,7 @@ const NO_FILE: &str = "the node has no configuration file";
 
 pub(super) fn report(core: &NodeCore, asked: &v1::SettingsQuestion) -> v1::SettingsAnswer {
     let config = core.config();
-    let is_wanted = |row: &&Row| {
+    let is_asked_for = |row: &&Row| {
         row.scope == Scope::Node
             && (asked.names.is_empty() || asked.names.iter().any(|name| name == row.name))
     };
@@ -37,7 +38,7 @@ pub(super) fn report(core: &NodeCore, asked: &v1::SettingsQuestion) -> v1::Setti
         name: row.name.to_owned(),
         value: config.shown_to_admins(row.key),
     };
-    let settings = ROWS.iter().filter(is_wanted).map(value).collect();
+    let settings = ROWS.iter().filter(is_asked_for).map(value).collect();
     let memory = &core.engine.memory;
     v1::SettingsAnswer {
         settings,
@@ -58,15 +59,8 @@ pub(super) async fn change(
     if asked.value.len() > VALUE_BYTES_MAX {
         return Err(format!("the value is longer than {VALUE_BYTES_MAX} bytes"));
     }
-    if asked.is_wanted && asked.apply && core.control.wanted.has_followed_cluster() {
-        let expected = Some(&asked.value).filter(|_| !asked.to_own_value);
-        let has_arrived = async {
-            while core.config().wanted_value(row.key).as_ref() != expected {
-                tokio::time::sleep(WANTED_POLL_INTERVAL).await;
-            }
-        };
-        // A node whose watch lags gets the value all the same.
-        let _ = tokio::time::timeout(WANTED_TIMEOUT, has_arrived).await;
+    if let Some(version) = asked.committed_at.and_then(|version| Version::try_from(version).ok()) {
+        await_wanted_value(core, row, asked, version).await?;
     }
     // A change may read the files of the cgroup, or certificates.
     let offload = Offload::of(&core.engine.env);
@@ -75,7 +69,7 @@ pub(super) async fn change(
         offload.run(move || change_in_memory(&core, row, &asked, &author))
     };
     let mut answer = changing.await.ok_or("it is shutting down")??;
-    if asked.is_wanted {
+    if asked.committed_at.is_some() {
         return Ok(answer);
     }
     answer.wanted = core.config().wanted_value(row.key).filter(|wanted| *wanted != answer.after);
@@ -92,6 +86,28 @@ pub(super) async fn change(
         };
     }
     Ok(answer)
+}
+
+/// Waits until the node has applied and saved the wanted values of `version`. Fails if they, or later ones, do not have
+/// the value of `asked`. A node that is still loading, or whose watch lags, takes that value on trust.
+async fn await_wanted_value(
+    core: &NodeCore,
+    row: &Row,
+    asked: &v1::SettingChangeQuestion,
+    version: Version,
+) -> Result<(), String> {
+    let applying = async {
+        while core.control.wanted.applied_version()? < version {
+            tokio::time::sleep(WANTED_POLL_INTERVAL).await;
+        }
+        Some(core.config().wanted_value(row.key))
+    };
+    match tokio::time::timeout(WANTED_TIMEOUT, applying).await {
+        Ok(Some(wanted)) if wanted.as_ref() != Some(&asked.value).filter(|_| !asked.to_own_value) => {
+            Err("a later change has replaced this one: see `capstan settings wanted`".to_owned())
+        }
+        Ok(_) | Err(_) => Ok(()),
+    }
 }
 
 /// Gives `row` a value from the cluster state. Blocking.
@@ -126,7 +142,7 @@ fn change_in_memory(
             config::apply(core, changes).map_err(reason)?;
             tracing::info!(setting = row.name, before, after, author, "an administrator changed a setting");
         }
-        if asked.is_wanted {
+        if asked.committed_at.is_some() {
             core.config().leave_to_cluster(row.key);
         }
     }

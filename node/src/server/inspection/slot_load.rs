@@ -45,7 +45,7 @@ pub(super) async fn measure(
     let shard = view.shard().map(|shard| shard.id);
     let is_listed = |slot: Slot, load: &v1::SlotLoad| {
         let is_own = shard.is_some() && view.topology().owner(slot) == shard;
-        is_own && load.commands > 0 || (is_own || asked.has_foreign_slots) && load.keys > 0
+        is_own && load.commands > 0 || (is_own || asked.lists_foreign_slots) && load.keys > 0
     };
     v1::SlotLoadAnswer {
         duration_ms: elapsed.as_millis() as u64,

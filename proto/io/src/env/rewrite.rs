@@ -18,6 +18,9 @@ const LOCK_RETRY_DELAY: Duration = Duration::from_millis(5);
 pub(super) fn edit(path: &Path, edit: &dyn Fn(&[u8]) -> io::Result<Vec<u8>>) -> io::Result<()> {
     // A new file, or a link to one.
     if !path.try_exists()? {
+        if edit(&[])?.is_empty() {
+            return Ok(());
+        }
         OpenOptions::new().write(true).create(true).truncate(false).mode(0o600).open(path)?;
         File::open(directory_of(&fs::canonicalize(path)?))?.sync_all()?;
     }
@@ -40,8 +43,8 @@ fn lock(path: &Path) -> io::Result<File> {
             Err(TryLockError::WouldBlock) => std::thread::park_timeout(LOCK_RETRY_DELAY),
             // The previous holder may have replaced the file.
             Ok(()) if file.metadata()?.ino() != fs::metadata(path)?.ino() => {}
-            Ok(()) => return Ok(file),
-            Err(TryLockError::Error(error)) => return Err(error),
+            // Any other error means that the file system has no locks.
+            Ok(()) | Err(TryLockError::Error(_)) => return Ok(file),
         }
     }
     Err(io::Error::new(ErrorKind::TimedOut, "another process has locked it: try again"))

@@ -251,7 +251,13 @@ impl Restart {
         if let (RestartStep::Node(node), None) = (&turn, &self.current) {
             // The node's files may have changed since the rolling restart began.
             let inspector = self.client.inspector_of(members);
-            require_no_hazard(&Forecast::ask(&inspector, view, vec![*node]).await, view)?;
+            let forecast = Forecast::ask(&inspector, view, vec![*node]).await;
+            require_no_hazard(&forecast, view)?;
+            if forecast.is_incomplete {
+                self.progress
+                    .print(&format!("waiting for {} to check its configuration", view.address(*node)));
+                return Ok(());
+            }
         }
         let current = self.current.get_or_insert_with(|| CurrentStep::new(turn, view, members, now));
         if current.requested_at.is_some_and(|told| now.since(told) < RESEND_INTERVAL) {

@@ -94,16 +94,22 @@ pub(super) async fn run(
         name: row.name.to_owned(),
         value: value.unwrap_or_default().to_owned(),
         to_own_value: value.is_none(),
-        is_wanted: obstacle.is_none(),
         ..Default::default()
     };
     let (inspector, total) = (client.inspector().await?, nodes.len());
 
-    let mut round = Round { is_wanted: question.is_wanted, ..Round::default() };
+    let mut round = Round { is_wanted: obstacle.is_none(), ..Round::default() };
     round.ask(&inspector, nodes, question.clone()).await;
     round.require_valid(&view, row, &question.value)?;
+    if round.is_wanted {
+        // The answers describe a change that is saved in the nodes' files.
+        round
+            .answers
+            .values_mut()
+            .for_each(|answer| (answer.wanted, answer.unsaved_why) = Default::default());
+    }
     let mut warnings = round.warnings();
-    warnings.extend(round.unvalidated_limits(&view, row));
+    warnings.extend(round.unvalidated_risks(&view, row, &question.value));
     let has_warnings = print_warnings(&view, warnings, total);
     let rows = match request.value {
         Some(value) if round.is_wanted => {
@@ -117,7 +123,8 @@ pub(super) async fn run(
             prompt::confirm(steps, &format!("Change {} all the same?", row.name)).await?;
         }
         if round.is_wanted {
-            change::ask(&mut client, request.id, Verb::Want(write_change(&rows))).await?;
+            question.committed_at =
+                change::ask(&mut client, request.id, Verb::Want(write_change(&rows))).await?.version;
         }
         round.apply(&inspector, question).await;
     }
@@ -132,14 +139,14 @@ pub(super) async fn run(
             .into_iter()
             .for_each(|why| output::line(format!("a node that joins later does not get it, because {why}")));
     }
-    if round.is_wanted && !report.missed.is_empty() && !options.json {
+    if round.is_covered() && !report.missed.is_empty() && !options.json {
         let count = counted(report.missed.len() as u64, "node");
         output::line(format!(
             "{count} will get the change from the meta group later:{}",
             missed_lines(&report.missed)
         ));
     }
-    if round.is_wanted || report.missed.is_empty() {
+    if round.is_covered() {
         return Ok(Ended::Success);
     }
     Err(missed_failure(&round, &report, steps))
@@ -158,13 +165,15 @@ pub(in crate::admin) async fn validate_wanted(
         name: row.name.to_owned(),
         value: value.unwrap_or_default().to_owned(),
         to_own_value: value.is_none(),
-        is_wanted: true,
         ..Default::default()
     };
     let mut round = Round { is_wanted: true, ..Round::default() };
     round.ask(inspector, nodes, question).await;
     round.require_valid(view, row, value.unwrap_or_default())?;
-    let warnings = Group::all(view, [round.warnings(), round.unvalidated_limits(view, row)].concat());
+    let warnings = Group::all(
+        view,
+        [round.warnings(), round.unvalidated_risks(view, row, value.unwrap_or_default())].concat(),
+    );
     Ok(message_lines(&warnings, usize::MAX, &format!("warning about {} for", row.name)))
 }
 
@@ -185,7 +194,7 @@ fn print_warnings(view: &View, warnings: Vec<(NodeId, String)>, total: usize) ->
 }
 
 fn missed_failure(round: &Round, report: &ChangeReport, steps: ConfirmOptions) -> Ended {
-    let has_changed = !steps.dry_run && (round.is_in_doubt || !round.answers.is_empty());
+    let has_changed = !steps.dry_run && (round.is_wanted || round.is_in_doubt || !round.answers.is_empty());
     let message = format!(
         "{} {} the change; run the same command again when this is resolved:{}",
         counted(report.missed.len() as u64, "node"),
@@ -205,6 +214,12 @@ impl Round {
         for (node, answer) in inspector.ask_each(nodes, question).await {
             self.note(node, answer, is_applying);
         }
+    }
+
+    /// Returns whether each node has the change, or gets it from the cluster state.
+    fn is_covered(&self) -> bool {
+        let is_absent = |why: &NoAnswer| matches!(why, NoAnswer::NotConnected | NoAnswer::Lost(_));
+        self.failures.iter().all(|(_, why)| self.is_wanted && is_absent(why))
     }
 
     /// Applies the change on the nodes that have validated it.
@@ -228,20 +243,33 @@ impl Round {
     /// Returns `value` in the form in which the nodes show it.
     fn canonical_value(&self, row: &Row, value: &str) -> Result<String, Ended> {
         match self.answers.values().next() {
-            Some(answer) => Ok(answer.after.clone()),
+            Some(answer) if self.answers.values().all(|other| other.after == answer.after) => {
+                Ok(answer.after.clone())
+            }
+            Some(_) => Err(Ended::refused(format!(
+                "nothing was done: the nodes differ in the parts of {} that the value leaves out: give all its parts",
+                row.name
+            ))),
             None => wanted::canonical(row, value).map_err(Ended::refused),
         }
     }
 
-    /// Returns a warning for each primary that would get a memory limit unseen, because no node of its shard has answered.
-    fn unvalidated_limits(&self, view: &View, row: &Row) -> Vec<(NodeId, String)> {
-        let is_limit = self.is_wanted && [Key::Maxmemory, Key::MaxmemoryPolicy].contains(&row.key);
-        let shards = self.failures.iter().filter_map(|(node, _)| view.topology.led_by(*node));
-        let unseen =
-            shards.filter(|shard| is_limit && !shard.replicas.iter().any(|it| self.answers.contains_key(it)));
-        let warning =
-            "its shard does not answer, and may start to evict keys or refuse writes when it returns";
-        unseen.map(|shard| (shard.primary, warning.to_owned())).collect()
+    /// Returns a warning for each node that would take a risky `value` when it returns, although it has not answered.
+    fn unvalidated_risks(&self, view: &View, row: &Row, value: &str) -> Vec<(NodeId, String)> {
+        let risk = |node: NodeId| {
+            let shard = view.topology.shards.get(&view.topology.nodes.get(&node)?.shard?)?;
+            let is_unseen =
+                shard.primary == node && !shard.replicas.iter().any(|it| self.answers.contains_key(it));
+            if is_unseen && [Key::Maxmemory, Key::MaxmemoryPolicy].contains(&row.key) {
+                return Some(
+                    "its shard does not answer, and may start to evict keys or refuse writes when it returns",
+                );
+            }
+            (row.key == Key::Appendonly && !value.eq_ignore_ascii_case("yes"))
+                .then_some("it does not answer, and its WAL may stop when it returns")
+        };
+        let missed = self.failures.iter().filter(|_| self.is_wanted);
+        missed.filter_map(|(node, _)| Some((*node, risk(*node)?.to_owned()))).collect()
     }
 
     fn note(&mut self, node: NodeId, answer: Result<v1::SettingChangeAnswer, NoAnswer>, is_applying: bool) {
@@ -329,7 +357,7 @@ impl Round {
             said += &format!(", of which {unchanged} had that value already");
         }
         ChangeReport {
-            done: !steps.dry_run && (self.is_wanted || self.failures.is_empty()),
+            done: !steps.dry_run && self.is_covered(),
             wanted: self.is_wanted,
             said,
             name: row.name,

@@ -7,12 +7,20 @@ use crate::output::printable;
 use capstan_proto::ids::{NodeId, ShardId};
 use std::collections::BTreeMap;
 
-/// A setting, the shard that has its own wanted value of it, and the wanted value.
-type Wanted<'a> = (&'a str, Option<ShardId>, &'a str);
+/// A wanted value that some nodes lack.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Unmet<'a> {
+    name: &'a str,
+    /// The shard that has its own wanted value, if any.
+    shard: Option<ShardId>,
+    wanted: &'a str,
+    /// Whether the cause is a flag or a variable.
+    is_overridden: bool,
+}
 
 /// Returns a finding for each wanted value and each reason for which nodes lack it.
 pub(super) fn findings(view: &View) -> Vec<Finding> {
-    let (settings, mut unmet) = (&view.topology.wanted, BTreeMap::<Wanted<'_>, Vec<(NodeId, String)>>::new());
+    let (settings, mut unmet) = (&view.topology.wanted, BTreeMap::<Unmet<'_>, Vec<(NodeId, String)>>::new());
     for node in view.topology.nodes.values().filter(|node| !node.dead) {
         for found in view.reports.get(&node.id).iter().flat_map(|report| &report.health.unmet_settings) {
             let shard = node.shard.filter(|shard| settings.get(Some(*shard), &found.name).is_some());
@@ -21,7 +29,10 @@ pub(super) fn findings(view: &View) -> Vec<Finding> {
                 continue;
             };
             let difference = format!("{}: {}", readable(&found.name, &found.value), found.why);
-            unmet.entry((&found.name, shard, wanted)).or_default().push((node.id, difference));
+            unmet
+                .entry(Unmet { name: &found.name, shard, wanted, is_overridden: found.is_overridden })
+                .or_default()
+                .push((node.id, difference));
         }
     }
     let groups = unmet.into_iter().map(|(wanted, nodes)| (wanted, Group::all(view, nodes)));
@@ -30,13 +41,14 @@ pub(super) fn findings(view: &View) -> Vec<Finding> {
         .collect()
 }
 
-fn finding(view: &View, (name, shard, wanted): Wanted<'_>, group: &Group) -> Finding {
+fn finding(view: &View, unmet: Unmet<'_>, group: &Group) -> Finding {
+    let Unmet { name, shard, wanted, is_overridden } = unmet;
     let (nodes, argument, wanted) =
         (group.listed(usize::MAX), as_argument(name, wanted), readable(name, wanted));
     let what = format!("the wanted value of {name} is {wanted}, but on {nodes} it is {}", group.value);
     let shard = shard.and_then(|id| view.topology.shards.get(&id));
     let scope = shard.map(|shard| format!(" --shard {}", shard.number)).unwrap_or_default();
-    let advice = if group.value.ends_with("overrides it") {
+    let advice = if is_overridden {
         "remove that flag or variable, and restart the process that gets it".to_owned()
     } else {
         format!("`capstan settings set {name} {argument}{scope}` applies the wanted value again")

@@ -101,12 +101,15 @@ impl Manifest {
             nodes: [&row.primary].into_iter().chain(&row.replicas).map(|node| view.address(*node)).collect(),
             data: None,
         };
+        // Like `requirepass`, the clients' password belongs to the cluster and not to its data.
+        let mut state = view.topology.clone();
+        state.users.remove_password();
         Self {
             taken: output::time(now.0),
             software: capstan_node::CAPSTAN_VERSION.to_owned(),
             group: view.topology.group.map(|group| group.to_string()),
             version: view.topology.version.to_string(),
-            state: saved::write(&view.topology).iter().flatten().map(|byte| format!("{byte:02x}")).collect(),
+            state: saved::write(&state).iter().flatten().map(|byte| format!("{byte:02x}")).collect(),
             settings: view
                 .topology
                 .changed_settings()

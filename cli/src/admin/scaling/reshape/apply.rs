@@ -58,6 +58,15 @@ pub(crate) async fn run(args: ApplyArgs) -> Result<Ended, Ended> {
     admission::must_be_empty(&view, &free).map_err(Ended::refused)?;
     let mut plan = plan(&view, &declared, change::new_shard_id).map_err(Ended::refused)?;
     let warnings = validate_node_settings(&mut client, &plan).await?;
+    let changes_policy = plan.changes_wanted("maxmemory-policy");
+    let may_evict =
+        |warning: &&String| warning.contains("to evict") || changes_policy && warning.contains("maxmemory");
+    if let Some(warning) = warnings.iter().find(may_evict).filter(|_| !args.reshape.allow_eviction) {
+        return Err(Ended::refused(format!(
+            "nothing was done, because of this {warning}. The settings change before any slot moves: apply the new shards \
+             first, or pass --allow-eviction"
+        )));
+    }
     plan.notes.extend(warnings);
     plan.rechecks =
         [recheck::settings(&plan, &declared), recheck::pin_changing_defaults(&view, &declared)].concat();
@@ -106,11 +115,12 @@ pub(super) fn plan<'v>(
     let Some(mut goal) = declared.autopilot else { return Ok(plan) };
     let is_setting = |step: &Step| matches!(step, Step::Set { .. } | Step::Want(_) | Step::Safety { .. });
     let changes_layout = !plan.steps.iter().all(is_setting);
-    if goal.mode == Mode::On && changes_layout && !goal.agrees_with(declared) {
-        plan.notes.push("autopilot would undo this plan, and so will not act: give [autopilot] the numbers of the [[shard]] tables".to_owned());
+    let is_at_work = view.topology.autopilot.mode == Mode::On && !changes_layout;
+    if goal.mode == Mode::On && !is_at_work && !declared.shards.is_empty() && !goal.agrees_with(declared) {
+        plan.notes.push("autopilot would change the listed shards, and so will not act: give [autopilot] the numbers of the [[shard]] tables".to_owned());
         goal.mode = Mode::Paused;
     }
-    // A change of the layout can pause autopilot.
+    // Autopilot stops before the other steps, and starts after them. Those can pause it even if it is on now.
     if goal.mode == Mode::On && (changes_layout || goal.next(&view.topology) != Next::Done) {
         plan.steps.push(Step::Autopilot(goal));
     } else if goal.next(&view.topology) != Next::Done {

@@ -131,7 +131,7 @@ fn check(declared: &Declared, view: &View) -> Result<(), String> {
             Err("all slots are given by name, so none is left for a shard without `slots`".to_owned())
         }
         (_, None) if declared.settings.is_empty() && !is_tuned => {
-            Err("it has neither [settings] nor a [[shard]]".to_owned())
+            Err("it has neither [settings] nor a [[shard]], nor any other table".to_owned())
         }
         _ => Ok(()),
     }

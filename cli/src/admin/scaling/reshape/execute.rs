@@ -10,7 +10,7 @@ use super::step::{Next, Step, is_same_primary};
 use crate::admin::change::{self, author, request_id};
 use crate::admin::client::Client;
 use crate::admin::client_port::{NodeCredentials, NodeError};
-use crate::admin::scaling::evictions::{self, EvictionCount};
+use crate::admin::scaling::evictions::EvictionCount;
 use crate::admin::view::View;
 use crate::admin::{migration, prompt};
 use crate::args::scaling::ReshapeOptions;
@@ -79,19 +79,11 @@ pub(super) async fn run(
         if let Some(verb) = &plan.request_before {
             change::ask(client, None, verb.clone()).await?;
         }
-        let targets = plan.steps.iter().filter_map(Step::receiver).filter(|_| args.allow_eviction);
-        let (evictions, began) = (EvictionCount::begin(client, plan.view, targets).await, clock.boot());
-        let mut pending = Pending::all(plan, &shown).peekable();
-        let moves = |it: &Pending<'_>| matches!(it.step, Step::Move { .. });
-        while let Some(first) = pending.next() {
-            let mut together = vec![first];
-            while let Some(next) = pending.next_if(|next| moves(&together[0]) && moves(next)) {
-                together.push(next);
-            }
-            run_concurrently(client, primaries, together, args).await.map_err(with_resume_hint)?;
-        }
-        shown.evicted_keys = evictions.finish().await;
-        evictions::line(shown.evicted_keys).into_iter().filter(|_| !args.options.json).for_each(output::line);
+        let shards = plan.view.topology.shards.values().map(|row| row.id).filter(|_| args.allow_eviction);
+        let (evictions, began) = (EvictionCount::begin(client, plan.view, shards).await, clock.boot());
+        let outcome = run_steps(client, primaries, Pending::all(plan, &shown), args).await;
+        shown.evicted_keys = evictions.report(args.options.json).await;
+        outcome.map_err(with_resume_hint)?;
         format!("done: {all} in {}", output::duration(clock.boot().since(began).as_millis() as u64))
     };
     for verb in plan.request_after.iter().chain(&plan.rechecks).filter(|_| !args.steps.dry_run) {
@@ -103,6 +95,23 @@ pub(super) async fn run(
         false => output::line(end),
     }
     Ok(Ended::Success)
+}
+
+async fn run_steps(
+    client: &mut Client,
+    primaries: &NodeCredentials,
+    steps: impl Iterator<Item = Pending<'_>>,
+    args: &ReshapeOptions,
+) -> Result<(), Ended> {
+    let (mut steps, moves) = (steps.peekable(), |it: &Pending<'_>| matches!(it.step, Step::Move { .. }));
+    while let Some(first) = steps.next() {
+        let mut together = vec![first];
+        while let Some(next) = steps.next_if(|next| moves(&together[0]) && moves(next)) {
+            together.push(next);
+        }
+        run_concurrently(client, primaries, together, args).await?;
+    }
+    Ok(())
 }
 
 /// Returns the last line for a plan that has no steps, but may still change the balance.
@@ -198,6 +207,12 @@ impl<'c> Pending<'c> {
         if let Step::Move { slots, .. } = self.step
             && let Some(migration) = slots.first().and_then(|slot| view.topology.migration_of(*slot))
         {
+            if args.allow_eviction && migration.forbids_eviction {
+                let name = migration::name(view, migration.id);
+                return Err(stopped(&format!(
+                    "migration {name} may not evict: first run `capstan migrations --cancel {name}`"
+                )));
+            }
             self.in_progress = Some((migration.id, view.topology.version.index));
         }
         let tries = if self.tried.as_ref() == Some(&next) { self.tries } else { 0 };

@@ -42,7 +42,7 @@ impl NodeCredentials {
     /// Asks through the meta group, which every role may do. Returns `None` if the primary does not answer there, or
     /// has not seen the cluster state of `view`.
     async fn ask_for_sizes(&self, view: &View, shard: &ShardRow, by: Measure) -> Option<BTreeMap<Slot, u64>> {
-        let question = v1::SlotLoadQuestion { duration_ms: 0, has_foreign_slots: false };
+        let question = v1::SlotLoadQuestion { duration_ms: 0, lists_foreign_slots: false };
         for _ in 0..SLOT_STATS_TRIES_MAX {
             let answer = self.inspector.as_ref()?.ask(shard.primary, question).await.ok()?;
             if Version::try_from(answer.version?).ok()? >= view.topology.version {

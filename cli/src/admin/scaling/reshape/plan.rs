@@ -49,6 +49,13 @@ pub(super) struct Plan<'v> {
 }
 
 impl<'v> Plan<'v> {
+    /// Returns whether a step changes a wanted value of the setting `name`.
+    pub(super) fn changes_wanted(&self, name: &str) -> bool {
+        self.steps
+            .iter()
+            .any(|step| matches!(step, Step::Want(rows) if rows.iter().any(|row| row.name == name)))
+    }
+
     pub(super) fn new(view: &'v View) -> Self {
         let owners = Slot::all().map(|slot| view.topology.owner(slot)).collect();
         Self {
@@ -157,9 +164,9 @@ impl<'v> Plan<'v> {
             .filter(|node| is_running(view, **node) && !view.topology.drained.contains(node));
         let rows = able.filter_map(|node| view.topology.nodes.get(node));
         let Some(successor) = rows.min_by_key(|row| {
-            std::cmp::Reverse(
-                Some(view.copy_state(row)).filter(|state| row.shard == Some(shard.id) && state.is_in_sync()),
-            )
+            let state =
+                Some(view.copy_state(row)).filter(|state| row.shard == Some(shard.id) && state.is_in_sync());
+            (view.would_evict(shard, row.id), std::cmp::Reverse(state))
         }) else {
             let successors: Vec<String> = candidates.iter().map(|node| view.address(*node)).collect();
             let (number, successors) = (shard.number, successors.join(" "));

@@ -20,19 +20,20 @@ struct Transfer {
     slots: BTreeSet<Slot>,
 }
 
-/// Fails if a shard would exceed `maxmemory` after `plan`. Slots of a primary that does not answer count as empty.
+/// Fails if a shard would exceed `maxmemory` at some step of `plan`. Slots of a primary that does not answer count as empty.
 pub(super) async fn require(client: &mut Client, plan: &Plan<'_>) -> Result<(), Ended> {
-    let transfers = Vec::from_iter(plan.steps.iter().filter_map(transfer));
-    let rooms =
+    // A migration that has begun has been admitted by its target.
+    let has_begun =
+        |it: &Transfer| it.slots.first().is_some_and(|slot| plan.view.topology.migration_of(*slot).is_some());
+    let transfers = Vec::from_iter(plan.steps.iter().filter_map(transfer).filter(|it| !has_begun(it)));
+    let mut rooms =
         BTreeMap::from_iter(transfers.iter().filter_map(|it| Some((it.to, room_bytes(plan, it.to)?))));
-    let changes_limit =
-        |step: &Step| matches!(step, Step::Want(rows) if rows.iter().any(|row| row.name == "maxmemory"));
-    if rooms.is_empty() || plan.steps.iter().any(changes_limit) {
+    if rooms.is_empty() || plan.changes_wanted("maxmemory") {
         return Ok(());
     }
     let primary = |shard| plan.view.topology.shards.get(&shard).map(|row| row.primary);
     let sources = BTreeSet::from_iter(transfers.iter().filter_map(|it| primary(it.from)));
-    let question = v1::SlotLoadQuestion { duration_ms: 0, has_foreign_slots: true };
+    let question = v1::SlotLoadQuestion { duration_ms: 0, lists_foreign_slots: true };
     let answers = client.inspector().await?.ask_each(Vec::from_iter(sources), question).await;
     let answers =
         BTreeMap::from_iter(answers.into_iter().filter_map(|(node, answer)| Some((node, answer.ok()?))));
@@ -44,12 +45,12 @@ pub(super) async fn require(client: &mut Client, plan: &Plan<'_>) -> Result<(), 
         };
         slots.filter(is_moved).map(|it| it.memory_bytes + it.index_bytes).sum()
     };
-    for (shard, (node, room)) in rooms {
-        let arriving: u64 = transfers.iter().filter(|it| it.to == shard).map(bytes).sum();
-        let needed = arriving.saturating_sub(transfers.iter().filter(|it| it.from == shard).map(bytes).sum());
-        if needed > room {
-            return Err(refusal(plan.view, node, needed, room));
+    for transfer in &transfers {
+        let needed = bytes(transfer);
+        if let Some((node, room)) = rooms.get_mut(&transfer.to) {
+            *room = room.checked_sub(needed).ok_or_else(|| refusal(plan.view, *node, needed, *room))?;
         }
+        rooms.entry(transfer.from).and_modify(|(_, room)| *room += needed);
     }
     Ok(())
 }

@@ -133,11 +133,6 @@ pub(super) enum Next {
 }
 
 impl Step {
-    /// Returns the shard that gets keys in this step.
-    pub(super) const fn receiver(&self) -> Option<ShardId> {
-        if let Self::Move { to, .. } | Self::Gather { to, .. } = self { Some(*to) } else { None }
-    }
-
     /// Returns the next action, or an error if the cluster has changed so that the step cannot be done as it
     /// was shown.
     pub(super) fn next(&self, view: &View) -> Result<Next, String> {

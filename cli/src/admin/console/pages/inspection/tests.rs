@@ -75,7 +75,7 @@ fn pages_with_keys(picture: &Picture, role: Role) -> [String; 3] {
         traffic_bytes_per_second: 5,
         nodes: vec![KeyOnNode { node: named(PRIMARY), commands_per_second: 5, percent: 100.0 }],
     };
-    let hot = HotKeys { commands_per_second: 5, keys: vec![hottest], missed: missed() };
+    let hot = HotKeys { other: Vec::new(), commands_per_second: 5, keys: vec![hottest], missed: missed() };
     let (args, client) = (vec!["eval".to_owned(), escaped(HOSTILE)], Some("private:1".to_owned()));
     let slow = vec![SlowCommand { time_ms: 0, duration_us: 5, args, client, node: named(PRIMARY) }];
     let commands =

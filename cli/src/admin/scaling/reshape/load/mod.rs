@@ -37,6 +37,7 @@ pub(super) async fn run(client: &mut Client, before: &View, args: &RebalanceArgs
     let seconds = args.duration.unwrap_or(DURATION_DEFAULT_SECONDS);
     StatusLines::new(args.reshape.options.json).print(&format!("measuring the load for {seconds} s"));
     let measured = measure(client, before, &primaries, seconds).await?;
+    let measured = Measured { may_evict: args.reshape.allow_eviction, ..measured };
     let view = View::fetch(client).await?;
     if let Some(node) = primaries.iter().find(|node| !is_same_primary(before, &view, **node)) {
         let address = before.address(*node);
@@ -63,7 +64,7 @@ async fn measure(
     for _ in 0..windows {
         let mut answers = Vec::new();
         for (node, answer) in inspector
-            .ask_each(primaries.to_vec(), v1::SlotLoadQuestion { duration_ms, has_foreign_slots: false })
+            .ask_each(primaries.to_vec(), v1::SlotLoadQuestion { duration_ms, lists_foreign_slots: false })
             .await
         {
             let answer = answer.map_err(|why| unmeasured(view, node, &why))?;
@@ -74,7 +75,7 @@ async fn measure(
         }
         measurement.add_window(&answers);
     }
-    Ok(Measured { slots: measurement.finish(), shards, seconds: seconds as f64 })
+    Ok(Measured { slots: measurement.finish(), shards, seconds: seconds as f64, may_evict: false })
 }
 
 fn unmeasured(view: &View, primary: NodeId, why: &NoAnswer) -> Ended {

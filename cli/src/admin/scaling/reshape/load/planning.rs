@@ -45,6 +45,8 @@ pub(super) struct Measured {
     pub(super) slots: BTreeMap<Slot, SlotEstimate>,
     pub(super) shards: BTreeMap<ShardId, ShardEstimate>,
     pub(super) seconds: f64,
+    /// Whether the targets may evict keys, so that their free memory is no limit.
+    pub(super) may_evict: bool,
 }
 
 impl Measured {
@@ -147,7 +149,10 @@ pub(super) fn plan<'v>(
         Allowance {
             weight,
             fixed_load: if is_measurable && weight > 0 { measured.keyless_load(shard) } else { 0.0 },
-            room_bytes: room_bytes(view, shard).saturating_sub(measured.needed_bytes(&arriving)),
+            room_bytes: match measured.may_evict {
+                true => u64::MAX,
+                false => room_bytes(view, shard).saturating_sub(measured.needed_bytes(&arriving)),
+            },
         }
     }));
     let number = |at: usize| view.topology.shards.get(&weights[at].0).map_or(0, |shard| shard.number);

@@ -25,6 +25,7 @@ fn measured(slots: impl IntoIterator<Item = (u16, SlotEstimate)>) -> Measured {
         slots: slots.into_iter().map(|(number, it)| (slot(number), it)).collect(),
         shards: Default::default(),
         seconds: 5.0,
+        may_evict: false,
     }
 }
 
