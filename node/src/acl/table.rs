@@ -70,8 +70,8 @@ impl Table {
 
     /// Returns the present form of a connection's `user`, or `None` if that user was deleted.
     #[must_use]
-    pub fn successor_of(&self, user: &Arc<User>) -> Option<&Arc<User>> {
-        if Arc::ptr_eq(user, &self.ticket_holder) {
+    pub fn successor_of(&self, user: &User) -> Option<&Arc<User>> {
+        if std::ptr::eq(user, Arc::as_ptr(&self.ticket_holder)) {
             return Some(&self.ticket_holder);
         }
         self.get(user.name.as_bytes()).filter(|present| user.is_same(present))

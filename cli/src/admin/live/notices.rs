@@ -101,7 +101,7 @@ fn slow_disk(usage: &v1::NodeUsage, node: &Subject, is_primary: bool) -> Option<
         true => {
             format!(
                 "check the disk and what else uses it; `capstan drain {quoted}` hands its shard over",
-                quoted = shell::word(&node)
+                quoted = shell::word(node)
             )
         }
         false => "check the disk and what else uses it".to_owned(),

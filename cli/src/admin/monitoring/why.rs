@@ -191,7 +191,7 @@ pub(in crate::admin) fn resolve_subject(view: &View, name: &str) -> Result<Subje
         }
         (Err(_), Err(why), None) if why.starts_with("no node ") => Err(format!(
             "no shard or node '{name}' in the cluster; if it is a key, run `capstan why --key {quoted}`",
-            quoted = shell::word(&name)
+            quoted = shell::word(name)
         )),
         (Err(_), Err(why), None) => Err(why),
     }

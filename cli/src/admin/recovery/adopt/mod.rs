@@ -114,7 +114,7 @@ async fn require_powered_off(client: &Client, args: &AdoptArgs, survey: &Survey)
              successors. Make them reachable, or make sure that they are not running and add --powered-off"
         )));
     }
-    let credentials = NodeCredentials::with_password(&client, args.password.requirepass.clone());
+    let credentials = NodeCredentials::with_password(client, args.password.requirepass.clone());
     for node in left_out {
         powered_off::require_silence(&args.options, &credentials, view, node).await?;
     }
