@@ -151,7 +151,7 @@ fn watch_and_follow_print_changes_until_interrupted() {
     for at in ["0s ago", "2999-01-01T01:00:00+01:00"] {
         assert_eq!(servers.json(&["topology", "--at", at])["settings"]["cluster-node-timeout"], "4000");
     }
-    assert_eq!((history.interrupt(), status.interrupt()), (Some(0), Some(0)));
+    assert_eq!((history.interrupt(), status.terminate()), (Some(0), Some(0)));
 }
 
 #[test]

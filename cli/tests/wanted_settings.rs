@@ -2,11 +2,12 @@
 //! surprise.
 
 use crate::servers::Servers;
-use crate::{addresses, list};
+use crate::{addresses, list, text};
 use capstan_testkit::dev::{DevCluster, Shape};
-use capstan_testkit::wait::until;
+use capstan_testkit::wait::{eventually, until};
 use capstan_testkit::wire::Wire;
 use std::net::SocketAddr;
+use std::process::Command;
 
 const PAIR_OF_NODES: Shape = Shape { shards: 1, replicas: 1, meta: 1 };
 
@@ -120,6 +121,24 @@ fn rolling_restart_stops_at_an_invalid_file_or_a_reverted_password_until_it_is_s
     dev.stop().expect("it stops");
     dev.restart().expect("it starts");
     assert_only_newest(&dev);
+}
+
+#[test]
+fn advice_with_a_dollar_sign_works_in_a_shell() {
+    let (servers, nodes) = empty_cluster(2);
+    done(&servers, &format!("create {} --replicas 1 --yes", nodes.join(" ")));
+    let primary = text(&servers.json(&["shards"])[0]["primary_address"]).to_owned();
+    assert_eq!(servers.tell(&primary, "CONFIG SET notify-keyspace-events KEg$x"), "+OK");
+    let values =
+        || Vec::from_iter(nodes.iter().map(|node| value_on(&servers, node, "notify-keyspace-events")));
+    let advice = eventually("check advises a command", || {
+        let said = servers.verb(&["check"]).1;
+        said.split('`')
+            .find_map(|part| Some(format!("settings set {}", part.strip_prefix("capstan settings set ")?)))
+    });
+    let words = Command::new("sh").arg("-c").arg(format!("printf '%s ' {advice}")).output().expect("a shell");
+    done(&servers, String::from_utf8_lossy(&words.stdout).trim_end());
+    assert_eq!(values(), ["g$xKE", "g$xKE"]);
 }
 
 #[test]

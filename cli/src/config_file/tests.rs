@@ -68,6 +68,7 @@ fn each_directive_and_each_of_ferrites_keys_reaches_its_setting() {
             &[("requirepass", "a \"A#="), ("dir", "/cwd/a/b c")][..],
         ),
         ("replicaof no one\ndaemonize yes\nlog-format legacy", &[("daemonize", "no")][..]),
+        ("port 1\ntls-auto-reload-interval 43200", &[("port", "1")][..]),
         ("port = 1", &[("dir", ""), ("save", ""), ("cluster-enabled", "yes")][..]),
         (
             other,

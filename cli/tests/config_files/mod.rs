@@ -241,8 +241,11 @@ fn a_rewrite_leaves_unchanged_users_alone_and_does_not_pin_the_password() {
         node
     };
     // As Valkey 9.1 writes it.
-    std::fs::write(dir.path("users.conf"), "user app on >x ~* resetchannels alldbs -@all +get")
-        .expect("a file");
+    std::fs::write(
+        dir.path("users.conf"),
+        "user app on >x ~* resetchannels alldbs -@all +cluster|syncslots +get",
+    )
+    .expect("a file");
     drop(start("one", &["CONFIG SET timeout 50", "CONFIG REWRITE", "AUTH app x"]));
     assert_eq!(main(), "include users.conf\ntimeout 50\n");
 

@@ -230,4 +230,9 @@ impl RunningSubcommand {
     pub(crate) fn interrupt(mut self) -> Option<i32> {
         self.process.stop(Signal::INT).code()
     }
+
+    /// Sends SIGTERM, and returns the exit code. There is none if the signal was not handled.
+    pub(crate) fn terminate(mut self) -> Option<i32> {
+        self.process.stop(Signal::TERM).code()
+    }
 }

@@ -74,8 +74,9 @@ fn adopted_node_ignores_the_old_group_and_an_absent_one_follows_later() {
     let (nodes, dir) = (addresses(&old), temp_dir.path().display());
     run(&old, &format!("create --yes --replicas 1 {}", nodes.join(" ")));
     run(&old, &format!("backup create {dir} --topology-only"));
-    // Neither the new setting nor the failover is in the backup.
+    // Neither the new settings nor the failover is in the backup.
     run(&old, "settings set restart-wait 1000");
+    run(&old, "settings set timeout 700");
     if shard_primaries(&old)[0].0 != nodes[1] {
         until_succeeds(&old, "failover 1");
     }
@@ -87,6 +88,7 @@ fn adopted_node_ignores_the_old_group_and_an_absent_one_follows_later() {
     let adopt = format!("adopt --backup {dir} --yes");
     is_refused(&fresh, &adopt, &format!("--without {}", nodes[1]));
     until_succeeds(&fresh, &format!("{adopt} --without {}", nodes[1]));
+    assert!(run(&fresh, "settings wanted").to_string().contains("700"));
     old.found(1);
     fresh.wait("the replica takes over", |_| old.tell(&nodes[0], "SET later 2") == "+OK");
 

@@ -213,3 +213,24 @@ fn machines_pass_tls_on_to_their_servers() {
     let admin = fleet.admin(local(port + 50).to_string());
     assert_says(&admin.run(&["status", "--timeout=1"]).2, "the other side requires TLS");
 }
+
+#[test]
+#[ignore = "slow"]
+fn check_reports_changed_tls_files_that_a_node_cannot_load() {
+    let mut servers = Servers::new(&[]);
+    let (port, valid) = (servers.base, servers.certs.0.clone());
+    servers.meta("yes");
+    let own = servers.fleet.path("own");
+    std::fs::create_dir(&own).expect("a directory");
+    servers.certs.copy_to(&own, &["server.crt", "server.key", "ca.crt"]);
+    servers.certs.0.clone_from(&own);
+    servers.node(port, "yes", "");
+    servers.certs.0 = valid;
+    servers.until_registered(&[port]);
+    let is_reported = || servers.verb("check --json").1.contains("certificate-not-loaded");
+    assert!(!is_reported());
+    std::fs::write(own.join("server.crt"), "half a file").expect("a file");
+    until("check reports the files", is_reported);
+    servers.certs.copy_to(&own, &["server.crt"]);
+    until("the finding ends", || !is_reported());
+}

@@ -82,6 +82,7 @@ mod tests {
             "/opt/redis stack/lib/redisbloom.so",
             "./modules/libjson.so",
             "libvalkey_bloom.dylib",
+            "/usr/lib64/valkey/modules/bloom.so",
             "redisbloom.Linux-x86_64.2.8.2.so",
         ] {
             assert!(matches!(omission(path), Omission::Harmless(_)), "{path}");

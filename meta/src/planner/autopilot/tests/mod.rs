@@ -243,6 +243,19 @@ fn replica_that_would_evict_keys_is_not_made_the_primary() {
 }
 
 #[test]
+fn replica_that_lacks_a_wanted_setting_is_not_made_the_primary() {
+    let mut cluster = Cluster::formed("a:1 b:1", 1, 1);
+    let replica = replica_of(&cluster, 1);
+    cluster.start("c:1");
+    [&replica[..], "c:1"].into_iter().for_each(|node| cluster.facts(node).lacks_wanted_setting = true);
+    cluster.aim().retiring = [cluster.shard(1).primary].into();
+    cluster.0.run();
+    assert!(cluster.obstacle().contains("a replica of shard 1 differs from a wanted setting"));
+    cluster.facts(&replica).lacks_wanted_setting = false;
+    assert_eq!(cluster.converge()[0], format!("make {replica} the primary of shard 1"));
+}
+
+#[test]
 fn slots_do_not_move_to_nodes_without_the_wal_that_they_have() {
     let mut cluster = Cluster::formed("a:1 b:1", 1, 1);
     ["a:1", "b:1"].into_iter().for_each(|node| cluster.facts(node).is_durable = true);
