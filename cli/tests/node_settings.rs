@@ -104,7 +104,7 @@ fn change_survives_a_restart_unless_a_flag_overrides_it_and_reaches_a_missed_nod
     let (code, said) = run(&dev, "settings set slowlog-max-len 7");
     signal(pid, Signal::CONT);
     assert!(code == 0 && said.contains("1 node will get") && said.contains(&address.to_string()), "{said}");
-    until("the node has the value", || tell(address, "CONFIG GET slowlog-max-len").ends_with(" 7"));
+    until("the node has the value", || tell(address, "CONFIG GET slowlog-max-len").ends_with("\n7"));
 }
 
 #[test]

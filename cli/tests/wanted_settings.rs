@@ -43,7 +43,7 @@ fn done(servers: &Servers, line: &str) -> String {
 }
 
 fn value_on(servers: &Servers, node: &str, name: &str) -> String {
-    servers.tell(node, &format!("CONFIG GET {name}")).rsplit(' ').next().unwrap_or_default().to_owned()
+    servers.tell(node, &format!("CONFIG GET {name}")).rsplit('\n').next().unwrap_or_default().to_owned()
 }
 
 #[test]
@@ -53,6 +53,7 @@ fn node_that_joins_later_gets_the_values_of_the_cluster_and_of_its_shard() {
     done(&servers, "settings set maxmemory 50mb");
     done(&servers, "settings set maxmemory 60mb --shard 2");
     let late = servers.node("127.0.0.1");
+    servers.wait("it has registered", |all| addresses(all).len() == 3);
     servers.wait("it has the cluster's value", |all| value_on(all, &late, "maxmemory") == "52428800");
     done(&servers, &format!("add-node {late} --shard 2"));
     assert_eq!(value_on(&servers, &late, "maxmemory"), "62914560");

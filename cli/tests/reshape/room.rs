@@ -80,23 +80,33 @@ fn target_waits_instead_of_evicting_and_check_reports_that() {
 #[ignore = "slow"]
 fn searches_and_commands_without_keys_count_as_load() {
     let dev = DevCluster::start(TWO_SHARDS, &[]).expect("a cluster");
-    let ([mut first, _], is_done) = (connect(&dev), AtomicBool::new(false));
+    let [mut first, _] = connect(&dev);
     assert_eq!(first.tell("FT.CREATE tenant PREFIX 1 {t7}: SCHEMA n NUMERIC").expect("a reply"), "+OK");
     for at in 0..2000 {
         assert_eq!(first.tell(&format!("HSET {{t7}}:{at} n {at}")).expect("a reply"), ":1");
     }
-    let (hot, plan) = std::thread::scope(|scope| {
-        scope.spawn(|| {
-            while !is_done.load(Relaxed) {
-                first.tell("FT.AGGREGATE tenant * GROUPBY 0 REDUCE AVG 1 @n").expect("a reply");
-                first.tell("KEYS nothing*").expect("a reply");
-            }
-        });
-        let outputs =
-            (run(&dev, "keys --hot --duration 1s"), run(&dev, "rebalance --by load --duration 2s --dry-run"));
-        is_done.store(true, Relaxed);
-        outputs
-    });
-    assert!(hot.1.contains("searches of the index tenant") && hot.1.contains("KEYS without keys"), "{hot:?}");
-    assert!(plan.1.contains(&format!("slot {} prevents an even load", Slot::of_key(b"t7"))), "{plan:?}");
+    let mut run_beside = |command: &str, line: &str| {
+        let is_done = AtomicBool::new(false);
+        std::thread::scope(|scope| {
+            scope.spawn(|| {
+                while !is_done.load(Relaxed) {
+                    first.tell(command).expect("a reply");
+                }
+            });
+            let (_, said) = run(&dev, line);
+            is_done.store(true, Relaxed);
+            said
+        })
+    };
+    let (search, scan) = ("FT.AGGREGATE tenant * GROUPBY 0 REDUCE AVG 1 @n", "KEYS nothing*");
+    let (hot_keys, plan) = ("keys --hot --duration 1s", "rebalance --by load --duration 2s --dry-run");
+    for (command, line, expected) in [
+        (search, hot_keys, "searches of the index tenant"),
+        (search, plan, &format!("slot {} prevents an even load", Slot::of_key(b"t7"))),
+        (scan, hot_keys, "KEYS without keys"),
+        (scan, plan, "of commands without keys"),
+    ] {
+        let said = run_beside(command, line);
+        assert!(said.contains(expected), "{line} beside {command}: {said}");
+    }
 }

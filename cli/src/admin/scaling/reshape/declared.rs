@@ -174,7 +174,8 @@ fn separator_note(slots: &str) -> Option<String> {
     };
     slots.match_indices(',').any(is_separator).then(|| {
         format!(
-            "in slots = {slots:?}, each comma begins a new range: write numbers without a thousands separator"
+            "in slots = \"{}\", each comma begins a new range: write numbers without a thousands separator",
+            crate::output::printable(slots)
         )
     })
 }
