@@ -13,8 +13,8 @@ use capstan_proto::event::{Facts, Kind, Loss};
 use capstan_proto::ids::AttemptId;
 use capstan_proto::level::Level;
 
-/// The kinds that exist from feature level 10 on, and so are always stored with their facts.
-const PAIRING_KINDS: [Kind; 13] = [
+/// The kinds that exist only from feature level 10 or 11 on, and so are always stored with their facts.
+const KINDS_WITHOUT_PATTERN: [Kind; 14] = [
     Kind::StandbyAccepted,
     Kind::FollowingBegun,
     Kind::StandbyCopied,
@@ -28,12 +28,13 @@ const PAIRING_KINDS: [Kind; 13] = [
     Kind::StandbyPromoted,
     Kind::ClusterFenced,
     Kind::PairingEnded,
+    Kind::NodeSettingChanged,
 ];
 
 /// Asserts that an event gets the same facts below feature level 9, where only its sentences are stored. It
 /// is called for every event that any unit test of this crate writes.
 pub(in crate::state) fn assert_sentences_match_facts(told: &EventText) {
-    if PAIRING_KINDS.contains(&told.facts.kind) {
+    if KINDS_WITHOUT_PATTERN.contains(&told.facts.kind) {
         return;
     }
     let sentences = Sentences { what: &told.what, why: &told.why, evidence: &told.evidence, time: UnixMs(1) };

@@ -156,7 +156,9 @@ fn settings(
     let mut all: BTreeMap<_, _> =
         CLUSTER_SETTINGS.iter().map(|row| (row.name, row.at_level(level).default.to_owned())).collect();
     for (name, item) in table {
-        if rows::find(name).is_some_and(|row| row.scope == Scope::Node) {
+        if rows::find(name)
+            .is_some_and(|row| row.scope == Scope::Node && row.check_changeable_on_all_nodes().is_ok())
+        {
             return Err(format!("each data node has its own {name}: move it to [{NODE_SETTINGS}]"));
         }
         let (name, value, note) = settings::validate(name, &plain(name, item)?, level)?;

@@ -215,6 +215,7 @@ fn file_with_any_invalid_entry_is_refused() {
         ("", "neither"),
         ("[[shards]]", "'shards' is neither"),
         ("[settings]\nport = 1", "no setting 'port'"),
+        ("[settings]\nmaxmemory = 1", "move it to [node-settings]"),
         ("[settings]\nhold-limit = 'long'", "cannot be 'long'"),
         ("[[shard]]", "must be a list"),
         ("[[shard]]\nnodes = ['h:9']", "no node 'h:9'"),
@@ -281,7 +282,8 @@ fn clamped_setting_and_colocated_copies_add_notes() {
     let file = declared::write(&view).replace("[settings]", "[settings]\ncluster-node-timeout = 10");
     let declared = declared::read(&file, &view).expect("a file");
     let notes = [
-        "10 is below the minimum of cluster-node-timeout: it is raised to 3000",
+        "10 is below the minimum of cluster-node-timeout: it is raised to 3000. A number without a unit counts \
+         milliseconds: did you mean \"10s\"?",
         "h:1 and h:2 are on one host: losing it loses every copy of their shard",
     ];
     assert_eq!(apply::plan(&view, &declared, || shard(3)).expect("a plan").notes, notes);
