@@ -40,9 +40,12 @@ pub(crate) fn event(view: &View, event: &v1::HistoryEvent) -> String {
     format!("{what}{joint}{why}")
 }
 
-/// Returns what happened. The values of a setting get their units.
+/// Returns what happened. The values of a cluster-wide setting get their units.
 pub(super) fn what(view: &View, event: &v1::HistoryEvent) -> String {
-    let Some(v1::SettingChange { name, value, previous }) = Facts::of(event).setting else {
+    let Facts {
+        kind: Kind::SettingChanged, setting: Some(v1::SettingChange { name, value, previous }), ..
+    } = Facts::of(event)
+    else {
         return readable(view, &event.what);
     };
     let (value, previous) = (units::with_unit(&name, &value), units::with_unit(&name, &previous));
