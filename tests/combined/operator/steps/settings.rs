@@ -52,6 +52,5 @@ pub(in crate::operator) fn assert_wanted_settings(cluster: &Cluster) {
 }
 
 fn has_value(port: u16, name: &str, value: &str) -> bool {
-    tell(local(port), &format!("CONFIG GET {name}"))
-        .is_ok_and(|reply| reply.rsplit(' ').next() == Some(value))
+    tell(local(port), &format!("CONFIG GET {name}")).is_ok_and(|reply| reply.lines().last() == Some(value))
 }
