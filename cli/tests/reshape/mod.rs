@@ -185,14 +185,17 @@ fn grows(servers: &Servers, fresh: &str) {
     servers.json(&["add-node", fresh, "--new-shard"]);
     // The target has no free memory, so the first move never finishes and can be interrupted.
     assert_eq!(servers.tell(fresh, "CONFIG SET maxmemory 1"), "+OK");
-    let going = servers.spawn_subcommand(&["rebalance", "--yes"]);
+    servers.wait("the plan is refused", |all| {
+        all.verb(&["rebalance", "--dry-run"]).2.contains("leaves room for")
+    });
+    let going = servers.spawn_subcommand(&["rebalance", "--yes", "--allow-eviction"]);
     going.line_with("... migration");
     let under_way = servers.json(&["migrations"]);
     for how in ["--dry-run", "--yes"] {
         servers.json(&["migrations", "--cancel", text(&under_way[0]["name"]), how]);
     }
     assert_eq!((going.end(), servers.json(&["migrations"])), (Some(1), json!([])), "nothing is begun again");
-    let going = servers.spawn_subcommand(&["rebalance", "--yes"]);
+    let going = servers.spawn_subcommand(&["rebalance", "--yes", "--allow-eviction"]);
     going.line_with("... migration");
     assert_eq!(going.interrupt(), Some(130));
     assert_eq!(servers.json(&["migrations"])[0]["to"], 3);
