@@ -24,11 +24,13 @@ use capstan_proto::autopilot::Mode;
 use capstan_proto::copy_state::CopyState;
 use capstan_proto::ids::{NodeId, ShardId};
 use capstan_proto::layout::json;
+use capstan_proto::level::Level;
 use capstan_proto::slot::{SLOTS, Slot};
 use capstan_proto::topology::Distance;
 use capstan_proto::wanted::Values;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 pub(crate) async fn run(args: ApplyArgs) -> Result<Ended, Ended> {
     let Some(file) = args.file else {
@@ -40,18 +42,25 @@ pub(crate) async fn run(args: ApplyArgs) -> Result<Ended, Ended> {
         return Ok(Ended::Success);
     };
     let mut client = connect(&args.reshape.options)?;
-    let view = View::fetch(&mut client).await?;
+    let mut view = View::fetch(&mut client).await?;
     let (file, text) = if file.as_os_str() == "-" {
         let read = tokio::task::spawn_blocking(|| std::io::read_to_string(std::io::stdin()));
         ("standard input".to_owned(), read.await.unwrap_or_else(|why| Err(why.into())))
     } else {
         (file.display().to_string(), tokio::fs::read_to_string(&file).await)
     };
-    let declared = text.map_err(|why| why.to_string()).and_then(|text| match dragonfly::is_json(&text) {
-        true => dragonfly::read(&text, &view),
-        false => declared::read(&text, &view),
-    });
-    let declared = declared.map_err(|why| Ended::usage(format!("{file}: {why}")))?;
+    let invalid = |why: String| Ended::usage(format!("{file}: {why}"));
+    let text = text.map_err(|why| invalid(why.to_string()))?;
+    let read = |view: &View| match dragonfly::is_json(&text) {
+        true => dragonfly::read(&text, view).map_err(invalid),
+        false => declared::read(&text, view).map_err(invalid),
+    };
+    let mut declared = read(&view)?;
+    if declared.balance_by.is_some() || declared.node_settings.is_some() {
+        view = wait_for_level(&mut client, view, Level::ELEVENTH).await?;
+        // Some defaults depend on the level.
+        declared = read(&view)?;
+    }
     let free =
         admission::unassigned(&view, declared.shards.iter().flat_map(|shard| shard.nodes.iter().copied()));
     let view = admission::wait_for_key_counts(&mut client, view, &free, &args.reshape.options).await?;
@@ -72,6 +81,20 @@ pub(crate) async fn run(args: ApplyArgs) -> Result<Ended, Ended> {
         [recheck::settings(&plan, &declared), recheck::pin_changing_defaults(&view, &declared)].concat();
     let idle = format!("the cluster is as {file} says");
     execute::run(&mut client, &NodeCredentials::default(), &plan, &args.reshape, &idle).await
+}
+
+/// Returns a view at `level`, or the latest one after a few seconds. A new cluster raises its level a moment after its start.
+async fn wait_for_level(client: &mut Client, mut view: View, level: Level) -> Result<View, Ended> {
+    const POLL_INTERVAL: Duration = Duration::from_millis(100);
+    const POLLS_MAX: u32 = 50;
+    for _ in 0..POLLS_MAX {
+        if view.topology.level >= level {
+            break;
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+        view = View::fetch(client).await?;
+    }
+    Ok(view)
 }
 
 /// Asks each node whether it can take the values that `plan` wants for it. Returns their warnings.

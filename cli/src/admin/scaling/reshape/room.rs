@@ -12,6 +12,10 @@ use capstan_proto::ids::{NodeId, ShardId};
 use capstan_proto::rpc::v1;
 use capstan_proto::slot::Slot;
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+/// The time within which a node reports a change of its memory limit.
+const REPORT_DELAY: Duration = Duration::from_secs(2);
 
 /// The keys of some slots that go from one shard to another.
 struct Transfer {
@@ -22,12 +26,23 @@ struct Transfer {
 
 /// Fails if a shard would exceed `maxmemory` at some step of `plan`. Slots of a primary that does not answer count as empty.
 pub(super) async fn require(client: &mut Client, plan: &Plan<'_>) -> Result<(), Ended> {
+    if require_as_reported(client, plan, plan.view).await.is_ok() {
+        return Ok(());
+    }
+    // The reports may be older than a limit that has just been raised.
+    tokio::time::sleep(REPORT_DELAY).await;
+    let later = View::fetch(client).await?;
+    require_as_reported(client, plan, &later).await
+}
+
+async fn require_as_reported(client: &mut Client, plan: &Plan<'_>, reported: &View) -> Result<(), Ended> {
     // A migration that has begun has been admitted by its target.
     let has_begun =
         |it: &Transfer| it.slots.first().is_some_and(|slot| plan.view.topology.migration_of(*slot).is_some());
     let transfers = Vec::from_iter(plan.steps.iter().filter_map(transfer).filter(|it| !has_begun(it)));
-    let mut rooms =
-        BTreeMap::from_iter(transfers.iter().filter_map(|it| Some((it.to, room_bytes(plan, it.to)?))));
+    let mut rooms = BTreeMap::from_iter(
+        transfers.iter().filter_map(|it| Some((it.to, room_bytes(plan, reported, it.to)?))),
+    );
     if rooms.is_empty() || plan.changes_wanted("maxmemory") {
         return Ok(());
     }
@@ -65,7 +80,7 @@ fn transfer(step: &Step) -> Option<Transfer> {
 
 /// Returns the member of `shard` with the least room under its `maxmemory`, and that room. Members that the plan
 /// removes do not count.
-fn room_bytes(plan: &Plan<'_>, shard: ShardId) -> Option<(NodeId, u64)> {
+fn room_bytes(plan: &Plan<'_>, reported: &View, shard: ShardId) -> Option<(NodeId, u64)> {
     let view = plan.view;
     let founder = plan.steps.iter().filter_map(|step| {
         let Step::CreateShard { node, shard: created } = step else { return None };
@@ -74,7 +89,8 @@ fn room_bytes(plan: &Plan<'_>, shard: ShardId) -> Option<(NodeId, u64)> {
     let nodes = view.topology.shards.get(&shard).into_iter().flat_map(members).chain(founder);
     let staying = nodes.filter(|node| !plan.steps.contains(&Step::Leave { node: *node }));
     let rooms = staying.filter_map(|node| {
-        let health = view.reports.get(&node).map(|report| &report.health).filter(|it| it.has_maxmemory)?;
+        let health =
+            reported.reports.get(&node).map(|report| &report.health).filter(|it| it.has_maxmemory)?;
         Some((node, health.capacity_bytes?.saturating_sub(health.memory_bytes)))
     });
     rooms.min_by_key(|(_, room)| *room)
