@@ -173,7 +173,7 @@ impl Controller {
         }
         for LayoutStep { what, operation } in next.steps {
             let judged =
-                self.check_migration_target(&operation).await.and_then(|()| self.check_leaving(&operation));
+                self.check_migration_target(&operation).await.and(self.check_leaving(&operation).await);
             if self.active_plan().is_none_or(|active| active.number != plan.number) {
                 return;
             }

@@ -1,31 +1,53 @@
 //! Checks commands that remove a replica from its shard (FORGET, RESET, REPLICATE) while the primary's host
 //! is down (rule `wait-for-holders`).
 //!
-//! `apply` makes this check if the primary's exit is recorded. The loss of a host leaves no such record, so
-//! the leader, which sees that the primary is unreachable, makes the same check before it proposes.
+//! `apply` makes this check if the primary's exit is recorded. The loss of a host leaves no such record, and even an
+//! exit is reported with a delay. So the leader lets the last copy leave only once it has received a heartbeat of the
+//! primary after the request.
 
 use super::Controller;
 use crate::planner::candidates::Urgency;
 use crate::planner::{View, candidates, failover};
 use crate::state::{ClusterRequest, Operation, Rejection, holders};
+use capstan_proto::env::BootInstant;
 use capstan_proto::ids::{NodeId, ShardId};
 use capstan_proto::rules::Rule;
+use capstan_proto::timing::HEARTBEAT_STALE_AFTER_MS;
+use std::time::Duration;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+#[derive(Debug, PartialEq)]
+enum Verdict {
+    MayLeave,
+    /// The node may hold the last copy, and the primary's next heartbeat is not overdue yet.
+    AwaitsPrimary,
+    Refused(Rejection),
+}
 
 impl Controller {
     /// Rejects `operation` if it removes a replica whose copy may be needed, from a shard whose primary is
-    /// down or unreachable.
-    pub(crate) fn check_leaving(&self, operation: &Operation) -> Result<(), Rejection> {
+    /// down or unreachable. It may wait for the primary's next heartbeat.
+    pub(crate) async fn check_leaving(&self, operation: &Operation) -> Result<(), Rejection> {
         if leaver(operation).is_none() {
             return Ok(());
         }
-        let judged = self.raft.leads().and_then(|leader_id| {
-            self.with_leader(leader_id, |leader, now| {
-                let state = self.raft.state();
-                judge(&leader.view(&leader.snapshot(&state, self.ttl_max(&state), now)), operation)
-            })
-        });
-        // A non-leader skips the check, because it cannot propose anyway.
-        judged.unwrap_or(Ok(()))
+        let requested_at = self.env.clock.boot();
+        loop {
+            let verdict = self.raft.leads().and_then(|leader_id| {
+                self.with_leader(leader_id, |leader, now| {
+                    let state = self.raft.state();
+                    let snapshot = leader.snapshot(&state, self.ttl_max(&state), now);
+                    judge(&leader.view(&snapshot), operation, requested_at)
+                })
+            });
+            match verdict {
+                // A non-leader skips the check, because it cannot propose anyway.
+                None | Some(Verdict::MayLeave) => return Ok(()),
+                Some(Verdict::Refused(why)) => return Err(why),
+                Some(Verdict::AwaitsPrimary) => tokio::time::sleep(POLL_INTERVAL).await,
+            }
+        }
     }
 }
 
@@ -41,50 +63,69 @@ fn leaver(operation: &Operation) -> Option<(&NodeId, Option<ShardId>)> {
     Some((node, Some(*shard)))
 }
 
-fn judge(view: &View<'_>, operation: &Operation) -> Result<(), Rejection> {
-    let Some((node, goal)) = leaver(operation) else { return Ok(()) };
-    let row = view.topology.nodes.get(node).filter(|row| row.shard != goal);
-    let Some((row, shard)) = row.and_then(|row| Some((row, view.topology.shards.get(&row.shard?)?))) else {
-        return Ok(());
+fn judge(view: &View<'_>, operation: &Operation, requested_at: BootInstant) -> Verdict {
+    let Some((node, goal)) = leaver(operation).filter(|_| view.rules.on(Rule::HoldersAreAwaited)) else {
+        return Verdict::MayLeave;
     };
-    // An in-sync replica has its own link to the primary, so the shard counts as served until the primary
-    // exits or its lease expires. For any other replica, the primary's heartbeats must also be arriving.
-    let is_in_sync = row.whole && !row.dead && view.current_heartbeat(row.id).is_some();
-    let is_unserved =
-        failover::is_primary_away(view, shard) || !is_in_sync && !failover::is_primary_reachable(view, shard);
-    match is_unserved && shard.primary != row.id && view.rules.on(Rule::HoldersAreAwaited) {
-        true => holders::may_leave_unserved(view.topology, shard, row, |other| {
-            candidates::why_ineligible_at(view, shard, other, Urgency::KeysFirst).is_none()
-        }),
-        false => Ok(()),
+    let row = view.topology.nodes.get(node).filter(|row| row.shard != goal);
+    let member = row.and_then(|row| Some((row, view.topology.shards.get(&row.shard?)?)));
+    let Some((row, shard)) = member.filter(|(row, shard)| shard.primary != row.id) else {
+        return Verdict::MayLeave;
+    };
+    let Err(why) = holders::may_leave_unserved(view.topology, shard, row, |other| {
+        candidates::why_ineligible_at(view, shard, other, Urgency::KeysFirst).is_none()
+    }) else {
+        return Verdict::MayLeave;
+    };
+    let heard_at = view.current_heartbeat(shard.primary).map(|heartbeat| heartbeat.received);
+    let waited = view.now.since(requested_at);
+    if failover::is_primary_away(view, shard) {
+        Verdict::Refused(why)
+    } else if heard_at.is_some_and(|heard_at| heard_at >= requested_at) {
+        Verdict::MayLeave
+    } else if waited < Duration::from_millis(HEARTBEAT_STALE_AFTER_MS) {
+        Verdict::AwaitsPrimary
+    } else {
+        Verdict::Refused(why)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::planner::scene::{OTHER, PRIMARY, REPLICA, SHARD, Scene, nth_incarnation};
+    use crate::planner::scene::{OTHER, PRIMARY, REPLICA, SHARD, Scene};
     use capstan_proto::level::Level;
     use capstan_proto::slot::Slot;
     use capstan_proto::topology::{Row, SlotRun};
 
     #[test]
-    fn a_restarted_replica_does_not_leave_while_its_primary_is_silent() {
+    fn last_replica_leaves_only_after_a_later_heartbeat_of_its_primary() {
         let (mut scene, slot) = (Scene::new(&[REPLICA, OTHER]), Slot::of_key(b""));
         scene.topology.level = Level::SIXTH;
         scene.topology.set(Row::Slots(SlotRun { first: slot, last: slot, owner: Some(SHARD) }));
-        (scene.node(REPLICA).incarnation, scene.node(REPLICA).whole) = (nth_incarnation(2), false);
         let ways = [
             Operation::Asked { node: PRIMARY, ask: ClusterRequest::Forget { node: REPLICA } },
             Operation::Asked { node: REPLICA, ask: ClusterRequest::Reset },
             Operation::Replicate { node: REPLICA, shard: ShardId([1; 20]) },
         ];
         scene.heartbeat(PRIMARY);
-        assert!(ways.iter().all(|way| judge(&scene.view(), way).is_ok()));
-        scene.advance(3000);
-        assert!(ways.iter().all(|way| judge(&scene.view(), way).is_err_and(|why| why.code() == "COPYLEFT")));
-        assert_eq!(judge(&scene.view(), &Operation::Replicate { node: REPLICA, shard: SHARD }), Ok(()));
+        scene.heartbeat(REPLICA);
+        scene.advance(1);
+        let requested_at = scene.now;
+        let verdict = |scene: &Scene, way| judge(&scene.view(), way, requested_at);
+        assert!(ways.iter().all(|way| verdict(&scene, way) == Verdict::AwaitsPrimary));
+
+        scene.advance(HEARTBEAT_STALE_AFTER_MS);
+        for way in &ways {
+            assert!(matches!(verdict(&scene, way), Verdict::Refused(why) if why.code() == "COPYLEFT"));
+        }
+        let stays = Operation::Replicate { node: REPLICA, shard: SHARD };
+        assert_eq!(verdict(&scene, &stays), Verdict::MayLeave);
+
         scene.heartbeat(OTHER);
-        assert_eq!(judge(&scene.view(), &ways[0]), Ok(()), "the other replica is there, and takes over");
+        assert_eq!(verdict(&scene, &ways[0]), Verdict::MayLeave, "the other replica takes over");
+        scene.heartbeats.remove(&OTHER);
+        scene.heartbeat(PRIMARY);
+        assert!(ways.iter().all(|way| verdict(&scene, way) == Verdict::MayLeave));
     }
 }

@@ -110,6 +110,7 @@ async fn prepare_proposal(
         let judged = member
             .controller
             .check_leaving(&operation)
+            .await
             .and(member.controller.check_migration_target(&operation).await);
         return Ok(judged.map(|()| (None, FailoverCommands { first: None, operation })));
     };
