@@ -174,3 +174,23 @@ fn apply_judges_the_limit_and_the_policy_together() {
     let (code, said) = dry_run("4mb", "noeviction");
     assert!(code == 0 && said.contains("refuse") && !said.contains("to evict"), "{said}");
 }
+
+#[test]
+#[ignore = "slow"]
+fn apply_checks_the_room_of_a_replica_that_it_adds() {
+    let servers = Servers::start(1, &["127.0.0.1"; 3]);
+    servers.wait("all have registered", |all| addresses(all).len() == 3);
+    let nodes = addresses(&servers);
+    servers.json(&["create", &nodes[0], &nodes[1], "--replicas", "0", "--yes"]);
+    for key in (0..400).flat_map(|at| [format!("{{a}}{at}"), format!("{{b}}{at}")]) {
+        assert_eq!(servers.set(&key, &"x".repeat(20_000)), "+OK");
+    }
+    let mut first = Wire::connect(nodes[0].parse().expect("an address")).expect("a connection");
+    let limit = number(&mut first, "used_memory") + 2_000_000;
+    assert_eq!(servers.tell(&nodes[2], &format!("CONFIG SET maxmemory {limit}")), "+OK");
+    let file = servers.path("cluster.toml").display().to_string();
+    std::fs::write(&file, format!("[[shard]]\nnodes = ['{}', '{}']\n", nodes[0], nodes[2])).expect("a file");
+    servers.wait("the plan is refused", |all| {
+        all.verb(&["apply", "-f", &file, "--dry-run"]).2.contains(&format!("{} would get", nodes[2]))
+    });
+}

@@ -41,6 +41,8 @@ struct Demand {
     capacities: BTreeMap<NodeId, u64>,
     /// The nodes that drop their present data before they get keys.
     emptied: BTreeSet<NodeId>,
+    /// The nodes that become replicas, each with the primary whose data replaces its own.
+    copied_from: BTreeMap<NodeId, NodeId>,
 }
 
 /// The memory of one node, in bytes.
@@ -67,14 +69,26 @@ pub(super) async fn require(client: &mut Client, plan: &Plan<'_>) -> Result<(), 
             demand.emptied.extend(plan.steps.contains(&Step::Leave { node: *node }).then_some(*node));
         }
     }
-    // A migration that has begun has been admitted by its target.
-    let has_begun =
-        |it: &Transfer| it.slots.first().is_some_and(|slot| topology.migration_of(*slot).is_some());
-    let transfers = plan.steps.iter().filter_map(|step| transfer(step, &shards));
-    demand.transfers = transfers.filter(|it| !has_begun(it)).collect();
-    if !demand.transfers.is_empty() {
+    for step in &plan.steps {
+        if let Step::Replicate { node, shard } = step
+            && let Some(&(index, primary)) = shards.get(shard)
+            && !demand.members[index].contains(node)
+        {
+            demand.members[index].push(*node);
+            demand.copied_from.insert(*node, primary);
+        }
+    }
+    let transfers = Vec::from_iter(plan.steps.iter().filter_map(|step| transfer(step, &shards)));
+    if !transfers.is_empty() {
         demand.capacities = planned_capacities(client, plan).await?;
     }
+    // The target of a migration that has begun has admitted it, but only for its present members and limits.
+    let is_admitted = |it: &Transfer| {
+        let is_changed = |node| demand.capacities.contains_key(node) || demand.copied_from.contains_key(node);
+        it.slots.first().is_some_and(|slot| topology.migration_of(*slot).is_some())
+            && !demand.members[it.to].iter().any(is_changed)
+    };
+    demand.transfers = transfers.into_iter().filter(|it| !is_admitted(it)).collect();
     let advice =
         "Raise maxmemory, or pass --allow-eviction if its maxmemory-policy may evict keys to make room";
     demand.require(client, plan.view, advice).await
@@ -175,7 +189,9 @@ impl Demand {
             let health = &view.reports.get(&node)?.health;
             let reported = health.capacity_bytes.filter(|_| health.has_maxmemory);
             let capacity = self.capacities.get(&node).copied().or(reported)?;
-            let used = if self.emptied.contains(&node) { 0 } else { health.memory_bytes };
+            let original = self.copied_from.get(&node).unwrap_or(&node);
+            let report = view.reports.get(original).filter(|_| !self.emptied.contains(original));
+            let used = report.map_or(0, |report| report.health.memory_bytes);
             Some(Room { node, capacity, used })
         });
         rooms.min_by_key(Room::free)
