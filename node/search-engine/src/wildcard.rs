@@ -5,6 +5,9 @@
 use crate::Error;
 use crate::deadline::Deadline;
 
+/// The lowercase form of `İ`, the only letter whose lowercase form has two characters.
+const LOWERCASE_DOTTED_I: &[u8] = "i\u{307}".as_bytes();
+
 /// What `?` stands for. As in Redis, that is a character in a word, but a byte in a tag.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Unit {
@@ -23,8 +26,10 @@ pub(crate) fn is_match(
     unit: Unit,
     deadline: &mut Deadline<'_>,
 ) -> Result<bool, Error> {
-    let first_len = |text: &[u8]| {
-        1 + text[1..].iter().take_while(|byte| unit == Unit::Character && *byte & 0xc0 == 0x80).count()
+    let first_len = |text: &[u8]| match unit {
+        Unit::Byte => 1,
+        Unit::Character if text.starts_with(LOWERCASE_DOTTED_I) => LOWERCASE_DOTTED_I.len(),
+        Unit::Character => 1 + text[1..].iter().take_while(|byte| *byte & 0xc0 == 0x80).count(),
     };
     // The pattern after the last `*`, and the text at which it was last tried. An earlier `*` need not take more.
     let mut retry: Option<(&[u8], &[u8])> = None;

@@ -14,6 +14,15 @@ fn words() -> Fixture {
 }
 
 #[test]
+fn question_mark_stands_for_a_letter_whose_lowercase_form_has_two_characters() {
+    let mut fixture = Fixture::new("SCHEMA text TEXT NOSTEM");
+    fixture.set("city", &[("text", "İstanbul".as_bytes())]).unwrap();
+    for pattern in ["?stanbul", "İst*", "*?tanbul", "????????"] {
+        assert_eq!(fixture.keys(&format!("@text:w'{pattern}'"), "DIALECT 2"), "city", "{pattern}");
+    }
+}
+
+#[test]
 fn pattern_matches_whole_words_and_tags() {
     let fixture = words();
     for (pattern, expected) in [
