@@ -343,3 +343,59 @@ fn schedule_removes_no_backup_while_a_node_is_ahead() {
     }
     assert_eq!(list(&run(&servers, &format!("backup list {dir}"))).len(), 2);
 }
+
+#[test]
+#[ignore = "slow"]
+fn primary_from_a_snapshot_waits_for_its_replica_under_a_new_meta_leader() {
+    let mut servers = formed(2, 1);
+    let primary = primaries(&servers).remove(0);
+    let replica = addresses(&servers).into_iter().find(|node| *node != primary).expect("a replica");
+    assert_eq!(servers.set("key", "old"), "+OK");
+    until_succeeds(&servers, "verify");
+    let (dir, snapshot) = (servers.dir(&primary), servers.path("snapshot"));
+    copy_dir(&dir, &snapshot);
+    // An idle meta group commits nothing but the primaries' positions. The second commit has the write for certain.
+    let commits = |servers: &Servers| servers.json(&["meta", "members"])["members"][0]["applied"].as_u64();
+    for _ in 0..2 {
+        let before = commits(&servers);
+        assert_eq!(servers.set("key", "new"), "+OK");
+        servers.wait("the primary's position is committed", |all| commits(all) > before);
+    }
+    until_succeeds(&servers, "verify");
+
+    servers.stop_node(&replica);
+    with_stopped_meta(&mut servers, |servers, _| {
+        servers.crash_host(&primary);
+        put_back(&snapshot, &dir);
+    });
+    servers.node_at(&primary, &[]);
+    servers.wait("the shard waits for the replica", |all| {
+        all.verb(&["check"]).1.contains(&format!("capstan lost {replica}"))
+    });
+    assert!(!wait_until(Duration::from_secs(4), || lease_source(&servers, &primary) == "grant"));
+    servers.node_at(&replica, &[]);
+    until_granted(&servers, &replica);
+    assert_eq!(servers.tell(&replica, "GET key"), "new");
+}
+
+#[test]
+#[ignore = "slow"]
+fn nodes_notice_that_a_majority_of_meta_servers_was_put_back() {
+    let mut servers = Servers::start(3, &["127.0.0.1"; 2]);
+    run(&servers, &format!("create --yes --replicas 0 {}", addresses(&servers).join(" ")));
+    let nodes = primaries(&servers);
+    let restart_two = |servers: &mut Servers, change: &dyn Fn(&Path, &Path)| {
+        (1..=3).for_each(|id| servers.stop_meta(servers.meta_port(id)));
+        for id in 1..=2 {
+            change(&servers.path(&meta_name(id.into())), &servers.path(&format!("copy-{id}")));
+            servers.meta(id, servers.meta_port(id), &[]);
+        }
+    };
+    restart_two(&mut servers, &copy_dir);
+    servers.meta(3, servers.meta_port(3), &[]);
+    until_succeeds(&servers, &format!("move-slots 1 2 {SLOT_OF_B} --yes"));
+    assert_eq!(servers.set("b", "after-the-move"), "+OK");
+    restart_two(&mut servers, &|dir, copy| put_back(copy, dir));
+    until_reported_ahead(&servers, &nodes);
+    servers.wait("no node has a lease", |all| nodes.iter().all(|node| lease_source(all, node) == "none"));
+}

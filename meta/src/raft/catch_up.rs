@@ -31,11 +31,16 @@ impl MetaRaft {
     /// `same-lineage`). It needs a quorum only if `seen` is later than this server's own state.
     pub(crate) async fn lacks(&self, seen: StateId) -> Result<bool, ReadError> {
         let ancestry = || group_fencing::ancestry(&self.state(), seen, self.shared.env.rules);
-        match ancestry() {
-            Ancestry::Included => Ok(false),
-            Ancestry::Forked => Ok(true),
-            Ancestry::Later => self.catch_up().await.map(|()| ancestry() != Ancestry::Included),
+        let lacks = match ancestry() {
+            Ancestry::Included => false,
+            Ancestry::Forked => true,
+            Ancestry::Later => self.catch_up().await.map(|()| ancestry() != Ancestry::Included)?,
+        };
+        if lacks {
+            // If this server went on writing that timeline, it would reach the version of `seen` with other changes.
+            self.shared.timeline.abandon(seen.timeline);
         }
+        Ok(lacks)
     }
 
     /// On the leader, returns a Raft log index that covers everything committed before the call. The state's

@@ -133,6 +133,7 @@ struct Shared {
     successor: Mutex<Option<(Vote, MetaId)>>,
     incoming_snapshot: Mutex<IncomingSnapshot>,
     proposals: Proposals,
+    timeline: Arc<timeline::OwnTimeline>,
     /// Serializes raising the feature level with joins; see [`MetaRaft::lock_level`].
     level_lock: tokio::sync::Mutex<()>,
     /// Has one permit, which is held during a change of the members.
@@ -157,7 +158,8 @@ impl MetaRaft {
         let raft = MetaRuntime::scope(env.random.u64(), starting).await?;
         let lead = LeaderTracker::new(MetaId(me.id), Arc::clone(&env.clock));
         tokio::spawn(lead.clone().run(raft.clone()));
-        let proposals = Proposals::start(env, raft.clone(), lead.clone(), Arc::clone(&machine));
+        let timeline = Arc::new(timeline::OwnTimeline::new(Arc::clone(&machine)));
+        let proposals = Proposals::start(env, raft.clone(), lead.clone(), Arc::clone(&timeline));
         let shared = Shared {
             env: env.clone(),
             me,
@@ -169,6 +171,7 @@ impl MetaRaft {
             successor: Mutex::default(),
             incoming_snapshot: Mutex::default(),
             proposals,
+            timeline,
             level_lock: tokio::sync::Mutex::default(),
             member_change: Arc::new(Semaphore::new(1)),
             stall_ms: AtomicU64::new(0),

@@ -7,7 +7,6 @@
 //! retries with the same request id.
 
 use super::leader_tracker::LeaderTracker;
-use super::state_machine::Machine;
 use super::timeline::OwnTimeline;
 use super::types::{Raft, Reply, TypeConfig};
 use crate::state::{BATCH_MAX, Command, Done, Operation, Outcome};
@@ -107,9 +106,9 @@ pub(super) struct Proposals {
 
 impl Proposals {
     /// Starts the writer task, which exits when the last clone of the returned handle is dropped.
-    pub(super) fn start(env: &Env, raft: Raft, lead: LeaderTracker, machine: Arc<Machine>) -> Self {
+    pub(super) fn start(env: &Env, raft: Raft, lead: LeaderTracker, timeline: Arc<OwnTimeline>) -> Self {
         let (queue, items) = mpsc::channel(QUEUED_COMMANDS_MAX);
-        tokio::spawn(write(env.clone(), raft, lead.clone(), OwnTimeline::new(machine), items));
+        tokio::spawn(write(env.clone(), raft, lead.clone(), timeline, items));
         Self { queue, lead }
     }
 
@@ -161,7 +160,7 @@ async fn write(
     env: Env,
     raft: Raft,
     lead: LeaderTracker,
-    mut timeline: OwnTimeline,
+    timeline: Arc<OwnTimeline>,
     mut items: mpsc::Receiver<QueuedCommand>,
 ) {
     let places = Arc::new(Semaphore::new(IN_FLIGHT_ENTRIES_MAX));
@@ -180,7 +179,7 @@ async fn write(
         let mut together;
         (together, held_back) = gather(first, || items.try_recv().ok());
         together.retain(|item| claim(&item.stage, WRITTEN));
-        submit(&env, &raft, &lead, &mut timeline, together, place).await;
+        submit(&env, &raft, &lead, &timeline, together, place).await;
     }
 }
 
@@ -231,7 +230,7 @@ async fn submit(
     env: &Env,
     raft: &Raft,
     lead: &LeaderTracker,
-    timeline: &mut OwnTimeline,
+    timeline: &OwnTimeline,
     mut items: Vec<QueuedCommand>,
     place: OwnedSemaphorePermit,
 ) {

@@ -2,33 +2,69 @@
 //!
 //! The id exists only in this process' memory, so a server that is started from a copy of its directory draws
 //! another one. That holds even if Raft lets the server go on leading in the same term.
+//!
+//! A snapshot of a virtual machine can include the memory, and so the id. The leader therefore also draws a new id
+//! at either sign of such a snapshot: its wall clock jumps, or a node has seen more of the timeline than the leader.
 
 use super::state_machine::Machine;
 use crate::state::{Command, Operation};
-use capstan_proto::env::Env;
+use capstan_proto::env::{BootInstant, Env, UnixMs};
 use capstan_proto::ids::{LeaderId, RequestId};
 use capstan_proto::level::Level;
 use capstan_proto::lineage::TimelineId;
+use parking_lot::Mutex;
 use std::sync::Arc;
+use std::time::Duration;
+
+/// The wall clock has jumped if it has gained this much on the clock that counts from boot, between two commands.
+const CLOCK_JUMP_MIN: Duration = Duration::from_secs(5);
 
 /// The timeline in which this process writes while it leads.
 pub(super) struct OwnTimeline {
     machine: Arc<Machine>,
-    /// The newest leader id under which this process has written, and its timeline.
-    drawn: Option<(LeaderId, TimelineId)>,
+    drawn: Mutex<Option<DrawnTimeline>>,
+}
+
+struct DrawnTimeline {
+    id: TimelineId,
+    /// The newest leader id under which this process has written.
+    leader: LeaderId,
+    /// Both clocks at the last command.
+    used_at: (BootInstant, UnixMs),
+}
+
+impl DrawnTimeline {
+    fn has_clock_jumped(&self, (boot, wall): (BootInstant, UnixMs)) -> bool {
+        let wall_elapsed = Duration::from_millis(wall.0.saturating_sub(self.used_at.1.0));
+        wall_elapsed.saturating_sub(boot.since(self.used_at.0)) >= CLOCK_JUMP_MIN
+    }
 }
 
 impl OwnTimeline {
     pub(super) const fn new(machine: Arc<Machine>) -> Self {
-        Self { machine, drawn: None }
+        Self { machine, drawn: Mutex::new(None) }
+    }
+
+    /// Makes the next command begin another timeline, if this process writes in `timeline`.
+    pub(super) fn abandon(&self, timeline: TimelineId) {
+        self.drawn.lock().take_if(|drawn| drawn.id == timeline);
+    }
+
+    /// Returns the timeline for a command that `leader` writes now.
+    fn for_next_command(&self, env: &Env, leader: LeaderId) -> TimelineId {
+        let now = (env.clock.boot(), env.clock.wall());
+        let mut drawn = self.drawn.lock();
+        let kept = drawn.take().filter(|drawn| drawn.leader == leader && !drawn.has_clock_jumped(now));
+        let id = kept.map_or_else(|| TimelineId(env.random.u64()), |drawn| drawn.id);
+        *drawn = Some(DrawnTimeline { id, leader, used_at: now });
+        id
     }
 
     /// Returns the command that must precede the next entry of `leader`, or `None` if the leader's timeline has
     /// begun. It returns such a command until one is applied; the repetitions change nothing.
-    pub(super) fn command_to_begin(&mut self, env: &Env, leader: LeaderId) -> Option<Command> {
+    pub(super) fn command_to_begin(&self, env: &Env, leader: LeaderId) -> Option<Command> {
         let state = Some(self.machine.state()).filter(|state| state.topology().level >= Level::ELEVENTH)?;
-        self.drawn.take_if(|(drawn_by, _)| *drawn_by != leader);
-        let (_, timeline) = *self.drawn.get_or_insert_with(|| (leader, TimelineId(env.random.u64())));
+        let timeline = self.for_next_command(env, leader);
         if state.topology().lineage.current() == timeline {
             return None;
         }
@@ -44,5 +80,19 @@ impl OwnTimeline {
             operation: Operation::BeginTimeline(timeline),
         };
         command.for_log(state.topology().level).ok()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_gain_of_the_wall_clock_counts_as_a_jump() {
+        let leader = LeaderId { term: 1, node: capstan_proto::ids::MetaId(1) };
+        let drawn = DrawnTimeline { id: TimelineId(1), leader, used_at: (BootInstant(0), UnixMs(100_000)) };
+        let a_minute_later = BootInstant(0).after(Duration::from_secs(60));
+        let has_jumped = |wall_ms| drawn.has_clock_jumped((a_minute_later, UnixMs(wall_ms)));
+        assert_eq!([0, 160_000, 164_999, 165_000].map(has_jumped), [false, false, false, true]);
     }
 }

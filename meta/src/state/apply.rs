@@ -13,8 +13,8 @@ use super::rejection::Rejection;
 use super::requests::{Digest, FinishedRequest};
 use super::{
     State, access, announcements, autopilot, cluster_commands, failover, key_moves, layout, levels,
-    libraries, members, migrations, notes, pairing, past, plain, planned, replicas, restore, search_indexes,
-    settings, shard_versions, slots, timelines, users, witnesses,
+    libraries, members, migrations, notes, pairing, past, plain, planned, progress, replicas, restore,
+    search_indexes, settings, shard_versions, slots, timelines, users, witnesses,
 };
 use capstan_proto::codec;
 use capstan_proto::env::UnixMs;
@@ -174,6 +174,7 @@ impl State {
             Operation::Outage(outage) => Ok(outage.record(self)),
             Operation::Want(rows) => super::wanted::judge(self, rows),
             Operation::BeginTimeline(timeline) => Ok(timelines::begin(self, *timeline)),
+            Operation::RecordProgress(reported) => Ok(progress::record(self, reported)),
             Operation::Autopilot(change) => autopilot::judge(self, change),
             Operation::AutopilotStep(step) => autopilot::steps::judge(self, step, command, rules),
             Operation::Pairing(request) => pairing::judge(self, request),
@@ -216,6 +217,9 @@ impl State {
         self.latest = self.latest.max(command.at);
         if let Some(credentials) = change.credentials {
             self.credentials = credentials;
+        }
+        if let Some(progress) = change.progress {
+            self.progress = progress;
         }
         self.lowered = change.lowered.or(self.lowered);
         self.shards_founded = self.shards_founded.saturating_add(change.shards_created);

@@ -5,6 +5,7 @@ use super::access::Credentials;
 use super::command::NodeEvent;
 use super::key_moves::Step;
 use super::outcome::Done;
+use super::progress::Progress;
 use super::rejection::Rejection;
 use capstan_proto::env::UnixMs;
 use capstan_proto::epoch_ends::EpochEnd;
@@ -45,6 +46,8 @@ pub(super) struct Change {
     pub(super) generation: Option<u64>,
     /// The new set of admin credentials, if it changes.
     pub(super) credentials: Option<Credentials>,
+    /// The new positions of the primaries, if the command records any.
+    pub(super) progress: Option<Progress>,
 }
 
 /// The command-specific part of a history event. Its sentences are for people, and code reads `facts`.
@@ -93,6 +96,7 @@ impl Change {
             noted: None,
             generation: None,
             credentials: None,
+            progress: None,
         }
     }
 

@@ -257,6 +257,9 @@ pub enum Operation {
     /// Begins the timeline of a meta leader (rule `same-lineage`).
     #[serde(skip)]
     BeginTimeline(capstan_proto::lineage::TimelineId),
+    /// Records the positions that primaries with a WAL have reported. Changes no rows.
+    #[serde(skip)]
+    RecordProgress(super::Progress),
     /// Sets or removes wanted settings of the data nodes.
     #[serde(skip)]
     Want(Vec<capstan_proto::wanted::WantedRow>),

@@ -98,6 +98,7 @@ impl Message {
             Deed::Witnesses(change) => Operation::Witnesses(change.try_into()?),
             Deed::Outage(outage) => Operation::Outage(outage.into()),
             Deed::BeginTimeline(timeline) => Operation::BeginTimeline(TimelineId(timeline)),
+            Deed::RecordProgress(reported) => Operation::RecordProgress(super::progress::read(reported)?),
             Deed::Want(change) => Operation::Want(capstan_proto::wanted::read_change(change)?),
             Deed::AutopilotChange(change) => Operation::Autopilot(change.try_into()?),
             Deed::AutopilotStep(step) => Operation::AutopilotStep(step.try_into()?),
@@ -218,6 +219,9 @@ fn to_protobuf(operation: &Operation) -> Option<(Level, Deed)> {
         Operation::Witnesses(change) => (Level::SEVENTH, Deed::Witnesses(change.into())),
         Operation::Outage(outage) => (Level::EIGHTH, Deed::Outage((*outage).into())),
         Operation::BeginTimeline(timeline) => (Level::ELEVENTH, Deed::BeginTimeline(timeline.0)),
+        Operation::RecordProgress(reported) => {
+            (Level::ELEVENTH, Deed::RecordProgress(super::progress::write(reported)))
+        }
         Operation::Want(rows) => (Level::ELEVENTH, Deed::Want(capstan_proto::wanted::write_change(rows))),
         Operation::Autopilot(change) => (change.level(), Deed::AutopilotChange(change.into())),
         Operation::AutopilotStep(step) => (Level::EIGHTH, Deed::AutopilotStep(step.into())),

@@ -7,7 +7,7 @@
 //! Each kind of command is validated in its own module: [`members`], [`slots`], [`failover`], [`holders`],
 //! [`in_sync`], [`witnesses`], [`planned`], [`migrations`], [`announcements`], [`replicas`],
 //! [`cluster_commands`], [`layout`], [`notes`], [`settings`], [`libraries`], [`users`], [`access`],
-//! [`autopilot`], [`pairing`], [`timelines`], [`levels`] and [`restore`]. [`apply`] orders the steps, and [`invariants`] states
+//! [`autopilot`], [`pairing`], [`timelines`], [`progress`], [`levels`] and [`restore`]. [`apply`] orders the steps, and [`invariants`] states
 //! what must hold after each command. [`levels`] also defines what two releases that read the same log must
 //! agree on.
 
@@ -40,6 +40,7 @@ mod pairing;
 mod past;
 mod plain;
 mod planned;
+mod progress;
 mod promotion;
 mod rejection;
 pub(crate) mod replicas;
@@ -78,6 +79,7 @@ pub use outage::Outage;
 pub use outcome::{Applied, Done, Outcome};
 pub use pairing::{PairingRequest, PairingStep, Source};
 pub use past::NotKept;
+pub use progress::Progress;
 pub use promotion::{Consent, Fence, Observations, Promote};
 pub use rejection::Rejection;
 pub use replicas::ReplicaMove;
@@ -122,6 +124,7 @@ pub struct State {
     /// The number of shards ever created, which is also the number of the newest shard.
     shards_founded: u32,
     notes: Notes,
+    progress: Progress,
     touched: GrantVersions,
 }
 
@@ -146,6 +149,7 @@ impl State {
             latest: UnixMs::default(),
             shards_founded: 0,
             notes: Notes::default(),
+            progress: Progress::new(),
             touched: GrantVersions::default(),
         }
     }
@@ -192,6 +196,12 @@ impl State {
     #[must_use]
     pub const fn history(&self) -> &History {
         &self.history
+    }
+
+    /// Returns the last committed position of each primary with a WAL. A position may be of an earlier epoch.
+    #[must_use]
+    pub const fn progress(&self) -> &Progress {
+        &self.progress
     }
 
     /// Returns whether the event `what`, reported by `node`, is already recorded in the history.

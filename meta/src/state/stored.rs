@@ -3,7 +3,6 @@
 //! Unknown fields are skipped, so a field that must not be skipped needs a new feature level. A state with a
 //! higher level than this version supports is rejected. The state's invariants are not checked here.
 
-use super::State;
 use super::access::Credentials;
 use super::change::LoweredTtl;
 use super::history::{Event, History};
@@ -14,6 +13,7 @@ use super::rejection::Rejection;
 use super::requests::{Digest, FinishedRequest, Requests};
 use super::shard_versions::GrantVersions;
 use super::snapshot::BadSnapshot;
+use super::{State, progress};
 use bytes::Bytes;
 use capstan_proto::env::UnixMs;
 use capstan_proto::event::Subject;
@@ -45,6 +45,7 @@ pub(super) fn write(format: u8, state: &State, requests: &Requests) -> Vec<u8> {
         latest_ms: state.latest.0,
         shards_founded: state.shards_founded,
         noted: state.notes.0.iter().map(noted).collect(),
+        progress: (!state.progress.is_empty()).then(|| progress::write(&state.progress)),
     };
     let mut bytes = Vec::with_capacity(1 + stored.encoded_len());
     bytes.push(format);
@@ -83,6 +84,7 @@ pub(super) fn read(message: &[u8]) -> Result<State, BadSnapshot> {
         latest: UnixMs(stored.latest_ms),
         shards_founded: stored.shards_founded,
         notes: Notes(stored.noted.into_iter().map(read_noted).collect::<Result<_, _>>()?),
+        progress: progress::read(stored.progress.unwrap_or_default())?,
     })
 }
 

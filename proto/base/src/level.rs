@@ -85,7 +85,7 @@ impl Level {
     ///
     /// An operator's migration pauses autopilot if it empties a shard that autopilot would refill.
     pub const TENTH: Self = Self(10);
-    /// Adds the lineage of the cluster state, and the command that begins a timeline. Adds tickets on the keys
+    /// Adds the lineage of the cluster state, the command that begins a timeline, and the record of the primaries' progress. Adds tickets on the keys
     /// that MIGRATE sends within the cluster, and the requests about those keys on the peer port. Adds the mark of a shard that
     /// is emptying a slot, the request that raises a floor, and the ends of epochs in a pairing.
     ///

@@ -234,6 +234,7 @@ impl Failover {
         let decisions = planner::plan(&View {
             topology,
             heartbeats: &said,
+            progress: &BTreeMap::new(),
             skipped_shards: &skipped,
             lease_expired: &over,
             newly_promoted: &young,

@@ -13,10 +13,10 @@
 //!
 //! A restarted primary never simply resumes, because it may be empty and would empty its replicas. But an
 //! intact one need not wait for all holders, or a crash would take the shard down whenever a replica is away.
-//! A member that restarts with a different lock file is marked as replaced, because an older copy of a
-//! directory looks intact to its node.
+//! An older copy of a directory looks intact to its node. So a member that restarts with a different lock file
+//! is marked as replaced, and a WAL is not intact if it ends before a position that its primary has reported.
 //!
-//! Positions come from heartbeats, because committing them would take one commit for each. A node can thus
+//! The members' positions come from heartbeats, because committing them would take one commit for each. A node can thus
 //! register before it has loaded its WAL, and a failover is as fast as without one.
 //!
 //! Revisit the unlimited wait if caches with a WAL prefer any copy to waiting. A setting could then bound it.
@@ -148,6 +148,7 @@ pub(super) fn of_primary(view: &View<'_>, shard: &ShardRow, best: CandidatePosit
     // The node itself cannot detect that its whole data directory was replaced with an older copy, so check
     // its `intact` against the cluster state and its earlier reports.
     disk.intact &= !row.holding.directory_replaced
+        && Some(&position) >= view.progress.get(&shard.id).filter(|reached| reached.epoch == shard.epoch)
         && primary_progress(view, shard).is_none_or(|reached| position >= reached.last);
     (position.epoch == shard.epoch && Some(position) >= shard.floor && best.position >= position)
         .then_some(disk)

@@ -140,6 +140,16 @@ fn wal_is_not_intact_if_replaced_or_shorter_than_last_reported() {
     assert_eq!(scene.plan(), []);
 }
 
+#[test]
+fn wal_is_not_intact_if_shorter_than_an_earlier_leader_has_committed() {
+    let mut scene = first_back(PRIMARY, INTACT, 99);
+    scene.advance(DAY_MS);
+    for (committed, is_intact) in [(at(4, 100), false), (at(4, 99), true), (at(3, 500), true)] {
+        scene.progress.insert(SHARD, committed);
+        assert_eq!(!scene.plan().is_empty(), is_intact, "{committed}");
+    }
+}
+
 /// Without rule `wait-for-holders`, the wait for a primary's disk would end as soon as the primary registers
 /// again.
 #[test]

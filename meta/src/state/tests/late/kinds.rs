@@ -2,7 +2,7 @@
 
 use crate::state::Operation;
 
-pub(super) const KINDS: [&str; 38] = [
+pub(super) const KINDS: [&str; 39] = [
     "Found",
     "Register",
     "Dead",
@@ -40,6 +40,7 @@ pub(super) const KINDS: [&str; 38] = [
     "AutopilotStep",
     "Pairing",
     "BeginTimeline",
+    "RecordProgress",
     "Want",
 ];
 
@@ -84,6 +85,7 @@ pub(super) fn kind(operation: &Operation) -> &'static str {
         Operation::Pairing(_) => "Pairing",
         Operation::Want(_) => "Want",
         Operation::BeginTimeline(_) => "BeginTimeline",
+        Operation::RecordProgress(_) => "RecordProgress",
         // Another encoding of one of the other kinds.
         Operation::Message(_) => "Message",
     }
