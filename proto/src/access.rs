@@ -254,8 +254,8 @@ impl AccessChange {
     #[must_use]
     pub const fn level(&self) -> Level {
         match self {
-            Self::Grant(Credential { expires: Some(_), .. }) => Level::EIGHTH,
-            Self::Grant(_) | Self::Revoke(_) => Level::SIXTH,
+            Self::Grant(Credential { expires: Some(_), .. }) => Level::EXPIRING_TOKENS,
+            Self::Grant(_) | Self::Revoke(_) => Level::ADMIN_ROLES,
         }
     }
 }

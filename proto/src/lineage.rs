@@ -150,7 +150,7 @@ impl Topology {
     /// lineage out of its backups.
     #[must_use]
     pub fn may_lack_lineage(&self) -> bool {
-        self.level >= Level::ELEVENTH && self.lineage.current == TimelineId::default()
+        self.level >= Level::LINEAGE && self.lineage.current == TimelineId::default()
     }
 
     /// Returns the last state of each timeline that has led to this state, and then this state.

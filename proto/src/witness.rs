@@ -239,7 +239,7 @@ impl Topology {
     /// `cluster-serve-without-meta` is on.
     #[must_use]
     pub fn uses_witnesses(&self) -> bool {
-        self.level >= Level::SEVENTH && self.setting_on(SERVE_WITHOUT_META)
+        self.level >= Level::WITNESSES && self.setting_on(SERVE_WITHOUT_META)
     }
 }
 

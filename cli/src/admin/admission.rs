@@ -74,8 +74,10 @@ pub(super) async fn wait_for_key_counts(
                 |row: &NodeRow| view.unreadable(*node).is_some() && incarnation == Some(row.incarnation);
             view.topology.nodes.get(node).is_some_and(|row| row.dead || has_failed(row))
         };
-        let awaits_level =
-            || view.topology.level < Level::SIXTH && nodes.iter().any(|node| own_keys(&view, *node) != Ok(0));
+        let awaits_level = || {
+            view.topology.level < Level::KEY_COUNTS
+                && nodes.iter().any(|node| own_keys(&view, *node) != Ok(0))
+        };
         match nodes.iter().find_map(|node| Some((node, own_keys(&view, *node).err()?))) {
             Some((node, why)) if has_ended(node) || waited >= Duration::from_secs(options.timeout) => {
                 return Err(Ended::refused(format!(
@@ -138,7 +140,7 @@ pub(crate) fn not_empty(view: &View, node: NodeId, keys: u64) -> String {
 /// Fails below feature level 6, because servers of earlier releases erase the keys that a joining node
 /// brings.
 pub(super) fn must_keep_keys(view: &View, node: NodeId) -> Result<(), String> {
-    (view.topology.level >= Level::SIXTH).then_some(()).ok_or_else(|| {
+    (view.topology.level >= Level::JOINING_WITH_KEYS).then_some(()).ok_or_else(|| {
         format!(
             "{} is not empty, and its keys are safe only from feature level 6 on: upgrade all servers first (`capstan status`)",
             view.address(node)

@@ -155,7 +155,7 @@ fn why_unstable(view: &View) -> Option<String> {
     if owners.is_empty() {
         return Some("no shard has slots: `capstan create` forms a cluster".to_owned());
     }
-    if topology.level < Level::FIFTH {
+    if topology.level < Level::BACKUPS {
         return Some("some servers run an earlier release (`capstan status`): upgrade them".to_owned());
     }
     if !topology.migrations.is_empty() || !topology.open.is_empty() {

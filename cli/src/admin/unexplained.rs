@@ -54,8 +54,8 @@ pub(crate) async fn wait_for_counts(client: &mut Client, mut view: View) -> Resu
         let is_behind = |shard: &ShardRow| {
             let told = view.reports.get(&shard.primary).and_then(|report| report.unexplained.as_ref());
             let version = told.and_then(|told| Version::try_from(told.version?).ok());
-            // Nodes at earlier feature levels do not count their keys, so do not wait for them.
-            let counts = view.topology.level >= Level::SIXTH;
+            // Do not wait for nodes that do not count their keys.
+            let counts = view.topology.level >= Level::KEY_COUNTS;
             view.holds_lease(shard.primary) && version.map_or(counts, |version| version < wanted)
         };
         if !view.topology.shards.values().any(is_behind) {

@@ -154,7 +154,7 @@ impl View {
             let id = NodeId::from_slice(&report.node)?;
             let last = report.last.unwrap_or_default();
             // A new cluster stores no zones in its first moments, when it is most likely to be formed.
-            if let Some(row) = view.topology.nodes.get_mut(&id).filter(|_| level < Level::EIGHTH) {
+            if let Some(row) = view.topology.nodes.get_mut(&id).filter(|_| level < Level::ZONES) {
                 row.addresses.location = Location::from_wire(last.addresses.and_then(|it| it.location));
             }
             let version = last.version.map(Version::try_from).transpose()?.unwrap_or_default();

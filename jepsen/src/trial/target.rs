@@ -390,7 +390,7 @@ async fn form_capstan(flags: &Flags, admin: &Admin, cluster: &Cluster) -> Result
             .ok_or("the feature level is still 1".to_owned())
     };
     let level = eventually(is_raised).await?;
-    if flags.node_timeout.is_some() || level < Level::SEVENTH {
+    if flags.node_timeout.is_some() || level < Level::SHORT_LEASES {
         let timeout = flags.node_timeout_ms().to_string();
         eventually(async || admin.run(&["settings", "set", NODE_TIMEOUT, &timeout]).await).await?;
     }

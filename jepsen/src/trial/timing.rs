@@ -31,7 +31,7 @@ impl Timing {
         Self {
             lease: Duration::from_millis(lease_ms),
             failure_timeout: Duration::from_millis(failure_timeout_ms(lease_ms)),
-            has_witnesses: level >= Level::SEVENTH && serve_without_meta == Some("yes"),
+            has_witnesses: level >= Level::WITNESSES && serve_without_meta == Some("yes"),
         }
     }
 

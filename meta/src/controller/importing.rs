@@ -54,9 +54,10 @@ impl Controller {
 
 fn verdict(state: &State, leader: &LeaderState, request: &MigrationRequest) -> TargetCheck {
     let topology = state.topology();
-    // Below level 6, nodes report no count. `apply` rejects a target that does not exist.
-    let target =
-        request.target.filter(|_| request.way == MigrationKind::Copied && topology.level >= Level::SIXTH);
+    // `apply` rejects a target that does not exist.
+    let target = request
+        .target
+        .filter(|_| request.way == MigrationKind::Copied && topology.level >= Level::KEY_COUNTS);
     let Some(target) = target.and_then(|id| topology.shards.get(&id)) else { return TargetCheck::Empty };
     // A node's report of unexplained keys omits open slots, and an open slot may be closed before this
     // migration is committed. Its keys could then be overwritten, so refuse.

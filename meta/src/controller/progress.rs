@@ -27,7 +27,8 @@ impl Controller {
     }
 
     fn unrecorded_progress(&self, leader_id: LeaderId) -> Option<Progress> {
-        let state = Some(self.raft.state()).filter(|state| state.topology().level >= Level::ELEVENTH)?;
+        let state =
+            Some(self.raft.state()).filter(|state| state.topology().level >= Level::PRIMARY_PROGRESS)?;
         self.with_leader(leader_id, |leader, _| {
             let reported = state.topology().shards.values().filter_map(|shard| {
                 let position = leader.heartbeats.get(&shard.primary)?.reached?.last;

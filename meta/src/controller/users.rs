@@ -115,7 +115,8 @@ impl PromisedUsers {
         for shard in topology.nodes.values().filter_map(|node| served_by(topology, node)) {
             let primary = (shard.primary, shard.incarnation);
             // Nodes of older releases extend their trust without slots too.
-            let is_exempt = || topology.level >= Level::EIGHTH && topology.runs_of(shard.id).is_empty();
+            let is_exempt =
+                || topology.level >= Level::SLOTLESS_PRIMARIES && topology.runs_of(shard.id).is_empty();
             if !shard.witness_set.may_serve() || self.settled.contains(&primary) || is_exempt() {
                 continue;
             }

@@ -51,7 +51,7 @@ impl Detector {
         // Its marks would take the cluster down when the first node saw them.
         let is_cut_off = topology.uses_witnesses()
             && view.heartbeats.values().all(|heartbeat| now.since(heartbeat.received) > timeout / 2);
-        if was_stalled || is_cut_off || topology.level < Level::SIXTH {
+        if was_stalled || is_cut_off || topology.level < Level::REACHABILITY {
             self.nodes.values_mut().for_each(|listening| listening.since = None);
             return Vec::new();
         }

@@ -46,7 +46,7 @@ fn address_update(view: &View<'_>, row: &NodeRow, heartbeat: &LastHeartbeat) -> 
         return None;
     }
     let mut addresses = heartbeat.addresses.clone();
-    if view.topology.level < Level::EIGHTH {
+    if view.topology.level < Level::ZONES {
         addresses.location = Location::default();
     }
     (row.addresses != addresses).then(|| update(row, NodeUpdate::Addresses(addresses)))
@@ -54,7 +54,7 @@ fn address_update(view: &View<'_>, row: &NodeRow, heartbeat: &LastHeartbeat) -> 
 
 /// Returns the update that adds the birth time of the data directory to a row that was stored without it.
 fn birth_update(view: &View<'_>, row: &NodeRow, heartbeat: &LastHeartbeat) -> Option<Operation> {
-    let is_missing = row.place.birth_ns.is_none() && view.topology.level >= Level::EIGHTH;
+    let is_missing = row.place.birth_ns.is_none() && view.topology.level >= Level::RESTART_EVIDENCE;
     Some(update(row, NodeUpdate::DirBirth { birth_ns: heartbeat.dir_birth_ns.filter(|_| is_missing)? }))
 }
 
@@ -63,7 +63,7 @@ fn birth_update(view: &View<'_>, row: &NodeRow, heartbeat: &LastHeartbeat) -> Op
 /// complete (rule `wait-for-holders`).
 fn wal_update(view: &View<'_>, row: &NodeRow, heartbeat: &LastHeartbeat) -> Option<Operation> {
     let (shard, kept) =
-        (row.shard.filter(|_| view.topology.level >= Level::SIXTH)?, heartbeat.disk.is_some());
+        (row.shard.filter(|_| view.topology.level >= Level::HOLDERS)?, heartbeat.disk.is_some());
     (row.holding.log.after(kept) != row.holding.log).then(|| update(row, NodeUpdate::KeptLog { shard, kept }))
 }
 
@@ -72,7 +72,7 @@ fn wal_update(view: &View<'_>, row: &NodeRow, heartbeat: &LastHeartbeat) -> Opti
 /// report what is on its disk.
 fn missed_writes(view: &View<'_>, row: &NodeRow, heartbeat: &LastHeartbeat) -> Vec<Operation> {
     let led = view.topology.led_by(row.id).filter(|shard| heartbeat.claim == Some((shard.id, shard.epoch)));
-    let Some(shard) = led.filter(|_| view.topology.level >= Level::SIXTH) else { return Vec::new() };
+    let Some(shard) = led.filter(|_| view.topology.level >= Level::MISSED_WRITES) else { return Vec::new() };
     let updates = |replica: &NodeRow| {
         let missed = heartbeat.disconnected.contains(&replica.id);
         let what = NodeUpdate::MissedWrites { shard: shard.id, epoch: shard.epoch, missed };
@@ -87,7 +87,7 @@ fn missed_writes(view: &View<'_>, row: &NodeRow, heartbeat: &LastHeartbeat) -> V
 fn lag_update(view: &View<'_>, row: &NodeRow, heartbeat: &LastHeartbeat) -> Option<Operation> {
     let (counter, recorded) = (heartbeat.lag_counter, row.holding.lag_counter);
     let is_news = counter > recorded && (counter.is_lagging() || recorded.is_lagging());
-    if !is_news || view.topology.level < Level::EIGHTH {
+    if !is_news || view.topology.level < Level::REPLICA_LAG {
         return None;
     }
     let shard =

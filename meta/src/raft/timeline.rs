@@ -63,7 +63,7 @@ impl OwnTimeline {
     /// Returns the command that must precede the next entry of `leader`, or `None` if the leader's timeline has
     /// begun. It returns such a command until one is applied; the repetitions change nothing.
     pub(super) fn command_to_begin(&self, env: &Env, leader: LeaderId) -> Option<Command> {
-        let state = Some(self.machine.state()).filter(|state| state.topology().level >= Level::ELEVENTH)?;
+        let state = Some(self.machine.state()).filter(|state| state.topology().level >= Level::LINEAGE)?;
         let timeline = self.for_next_command(env, leader);
         if state.topology().lineage.current() == timeline {
             return None;

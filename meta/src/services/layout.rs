@@ -12,7 +12,7 @@ use tonic::Status;
 
 /// Checks whether `layout` may be proposed.
 pub(super) async fn admit(member: &GroupMember, layout: &Layout) -> Result<(), Rejection> {
-    crate::maintenance::await_level(&member.raft, Level::SIXTH).await?;
+    crate::maintenance::await_level(&member.raft, Level::LAYOUTS).await?;
     member.controller.check_layout(layout).await
 }
 

@@ -74,11 +74,11 @@ fn confirmation(shard: &ShardRow, statement: &str) -> Option<Operation> {
 /// is the reply.
 fn loss(row: &NodeRow, verb: &v1::LostVerb, level: Level) -> (Vec<Operation>, Operation) {
     let (node, incarnation, powered_off) = (row.id, row.incarnation, verb.powered_off);
-    if level >= Level::EIGHTH {
+    if level >= Level::LOST_COMMAND {
         return (Vec::new(), Operation::Lost { node, incarnation, powered_off });
     }
     let statement =
-        (powered_off && level >= Level::SEVENTH).then_some(Operation::PoweredOff { node, incarnation });
+        (powered_off && level >= Level::WITNESSES).then_some(Operation::PoweredOff { node, incarnation });
     let first = statement.into_iter().chain([Operation::Drain { node, what: Draining::Begins }]);
     (first.collect(), Operation::Dead { node, token: incarnation.token })
 }

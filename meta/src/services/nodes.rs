@@ -123,7 +123,7 @@ impl NodesService {
         if let Some(why) = state.topology().level.refuses(reads) {
             return Err(Status::failed_precondition(why));
         }
-        if register.addresses.is_plain && state.topology().level < Level::EIGHTH {
+        if register.addresses.is_plain && state.topology().level < Level::PLAIN_GROUPS {
             let why = "a plain node needs feature level 8: if this lasts, upgrade the servers that `capstan status` names";
             return Ok(wait(raft, RETRY_DELAY, why.to_owned()));
         }
@@ -179,7 +179,7 @@ impl NodesService {
             author: format!("supervisor of node {node}"),
             at: self.0.env.clock.wall(),
             leader: None,
-            operation: match exit.filter(|_| member.raft.level() >= Level::SIXTH) {
+            operation: match exit.filter(|_| member.raft.level() >= Level::EXIT_STATUS) {
                 Some(exit) => Operation::Exited { node, token, exit },
                 None => Operation::Dead { node, token },
             },

@@ -206,7 +206,7 @@ impl State {
                 replaced.extend(old);
             }
         }
-        let key_move = change.key_move.filter(|_| self.topology.level >= Level::SEVENTH);
+        let key_move = change.key_move.filter(|_| self.topology.level >= Level::MERGED_MOVE_EVENTS);
         self.past.note(self.topology.version, version, &replaced, key_move.map(|_| command.at));
         if !rows.is_empty() {
             self.topology.version = version;
@@ -291,7 +291,7 @@ fn event(version: Version, time: UnixMs, who: &str, told: EventText, level: Leve
         evidence: clip(&told.evidence, EVIDENCE_MAX),
         subject: told.subject,
         key_move: None,
-        facts: (level >= Level::NINTH).then_some(told.facts),
+        facts: (level >= Level::EVENT_FACTS).then_some(told.facts),
     }
 }
 

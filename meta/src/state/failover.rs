@@ -109,7 +109,7 @@ fn old_primary(state: &State, shard: &ShardRow, candidate: &NodeRow, promote: &P
     let holding = Holding { passed_over: may_lack_more || old.holding.passed_over, ..old.holding };
     let shard_failed_over = promote.attempt.is_none() && old.incarnation == shard.incarnation;
     let fresh = NodeRow { holding, reach: Reach { deposed: shard_failed_over, ..old.reach }, ..old.clone() };
-    (fresh != *old && state.topology.level >= Level::SIXTH).then_some(fresh)
+    (fresh != *old && state.topology.level >= Level::HOLDERS).then_some(fresh)
 }
 
 /// Returns the candidate's row, after checking that it is a running member in the incarnation that the
@@ -206,7 +206,11 @@ impl Contents {
             Consent::None => Self::InSync,
             // Older releases call every such candidate empty, and all servers must record the same text (I1).
             _ if !candidate.whole && promote.position == Position::default() => {
-                if promote.has_no_keys() || level < Level::NINTH { Self::Empty } else { Self::Doubtful }
+                if promote.has_no_keys() || level < Level::DOUBTFUL_PROMOTIONS {
+                    Self::Empty
+                } else {
+                    Self::Doubtful
+                }
             }
             Consent::Recovered | Consent::NoCopyLeft if !candidate.whole => Self::FromDisk,
             Consent::Recovered | Consent::NoCopyLeft | Consent::Operator { .. } => Self::Doubtful,

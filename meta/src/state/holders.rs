@@ -22,8 +22,7 @@ pub fn may_hold_copy(topology: &Topology, row: &NodeRow) -> bool {
     let on_disk = match row.holding.log {
         DiskLog::Kept => true,
         DiskLog::Absent => false,
-        // Releases before feature level 5 have no WAL.
-        DiskLog::Unknown => topology.level >= Level::FIFTH,
+        DiskLog::Unknown => topology.level >= Level::PERSISTENCE,
     };
     !topology.is_declared_lost(row) && (on_disk || row.whole && !row.dead)
 }
@@ -54,7 +53,7 @@ pub fn has_no_copy(
 /// Returns whether the cluster state shows that an in-sync replica may lack any number of writes. Below feature
 /// level 8 the witness list is not considered, because servers of an older release would judge differently.
 pub(super) fn is_outdated(topology: &Topology, shard: &ShardRow, replica: &NodeRow) -> bool {
-    replica.holding.missed_writes || topology.level >= Level::EIGHTH && shard.has_dropped(replica)
+    replica.holding.missed_writes || topology.level >= Level::DROPPED_REPLICAS && shard.has_dropped(replica)
 }
 
 /// Checks whether replica `node` may leave a shard that is not being served. If it may have a copy of the

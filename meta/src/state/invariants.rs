@@ -117,7 +117,7 @@ pub fn check(before: &State, after: &State) -> Result<(), InvariantViolation> {
             Some(now) => check_shard(was, now)?,
             // A shard without slots and replicas is removed when its primary leaves. That it had no slots is
             // verified by the check of slot owners at the end of this function.
-            None if was.replicas.is_empty() && new.level >= Level::THIRD => {}
+            None if was.replicas.is_empty() && new.level >= Level::CLUSTER_COMMANDS => {}
             None => return Err(InvariantViolation::Vanished(format!("shard {id}"))),
         }
     }
@@ -159,7 +159,7 @@ fn has_whole_migration(old: &Topology, new: &Topology, slot: Slot) -> bool {
     let (Some(source), Some(target)) = (old.owner(slot), new.owner(slot)) else { return false };
     let last_attempt = |topology: &Topology| topology.shards.get(&source).map(|row| row.last_attempt);
     let released = |topology: &Topology| topology.slot_versions.of(source).of(slot).released;
-    new.level >= Level::EIGHTH
+    new.level >= Level::ANNOUNCED_MIGRATIONS
         && last_attempt(new) > last_attempt(old)
         && released(new) > released(old)
         && released(new) == new.slot_versions.of(target).of(slot).acquired

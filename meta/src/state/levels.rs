@@ -37,7 +37,7 @@ pub(super) fn raise(state: &State, level: Level, evidence: &str, now: UnixMs) ->
         subject: Subject::default(),
     };
     // Level 7 changes a default. A cluster that has passed it already runs with the new one, and keeps it.
-    let keeps_defaults = before < Level::SEVENTH && level >= Level::NINTH;
+    let keeps_defaults = before < Level::SHORT_LEASES && level >= Level::KEPT_DEFAULTS;
     let mut rows =
         if keeps_defaults { super::settings::rows_for_explicit_defaults(state) } else { Vec::new() };
     let has_timeout = state.topology.settings.contains_key(NODE_TIMEOUT)
@@ -57,7 +57,7 @@ pub(super) fn raise(state: &State, level: Level, evidence: &str, now: UnixMs) ->
 pub(super) fn remembered(level: Level, outcome: &Outcome) -> Option<Outcome> {
     match outcome {
         Outcome::Done { .. } => Some(outcome.clone()),
-        Outcome::Rejected(_) if level < Level::SECOND => Some(outcome.clone()),
+        Outcome::Rejected(_) if level < Level::PROTOBUF_STATE => Some(outcome.clone()),
         Outcome::Rejected(Rejection::ForeignLeader { .. }) => None,
         Outcome::Rejected(why) => Some(Outcome::Rejected(why.to_text_form())),
     }
@@ -66,7 +66,7 @@ pub(super) fn remembered(level: Level, outcome: &Outcome) -> Option<Outcome> {
 /// Returns the history's size limit in bytes. Below feature level 2 there is none: a server may run the first
 /// release, which limits only the number of events, and all servers must drop the same events (I1).
 pub(super) fn history_bytes_max(level: Level) -> usize {
-    if level < Level::SECOND { usize::MAX } else { BYTES_MAX }
+    if level < Level::PROTOBUF_STATE { usize::MAX } else { BYTES_MAX }
 }
 
 /// Builds the rejection of a protobuf command that cannot be decoded. Such a command is never written to or
@@ -107,7 +107,7 @@ impl Operation {
     }
 
     fn for_log(mut self, level: Level) -> Result<Self, Rejection> {
-        if level < Level::TENTH {
+        if level < Level::OBSERVATION_FIELDS {
             self.remove_observations();
         }
         match self {
@@ -115,14 +115,16 @@ impl Operation {
                 let written = commands.into_iter().map(|command| command.for_log(level));
                 Ok(Self::Batch(written.collect::<Result<_, _>>()?))
             }
-            Self::Promote(Promote { consent: Consent::Recovered, .. }) if level < Level::FIFTH => {
-                Err(Rejection::LevelTooLow { needs: Level::FIFTH, level })
+            Self::Promote(Promote { consent: Consent::Recovered, .. }) if level < Level::PERSISTENCE => {
+                Err(Rejection::LevelTooLow { needs: Level::PERSISTENCE, level })
             }
-            Self::SetSetting { name, value } if level < Level::SIXTH && needs_strict_mode(&name, &value) => {
-                Err(Rejection::LevelTooLow { needs: Level::SIXTH, level })
+            Self::SetSetting { name, value }
+                if level < Level::STRICT_MODE && needs_strict_mode(&name, &value) =>
+            {
+                Err(Rejection::LevelTooLow { needs: Level::STRICT_MODE, level })
             }
             // These commands also have an older format, which the first release can read.
-            Self::Register(_) | Self::Update { .. } if level < Level::SECOND => Ok(self),
+            Self::Register(_) | Self::Update { .. } if level < Level::PROTOBUF_STATE => Ok(self),
             operation => match Message::of(&operation) {
                 // The command uses the first release's format.
                 None => Ok(operation),

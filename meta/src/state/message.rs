@@ -199,59 +199,61 @@ fn to_protobuf(operation: &Operation) -> Option<(Level, Deed)> {
         }
         Operation::Evict { node, incarnation, why } => {
             let (node, incarnation) = (id(node), Some(incarnation.into()));
-            (Level::SECOND, Deed::Evict(v1::Eviction { node, incarnation, why: why.clone() }))
+            (Level::NODE_EVICTION, Deed::Evict(v1::Eviction { node, incarnation, why: why.clone() }))
         }
         Operation::Exited { node, token, exit } => {
             let (node, token) = (id(node), token.0.to_vec().into());
-            (Level::SIXTH, Deed::Exited(v1::DeadRequest { node, token, exit: Some(*exit) }))
+            (Level::EXIT_STATUS, Deed::Exited(v1::DeadRequest { node, token, exit: Some(*exit) }))
         }
         Operation::InitSetting { node, name, value } => {
             let setting = v1::InitialSetting { node: id(node), name: name.clone(), value: value.clone() };
-            (Level::SIXTH, Deed::InitSetting(setting))
+            (Level::INITIAL_SETTINGS, Deed::InitSetting(setting))
         }
-        Operation::Layout(change) => (Level::SIXTH, Deed::Layout(change.into())),
-        Operation::MoveReplica(what) => (Level::FOURTH, Deed::MoveReplica(what.into())),
-        Operation::Restore(what) => (Level::FIFTH, Deed::Restore(what.as_ref().into())),
+        Operation::Layout(change) => (Level::LAYOUTS, Deed::Layout(change.into())),
+        Operation::MoveReplica(what) => (Level::REPLICA_MIGRATION, Deed::MoveReplica(what.into())),
+        Operation::Restore(what) => (Level::ADOPTION, Deed::Restore(what.as_ref().into())),
         Operation::Access(change) => (change.level(), Deed::Access(change.into())),
-        Operation::Libraries(change) => (Level::SIXTH, Deed::Libraries(change.into())),
+        Operation::Libraries(change) => (Level::FUNCTIONS, Deed::Libraries(change.into())),
         Operation::SearchIndex(change) => (change.level(), Deed::SearchIndex(change.into())),
         Operation::Users(change) => (change.level(), Deed::Users(change.into())),
-        Operation::Witnesses(change) => (Level::SEVENTH, Deed::Witnesses(change.into())),
-        Operation::Outage(outage) => (Level::EIGHTH, Deed::Outage((*outage).into())),
-        Operation::BeginTimeline(timeline) => (Level::ELEVENTH, Deed::BeginTimeline(timeline.0)),
+        Operation::Witnesses(change) => (Level::WITNESSES, Deed::Witnesses(change.into())),
+        Operation::Outage(outage) => (Level::OUTAGES, Deed::Outage((*outage).into())),
+        Operation::BeginTimeline(timeline) => (Level::LINEAGE, Deed::BeginTimeline(timeline.0)),
         Operation::RecordProgress(reported) => {
-            (Level::ELEVENTH, Deed::RecordProgress(super::progress::write(reported)))
+            (Level::PRIMARY_PROGRESS, Deed::RecordProgress(super::progress::write(reported)))
         }
-        Operation::Want(rows) => (Level::ELEVENTH, Deed::Want(capstan_proto::wanted::write_change(rows))),
+        Operation::Want(rows) => {
+            (Level::WANTED_SETTINGS, Deed::Want(capstan_proto::wanted::write_change(rows)))
+        }
         Operation::Autopilot(change) => (change.level(), Deed::AutopilotChange(change.into())),
-        Operation::AutopilotStep(step) => (Level::EIGHTH, Deed::AutopilotStep(step.into())),
+        Operation::AutopilotStep(step) => (Level::AUTOPILOT, Deed::AutopilotStep(step.into())),
         Operation::Pairing(request) => (request.level(), Deed::Pairing(request.as_ref().into())),
         Operation::PoweredOff { node, incarnation } => {
             let (node, incarnation) = (id(node), Some(incarnation.into()));
-            (Level::SEVENTH, Deed::PoweredOff(v1::PoweredOff { node, incarnation }))
+            (Level::WITNESSES, Deed::PoweredOff(v1::PoweredOff { node, incarnation }))
         }
         Operation::Lost { node, incarnation, powered_off } => {
             let (node, incarnation) = (id(node), Some(incarnation.into()));
-            (Level::EIGHTH, Deed::Lost(v1::LostNode { node, incarnation, powered_off: *powered_off }))
+            (Level::LOST_COMMAND, Deed::Lost(v1::LostNode { node, incarnation, powered_off: *powered_off }))
         }
-        Operation::EndAnnouncement(end) => (Level::EIGHTH, Deed::EndAnnouncement(end.into())),
+        Operation::EndAnnouncement(end) => (Level::ANNOUNCED_MIGRATIONS, Deed::EndAnnouncement(end.into())),
         Operation::Asked { node, ask } => (ask.level(), Deed::Asked(cluster_commands::write(*node, ask))),
         Operation::BeginMigration { request, why } => {
             let what = Some(request.into());
-            (Level::THIRD, Deed::BeginMigration(v1::MigrationBegin { what, why: why.clone() }))
+            (Level::SLOT_MIGRATION, Deed::BeginMigration(v1::MigrationBegin { what, why: why.clone() }))
         }
         Operation::EndMigration { migration, end } => {
             (end.level(), Deed::EndMigration(migrations::write_end(*migration, end)))
         }
         // Without their observations, these two commands use the first release's format.
         Operation::Promote(promote) => {
-            (Level::TENTH, Deed::Promote(promotion::write(promote, promote.observed?)))
+            (Level::OBSERVATION_FIELDS, Deed::Promote(promotion::write(promote, promote.observed?)))
         }
         Operation::Note { shard, node, what: NodeEvent::FirstServed { epoch }, evidence, delay_ms } => {
             let (shard, evidence) = (shard.0.to_vec().into(), evidence.clone());
             let note =
                 v1::FirstCommand { shard, node: id(node), epoch: epoch.0, delay_ms: (*delay_ms)?, evidence };
-            (Level::TENTH, Deed::FirstCommand(note))
+            (Level::OBSERVATION_FIELDS, Deed::FirstCommand(note))
         }
         // These commands use the first release's format.
         Operation::Found { .. }
@@ -279,20 +281,20 @@ fn update(node: &NodeId, incarnation: &Incarnation, what: &NodeUpdate) -> Option
             (level_of(addresses), Deed::Addresses(new))
         }
         NodeUpdate::KeptLog { shard, kept } => {
-            (Level::SIXTH, Deed::KeptLog(v1::KeptLog { node, incarnation, shard: id(shard), kept: *kept }))
+            (Level::HOLDERS, Deed::KeptLog(v1::KeptLog { node, incarnation, shard: id(shard), kept: *kept }))
         }
         NodeUpdate::MissedWrites { shard, epoch, missed } => {
             let said =
                 v1::MissedWrites { node, incarnation, shard: id(shard), epoch: epoch.0, missed: *missed };
-            (Level::SIXTH, Deed::MissedWrites(said))
+            (Level::MISSED_WRITES, Deed::MissedWrites(said))
         }
         NodeUpdate::ReplicaLag { shard, epoch, counter } => {
             let report =
                 v1::ReplicaLag { node, incarnation, shard: id(shard), epoch: epoch.0, counter: counter.0 };
-            (Level::EIGHTH, Deed::ReplicaLag(report))
+            (Level::REPLICA_LAG, Deed::ReplicaLag(report))
         }
         NodeUpdate::Reachable(reachable) => {
-            (Level::SIXTH, Deed::Reachable(v1::Reachable { node, incarnation, reachable: *reachable }))
+            (Level::REACHABILITY, Deed::Reachable(v1::Reachable { node, incarnation, reachable: *reachable }))
         }
         NodeUpdate::InSync { shard, epoch, set } => {
             let change = v1::InSyncChange {
@@ -302,10 +304,10 @@ fn update(node: &NodeId, incarnation: &Incarnation, what: &NodeUpdate) -> Option
                 epoch: epoch.0,
                 set: Some(set.into()),
             };
-            (Level::SIXTH, Deed::InSync(change))
+            (Level::STRICT_MODE, Deed::InSync(change))
         }
         NodeUpdate::DirBirth { birth_ns } => {
-            (Level::EIGHTH, Deed::DirBirth(v1::DirBirth { node, incarnation, birth_ns: *birth_ns }))
+            (Level::RESTART_EVIDENCE, Deed::DirBirth(v1::DirBirth { node, incarnation, birth_ns: *birth_ns }))
         }
         // This update uses the first release's format.
         NodeUpdate::Whole { .. } => return None,
@@ -314,23 +316,23 @@ fn update(node: &NodeId, incarnation: &Incarnation, what: &NodeUpdate) -> Option
 
 /// Returns the feature level that is needed to read `addresses`.
 fn level_of(addresses: &Addresses) -> Level {
-    let needs_eighth_level =
+    let has_zone_or_is_plain =
         addresses.location != Location::default() || addresses.is_plain || addresses.sentinel_port != 0;
-    if needs_eighth_level { Level::EIGHTH } else { Level::SECOND }
+    if has_zone_or_is_plain { Level::ZONES } else { Level::PROTOBUF_STATE }
 }
 
 impl Register {
     /// Returns the feature level that is needed to read this registration as a message.
     fn level(&self) -> Level {
         match self.place.birth_ns.is_some() || self.predecessor != Predecessor::Unknown {
-            true => Level::EIGHTH,
+            true => Level::RESTART_EVIDENCE,
             false => level_of(&self.addresses),
         }
     }
 
     /// Removes the fields that cannot be stored at feature level `level`.
     pub(crate) fn limit_to(&mut self, level: Level) {
-        if level < Level::EIGHTH {
+        if level < Level::RESTART_EVIDENCE {
             (self.place.birth_ns, self.predecessor) = (None, Predecessor::Unknown);
             self.addresses.location = Location::default();
         }

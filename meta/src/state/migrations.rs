@@ -75,9 +75,9 @@ impl MigrationOutcome {
     /// Returns the feature level that is needed to read this outcome.
     pub(super) const fn level(&self) -> Level {
         if matches!(self, Self::Completed { is_source_dead: Some(_), .. }) {
-            Level::TENTH
+            Level::OBSERVATION_FIELDS
         } else {
-            Level::THIRD
+            Level::SLOT_MIGRATION
         }
     }
 }
@@ -96,7 +96,8 @@ pub(super) fn begin(state: &State, request: &MigrationRequest, why: &str) -> Res
             return Err(Rejection::NotOwner { slot, shard: *source });
         }
         let is_in_the_way = |(shard, _)| {
-            state.topology.level >= Level::SIXTH || [Some(*source), *target].contains(&Some(shard))
+            state.topology.level >= Level::OPEN_SLOT_PROTECTION
+                || [Some(*source), *target].contains(&Some(shard))
         };
         match *way == MigrationKind::Copied && state.topology.marks_of(slot).any(is_in_the_way) {
             true => Err(Rejection::SlotOpen { slot }),
@@ -114,7 +115,7 @@ pub(super) fn begin(state: &State, request: &MigrationRequest, why: &str) -> Res
     }
     let attempt = row.last_attempt.next();
     let id = MigrationId { source: *source, attempt };
-    let forbids_eviction = *forbids_eviction && state.topology.level >= Level::ELEVENTH;
+    let forbids_eviction = *forbids_eviction && state.topology.level >= Level::MIGRATION_WITHOUT_EVICTION;
     let migration =
         Migration { id, target: *target, slots: SlotRange::of(&named), way: *way, forbids_eviction };
     let what = format!(
@@ -192,7 +193,7 @@ pub(super) fn end(
             }
         }
     };
-    if state.topology.level >= Level::SIXTH {
+    if state.topology.level >= Level::SLOT_RELEASES {
         rows.extend(versions(&state.topology.slot_versions, migration, end));
     }
     Ok(Change { key_move: last_step(migration, end), ..Change::with_event(Done::MigrationEnded, rows, told) })
@@ -265,8 +266,11 @@ fn arrived(
     // Close the slots' MIGRATING and IMPORTING marks at the source and the target. A mark at a third shard
     // stays, because that shard still has keys in the slot. Below feature level 6 all marks are closed, as
     // older releases do.
-    let closes =
-        |shard| state.topology.level < Level::SIXTH || shard == migration.id.source || Some(shard) == owner;
+    let closes = |shard| {
+        state.topology.level < Level::OPEN_SLOT_PROTECTION
+            || shard == migration.id.source
+            || Some(shard) == owner
+    };
     let marks_in = |run: &SlotRange| {
         let (from_first, last) = (state.topology.open.range((run.first, ShardId([0; 20]))..), run.last);
         from_first.map(|(key, _)| *key).take_while(move |(slot, _)| *slot <= last)

@@ -71,7 +71,7 @@ pub(super) fn note(
         evidence: evidence.to_owned(),
         subject: Subject::shard(shard, &[node]),
     };
-    let noted = (state.topology.level >= Level::SECOND).then_some((shard, what));
+    let noted = (state.topology.level >= Level::PROTOBUF_STATE).then_some((shard, what));
     Ok(Change { noted, ..Change::with_event(Done::Noted, Vec::new(), told) })
 }
 
@@ -80,7 +80,7 @@ pub(super) fn is_noted(state: &State, shard: ShardId, node: NodeId, what: NodeEv
     if state.shard(shard).is_err() {
         return false;
     }
-    if state.topology.level >= Level::SECOND {
+    if state.topology.level >= Level::PROTOBUF_STATE {
         return state.notes.has(shard, what) && !was_overtaken(state, shard, node, what);
     }
     events_of(state, shard).any(|event| is_report(event, node, what))
@@ -103,7 +103,7 @@ fn was_overtaken(state: &State, shard: ShardId, node: NodeId, what: NodeEvent) -
     let NodeEvent::Held { attempt, .. } = what else { return false };
     let is_end = |event: &Event| event.facts().is(Kind::MigrationCompleted, attempt);
     let mut events = events_of(state, shard);
-    state.topology.level >= Level::FOURTH
+    state.topology.level >= Level::LATE_PAUSE_NOTES
         && events.find(|event| is_report(event, node, what) || is_end(event)).is_some_and(is_end)
 }
 

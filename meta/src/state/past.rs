@@ -160,10 +160,9 @@ impl State {
     }
 }
 
-/// Returns the rows that undo applying `row` to `before`. Empty below feature level 4, where no undo log is
-/// kept.
+/// Returns the rows that undo applying `row` to `before`. Empty while no undo log is kept.
 pub(super) fn replaced_by(before: &Topology, row: &Row) -> Vec<Row> {
-    if before.level < Level::FOURTH {
+    if before.level < Level::PAST_STATES {
         return Vec::new();
     }
     let node = |id| before.nodes.get(&id).cloned().map_or(Row::NodeGone(id), Row::Node);

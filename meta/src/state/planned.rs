@@ -124,7 +124,7 @@ pub(super) fn end(state: &State, shard: ShardId, attempt: AttemptId, why: &str) 
 pub(super) fn end_of_candidate(state: &State, next_incarnation: &NodeRow) -> Option<(AttemptId, ShardRow)> {
     let shard = state.topology.shards.get(&next_incarnation.shard?)?;
     let (attempt, candidate) = shard.phase.planned()?;
-    let ends = state.topology.level >= Level::THIRD && candidate == next_incarnation.id;
+    let ends = state.topology.level >= Level::RESTART_ENDS_FAILOVER && candidate == next_incarnation.id;
     ends.then(|| (attempt, ShardRow { phase: ShardPhase::Steady, ..shard.clone() }))
 }
 

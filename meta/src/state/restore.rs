@@ -58,7 +58,7 @@ pub(super) fn judge(state: &State, restore: &Restore, rules: Rules) -> Result<Ch
         return Err(Rejection::LevelTooLow { needs: last.level, level: state.topology.level });
     }
     let mut rows = rows(last, group, if rules.on(Rule::LostGroupIsFenced) { EPOCH_JUMP } else { 0 });
-    if state.topology.level >= Level::ELEVENTH {
+    if state.topology.level >= Level::LINEAGE {
         rows.push(Row::Lineage(state.topology.lineage.restoring(last).into()));
     }
     let founds = last.shards.values().map(|shard| shard.number).max().unwrap_or_default();

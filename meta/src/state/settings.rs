@@ -42,7 +42,7 @@ pub(super) fn set_setting(
     check_length("the name of a setting", name, NAME_MAX)?;
     check_length("the value of a setting", value, VALUE_MAX)?;
     // While an older release may still apply the log, validate exactly as that release does (I1).
-    let has_strict_mode = state.topology.level >= Level::SIXTH;
+    let has_strict_mode = state.topology.level >= Level::STRICT_MODE;
     if let Some(shard) = WriteSafety::shard_of(name).filter(|_| has_strict_mode) {
         return in_sync::set_own(state, shard, value, rules);
     }
@@ -85,7 +85,7 @@ pub(super) fn set_setting(
     // A setting at its default is normally stored as an empty value, which removes its row. From feature
     // level 6 on, a reset keeps the row: without one the setting would count as never set, and a node's
     // configuration could override the reset.
-    let keeps_default = state.topology.level >= Level::SIXTH && !is_mark(setting.name);
+    let keeps_default = state.topology.level >= Level::INITIAL_SETTINGS && !is_mark(setting.name);
     let is_kept = accepted.value != setting.default || keeps_default;
     let kept = if is_kept { accepted.value.clone() } else { String::new() };
     let mut rows = vec![Row::Setting { name: setting.name.to_owned(), value: kept }];
@@ -154,8 +154,8 @@ pub(super) fn lowered_ttl(state: &State, new_ttl_ms: u64, now: UnixMs) -> Option
     } else {
         return None;
     };
-    // Releases before feature level 8 add 1% for clock rates, and every server must compute the same state.
-    let counted = match state.topology.level >= Level::EIGHTH {
+    // Older releases add 1% for clock rates, and every server must compute the same state.
+    let counted = match state.topology.level >= Level::LEASE_MARGIN {
         true => counted_by_leader(Duration::from_millis(ttl_ms)).as_millis(),
         false => u128::from(ttl_ms) * 101 / 100,
     };

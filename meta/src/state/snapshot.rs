@@ -69,7 +69,7 @@ impl State {
         if switches.planted.has(Bug::RequestsNotInSnapshot) {
             requests.forget_all();
         }
-        if self.topology.level >= Level::SECOND {
+        if self.topology.level >= Level::PROTOBUF_STATE {
             return Ok(stored::write(SNAPSHOT_FORMAT, self, &requests));
         }
         let stored = Stored {

@@ -371,7 +371,7 @@ impl<'a> Stream<'a> {
 fn why_ahead(reply: &v1::HeartbeatReply, level: Level) -> Option<String> {
     match reply.is_node_ahead {
         Some(is_ahead) => is_ahead.then(|| reply.refused_why.clone()),
-        None => (level >= Level::ELEVENTH).then(|| {
+        None => (level >= Level::LINEAGE).then(|| {
             format!(
                 "the meta leader runs a release that cannot have this node's cluster state of feature level {level}: start \
                  the meta servers with the newer release, and run `capstan check`"

@@ -28,7 +28,7 @@ pub(crate) async fn run(incarnation: Arc<IncarnationContext>) {
 async fn propose_pending(incarnation: &IncarnationContext, pending: &Libraries) {
     let is_ready = || {
         let topology = incarnation.core.engine.topology();
-        topology.level >= Level::SIXTH
+        topology.level >= Level::FUNCTIONS
             && topology.nodes.get(&incarnation.node).is_some_and(|row| row.shard.is_some())
     };
     let mut in_force = incarnation.in_force.subscribe();

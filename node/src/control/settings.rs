@@ -68,7 +68,7 @@ impl Conflicts {
     /// Compares the configuration with the current cluster state, and logs new conflicts.
     pub(super) fn check(&mut self, incarnation: &IncarnationContext, now: BootInstant) {
         let topology = incarnation.core.engine.topology();
-        let is_upgrading = topology.level < Level::SIXTH
+        let is_upgrading = topology.level < Level::INITIAL_SETTINGS
             && now.since(incarnation.core.engine.started()) >= FEATURE_LEVEL_WAIT;
         let warning = |v1::Setting { name, value }| match topology.settings.get(&name) {
             Some(set) => Some(format!(

@@ -163,7 +163,7 @@ async fn offer(incarnation: &IncarnationContext, mut followed: watch::Receiver<A
     let Some(configured) = acl.configured.get() else { return std::future::pending().await };
     let is_due = |state: &Arc<Topology>| {
         let is_member = state.nodes.get(&incarnation.node).is_some_and(|row| row.shard.is_some());
-        let may_offer = is_member && state.level >= Level::SIXTH && state.owns_definitions();
+        let may_offer = is_member && state.level >= Level::ACL_USERS && state.owns_definitions();
         state.users.stage() == Stage::InUse || may_offer
     };
     let mut has_warned = false;

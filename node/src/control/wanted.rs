@@ -86,7 +86,7 @@ pub(super) fn load(
         *core.wanted.unsaved.lock() = Some(Values::new());
         let ignores_wal =
             core.engine.config.number(Key::Appendonly) == 0 && persistence::has_data(&core.services.disk);
-        if ignores_wal && is_member && cached.level >= Level::ELEVENTH {
+        if ignores_wal && is_member && cached.level >= Level::WANTED_SETTINGS {
             tracing::warn!(
                 "the file wanted-settings is missing: the data is loaded once the meta group has said whether to read the WAL"
             );

@@ -71,7 +71,7 @@ pub fn apply_event(
         return Ok(None);
     }
     let theirs = Level::announced(event.needs);
-    if copy.level >= Level::ELEVENTH && theirs < copy.level && copy.group == Some(group) {
+    if copy.level >= Level::LINEAGE && theirs < copy.level && copy.group == Some(group) {
         return Err(WatchError::LowerLevel { ours: copy.level, theirs });
     }
     let mut next = if event.whole { Topology::default() } else { copy.clone() };

@@ -116,7 +116,7 @@ pub fn replace(entry: &Entry, level: Level, mut each: impl FnMut(Change<'_>)) {
         }
         Kind::Hash | Kind::List | Kind::Set | Kind::Zset => {}
     }
-    if level < Level::SECOND {
+    if level < Level::PUT_AND_RENAME {
         each(Change::DELETE);
         return all(entry, each);
     }
@@ -142,7 +142,11 @@ pub fn replace(entry: &Entry, level: Level, mut each: impl FnMut(Change<'_>)) {
 /// Returns the lowest feature level that can represent `entry`.
 #[must_use]
 pub fn level(entry: &Entry) -> Level {
-    if field_expiry::earliest(entry).is_some() { Level::SIXTH } else { ValueType::of(entry).level() }
+    if field_expiry::earliest(entry).is_some() {
+        Level::HASH_FIELD_EXPIRY
+    } else {
+        ValueType::of(entry).level()
+    }
 }
 
 /// The bytes that each element counts towards the size of a piece, in addition to its contents.

@@ -99,7 +99,7 @@ pub const fn replica_heartbeat_every_ms(ttl_ms: u64, nodes: usize) -> u64 {
 /// Returns the duration of a grant at feature level `level` while `cluster-node-timeout` is not set.
 #[must_use]
 pub const fn default_lease_ttl_ms(level: Level) -> u64 {
-    if level.0 < Level::SEVENTH.0 { FAILURE_TIMEOUT_DEFAULT_MS } else { LEASE_TTL_DEFAULT_MS }
+    if level.0 < Level::SHORT_LEASES.0 { FAILURE_TIMEOUT_DEFAULT_MS } else { LEASE_TTL_DEFAULT_MS }
 }
 
 /// Returns the failure timeout for a `cluster-node-timeout` of `ttl_ms`. It is the time after which a silent

@@ -98,9 +98,9 @@ impl IndexChange {
     #[must_use]
     pub fn level(&self) -> Level {
         match self {
-            Self::AddSynonyms { .. } => Level::TENTH,
-            Self::Create(row) | Self::Replace(row) if !row.synonyms.is_empty() => Level::TENTH,
-            _ => Level::NINTH,
+            Self::AddSynonyms { .. } => Level::EXTENDED_SEARCH,
+            Self::Create(row) | Self::Replace(row) if !row.synonyms.is_empty() => Level::EXTENDED_SEARCH,
+            _ => Level::SEARCH_INDEXES,
         }
     }
 }

@@ -149,14 +149,16 @@ impl ClusterSetting {
     #[must_use]
     pub fn since(&self) -> Level {
         match self.name {
-            SEARCH_DEFAULT_SCORER => Level::ELEVENTH,
-            SEARCH_DEFAULT_DIALECT | SEARCH_MAX_RESULTS | SEARCH_TIMEOUT => Level::TENTH,
-            AUTOPILOT_EXCHANGE | EXCHANGE_CONSENT => Level::NINTH,
-            LAST_BACKUP | BACKUP_INTERVAL | BACKUP_SCHEDULE_START | SENTINEL_PRIMARY_NAME => Level::EIGHTH,
-            SERVE_WITHOUT_META => Level::SEVENTH,
-            UNFINISHED_CREATE | UNFINISHED_RESTORE | VALIDITY_FACTOR => Level::SIXTH,
-            LOG_RETENTION | LOG_RETENTION_SIZE => Level::FIFTH,
-            MIGRATION_RATE | MIGRATIONS_PER_NODE => Level::FOURTH,
+            SEARCH_DEFAULT_SCORER => Level::DEFAULT_SCORER,
+            SEARCH_DEFAULT_DIALECT | SEARCH_MAX_RESULTS | SEARCH_TIMEOUT => Level::EXTENDED_SEARCH,
+            AUTOPILOT_EXCHANGE | EXCHANGE_CONSENT => Level::REPLICA_TRADES,
+            LAST_BACKUP | BACKUP_INTERVAL | BACKUP_SCHEDULE_START => Level::BACKUP_RECORDS,
+            SENTINEL_PRIMARY_NAME => Level::PLAIN_GROUPS,
+            SERVE_WITHOUT_META => Level::WITNESSES,
+            UNFINISHED_CREATE | UNFINISHED_RESTORE => Level::UNFINISHED_MARKS,
+            VALIDITY_FACTOR => Level::MISSED_WRITES,
+            LOG_RETENTION | LOG_RETENTION_SIZE => Level::PERSISTENCE,
+            MIGRATION_RATE | MIGRATIONS_PER_NODE => Level::MIGRATION_LIMITS,
             _ => Level::FIRST,
         }
     }
@@ -165,7 +167,7 @@ impl ClusterSetting {
     /// `cluster-node-timeout` has the default and the floor of the older releases.
     #[must_use]
     pub fn at_level(&self, level: Level) -> Self {
-        if self.name != NODE_TIMEOUT || level >= Level::SEVENTH {
+        if self.name != NODE_TIMEOUT || level >= Level::SHORT_LEASES {
             return *self;
         }
         let form = Form::Clamped { floor: FAILURE_TIMEOUT_FLOOR_MS, max: LEASE_TTL_CEILING_MS };

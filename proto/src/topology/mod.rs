@@ -6,7 +6,7 @@
 //!
 //! The serde encoding of these types is the format of the first release, and is frozen. A new field or kind
 //! of row must be `#[serde(skip)]`. It is carried by the protobuf messages of `rpc/convert.rs`, which are the
-//! only format written from [`Level::SECOND`] on.
+//! only format written from [`Level::PROTOBUF_STATE`] on.
 
 mod addresses;
 mod coverage;
@@ -242,7 +242,7 @@ impl Topology {
     pub fn is_declared_lost(&self, row: &NodeRow) -> bool {
         row.dead
             && self.drained.contains(&row.id)
-            && (self.level < Level::FIFTH || row.place.folder == DIR_LOST)
+            && (self.level < Level::LOST_DIRECTORIES || row.place.folder == DIR_LOST)
     }
 
     /// Applies a row.

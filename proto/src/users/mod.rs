@@ -148,7 +148,7 @@ impl UserChange {
     /// Returns the feature level that this change needs.
     #[must_use]
     pub const fn level(&self) -> Level {
-        if self.password.is_some() { Level::ELEVENTH } else { Level::SIXTH }
+        if self.password.is_some() { Level::PASSWORD_CHANGES } else { Level::ACL_USERS }
     }
 }
 

@@ -66,8 +66,8 @@ pub(super) async fn run(AccessArgs { command, step, options }: AccessArgs) -> Re
 async fn expiry(client: &mut Client, seconds: Option<u64>) -> Result<Option<UnixMs>, Ended> {
     let Some(seconds) = seconds else { return Ok(None) };
     // A leader of an earlier release would ignore the time, and create a token that never expires.
-    let is_unsupported = |member: &v1::Member| member.level < Level::EIGHTH.0;
-    let is_active = View::fetch(client).await?.topology.level >= Level::EIGHTH;
+    let is_unsupported = |member: &v1::Member| member.level < Level::EXPIRING_TOKENS.0;
+    let is_active = View::fetch(client).await?.topology.level >= Level::EXPIRING_TOKENS;
     if !is_active && client.group().await?.members.iter().any(is_unsupported) {
         return Err(Ended::refused("--expires-in needs feature level 8: upgrade all servers first"));
     }

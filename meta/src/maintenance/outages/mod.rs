@@ -102,7 +102,7 @@ async fn record_gap(
     let wall_at = |at: BootInstant| UnixMs(clock.wall().0.saturating_sub(millis(clock.boot().since(at))));
     let outage = |from: Option<UnixMs>| outage_between(raft.state().history().iter(), from, wall_at(until));
     let mut from = lost_at.map(wall_at);
-    if raft.level() < Level::EIGHTH || outage(from).is_none() {
+    if raft.level() < Level::OUTAGES || outage(from).is_none() {
         return true;
     }
     // Primaries report their time on promises only until they have a grant again, so look at them first.

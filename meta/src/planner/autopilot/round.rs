@@ -230,7 +230,7 @@ impl<'a> Round<'a> {
 
     /// Returns whether the feature level lets a replica move from one shard to another in one step.
     pub(super) fn can_trade(&self) -> bool {
-        self.topology.level >= Level::NINTH
+        self.topology.level >= Level::REPLICA_TRADES
     }
 
     /// Returns whether the cluster has its shape, and no improvement is planned or awaited.

@@ -87,7 +87,7 @@ pub(super) fn recovered(view: &View<'_>, shard: &ShardRow, row: &NodeRow) -> Opt
 /// is not allowed. Below feature level 5 only `Consent::NoCopyLeft` is available, which requires that no
 /// in-sync member is running.
 pub(super) fn consent(view: &View<'_>, shard: &ShardRow) -> Option<Consent> {
-    if view.topology.level >= Level::FIFTH {
+    if view.topology.level >= Level::PERSISTENCE {
         return Some(Consent::Recovered);
     }
     members(view, shard).iter().all(|row| row.dead || !row.whole).then_some(Consent::NoCopyLeft)
@@ -127,7 +127,7 @@ pub(super) fn keeps_log(view: &View<'_>, shard: &ShardRow, row: &NodeRow) -> boo
         // Below that, assume so only if another member reports one: a new cluster starts at a lower level
         // even if its nodes keep WALs.
         (DiskLog::Unknown, None) => {
-            view.topology.level >= Level::FIFTH || members(view, shard).into_iter().any(has_said)
+            view.topology.level >= Level::PERSISTENCE || members(view, shard).into_iter().any(has_said)
         }
         (DiskLog::Unknown, Some(_)) | (DiskLog::Absent, _) => false,
     }
@@ -171,7 +171,7 @@ pub(super) fn wait<'a>(
     let is_near = primary_progress(view, shard).map_or(!astray, |reached| best.position >= reached.near);
     // No wait is needed for a connected replica with little lag. Nor does an in-sync replica wait below
     // feature level 5, where a restarted member could not be promoted in its place anyway.
-    if was_connected && is_near || row.whole && view.topology.level < Level::FIFTH {
+    if was_connected && is_near || row.whole && view.topology.level < Level::PERSISTENCE {
         return None;
     }
     let mut members = missing(view, shard, best);

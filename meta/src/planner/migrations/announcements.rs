@@ -27,7 +27,7 @@ pub struct AnnouncementReport {
 pub fn to_announce(topology: &Topology, node: NodeId, request: &ClusterRequest) -> Option<Migration> {
     let ClusterRequest::Own { slot, owner } = *request else { return None };
     let (source, target) = (topology.shards.get(&topology.owner(slot)?)?, topology.led_by(owner)?);
-    let is_due = topology.level >= Level::EIGHTH
+    let is_due = topology.level >= Level::ANNOUNCED_MIGRATIONS
         && topology.led_by(node).is_some()
         && source.phase == ShardPhase::Steady
         && topology.open.get(&(slot, source.id)) == Some(&Mark::Migrating { to: target.id })

@@ -75,7 +75,7 @@ impl Orphans {
     /// that has no reachable replica.
     pub(crate) fn poll(&mut self, sight: PollInput<'_>) -> Option<ReplicaMove> {
         let PollInput { topology, now, .. } = sight;
-        if topology.level < Level::FOURTH || !topology.setting_on(REPLICA_MIGRATION) {
+        if topology.level < Level::REPLICA_MIGRATION || !topology.setting_on(REPLICA_MIGRATION) {
             return None;
         }
         self.note(sight);

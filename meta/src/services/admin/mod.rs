@@ -95,7 +95,7 @@ async fn prepare_proposal(
         {
             // A new group raises its feature level within moments. If the level stays below 7, the value is
             // raised to the older floor, and the reply says so.
-            let _ = crate::maintenance::await_level(&member.raft, Level::SEVENTH).await;
+            let _ = crate::maintenance::await_level(&member.raft, Level::SHORT_LEASES).await;
         }
         if let Some(level) = awaited_level(&operation)
             && let Err(rejection) = crate::maintenance::await_level(&member.raft, level).await
@@ -129,19 +129,21 @@ fn awaited_level(operation: &Operation) -> Option<Level> {
         return Some(change.level());
     }
     if matches!(operation, Operation::SearchIndex(_)) {
-        return Some(Level::NINTH);
+        return Some(Level::SEARCH_INDEXES);
     }
     if matches!(operation, Operation::Pairing(_)) {
-        return Some(Level::TENTH);
+        return Some(Level::STANDBY);
     }
     if matches!(operation, Operation::Want(_)) {
-        return Some(Level::ELEVENTH);
+        return Some(Level::WANTED_SETTINGS);
     }
     if let Operation::Users(change) = operation {
         return Some(change.level());
     }
-    let is_sixth = matches!(operation, Operation::Libraries(_));
-    is_sixth.then_some(Level::SIXTH).or(matches!(operation, Operation::Autopilot(_)).then_some(Level::EIGHTH))
+    if matches!(operation, Operation::Libraries(_)) {
+        return Some(Level::FUNCTIONS);
+    }
+    matches!(operation, Operation::Autopilot(_)).then_some(Level::AUTOPILOT)
 }
 
 /// Returns whether a setting asks for a lease that is shorter than feature level 6 allows.

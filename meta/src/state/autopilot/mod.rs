@@ -56,7 +56,7 @@ where
 impl AutopilotChange {
     /// Returns the feature level that this change needs.
     pub(super) const fn level(&self) -> Level {
-        if self.balance.is_some() { Level::TENTH } else { Level::EIGHTH }
+        if self.balance.is_some() { Level::AUTOPILOT_BALANCE } else { Level::AUTOPILOT }
     }
 
     /// Returns autopilot's row in `topology` after this change.

@@ -67,7 +67,7 @@ fn would_be_undone(before: &Topology, row: &Row) -> bool {
 /// restore autopilot moves no slots.
 fn empties_shard_with_a_share(topology: &Topology, migration: &Migration) -> bool {
     let (source, moved) = (migration.id.source, migration.slots.iter().map(SlotRange::count).sum::<u32>());
-    topology.level >= Level::TENTH
+    topology.level >= Level::AUTOPILOT_BALANCE
         && topology.autopilot.balance.weight(source) > 0
         && topology.setting_number(UNFINISHED_RESTORE) == 0
         && topology.slot_counts().get(&source) == Some(&moved)

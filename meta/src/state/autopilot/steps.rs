@@ -161,7 +161,8 @@ pub(in crate::state) fn judge(
 fn add_replica(state: &State, node: NodeId, shard: ShardId) -> Result<Change, Rejection> {
     let (topology, row) = (&state.topology, state.live_node(node)?);
     // A node that an operator has added since the step was planned is not in sync yet, and stays.
-    let from = row.shard.filter(|from| topology.level >= Level::NINTH && *from != shard && row.whole);
+    let from =
+        row.shard.filter(|from| topology.level >= Level::REPLICA_TRADES && *from != shard && row.whole);
     let Some(from) = from else { return joining::join(state, node, JoinRole::Replica { shard }) };
     let from = state.shard(from)?;
     let may_exchange = replicas_left(topology, row, from).is_some_and(|left| {

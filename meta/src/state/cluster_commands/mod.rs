@@ -85,11 +85,11 @@ impl ClusterRequest {
     /// Returns the lowest feature level that can read this request.
     pub(super) const fn level(&self) -> Level {
         if matches!(self, Self::RaiseFloor(_)) {
-            Level::ELEVENTH
+            Level::RAISED_FLOORS
         } else if matches!(self, Self::Keep { .. }) {
-            Level::FIFTH
+            Level::UNEXPLAINED_KEYS
         } else {
-            Level::THIRD
+            Level::CLUSTER_COMMANDS
         }
     }
 

@@ -54,7 +54,7 @@ pub(super) fn open(
     // Clients would no longer be redirected to the keys that have moved to the first target.
     if let (Some(Mark::Migrating { to }), Some(Mark::Migrating { .. })) = (present, mark)
         && state.topology.open.contains_key(&(slot, to))
-        && state.topology.level >= Level::ELEVENTH
+        && state.topology.level >= Level::EMPTYING_SLOTS
     {
         return Err(Rejection::SlotOpen { slot });
     }
@@ -158,7 +158,7 @@ pub(in crate::state) fn claiming_rows(
     // A claim of a slot whose owner is down is the operator's decision to go on without that shard.
     let running_owner = Some(former_owner).filter(|shard| !topology.has_failed_primary(*shard));
     let others = marked.filter(|shard| !is_lost(topology, *shard)).chain(running_owner);
-    let awaited = others.filter(|shard| *shard != owner && topology.level >= Level::ELEVENTH);
+    let awaited = others.filter(|shard| *shard != owner && topology.level >= Level::EMPTYING_SLOTS);
     awaited.map(|shard| Row::Open { slot, shard, mark: Some(Mark::Emptying { to: owner }) }).collect()
 }
 
@@ -177,7 +177,7 @@ fn closing_rows(topology: &Topology, slot: Slot, here: ShardId) -> Vec<Row> {
     let closed = |shard| Row::Open { slot, shard, mark: None };
     let own_mark = topology.open.get(&(slot, here));
     let mut rows = Vec::from_iter(own_mark.map(|_| closed(here)));
-    if topology.owner(slot) != Some(here) || topology.level < Level::ELEVENTH {
+    if topology.owner(slot) != Some(here) || topology.level < Level::EMPTYING_SLOTS {
         return rows;
     }
     let was_migrating = matches!(own_mark, Some(Mark::Migrating { .. }));

@@ -43,8 +43,10 @@ pub(super) fn rows(state: &State, node: &NodeRow, old: &ShardRow) -> Result<Vec<
     let (id, shard) = (node.id, old.id);
     if old.primary == id {
         return match why_needed(state, old) {
-            // Releases below feature level 3 cannot remove a shard.
-            _ if state.topology.level < Level::THIRD => Err(Rejection::IsPrimary { node: id, shard }),
+            // Older releases cannot remove a shard.
+            _ if state.topology.level < Level::CLUSTER_COMMANDS => {
+                Err(Rejection::IsPrimary { node: id, shard })
+            }
             Some(why) => Err(Rejection::Needed { node: id, shard, why: why.to_owned() }),
             None => Ok(migrations::marks_to(state, shard).chain([Row::ShardGone(shard)]).collect()),
         };
@@ -57,9 +59,9 @@ pub(super) fn rows(state: &State, node: &NodeRow, old: &ShardRow) -> Result<Vec<
     // If the primary has exited, this replica may have the last copy. Check that here, because the sender of
     // the command may not have known of the exit.
     if state.node(old.primary).is_ok_and(|row| row.dead || row.incarnation != old.incarnation) {
-        if state.topology.level >= Level::SIXTH {
+        if state.topology.level >= Level::HOLDERS {
             holders::may_leave_unserved(&state.topology, old, node, |_| true)?;
-        } else if state.topology.level >= Level::FOURTH && is_only_synced_replica(state, id, old) {
+        } else if state.topology.level >= Level::REPLICA_MIGRATION && is_only_synced_replica(state, id, old) {
             return Err(Rejection::CopyLeft { holder: id, shard });
         }
     }

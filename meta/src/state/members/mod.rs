@@ -111,8 +111,7 @@ pub(super) fn register(
             let given = last.map_or_else(|| "none".to_owned(), |last| last.to_string());
             return Err(Rejection::StaleIncarnation { node: *node, given, current: row.incarnation });
         }
-        // From feature level 2 on, a node can be evicted and later register again.
-        (None, Some(given)) if state.topology.level < Level::SECOND => {
+        (None, Some(given)) if state.topology.level < Level::NODE_EVICTION => {
             return Err(Rejection::NeverRegistered { node: *node, given });
         }
         (None, _) if state.topology.nodes.len() >= NODES_MAX => {
@@ -146,7 +145,7 @@ pub(super) fn register(
 /// the other files were copied.
 fn holding_after_restart(state: &State, register: &Register) -> Holding {
     let member = state.topology.nodes.get(&register.node).filter(|row| row.shard.is_some());
-    let Some(row) = member.filter(|_| state.topology.level >= Level::SIXTH) else {
+    let Some(row) = member.filter(|_| state.topology.level >= Level::HOLDERS) else {
         return Holding::default();
     };
     let directory_replaced = row.holding.directory_replaced
@@ -245,7 +244,7 @@ pub(super) fn dead(
         return Err(Rejection::StaleIncarnation { node, given, current: incarnation });
     }
     let mut fresh = NodeRow { dead: true, ..row.clone() };
-    if leader.is_some() && state.topology.level >= Level::FIFTH {
+    if leader.is_some() && state.topology.level >= Level::LOST_DIRECTORIES {
         fresh.place.folder = DIR_LOST;
     }
     if leader.is_some() {

@@ -88,7 +88,7 @@ pub(in crate::state) fn loses_shard(shard: &ShardRow, candidate: &NodeRow, promo
 /// Returns whether `candidate` is a primary that has restarted without a WAL, in a standby cluster. Even a complete dump has no
 /// bookmarks, so its slots count as not copied.
 pub(in crate::state) fn lacks_bookmarks(topology: &Topology, shard: &ShardRow, candidate: &NodeRow) -> bool {
-    topology.level >= Level::ELEVENTH
+    topology.level >= Level::STANDBY_SAFEGUARDS
         && topology.pairing.as_ref().is_some_and(|pairing| pairing.role == PairRole::Standby)
         && candidate.id == shard.primary
         && candidate.incarnation != shard.incarnation
@@ -128,7 +128,7 @@ fn ended_epochs(before: &Topology, change: &Change) -> Vec<EpochEnd> {
     let promoted = change
         .ended_epoch
         .map(|end| if is_empty(end.shard) { EpochEnd { sequel: Sequel::ALL_KEPT, ..end } } else { end });
-    removed.chain(promoted).filter(|_| before.level >= Level::ELEVENTH).collect()
+    removed.chain(promoted).filter(|_| before.level >= Level::STANDBY_SAFEGUARDS).collect()
 }
 
 /// Returns whether `candidate` may lack keys that MIGRATE has moved to its shard. MIGRATE waits for no replica's
@@ -142,7 +142,7 @@ pub(in crate::state) fn may_lack_moved_keys(
     match promote.consent {
         Consent::Recovered => candidate.id != shard.primary,
         // MIGRATE has raised the floor above each replica that it did not wait for.
-        Consent::None if topology.level >= Level::ELEVENTH => false,
+        Consent::None if topology.level >= Level::RAISED_FLOORS => false,
         Consent::None => {
             holders::is_outdated(topology, shard, candidate)
                 || promote.observed.is_some_and(|observed| observed.is_lossy)

@@ -105,7 +105,7 @@ pub struct Source {
 impl PairingRequest {
     /// Returns the feature level that the request needs.
     pub(super) const fn level(&self) -> Level {
-        let is_eleventh = matches!(
+        let is_safeguard = matches!(
             self.step,
             PairingStep::SeeSource(_)
                 | PairingStep::Tokens(_)
@@ -113,7 +113,7 @@ impl PairingRequest {
                 | PairingStep::Follow(Source { descent: Some(_), .. })
                 | PairingStep::Decide { descent: Some(_), .. }
         );
-        if is_eleventh { Level::ELEVENTH } else { Level::TENTH }
+        if is_safeguard { Level::STANDBY_SAFEGUARDS } else { Level::STANDBY }
     }
 
     /// Returns the rows that the request mirrors from the source.

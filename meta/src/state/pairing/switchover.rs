@@ -56,7 +56,7 @@ pub(super) fn demote(topology: &Topology, present: &Pairing, attempt: u64) -> Re
         }
     }
     check_slots_at_rest(topology)?;
-    if topology.level >= Level::ELEVENTH && topology.setting_number(UNFINISHED_RESTORE) > 0 {
+    if topology.level >= Level::STANDBY_SAFEGUARDS && topology.setting_number(UNFINISHED_RESTORE) > 0 {
         return Err(refusal("a restore has not finished: see `capstan check`"));
     }
     let pairing = Pairing { role: PairRole::Demoting, attempt, ..present.clone() };

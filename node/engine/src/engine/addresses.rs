@@ -46,7 +46,7 @@ pub fn announced(core: &Engine) -> Addresses {
     };
     // Announce a TLS port in a cluster only from feature level 6. An older meta group would not store the
     // port, and so would see a change of address in every heartbeat.
-    let can_be_stored = !config.in_cluster() || core.topology().level >= Level::SIXTH;
+    let can_be_stored = !config.in_cluster() || core.topology().level >= Level::TLS_PORT;
     let peer_bound = core.peer_port();
     let peer_port = match number(Key::ClusterAnnounceBusPort) {
         0 => peer_bound.unwrap_or_else(|| bound_port.saturating_add(PEER_PORT_OFFSET)),

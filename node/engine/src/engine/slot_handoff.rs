@@ -238,6 +238,6 @@ pub(super) fn count_live_keys(core: &Engine, migration: &Migration) -> u64 {
 fn wanted_versions(core: &Engine, view: &View) -> Option<ShardVersions> {
     let shard = view.shard().filter(|shard| view.leads(shard) && shard.phase == ShardPhase::Steady)?;
     let topology = view.topology();
-    (topology.level >= Level::SIXTH && core.env.rules.on(Rule::KeysGoByRelease))
+    (topology.level >= Level::SLOT_RELEASES && core.env.rules.on(Rule::KeysGoByRelease))
         .then(|| topology.slot_versions.of(shard.id))
 }

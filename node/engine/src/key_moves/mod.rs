@@ -109,7 +109,7 @@ impl KeyMoves {
     #[must_use]
     pub fn is_in_force(&self, topology: &Topology) -> bool {
         self.engine.is_sharded
-            && topology.level >= Level::ELEVENTH
+            && topology.level >= Level::MIGRATE_TICKETS
             && self.engine.env.rules.on(Rule::OneCopyCounts)
     }
 

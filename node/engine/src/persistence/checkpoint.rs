@@ -193,7 +193,7 @@ fn take(core: &Persistence, lane: &mut Lane, place: &mut StreamCursor, budget: B
         core.engine.lanes.open_batch().schedule();
         (drained == Drained::All).then_some(())?;
     }
-    let level = core.engine.topology().level.max(Level::FIFTH);
+    let level = core.engine.topology().level.max(Level::PERSISTENCE);
     let taken = slot_stream::next_piece(lane, place, budget, level, |_| true);
     let history = &core.engine.log.wal().state.lock().watermarks.current;
     Some((taken, history.stream, history.last))

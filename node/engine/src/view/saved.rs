@@ -40,7 +40,7 @@ pub enum SavedStateError {
 
 /// Encodes `topology` as a format byte followed by the state.
 pub fn write(topology: &Topology) -> Result<Vec<u8>, CodecError> {
-    if topology.level < Level::SECOND {
+    if topology.level < Level::PROTOBUF_STATE {
         return codec::encode(FORMAT_1, &(topology.version, topology.rows()));
     }
     let saved = v1::SavedTopology {

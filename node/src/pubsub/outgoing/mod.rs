@@ -210,7 +210,7 @@ impl Link {
 
     async fn connect(&self) -> io::Result<Infallible> {
         let deadline = self.now().after(FEATURE_LEVEL_WAIT);
-        while self.core.engine.topology().level < Level::SIXTH {
+        while self.core.engine.topology().level < Level::PUBSUB_LINKS {
             if self.now() >= deadline {
                 return Err(io::Error::other(
                     "pub/sub between nodes needs feature level 6: upgrade every process",

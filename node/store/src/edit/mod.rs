@@ -167,7 +167,7 @@ impl<'l> Data<'l> {
         let note = |lane: &mut Lane, change| {
             lane.log.record(&Effect { slot: from.slot, db: from_db, key: from.bytes, change });
         };
-        let moves = entry.allocated() >= RENAME_EFFECT_BYTES_MIN && level >= Level::SECOND;
+        let moves = entry.allocated() >= RENAME_EFFECT_BYTES_MIN && level >= Level::PUT_AND_RENAME;
         if moves && (from_db, from.slot) == (to_db, to.slot) {
             note(lane, Change::Key(KeyChange::Rename { to: to.bytes }));
             places::note_rename(lane, from.slot);

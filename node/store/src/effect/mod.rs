@@ -155,10 +155,12 @@ impl<'a> Change<'a> {
     #[must_use]
     pub fn level(&self) -> Level {
         match self {
-            Self::Hash(hash::Change::SetExpiring { .. } | hash::Change::Expire { .. }) => Level::SIXTH,
-            Self::Key(KeyChange::ClearDatabase | KeyChange::SwapDatabases { .. }) => Level::EIGHTH,
-            Self::Key(KeyChange::Bookmark(_)) => Level::TENTH,
-            Self::Stream(_) => Level::SIXTH,
+            Self::Hash(hash::Change::SetExpiring { .. } | hash::Change::Expire { .. }) => {
+                Level::HASH_FIELD_EXPIRY
+            }
+            Self::Key(KeyChange::ClearDatabase | KeyChange::SwapDatabases { .. }) => Level::PLAIN_GROUPS,
+            Self::Key(KeyChange::Bookmark(_)) => Level::STANDBY,
+            Self::Stream(_) => Level::STREAMS,
             Self::Registered(change) => change.data_type.level,
             Self::Key(KeyChange::Preallocate(room)) => room.value_type.level(),
             Self::Key(_) | Self::Text(_) | Self::Hash(_) | Self::List(_) | Self::Set(_) | Self::Zset(_) => {

@@ -81,7 +81,7 @@ impl ValueType {
     pub fn level(self) -> Level {
         match self.descriptor() {
             Some(data_type) => data_type.level,
-            None if self.kind() == Kind::Stream => Level::SIXTH,
+            None if self.kind() == Kind::Stream => Level::STREAMS,
             None => Level::FIRST,
         }
     }

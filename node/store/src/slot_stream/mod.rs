@@ -246,7 +246,7 @@ impl<'a> Visit<'a> {
     /// levels.
     fn put_version(&mut self) {
         let version = self.table.version;
-        let is_read = self.level >= Level::SIXTH || version != SlotVersion::IMPORTED;
+        let is_read = self.level >= Level::SLOT_RELEASES || version != SlotVersion::IMPORTED;
         if self.left.versions && is_read && version != SlotVersion::default() {
             let change = Change::Key(KeyChange::Version(version));
             codec::encode(&Effect { slot: self.slot, db: 0, key: b"", change }, &mut self.taken.effects);
@@ -309,7 +309,7 @@ impl<'a> Visit<'a> {
 
     fn copy_entry(&mut self, entry: &Entry) {
         self.taken.keys += 1;
-        if self.level >= Level::FIFTH {
+        if self.level >= Level::WHOLE_VALUE_COPIES {
             return rebuild::replace(entry, self.level, |change| self.put(entry, change));
         }
         if entry.kind() != Kind::Text {

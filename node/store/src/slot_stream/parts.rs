@@ -77,7 +77,7 @@ pub(super) enum PartOutcome {
 
 /// Returns the change that begins the copy of a large value, in a format that feature level `level` allows.
 pub(super) fn blank(entry: &Entry, level: Level) -> Change<'static> {
-    match (entry.kind(), level >= Level::FOURTH) {
+    match (entry.kind(), level >= Level::RESERVED_SPACE) {
         (Kind::Text | Kind::Hash | Kind::Set | Kind::Zset, true) | (Kind::Stream | Kind::Registered, _) => {
             Change::Key(KeyChange::Preallocate(Preallocation::like(entry)))
         }

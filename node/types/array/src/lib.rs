@@ -13,7 +13,7 @@ use capstan_node_datatype::{Descriptor, Level, Provider, Samples, erased};
 pub static ARRAY: Descriptor = Descriptor {
     number: 6,
     ops: value::OPS,
-    level: Level::SIXTH,
+    level: Level::ARRAYS,
     name: "array",
     plural: "arrays",
     encoding: "sliced-array",

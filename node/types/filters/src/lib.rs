@@ -21,7 +21,7 @@ const PROVIDER: Provider =
 pub static BLOOM: Descriptor = Descriptor {
     number: 8,
     ops: 96..=103,
-    level: Level::NINTH,
+    level: Level::FILTERS,
     name: "MBbloom--",
     plural: "Bloom filters",
     encoding: "raw",
@@ -41,7 +41,7 @@ pub static BLOOM: Descriptor = Descriptor {
 pub static CUCKOO: Descriptor = Descriptor {
     number: 9,
     ops: 104..=111,
-    level: Level::NINTH,
+    level: Level::FILTERS,
     name: "MBbloomCF",
     plural: "cuckoo filters",
     encoding: "raw",

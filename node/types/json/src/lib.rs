@@ -35,7 +35,7 @@ const SAMPLE: &str =
 pub static JSON: Descriptor = Descriptor {
     number: 7,
     ops: change::OPS,
-    level: Level::NINTH,
+    level: Level::JSON,
     name: "ReJSON-RL",
     plural: "JSON documents",
     encoding: "raw",

@@ -31,7 +31,7 @@ const SAMPLE: &[&str] = &["FT.SUGADD <key> hello 2 PAYLOAD greeting", "FT.SUGADD
 pub static SUGGESTIONS: Descriptor = Descriptor {
     number: 14,
     ops: change::OPS,
-    level: Level::TENTH,
+    level: Level::SUGGESTIONS,
     name: "trietype0",
     plural: "suggestion dictionaries",
     encoding: "raw",

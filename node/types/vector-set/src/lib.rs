@@ -27,7 +27,7 @@ const SAMPLE: &[&str] =
 pub static VECTOR_SET: Descriptor = Descriptor {
     number: 13,
     ops: change::OPS,
-    level: Level::NINTH,
+    level: Level::VECTOR_SETS,
     name: "vectorset",
     plural: "vector sets",
     encoding: "raw",

@@ -32,8 +32,8 @@ impl Forecast {
                 && view.reports.get(node).is_some_and(|it| it.heartbeat_age_ms < PRECAUTION_AFTER_MS)
         });
         let answers = inspector.ask_each(nodes, v1::RestartQuestion {}).await;
-        let is_incomplete =
-            view.topology.level >= Level::ELEVENTH && answers.iter().any(|(_, answer)| answer.is_err());
+        let is_incomplete = view.topology.level >= Level::RESTART_FORECAST
+            && answers.iter().any(|(_, answer)| answer.is_err());
         let answers = answers.into_iter().filter_map(|(node, answer)| Some((node, answer.ok()?))).collect();
         Self { answers, is_incomplete }
     }

@@ -192,7 +192,7 @@ pub(in crate::admin) async fn validate_wanted(
 fn why_not_committed(view: &View) -> Option<&'static str> {
     // A new cluster reaches the newest level before it applies the change.
     let is_below_level =
-        view.topology.level < Level::ELEVENTH && view.levels.is_upgrading(view.topology.level);
+        view.topology.level < Level::WANTED_SETTINGS && view.levels.is_upgrading(view.topology.level);
     (view.stale.map(|_| "the meta group has no quorum"))
         .or(is_below_level.then_some("the cluster is below feature level 11"))
 }

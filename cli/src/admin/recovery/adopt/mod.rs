@@ -49,8 +49,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 pub(crate) async fn run(args: AdoptArgs) -> Result<Ended, Ended> {
     let (options, mut client) = (&args.options, connect_with_secret(&args.options).await?);
     let present =
-        poll_until(&mut client, options, |view| view.topology.level >= Level::FIFTH).await?.topology;
-    let group = present.group.filter(|_| present.level >= Level::FIFTH).ok_or_else(|| {
+        poll_until(&mut client, options, |view| view.topology.level >= Level::ADOPTION).await?.topology;
+    let group = present.group.filter(|_| present.level >= Level::ADOPTION).ok_or_else(|| {
         Ended::refused("some servers of this meta group are unreachable, or run an earlier release: see `capstan status`")
     })?;
     let level = present.level;
@@ -84,7 +84,7 @@ pub(crate) async fn run(args: AdoptArgs) -> Result<Ended, Ended> {
                 return Err(Ended::refused("the nodes now report a newer state: run the same command again"));
             }
             require_powered_off(&client, &args, &survey).await?;
-            if level < Level::SIXTH {
+            if level < Level::SLOT_RELEASES {
                 // Meta servers of an earlier software release cannot read slot releases. Without them, nodes
                 // keep the keys.
                 recovered.last.slot_versions = Default::default();

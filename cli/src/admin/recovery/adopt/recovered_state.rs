@@ -102,14 +102,15 @@ impl RecoveredState {
         // Below the sixth feature level, logs do not record slot moves. Only a primary that has not restarted
         // can then prove that the migration was not committed.
         let has_log = |shard| found.shards.get(&shard).and_then(|row| most_advanced(survey, row)).is_some();
-        let knows =
-            |shard| self.is_state_current(survey, shard) || found.level >= Level::SIXTH && has_log(shard);
+        let knows = |shard| {
+            self.is_state_current(survey, shard) || found.level >= Level::SLOT_RELEASES && has_log(shard)
+        };
         let doubt =
             if knows(source.id) && knows(target) { "" } else { ": possible loss, if it had ended unseen" };
         // Record that the target releases its partial copy. This is safe even if the migration did commit:
         // the target's log then shows that it acquired the slots, so it keeps their keys however late it
         // rejoins.
-        if knows(source.id) && (knows(target) || found.level >= Level::SIXTH) {
+        if knows(source.id) && (knows(target) || found.level >= Level::SLOT_RELEASES) {
             SlotVersions::release(target, slots, number).into_iter().for_each(|row| self.last.set(row));
         }
         self.notes.push(format!("{name} is rolled back{doubt}"));

@@ -32,7 +32,7 @@ pub(super) async fn schedule(client: &mut Client, interval: Duration) {
 async fn store_or_warn(client: &mut Client, name: &str, value: u64, what: &str) {
     let stored = async {
         let topology = View::fetch(client).await?.topology;
-        if topology.level >= Level::EIGHTH && topology.setting_number(name) != value {
+        if topology.level >= Level::BACKUP_RECORDS && topology.setting_number(name) != value {
             change::ask(client, None, request(name, value)).await?;
         }
         Ok::<(), Ended>(())

@@ -64,10 +64,10 @@ fn check_level(row: &IndexRow, level: Level) -> Result<(), Ended> {
     let option =
         Schema::parse(&row.name, &row.parts).ok().and_then(|schema| schema.definition.option_of_level_10());
     match option.or((!row.synonyms.is_empty()).then_some("synonyms")) {
-        Some(feature) if level < Level::TENTH => Err(Ended::refused(format!(
+        Some(feature) if level < Level::EXTENDED_SEARCH => Err(Ended::refused(format!(
             "the backup's search index {} has {feature}, so it needs feature level {}: upgrade the cluster first",
             row.name,
-            Level::TENTH.0
+            Level::EXTENDED_SEARCH.0
         ))),
         Some(_) | None => Ok(()),
     }

@@ -27,7 +27,7 @@ fn request(taken_ms: u64) -> Verb {
 /// Records in the cluster state that a restore is about to replace keys. Does nothing if the cluster's
 /// feature level is too low to store that.
 pub(super) async fn begin(client: &mut Client, manifest: &Manifest) -> Result<(), Ended> {
-    if View::fetch(client).await?.topology.level >= Level::SIXTH {
+    if View::fetch(client).await?.topology.level >= Level::UNFINISHED_MARKS {
         let taken_ms = time::parse(&manifest.taken).map_or(0, |taken| taken.0);
         change::ask(client, None, request(taken_ms.max(1))).await?;
     }

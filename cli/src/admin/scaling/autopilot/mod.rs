@@ -68,10 +68,10 @@ async fn consent_to_exchanges(client: &mut Client, args: &AutopilotArgs) -> Resu
             "autopilot is {mode}, and exchanges nothing: see `capstan autopilot`"
         )));
     }
-    if level < Level::NINTH {
+    if level < Level::REPLICA_TRADES {
         return Err(Ended::refused(format!(
             "exchanges need feature level {}, and the cluster is at level {level}: upgrade all servers first",
-            Level::NINTH
+            Level::REPLICA_TRADES
         )));
     }
     let description =

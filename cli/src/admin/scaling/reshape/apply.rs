@@ -55,7 +55,7 @@ pub(crate) async fn run(args: ApplyArgs) -> Result<Ended, Ended> {
     };
     let mut declared = read(&view)?;
     if declared.balance_by.is_some() || declared.node_settings.is_some() {
-        view = wait_for_level(&mut client, view, Level::ELEVENTH).await?;
+        view = wait_for_level(&mut client, view, Level::WANTED_SETTINGS).await?;
         // Some defaults depend on the level.
         declared = read(&view)?;
     }

@@ -22,7 +22,7 @@ pub(super) fn record_balance(plan: &mut Plan<'_>, by: Measure, weights: &[(Shard
     if !wanted.is_chosen() && !recorded.is_chosen() {
         return;
     }
-    if topology.level < Level::TENTH {
+    if topology.level < Level::AUTOPILOT_BALANCE {
         return explain_older_level(plan, weights);
     }
     let (new, old) = (wanted.describe(topology), recorded.describe(topology));
@@ -60,7 +60,7 @@ fn explain_older_level(plan: &mut Plan<'_>, weights: &[(ShardId, u32)]) {
     };
     plan.notes.push(format!(
         "below feature level {}, autopilot cannot keep this balance: {effect}. Run this command again after the upgrade",
-        Level::TENTH
+        Level::AUTOPILOT_BALANCE
     ));
 }
 

@@ -249,7 +249,7 @@ pub(super) fn write(view: &View) -> String {
         lines.push(format!("{name} = {}", toml_value(value)));
     }
     let (topology, balance) = (&view.topology, &view.topology.autopilot.balance);
-    if topology.level >= Level::ELEVENTH {
+    if topology.level >= Level::WANTED_SETTINGS {
         lines.push(format!("\n[{NODE_SETTINGS}]"));
         lines.extend(node_setting_lines(topology, None));
     }

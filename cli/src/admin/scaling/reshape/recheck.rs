@@ -53,7 +53,7 @@ pub(super) fn settings(plan: &Plan<'_>, declared: &Declared) -> Vec<Verb> {
         let changes = |step: &Step| matches!(step, Step::Safety { shard, .. } | Step::Dissolve { shard } if *shard == row.id);
         !declared.shards.is_empty() && !plan.steps.iter().any(changes)
     };
-    let kept = silent_shards(view).filter(|_| view.topology.level >= Level::SIXTH).filter(is_kept);
+    let kept = silent_shards(view).filter(|_| view.topology.level >= Level::STRICT_MODE).filter(is_kept);
     verbs.extend(kept.map(|shard| in_sync::set_override(shard.id, shard.safety.own)));
     verbs
 }

@@ -48,10 +48,10 @@ impl Start {
 /// Fails if this cluster can follow no source at all.
 pub(super) fn check_own(view: &View) -> Result<(), String> {
     let (level, unassigned) = (view.topology.level, view.unassigned_slots());
-    if level < Level::TENTH {
+    if level < Level::STANDBY {
         return Err(format!(
             "a standby needs feature level {}, and this cluster is at level {level}: upgrade all its servers first",
-            Level::TENTH
+            Level::STANDBY
         ));
     }
     if unassigned > 0 {
@@ -87,10 +87,10 @@ fn check_kind(view: &View, source: &v1::ClusterSummary) -> Result<(), String> {
         );
     }
     let (own, theirs) = (view.topology.level, Level(source.level));
-    if theirs < Level::TENTH {
+    if theirs < Level::STANDBY {
         return Err(format!(
             "a source needs feature level {}, and is at level {theirs}: upgrade all its servers first",
-            Level::TENTH
+            Level::STANDBY
         ));
     }
     if own < theirs {

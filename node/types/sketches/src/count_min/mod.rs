@@ -19,7 +19,7 @@ use std::ops::Range;
 pub static COUNT_MIN: Descriptor = Descriptor {
     number: 10,
     ops: 112..=119,
-    level: Level::NINTH,
+    level: Level::SKETCHES,
     name: "CMSk-TYPE",
     plural: "count-min sketches",
     encoding: "raw",

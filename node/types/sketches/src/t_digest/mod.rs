@@ -22,7 +22,7 @@ use std::ops::Range;
 pub static T_DIGEST: Descriptor = Descriptor {
     number: 12,
     ops: 128..=135,
-    level: Level::NINTH,
+    level: Level::SKETCHES,
     name: "TDIS-TYPE",
     plural: "t-digests",
     encoding: "raw",

@@ -23,7 +23,7 @@ use std::ops::Range;
 pub static TOP_K: Descriptor = Descriptor {
     number: 11,
     ops: 120..=127,
-    level: Level::NINTH,
+    level: Level::SKETCHES,
     name: "TopK-TYPE",
     plural: "top-k sketches",
     encoding: "raw",

@@ -82,7 +82,7 @@ pub(super) fn add(ctx: &mut Context<'_>, args: Args<'_>) -> Outcome {
 }
 
 pub(super) fn delete(ctx: &mut Context<'_>, args: Args<'_>) -> Outcome {
-    let deletes_emptied_key = ctx.node.level() >= Level::ELEVENTH;
+    let deletes_emptied_key = ctx.node.level() >= Level::EMPTY_DICTIONARY_DELETION;
     let is_removed = ctx.data.edit::<Dictionary, _>(args.key(0), IfMissing::Ignore, |edit| {
         let is_removed =
             Text::new(args.at(2)).is_ok_and(|text| edit.apply(Change::Remove(text)) == Done::Removed);
