@@ -6,6 +6,7 @@ mod commands;
 mod docs;
 mod features;
 mod layers;
+mod levels;
 mod lex;
 mod messages;
 
