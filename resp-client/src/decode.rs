@@ -34,7 +34,10 @@ pub enum DecodeError {
     /// A string is not followed by CR LF, or a line contains a lone CR.
     #[error("CR LF missing")]
     MissingCrLf,
-    /// A limit of the decoder was exceeded.
+    /// A header announces a string that is longer than [`Limits::bulk_bytes_max`].
+    #[error("a string of {len} bytes exceeds the limit of {bytes_max}")]
+    StringTooLong { len: usize, bytes_max: usize },
+    /// Another limit of the decoder was exceeded.
     #[error("reply exceeds the limit of {1} {0}")]
     LimitExceeded(&'static str, usize),
     /// A verbatim string without its format, or a boolean that is neither t nor f.
@@ -112,6 +115,11 @@ impl Decoder {
         Self { dialect: Dialect::Replica, ..Self::new(limits) }
     }
 
+    /// Changes the maximum length of the strings whose headers have not been decoded yet.
+    pub fn set_bulk_bytes_max(&mut self, bytes_max: usize) {
+        self.limits.bulk_bytes_max = bytes_max;
+    }
+
     /// Returns the number of bytes that have arrived and are not yet consumed.
     #[must_use]
     pub fn buffered(&self) -> usize {
@@ -139,6 +147,12 @@ impl Decoder {
     #[must_use]
     pub fn is_inside_a_reply(&self) -> bool {
         !self.buffer.is_empty() || !self.stack.is_empty()
+    }
+
+    /// Returns whether decoding has stopped in a line whose end has not arrived.
+    #[must_use]
+    pub fn is_inside_a_line(&self) -> bool {
+        self.scanned > 0
     }
 
     /// Returns the next complete value, or `None` if more bytes are needed.
@@ -222,8 +236,11 @@ impl Decoder {
             },
             b',' => Value::Double(number(kind, &rest)?),
             b'(' => Value::BigNumber(rest),
-            b'$' | b'!' | b'=' => match self.length(kind, &rest, self.limits.bulk_bytes_max)? {
+            b'$' | b'!' | b'=' => match length(kind, &rest)? {
                 None => Value::Null,
+                Some(len) if len > self.limits.bulk_bytes_max => {
+                    return Err(DecodeError::StringTooLong { len, bytes_max: self.limits.bulk_bytes_max });
+                }
                 Some(len) => {
                     self.expect = Expect::Body { kind, len };
                     return Ok(None);
@@ -238,23 +255,12 @@ impl Decoder {
         }))
     }
 
-    fn length(&self, kind: u8, text: &[u8], max: usize) -> Result<Option<usize>, DecodeError> {
-        let len: i64 = number(kind, text)?;
-        match usize::try_from(len) {
-            Err(_negative) if len == -1 && matches!(kind, b'$' | b'*') => Ok(None),
-            Err(_negative) => {
-                Err(DecodeError::BadNumber(kind as char, String::from_utf8_lossy(text).into_owned()))
-            }
-            Ok(len) if len > max => Err(DecodeError::LimitExceeded("bytes or members", max)),
-            Ok(len) => Ok(Some(len)),
-        }
-    }
-
     fn open(&mut self, list: ListKind, kind: u8, text: &[u8]) -> Result<Option<Value>, DecodeError> {
-        let Some(len) = self.length(kind, text, self.limits.values_max)? else {
+        let Some(len) = length(kind, text)? else {
             return Ok(Some(Value::Null));
         };
-        let missing = if matches!(list, ListKind::Map | ListKind::Attribute) { len * 2 } else { len };
+        let missing =
+            if matches!(list, ListKind::Map | ListKind::Attribute) { len.saturating_mul(2) } else { len };
         self.values = self.values.saturating_add(missing);
         if self.values > self.limits.values_max {
             return Err(DecodeError::LimitExceeded("values a reply", self.limits.values_max));
@@ -314,6 +320,18 @@ fn string(kind: u8, body: Bytes) -> Result<Value, DecodeError> {
             _no_format => Err(DecodeError::Malformed("verbatim string")),
         },
         _bulk => Ok(Value::Bulk(body)),
+    }
+}
+
+/// Parses the length in a header. Returns `None` for a null.
+fn length(kind: u8, text: &[u8]) -> Result<Option<usize>, DecodeError> {
+    let len: i64 = number(kind, text)?;
+    match usize::try_from(len) {
+        Ok(len) => Ok(Some(len)),
+        Err(_negative) if len == -1 && matches!(kind, b'$' | b'*') => Ok(None),
+        Err(_negative) => {
+            Err(DecodeError::BadNumber(kind as char, String::from_utf8_lossy(text).into_owned()))
+        }
     }
 }
 

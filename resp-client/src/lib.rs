@@ -5,8 +5,8 @@
 //! which no supported server sends. It does no I/O. It deliberately shares no code with the server's codec,
 //! so that a test can catch a bug in either.
 //!
-//! The import, the consistency checker and the test kit use this crate. It is internal to Capstan and has no
-//! stable API.
+//! The consistency checker and the test kit use this crate directly, and the product uses it through
+//! `capstan-resp-connection`. It is internal to Capstan and has no stable API.
 #![forbid(unsafe_code)]
 
 mod decode;

@@ -109,7 +109,10 @@ fn every_limit_is_enforced() {
         b"+aaaaaaaaaaaaaaaaaaaaaaaaaa",
     ] {
         let error = outcome(bytes, limits).unwrap_err();
-        assert!(matches!(error, DecodeError::LimitExceeded(..)), "{error}");
+        assert!(
+            matches!(error, DecodeError::StringTooLong { .. } | DecodeError::LimitExceeded(..)),
+            "{error}"
+        );
     }
 }
 

@@ -3,12 +3,10 @@
 use crate::resp::{self, Reply};
 use crate::{Error, Renames, Result};
 use bytes::Bytes;
-use capstan_proto::env::Stream;
 use capstan_resp_client::{Decoder, Limits};
+use capstan_resp_connection as wire;
 use std::time::Duration;
-use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
 
-const READ_BYTES: usize = 64 << 10;
 /// The limits for decoding replies. An array may have any length, because memory grows only with the elements
 /// that arrive.
 const LIMITS: Limits = Limits {
@@ -18,15 +16,18 @@ const LIMITS: Limits = Limits {
     depth_max: 16,
 };
 
+/// Returns the decoder for a connection, which may become a replication link.
+pub(crate) fn decoder() -> Decoder {
+    Decoder::for_replica(LIMITS)
+}
+
 pub(crate) struct Connection {
     pub(crate) reader: Reader,
     pub(crate) writer: Writer,
 }
 
 pub(crate) struct Reader {
-    half: ReadHalf<Stream>,
-    decoder: Decoder,
-    received: u64,
+    half: wire::Reader,
     /// The name of the server in messages.
     pub(crate) label: String,
     /// How long a read may wait for data.
@@ -34,17 +35,15 @@ pub(crate) struct Reader {
 }
 
 pub(crate) struct Writer {
-    half: WriteHalf<Stream>,
+    half: wire::Writer,
     label: String,
     renames: Renames,
 }
 
 impl Connection {
-    pub(crate) fn new(stream: Stream, label: String, timeout: Duration, renames: Renames) -> Self {
-        let (read, write) = tokio::io::split(stream);
-        let writer = Writer { half: write, label: label.clone(), renames };
-        let decoder = Decoder::for_replica(LIMITS);
-        Self { reader: Reader { half: read, decoder, received: 0, label, timeout }, writer }
+    pub(crate) fn new(opened: wire::Connection, label: String, timeout: Duration, renames: Renames) -> Self {
+        let writer = Writer { half: opened.writer, label: label.clone(), renames };
+        Self { reader: Reader { half: opened.reader, label, timeout }, writer }
     }
 
     pub(crate) async fn call<W: AsRef<[u8]> + Sync>(&mut self, words: &[W]) -> Result<Reply> {
@@ -70,26 +69,20 @@ impl Writer {
     /// Sends whole encoded commands, under the names that the server knows.
     pub(crate) async fn send(&mut self, commands: &[u8]) -> Result<()> {
         let broken = |why| Error::Unavailable(format!("cannot write to {}: {why}", self.label));
-        self.half.write_all(&self.renames.apply(commands)).await.map_err(broken)?;
-        self.half.flush().await.map_err(broken)
+        self.half.send(&self.renames.apply(commands)).await.map_err(broken)
     }
 }
 
 impl Reader {
     /// Returns the number of received bytes that have been consumed.
     pub(crate) fn consumed(&self) -> u64 {
-        self.received - self.decoder.buffered() as u64
+        self.half.received() - self.half.decoder.buffered() as u64
     }
 
     async fn fill(&mut self) -> Result<()> {
-        let buffer = self.decoder.buffer();
-        buffer.reserve(READ_BYTES);
-        let why = match tokio::time::timeout(self.timeout, self.half.read_buf(buffer)).await {
-            Ok(Ok(0)) => "closed the connection".to_owned(),
-            Ok(Ok(count)) => {
-                self.received += count as u64;
-                return Ok(());
-            }
+        let why = match tokio::time::timeout(self.timeout, self.half.fill()).await {
+            Ok(Ok(())) => return Ok(()),
+            Ok(Err(wire::Error::Closed)) => "closed the connection".to_owned(),
             Ok(Err(why)) => format!("cannot be read: {why}"),
             Err(_) => format!("sent nothing for {} s", self.timeout.as_secs()),
         };
@@ -105,16 +98,16 @@ impl Reader {
 
     /// Reads at least one byte, and at most `limit` bytes.
     pub(crate) async fn read_up_to(&mut self, limit: usize) -> Result<Bytes> {
-        if self.decoder.buffered() == 0 {
+        if self.half.decoder.buffered() == 0 {
             self.fill().await?;
         }
-        Ok(self.decoder.take_raw(limit))
+        Ok(self.half.decoder.take_raw(limit))
     }
 
     /// Reads the next non-empty line. A primary sends empty lines while it prepares a snapshot.
     pub(crate) async fn line(&mut self) -> Result<Bytes> {
         loop {
-            match self.decoder.take_line().map_err(|_| self.malformed())? {
+            match self.half.decoder.take_line().map_err(|_| self.malformed())? {
                 Some(line) => return Ok(line),
                 None => self.fill().await?,
             }
@@ -123,7 +116,7 @@ impl Reader {
 
     pub(crate) async fn reply(&mut self) -> Result<Reply> {
         loop {
-            match self.decoder.decode().map_err(|_| self.malformed())? {
+            match self.half.decoder.decode().map_err(|_| self.malformed())? {
                 Some(value) => return Reply::from_value(value).ok_or_else(|| self.malformed()),
                 None => self.fill().await?,
             }
@@ -134,13 +127,15 @@ impl Reader {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use tokio::io::AsyncWriteExt;
 
     /// Reads one reply from bytes that arrive one at a time.
     async fn read(bytes: Vec<u8>) -> Result<(Reply, u64)> {
         let (ours, mut theirs) = tokio::io::duplex(1);
         tokio::spawn(async move { theirs.write_all(&bytes).await });
+        let opened = wire::Connection::new(Box::new(ours), decoder());
         let mut reader =
-            Connection::new(Box::new(ours), "it".into(), Duration::from_secs(60), Renames::default()).reader;
+            Connection::new(opened, "it".into(), Duration::from_secs(60), Renames::default()).reader;
         Ok((reader.reply().await?, reader.consumed()))
     }
 

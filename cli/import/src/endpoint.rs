@@ -1,12 +1,13 @@
 //! The address and credentials of a server or cluster. Every connection is opened by [`Endpoint::connect`].
 
 use crate::client::unless_transient;
-use crate::connection::Connection;
+use crate::connection::{Connection, decoder};
 use crate::layout::Route;
 use crate::resp::Reply;
 use crate::{Error, Renames, Result};
 use capstan_io::tls::Connector;
-use capstan_proto::env::{Net, RealNet};
+use capstan_proto::env::RealNet;
+use capstan_resp_connection as wire;
 use std::time::Duration;
 
 const DEFAULT_PORT: u16 = 6379;
@@ -83,18 +84,13 @@ impl Endpoint {
     /// Opens a connection to `address`, without authenticating.
     async fn dial(&self, address: &str) -> Result<Connection> {
         let label = format!("the {} {address}", self.name);
-        let open = async {
-            match &self.tls {
-                Some(tls) => tls.connect(address).await,
-                None => RealNet.connect(address).await,
-            }
-        };
+        let open = wire::Connection::open(&RealNet, address, self.tls.as_ref(), decoder());
         let with_tls = if self.tls.is_some() { " with TLS" } else { "" };
-        let stream = tokio::time::timeout(self.timeout.min(CONNECT_TIMEOUT_MAX), open)
+        let opened = tokio::time::timeout(self.timeout.min(CONNECT_TIMEOUT_MAX), open)
             .await
-            .unwrap_or_else(|_| Err(std::io::ErrorKind::TimedOut.into()))
+            .unwrap_or_else(|_| Err(wire::Error::Connect(std::io::ErrorKind::TimedOut.into())))
             .map_err(|why| Error::Unavailable(format!("cannot connect to {label}{with_tls}: {why}")))?;
-        Ok(Connection::new(stream, label, self.timeout, self.renames.clone()))
+        Ok(Connection::new(opened, label, self.timeout, self.renames.clone()))
     }
 
     /// Returns whether a server answers at the endpoint's own address, even if only with an error.

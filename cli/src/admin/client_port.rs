@@ -1,24 +1,28 @@
-//! A minimal RESP client of a data node's client port. Every error names its node.
+//! Calls the client ports of data nodes. Every error names its node.
 
 use super::client::{Client, Inspector};
 use super::view::{View, address};
 use capstan_io::tls::Connector;
-use capstan_proto::env::{Env, Stream};
+use capstan_proto::env::RealNet;
 use capstan_proto::ids::NodeId;
 use capstan_proto::rpc::v1;
 use capstan_proto::topology::Addresses;
-use std::io;
+use capstan_resp_client::{Decoder, Limits, Value, encode_command};
+use capstan_resp_connection::{Connection, Error, LoginReply};
 use std::time::Duration;
-use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 pub(super) const MIGRATE_TIMEOUT_MS: u64 = 60_000;
 /// The timeout for any reply. It is longer than MIGRATE's, so that MIGRATE times out first.
 const REPLY_TIMEOUT: Duration = Duration::from_millis(MIGRATE_TIMEOUT_MS + 10_000);
-/// Maximum length of one line of a reply.
-const LINE_BYTES_MAX: u64 = 64 * 1024;
-/// Maximum number of values in a reply. SLOT-STATS returns up to eleven per slot.
-const REPLY_VALUES_MAX: usize = 200_000;
+/// The limits of a reply. SLOT-STATS returns up to 13 values per slot, including its arrays.
+const LIMITS: Limits = Limits {
+    bulk_bytes_max: u32::MAX as usize,
+    line_bytes_max: 64 << 10,
+    values_max: 250_000,
+    depth_max: 16,
+};
+const NOT_RESP: &str = "it closed the connection, or does not speak RESP";
 
 /// The reason that a request to a client port failed.
 #[derive(Debug, thiserror::Error)]
@@ -35,6 +39,14 @@ pub(super) enum NodeError {
 }
 
 impl NodeError {
+    fn new(at: &str, why: impl ToString) -> Self {
+        let (at, why) = (at.to_owned(), why.to_string());
+        match why.starts_with("NOAUTH") || why.starts_with("WRONGPASS") {
+            true => Self::Password { at },
+            false => Self::Failed { at, why },
+        }
+    }
+
     /// Returns whether this is a plain node's refusal of a CLUSTER command.
     pub(super) fn is_from_plain_node(&self) -> bool {
         matches!(self, Self::Failed { why, .. } if why.contains("cluster support disabled"))
@@ -111,18 +123,15 @@ impl NodeCredentials {
     }
 
     async fn connect(&self, port: &ClientPort, login: LoginWords) -> Result<NodeConnection, NodeError> {
-        let (at, net) = (port.name.clone(), Env::real().net);
-        let stream = match (&port.tls, &self.tls) {
-            (Some(address), Some(tls)) => within(CONNECT_TIMEOUT, tls.connect(address)).await,
-            _ => within(CONNECT_TIMEOUT, net.connect(&at)).await,
+        let at = port.name.clone();
+        let (address, tls) = match (&port.tls, &self.tls) {
+            (Some(address), Some(tls)) => (address, Some(tls)),
+            _ => (&at, None),
         };
-        let stream = stream.map_err(|why| NodeError::Failed { at: at.clone(), why: why.to_string() })?;
-        let mut connection = NodeConnection { at, stream: BufReader::new(stream), unsent: Vec::new() };
-        if !login.is_empty() {
-            let words = [&b"AUTH"[..]].into_iter().chain(login.iter().map(String::as_bytes));
-            connection.call(&Vec::from_iter(words)).await?;
-        }
-        Ok(connection)
+        let opening = Connection::open(&RealNet, address, tls, Decoder::new(LIMITS));
+        let mut connection = within(CONNECT_TIMEOUT, &at, opening).await?;
+        within(REPLY_TIMEOUT, &at, connection.log_in(&login)).await?;
+        Ok(NodeConnection { at, connection, unsent: Vec::new() })
     }
 
     /// Connects to `port`, sends one command, and returns its reply as text, all within `limit`.
@@ -134,7 +143,7 @@ impl NodeCredentials {
     ) -> Result<String, NodeError> {
         let exchange =
             async { self.connect(port, Vec::from_iter(self.password.clone())).await?.text(words).await };
-        let late = |_| Err(NodeError::Failed { at: port.name.clone(), why: "no answer in time".to_owned() });
+        let late = |_| Err(NodeError::new(&port.name, "no answer in time"));
         tokio::time::timeout(limit, exchange).await.unwrap_or_else(late)
     }
 }
@@ -143,28 +152,26 @@ impl NodeCredentials {
 pub(super) struct NodeConnection {
     /// The node's client address, which identifies it in messages.
     pub(super) at: String,
-    stream: BufReader<Stream>,
+    connection: Connection,
     unsent: Vec<u8>,
 }
 
 impl NodeConnection {
     pub(super) fn failed(&self, why: impl ToString) -> NodeError {
-        let (at, why) = (self.at.clone(), why.to_string());
-        match why.starts_with("NOAUTH") || why.starts_with("WRONGPASS") {
-            true => NodeError::Password { at },
-            false => NodeError::Failed { at, why },
-        }
+        NodeError::new(&self.at, why)
     }
 
     pub(super) fn enqueue(&mut self, words: &[&[u8]]) {
-        self.unsent.extend(format!("*{}\r\n", words.len()).bytes());
-        for word in words {
-            self.unsent.extend([format!("${}\r\n", word.len()).as_bytes(), word, b"\r\n"].concat());
-        }
+        encode_command(words, &mut self.unsent);
     }
 
+    /// Sends the queued commands and reads one reply.
     pub(super) async fn read_reply(&mut self) -> Result<RespReply, NodeError> {
-        within(REPLY_TIMEOUT, self.exchange()).await.map_err(|why| self.failed(why))
+        let exchange = async {
+            self.connection.writer.send(&std::mem::take(&mut self.unsent)).await?;
+            self.connection.reader.reply().await
+        };
+        Ok(flatten(&within(REPLY_TIMEOUT, &self.at, exchange).await?))
     }
 
     pub(super) async fn call(&mut self, words: &[&[u8]]) -> Result<Vec<Vec<u8>>, NodeError> {
@@ -176,38 +183,33 @@ impl NodeConnection {
     async fn text(&mut self, words: &[&[u8]]) -> Result<String, NodeError> {
         Ok(String::from_utf8_lossy(&self.call(words).await?.concat()).into_owned())
     }
+}
 
-    /// Sends the queued commands and reads one reply. It allocates only for bytes that have arrived, so a
-    /// bogus length in the reply cannot exhaust memory (I12).
-    async fn exchange(&mut self) -> io::Result<RespReply> {
-        self.stream.write_all(&std::mem::take(&mut self.unsent)).await?;
-        let garbled = || io::Error::other("it closed the connection, or does not speak RESP");
-        let (mut words, mut due) = (Vec::new(), 1usize);
-        while due > 0 {
-            let (mut head, mut word) = (Vec::new(), Vec::new());
-            (&mut self.stream).take(LINE_BYTES_MAX).read_until(b'\n', &mut head).await?;
-            due -= 1;
-            match head.strip_suffix(b"\r\n").filter(|_| words.len() < REPLY_VALUES_MAX) {
-                Some([b'-', why @ ..]) => return Ok(Err(String::from_utf8_lossy(why).into_owned())),
-                Some([b'+' | b':', word @ ..]) => words.push(word.to_vec()),
-                Some([b'*', count @ ..]) => due = due.saturating_add(number(count).ok_or_else(garbled)?),
-                Some([b'$', length @ ..]) => {
-                    (&mut self.stream)
-                        .take(number(length).ok_or_else(garbled)?)
-                        .read_to_end(&mut word)
-                        .await?;
-                    self.stream.read_exact(&mut [0; 2]).await?;
-                    words.push(word);
-                }
-                Some(_) | None => return Err(garbled()),
-            }
-        }
-        Ok(Ok(words))
+fn flatten(reply: &Value) -> RespReply {
+    match reply {
+        Value::Simple(word) | Value::Bulk(word) => Ok(vec![word.to_vec()]),
+        Value::Integer(number) => Ok(vec![number.to_string().into_bytes()]),
+        Value::Array(items) => Ok(items.iter().map(flatten).collect::<Result<Vec<_>, _>>()?.concat()),
+        other => Err(other.error().unwrap_or_else(|| NOT_RESP.to_owned())),
     }
 }
 
-async fn within<T>(limit: Duration, work: impl Future<Output = io::Result<T>>) -> io::Result<T> {
-    tokio::time::timeout(limit, work).await?
+/// Runs `step` on the connection to the node `at`, for at most `limit`.
+async fn within<T>(
+    limit: Duration,
+    at: &str,
+    step: impl Future<Output = Result<T, Error>>,
+) -> Result<T, NodeError> {
+    let done = tokio::time::timeout(limit, step).await.map_err(|_| NodeError::new(at, "timed out"))?;
+    done.map_err(|error| match error {
+        Error::Connect(why) | Error::Handshake(why) | Error::Write(why) | Error::Read(why) => {
+            NodeError::new(at, why)
+        }
+        Error::Login(LoginReply(line)) if line.starts_with(b"-") => {
+            NodeError::new(at, String::from_utf8_lossy(&line[1..]))
+        }
+        Error::Closed | Error::Decode(_) | Error::Login(_) => NodeError::new(at, NOT_RESP),
+    })
 }
 
 pub(super) fn number<T: std::str::FromStr>(word: &[u8]) -> Option<T> {

@@ -10,31 +10,30 @@ mod resolver;
 pub(crate) use replicas::count_promotable_replicas;
 
 use super::Clients;
+use bytes::Bytes;
 use capstan_io::tls::{ClusterMode, Connector};
 use capstan_node_engine::engine::Engine;
-use capstan_node_resp::{Error, Reply, Resp};
+use capstan_node_resp::Error;
 use capstan_proto::env::{BootInstant, Stream};
 use capstan_proto::ids::NodeId;
 use capstan_proto::level::Level;
 use capstan_proto::topology::{NodeRow, Topology};
+use capstan_resp_client::{Decoder, Limits, Value};
+use capstan_resp_connection::{self as wire, Connection, LoginReply};
 use parking_lot::Mutex;
 use resolver::Resolver;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::task::{Context, Waker};
 use std::time::Duration;
-use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 /// The maximum number of cached connections, and how long each may stay idle.
 const CACHED_MAX: usize = 64;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Maximum length of a reply line, in bytes.
-const LINE_MAX: u64 = 4096;
-/// Maximum length of a bulk reply, in bytes.
-const TEXT_MAX: usize = 64 * 1024;
+/// The limits of a reply. The only array is the pair that WAITAOF returns.
+const LIMITS: Limits = Limits { bulk_bytes_max: 64 << 10, line_bytes_max: 4096, values_max: 2, depth_max: 1 };
 /// An INFO field that only a Capstan node with a WAL reports. Such a node fsyncs at once for WAITAOF.
 const WAL_INFO_FIELD: &[u8] = b"\ncapstan_synced_offset:";
 /// Data is written to the target in chunks of this many bytes. MIGRATE's timeout applies to each chunk
@@ -80,19 +79,34 @@ impl From<TargetIoError> for Error {
 /// Returns the error for the client if the target's reply `line` is anything but `+OK`. The check is strict,
 /// because success deletes the keys on this node.
 pub(crate) fn refusal(line: &[u8]) -> Option<Error> {
-    if line == b"+OK" {
-        return None;
+    (line != b"+OK").then(|| target_error(line))
+}
+
+fn target_error(line: &[u8]) -> Error {
+    let text = String::from_utf8_lossy(line.strip_prefix(b"-").unwrap_or(line).trim_ascii_end());
+    Error::err(format!("Target instance replied with error: {text}"))
+}
+
+/// Runs `work` for at most `limit`. Any failure but one of a write is blamed on `step`.
+async fn within<T>(
+    limit: Duration,
+    step: Step,
+    work: impl Future<Output = Result<T, wire::Error>>,
+) -> Result<T, TargetIoError> {
+    match timeout(limit, work).await {
+        Ok(Ok(done)) => Ok(done),
+        Ok(Err(wire::Error::Write(_))) => Err(TargetIoError { step: Step::Writing, timed_out: false }),
+        failed => Err(TargetIoError { step, timed_out: failed.is_err() }),
     }
-    let text = line.strip_prefix(b"-").unwrap_or(line);
-    Some(Error::err(format!("Target instance replied with error: {}", String::from_utf8_lossy(text))))
 }
 
 /// A connection to the target on which AUTH and SELECT have succeeded.
 pub(crate) struct Target {
-    stream: BufReader<Stream>,
+    connection: Connection,
     step_timeout: Duration,
-    /// The connection came from the cache and has received nothing since, so the target may have closed it.
-    maybe_closed: bool,
+    /// The number of bytes that had arrived when the connection was last taken from the cache. Until more arrive,
+    /// the target may have closed it.
+    received_at_reuse: Option<u64>,
     /// The id of the target, if this node is in a sharded cluster and the target has one.
     pub(crate) node: Option<NodeId>,
 }
@@ -106,6 +120,7 @@ impl Target {
         to: &Address,
         step_timeout: Duration,
     ) -> Result<Self, Error> {
+        // `Connection::open` would neither limit the lookups nor reveal the two ends of the socket.
         let connecting = async {
             let addresses = targets.resolver.addresses(&to.host, to.port).await?;
             TcpStream::connect(&addresses[..]).await
@@ -137,16 +152,19 @@ impl Target {
                 }
             }
         };
-        let mut target =
-            Self { stream: BufReader::new(stream), step_timeout, maybe_closed: false, node: None };
-        let db = to.db.to_string();
-        let login =
-            to.login.as_ref().map(|login| [&b"AUTH"[..]].into_iter().chain(login.iter().map(|word| &**word)));
-        let greeting = [login.map(|words| words.collect()), Some(vec![&b"SELECT"[..], db.as_bytes()])];
-        for words in greeting.iter().flatten() {
-            if let Some(refusal) = refusal(&target.ask(words).await?) {
-                return Err(refusal);
+        let mut connection = Connection::new(stream, Decoder::new(LIMITS));
+        let login = async {
+            match connection.log_in(to.login.as_deref().unwrap_or_default()).await {
+                Err(wire::Error::Login(LoginReply(line))) => Ok(Err(target_error(&line))),
+                other => other.map(Ok),
             }
+        };
+        within(step_timeout, Step::Reading, login).await??;
+        let db = to.db.to_string();
+        within(step_timeout, Step::Writing, connection.writer.command(&[b"SELECT", db.as_bytes()])).await?;
+        let mut target = Self { connection, step_timeout, received_at_reuse: None, node: None };
+        if let Some(refusal) = refusal(&target.line().await?) {
+            return Err(refusal);
         }
         // Refuse a MIGRATE to this node itself. The target has replied, so if it is this node, the connection
         // is in the client list by now.
@@ -163,13 +181,9 @@ impl Target {
         Ok(target)
     }
 
-    /// Sends a command, and returns the first line of its reply.
-    async fn ask(&mut self, words: &[&[u8]]) -> Result<Vec<u8>, TargetIoError> {
-        let mut out = Reply::over(Vec::new(), Resp::Two);
-        out.array(words.len());
-        words.iter().for_each(|word| out.bulk(word));
-        self.write(out.bytes()).await?;
-        self.line().await
+    async fn ask(&mut self, words: &[&[u8]]) -> Result<Value, TargetIoError> {
+        within(self.step_timeout, Step::Writing, self.connection.writer.command(words)).await?;
+        within(self.step_timeout, Step::Reading, self.connection.reader.reply()).await
     }
 
     /// Makes the target fsync everything that was sent, if it is a Capstan node with a WAL. Other targets are
@@ -180,12 +194,11 @@ impl Target {
         {
             return Ok(());
         }
-        let first = self.ask(&[b"WAITAOF", b"1", b"0", b"0"]).await?;
-        if first == b"*2" && self.line().await? == b":1" {
-            self.line().await?;
+        let reply = self.ask(&[b"WAITAOF", b"1", b"0", b"0"]).await?;
+        if let Some([Value::Integer(1), _replicas]) = reply.items() {
             return Ok(());
         }
-        let why = first.strip_prefix(b"-").map(|why| format!(": {}", String::from_utf8_lossy(why)));
+        let why = reply.error().map(|why| format!(": {}", why.trim_end()));
         Err(Error::err(format!(
             "the target has not synced the keys, which stay here too{}",
             why.unwrap_or_default()
@@ -193,54 +206,25 @@ impl Target {
     }
 
     /// Sends a command whose reply is a bulk string. Returns that, or an empty text if the target refuses the command.
-    async fn ask_for_text(&mut self, words: &[&[u8]]) -> Result<Vec<u8>, TargetIoError> {
-        let first = self.ask(words).await?;
-        let Some(len) = first.strip_prefix(b"$") else { return Ok(Vec::new()) };
-        let trouble = TargetIoError { step: Step::Reading, timed_out: false };
-        let len: usize =
-            String::from_utf8_lossy(len).parse().ok().filter(|len| *len <= TEXT_MAX).ok_or(trouble)?;
-        let mut text = vec![0; len + 2];
-        let read = timeout(self.step_timeout, self.stream.read_exact(&mut text)).await;
-        text.truncate(len);
-        if matches!(read, Ok(Ok(_))) { Ok(text) } else { Err(trouble) }
+    async fn ask_for_text(&mut self, words: &[&[u8]]) -> Result<Bytes, TargetIoError> {
+        Ok(if let Value::Bulk(text) = self.ask(words).await? { text } else { Bytes::new() })
     }
 
     pub(crate) async fn write(&mut self, bytes: &[u8]) -> Result<(), TargetIoError> {
-        for step in bytes.chunks(STEP_BYTES) {
-            let written = timeout(self.step_timeout, self.stream.write_all(step)).await;
-            if !matches!(written, Ok(Ok(()))) {
-                return Err(TargetIoError { step: Step::Writing, timed_out: written.is_err() });
-            }
+        for chunk in bytes.chunks(STEP_BYTES) {
+            within(self.step_timeout, Step::Writing, self.connection.writer.send(chunk)).await?;
         }
         Ok(())
     }
 
     /// Reads the next line, without its line ending.
-    pub(crate) async fn line(&mut self) -> Result<Vec<u8>, TargetIoError> {
-        let mut line = Vec::new();
-        let mut limited = (&mut self.stream).take(LINE_MAX);
-        let read = timeout(self.step_timeout, limited.read_until(b'\n', &mut line)).await;
-        // Even a partial line proves that the connection was open.
-        self.maybe_closed &= line.is_empty();
-        let is_whole = matches!(read, Ok(Ok(_))) && line.ends_with(b"\n");
-        if !is_whole {
-            return Err(TargetIoError { step: Step::Reading, timed_out: read.is_err() });
-        }
-        line.truncate(line.trim_ascii_end().len());
-        Ok(line)
-    }
-
-    /// Returns whether nothing has arrived since the last reply. Unsolicited data would be mistaken for the
-    /// next reply.
-    fn is_quiet(&mut self) -> bool {
-        // Bypass tokio's task budget: an exhausted budget returns `Pending`, as if there were no data.
-        let reading = std::pin::pin!(tokio::task::unconstrained(self.stream.fill_buf()));
-        reading.poll(&mut Context::from_waker(Waker::noop())).is_pending()
+    pub(crate) async fn line(&mut self) -> Result<Bytes, TargetIoError> {
+        within(self.step_timeout, Step::Reading, self.connection.reader.line()).await
     }
 
     /// Returns whether `error` may only mean that the target closed the connection while it was cached.
-    pub(crate) const fn was_closed_before(&self, error: TargetIoError) -> bool {
-        self.maybe_closed && !error.timed_out
+    pub(crate) fn was_closed_before(&self, error: TargetIoError) -> bool {
+        self.received_at_reuse == Some(self.connection.reader.received()) && !error.timed_out
     }
 }
 
@@ -301,8 +285,9 @@ impl Targets {
         loop {
             let at = kept.iter().rposition(|kept| *kept.to == *to)?;
             let mut target = kept.swap_remove(at).target;
-            if target.is_quiet() {
-                return Some(Target { step_timeout, maybe_closed: true, ..target });
+            if target.connection.reader.is_quiet() {
+                let received_at_reuse = Some(target.connection.reader.received());
+                return Some(Target { step_timeout, received_at_reuse, ..target });
             }
         }
     }

@@ -27,10 +27,10 @@ impl Target {
                 return Ok(());
             }
             let reply = self.ask(&[b"WAIT", wanted.to_string().as_bytes(), step_ms.as_bytes()]).await?;
-            let reply = String::from_utf8_lossy(&reply);
+            let text = reply.text().unwrap_or_else(|| format!("{reply:?}"));
             let has_standby = has_standby(&engine.topology());
-            let is_wait_refused = reply.starts_with("-NOPERM") || reply.starts_with("-ERR unknown command");
-            let why = match reply.strip_prefix(':').and_then(|count| count.parse::<usize>().ok()) {
+            let is_wait_refused = text.starts_with("NOPERM") || text.starts_with("ERR unknown command");
+            let why = match reply.integer().and_then(|count| usize::try_from(count).ok()) {
                 Some(count) if count >= wanted => return Ok(()),
                 Some(_) if engine.now() < deadline => continue,
                 Some(count) if has_standby => format!(
@@ -39,7 +39,7 @@ impl Target {
                 ),
                 Some(count) => format!("only {count} of {wanted} replicas have answered in time"),
                 None if is_wait_refused && !has_standby => return Ok(()),
-                None => reply.trim_start_matches('-').to_owned(),
+                None => text.trim_end().to_owned(),
             };
             return Err(Error::err(format!(
                 "the target has not replicated the keys, which stay here too: {why}"

@@ -10,25 +10,23 @@ use capstan_io::tls::{ClientOptions, Connector};
 use capstan_node_engine::config::Key;
 use capstan_node_engine::engine::offload::Offload;
 use capstan_node_engine::engine::{Engine, awake};
-use capstan_node_resp::{Reply, Resp};
-use capstan_proto::env::Stream;
 use capstan_proto::rpc::transport::MESSAGE_MAX;
 use capstan_proto::rpc::v1;
+use capstan_resp_client::{DecodeError, Decoder, Limits, Value};
+use capstan_resp_connection::{Connection, Error, LoginReply, Reader, Writer};
 use prost::Message;
 use std::io;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
-use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader, ReadHalf, WriteHalf};
 
 /// The time for connecting, the TLS handshake and AUTH together.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
-/// The longest line of a reply.
-const LINE_BYTES_MAX: u64 = 4096;
+/// The limits of a reply, which is never an array.
+const LIMITS: Limits =
+    Limits { bulk_bytes_max: MESSAGE_MAX, line_bytes_max: 4096, values_max: 0, depth_max: 0 };
 /// The most characters of the other cluster's text that are shown.
 const SHOWN_CHARS_MAX: usize = 400;
 const PASSWORD_BYTES_MAX: usize = 4096;
-/// The most memory that the announced length of a reply reserves before its bytes arrive.
-const RESERVED_BYTES_MAX: usize = 2 << 20;
 /// The code of the error with which a source refuses a link after it has lost data.
 pub(crate) const LOST_DATA_CODE: &str = "LOSTDATA";
 
@@ -101,6 +99,38 @@ impl Failure {
             _ => Self::Refused(text.clone()),
         }
     }
+
+    /// Classifies an error of the connection.
+    fn of(error: Error) -> Self {
+        let shown = |error: io::Error| printable(error.to_string().as_bytes());
+        match error {
+            Error::Connect(error) => Self::Connect(error.to_string()),
+            Error::Handshake(error) => Self::Tls(shown(error)),
+            Error::Write(error) | Error::Read(error) => match error.kind() {
+                io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset => Self::Closed,
+                // With TLS 1.3, the first read reports that the server has rejected this node's certificate.
+                io::ErrorKind::PermissionDenied => Self::Tls(shown(error)),
+                _ => Self::Io(shown(error)),
+            },
+            Error::Closed => Self::Closed,
+            Error::Decode(DecodeError::StringTooLong { len, bytes_max }) => Self::TooLarge { len, bytes_max },
+            Error::Decode(_) => Self::Garbled,
+            Error::Login(LoginReply(line)) => match line.strip_prefix(b"-").map(Self::of_error) {
+                // The text of an unexpected error could repeat the password.
+                Some(Self::Refused(_) | Self::LostData(_)) => Self::WrongPassword,
+                Some(failure) => failure,
+                None => Self::Garbled,
+            },
+        }
+    }
+
+    /// Classifies an error of a step that has read from `reader`. Input that ends within a line is another protocol.
+    fn of_reading(error: Error, reader: &Reader) -> Self {
+        match error {
+            Error::Closed if reader.decoder.is_inside_a_line() => Self::Garbled,
+            error => Self::of(error),
+        }
+    }
 }
 
 /// Returns the beginning of the other cluster's `text`, with control characters escaped.
@@ -119,14 +149,14 @@ pub(super) fn printable(text: &[u8]) -> String {
 /// An authenticated connection to a node of the other cluster.
 pub(crate) struct PeerConnection {
     replies: Replies,
-    writer: WriteHalf<Stream>,
+    writer: Writer,
 }
 
 /// The receiving half of a [`PeerConnection`].
 pub(super) struct Replies {
     /// The address for messages.
     address: String,
-    reader: BufReader<ReadHalf<Stream>>,
+    reader: Reader,
     has_replied: bool,
 }
 
@@ -164,38 +194,22 @@ impl PeerConnection {
         omits_certificate: bool,
     ) -> Result<Self, Failure> {
         let login = read_login(engine).await?;
-        let (reader, writer) = tokio::io::split(connect(engine, address, omits_certificate).await?);
-        let replies =
-            Replies { address: shown.to_owned(), reader: BufReader::new(reader), has_replied: false };
-        let mut connection = Self { replies, writer };
-        match login {
-            Some((user, password)) => connection.log_in(&user, &password).await?,
-            None if may_omit_certificate(engine) => connection.confirm_handshake().await?,
-            None => {}
-        }
-        Ok(connection)
-    }
-
-    /// Waits for any reply, because with TLS 1.3 only a read shows that the server has rejected the client.
-    async fn confirm_handshake(&mut self) -> Result<(), Failure> {
-        self.send(&[b"PING"]).await?;
-        match read_line(&mut self.replies.reader).await {
-            Err(Failure::Closed | Failure::Io(_)) => Err(Failure::NoReply),
-            Err(failure @ (Failure::Tls(_) | Failure::TimedOut(_))) => Err(failure),
-            Ok(_) | Err(_) => Ok(()),
-        }
-    }
-
-    async fn log_in(&mut self, user: &str, password: &[u8]) -> Result<(), Failure> {
-        self.send(&[b"AUTH", user.as_bytes(), password]).await?;
-        match read_line(&mut self.replies.reader).await {
-            Ok(line) if line == b"+OK" => Ok(()),
-            Ok(_) => Err(Failure::Garbled),
-            Err(Failure::Closed | Failure::Io(_)) => Err(Failure::NoReply),
-            // The text of an unexpected error could repeat the password.
-            Err(Failure::Refused(_) | Failure::LostData(_)) => Err(Failure::WrongPassword),
-            Err(failure) => Err(failure),
-        }
+        let is_tls = engine.config.number(Key::StandbyTls) != 0;
+        let tls = if is_tls { Some(tls_connector(engine, omits_certificate).await?) } else { None };
+        let opened = Connection::open(&*engine.env.net, address, tls.as_ref(), Decoder::new(LIMITS)).await;
+        let mut connection = opened.map_err(Failure::of)?;
+        let greeted = match login {
+            Some((user, password)) => connection.log_in(&[user.into_bytes(), password]).await,
+            // Wait for any reply, because with TLS 1.3 only a read shows that the server has rejected the client.
+            None if may_omit_certificate(engine) => connection.call(&[b"PING"]).await.map(drop),
+            None => Ok(()),
+        };
+        let Connection { reader, writer } = connection;
+        greeted.map_err(|error| match Failure::of_reading(error, &reader) {
+            Failure::Closed | Failure::Io(_) => Failure::NoReply,
+            failure => failure,
+        })?;
+        Ok(Self { replies: Replies { address: shown.to_owned(), reader, has_replied: false }, writer })
     }
 
     /// Sends STANDBY CALL, and returns its reply.
@@ -206,21 +220,13 @@ impl PeerConnection {
 
     /// Sends a command whose reply is a bulk string, and returns that string.
     pub(crate) async fn command(&mut self, words: &[&[u8]]) -> Result<Bytes, PeerError> {
-        let sent = self.send(words).await;
+        let sent = in_time(self.writer.command(words)).await.and_then(|sent| sent.map_err(Failure::of));
         sent.map_err(|failure| self.replies.error(failure))?;
         self.replies.next(MESSAGE_MAX).await
     }
 
-    async fn send(&mut self, words: &[&[u8]]) -> Result<(), Failure> {
-        let mut out = Reply::over(Vec::new(), Resp::Two);
-        out.array(words.len());
-        words.iter().for_each(|word| out.bulk(word));
-        in_time(self.writer.write_all(&out.into_bytes())).await?;
-        in_time(self.writer.flush()).await
-    }
-
     /// Splits the connection, for a link that reads and writes at the same time.
-    pub(super) fn into_halves(self) -> (Replies, WriteHalf<Stream>) {
+    pub(super) fn into_halves(self) -> (Replies, Writer) {
         (self.replies, self.writer)
     }
 }
@@ -270,16 +276,6 @@ fn may_omit_certificate(engine: &Engine) -> bool {
         && config.path(Key::StandbyTlsCertFile).is_none()
 }
 
-async fn connect(engine: &Engine, address: &str, omits_certificate: bool) -> Result<Stream, Failure> {
-    let is_tls = engine.config.number(Key::StandbyTls) != 0;
-    let connector = if is_tls { Some(tls_connector(engine, omits_certificate).await?) } else { None };
-    let stream = engine.env.net.connect_plain(address).await;
-    let stream = stream.map_err(|error| Failure::Connect(error.to_string()))?;
-    let Some(connector) = connector else { return Ok(stream) };
-    let secured = connector.secure(address, stream).await;
-    secured.map_err(|error| Failure::Tls(printable(error.to_string().as_bytes())))
-}
-
 /// Returns the connector that this node uses for its own cluster, unless a `standby-tls-*` file is set. The other
 /// cluster's CA may be a public one, so its certificate must then be for `tls-peer-name`, or else for the dialled host.
 async fn tls_connector(engine: &Engine, omits_certificate: bool) -> Result<Connector, Failure> {
@@ -309,59 +305,41 @@ async fn tls_connector(engine: &Engine, omits_certificate: bool) -> Result<Conne
     loaded.map_err(|why| Failure::Setting(format!("cannot load the files for standby-tls: {why}")))
 }
 
-async fn in_time<T>(step: impl Future<Output = io::Result<T>>) -> Result<T, Failure> {
-    let done = awake::timeout(SILENCE_TIMEOUT, step).await.map_err(|_| Failure::TimedOut(SILENCE_TIMEOUT))?;
-    done.map_err(|error| match error.kind() {
-        io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset => Failure::Closed,
-        // With TLS 1.3, the first read reports that the server has rejected this node's certificate.
-        io::ErrorKind::PermissionDenied => Failure::Tls(printable(error.to_string().as_bytes())),
-        _ => Failure::Io(printable(error.to_string().as_bytes())),
-    })
-}
-
-/// Reads the first line of a reply, and returns it without its line ending. An error reply is a failure.
-async fn read_line(reader: &mut (impl AsyncBufRead + Unpin)) -> Result<Vec<u8>, Failure> {
-    let (mut line, mut limited) = (Vec::new(), reader.take(LINE_BYTES_MAX));
-    in_time(limited.read_until(b'\n', &mut line)).await?;
-    match line.strip_suffix(b"\r\n") {
-        Some([b'-', text @ ..]) => Err(Failure::of_error(text)),
-        Some(line) => Ok(line.to_vec()),
-        None if line.is_empty() => Err(Failure::Closed),
-        None => Err(Failure::Garbled),
-    }
+async fn in_time<T>(step: impl Future<Output = T>) -> Result<T, Failure> {
+    awake::timeout(SILENCE_TIMEOUT, step).await.map_err(|_| Failure::TimedOut(SILENCE_TIMEOUT))
 }
 
 /// Reads a bulk string. Each read has its own timeout, so that a large reply needs no faster network.
-async fn read_bulk(reader: &mut (impl AsyncBufRead + Unpin), bytes_max: usize) -> Result<Bytes, Failure> {
-    let line = read_line(reader).await?;
-    let digits = line.strip_prefix(b"$").and_then(|digits| str::from_utf8(digits).ok());
-    let len: usize = digits.and_then(|digits| digits.parse().ok()).ok_or(Failure::Garbled)?;
-    if len > bytes_max {
-        return Err(Failure::TooLarge { len, bytes_max });
-    }
-    let mut bytes = Vec::with_capacity(len.min(RESERVED_BYTES_MAX) + 2);
-    let mut limited = reader.take(len as u64 + 2);
-    while bytes.len() < len + 2 {
-        if in_time(limited.read_buf(&mut bytes)).await? == 0 {
-            return Err(Failure::Closed);
+async fn read_bulk(reader: &mut Reader, bytes_max: usize) -> Result<Bytes, Failure> {
+    reader.decoder.set_bulk_bytes_max(bytes_max);
+    loop {
+        match reader.decoder.decode().map_err(|error| Failure::of(error.into()))? {
+            Some(Value::Bulk(bytes)) => return Ok(bytes),
+            Some(Value::Error(text)) => return Err(Failure::of_error(&text)),
+            Some(_) => return Err(Failure::Garbled),
+            None => {}
         }
+        let filled = in_time(reader.fill()).await?;
+        filled.map_err(|error| Failure::of_reading(error, reader))?;
     }
-    bytes.ends_with(b"\r\n").then_some(()).ok_or(Failure::Garbled)?;
-    bytes.truncate(len);
-    Ok(bytes.into())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    fn reader(input: &str) -> Reader {
+        let stream = tokio::io::join(io::Cursor::new(input.to_owned()), tokio::io::sink());
+        Connection::new(Box::new(stream), Decoder::new(LIMITS)).reader
+    }
+
     async fn read(input: &str) -> Result<Bytes, Failure> {
-        read_bulk(&mut input.as_bytes(), 8).await
+        read_bulk(&mut reader(input), 8).await
     }
 
     #[tokio::test]
     async fn consecutive_bulk_strings_are_read_whole() {
-        let mut input: &[u8] = b"$0\r\n\r\n$4\r\na\r\nb\r\n";
+        let mut input = reader("$0\r\n\r\n$4\r\na\r\nb\r\n");
         assert_eq!(read_bulk(&mut input, 4).await, Ok(Bytes::new()));
         assert_eq!(read_bulk(&mut input, 4).await, Ok(Bytes::from_static(b"a\r\nb")));
         assert_eq!(read_bulk(&mut input, 4).await, Err(Failure::Closed));
@@ -371,10 +349,20 @@ mod tests {
     async fn malformed_and_oversized_replies_are_refused() {
         assert_eq!(read("$9\r\n").await, Err(Failure::TooLarge { len: 9, bytes_max: 8 }));
         assert_eq!(read("$3\r\nab").await, Err(Failure::Closed));
+        assert_eq!(read("\x15\x03\x03").await, Err(Failure::Garbled), "a TLS alert");
+        assert_eq!(read("*1\r\n").await, Err(Failure::Garbled));
         let endless = "$".repeat(5000);
         for wrong in ["$-1\r\n", "+OK\r\n", "HTTP/1.1 400 Bad Request\r\n", "$1\r\nabc", endless.as_str()] {
             assert_eq!(read(wrong).await, Err(Failure::Garbled), "{wrong}");
         }
+    }
+
+    #[test]
+    fn unexpected_reply_to_auth_is_not_shown() {
+        let failure = |line: &'static str| Failure::of(Error::Login(LoginReply(line.into())));
+        assert_eq!(failure("-ERR 'secret' is wrong"), Failure::WrongPassword);
+        assert_eq!(failure("-ERR unknown command 'AUTH' 'secret'"), Failure::UnknownCommand);
+        assert_eq!(failure("+secret"), Failure::Garbled);
     }
 
     #[tokio::test]

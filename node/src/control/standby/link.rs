@@ -13,15 +13,14 @@ use crate::control::Control;
 use crate::control::backoff::jittered;
 use bytes::Bytes;
 use capstan_node_engine::standby::{FollowError, Follower, Link, UPDATE_BYTES_MAX};
-use capstan_proto::env::Stream;
 use capstan_proto::ids::ShardId;
 use capstan_proto::lineage::{Ancestry, Descent, EARLIER_STATES_MAX};
 use capstan_proto::rpc::v1;
+use capstan_resp_connection::Writer;
 use prost::Message;
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::io::{AsyncWriteExt, WriteHalf};
 use tokio::sync::watch;
 
 /// The interval between clock lines, by which the measured lag can exceed the real one.
@@ -149,12 +148,12 @@ impl LinkTask {
         }
     }
 
-    async fn send_clock(&self, mut writer: WriteHalf<Stream>) -> Infallible {
+    async fn send_clock(&self, mut writer: Writer) -> Infallible {
         loop {
             let clock_ms = self.core.engine.wall_time().0;
             let lag_ms = self.record.lock().lag_ms(clock_ms);
             let line = ClockLine { clock_ms, lag_ms }.encode();
-            if writer.write_all(line.as_bytes()).await.is_err() || writer.flush().await.is_err() {
+            if writer.send(line.as_bytes()).await.is_err() {
                 // The receiving half fails too, and may first get the source's reason.
                 return std::future::pending().await;
             }
