@@ -28,6 +28,7 @@ pub mod dispatch;
 mod distributed_search;
 mod eviction;
 mod expiry;
+mod gathering;
 pub mod metrics;
 mod notifications;
 pub mod pubsub;

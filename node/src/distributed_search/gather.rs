@@ -1,63 +1,33 @@
-//! Collects answers until every slot of the index is covered exactly once (rule `slot-counts-once`).
+//! Asks the shards for the phases of a search, through [`crate::gathering`].
 //!
-//! This node's cluster state only suggests whom to ask. Each answer names the slots that it covers, and the
-//! others are asked for again. A slot is in at most one question at a time.
+//! Search has its own `Role` and `Failure`, which are part of the messages between nodes. This file converts them.
 
 use super::scheduler::Job;
 use super::{Caller, Search};
-use capstan_node_engine::config::Mode;
+use crate::gathering::{self, Holder, Primary, Share};
 use capstan_node_live_indexes::{Answer, Command, Failure, Outcome, Part, Phase, Plan, Query, Role};
 use capstan_node_store::slot_set::SlotSet;
-use capstan_proto::ids::ShardId;
-use capstan_proto::migration::Mark;
-use capstan_proto::rules::Break;
-use capstan_proto::slot::SlotRange;
-use capstan_proto::topology::Topology;
 use capstan_search_engine::{Request, Statistics, limits};
-use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
-use tokio::task::JoinSet;
 
-/// The pause before slots are asked for again. It doubles while no slot is answered.
-const RETRY_PAUSE_MIN: Duration = Duration::from_millis(1);
-const RETRY_PAUSE_MAX: Duration = Duration::from_millis(50);
-/// How often a question to another node checks that the node is still the primary.
-const PRIMARY_CHECK_INTERVAL: Duration = Duration::from_millis(50);
+/// One phase of a query.
+struct PhaseQuestion {
+    search: Arc<Search>,
+    query: Arc<Query>,
+    phase: Phase,
+    job: Arc<Job>,
+}
 
-/// A question, for the primary of a shard or else for this node.
-type Question = (Option<ShardId>, SlotSet, Role);
+impl gathering::Question for PhaseQuestion {
+    type Answer = Answer;
 
-/// Divides `slots` among their owners. Open slots get questions of their own.
-fn divide(topology: &Topology, slots: &SlotSet) -> Result<Vec<Question>, Failure> {
-    let mut moving: BTreeMap<(ShardId, ShardId), SlotSet> = BTreeMap::new();
-    let mut rest = slots.clone();
-    for ((slot, shard), mark) in &topology.open {
-        if let Mark::Migrating { to } = mark
-            && rest.has(*slot)
-            && topology.owner(*slot) == Some(*shard)
-        {
-            rest.remove(*slot);
-            moving.entry((*shard, *to)).or_default().add(*slot);
-        }
+    async fn ask(&self, share: Share) -> Result<Answer, gathering::Failure> {
+        Ok(self.search.ask(share, &self.query, self.phase.clone(), &self.job).await?)
     }
-    let mut questions = Vec::from_iter(
-        moving.into_iter().map(|((source, target), slots)| (Some(source), slots, Role::Source { target })),
-    );
-    let mut owned: BTreeMap<Option<ShardId>, Vec<SlotRange>> = BTreeMap::new();
-    topology.owned().iter().for_each(|run| {
-        owned.entry(run.owner).or_default().push(SlotRange { first: run.first, last: run.last })
-    });
-    for (shard, ranges) in owned {
-        let asked = rest.intersection(&SlotSet::of(&ranges));
-        rest.remove_all(&asked);
-        questions.extend((!asked.is_empty()).then_some((shard, asked, Role::Owner)));
-    }
-    match rest.slots().next() {
-        Some(slot) => Err(Failure::Refused(format!(
-            "CLUSTERDOWN Hash slot {slot} is not served, and a search needs all slots of its index"
-        ))),
-        None => Ok(questions),
+
+    fn check_may_repeat(&self) -> Result<(), gathering::Failure> {
+        self.search.check_definition(&self.query)?;
+        Ok(self.search.check_may_still_delete(&self.query)?)
     }
 }
 
@@ -69,87 +39,47 @@ impl Search {
         caller: &Caller,
         job: &Arc<Job>,
     ) -> Result<Vec<Answer>, Failure> {
-        if let Ok([(shard, slots, role @ (Role::Owner | Role::Replica))]) =
-            <[Question; 1]>::try_from(self.questions(&query.schema.slots, caller)?)
+        let holder = if caller.reads_replica { Holder::Replica } else { Holder::Primary };
+        if let Ok([share]) =
+            <[Share; 1]>::try_from(gathering::shares(&self.engine, &query.schema.slots, holder)?)
+            && matches!(share.role, gathering::Role::Owner | gathering::Role::Replica)
             && !matches!(query.plan, Plan::Delete)
         {
-            match self.ask(shard, query, Part { slots, role, phase: Phase::Alone }, job).await {
+            match self.ask(share, query, Phase::Alone, job).await {
                 Err(Failure::Unavailable(_)) if self.engine.now() < job.deadline => {}
                 answer => return answer.map(|answer| vec![answer]),
             }
         }
         let mut statistics = Statistics::default();
         if query.request().is_some_and(Request::needs_statistics) {
-            for answer in Box::pin(self.cover(query, caller, Phase::Statistics, job)).await? {
+            for answer in Box::pin(self.gather_phase(query, holder, Phase::Statistics, job)).await? {
                 if let Outcome::Statistics(more) = &answer.outcome {
                     statistics.merge(more);
                 }
             }
         }
-        Box::pin(self.cover(query, caller, Phase::Results(statistics), job)).await
+        Box::pin(self.gather_phase(query, holder, Phase::Results(statistics), job)).await
     }
 
-    fn questions(&self, slots: &SlotSet, caller: &Caller) -> Result<Vec<Question>, Failure> {
-        if self.engine.mode == Mode::Emulated {
-            return Ok(vec![(None, slots.clone(), Role::Owner)]);
-        }
-        let view = self.engine.view();
-        if caller.reads_replica
-            && view.has_complete_copy()
-            && self.engine.readers.completed_rewinds().is_some()
-            && view.shard().is_some_and(|shard| shard.primary != view.me())
-        {
-            return Ok(vec![(None, slots.clone(), Role::Replica)]);
-        }
-        divide(view.topology(), slots)
-    }
-
-    /// Asks for one phase of the query in rounds, until no slot is left.
-    async fn cover(
+    /// Gathers the answers for one phase of the query, within the size limit of a result.
+    async fn gather_phase(
         self: &Arc<Self>,
         query: &Arc<Query>,
-        caller: &Caller,
+        holder: Holder,
         phase: Phase,
         job: &Arc<Job>,
     ) -> Result<Vec<Answer>, Failure> {
-        let (mut uncovered, mut answers) = (query.schema.slots.clone(), Vec::new());
-        let (mut pause, mut bytes, mut last_failure) = (RETRY_PAUSE_MIN, 0, Failure::slots_moving());
-        loop {
-            let mut round = JoinSet::new();
-            for (shard, slots, role) in self.questions(&uncovered, caller)? {
-                let part = Part { slots, role, phase: phase.clone() };
-                round.spawn(Arc::clone(self).ask_owner_and_target(
-                    shard,
-                    Arc::clone(query),
-                    part,
-                    Arc::clone(job),
-                ));
-            }
-            while let Some(joined) = round.join_next().await {
-                match joined.unwrap_or(Err(Failure::Stopped)) {
-                    Ok((covered, more)) => {
-                        bytes = limits::RESULT_BYTES
-                            .check(more.iter().fold(bytes, |sum, answer| sum + answer.memory_bytes(query)))?;
-                        uncovered.remove_all(&covered);
-                        answers.extend(more);
-                        pause = RETRY_PAUSE_MIN;
-                    }
-                    Err(failure @ Failure::Unavailable(_)) => last_failure = failure,
-                    Err(failure) => return Err(failure),
-                }
-            }
-            if uncovered.is_empty() {
-                return Ok(answers);
-            }
-            // Leave time for a last round, so that the error names the real cause.
-            if self.engine.now().after(2 * pause) >= job.deadline {
-                return Err(last_failure);
-            }
-            tokio::time::sleep(pause).await;
-            pause = RETRY_PAUSE_MAX.min(2 * pause);
-            self.check_definition(query)?;
-            self.check_may_still_delete(query)?;
-        }
+        let question =
+            PhaseQuestion { search: Arc::clone(self), query: Arc::clone(query), phase, job: Arc::clone(job) };
+        let (mut answers, mut bytes) = (Vec::new(), 0);
+        let collect = |answer: Answer| -> Result<(), gathering::Failure> {
+            bytes = limits::RESULT_BYTES.check(bytes + answer.memory_bytes(query)).map_err(Failure::from)?;
+            answers.push(answer);
+            Ok(())
+        };
+        gathering::gather(&self.engine, question, query.schema.slots.clone(), holder, job.deadline, collect)
+            .await?;
+        Ok(answers)
     }
 
     /// Fails if `query` deletes keys, and the cluster has become a standby or is fenced. If it waited until the cluster is
@@ -176,68 +106,67 @@ impl Search {
         error.map_or(Ok(()), |error| Err(Failure::Refused(error.into())))
     }
 
-    /// Returns some of the slots of `part`, and the answers of all nodes that hold their keys.
-    ///
-    /// MIGRATE creates a key on the target before it deletes it on the source. So a key that the source no longer
-    /// has is found on the target afterwards.
-    async fn ask_owner_and_target(
-        self: Arc<Self>,
-        shard: Option<ShardId>,
-        query: Arc<Query>,
-        part: Part,
-        job: Arc<Job>,
-    ) -> Result<(SlotSet, Vec<Answer>), Failure> {
-        let mut first = self.ask(shard, &query, part.clone(), &job).await?;
-        if !first.slots.is_subset(&part.slots) {
-            return Err(Failure::Refused(
-                "ERR A node has answered for slots that it was not asked for".into(),
-            ));
-        }
-        let covered = if self.engine.env.rules.is_broken(Break::SearchSkipsSlots) {
-            part.slots
-        } else {
-            first.slots.clone()
-        };
-        let Role::Source { target } = part.role else { return Ok((covered, vec![first])) };
-        let role = Role::Target { counted_keys: std::mem::take(&mut first.counted_keys) };
-        match self
-            .ask(Some(target), &query, Part { slots: first.slots.clone(), role, phase: part.phase }, &job)
-            .await
-        {
-            Ok(second) if second.slots == first.slots => Ok((covered, vec![first, second])),
-            Err(failure) if failure != Failure::slots_moving() => Err(failure),
-            Ok(_) | Err(_) => Err(Failure::Unavailable(
-                "a slot was migrating to a shard that did not import it (see `capstan check`)".into(),
-            )),
-        }
-    }
-
     async fn ask(
         self: &Arc<Self>,
-        shard: Option<ShardId>,
+        share: Share,
         query: &Arc<Query>,
-        part: Part,
+        phase: Phase,
         job: &Arc<Job>,
     ) -> Result<Answer, Failure> {
-        let Some(shard) = shard else { return self.answer(query, part, job).await };
-        let primary =
-            || self.engine.topology().shards.get(&shard).map(|row| (row.primary, row.number, row.epoch));
-        let asked @ (node, number, _) = primary().ok_or_else(Failure::slots_moving)?;
-        if self.engine.id() == Some(&node) {
-            return self.answer(query, part, job).await;
-        }
-        let mut answer = Box::pin(self.ask_peer(node, query, part, job));
-        let why = loop {
-            match tokio::time::timeout(PRIMARY_CHECK_INTERVAL, &mut answer).await {
-                Ok(Ok(answer)) => return answer,
-                Ok(Err(error)) => break format!("could not be reached ({error})"),
-                // A primary that has timed out itself gets a moment to say why.
-                Err(_)
-                    if primary() == Some(asked)
-                        && self.engine.now().since(job.deadline) < PRIMARY_CHECK_INTERVAL => {}
-                Err(_) => break "did not answer".into(),
+        let primary = share.shard.map(|shard| Primary::of(&self.engine, shard)).transpose()?;
+        let part = Part { slots: share.slots, role: share.role.into(), phase };
+        match primary.filter(|primary| self.engine.id() != Some(&primary.node)) {
+            Some(peer) => {
+                let response = Box::pin(self.ask_peer(peer.node, query, part, job));
+                peer.wait_for(&self.engine, job.deadline, response).await?
             }
-        };
-        Err(Failure::Unavailable(format!("the primary of shard {number} {why}")))
+            None => self.answer(query, part, job).await,
+        }
+    }
+}
+
+impl gathering::Answer for Answer {
+    fn slots(&self) -> &SlotSet {
+        &self.slots
+    }
+
+    fn take_counted_keys(&mut self) -> Vec<Vec<u8>> {
+        std::mem::take(&mut self.counted_keys)
+    }
+}
+
+impl From<gathering::Role> for Role {
+    fn from(role: gathering::Role) -> Self {
+        match role {
+            gathering::Role::Owner => Self::Owner,
+            gathering::Role::Source { target } => Self::Source { target },
+            gathering::Role::Target { counted_keys } => Self::Target { counted_keys },
+            gathering::Role::Replica => Self::Replica,
+        }
+    }
+}
+
+impl From<gathering::Failure> for Failure {
+    fn from(failure: gathering::Failure) -> Self {
+        match failure {
+            gathering::Failure::SlotsMoving => Self::slots_moving(),
+            gathering::Failure::Unavailable(why) => Self::Unavailable(why),
+            gathering::Failure::Unserved(slot) => Self::Refused(format!(
+                "CLUSTERDOWN Hash slot {slot} is not served, and a search needs all slots of its index"
+            )),
+            gathering::Failure::Refused(error) => Self::Refused(error),
+            gathering::Failure::Stopped => Self::Stopped,
+        }
+    }
+}
+
+impl From<Failure> for gathering::Failure {
+    fn from(failure: Failure) -> Self {
+        match failure {
+            Failure::Unavailable(_) if failure == Failure::slots_moving() => Self::SlotsMoving,
+            Failure::Unavailable(why) => Self::Unavailable(why),
+            Failure::Refused(error) => Self::Refused(error),
+            Failure::Stopped => Self::Stopped,
+        }
     }
 }

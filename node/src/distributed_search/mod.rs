@@ -1,7 +1,7 @@
 //! Runs a search on every shard that it concerns, and merges the answers. `docs/internals/search.md` has the
 //! design.
 //!
-//! [`gather`] accounts for the slots, [`link`] carries the questions to other nodes, and [`shard`] answers them
+//! [`gather`] asks the shards, [`link`] carries the questions to other nodes, and [`shard`] answers them
 //! under the lease. [`scheduler`] decides which long searches run.
 //! A search that is short and local completes in the first poll of its future.
 
