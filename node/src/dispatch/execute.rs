@@ -1,9 +1,7 @@
 //! The second half of the hot path: checks a connection's commands one at a time, in the same order as Redis,
 //! and runs them under the locks of their lanes.
 //!
-//! The steps are: do the checks that need no lane (`call::admit`, `refusals`); queue the command if MULTI is open; check
-//! owner, role and lease under the lane lock (rule `check-under-lane-lock`); check that it is short enough
-//! for a worker thread; run it (`call::call`).
+//! [`attempt`] lists the checks in their order.
 
 use super::{RunSummary, refusals, script, standby};
 use crate::clients::blocking;
@@ -206,6 +204,9 @@ fn depends_on_lease(
 }
 
 /// Checks and runs one command, and returns whether it accessed data under the lease.
+///
+/// The first check that fails decides the reply, so clients can see the order. A check that concerns few
+/// commands costs the others only an inlined test.
 #[inline(always)]
 fn attempt(
     core: &NodeCore,
@@ -214,61 +215,60 @@ fn attempt(
     call: &Call<'_>,
     runner: &mut Runner<'_>,
 ) -> Result<bool, Refused> {
+    // 1. The Sentinel port has its own commands and checks.
     if session.is_sentinel {
         return on_sentinel_port(core, session, out, call, runner);
     }
-    let command = call::admit(core, session, call)
-        .map_err(|error| acl_check::wait_or_refuse(core, session, call.command, runner.now.boot, error))?;
+    // 2. The request itself: name, arity, permissions, and the slots of its keys.
+    let command = admit(core, session, call, runner)?;
     let spec = command.spec;
-    if core.engine.is_following() {
-        standby::check(core, session, spec, call, runner)?;
-    }
+    // 3. The cluster's role: a standby takes no writes.
+    standby::check(core, session, spec, call, runner)?;
+    // 4. The node's state: memory, disk and replicas.
     let leased = core.engine.serving.covers(runner.now.boot);
-    if let Err(error) = refusals::check(core, session, spec, call, !leased && replica::acts_as_one(core)) {
-        return Err(refusals::routing_error_or(core, session, spec, call, runner, error));
-    }
+    refusals::check(core, session, spec, call, !leased && replica::acts_as_one(core))
+        .map_err(|error| refusals::routing_error_or(core, session, spec, call, runner, error))?;
+    // 5. An open transaction queues the command. EXEC goes through the remaining checks.
     let (wait_policy, now, account) = (runner.wait_policy, &mut runner.now, &mut runner.account);
     if session.multi.is_some() && !spec.flags.contains(Flags::UNQUEUED) {
         pause::check(core, session, spec, call.args, now.boot)?;
         return super::queue::push(core, session, out, call, command, *now, wait_policy).map(|()| false);
     }
+    // 6. A script's checks that need no lane.
     let runs_scripts =
         spec.flags.intersects(Flags::SCRIPT.union(Flags::EXEC)) && script::runs_script(session, spec);
     let (_gate, routed) =
         if runs_scripts { script::before(core, session, spec, call, wait_policy)? } else { (None, spec) };
+
     // The context is built first and the lane is locked into it, because moving a lock's guard is costly.
     let (table, data) =
         (table(), Data::new(core.lanes(), Locked::nothing(wait_policy), session.db, now.wall));
     let (within, earlier_batch) = (Within::Connection, runner.written.batch);
     let mut ctx = Ctx { core, table, session, out, data, now: now.wall, within, earlier_batch };
-    let access = if let ([key], WaitPolicy::Worker) = (call.keys, wait_policy)
-        && let Some(held) = ctx.data.try_lock(core.lanes().of(key.slot))
-    {
-        locks::may_touch(core, ctx.session, routed, held, key, *now)?
-    } else {
-        lock(&mut ctx, spec, routed, call, now, wait_policy)?
-    };
-    let runs_during_pause = pause::check(core, ctx.session, spec, call.args, now.boot)?;
-    if runs_during_pause {
+
+    // 7. Owner, role and lease (rule `check-under-lane-lock`). The lanes stay locked from here on.
+    let access = lock_and_route(core, &mut ctx, spec, routed, call, now, wait_policy)?;
+    // 8. CLIENT PAUSE. A command that may run during a pause removes no expired keys.
+    if pause::check(core, ctx.session, spec, call.args, now.boot)? {
         ctx.data.keep_expired();
     }
+    // 9. Whatever a script cannot wait for once it runs.
     let locked = ctx.data.locked();
     if runs_scripts {
-        let slot =
-            call.keys.first().map(|key| key.slot).or_else(|| super::queue::first_checked_slot(ctx.session));
-        locked.all().try_for_each(|lane| locks::has_no_moving_keys(ctx.session, lane, slot, *now))?;
-        if core.engine.is_following() {
-            standby::hold_scripts(core, ctx.session, spec, call.args, *now)?;
-        }
+        hold_scripts(core, ctx.session, spec, call, locked, *now)?;
     }
+    // 10. An open slot: the keys may be on the other shard.
     if access.is_open() {
         open_slot::may_run(core, ctx.session, Some(spec), locked, call.args.keys(), *now)?;
     }
+    // 11. The lease that a command without keys needs in strict mode.
     let mut under_lease = depends_on_lease(core, spec, call, locked, *now, leased)?;
+    // 12. The amount of work: a long command leaves the worker thread.
     match wait_policy {
         WaitPolicy::Worker => runner.work += short_work(core, spec, call, locked, ctx.session.db)?,
         WaitPolicy::Blocks => account.restart_timer(now.boot),
     }
+
     let called = call::call(&mut ctx, account, command, call.args);
     if runs_scripts && called.is_ok() {
         under_lease |= script::after(&mut ctx, *now);
@@ -281,6 +281,55 @@ fn attempt(
     runner.written.merge(written);
     called?;
     Ok(under_lease)
+}
+
+/// Makes the checks of `call::admit`. A command that fails them may have to wait for the ACL users instead.
+#[inline(always)]
+fn admit(
+    core: &NodeCore,
+    session: &Session,
+    call: &Call<'_>,
+    runner: &Runner<'_>,
+) -> Result<Command, Refused> {
+    call::admit(core, session, call)
+        .map_err(|error| acl_check::wait_or_refuse(core, session, call.command, runner.now.boot, error))
+}
+
+/// Does what [`lock`] does, with a shortcut for a single key whose lane is free.
+#[inline(always)]
+fn lock_and_route(
+    core: &NodeCore,
+    ctx: &mut Ctx<'_>,
+    spec: &'static Spec,
+    routed: &'static Spec,
+    call: &Call<'_>,
+    now: &mut Now,
+    wait_policy: WaitPolicy,
+) -> Result<Access, Refused> {
+    if let ([key], WaitPolicy::Worker) = (call.keys, wait_policy)
+        && let Some(held) = ctx.data.try_lock(core.lanes().of(key.slot))
+    {
+        return locks::may_touch(core, ctx.session, routed, held, key, *now);
+    }
+    lock(ctx, spec, routed, call, now, wait_policy)
+}
+
+/// Makes a script wait while MIGRATE moves keys that it may touch, or while a switchover holds back writes.
+#[inline]
+fn hold_scripts(
+    core: &NodeCore,
+    session: &Session,
+    spec: &Spec,
+    call: &Call<'_>,
+    locked: &Locked<'_>,
+    now: Now,
+) -> Result<(), Refused> {
+    let slot = call.keys.first().map(|key| key.slot).or_else(|| super::queue::first_checked_slot(session));
+    locked.all().try_for_each(|lane| locks::has_no_moving_keys(session, lane, slot, now))?;
+    if core.engine.is_following() {
+        standby::hold_scripts(core, session, spec, call.args, now)?;
+    }
+    Ok(())
 }
 
 /// Returns the estimated work of a command, unless that is too much for a worker thread.

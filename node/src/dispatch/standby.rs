@@ -14,13 +14,25 @@ use crate::commands::{Args, Flags, Spec};
 use crate::core::NodeCore;
 use capstan_node_resp::Error;
 
-/// The commands that dump all keys. They may dump an old copy, but no incomplete one.
-const DUMPS: [&str; 4] = ["save", "bgsave", "sync", "psync"];
+/// Makes the checks of [`check_following`], unless the cluster takes writes.
+#[inline(always)]
+pub(super) fn check(
+    core: &NodeCore,
+    session: &Session,
+    spec: &'static Spec,
+    call: &Call<'_>,
+    runner: &Runner<'_>,
+) -> Result<(), Refused> {
+    if core.engine.is_following() {
+        check_following(core, session, spec, call, runner)?;
+    }
+    Ok(())
+}
 
 /// Refuses or delays a write. Also refuses a read of the whole node, unless the node has a complete and recent
 /// copy.
 #[inline(never)]
-pub(super) fn check(
+fn check_following(
     core: &NodeCore,
     session: &Session,
     spec: &'static Spec,
@@ -50,7 +62,8 @@ pub(super) fn check(
     if runs_any(session, spec, call.args, |spec, _| spec.flags.contains(reads_all)) {
         following::check_read(core, None)?;
     }
-    if runs_any(session, spec, call.args, |spec, _| spec.container.is_empty() && DUMPS.contains(&spec.name)) {
+    // A dump may have an old copy, but no incomplete one.
+    if runs_any(session, spec, call.args, |spec, _| spec.dumps_keys) {
         core.engine.view().check_standby_read(None, false)?;
     }
     Ok(())

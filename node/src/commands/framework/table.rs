@@ -26,6 +26,8 @@ pub struct Spec {
     /// `n`.
     pub arity: i32,
     pub flags: Flags,
+    /// Whether the command writes all keys to an RDB file or stream. Not reported to clients.
+    pub dumps_keys: bool,
     /// The positions of the key arguments, and how each key is used.
     pub keys: Keys,
     /// The group that COMMAND DOCS reports.
@@ -90,6 +92,7 @@ impl Spec {
         container: "",
         arity: 1,
         flags: Flags::empty(),
+        dumps_keys: false,
         keys: Keys::NONE,
         group: Group::Generic,
         categories: None,

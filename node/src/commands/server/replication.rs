@@ -55,6 +55,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "psync",
         arity: -3,
+        dumps_keys: true,
         since: "2.8.0",
         summary: "Sends all data as an RDB file, and then every change as commands",
         args: &[Arg::string("replicationid"), Arg::integer("offset")],
@@ -86,6 +87,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "sync",
         arity: 1,
+        dumps_keys: true,
         since: "1.0.0",
         complexity: "O(n), n = keys of all databases",
         summary: "Sends all data as an RDB file and, to a replica, every later change",

@@ -16,6 +16,7 @@ pub(crate) static ROWS: &[Spec] = &[
         name: "bgsave",
         arity: -1,
         flags: Flags::ADMIN.union(Flags::NOSCRIPT),
+        dumps_keys: true,
         summary: "Starts writing all data to an RDB file in the background, or cancels that",
         args: &[Arg::one_of(
             "operation",
@@ -40,6 +41,7 @@ pub(crate) static ROWS: &[Spec] = &[
         name: "save",
         arity: 1,
         flags: Flags::ADMIN.union(Flags::NOSCRIPT).union(Flags::NO_MULTI),
+        dumps_keys: true,
         summary: "Writes all data to an RDB file, and replies when the file is on disk",
         run: Handler::Node(save),
         ..BASE

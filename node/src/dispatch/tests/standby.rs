@@ -112,6 +112,14 @@ fn uncopied_slot_answers_loading_on_primary_and_replica() {
 }
 
 #[test]
+fn only_the_four_rdb_commands_count_as_dumps() {
+    let dumps = table().all().iter().filter(|command| command.spec.dumps_keys);
+    let mut names = Vec::from_iter(dumps.map(|command| command.spec.full_name()));
+    names.sort();
+    assert_eq!(names, ["bgsave", "psync", "save", "sync"]);
+}
+
+#[test]
 fn write_waits_for_a_switchover_and_then_runs_or_is_refused() {
     let script = "EVAL \"return redis.call('incr', KEYS[1])\" 1 bar\n";
     for write in ["INCR bar\n", script] {
