@@ -4,7 +4,7 @@
 //! (u32), bytes. A request or a reply is two blocks: its encoded fields and its payload. Backup files consist
 //! of the same blocks. A length is not trusted: the buffer grows only as bytes arrive (I12).
 
-use crate::replication::wire::Message;
+use crate::replication::wire::LinkKind;
 use capstan_node_store::codec as effects;
 use capstan_node_store::frame::{Frame, Head};
 use capstan_proto::auth::{Secret, Service};
@@ -170,7 +170,7 @@ impl Link {
     /// Connects to a node's peer port and reads its greeting.
     pub async fn open(env: &Env, secret: &Secret, address: &str) -> io::Result<(Self, Greeting)> {
         let mut link = Self(BufStream::new(transport::dial(env, Service::Peer, secret, address).await?));
-        link.0.write_all(&Message::Admin.to_bytes().map_err(io::Error::other)?).await?;
+        link.0.write_all(&LinkKind::Admin.opening()).await?;
         link.0.flush().await?;
         let (greeting, _) = link.receive::<Result<Greeting, String>>().await?;
         Ok((link, greeting.map_err(io::Error::other)?))

@@ -6,7 +6,7 @@
 use super::ticket::Ticket;
 use super::verdict::Verdict;
 use super::{KeyMoves, receiver};
-use crate::replication::wire::VERSION;
+use crate::replication::wire::LinkKind;
 use bytes::BytesMut;
 use capstan_node_store::digest::Digest;
 use capstan_proto::codec;
@@ -23,8 +23,6 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
 
-/// The first message of the link: a peer message of kind 112, without a body. Requires feature level 11.
-pub(crate) const OPENING: [u8; 8] = [VERSION, 0xC9, 112, 0, 0, 0, 0, 0];
 /// The format of the messages. Another one needs a feature level.
 const FORMAT: u8 = 1;
 const PREFIX_BYTES: usize = size_of::<u32>();
@@ -136,7 +134,7 @@ impl IdleLinks {
 }
 
 async fn connect(moves: &KeyMoves, node: NodeId) -> io::Result<Link> {
-    let stream = Box::pin(moves.replication.dial(node, &OPENING)).await?;
+    let stream = Box::pin(moves.replication.dial(node, LinkKind::KeyMoves)).await?;
     Ok(Link { stream, received: BytesMut::new() })
 }
 
@@ -163,7 +161,7 @@ pub(super) async fn ask(moves: &KeyMoves, node: NodeId, request: &Request) -> io
     Ok(reply)
 }
 
-/// Serves an authenticated connection until it fails. `received` holds the bytes after `OPENING`.
+/// Serves an authenticated connection until it fails. `received` holds the bytes after the first message.
 pub(crate) async fn serve(
     moves: &Arc<KeyMoves>,
     stream: Stream,

@@ -158,7 +158,6 @@ impl<'a> Intake<'a> {
                 | Message::EchoEvery(_)
                 | Message::Touched(_)
                 | Message::RequestFullSync
-                | Message::Admin
                 | Message::Migration(_),
             ) => Err(LinkError::OutOfPlace("a message of a replica")),
         }

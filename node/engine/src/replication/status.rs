@@ -54,7 +54,7 @@ pub enum SessionPhase {
 pub struct Replication {
     /// The data, the log and the view.
     pub engine: Arc<Engine>,
-    pub(super) disk: Arc<Persistence>,
+    pub(crate) disk: Arc<Persistence>,
     secret: OnceLock<Secret>,
     link: Mutex<LinkStatus>,
     /// Whether `link` is up and has caught up. Commands read this instead of taking the lock.
@@ -144,12 +144,12 @@ impl Replication {
         self.secret.get().cloned().unwrap_or_default()
     }
 
-    /// Connects to the peer port of `node`, authenticates, and sends `opening`.
-    pub(crate) async fn dial(&self, node: NodeId, opening: &[u8]) -> io::Result<Stream> {
+    /// Connects to the peer port of `node`, authenticates, and opens a link of this `kind`.
+    pub(crate) async fn dial(&self, node: NodeId, kind: super::wire::LinkKind) -> io::Result<Stream> {
         let address = super::receiver::address(self, node)
             .ok_or_else(|| io::Error::other("the node is not in the cluster state"))?;
         let mut stream = transport::dial(&self.engine.env, Service::Peer, &self.secret(), &address).await?;
-        stream.write_all(opening).await?;
+        stream.write_all(&kind.opening()).await?;
         Ok(stream)
     }
 

@@ -1,5 +1,4 @@
-//! Connects persistence, replication, migration and backup to one engine, and provides the peer port that
-//! serves the last three.
+//! Connects persistence and the jobs that move data to one engine, and provides the peer port.
 
 pub mod peer_port;
 pub mod pubsub_link;

@@ -1,5 +1,5 @@
-//! The peer port: accepts connections from other nodes, authenticates them, and passes each to replication,
-//! migration, key moves, backup, search, pub/sub or the witness on the control thread.
+//! The peer port: accepts connections from other nodes, authenticates them, and passes each to the module that serves
+//! its link (`replication/wire/opening.rs`).
 //!
 //! Without a cluster secret it listens on loopback only. Slow or idle peers are disconnected by the timeouts
 //! of the handshake and the session, and no peer can make the listener fail.
@@ -11,20 +11,20 @@ use crate::key_moves;
 use crate::log::FollowerOut;
 use crate::migration::source;
 use crate::replication::session::{self, HELLO_TIMEOUT, SessionError};
-use crate::replication::wire::migration::{self as moving, MigrationMessage, MigrationRequest};
-use crate::replication::wire::{Hello, Inbox, Message, Received, Refusal, Side, WireError};
-use crate::services::pubsub_link::OPENING;
-use crate::services::witness_link::{self, AcceptedLink};
-use crate::services::{Services, search_link};
+use crate::replication::wire::migration as moving;
+use crate::replication::wire::{Inbox, LinkKind, Message, Opening, Refusal, Side, WireError};
+use crate::services::Services;
+use crate::services::witness_link::AcceptedLink;
+use bytes::BytesMut;
 use capstan_proto::auth::{Secret, Service};
 use capstan_proto::env::{Listener, Stream};
 use capstan_proto::rpc::authenticator::Authenticator;
 use std::error::Error;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
-use tokio::io::{AsyncReadExt, ReadHalf};
+use tokio::io::AsyncReadExt;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
@@ -124,95 +124,82 @@ pub async fn run(core: Arc<Services>, mut listener: Box<dyn Listener>, secret: S
     }
 }
 
-/// Serves one connection until it ends, dispatching on its first message. Returns why it ended.
+/// Why a connection has ended.
+type Ended = Box<dyn Error + Send + Sync>;
+
+/// Serves one connection until it ends.
 pub(crate) async fn serve(
     core: &Services,
-    stream: Stream,
+    mut stream: Stream,
     from: SocketAddr,
     sessions: &Semaphore,
-) -> Box<dyn Error + Send + Sync> {
-    let (mut read, write) = tokio::io::split(stream);
+) -> Ended {
     let mut inbox = Inbox::new(Side::Primary);
-    let first = match awake::timeout(HELLO_TIMEOUT, read_first_message(&mut read, &mut inbox)).await {
-        Ok(Ok(Some(first))) => first,
-        Ok(Ok(None)) if inbox.buffer_mut().starts_with(&OPENING) => {
-            let Some(subscribers) = core.subscribers.get().and_then(std::sync::Weak::upgrade) else {
-                return WireError::Foreign.into();
-            };
-            return subscribers
-                .serve(read.unsplit(write), inbox.buffer_mut().split_off(OPENING.len()))
-                .await
-                .into();
-        }
-        Ok(Ok(None)) if inbox.buffer_mut().starts_with(&witness_link::OPENING) => {
-            let received = inbox.buffer_mut().split_off(witness_link::OPENING.len());
-            return core.witness_links.pass_on(AcceptedLink { stream: read.unsplit(write), received }).into();
-        }
-        Ok(Ok(None)) if inbox.buffer_mut().starts_with(&search_link::OPENING) => {
-            let Some(searcher) = core.searcher.get().and_then(std::sync::Weak::upgrade) else {
-                return WireError::Foreign.into();
-            };
-            let received = inbox.buffer_mut().split_off(search_link::OPENING.len());
-            return searcher.serve(read.unsplit(write), received).await.into();
-        }
-        Ok(Ok(None)) if inbox.buffer_mut().starts_with(&key_moves::link::OPENING) => {
-            let received = inbox.buffer_mut().split_off(key_moves::link::OPENING.len());
-            let Err(error) =
-                Box::pin(key_moves::link::serve(&core.key_moves, read.unsplit(write), received)).await;
-            return error.into();
-        }
-        Ok(Ok(None)) => {
-            let Ok(_place) = sessions.try_acquire() else { return Refusal::Full.into() };
-            return Box::pin(crate::backup::session::serve(&core.backups, read.unsplit(write))).await.into();
-        }
+    let opening = match awake::timeout(HELLO_TIMEOUT, read_opening(&mut stream, &mut inbox)).await {
+        Ok(Ok(opening)) => opening,
         Ok(Err(error)) => return error.into(),
         Err(_) => return SessionError::NoHello.into(),
     };
-    let out = match Message::RequestAck.to_bytes() {
-        Ok(ask) => FollowerOut::new(write).with_ack_request(ask),
+    let ack_request = match Message::RequestAck.to_bytes() {
+        Ok(ack_request) => ack_request,
         Err(error) => return error.into(),
     };
-    let permit = sessions.try_acquire().map_err(|_| Refusal::Full);
-    let hello = match (first, &permit) {
-        (FirstMessage::Replica(hello), _) => hello,
-        (FirstMessage::Target(request), Ok(_)) => {
-            return source::serve(&core.migrations, read, out, inbox, request).await.into();
-        }
-        (FirstMessage::Target(_), Err(_)) => return source::refuse(&out, moving::Refusal::Full).await.into(),
+    let split = |stream| {
+        let (read, write) = tokio::io::split(stream);
+        (read, FollowerOut::new(write).with_ack_request(ack_request))
     };
-    session::serve(&core.replication, read, out, inbox, hello, from, permit).await.into()
+    match opening {
+        Opening::Replica(hello) => {
+            let ((read, out), permit) = (split(stream), sessions.try_acquire().map_err(|_| Refusal::Full));
+            session::serve(&core.replication, read, out, inbox, hello, from, permit).await.into()
+        }
+        Opening::Migration(request) => match (split(stream), sessions.try_acquire()) {
+            ((read, out), Ok(_permit)) => {
+                source::serve(&core.migrations, read, out, inbox, request).await.into()
+            }
+            ((_read, out), Err(_)) => source::refuse(&out, moving::Refusal::Full).await.into(),
+        },
+        Opening::Other(kind) => serve_link(core, kind, stream, inbox.buffer_mut().split(), sessions).await,
+    }
 }
 
-/// The first message of a replica or a migration target.
-enum FirstMessage {
-    Replica(Hello),
-    Target(MigrationRequest),
+/// Serves a link with a framing of its own. `received` holds the bytes after its first message.
+async fn serve_link(
+    core: &Services,
+    kind: LinkKind,
+    stream: Stream,
+    received: BytesMut,
+    sessions: &Semaphore,
+) -> Ended {
+    match kind {
+        // A subcommand sends nothing before it has the node's greeting.
+        LinkKind::Admin => match sessions.try_acquire() {
+            Ok(_permit) => Box::pin(crate::backup::session::serve(&core.backups, stream)).await.into(),
+            Err(_) => Refusal::Full.into(),
+        },
+        LinkKind::PubSub => match core.subscribers.get().and_then(Weak::upgrade) {
+            Some(subscribers) => subscribers.serve(stream, received).await.into(),
+            None => WireError::Foreign.into(),
+        },
+        LinkKind::Witness => core.witness_links.pass_on(AcceptedLink { stream, received }).into(),
+        LinkKind::Search => match core.searcher.get().and_then(Weak::upgrade) {
+            Some(searcher) => searcher.serve(stream, received).await.into(),
+            None => WireError::Foreign.into(),
+        },
+        LinkKind::KeyMoves => {
+            let Err(error) = Box::pin(key_moves::link::serve(&core.key_moves, stream, received)).await;
+            error.into()
+        }
+    }
 }
 
-/// Reads the peer's first message. Returns `None` for an admin command, and for a pub/sub, search,
-/// witness or key move link, whose opening bytes stay in `inbox`.
-async fn read_first_message(
-    read: &mut ReadHalf<Stream>,
-    inbox: &mut Inbox,
-) -> Result<Option<FirstMessage>, SessionError> {
+async fn read_opening(stream: &mut Stream, inbox: &mut Inbox) -> Result<Opening, SessionError> {
     loop {
-        if read.read_buf(inbox.buffer_mut()).await? == 0 {
+        if stream.read_buf(inbox.buffer_mut()).await? == 0 {
             return Err(SessionError::Closed);
         }
-        if [OPENING, search_link::OPENING, witness_link::OPENING, key_moves::link::OPENING]
-            .iter()
-            .any(|opening| inbox.buffer_mut().starts_with(opening))
-        {
-            return Ok(None);
-        }
-        match inbox.pop()? {
-            None => {}
-            Some(Received::Message(Message::Hello(hello))) => return Ok(Some(FirstMessage::Replica(hello))),
-            Some(Received::Message(Message::Migration(MigrationMessage::Request(request)))) => {
-                return Ok(Some(FirstMessage::Target(request)));
-            }
-            Some(Received::Message(Message::Admin)) => return Ok(None),
-            Some(Received::Message(_) | Received::Frame(_)) => return Err(WireError::Foreign.into()),
+        if let Some(opening) = Opening::pop(inbox)? {
+            return Ok(opening);
         }
     }
 }

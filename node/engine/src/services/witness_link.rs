@@ -2,7 +2,7 @@
 //! control thread. Their protocol belongs to the control layer.
 
 use crate::replication::receiver;
-use crate::replication::wire::VERSION;
+use crate::replication::wire::LinkKind;
 use bytes::BytesMut;
 use capstan_proto::auth::{Secret, Service};
 use capstan_proto::env::{Env, Stream};
@@ -14,9 +14,6 @@ use std::io;
 use tokio::io::AsyncWriteExt;
 use tokio::sync::mpsc;
 
-/// The first message of a witness link: a peer message of kind 80, without a body. A release below feature
-/// level 7 closes the connection.
-pub(super) const OPENING: [u8; 8] = [VERSION, 0xC9, 80, 0, 0, 0, 0, 0];
 /// The maximum number of accepted links that wait for the control thread.
 const QUEUE_LEN_MAX: usize = 64;
 
@@ -57,9 +54,9 @@ pub fn address(topology: &Topology, witness: Member) -> Option<String> {
     receiver::address_in(topology, witness.node)
 }
 
-/// Opens a witness link: connects to the peer port at `address`, authenticates, and sends `OPENING`.
+/// Opens a witness link to the peer port at `address`.
 pub async fn dial(env: &Env, secret: &Secret, address: &str) -> io::Result<Stream> {
     let mut stream = transport::dial(env, Service::Peer, secret, address).await?;
-    stream.write_all(&OPENING).await?;
+    stream.write_all(&LinkKind::Witness.opening()).await?;
     Ok(stream)
 }

@@ -13,8 +13,10 @@
 
 mod inbox;
 pub(crate) mod migration;
+mod opening;
 
 pub(crate) use inbox::{Inbox, Received};
+pub(crate) use opening::{LinkKind, Opening};
 
 use super::scripts::{self, ScriptUpdate};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
@@ -216,9 +218,6 @@ pub(crate) enum Message {
     Script(ScriptUpdate),
     /// A message of a slot migration.
     Migration(MigrationMessage),
-    /// The first message from an admin command. The rest of the connection uses the protocol in
-    /// `backup/wire.rs`.
-    Admin,
 }
 
 const KIND_HELLO: u16 = 1;
@@ -233,7 +232,6 @@ const KIND_TOUCHED: u16 = 33;
 const KIND_REQUEST_FULL_SYNC: u16 = 34;
 const KIND_REQUEST_FSYNC: u16 = 38;
 const KIND_APPLIED: u16 = 39;
-const KIND_ADMIN: u16 = 48;
 const KIND_ECHO_EVERY: u16 = 70;
 
 /// Why a message could not be encoded or decoded.
@@ -284,7 +282,6 @@ impl Message {
             Self::RequestAck => KIND_REQUEST_ACK,
             Self::Touched(_) => KIND_TOUCHED,
             Self::RequestFullSync => KIND_REQUEST_FULL_SYNC,
-            Self::Admin => KIND_ADMIN,
             Self::Script(_) => scripts::KIND,
             Self::Migration(moving) => moving.kind(),
         }
@@ -313,7 +310,7 @@ impl Message {
             Self::Synced(number) | Self::Applied(number) | Self::EchoEvery(number) => out.put_u64_le(*number),
             Self::Echo { clock_ms } => out.put_u64_le(*clock_ms),
             Self::Touched(keys) => out.extend_from_slice(keys),
-            Self::RequestAck | Self::RequestFsync | Self::RequestFullSync | Self::Admin => {}
+            Self::RequestAck | Self::RequestFsync | Self::RequestFullSync => {}
             Self::Script(update) => update.put(&mut out),
             Self::Migration(moving) => moving.put(&mut out)?,
         }
@@ -345,7 +342,6 @@ impl Message {
             KIND_REQUEST_ACK => exactly(0).map(|()| Self::RequestAck),
             KIND_TOUCHED => Ok(Self::Touched(body)),
             KIND_REQUEST_FULL_SYNC => exactly(0).map(|()| Self::RequestFullSync),
-            KIND_ADMIN => exactly(0).map(|()| Self::Admin),
             scripts::KIND => ScriptUpdate::read(body).map(Self::Script),
             kind if MigrationMessage::has(kind) => MigrationMessage::read(kind, body).map(Self::Migration),
             unknown => Err(WireError::OutOfPlace(unknown)),
@@ -426,7 +422,6 @@ impl Side {
                         | KIND_ECHO_EVERY
                         | KIND_TOUCHED
                         | KIND_REQUEST_FULL_SYNC
-                        | KIND_ADMIN
                         | migration::REQUEST
                         | migration::TAKEN
                 )
