@@ -382,6 +382,7 @@ fn primary_from_a_snapshot_waits_for_its_replica_under_a_new_meta_leader() {
 #[ignore = "slow"]
 fn nodes_notice_that_a_majority_of_meta_servers_was_put_back() {
     let mut servers = Servers::start(3, &["127.0.0.1"; 2]);
+    servers.wait("all have registered", |all| addresses(all).len() == 2);
     run(&servers, &format!("create --yes --replicas 0 {}", addresses(&servers).join(" ")));
     let nodes = primaries(&servers);
     let restart_two = |servers: &mut Servers, change: &dyn Fn(&Path, &Path)| {

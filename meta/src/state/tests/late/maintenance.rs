@@ -273,6 +273,7 @@ fn progress() -> Case {
             assert!(!progress.is_empty() && progress.values().all(|position| position.batch.0 == 9));
             let restored = crate::state::State::decode(&bench.state.encode().unwrap()).unwrap();
             assert_eq!(restored.progress(), progress);
+            next_incarnation(bench, 2);
         },
         then: Expected::NoChange(Done::Updated),
     }
