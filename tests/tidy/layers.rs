@@ -6,7 +6,7 @@ use super::{none, sources};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The top-level modules of the node's two upper crates, lowest first. Each imports only those before it.
-const LAYERS: &str = "config log view scripting engine bookmarks persistence replication migration key_moves backup standby \
+const LAYERS: &str = "config log view scripting engine bookmarks persistence export replication migration key_moves backup standby \
                       services metrics clients pubsub gathering distributed_search acl control core notifications eviction expiry commands dispatch connection server";
 
 /// Maps each top-level module to the modules that it imports, each with one file that has such an import.

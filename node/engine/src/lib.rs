@@ -24,6 +24,7 @@ pub mod backup;
 mod bookmarks;
 pub mod config;
 pub mod engine;
+pub mod export;
 pub mod key_moves;
 pub mod log;
 pub mod migration;

@@ -9,8 +9,8 @@
 use super::admin::MetaRequest;
 use super::incarnation::IncarnationContext;
 use crate::control::Control;
+use capstan_node_engine::engine::lane_lock::with_lane;
 use capstan_node_engine::migration::release::{self, is_explained};
-use capstan_node_engine::replication::snapshot::with_lane;
 use capstan_node_engine::view::lease::PrimaryRole;
 use capstan_node_store::Lane;
 use capstan_proto::ids::{ShardId, Version};
@@ -102,7 +102,7 @@ impl Counter<'_> {
             .extend(elsewhere.keys().filter(|slot| topology.is_migrating_to(**slot, primary_role.shard)));
         let can_open = |slot: &Slot| elsewhere.contains_key(slot) && topology.migration_of(*slot).is_none();
         let slots: BTreeSet<Slot> = self.to_open.iter().copied().filter(can_open).collect();
-        if !slots.is_empty() && topology.level >= Level::FIFTH && open(incarnation, &slots).await {
+        if !slots.is_empty() && topology.level >= Level::UNEXPLAINED_KEYS && open(incarnation, &slots).await {
             self.to_open = &self.to_open - &slots;
         }
         if self.found.is_empty() { RECOUNT_WITHOUT_KEYS } else { RECOUNT_WITH_KEYS }

@@ -5,8 +5,8 @@
 //! events, locks each of their lanes once, and then waits for the newest batch. Like replies, events wait
 //! through a short gap in the lease, and are dropped after a long one or a change of epoch.
 
+use capstan_node_engine::engine::lane_lock::with_lane;
 use capstan_node_engine::engine::{Engine, flush};
-use capstan_node_engine::replication::snapshot::with_lane;
 use capstan_node_engine::view::serving::{ReplyAction, Tenure};
 use capstan_node_store::events::Class;
 use capstan_node_store::observe::Event;

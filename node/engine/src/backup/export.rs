@@ -9,11 +9,8 @@
 use super::wire::Reply;
 use super::{Refusal, STEP_BYTES, STEP_TIME, has_lease};
 use crate::backup::Backups;
-use crate::migration::relay::Relay;
-use crate::migration::yield_to_clients;
-use crate::replication::snapshot::{PieceTaker, SlotSelection};
+use crate::export::{LogReader, Pace, SlotExport, yield_to_clients};
 use capstan_node_store::slot_set::SlotSet;
-use capstan_node_store::slot_stream::StreamCursor;
 use capstan_node_store::{Access, LaneGuard};
 use capstan_proto::ids::{Position, ShardEpoch};
 use std::sync::{Arc, mpsc};
@@ -23,19 +20,14 @@ use tokio::task::JoinHandle;
 
 /// The longest pause, whatever the CLI requests.
 const CUT_PAUSE_MAX: Duration = Duration::from_secs(1);
-/// The number of bytes read from the log at a time.
-const LOG_READ_BYTES: usize = 256 * 1024;
 
 pub(super) struct Export<'a> {
     core: &'a Arc<Backups>,
     epoch: ShardEpoch,
     slots: Arc<SlotSet>,
-    taking: PieceTaker<'a>,
-    lane: usize,
-    place: StreamCursor,
-    relay: Relay,
-    /// The log has been exported up to this position.
-    position: Position,
+    log: LogReader,
+    copy: SlotExport<'a>,
+    pace: Pace<'a>,
     /// The log position at which the node was last paused for the backup. The export ends there.
     cut: Option<Position>,
     /// Set while the node is paused for the backup: the sender that ends the pause, and the task that holds
@@ -44,70 +36,47 @@ pub(super) struct Export<'a> {
 }
 
 impl<'a> Export<'a> {
-    /// Starts an export of `slots`. The caller must already have registered as a reader of the replication
-    /// log (`count_readers`), so that the node keeps one.
-    pub(super) fn begin(core: &'a Arc<Backups>, slots: SlotSet) -> Result<Self, Refusal> {
-        let (copy, slots, epoch) =
-            (core.engine.env.random.u64(), Arc::new(slots), core.engine.log.primary_epoch());
+    pub(super) async fn begin(core: &'a Arc<Backups>, slots: SlotSet) -> Result<Self, Refusal> {
+        let (engine, slots, log) = (&core.engine, Arc::new(slots), LogReader::start(&core.disk).await?);
+        let epoch = engine.log.primary_epoch();
         has_lease(core).then_some(()).ok_or(Refusal::NotPrimary)?;
         check_copied(core)?;
         tracing::info!(slots = slots.count(), "a backup is being taken");
-        let taking = PieceTaker::new(&core.engine, copy, SlotSelection::Some(Arc::clone(&slots)));
-        let (relay, position) =
-            (Relay::new(copy, Arc::clone(&slots), core.engine.lanes.databases()), core.engine.log.last());
-        let (lane, place, cut, hold) = Default::default();
-        Ok(Self { core, epoch, slots, taking, lane, place, relay, position, cut, hold })
-    }
-
-    fn is_copied(&self) -> bool {
-        self.lane == self.core.engine.lanes.count()
+        let copy = SlotExport::begin(engine, Arc::clone(&slots), engine.lanes.databases());
+        Ok(Self { core, epoch, slots, log, copy, pace: Pace::for_slots(engine), cut: None, hold: None })
     }
 
     /// Returns the next effects of the export. The reply's `done` is set once all slots are copied and the
     /// export has reached the end of the log, or, after a pause, the position of that pause.
     pub(super) async fn next(&mut self) -> Result<Reply, Refusal> {
-        let (log, clock) = (&self.core.engine.log, &self.core.engine.env.clock);
-        let (end, until) = (self.cut.unwrap_or_else(|| log.last()), clock.boot().after(STEP_TIME));
-        let is_level = |it: &Self| it.is_copied() && it.position >= end;
-        let mut load = Vec::new();
-        while !is_level(self) && load.len() < STEP_BYTES && clock.boot() < until {
-            (log.primary_epoch() == self.epoch).then_some(()).ok_or(Refusal::NotPrimary)?;
-            if self.relay.is_waiting() || self.is_copied() {
-                self.follow(&mut load).await?;
-            } else if let Some(taken) = self.taking.next(self.lane, &mut self.place, 0).await {
-                self.relay.wait_for(taken);
-                self.taking.rest().await;
-            } else {
-                (self.lane, self.place) = (self.lane + 1, StreamCursor::default());
+        let engine = &self.core.engine;
+        let (end, until) = (self.cut.unwrap_or_else(|| engine.log.last()), engine.now().after(STEP_TIME));
+        let is_level = |it: &Self| it.copy.is_copied() && it.log.position() >= end;
+        let mut payload = Vec::new();
+        while !is_level(self) && payload.len() < STEP_BYTES && engine.now() < until {
+            if self.copy.take_piece().await.is_some() {
+                self.pace.rest().await;
+            } else if !is_level(self) {
+                // If no batch arrives, the step's time is up, and the reply has what there is.
+                let _ = tokio::time::timeout(STEP_TIME, self.log.until_more()).await;
+                for frame in self.log.read_through(self.cut).await? {
+                    self.copy.relay.frame(&frame, &mut payload)?;
+                }
             }
             yield_to_clients().await;
         }
         if is_level(self) {
-            self.relay.emit_pending_swaps(&mut load);
+            self.copy.relay.emit_pending_swaps(&mut payload);
         }
-        let (keys, position) = (self.relay.keys(), self.position);
-        Ok(Reply { done: is_level(self), keys, position, payload: load, ..Reply::default() })
-    }
-
-    async fn follow(&mut self, load: &mut Vec<u8>) -> Result<(), Refusal> {
-        let (log, position, cut) = (&self.core.engine.log, self.position, self.cut);
-        // Wait briefly for a new batch. If none arrives, the caller's time is up and it replies with what it
-        // has.
-        let _ =
-            tokio::time::timeout(STEP_TIME, log.until(|log| (log.last() != position).then_some(()))).await;
-        let frames = log.read_after(position, LOG_READ_BYTES)?;
-        for frame in frames.iter().take_while(|frame| cut.is_none_or(|cut| frame.position() <= cut)) {
-            self.relay.frame(frame, load)?;
-            self.position = frame.position();
-        }
-        Ok(())
+        let (keys, position) = (self.copy.relay.keys(), self.log.position());
+        Ok(Reply { done: is_level(self), keys, position, payload, ..Reply::default() })
     }
 
     /// Locks all lanes for at most `limit`, and fixes the log position at which the export ends. The CLI
     /// pauses all primaries together, so that the backup is of one instant. Returns once no command is
     /// executing.
     pub(super) async fn pause(&mut self, limit: Duration) -> Result<Reply, Refusal> {
-        (self.is_copied() && self.hold.is_none()).then_some(()).ok_or(Refusal::UnexpectedRequest)?;
+        (self.copy.is_copied() && self.hold.is_none()).then_some(()).ok_or(Refusal::UnexpectedRequest)?;
         let (core, slots, epoch) = (Arc::clone(self.core), Arc::clone(&self.slots), self.epoch);
         let ((tell, told), (go, going)) = (oneshot::channel(), mpsc::channel());
         let lasted = tokio::task::spawn_blocking(move || {

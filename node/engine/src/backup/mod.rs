@@ -29,7 +29,8 @@ pub mod wire;
 use crate::engine::Engine;
 use crate::engine::group_binding::AdoptionError;
 use crate::engine::offload::Offload;
-use crate::log::{BacklogError, FrameError};
+use crate::export::LogReadError;
+use crate::log::FrameError;
 use capstan_node_store::codec::DecodeError;
 use capstan_node_store::{Access, Lane};
 use capstan_proto::slot::Slot;
@@ -64,10 +65,8 @@ enum Refusal {
         "its cluster takes no writes (`capstan standby`): restore into the active cluster, or detach this one"
     )]
     Following,
-    #[error(
-        "clients write faster than this is copied ({0}): raise repl-backlog-size, or choose a quieter time"
-    )]
-    Outrun(#[from] BacklogError),
+    #[error("clients write faster than this is copied ({0}): try again at a quieter time")]
+    Outrun(LogReadError),
     #[error("its log cannot be read: {0}")]
     Log(#[from] FrameError),
     #[error("its directory cannot be read: {0}")]
@@ -89,6 +88,16 @@ enum Refusal {
     Restoring,
     #[error("a client has written to slot {0} meanwhile, which --replace would remove")]
     Written(Slot),
+}
+
+impl From<LogReadError> for Refusal {
+    fn from(error: LogReadError) -> Self {
+        match error {
+            LogReadError::FellBehind { .. } => Self::Outrun(error),
+            LogReadError::Diverged(_) | LogReadError::RoleChanged => Self::NotPrimary,
+            LogReadError::Stopping => Self::Stopping,
+        }
+    }
 }
 
 /// Runs `call` outside the worker threads, because it may wait for lanes or hold one for a long time.

@@ -20,7 +20,6 @@ use tokio::io::{AsyncBufReadExt, BufStream};
 /// The work in progress on one connection.
 struct Session<'a> {
     core: &'a Arc<Backups>,
-    keeps_log: bool,
     export: Option<Export<'a>>,
     restoring: Option<Restoring>,
     pause: Option<Pause<'a>>,
@@ -29,25 +28,9 @@ struct Session<'a> {
 
 /// Serves the connection until it ends, and returns the reason.
 pub(crate) async fn serve(core: &Arc<Backups>, stream: Stream) -> io::Error {
-    let (keeps_log, giving, restoring, pause, cursor) = Default::default();
-    let mut session = Session { core, keeps_log, export: giving, restoring, pause, cursor };
+    let mut session = Session { core, export: None, restoring: None, pause: None, cursor: Cursor::default() };
     let Err(ended) = session.run(Link(BufStream::new(stream))).await;
-    let keeps_log = session.keeps_log;
-    // Drop the session first: it may hold the lanes, which `count_readers` must lock.
-    drop(session);
-    if keeps_log {
-        // This fails only if the node is shutting down.
-        let _ = count_readers(core, -1).await;
-    }
     ended
-}
-
-async fn count_readers(core: &Arc<Backups>, more: isize) -> Result<(), Refusal> {
-    let counting = run_blocking(core, move |core| {
-        core.engine.log.adjust_readers(core.engine.mode, more);
-        Ok(())
-    });
-    counting.await
 }
 
 fn greeting(core: &Backups) -> Result<Greeting, Refusal> {
@@ -103,12 +86,7 @@ impl Session<'_> {
     async fn answer(&mut self, request: Request, load: Vec<u8>) -> Result<Reply, Refusal> {
         let (core, pause, mut reply) = (self.core, self.pause.take(), Reply::default());
         match request {
-            Request::Copy(slots) => {
-                if !std::mem::replace(&mut self.keeps_log, true) {
-                    count_readers(core, 1).await?;
-                }
-                self.export = Some(Export::begin(core, SlotSet::of(&slots))?);
-            }
+            Request::Copy(slots) => self.export = Some(Export::begin(core, SlotSet::of(&slots)).await?),
             Request::Next => reply = begun(self.export.as_mut())?.next().await?,
             Request::Hold(limit) => reply = begun(self.export.as_mut())?.pause(limit).await?,
             Request::Go => reply.done = begun(self.export.as_mut())?.resume().await?,

@@ -4,9 +4,9 @@
 use super::export::Export;
 use super::*;
 use crate::config::Config;
+use crate::engine::lane_lock::with_lane;
 use crate::engine::run_batcher;
 use crate::log::LogWanted;
-use crate::replication::snapshot::with_lane;
 use crate::replication::tests::pair::{Dice, Shard};
 use crate::services::Services;
 use capstan_node_store::slot_set::SlotSet;
@@ -21,7 +21,6 @@ fn primary() -> Arc<Services> {
     let core = Services::bare(Env::real(), Config::default());
     core.engine.log.open_epoch(ShardEpoch(1));
     core.engine.log.begin(LogWanted::No);
-    core.engine.log.adjust_readers(core.engine.mode, 1);
     tokio::spawn(run_batcher(Arc::clone(&core.engine)));
     core
 }
@@ -29,7 +28,7 @@ fn primary() -> Arc<Services> {
 async fn copied(core: &Arc<Services>) -> Export<'_> {
     let mut slots = SlotSet::default();
     Slot::all().for_each(|slot| slots.add(slot));
-    let mut giving = Export::begin(&core.backups, slots).expect("it serves");
+    let mut giving = Export::begin(&core.backups, slots).await.expect("it serves");
     rest(&mut giving).await;
     giving
 }
@@ -78,7 +77,7 @@ async fn flushes_and_swaps_add_little_to_an_export_and_it_still_has_the_nodes_ke
     };
     (0..3000).for_each(|number| set(number as u8 % 4, format!("lasting-{number}")));
     Slot::all().for_each(|slot| slots.add(slot));
-    let (mut export, mut bytes) = (Export::begin(&core.backups, slots).expect("it serves"), 0);
+    let (mut export, mut bytes) = (Export::begin(&core.backups, slots).await.expect("it serves"), 0);
     for round in 0..3 {
         for number in 0..100 {
             set(dice.below(4) as u8, format!("new-{round}-{number}"));

@@ -3,7 +3,7 @@
 //! 1. When the cluster state has a migration whose target this node leads, the node starts importing as soon
 //!    as its limits allow (`limits.rs`, [`Imports`], `target.rs`).
 //! 2. The source's primary validates the request (`admission.rs`), copies the slots piece by piece, and
-//!    relays new writes to them (`source.rs`, `relay.rs`). Writers that outrun the copy are slowed down
+//!    relays new writes to them (`source.rs`). Writers that outrun the copy are slowed down
 //!    (`pressure.rs`).
 //! 3. When little is left, the source pauses the slots (`engine/slot_handoff.rs`), and sends the rest and an
 //!    end marker.
@@ -19,31 +19,18 @@
 mod admission;
 pub(crate) mod limits;
 pub(crate) mod pressure;
-pub(crate) mod relay;
 pub mod release;
 pub(crate) mod replica_acks;
 mod room;
 pub(crate) mod source;
 mod target;
 
-use crate::engine::{Engine, flush};
+use crate::engine::Engine;
 use crate::view::lease::PrimaryRole;
 use capstan_proto::migration::{Migration, MigrationId, MigrationKind};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::task::JoinHandle;
-
-/// Yields between two pieces of a copy, so that other clients on this worker thread can run. Also writes
-/// their deferred replies, which would otherwise wait until the thread parks.
-pub(crate) async fn yield_to_clients() {
-    // Yield twice: the first yield only lets the runtime find out which connections are ready.
-    for _ in 0..2 {
-        tokio::task::yield_now().await;
-        flush::flush_gathered();
-    }
-    // Yield the CPU core too. Otherwise the OS scheduler would keep other threads waiting for milliseconds.
-    std::thread::yield_now();
-}
 
 /// A running import task, which is aborted when dropped.
 struct Import(JoinHandle<()>);

@@ -13,7 +13,7 @@
 //! the log.
 
 use crate::engine::Engine;
-use crate::replication::snapshot::with_lane;
+use crate::engine::lane_lock::with_lane;
 use crate::view::lease::PrimaryRole;
 use capstan_node_store::{Access, Lane, SlotTable};
 use capstan_proto::ids::ShardId;

@@ -5,9 +5,9 @@
 
 use super::limits::Permit;
 use crate::engine::Engine;
+use crate::engine::lane_lock::with_lane;
 use crate::engine::memory::{Incoming, Staging};
 use crate::engine::offload::Offload;
-use crate::replication::snapshot::with_lane;
 use capstan_node_store::slot_set::SlotSet;
 use capstan_proto::migration::Migration;
 use capstan_proto::search_index::Catalog;

@@ -7,27 +7,26 @@
 //! `commit-ends-attempt`). No error here resumes them, and no other connection can fetch them in the same
 //! attempt.
 
+use super::admission;
 use super::pressure::{RoundVerdict, Rounds, WRITE_DELAY_MAX};
-use super::relay::{FINAL_MARKER, Relay};
-use super::{admission, yield_to_clients};
 use crate::bookmarks::origins;
 use crate::config::Key;
 use crate::engine::awake::{self, AwakeClock};
+use crate::engine::lane_lock::with_lane;
 use crate::engine::slot_handoff;
-use crate::log::holds::Hold;
-use crate::log::{BacklogError, FollowerOut, FrameError};
+use crate::export::pieces::put_mark;
+use crate::export::relay::FINAL_MARKER;
+use crate::export::{LogReadError, LogReader, SlotExport, yield_to_clients};
+use crate::log::{FollowerOut, FrameError};
 use crate::migration::Migrations;
 use crate::replication::scripts::{self, Recipient};
-use crate::replication::snapshot::{PieceTaker, SlotSelection, put_mark, with_lane};
 use crate::replication::wire::migration::{MigrationMessage, MigrationRequest, Refusal};
 use crate::replication::wire::{Inbox, Message, Received, WireError};
 use crate::replication::{COPY_WINDOW_BYTES, ECHO_INTERVAL, LINK_TIMEOUT};
 use crate::view::lease::{LeaseSource, PrimaryRole};
 use capstan_node_store::Access;
 use capstan_node_store::slot_set::SlotSet;
-use capstan_node_store::slot_stream::StreamCursor;
 use capstan_proto::env::Stream;
-use capstan_proto::ids::Position;
 use capstan_proto::level::Level;
 use capstan_proto::migration::{Migration, MigrationId};
 use capstan_proto::settings::{MIGRATION_RATE, MIGRATIONS_PER_NODE};
@@ -51,8 +50,6 @@ const FOLLOW_EVERY: Duration = Duration::from_millis(10);
 /// The source disconnects a target that confirms no data for this long, because the connection counts against
 /// `migrations-per-node` and may be slowing down writers.
 const STALL_MAX: Duration = Duration::from_secs(10);
-/// Bytes of the log read at a time.
-const LOG_READ_BYTES: usize = 256 * 1024;
 /// Effects are sent once this many bytes have accumulated.
 const PART_BYTES: usize = 64 * 1024;
 
@@ -73,8 +70,8 @@ pub(crate) enum SourceError {
     UnexpectedMessage,
     #[error("refused: {0}")]
     Refused(#[from] Refusal),
-    #[error("the target has fallen behind the backlog: {0}")]
-    Gone(#[from] BacklogError),
+    #[error("the log cannot be continued: {0}")]
+    Gone(#[from] LogReadError),
     #[error("the log cannot be read: {0}")]
     Log(#[from] FrameError),
     #[error("the migration is over, or a role has changed")]
@@ -185,12 +182,10 @@ struct Session<'a> {
 }
 
 /// The progress of sending.
-struct SendProgress {
-    relay: Relay,
-    /// The log is processed up to this position: its effects were sent, or are in `ready`.
-    position: Position,
-    /// Keeps the frames after `position` in the backlog.
-    hold: Hold,
+struct SendProgress<'a> {
+    /// The effects of the frames that have been read were sent, or are in `ready`.
+    log: LogReader,
+    export: SlotExport<'a>,
     /// Effects that are still to be sent.
     ready: Vec<u8>,
     /// Bytes that were sent.
@@ -239,7 +234,6 @@ impl Session<'_> {
 
     /// Sends all data, from the first key to the end marker.
     async fn send_all(&self) -> Endless {
-        self.until_logged().await;
         let (mut keys, mut bytes) = (0, 0);
         for lane in &self.lanes {
             let held = with_lane(&self.core.engine.lanes, *lane, |lane| {
@@ -253,45 +247,26 @@ impl Session<'_> {
         let index_bytes =
             if has_level { super::room::estimate_indexes(&self.core.engine, &self.slots).await } else { 0 };
         self.send_message(MigrationMessage::Begin { keys, bytes, index_bytes }).await?;
-        let copy = self.core.engine.env.random.u64();
         let mut course = SendProgress {
-            relay: Relay::new(copy, Arc::clone(&self.slots), 1),
-            hold: self.core.engine.log.hold(None, self.core.engine.config.output_limits().replica),
-            position: self.core.engine.log.last(),
+            log: LogReader::once_logged(&self.core.replication.disk).await,
+            export: SlotExport::begin(&self.core.engine, Arc::clone(&self.slots), 1),
             ready: Vec::new(),
             sent: 0,
             rounds: Rounds::default(),
             write_delay: Duration::ZERO,
         };
-        course.hold.advance(course.position.batch.0);
-        self.copy(copy, &mut course).await?;
+        self.copy(&mut course).await?;
         self.catch_up_and_pause(&mut course).await?;
-        self.hand_off(copy, &mut course).await?;
+        self.hand_off(&mut course).await?;
         drop(course);
         std::future::pending().await
     }
 
-    /// Waits until effects are being recorded. A primary without replicas keeps no log until it learns of the
-    /// migration.
-    async fn until_logged(&self) {
-        while !with_lane(&self.core.engine.lanes, 0, |lane| lane.gathered().is_enabled()).await {
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
-    }
-
-    async fn copy(&self, copy: u64, course: &mut SendProgress) -> Result<(), SourceError> {
-        let taking = PieceTaker::new(&self.core.engine, copy, SlotSelection::Some(Arc::clone(&self.slots)));
-        let mut pieces = 0;
-        for lane in &self.lanes {
-            let mut place = StreamCursor::default();
-            while let Some(taken) = taking.next(*lane, &mut place, pieces).await {
-                pieces += 1;
-                let bytes = taken.effects.len();
-                course.relay.wait_for(taken);
-                self.follow(course, |course| !course.relay.is_waiting()).await?;
-                self.throttle(course, bytes).await?;
-                yield_to_clients().await;
-            }
+    async fn copy(&self, course: &mut SendProgress<'_>) -> Result<(), SourceError> {
+        while let Some(bytes) = course.export.take_piece().await {
+            self.follow(course, |course| !course.export.relay.is_waiting()).await?;
+            self.throttle(course, bytes).await?;
+            yield_to_clients().await;
         }
         Ok(())
     }
@@ -299,7 +274,7 @@ impl Session<'_> {
     /// Waits as long as `migration-rate` requires after copying a piece of `bytes`. Clients' writes are
     /// relayed meanwhile, and do not count against the rate; otherwise a migration with a low rate might
     /// never finish.
-    async fn throttle(&self, course: &mut SendProgress, mut bytes: usize) -> Result<(), SourceError> {
+    async fn throttle(&self, course: &mut SendProgress<'_>, mut bytes: usize) -> Result<(), SourceError> {
         loop {
             let (rate, now) =
                 (self.core.engine.topology().setting_number(MIGRATION_RATE), self.core.engine.now());
@@ -314,29 +289,21 @@ impl Session<'_> {
     }
 
     /// Relays the log up to its current end.
-    async fn catch_up(&self, course: &mut SendProgress) -> Result<(), SourceError> {
+    async fn catch_up(&self, course: &mut SendProgress<'_>) -> Result<(), SourceError> {
         let end = self.core.engine.log.last();
-        self.follow(course, |course| course.position >= end).await
+        self.follow(course, |course| course.log.position() >= end).await
     }
 
     /// Relays the log until `enough` returns `true`.
     async fn follow(
         &self,
-        course: &mut SendProgress,
-        enough: impl Fn(&SendProgress) -> bool,
+        course: &mut SendProgress<'_>,
+        enough: impl Fn(&SendProgress<'_>) -> bool,
     ) -> Result<(), SourceError> {
-        let log = &self.core.engine.log;
         while !enough(course) {
-            course.hold.advance(course.position.batch.0);
-            let frames = log.read_after(course.position, LOG_READ_BYTES)?;
-            if frames.is_empty() {
-                let position = course.position;
-                log.until(|log| (log.last() != position).then_some(())).await;
-                continue;
-            }
-            for frame in &frames {
-                course.relay.frame(frame, &mut course.ready)?;
-                course.position = frame.position();
+            course.log.until_more().await;
+            for frame in course.log.read().await? {
+                course.export.relay.frame(&frame, &mut course.ready)?;
                 if course.ready.len() >= PART_BYTES {
                     self.send(course).await?;
                 }
@@ -351,17 +318,17 @@ impl Session<'_> {
 
     /// Sends the buffered effects, and waits while more than `COPY_WINDOW_BYTES` are unconfirmed by the
     /// target.
-    async fn send(&self, course: &mut SendProgress) -> Result<(), SourceError> {
+    async fn send(&self, course: &mut SendProgress<'_>) -> Result<(), SourceError> {
         if course.ready.is_empty() {
             return Ok(());
         }
-        let (keys, effects) = (course.relay.keys(), std::mem::take(&mut course.ready));
+        let (keys, effects) = (course.export.relay.keys(), std::mem::take(&mut course.ready));
         course.sent += effects.len() as u64;
         self.send_message(MigrationMessage::Part { keys, effects: effects.into() }).await?;
         self.until_confirmed(course, course.sent.saturating_sub(COPY_WINDOW_BYTES)).await
     }
 
-    async fn until_confirmed(&self, course: &mut SendProgress, bytes: u64) -> Result<(), SourceError> {
+    async fn until_confirmed(&self, course: &mut SendProgress<'_>, bytes: u64) -> Result<(), SourceError> {
         let clock = &self.core.engine.env.clock;
         let (mut taken, mut since) = (self.confirmed_bytes.load(Relaxed), clock.boot());
         // The target reports several times per `ECHO_INTERVAL`, also without progress.
@@ -381,10 +348,10 @@ impl Session<'_> {
 
     /// Sets the delay imposed on writes to the migrating slots: the one that the catch-up rounds have
     /// reached, or the maximum if batches that are still to be relayed risk being dropped from the backlog.
-    fn update_pressure(&self, course: &mut SendProgress) {
+    fn update_pressure(&self, course: &mut SendProgress<'_>) {
         let log = &self.core.engine.log;
         let ((first, bytes), last) = (log.backlog(), log.last().batch.0);
-        let (behind, held) = (last.saturating_sub(course.position.batch.0), last.saturating_sub(first));
+        let (behind, held) = (last.saturating_sub(course.log.position().batch.0), last.saturating_sub(first));
         let is_full = bytes as u64 > self.core.engine.config.size(Key::ReplBacklogSize) / 2;
         let write_delay =
             if is_full && behind > held / 2 { WRITE_DELAY_MAX } else { course.rounds.write_delay() };
@@ -396,7 +363,7 @@ impl Session<'_> {
 
     /// Relays new writes in rounds, each waiting for the target's confirmation, until a round is short
     /// enough. Then pauses the slots. Only a commit ends that pause, so it does not begin without a grant.
-    async fn catch_up_and_pause(&self, course: &mut SendProgress) -> Result<(), SourceError> {
+    async fn catch_up_and_pause(&self, course: &mut SendProgress<'_>) -> Result<(), SourceError> {
         let clock = &self.core.engine.env.clock;
         let has_grant = || self.core.engine.serving.source(clock.boot()) == Some(LeaseSource::Grant);
         loop {
@@ -421,19 +388,19 @@ impl Session<'_> {
     }
 
     /// Stops serving the slots, and sends their last effects and the end marker.
-    async fn hand_off(&self, copy: u64, course: &mut SendProgress) -> Result<(), SourceError> {
+    async fn hand_off(&self, course: &mut SendProgress<'_>) -> Result<(), SourceError> {
         self.has_paused.store(true, Relaxed);
         // Stop delaying writers: they are paused now, and will be redirected.
         course.rounds = Rounds::default();
         // Use a separate task, which survives a failure of this connection. The meta group can end the pause
         // only after `settle` has confirmed that the slots are no longer served.
         let (core, lanes, slots) = (Arc::clone(self.core), self.lanes.clone(), Arc::clone(&self.slots));
-        let settling = settle(core, self.primary_role, self.migration.id, lanes, slots, copy);
+        let settling = settle(core, self.primary_role, self.migration.id, lanes, slots, course.export.id);
         let settled = self.core.engine.spawn(settling).await;
         if !settled.unwrap_or(false) {
             return Err(SourceError::Over);
         }
-        self.follow(course, |course| course.relay.ended() == self.lanes.len()).await?;
+        self.follow(course, |course| course.export.relay.ended() == self.lanes.len()).await?;
         for record in origins::export(&self.core.engine, &self.slots).await {
             self.send_message(MigrationMessage::Origin(record.into())).await?;
         }

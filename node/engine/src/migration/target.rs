@@ -11,11 +11,12 @@
 
 use super::limits::Permit;
 use super::room::{NoRoom, Room};
-use super::{release, replica_acks, yield_to_clients};
+use super::{release, replica_acks};
 use crate::bookmarks::origins;
 use crate::engine::awake;
+use crate::engine::lane_lock::{with_lane, write_in_lane};
+use crate::export::yield_to_clients;
 use crate::migration::Migrations;
-use crate::replication::snapshot::{with_lane, write_in_lane};
 use crate::replication::wire::migration::{MigrationMessage, MigrationRequest, Refusal};
 use crate::replication::wire::{Inbox, Message, Received, Side, WireError};
 use crate::replication::{ECHO_INTERVAL, LINK_TIMEOUT, apply, receiver};

@@ -1,5 +1,6 @@
 //! Keeps WAL segments that recovery no longer needs while another member of the shard is behind, so that it can
 //! catch up from them. Replicas do so too, because any of them may be the primary when that member returns.
+//! The same holds while a backup, a migration or a Redis follower has yet to read those segments.
 //!
 //! The member's position is not tracked: a new primary does not know it, and a power failure can set it back.
 //! The newest part of the WAL stays instead, as much as is worth sending. That is about as long as the WAL gets
@@ -43,6 +44,11 @@ pub(super) fn bytes_max(disk: &Persistence) -> u64 {
     data_bytes.max(ALWAYS_WORTH_SENDING_BYTES).min(disk.engine.config.size(Key::ReplWalSize))
 }
 
+/// Returns whether recovery no longer needs the WAL's copy of `batch`.
+fn is_checkpointed(disk: &Persistence, batch: u64) -> bool {
+    !disk.engine.log.wal().state.lock().watermarks.current.needed.includes(batch)
+}
+
 /// Updates the list of members that are behind. Returns whether one of them is connected, or has been away for less
 /// than `repl-wal-ttl`. Always returns `true` in a source, whose replicas do not know the standby's position.
 fn observe_members(disk: &Persistence) -> bool {
@@ -51,9 +57,7 @@ fn observe_members(disk: &Persistence) -> bool {
     let members = view.shard().into_iter().flat_map(|shard| shard.replicas.iter().chain([&shard.primary]));
     let is_primary = engine.log.primary_epoch().0 != 0;
     // A replica whose host has failed seems to be streaming until its link times out.
-    let lacks_checkpointed_batch = |follower: &FollowerStatus| {
-        !engine.log.wal().state.lock().watermarks.current.needed.includes(follower.acked + 1)
-    };
+    let lacks_checkpointed_batch = |follower: &FollowerStatus| is_checkpointed(disk, follower.acked + 1);
     let mut behind = disk.catch_up.behind.lock();
     let before = std::mem::take(&mut *behind);
     for row in members.filter(|id| **id != view.me()).filter_map(|id| view.node(*id)) {
@@ -91,7 +95,9 @@ pub(super) fn select(disk: &Persistence, dir: &WalDir, obsolete: &mut Listing) -
     let readable =
         FileName::Segment { stream, first: readable_from }..=FileName::Segment { stream, first: u64::MAX };
     let mut kept = Listing::new();
-    if observe_members(disk) && !may_be_full {
+    let is_job_behind =
+        disk.engine.log.oldest_needed_by_job().is_some_and(|batch| is_checkpointed(disk, batch));
+    if (observe_members(disk) || is_job_behind) && !may_be_full {
         kept.extend(obsolete.extract_if(readable, |_, _| true));
     }
     let free_bytes = dir.files.room(&dir.root).unwrap_or(u64::MAX);

@@ -47,7 +47,7 @@ mod status;
 pub mod transfer;
 pub mod vector_graphs;
 pub mod versions;
-pub(crate) mod wal_reader;
+pub mod wal_reader;
 pub mod watchdog;
 
 use crate::log::wal::format;

@@ -1,4 +1,4 @@
-//! Reads batches from the WAL that is being written, for a replica that needs more than the backlog has. All
+//! Reads batches from the WAL that is being written, for a reader of the log that needs more than the backlog has. All
 //! of this blocks on disk I/O.
 //!
 //! Nothing stops a segment from being deleted or reused while it is read. The reader checks each frame's
@@ -11,14 +11,14 @@ use crate::log::wal::dir::{Listing, WalDir};
 use crate::log::wal::error::DiskError;
 use crate::log::wal::format::FileName;
 
-/// Why a replica cannot catch up from the WAL.
+/// Why a reader of the log cannot catch up from the WAL.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum WalReadError {
+pub enum WalReadError {
     #[error("{0}")]
     Unavailable(&'static str),
     #[error("the WAL no longer has batch {0}")]
     Missing(u64),
-    #[error("the replica lacks {0} bytes of the WAL, which is more than the data or repl-wal-size")]
+    #[error("the rest of the WAL has {0} bytes, which is more than the data or repl-wal-size")]
     TooLong(u64),
     #[error("cannot read {0}")]
     Unreadable(String),
@@ -45,7 +45,7 @@ pub(crate) struct WalReader {
 }
 
 impl WalReader {
-    /// Prepares to read the batches after `batch`. Fails if they are gone, or if a full sync is less work.
+    /// Prepares to read the batches after `batch`. Fails if they are gone, or if a new copy is less work.
     pub(crate) fn open(disk: &Persistence, batch: u64) -> Result<Self, WalReadError> {
         let (wal, bytes_max) = (disk.engine.log.wal(), catch_up_segments::bytes_max(disk));
         let dir = match WalDir::of(&disk.engine.env, &disk.engine.config).filter(|_| wal.is_on()) {
@@ -122,7 +122,7 @@ impl WalReader {
         Err(DiskError::from(segment.damage(format!("batch {} is missing", self.next_batch))).into())
     }
 
-    /// Keeps replicas from trying the unreadable batch again. If recovery would need it, a checkpoint
+    /// Keeps readers from trying the unreadable batch again. If recovery would need it, a checkpoint
     /// becomes due.
     fn record_failure(&self, disk: &Persistence, error: &WalReadError) {
         let is_needed = {

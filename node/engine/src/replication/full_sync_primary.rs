@@ -1,7 +1,7 @@
 //! The primary's side of a full sync (rule `marker-begins-copy`). It copies piece by piece, and the lanes are
 //! unlocked between pieces.
 //!
-//! Each piece is taken and marked in the log under one hold of its lane lock (`snapshot.rs`). It is sent
+//! Each piece is taken and marked in the log under one hold of its lane lock (`export/pieces.rs`). It is sent
 //! before any frame that can contain its marker, because only this session sends frames on the connection
 //! until the copy ends. Unapplied pieces are limited to [`COPY_WINDOW_BYTES`], so memory use on both sides is
 //! independent of the data size. The backlog keeps the frames that wait meanwhile, up to the
@@ -9,8 +9,9 @@
 
 use super::COPY_WINDOW_BYTES;
 use super::session::{Session, SessionError};
-use super::snapshot::{PieceTaker, SlotSelection};
 use super::wire::{Answer, Message, Piece, Start};
+use crate::export::Pace;
+use crate::export::pieces::{PieceTaker, SlotSelection};
 use capstan_node_store::slot_stream::{SlotPiece, StreamCursor};
 use capstan_proto::env::BootInstant;
 use capstan_proto::ids::Position;
@@ -54,13 +55,14 @@ impl Session<'_> {
             began: now,
             last_logged: now,
         };
-        let mut taking = PieceTaker::new(&self.core.engine, copy, SlotSelection::All);
+        let taking = PieceTaker::new(&self.core.engine, copy, SlotSelection::All);
+        let mut pace = Pace::for_full_sync(&self.core.engine);
         for lane in 0..lanes.count() {
             let mut place = StreamCursor::default();
             while let Some(taken) = taking.next(lane, &mut place, progress.pieces).await {
                 self.send_piece(taken, &mut progress).await?;
                 self.keep_window(&mut progress).await?;
-                taking.rest().await;
+                pace.rest().await;
             }
         }
         let end = Message::CopyEnd { copy, pieces: progress.pieces };

@@ -5,7 +5,7 @@
 //! 2. The primary checks the replica (`admission.rs`), and then continues from that position or runs a full
 //!    sync (`session.rs`, `full_sync_primary.rs`, rule `marker-begins-copy`). If the logs have diverged, it
 //!    sends the keys that the replica's tail has touched (`rewind_primary.rs`, `rewind_replica.rs`, rule
-//!    `rewind-diverged-log`). Batches that have left the backlog come from the WAL (`catch_up.rs`).
+//!    `rewind-diverged-log`). It then sends the batches that the replica lacks (`catch_up.rs`).
 //! 3. The replica logs and applies what it receives (`intake.rs`, `apply/`). A full sync goes into a shadow
 //!    (`full_sync_replica.rs`). Old data that the primary may lack is set aside first (`replaced.rs`, rule
 //!    `set-aside-only-copy`). A starting node may take its full sync without loading its files (`sync_at_start.rs`).
@@ -33,7 +33,6 @@ mod rewind_primary;
 mod rewind_replica;
 pub(crate) mod scripts;
 pub(crate) mod session;
-pub mod snapshot;
 pub mod status;
 pub mod sync_at_start;
 pub(crate) mod wire;

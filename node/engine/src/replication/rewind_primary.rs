@@ -5,12 +5,14 @@
 //! `marker-begins-copy`). All pieces are sent first, followed by the log from the fork on. A value that is
 //! too large to copy in one short lock hold ends the session, and the replica then requests a full sync.
 
+use super::LINK_TIMEOUT;
 use super::session::{Session, SessionError};
-use super::snapshot::{PieceTaker, SlotSelection, put_mark, with_lane};
 use super::wire::{Answer, Fork, Hello, Inbox, Message, Piece, Received, Start};
-use super::{LINK_TIMEOUT, catch_up};
 use crate::engine::awake;
+use crate::engine::lane_lock::with_lane;
 use crate::engine::offload::Offload;
+use crate::export::pieces::put_mark;
+use crate::export::{LogReader, Pace};
 use crate::log::FollowerOut;
 use crate::replication::Replication;
 use bytes::Bytes;
@@ -60,7 +62,7 @@ async fn find(core: &Replication, hello: &Hello) -> Option<Fork> {
         core.engine.log.epochs().iter().map(|start| (start.epoch.0, start.first.0)).collect();
     let level = core.engine.log.last();
     let at = common_position((&starts, level.batch.0), (&hello.starts, theirs.batch.0))?;
-    (at != theirs && catch_up::check_available(core, at).await.is_ok()).then(|| Fork {
+    (at != theirs && LogReader::check_readable(&core.disk, at).await.is_ok()).then(|| Fork {
         at,
         copy: core.engine.env.random.u64(),
         level,
@@ -111,7 +113,7 @@ impl Session<'_> {
     pub(super) async fn rewind(&self, Rewind { fork, keys }: Rewind) -> Result<Position, SessionError> {
         let (copy, mut number) = (fork.copy, 0);
         self.hold.advance(fork.at.batch.0);
-        let mut pace = PieceTaker::new(&self.core.engine, copy, SlotSelection::All);
+        let mut pace = Pace::for_full_sync(&self.core.engine);
         for (lane, mut keys) in keys.into_iter().enumerate() {
             while !keys.is_empty() {
                 let taken =

@@ -10,11 +10,11 @@ use super::rewind_primary::{self, Rewind};
 use super::scripts::{self, Recipient};
 use super::status::SessionPhase;
 use super::wire::{Ack, Answer, Hello, Inbox, Message, Received, Refusal, WireError};
-use super::{ECHO_INTERVAL, LINK_TIMEOUT, admission, catch_up};
+use super::{ECHO_INTERVAL, LINK_TIMEOUT, admission};
 use crate::engine::awake;
+use crate::export::{LogReadError, LogReader};
 use crate::log::holds::Hold;
-use crate::log::{BacklogError, Follower, FollowerOut};
-use crate::persistence::wal_reader::WalReadError;
+use crate::log::{Follower, FollowerOut};
 use crate::replication::Replication;
 use crate::view::View;
 use crate::view::lease::PrimaryRole;
@@ -42,8 +42,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// How long the backlog keeps the frames of a replica whose link has timed out. Redis keeps such a link for
 /// as long (`repl-timeout`), so a replica that was suspended needs no full sync.
 const SILENT_REPLICA_WAIT: Duration = Duration::from_secs(60);
-/// Bytes of frames that are read from the backlog at a time while a replica catches up.
-pub(super) const CATCH_UP_BYTES: usize = 1 << 20;
 
 /// Why a session ended.
 #[derive(Debug, thiserror::Error)]
@@ -62,10 +60,8 @@ pub(crate) enum SessionError {
     SecondHello,
     #[error("refused: {0}")]
     Refused(#[from] Refusal),
-    #[error("the replica has fallen behind the backlog, and needs a full sync: {0}")]
-    FellBehind(#[from] WalReadError),
-    #[error(transparent)]
-    Backlog(#[from] BacklogError),
+    #[error("the log cannot be continued: {0}")]
+    Log(#[from] LogReadError),
     #[error("it cannot be rewound by keys: {0}")]
     NoRewind(&'static str),
     #[error("the roles have changed")]
@@ -119,7 +115,7 @@ pub(crate) async fn serve(
     tracing::info!(replica = %session.name(), %ended, "a replica has disconnected");
     if matches!(ended, SessionError::TimedOut) {
         session.hold.keep_until(core.engine.now().after(SILENT_REPLICA_WAIT));
-    } else if matches!(ended, SessionError::FellBehind(_)) {
+    } else if matches!(ended, SessionError::Log(LogReadError::FellBehind { .. })) {
         core.output_limit_disconnects.fetch_add(1, Relaxed);
     }
     ended
@@ -288,12 +284,12 @@ impl Session<'_> {
     async fn resumable(&self) -> Option<Position> {
         let (log, position) = (&self.core.engine.log, self.hello.position?);
         let available = match log.continues(position) {
-            true => catch_up::check_available(self.core, position).await,
-            false => Err("its log has diverged".to_owned()),
+            true => LogReader::check_readable(&self.core.disk, position).await,
+            false => Err(LogReadError::Diverged(position)),
         };
         let Err(reason) = available else { return Some(position) };
         self.core.partial_syncs_refused.fetch_add(1, Relaxed);
-        tracing::info!(replica = %self.name(), theirs = %position, ours = %log.last(), reason, "partial sync is not possible");
+        tracing::info!(replica = %self.name(), theirs = %position, ours = %log.last(), %reason, "partial sync is not possible");
         None
     }
 

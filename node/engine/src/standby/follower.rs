@@ -7,13 +7,14 @@
 
 use super::former_shards::SourceNews;
 use super::replacing::AsideState;
-use super::{POLL_INTERVAL, Standby, until_logged, watermark};
+use super::{POLL_INTERVAL, Standby, watermark};
 use crate::bookmarks::coverage::{self, Bookmark, Coverage, LossBound, Scope};
 use crate::bookmarks::origins;
+use crate::engine::lane_lock::with_lane;
 use crate::engine::offload::Offload;
+use crate::export::until_logged;
 use crate::log::{Kind, Log};
 use crate::migration::release::is_explained;
-use crate::replication::snapshot::with_lane;
 use crate::view::lease::PrimaryRole;
 use capstan_node_store::bookmarks::{BOOKMARK_LANE, BookmarkId};
 use capstan_node_store::codec::DecodeError;

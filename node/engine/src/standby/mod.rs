@@ -4,7 +4,7 @@
 //! Each primary of the standby has one *link* to each primary of the source that owns some of its slots.
 //!
 //! * [`source`] serves a link. It copies the slots a few at a time (`copy.rs`), and then relays the log for
-//!   them (`log_reader.rs`), as far as a failover cannot undo it (`watermark.rs`).
+//!   them in whole transactions (`transactions.rs`), as far as a failover cannot undo it (`watermark.rs`).
 //! * [`Follower`] is the standby's side of all links of one primary. It knows from the bookmarks how far each
 //!   slot has come (`bookmarks/`).
 //! * [`Link`] applies the messages of one link, each commit as one batch of the standby's own log. Before a copy
@@ -15,9 +15,9 @@ mod copy_buffer;
 mod follower;
 mod former_shards;
 mod link;
-mod log_reader;
 mod replacing;
 pub mod source;
+mod transactions;
 mod watermark;
 
 pub use crate::bookmarks::coverage::{Bookmark, Coverage};
@@ -27,8 +27,8 @@ pub use link::Link;
 use crate::bookmarks::coverage;
 use crate::config::Key;
 use crate::engine::Engine;
+use crate::engine::lane_lock::with_lane;
 use crate::persistence::Persistence;
-use crate::replication::snapshot::with_lane;
 use capstan_node_store::slot_set::SlotSet;
 use capstan_proto::pairing::{PairRole, read_slots, write_slots};
 use capstan_proto::rpc::convert::BadMessage;
@@ -42,7 +42,7 @@ use std::time::Duration;
 
 /// The most bytes of effects in one message of a link.
 pub const UPDATE_BYTES_MAX: usize = 1 << 20;
-/// The interval at which a task checks again whether it may write, or whether the log records effects.
+/// The interval at which a task checks again whether it may write.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// A node's part in a pair of clusters.
@@ -136,13 +136,6 @@ async fn occupied_bytes(engine: &Engine, slots: &SlotSet) -> usize {
         .await;
     }
     bytes
-}
-
-/// Waits until effects are recorded. A primary without replicas keeps no log until its cluster has a pairing.
-async fn until_logged(engine: &Engine) {
-    while !with_lane(&engine.lanes, 0, |lane| lane.gathered().is_enabled()).await {
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
 }
 
 #[cfg(test)]

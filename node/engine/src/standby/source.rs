@@ -10,14 +10,12 @@
 //! no longer reaches back to its position.
 
 use super::copy::{COPY_BYTES, SlotCopy, is_complete_here};
-use super::log_reader::LogReader;
-use super::{
-    Standby, UPDATE_BYTES_MAX, occupied_bytes, read_slot_set, until_logged, watermark, write_slot_set,
-};
+use super::transactions::TransactionReader;
+use super::{Standby, UPDATE_BYTES_MAX, occupied_bytes, read_slot_set, watermark, write_slot_set};
 use crate::engine::offload::Offload;
+use crate::export::relay::Relay;
+use crate::export::{LogReadError, LogReader, Pace, yield_to_clients};
 use crate::log::{Frame, FrameError};
-use crate::migration::relay::Relay;
-use crate::replication::snapshot::WorkStretch;
 use crate::view::lease::PrimaryRole;
 use bytes::Bytes;
 use capstan_node_store::effect::{KeyChange, SLOT_OPENED};
@@ -78,6 +76,15 @@ pub enum SourceError {
     Log(#[from] FrameError),
     #[error("the standby has closed the link")]
     Closed,
+}
+
+impl From<LogReadError> for SourceError {
+    fn from(error: LogReadError) -> Self {
+        match error {
+            LogReadError::RoleChanged | LogReadError::Stopping => Self::NotPrimary,
+            LogReadError::FellBehind { .. } | LogReadError::Diverged(_) => Self::LogGone(error.to_string()),
+        }
+    }
 }
 
 /// Serves a link until it fails, and returns why. The caller sends `updates` to the standby in order, and stores
@@ -145,7 +152,7 @@ struct Session<'a> {
     core: &'a Standby,
     request: &'a v1::LinkRequest,
     role: PrimaryRole,
-    log: LogReader<'a>,
+    log: TransactionReader<'a>,
     wanted: SlotSet,
     followed: SlotSet,
     /// The slots that the standby has from this shard, and that are neither followed nor reported as disowned.
@@ -158,7 +165,8 @@ struct Session<'a> {
     /// Relays the log for `followed`.
     relay: Relay,
     copy: Option<SlotCopy<'a>>,
-    stretch: WorkStretch,
+    /// Paces all copies of the link together.
+    pace: Pace<'a>,
     /// Whether the standby waits for a single copy of all wanted slots, as a plain group does.
     is_copy_of_all: bool,
     step: Step,
@@ -178,7 +186,7 @@ impl<'a> Session<'a> {
         clock_ms: &'a AtomicU64,
     ) -> Result<Self, SourceError> {
         let (role, _) = admit(core, request)?;
-        until_logged(&core.engine).await;
+        let log = LogReader::once_logged(&core.disk).await;
         let lacks = |position: &v1::Position| !core.engine.log.has_prefix(read_position(Some(*position)));
         let has_diverged = request.positions_to_check.iter().any(lacks);
         let has_lost_too_much =
@@ -192,7 +200,7 @@ impl<'a> Session<'a> {
             core,
             request,
             role,
-            log: LogReader::at_end(core),
+            log: TransactionReader::new(&core.engine, log),
             wanted: read_slot_set(&request.wanted)?,
             followed: read_slot_set(&request.followed)?,
             frozen: read_slot_set(&request.frozen)?,
@@ -201,7 +209,7 @@ impl<'a> Session<'a> {
             access: Arc::default(),
             relay: Relay::new(core.engine.env.random.u64(), Arc::default(), core.engine.lanes.databases()),
             copy: None,
-            stretch: WorkStretch::begin(&core.engine),
+            pace: Pace::for_slots(&core.engine),
             is_copy_of_all: false,
             step: Step::default(),
             clock_ms,
@@ -259,7 +267,7 @@ impl<'a> Session<'a> {
             if is_caught_up {
                 tokio::time::sleep(STEP_INTERVAL).await;
             } else {
-                crate::migration::yield_to_clients().await;
+                yield_to_clients().await;
             }
         }
     }
@@ -329,17 +337,22 @@ impl<'a> Session<'a> {
             && self.step.effects.len() + self.step.copy.len() < COPY_STEP_BYTES
             && engine.now() < until
         {
-            if self.log.position() < end || self.copy.as_ref().is_some_and(|copy| copy.relay.is_waiting()) {
+            if self.log.position() < end
+                || self.copy.as_ref().is_some_and(|copy| copy.export.relay.is_waiting())
+            {
                 for frame in self.log.read().await? {
                     self.relay_frame(&frame)?;
                 }
             } else if let Some(copy) = &mut self.copy {
-                if copy.is_complete() {
+                if copy.export.is_copied() {
                     break;
                 }
                 // Growing the buffer piece by piece would move its bytes several times.
                 self.step.copy.reserve(UPDATE_BYTES_MAX.saturating_sub(self.step.copy.len()));
-                copy.take_piece(&mut self.stretch).await;
+                if copy.export.take_piece().await.is_some() {
+                    self.pace.rest().await;
+                    yield_to_clients().await;
+                }
             } else {
                 self.begin_copy().await;
                 is_caught_up = self.copy.is_none();
@@ -378,7 +391,7 @@ impl<'a> Session<'a> {
             }
         }
         self.relay.frame(frame, &mut self.step.effects)?;
-        self.copy.iter_mut().try_for_each(|copy| copy.relay.frame(frame, &mut self.step.copy))
+        self.copy.iter_mut().try_for_each(|copy| copy.export.relay.frame(frame, &mut self.step.copy))
     }
 
     fn leave(&mut self, slot: Slot) {
@@ -438,9 +451,10 @@ impl<'a> Session<'a> {
         };
         // The standby may hold back the end of a copy until another link has disowned its slots. Disowned slots get
         // an earlier commit, so that two links never wait for each other.
-        if let Some(mut copy) = self.copy.take_if(|copy| copy.is_complete() && self.step.disowned.is_empty())
+        if let Some(mut copy) =
+            self.copy.take_if(|copy| copy.export.is_copied() && self.step.disowned.is_empty())
         {
-            copy.relay.emit_pending_swaps(&mut self.step.copy);
+            copy.export.relay.emit_pending_swaps(&mut self.step.copy);
             self.relay.follow(&copy.slots);
             self.followed.add_all(&copy.slots);
             self.frozen.remove_all(&copy.slots);

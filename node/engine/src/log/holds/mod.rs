@@ -1,9 +1,9 @@
-//! Keeps frames in the backlog, beyond `repl-backlog-size`, for the readers that still need them: replicas
-//! and the targets of migrations.
+//! Keeps frames in the backlog, beyond `repl-backlog-size`, for the readers that still need them: replicas, and the
+//! jobs that have a `LogReader` (`export/log_reader.rs`).
 //!
 //! These frames are what Redis calls a replica's output buffer, and the `replica` class of
 //! `client-output-buffer-limit` bounds them. All readers share them. A reader that exceeds the limit is no
-//! longer waited for, and learns of that when it next reads the log. A replica then continues from the WAL, if it
+//! longer waited for, and learns of that when it next reads the log. It then continues from the WAL, if it
 //! can. As in Redis, a limit below the size of the backlog has no effect.
 
 use super::Log;
@@ -16,7 +16,7 @@ use std::sync::Arc;
 #[derive(Debug)]
 struct Reader {
     id: u64,
-    /// The replica, or `None` for a migration.
+    /// The replica, or `None` for another job.
     replica: Option<NodeId>,
     /// The number of the oldest frame that the reader needs.
     needs: u64,
@@ -129,6 +129,12 @@ impl Log {
         }
         ring.readers.all = readers;
         ring.trim();
+    }
+
+    /// Returns the number of the oldest frame that a reader other than a replica needs.
+    pub(crate) fn oldest_needed_by_job(&self) -> Option<u64> {
+        let ring = &self.shared.lock().ring;
+        ring.readers.all.iter().filter(|reader| reader.replica.is_none()).map(|reader| reader.needs).min()
     }
 
     /// Returns the bytes of the backlog that exceed its size limit, and are kept only for lagging readers.

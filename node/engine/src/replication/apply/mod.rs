@@ -11,7 +11,7 @@
 
 pub(crate) mod together;
 
-use super::snapshot::{with_lane, write_in_lane};
+use crate::engine::lane_lock::{with_lane, write_in_lane};
 use capstan_node_store::codec::{self, DecodeError};
 use capstan_node_store::effect::{self, KeyChange};
 use capstan_node_store::entries::PrefetchDepth;

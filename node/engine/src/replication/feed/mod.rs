@@ -1,7 +1,7 @@
 //! Feeds a client of PSYNC or SYNC, such as a Redis replica: an RDB file, and then the log as commands.
 //!
 //! The file has the data at one position of the log, and the commands are those of all later batches. A replica logs
-//! the batches that it receives, so it feeds clients as a primary does. A feed only reads the backlog, so no reply
+//! the batches that it receives, so it feeds clients as a primary does. A feed only reads the log, so no reply
 //! and no failover waits for it. It cannot be resumed.
 
 mod file;
@@ -15,21 +15,18 @@ use super::Replication;
 use crate::config::Mode;
 use crate::engine::Engine;
 use crate::engine::offload::Offload;
-use crate::log::BacklogError;
-use crate::log::holds::Hold;
+use crate::export::{LogReadError, LogReader};
 use crate::persistence::completeness::{self, CopyError, Purpose};
 use crate::persistence::dump::{Dump, Format, NotLoadable};
 use crate::persistence::transfer::Transfer;
 use capstan_node_resp::Error;
 use capstan_node_store::command_stream::Follower;
 use capstan_proto::env::BootInstant;
-use capstan_proto::ids::{Position, ShardEpoch, ShardId};
+use capstan_proto::ids::Position;
 use std::sync::Arc;
 use std::time::Duration;
 use translator::Translator;
 
-/// The number of bytes read from the log at a time.
-const LOG_READ_BYTES: usize = 256 * 1024;
 /// How soon an idle feed notices a change of the function libraries or of this node's role.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The interval between the PINGs of an idle feed, as in Redis.
@@ -54,11 +51,8 @@ pub enum FeedError {
     Untranslatable(#[from] capstan_node_store::command_stream::Untranslatable),
     #[error("the temporary RDB file for a client without `REPLCONF capa eof` has failed: {0}")]
     TemporaryFile(std::io::Error),
-    #[error(
-        "the client reads too slowly, or this node has had a full sync ({0}): for a slow client, raise the replica \
-         class of client-output-buffer-limit"
-    )]
-    TooSlow(BacklogError),
+    #[error("the client reads too slowly, or this node has had a full sync: {0}")]
+    TooSlow(LogReadError),
     #[error("this replica has discarded writes that the client already has")]
     Diverged,
     #[error("the log cannot be read: {0}")]
@@ -67,11 +61,13 @@ pub enum FeedError {
     Stopping,
 }
 
-impl From<BacklogError> for FeedError {
-    fn from(error: BacklogError) -> Self {
+impl From<LogReadError> for FeedError {
+    fn from(error: LogReadError) -> Self {
         match error {
-            BacklogError::TooOld(_) => Self::TooSlow(error),
-            BacklogError::Diverged(_) => Self::Diverged,
+            LogReadError::FellBehind { .. } => Self::TooSlow(error),
+            LogReadError::Diverged(_) => Self::Diverged,
+            LogReadError::RoleChanged => Self::RoleChanged,
+            LogReadError::Stopping => Self::Stopping,
         }
     }
 }
@@ -130,58 +126,30 @@ pub fn check_available(core: &Replication) -> Result<(), FeedError> {
     }
 }
 
-/// Returns the node's shard, and the epoch in which it is the primary. A feed ends when either changes: a client
-/// that connects through a proxy must find the new primary, and positions compare only within a shard.
-fn role(engine: &Engine) -> (Option<ShardId>, ShardEpoch) {
-    // The shard of a standalone node is made up, and its id changes at the first CLUSTER command.
-    let shard = engine.view().shard().map(|shard| shard.id).filter(|_| engine.mode == Mode::Cluster);
-    (shard, engine.log.primary_epoch())
-}
-
-/// Makes the node record its effects, even if it has neither a replica nor a WAL.
-struct Recording(Arc<Engine>);
-
-impl Drop for Recording {
-    fn drop(&mut self) {
-        let engine = Arc::clone(&self.0);
-        // This locks all lanes. Without a runtime, the node has stopped.
-        if let Ok(runtime) = tokio::runtime::Handle::try_current() {
-            runtime.spawn_blocking(move || engine.log.adjust_readers(engine.mode, -1));
-        }
-    }
-}
-
 /// The commands for one client of PSYNC or SYNC.
 #[allow(missing_debug_implementations)]
 pub struct Feed {
     engine: Arc<Engine>,
-    role: (Option<ShardId>, ShardEpoch),
-    /// The log has been read up to this position.
-    position: Position,
+    log: LogReader,
     /// `None` while a blocking thread has it.
     translator: Option<Translator>,
     /// The libraries' version when they were last sent. It may be too old, which only causes a resend.
     libraries_version: u64,
     last_sent: BootInstant,
-    hold: Hold,
-    _recording: Recording,
 }
 
 impl Feed {
     /// Begins a feed at the end of the log, and returns it with its RDB file. This locks all lanes briefly.
     pub async fn begin(core: &Replication, dialect: Dialect) -> Result<(Self, RdbFile), FeedError> {
-        let (engine, recorded) = (&core.engine, Arc::clone(&core.engine));
-        let recording = Offload::of(&engine.env).run(move || {
-            recorded.log.adjust_readers(recorded.mode, 1);
-            Recording(recorded)
-        });
-        let _recording = recording.await.ok_or(FeedError::Stopping)?;
-        let hold = engine.log.hold(None, engine.config.output_limits().replica);
-        let (role, libraries_version) = (role(engine), engine.libraries.version());
-        let slot_versions = || role.0.map(|shard| engine.topology().slot_versions.of(shard));
+        let (engine, mut log) = (&core.engine, LogReader::start(&core.disk).await?);
+        let libraries_version = engine.libraries.version();
+        let slot_versions = || {
+            let shard = engine.view().shard().map(|shard| shard.id).filter(|_| engine.mode == Mode::Cluster);
+            shard.map(|shard| engine.topology().slot_versions.of(shard))
+        };
         let versions_before = slot_versions();
         let (position, file) = begin_file(core, dialect).await?;
-        hold.advance(position.batch.0);
+        log.skip_to(position);
         // The file lacks the keys that a migration was copying in, even if that has ended since. A migration that
         // begins later clears its slots after `position`, which ends the feed.
         check_available(core)?;
@@ -189,8 +157,7 @@ impl Feed {
         let random = [engine.env.random.u64(), engine.env.random.u64()];
         let translator = Some(Translator::new(random, dialect, position.batch.0));
         let (engine, last_sent) = (Arc::clone(engine), engine.now());
-        let feed =
-            Self { engine, role, position, translator, libraries_version, last_sent, hold, _recording };
+        let feed = Self { engine, log, translator, libraries_version, last_sent };
         feed.check_role().map(|()| (feed, file))
     }
 
@@ -200,17 +167,21 @@ impl Feed {
         self.translator.as_ref().map_or(0, Translator::batch)
     }
 
-    /// Fails if the node's role has changed since the feed began.
+    /// Fails if the node's role has changed since the feed began. A client that connects through a proxy must then find
+    /// the new primary.
     pub fn check_role(&self) -> Result<(), FeedError> {
-        (role(&self.engine) == self.role).then_some(()).ok_or(FeedError::RoleChanged)
+        Ok(self.log.check_role()?)
     }
 
     /// Waits until there are commands to send, or for a short time. This may be cancelled.
-    pub async fn until_due(&self) {
-        if self.translator.as_ref().is_some_and(Translator::is_idle) {
-            let grown = self.engine.log.until(|log| (log.last() != self.position).then_some(()));
-            // A timeout only means that the log is idle.
-            let _ = tokio::time::timeout(POLL_INTERVAL, grown).await;
+    pub fn until_due(&self) -> impl Future<Output = ()> + use<> {
+        let (is_idle, more) =
+            (self.translator.as_ref().is_some_and(Translator::is_idle), self.log.until_more());
+        async move {
+            if is_idle {
+                // A timeout only means that the log is idle.
+                let _ = tokio::time::timeout(POLL_INTERVAL, more).await;
+            }
         }
     }
 
@@ -218,13 +189,7 @@ impl Feed {
     pub async fn next_commands(&mut self) -> Result<Vec<u8>, FeedError> {
         let mut translator = self.translator.take().ok_or(FeedError::Stopping)?;
         if translator.is_idle() {
-            let frames = self.engine.log.read_after(self.position, LOG_READ_BYTES);
-            // Check after the read, so that no frame from another role is sent.
-            self.check_role()?;
-            let frames = frames?;
-            self.position = frames.last().map_or(self.position, |frame| frame.position());
-            self.hold.advance(self.position.batch.0);
-            translator.add(frames);
+            translator.add(self.log.read().await?);
         }
         let (commands, mut translator) = if translator.is_idle() {
             (Ok(Vec::new()), translator)

@@ -1,24 +1,17 @@
-//! Takes the pieces of a copy, for full syncs and slot migrations. Each piece is taken and marked in the log
-//! under one hold of its lane lock (rule `marker-begins-copy`). The copy is paced to leave CPU time for
-//! clients.
+//! Takes the pieces of a copy, for a full sync or an export of slots. Each piece is taken and marked in the log under one
+//! hold of its lane lock (rule `marker-begins-copy`).
 
-pub use crate::engine::lane_lock::with_lane;
-pub(crate) use crate::engine::lane_lock::write_in_lane;
+use crate::engine::Engine;
+use crate::engine::lane_lock::with_lane;
 use crate::engine::offload::Offload;
-use crate::engine::{Engine, flush};
 use capstan_node_store::Lane;
 use capstan_node_store::slot_set::SlotSet;
 use capstan_node_store::slot_stream::{self, Budget, SlotPiece, StreamCursor};
-use capstan_proto::env::BootInstant;
 use capstan_proto::level::Level;
 use capstan_proto::rules::Rule;
 use capstan_proto::slot::Slot;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
-
-/// The longest that a slot stream sleeps between two periods of work.
-const REST_MAX: Duration = Duration::from_millis(4);
 
 /// The id of a copy and the number of one of its pieces.
 type Mark = (u64, u64);
@@ -38,15 +31,6 @@ impl SlotSelection {
         }
     }
 
-    /// Returns how long the copy works before it may sleep. A full sync has larger pieces, and a write waits
-    /// for up to three in a row.
-    const fn work_slice(&self) -> Duration {
-        match self {
-            Self::All => Duration::from_micros(400),
-            Self::Some(_) => Duration::from_millis(1),
-        }
-    }
-
     fn has(&self, slot: Slot) -> bool {
         match self {
             Self::All => true,
@@ -55,32 +39,17 @@ impl SlotSelection {
     }
 }
 
-/// Takes the pieces of one slot stream, and sleeps in between to leave CPU time for clients.
+/// Takes the pieces of one slot stream.
 pub(crate) struct PieceTaker<'a> {
     core: &'a Arc<Engine>,
     copy: u64,
     slots: SlotSelection,
-    stretch: WorkStretch,
-}
-
-/// The period since a slot stream last had the chance to rest. All of it counts as work, also its waits.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct WorkStretch {
-    since: BootInstant,
-    /// The number of commands that the node had processed at `since`.
-    processed: u64,
-}
-
-impl WorkStretch {
-    pub(crate) fn begin(core: &Engine) -> Self {
-        Self { since: core.env.clock.boot(), processed: core.stats.processed.load(Relaxed) }
-    }
 }
 
 impl<'a> PieceTaker<'a> {
     #[must_use]
     pub(crate) fn new(core: &'a Arc<Engine>, copy: u64, which: SlotSelection) -> Self {
-        Self { core, copy, slots: which, stretch: WorkStretch::begin(core) }
+        Self { core, copy, slots: which }
     }
 
     /// Takes the next piece of `lane` and, before unlocking the lane, logs its marker with the number
@@ -128,29 +97,6 @@ impl<'a> PieceTaker<'a> {
         let (taken, reached) = taking.await?;
         *place = reached;
         taken
-    }
-
-    /// Sleeps for twice the time worked, up to `REST_MAX`, once the copy has worked for its slice and if
-    /// clients ran commands meanwhile. Without this the copy would finish sooner, but would delay clients.
-    pub(crate) async fn rest(&mut self) {
-        let mut stretch = self.stretch;
-        self.rest_if_due(&mut stretch).await;
-        self.stretch = stretch;
-    }
-
-    /// Like [`Self::rest`], for one of a series of small copies, which together rest like one large copy.
-    pub(crate) async fn rest_if_due(&self, stretch: &mut WorkStretch) {
-        // A worker thread writes its deferred replies when it parks, which the copy keeps it from.
-        flush::flush_gathered();
-        let (clock, stats) = (&self.core.env.clock, &self.core.stats);
-        let worked = clock.boot().since(stretch.since);
-        if worked < self.slots.work_slice() {
-            return;
-        }
-        if stats.processed.load(Relaxed) != stretch.processed {
-            tokio::time::sleep((2 * worked).min(REST_MAX)).await;
-        }
-        *stretch = WorkStretch::begin(self.core);
     }
 }
 

@@ -21,7 +21,7 @@ use std::sync::Arc;
 
 /// The piece number in the last marker that a lane logs for a migration. That marker has no piece; it means
 /// that the lane runs no more commands on the migrating slots.
-pub(super) const FINAL_MARKER: u64 = u64::MAX;
+pub(crate) const FINAL_MARKER: u64 = u64::MAX;
 
 /// Merges the pieces of a slot copy with the log's effects on those slots, in log order.
 #[derive(Debug)]
