@@ -95,7 +95,7 @@ impl Search {
 
     /// Returns whether all nodes know the commands that require feature level 10.
     pub(crate) fn peers_know_all_commands(&self) -> bool {
-        self.engine.lanes.open_batch().level() >= Level::TENTH
+        self.engine.lanes.open_batch().level() >= Level::EXTENDED_SEARCH
     }
 
     /// Returns the histogram of each command that has run.

@@ -51,13 +51,13 @@ impl Abilities {
 
     /// Returns whether this is Capstan below the feature level that has PHONETIC.
     pub(crate) fn lacks_phonetic(self) -> bool {
-        self.is_capstan && self.level < Some(Level::TENTH)
+        self.is_capstan && self.level < Some(Level::EXTENDED_SEARCH)
     }
 
     /// Returns whether the server accepts SKIPINITIALSCAN and yet indexes the keys that it already has. Redis would leave
     /// out the keys that were copied before the index.
     pub(crate) fn indexes_skipped_keys(self) -> bool {
-        self.level >= Some(Level::TENTH)
+        self.level >= Some(Level::EXTENDED_SEARCH)
     }
 
     /// Returns what it means if FT.INFO lacks an option.

@@ -63,7 +63,7 @@ impl Unrecorded {
         let copied = topology
             .migrations
             .values()
-            .filter(|it| it.way == MigrationKind::Copied && topology.level < Level::SIXTH);
+            .filter(|it| it.way == MigrationKind::Copied && topology.level < Level::SLOT_RELEASES);
         let ours = copied.filter(|it| it.id.source == shard || it.target == Some(shard));
         self.slots.extend(ours.flat_map(|it| it.slots.iter().flat_map(SlotRange::slots)));
     }

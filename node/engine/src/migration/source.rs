@@ -124,7 +124,7 @@ pub(crate) async fn serve(
     // feature level 4, where a target closes the connection once it has everything.
     if session.has_paused.load(Relaxed)
         && core.engine.slot_handoff.is_paused(id, primary_role)
-        && core.engine.topology().level >= Level::FOURTH
+        && core.engine.topology().level >= Level::BROKEN_MIGRATIONS
     {
         core.engine.report.set_broken(id, primary_role);
     }
@@ -243,7 +243,7 @@ impl Session<'_> {
             let held = held.await;
             (keys, bytes) = (keys + held.0 as u64, bytes + held.1 as u64);
         }
-        let has_level = self.core.engine.topology().level >= Level::TENTH;
+        let has_level = self.core.engine.topology().level >= Level::MIGRATED_INDEX_SIZE;
         let index_bytes =
             if has_level { super::room::estimate_indexes(&self.core.engine, &self.slots).await } else { 0 };
         self.send_message(MigrationMessage::Begin { keys, bytes, index_bytes }).await?;

@@ -86,7 +86,7 @@ impl Replication {
     /// Returns whether echoes can be used to measure lag. Below feature level 6 the primary may run older
     /// software, which sends echoes ahead of earlier batches and at a fixed interval.
     fn trusts_echoes(&self) -> bool {
-        self.engine.lanes.open_batch().level() >= Level::SIXTH
+        self.engine.lanes.open_batch().level() >= Level::ORDERED_ECHOES
     }
 
     /// Records that the primary has echoed this node's clock reading `clock_ms`. Everything received before

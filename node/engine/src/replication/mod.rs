@@ -59,7 +59,7 @@ pub const COPY_WINDOW_BYTES: u64 = 4 << 20;
 /// introduced that message.
 #[must_use]
 pub fn fsync_request(core: &crate::engine::Engine) -> Option<bytes::Bytes> {
-    let is_known = core.lanes.open_batch().level() >= capstan_proto::level::Level::FIFTH;
+    let is_known = core.lanes.open_batch().level() >= capstan_proto::level::Level::PERSISTENCE;
     wire::Message::RequestFsync.to_bytes().ok().filter(|_| is_known)
 }
 

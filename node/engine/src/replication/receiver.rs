@@ -421,11 +421,14 @@ impl<'a> Link<'a> {
         self.sent_ack = Some(ack);
         let synced = self.on_disk.1.unwrap_or(0).min(ack.number);
         let mut ack = Message::Ack(ack).to_bytes()?;
-        if synced != self.reported_synced && self.core.engine.lanes.open_batch().level() > Level::FOURTH {
+        if synced != self.reported_synced && self.core.engine.lanes.open_batch().level() >= Level::PERSISTENCE
+        {
             self.reported_synced = synced;
             ack = [ack, Message::Synced(synced).to_bytes()?].concat().into();
         }
-        if self.core.disk.has_disk_failed() && self.core.engine.lanes.open_batch().level() > Level::FOURTH {
+        if self.core.disk.has_disk_failed()
+            && self.core.engine.lanes.open_batch().level() >= Level::PERSISTENCE
+        {
             ack = [ack, Message::Applied(self.intake.applied()).to_bytes()?].concat().into();
         }
         let pause_ms = self.core.wanted_echo_interval_ms();

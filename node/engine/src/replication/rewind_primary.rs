@@ -57,7 +57,7 @@ pub(super) fn common_position(ours: (&[Start], u64), theirs: (&[Start], u64)) ->
 /// Returns the point where the replica's log diverges from this node's, if it does and this node can send
 /// everything after that point.
 async fn find(core: &Replication, hello: &Hello) -> Option<Fork> {
-    let theirs = hello.position.filter(|_| core.engine.topology().level >= Level::FIFTH)?;
+    let theirs = hello.position.filter(|_| core.engine.topology().level >= Level::REWIND)?;
     let starts: Vec<Start> =
         core.engine.log.epochs().iter().map(|start| (start.epoch.0, start.first.0)).collect();
     let level = core.engine.log.last();

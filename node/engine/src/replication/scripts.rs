@@ -120,7 +120,7 @@ pub(crate) async fn send<E: From<io::Error>>(
         };
         // Wait for feature level 6. A peer with older software does not know this message, and would close
         // the link.
-        while core.topology().level < Level::SIXTH {
+        while core.topology().level < Level::SCRIPT_CACHE {
             tokio::time::sleep(ECHO_INTERVAL).await;
         }
         if let Ok(bytes) = Message::Script(update).to_bytes() {

@@ -174,8 +174,8 @@ impl Follower {
         {
             // The new source may have had writes for any time already, so `as_of_ms` is not known.
             let group = |end: &LogEnd| {
-                let loss_bound =
-                    (engine.topology().level >= Level::ELEVENTH).then(|| self.loss_bound_at(end.position));
+                let loss_bound = (engine.topology().level >= Level::STANDBY_SAFEGUARDS)
+                    .then(|| self.loss_bound_at(end.position));
                 let bookmark =
                     Bookmark { source: Some((end.shard, end.position)), loss_bound, ..Bookmark::default() };
                 (bookmark, SlotSet::of(&end.slots).intersection(&self.slots))

@@ -54,7 +54,7 @@ impl SourceNews {
         let ends = summary.pairing.as_ref().and_then(|pairing| EpochEnds::read(&pairing.epoch_ends).ok());
         let (ends, epoch) = (ends.unwrap_or_default(), shard.map(|shard| ShardEpoch(shard.epoch)));
         let has_kept = |position| ends.has_kept(origin.shard, epoch, position);
-        let counts_losses = summary.level >= Level::ELEVENTH.0;
+        let counts_losses = summary.level >= Level::STANDBY_SAFEGUARDS.0;
         match origin.loss_bound.filter(|bound| counts_losses && bound.accepted_losses == accepted_losses) {
             _ if has_kept(origin.position) => Fate::PassedOn,
             Some(bound) if !has_kept(bound.position) => Fate::PossibleLargeLoss,

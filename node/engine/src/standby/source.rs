@@ -128,7 +128,8 @@ fn admit(core: &Standby, request: &v1::LinkRequest) -> Result<(PrimaryRole, Opti
 
 /// Returns whether this cluster counts a loss when its log lacks a standby's loss bound (rule `loss-stops-standby`).
 fn counts_losses(core: &Standby) -> bool {
-    core.engine.topology().level >= Level::ELEVENTH && core.engine.env.rules.on(Rule::LossStopsStandby)
+    core.engine.topology().level >= Level::STANDBY_SAFEGUARDS
+        && core.engine.env.rules.on(Rule::LossStopsStandby)
 }
 
 /// What a step has gathered for its commit.

@@ -119,7 +119,7 @@ impl Definition {
     }
 
     /// Returns the name of an option that nodes below feature level 10 cannot parse.
-    pub fn option_of_level_10(&self) -> Option<&'static str> {
+    pub fn extended_option(&self) -> Option<&'static str> {
         let options = [
             ("FILTER", self.key_options.filter.is_some()),
             ("SCORE_FIELD", self.key_options.score_field.is_some()),

@@ -236,7 +236,7 @@ fn connector_for(engine: &Engine, to: &Address) -> Option<Connector> {
     let tls = engine.env.net.tls()?;
     let topology = engine.topology();
     let known = node_at(&topology, &to.host, to.port).map(|row| &row.addresses);
-    let is_tls = match known.filter(|_| topology.level >= Level::SIXTH).map(|at| at.tls_port) {
+    let is_tls = match known.filter(|_| topology.level >= Level::TLS_PORT).map(|at| at.tls_port) {
         Some(0) => false,
         Some(port) if port == to.port => true,
         Some(_) | None => engine.config.tls_cluster() == ClusterMode::Yes,

@@ -92,11 +92,11 @@ pub(crate) fn check_imported(core: &NodeCore, source: &Source) -> Result<(), Imp
     };
     let shard = core.engine.id().and_then(|id| topology.nodes.get(id)?.shard);
     let is_own_dump = matches!(source, Source::OurDump(_));
-    let must_have_level = !is_own_dump && (shard.is_some() || topology.level >= Level::SIXTH);
+    let must_have_level = !is_own_dump && (shard.is_some() || topology.level >= Level::JOINING_WITH_KEYS);
     if must_have_level && !is_new_cluster(&topology, topology.level) {
         return Err(ImportError::Unknown(source.path().to_owned(), why(topology.level)));
     }
-    if !must_have_level && needed <= Level::SIXTH {
+    if !must_have_level && needed <= Level::JOINING_WITH_KEYS {
         return Ok(());
     }
     await_level(core, needed, |level| match level {

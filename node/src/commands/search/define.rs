@@ -63,8 +63,8 @@ fn with_part(ctx: &Ctx<'_>, args: Args<'_>, mut row: IndexRow, first: usize) -> 
     }
     let schema = Schema::parse(&row.name, &row.parts).map_err(refused)?;
     acl_check::permit_prefixes(ctx, args, &schema.definition.prefixes, Access::READ)?;
-    if let Some(option) = schema.definition.option_of_level_10() {
-        super::require_level_10(ctx, option)?;
+    if let Some(option) = schema.definition.extended_option() {
+        super::require_extended_search(ctx, option)?;
     }
     Ok(Arc::new(row))
 }
@@ -185,7 +185,7 @@ pub(super) fn delete_alias(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 /// `FT.SYNUPDATE index group [SKIPINITIALSCAN] word ...`
 pub(super) fn add_synonyms(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let index = permitted_row(ctx, args, args.at(1), Access::FULL)?.name.clone();
-    super::require_level_10(ctx, "FT.SYNUPDATE")?;
+    super::require_extended_search(ctx, "FT.SYNUPDATE")?;
     let first = 3 + usize::from(args.is(3, "SKIPINITIALSCAN"));
     if first == args.len() {
         return Err(Error::err("FT.SYNUPDATE expects at least one word after the name of the group"));

@@ -16,8 +16,8 @@ use capstan_proto::level::Level;
 use tokio::runtime::{Handle, RuntimeFlavor};
 
 /// Fails while the cluster may have nodes that do not know `feature`.
-fn require_level_10(ctx: &Ctx<'_>, feature: &str) -> Outcome {
-    level::require(ctx.core, &ctx.data, ctx.within, Level::TENTH, feature)
+fn require_extended_search(ctx: &Ctx<'_>, feature: &str) -> Outcome {
+    level::require(ctx.core, &ctx.data, ctx.within, Level::EXTENDED_SEARCH, feature)
 }
 
 /// Runs `work`, which may block, for a command that holds lanes and so cannot move to another thread. If this is a

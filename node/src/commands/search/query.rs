@@ -42,13 +42,13 @@ pub(super) fn aggregate(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 
 /// `FT.HYBRID index SEARCH query ... VSIM field vector ... [steps]`
 pub(super) fn hybrid(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
-    super::require_level_10(ctx, "FT.HYBRID")?;
+    super::require_extended_search(ctx, "FT.HYBRID")?;
     run(ctx, args, Command::Hybrid(arguments_from(args, 2)?, Side::Text))
 }
 
 /// `FT.TAGVALS index field`
 pub(super) fn tag_values(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
-    super::require_level_10(ctx, "FT.TAGVALS")?;
+    super::require_extended_search(ctx, "FT.TAGVALS")?;
     run(ctx, args, Command::TagValues(arguments_from(args, 2)?.concat()))
 }
 
@@ -60,7 +60,7 @@ pub(super) fn info(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 /// `FT.PROFILE index SEARCH | AGGREGATE | HYBRID [LIMITED] QUERY query ...`. A profile never lists the terms of a pattern, so
 /// LIMITED changes nothing.
 pub(super) fn profile(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
-    level::require(ctx.core, &ctx.data, ctx.within, Level::ELEVENTH, "profiles")?;
+    level::require(ctx.core, &ctx.data, ctx.within, Level::SEARCH_PROFILES, "profiles")?;
     let kinds = [
         ("SEARCH", Profiled::Search),
         ("AGGREGATE", Profiled::Aggregate),

@@ -120,7 +120,8 @@ fn judge(topology: &Topology, caller: &Peer, request: Request) -> Result<Option<
         Request::Detach(_) => Some(Change::Detach(true)),
         Request::Demote(attempt) => Some(Change::Demote(attempt)),
         Request::Decide(decision) => {
-            let descent = caller.summary.descent.clone().filter(|_| topology.level >= Level::ELEVENTH);
+            let descent =
+                caller.summary.descent.clone().filter(|_| topology.level >= Level::STANDBY_SAFEGUARDS);
             Some(Change::Decide(v1::Decision { descent, ..decision }))
         }
         Request::AbortSwitchover(v1::AbortSwitchover { attempt, why }) => {
@@ -158,7 +159,7 @@ fn judge_standby(topology: &Topology, caller: &Peer, pair: u64) -> Result<Option
             "the source is {source}, but the standby is {standby}: both must be of one kind"
         ));
     }
-    let (level, needed) = (topology.level.0, Level::TENTH.0);
+    let (level, needed) = (topology.level.0, Level::STANDBY.0);
     if level < needed {
         return Err(format!("the source has feature level {level}, but needs {needed}: upgrade it"));
     }

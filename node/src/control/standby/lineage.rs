@@ -44,7 +44,7 @@ pub(super) fn check_not_stopped(topology: &Topology) -> Result<(), LineageError>
 pub(super) fn ancestry(topology: &Topology, theirs: Option<&Descent>) -> Result<Ancestry, LineageError> {
     check_not_stopped(topology)?;
     let own = topology.pairing.as_deref().filter(|own| own.role == PairRole::Standby);
-    match (own.filter(|_| topology.level >= Level::ELEVENTH).map(|own| &own.source), theirs) {
+    match (own.filter(|_| topology.level >= Level::STANDBY_SAFEGUARDS).map(|own| &own.source), theirs) {
         (Some(seen), Some(theirs)) => Ok(seen.ancestry_of(theirs)),
         (Some(seen), None) if seen.descent.is_some() => Err(LineageError::BelowLevel),
         (Some(_), None) | (None, _) => Ok(Ancestry::Included),

@@ -19,7 +19,7 @@ use std::sync::Arc;
 /// Returns whether `token` is that of the other cluster. Below feature level 11, every caller counts as that cluster.
 pub(crate) fn is_recorded(topology: &Topology, token: &[u8]) -> bool {
     let recorded = topology.pairing.as_ref().and_then(|own| own.tokens.peer_digest);
-    topology.level < Level::ELEVENTH || has_digest(token, recorded)
+    topology.level < Level::STANDBY_SAFEGUARDS || has_digest(token, recorded)
 }
 
 /// Asks the other cluster whether `token` is its own. This covers the seconds before the coordinator records a new
@@ -36,7 +36,7 @@ pub(super) async fn is_confirmed(core: &Arc<Control>, token: &[u8]) -> bool {
 /// unable to call the standby, and must still hear of a promotion. A reply corrects the record.
 pub(super) fn record_first(topology: &Topology, token: &[u8]) -> Option<Change> {
     topology.pairing.as_ref().filter(|own| own.role.is_source() && own.tokens.peer_digest.is_none())?;
-    let digest = CallToken::read(token).filter(|_| topology.level >= Level::ELEVENTH)?.digest();
+    let digest = CallToken::read(token).filter(|_| topology.level >= Level::STANDBY_SAFEGUARDS)?.digest();
     Some(Change::Tokens(v1::CallTokens {
         peer_digest: TokenDigest::write(Some(digest)),
         ..Default::default()

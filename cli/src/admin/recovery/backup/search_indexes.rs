@@ -62,7 +62,7 @@ pub(super) fn changes(manifest: &Manifest, view: &View, args: &RestoreArgs) -> R
 /// Fails if a cluster at `level` may have nodes that cannot use the index in `row`.
 fn check_level(row: &IndexRow, level: Level) -> Result<(), Ended> {
     let option =
-        Schema::parse(&row.name, &row.parts).ok().and_then(|schema| schema.definition.option_of_level_10());
+        Schema::parse(&row.name, &row.parts).ok().and_then(|schema| schema.definition.extended_option());
     match option.or((!row.synonyms.is_empty()).then_some("synonyms")) {
         Some(feature) if level < Level::EXTENDED_SEARCH => Err(Ended::refused(format!(
             "the backup's search index {} has {feature}, so it needs feature level {}: upgrade the cluster first",

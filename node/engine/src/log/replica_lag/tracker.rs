@@ -47,7 +47,7 @@ impl LagParams {
     /// Reads the parameters of `node` from `topology`.
     #[must_use]
     pub fn of(topology: &Topology, node: NodeId) -> Self {
-        let shard = topology.led_by(node).filter(|_| topology.level >= Level::EIGHTH);
+        let shard = topology.led_by(node).filter(|_| topology.level >= Level::REPLICA_LAG);
         let Some((shard, primary)) = shard.zip(topology.nodes.get(&node)) else { return Self::default() };
         let replicas = shard.replicas.iter().filter_map(|id| topology.nodes.get(id));
         let mut in_sync = replicas.filter(|replica| replica.whole && !replica.dead).peekable();

@@ -7,7 +7,7 @@
 //! the origins of the slots precede `End`.
 //!
 //! These messages are sent only if the cluster state has a migration, which requires
-//! [`capstan_proto::level::Level::THIRD`].
+//! [`capstan_proto::level::Level::SLOT_MIGRATION`].
 
 use crate::replication::wire::WireError;
 use bytes::{Buf, BufMut, Bytes, BytesMut};

@@ -76,7 +76,7 @@ impl Hello {
     /// Returns the value for `primary`, if the feature level of `topology` allows that field.
     pub(crate) fn primary_in(topology: &Topology, shard: ShardId, epoch: ShardEpoch) -> Option<Incarnation> {
         let row = topology.shards.get(&shard).filter(|row| row.epoch == epoch)?;
-        (topology.level >= Level::ELEVENTH).then_some(row.incarnation)
+        (topology.level >= Level::INCARNATION_IN_HELLO).then_some(row.incarnation)
     }
 
     fn encode(&self) -> Result<Vec<u8>, CodecError> {

@@ -24,7 +24,7 @@ pub(in crate::commands::cluster) async fn slot_to_keep_open(
     let slot = slot_to_close(topology, request)?;
     let is_half_moved = topology.is_migrating_to(slot, here.id)
         || topology.open.get(&(slot, here.id)).is_some_and(|mark| mark.is_emptying());
-    if !is_half_moved || topology.level < Level::ELEVENTH {
+    if !is_half_moved || topology.level < Level::EMPTYING_SLOTS {
         return None;
     }
     // Tools do not see expired keys, and so never move them.

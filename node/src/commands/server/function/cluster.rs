@@ -45,7 +45,7 @@ fn refused(conflict: Conflict) -> Error {
 fn is_noop(core: &NodeCore, change: &LibraryChange) -> bool {
     let LibraryChange::Load { libraries, policy } = change else { return false };
     let view = core.engine.view();
-    let has_none = view.shard().is_none() || view.topology().level < Level::SIXTH;
+    let has_none = view.shard().is_none() || view.topology().level < Level::FUNCTIONS;
     libraries.is_empty() && (*policy != Policy::Flush || has_none)
 }
 

@@ -32,7 +32,7 @@ fn type_first<T>(ctx: &mut DataCtx<'_, '_>, args: Args<'_>, parsed: Result<T, Er
 fn deletes(ctx: &DataCtx<'_, '_>, expiry: Expiry) -> Result<bool, Error> {
     match expiry {
         Expiry::At(at) if at <= ctx.now => Ok(true),
-        Expiry::At(_) => ctx.require_level(Level::SIXTH, "expiring hash fields").map(|()| false),
+        Expiry::At(_) => ctx.require_level(Level::HASH_FIELD_EXPIRY, "expiring hash fields").map(|()| false),
         Expiry::Keep | Expiry::Clear => Ok(false),
     }
 }

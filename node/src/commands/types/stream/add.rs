@@ -102,7 +102,7 @@ impl<'a> Options<'a> {
 /// value ...`
 pub(super) fn xadd(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let options = Options::read(args, ctx.is_import())?;
-    ctx.require_level(Level::SIXTH, "streams")?;
+    ctx.require_level(Level::STREAMS, "streams")?;
     let mut buffer = BUFFER.take();
     let outcome = match Fields::pack(args.from(options.fields_at), &mut buffer) {
         Some(fields) => add(ctx, args, &options, fields),

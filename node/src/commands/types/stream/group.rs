@@ -45,7 +45,7 @@ fn options(args: Args<'_>) -> Result<(bool, Option<u64>), Error> {
 /// `XGROUP CREATE key group id | $ [MKSTREAM] [ENTRIESREAD entries-read]`
 pub(super) fn create(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let (group, (may_create, read)) = (name_at(args, 3)?, options(args)?);
-    ctx.require_level(Level::SIXTH, "streams")?;
+    ctx.require_level(Level::STREAMS, "streams")?;
     let mut edit = ctx.data.edit::<Stream>(args.key(0))?;
     let counters = edit.view().map(|stream| stream.counters);
     if counters.is_none() && !may_create {

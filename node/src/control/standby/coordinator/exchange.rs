@@ -61,7 +61,7 @@ pub(super) async fn run(shared: &Shared) {
 async fn next_action(shared: &Shared, situation: &Situation) -> Option<Action> {
     let peer = shared.peer.borrow().clone().filter(|_| situation.duty == Duty::Coordinator)?;
     let mirror = mirror::state(&shared.incarnation.core, &situation.topology, peer.digest()).await;
-    let keeps_lineage = situation.topology.level >= Level::ELEVENTH;
+    let keeps_lineage = situation.topology.level >= Level::STANDBY_SAFEGUARDS;
     decision::next_action(&situation.own, &peer, mirror)
         .or_else(|| decision::advance_source(&situation.own, &peer).filter(|_| keeps_lineage))
 }
@@ -147,7 +147,7 @@ impl<'a> Session<'a> {
     async fn record_tokens(&mut self, situation: &Situation) {
         let engine = &self.core.engine;
         if situation.duty == Duty::Coordinator
-            && situation.topology.level >= Level::ELEVENTH
+            && situation.topology.level >= Level::STANDBY_SAFEGUARDS
             && self.tokens_at <= engine.now()
             && let Some(change) =
                 tokens::change(&situation.own, self.newest().as_deref(), &*engine.env.random)
