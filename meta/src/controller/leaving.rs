@@ -1,9 +1,9 @@
-//! Checks commands that remove a replica from its shard (FORGET, RESET, REPLICATE) while the primary's host
-//! is down (rule `wait-for-holders`).
+//! Checks commands that remove a replica from its shard (FORGET, RESET, REPLICATE), so that a shard whose primary is down
+//! keeps the copy that its failover needs (rule `wait-for-holders`).
 //!
-//! `apply` makes this check if the primary's exit is recorded. The loss of a host leaves no such record, and even an
-//! exit is reported with a delay. So the leader lets the last copy leave only once it has received a heartbeat of the
-//! primary after the request.
+//! A failure is noticed with a delay. So a replica with a copy leaves only once the leader has received a heartbeat of the
+//! primary after the request. If the primary's exit is recorded, a heartbeat of another replica that can take over is
+//! enough. `apply` then checks again, so that two replicas cannot leave on the strength of each other.
 
 use super::Controller;
 use crate::planner::candidates::Urgency;
@@ -12,16 +12,16 @@ use crate::state::{ClusterRequest, Operation, Rejection, holders};
 use capstan_proto::env::BootInstant;
 use capstan_proto::ids::{NodeId, ShardId};
 use capstan_proto::rules::Rule;
-use capstan_proto::timing::HEARTBEAT_STALE_AFTER_MS;
+use capstan_proto::timing::PRESUMED_RUNNING_MS;
 use std::time::Duration;
 
-const POLL_INTERVAL: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(25);
 
 #[derive(Debug, PartialEq)]
 enum Verdict {
     MayLeave,
-    /// The node may hold the last copy, and the primary's next heartbeat is not overdue yet.
-    AwaitsPrimary,
+    /// The node may hold the last copy, unless a heartbeat that is not overdue yet shows otherwise.
+    AwaitsHeartbeat(Rejection),
     Refused(Rejection),
 }
 
@@ -29,9 +29,7 @@ impl Controller {
     /// Rejects `operation` if it removes a replica whose copy may be needed, from a shard whose primary is
     /// down or unreachable. It may wait for the primary's next heartbeat.
     pub(crate) async fn check_leaving(&self, operation: &Operation) -> Result<(), Rejection> {
-        if leaver(operation).is_none() {
-            return Ok(());
-        }
+        let Some((node, _)) = leaver(operation) else { return Ok(()) };
         let requested_at = self.env.clock.boot();
         loop {
             let verdict = self.raft.leads().and_then(|leader_id| {
@@ -45,7 +43,12 @@ impl Controller {
                 // A non-leader skips the check, because it cannot propose anyway.
                 None | Some(Verdict::MayLeave) => return Ok(()),
                 Some(Verdict::Refused(why)) => return Err(why),
-                Some(Verdict::AwaitsPrimary) => tokio::time::sleep(POLL_INTERVAL).await,
+                Some(Verdict::AwaitsHeartbeat(why)) => {
+                    tokio::time::sleep(POLL_INTERVAL).await;
+                    if self.raft.state().topology().led_by(*node).is_some() {
+                        return Err(why);
+                    }
+                }
             }
         }
     }
@@ -72,19 +75,20 @@ fn judge(view: &View<'_>, operation: &Operation, requested_at: BootInstant) -> V
     let Some((row, shard)) = member.filter(|(row, shard)| shard.primary != row.id) else {
         return Verdict::MayLeave;
     };
+    let is_heard =
+        |node| view.current_heartbeat(node).is_some_and(|heartbeat| heartbeat.received >= requested_at);
+    let has_exited = failover::primary_exited(view, shard);
     let Err(why) = holders::may_leave_unserved(view.topology, shard, row, |other| {
-        candidates::why_ineligible_at(view, shard, other, Urgency::KeysFirst).is_none()
+        has_exited
+            && is_heard(other.id)
+            && candidates::why_ineligible_at(view, shard, other, Urgency::KeysFirst).is_none()
     }) else {
         return Verdict::MayLeave;
     };
-    let heard_at = view.current_heartbeat(shard.primary).map(|heartbeat| heartbeat.received);
-    let waited = view.now.since(requested_at);
-    if failover::is_primary_away(view, shard) {
-        Verdict::Refused(why)
-    } else if heard_at.is_some_and(|heard_at| heard_at >= requested_at) {
+    if is_heard(shard.primary) && !failover::is_primary_away(view, shard) {
         Verdict::MayLeave
-    } else if waited < Duration::from_millis(HEARTBEAT_STALE_AFTER_MS) {
-        Verdict::AwaitsPrimary
+    } else if view.now.since(requested_at) < Duration::from_millis(PRESUMED_RUNNING_MS) {
+        Verdict::AwaitsHeartbeat(why)
     } else {
         Verdict::Refused(why)
     }
@@ -99,7 +103,7 @@ mod tests {
     use capstan_proto::topology::{Row, SlotRun};
 
     #[test]
-    fn last_replica_leaves_only_after_a_later_heartbeat_of_its_primary() {
+    fn replica_leaves_only_after_a_later_heartbeat_of_its_primary() {
         let (mut scene, slot) = (Scene::new(&[REPLICA, OTHER]), Slot::of_key(b""));
         scene.topology.level = Level::SIXTH;
         scene.topology.set(Row::Slots(SlotRun { first: slot, last: slot, owner: Some(SHARD) }));
@@ -113,9 +117,9 @@ mod tests {
         scene.advance(1);
         let requested_at = scene.now;
         let verdict = |scene: &Scene, way| judge(&scene.view(), way, requested_at);
-        assert!(ways.iter().all(|way| verdict(&scene, way) == Verdict::AwaitsPrimary));
+        assert!(ways.iter().all(|way| matches!(verdict(&scene, way), Verdict::AwaitsHeartbeat(_))));
 
-        scene.advance(HEARTBEAT_STALE_AFTER_MS);
+        scene.advance(PRESUMED_RUNNING_MS);
         for way in &ways {
             assert!(matches!(verdict(&scene, way), Verdict::Refused(why) if why.code() == "COPYLEFT"));
         }
@@ -123,8 +127,10 @@ mod tests {
         assert_eq!(verdict(&scene, &stays), Verdict::MayLeave);
 
         scene.heartbeat(OTHER);
+        assert_ne!(verdict(&scene, &ways[0]), Verdict::MayLeave, "the other replica may be leaving too");
+        scene.node(PRIMARY).dead = true;
         assert_eq!(verdict(&scene, &ways[0]), Verdict::MayLeave, "the other replica takes over");
-        scene.heartbeats.remove(&OTHER);
+        scene.node(PRIMARY).dead = false;
         scene.heartbeat(PRIMARY);
         assert!(ways.iter().all(|way| verdict(&scene, way) == Verdict::MayLeave));
     }
