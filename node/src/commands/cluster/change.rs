@@ -82,12 +82,7 @@ impl ChangeRequest<'_> {
 pub(super) fn run(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let Some((name, judge)) = find_validator(args) else { return Err(Error::Syntax) };
     let proposer = ctx.core.control.admin.get().cloned();
-    // This node's view does not show an overdue change, which could then override a later one that has succeeded.
-    if proposer.as_ref().is_some_and(|proposer| proposer.overdue_changes.load(SeqCst) > 0) {
-        return Err(Error::err(format!(
-            "CLUSTER {name} failed: an earlier CLUSTER SETSLOT still waits for the meta group: try again"
-        )));
-    }
+    proposer.iter().try_for_each(|proposer| check_no_overdue_change(proposer, name))?;
     may_gather(ctx, args);
     // The validator reports an invalid TIMEOUT.
     let timeout = if args.is(1, "SETSLOT") { slots::timeout(args).ok().flatten() } else { None };
@@ -109,6 +104,17 @@ pub(super) fn run(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let admin = meta_proposer(ctx.core, name)?;
     ctx.session.later = Some(deferred(name, timeout, async move { propose_all(&admin, name, verbs).await }));
     Ok(())
+}
+
+/// Fails while a change has timed out, but may still be committed. A later change would be validated without it, and could
+/// succeed and then be undone by it.
+fn check_no_overdue_change(proposer: &Proposer, name: &str) -> Result<(), Error> {
+    match proposer.overdue_changes.load(SeqCst) {
+        0 => Ok(()),
+        _ => Err(Error::err(format!(
+            "CLUSTER {name} failed: an earlier CLUSTER SETSLOT still waits for the meta group: try again"
+        ))),
+    }
 }
 
 /// Returns the reply that waits for `change`, for at most `timeout` if there is one.
@@ -245,9 +251,11 @@ pub(crate) fn exec_cluster_changes(
     let core = core.me.upgrade()?;
     let queue: Vec<OwnedArgs> = queue.iter().map(|(_, args)| args.clone()).collect();
     Some(DeferredReply::new(OnDisconnect::Continue, async move {
-        let answered = match admin.core() {
-            Ok(_) => Ok(Some(one_by_one(&core, &admin, resp, &queue).await)),
-            Err(error) => Err(error.reply("EXEC")),
+        let is_ready = admin.core().map_err(|error| error.reply("EXEC"));
+        let answered = match is_ready.map(drop).and_then(|()| check_no_overdue_change(&admin, "transaction"))
+        {
+            Ok(()) => Ok(Some(one_by_one(&core, &admin, resp, &queue).await)),
+            Err(error) => Err(error),
         };
         Answer::without_data(answered)
     }))
