@@ -13,6 +13,7 @@ use crate::output::{self, Ended};
 use capstan_proto::ids::{NodeId, ShardId};
 use capstan_proto::rpc::v1;
 use capstan_proto::slot::{Slot, SlotRange};
+use capstan_proto::topology::Topology;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -26,6 +27,8 @@ struct Transfer {
     from: ShardIndex,
     to: ShardIndex,
     slots: BTreeSet<Slot>,
+    /// The target's primary, if the migration has begun, so that this node has a part of the keys already.
+    begun_at: Option<NodeId>,
 }
 
 /// A shard's place in [`Demand::members`]. A shard that `create` forms has no id yet.
@@ -78,15 +81,14 @@ pub(super) async fn require(client: &mut Client, plan: &Plan<'_>) -> Result<(), 
             demand.copied_from.insert(*node, primary);
         }
     }
-    let transfers = Vec::from_iter(plan.steps.iter().filter_map(|step| transfer(step, &shards)));
+    let transfers = Vec::from_iter(plan.steps.iter().filter_map(|step| transfer(step, &shards, topology)));
     if !transfers.is_empty() {
         demand.capacities = planned_capacities(client, plan).await?;
     }
     // The target of a migration that has begun has admitted it, but only for its present members and limits.
     let is_admitted = |it: &Transfer| {
         let is_changed = |node| demand.capacities.contains_key(node) || demand.copied_from.contains_key(node);
-        it.slots.first().is_some_and(|slot| topology.migration_of(*slot).is_some())
-            && !demand.members[it.to].iter().any(is_changed)
+        it.begun_at.is_some() && !demand.members[it.to].iter().any(is_changed)
     };
     demand.transfers = transfers.into_iter().filter(|it| !is_admitted(it)).collect();
     let advice =
@@ -116,16 +118,22 @@ pub(in crate::admin::scaling) async fn require_for_create(
             from: 0,
             to,
             slots: share.slots().filter(is_left).collect(),
+            begun_at: None,
         });
     }
     demand.require(client, view, "Raise its maxmemory, or name more nodes").await
 }
 
 /// Returns the keys that `step` moves. `shards` has the index and the primary of each shard.
-fn transfer(step: &Step, shards: &BTreeMap<ShardId, (ShardIndex, NodeId)>) -> Option<Transfer> {
+fn transfer(
+    step: &Step,
+    shards: &BTreeMap<ShardId, (ShardIndex, NodeId)>,
+    topology: &Topology,
+) -> Option<Transfer> {
     let between = |from: &ShardId, to: &ShardId, slots: BTreeSet<Slot>| {
-        let (&(from, source), &(to, _)) = (shards.get(from)?, shards.get(to)?);
-        Some(Transfer { source, from, to, slots })
+        let (&(from, source), &(to, target)) = (shards.get(from)?, shards.get(to)?);
+        let has_begun = slots.first().is_some_and(|slot| topology.migration_of(*slot).is_some());
+        Some(Transfer { source, from, to, slots, begun_at: has_begun.then_some(target) })
     };
     if let Step::Move { from: Some(from), to, slots } = step {
         return between(from, to, slots.clone());
@@ -153,20 +161,26 @@ impl Demand {
         if rooms.is_empty() {
             return Ok(());
         }
-        let sources = BTreeSet::from_iter(self.transfers.iter().map(|it| it.source));
+        let asked = BTreeSet::from_iter(
+            self.transfers.iter().flat_map(|it| it.begun_at.into_iter().chain([it.source])),
+        );
         let question = v1::SlotLoadQuestion { duration_ms: 0, lists_foreign_slots: true };
-        let answers = client.inspector().await?.ask_each(Vec::from_iter(sources), question).await;
+        let answers = client.inspector().await?.ask_each(Vec::from_iter(asked), question).await;
         let answers =
             BTreeMap::from_iter(answers.into_iter().filter_map(|(node, answer)| Some((node, answer.ok()?))));
         for transfer in &self.transfers {
-            let slots = answers.get(&transfer.source).into_iter().flat_map(|it| &it.slots);
             let is_moved = |it: &&v1::SlotLoad| {
                 u16::try_from(it.slot)
                     .ok()
                     .and_then(Slot::new)
                     .is_some_and(|slot| transfer.slots.contains(&slot))
             };
-            let needed: u64 = slots.filter(is_moved).map(|it| it.memory_bytes + it.index_bytes).sum();
+            let bytes_on = |node: NodeId| -> u64 {
+                let slots = answers.get(&node).into_iter().flat_map(|it| &it.slots);
+                slots.filter(is_moved).map(|it| it.memory_bytes + it.index_bytes).sum()
+            };
+            let freed = bytes_on(transfer.source);
+            let needed = freed.saturating_sub(transfer.begun_at.map_or(0, bytes_on));
             if let Some(room) = rooms.get_mut(&transfer.to) {
                 if needed > room.free() {
                     return Err(Ended::refused(format!(
@@ -178,7 +192,7 @@ impl Demand {
                 }
                 room.used += needed;
             }
-            rooms.entry(transfer.from).and_modify(|room| room.used = room.used.saturating_sub(needed));
+            rooms.entry(transfer.from).and_modify(|room| room.used = room.used.saturating_sub(freed));
         }
         Ok(())
     }
