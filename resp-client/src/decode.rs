@@ -146,7 +146,14 @@ impl Decoder {
     /// Returns whether a reply has been received only in part.
     #[must_use]
     pub fn is_inside_a_reply(&self) -> bool {
-        !self.buffer.is_empty() || !self.stack.is_empty()
+        !self.buffer.is_empty() || !self.stack.is_empty() || self.missing_string_bytes().is_some()
+    }
+
+    /// If decoding has stopped in a string, returns how many bytes of it and of its CR LF have yet to arrive.
+    #[must_use]
+    pub fn missing_string_bytes(&self) -> Option<usize> {
+        let Expect::Body { len, .. } = self.expect else { return None };
+        Some(len.saturating_add(2).saturating_sub(self.buffer.len()))
     }
 
     /// Returns whether decoding has stopped in a line whose end has not arrived.

@@ -157,3 +157,11 @@ fn huge_counts_do_not_overflow_without_a_limit_on_values() {
     let bytes = format!("*{}\r\n", i64::MAX).repeat(3);
     assert_eq!(outcome(bytes.as_bytes(), Limits { values_max: usize::MAX, ..Limits::default() }), Ok(None));
 }
+
+#[test]
+fn header_of_a_string_alone_counts_as_part_of_a_reply() {
+    let mut decoder = Decoder::new(Limits::default());
+    decoder.feed(b"$5\r\n");
+    assert_eq!(decoder.decode(), Ok(None));
+    assert_eq!((decoder.is_inside_a_reply(), decoder.missing_string_bytes()), (true, Some(7)));
+}

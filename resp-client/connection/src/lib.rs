@@ -20,8 +20,10 @@ use std::task::{Context, Waker};
 use std::{fmt, io};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
 
-/// The free space that the input buffer has for each read.
+/// The free space that the input buffer has for a read between two strings.
 const READ_BYTES: usize = 64 << 10;
+/// The most memory that the announced length of a string reserves before its bytes arrive.
+const RESERVED_BYTES_MAX: usize = 2 << 20;
 
 /// The reason that a connection has failed. The caller adds the server's name.
 #[derive(Debug, thiserror::Error)]
@@ -152,8 +154,10 @@ impl Reader {
 
     /// Waits until at least one more byte is in the decoder.
     pub async fn fill(&mut self) -> Result<(), Error> {
+        // A string shares its buffer with the caller, so a long one gets a buffer of its own size.
+        let missing_bytes = self.decoder.missing_string_bytes().filter(|bytes| *bytes > 0);
         let buffer = self.decoder.buffer();
-        buffer.reserve(READ_BYTES);
+        buffer.reserve(missing_bytes.map_or(READ_BYTES, |bytes| bytes.min(RESERVED_BYTES_MAX)));
         let count = self.half.read_buf(buffer).await.map_err(Error::Read)?;
         self.received += count as u64;
         if count == 0 { Err(Error::Closed) } else { Ok(()) }

@@ -27,7 +27,7 @@ impl Target {
                 return Ok(());
             }
             let reply = self.ask(&[b"WAIT", wanted.to_string().as_bytes(), step_ms.as_bytes()]).await?;
-            let text = reply.text().unwrap_or_else(|| format!("{reply:?}"));
+            let text = reply.text().unwrap_or_else(|| "neither a number nor a text".to_owned());
             let has_standby = has_standby(&engine.topology());
             let is_wait_refused = text.starts_with("NOPERM") || text.starts_with("ERR unknown command");
             let why = match reply.integer().and_then(|count| usize::try_from(count).ok()) {

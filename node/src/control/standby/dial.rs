@@ -124,7 +124,7 @@ impl Failure {
         }
     }
 
-    /// Classifies an error of a step that has read from `reader`. Input that ends within a line is another protocol.
+    /// Classifies an error of a step that has read from `reader`. A server that closes within a line does not speak RESP.
     fn of_reading(error: Error, reader: &Reader) -> Self {
         match error {
             Error::Closed if reader.decoder.is_inside_a_line() => Self::Garbled,
