@@ -34,8 +34,8 @@ async fn export_until_done(link: &mut Link) -> std::io::Result<Vec<u8>> {
 }
 
 /// Acts as `capstan backup create`, but stops reading while a burst is written and a checkpoint follows. Returns the
-/// bytes that the node has read from its WAL, or the error that has ended the export.
-fn export_through_a_burst(settings: &[&[&str]]) -> std::io::Result<u64> {
+/// bytes that the node has read from its WAL, if it has one, or the error that has ended the export.
+fn export_through_a_burst(settings: &[&[&str]]) -> std::io::Result<Option<u64>> {
     let servers = formed(1, 0);
     let node = addresses(&servers).remove(0);
     let mut client = Wire::connect(node.parse().expect("an address")).expect("a connection");
@@ -54,7 +54,8 @@ fn export_through_a_burst(settings: &[&[&str]]) -> std::io::Result<u64> {
             assert_eq!(client.ask(&["SET", "key", &value]).expect("a reply"), b"+OK\r\n");
         }
         let checkpoints = number(&servers, &node, "aof_rewrites");
-        if number(&servers, &node, "aof_enabled") == 1 {
+        let has_wal = number(&servers, &node, "aof_enabled") == 1;
+        if has_wal {
             servers.wait("a checkpoint begins", |all| all.tell(&node, "BGREWRITEAOF").starts_with('+'));
             servers.wait("the checkpoint has ended", |all| {
                 number(all, &node, "aof_rewrites") > checkpoints
@@ -66,7 +67,7 @@ fn export_through_a_burst(settings: &[&[&str]]) -> std::io::Result<u64> {
         let text = String::from_utf8_lossy(&effects);
         let counts = text.split('<').filter_map(|rest| rest.split_once(">xxx")?.0.parse::<usize>().ok());
         assert!(counts.eq(0..BURST_VALUES), "the export has every write, in order");
-        Ok(number(&servers, &node, "capstan_wal_sent_bytes"))
+        Ok(has_wal.then(|| number(&servers, &node, "capstan_wal_sent_bytes")))
     })
 }
 
@@ -76,13 +77,13 @@ const NO_WAL: &[&str] = &["appendonly", "no"];
 #[test]
 #[ignore = "slow"]
 fn backlog_keeps_a_burst_for_a_backup() {
-    assert_eq!(export_through_a_burst(&[NO_WAL]).expect("it finishes"), 0);
+    assert_eq!(export_through_a_burst(&[NO_WAL]).expect("it finishes"), None);
 }
 
 #[test]
 #[ignore = "slow"]
 fn backup_reads_a_larger_burst_from_the_wal_even_after_a_checkpoint() {
-    let from_wal = export_through_a_burst(&[SMALL_HOLD]).expect("it finishes");
+    let from_wal = export_through_a_burst(&[SMALL_HOLD]).expect("it finishes").expect("a WAL");
     assert!(from_wal > (BURST_VALUES * VALUE_BYTES / 2) as u64, "{from_wal}");
 }
 

@@ -32,7 +32,7 @@ pub(super) struct Export<'a> {
     cut: Option<Position>,
     /// Set while the node is paused for the backup: the sender that ends the pause, and the task that holds
     /// the lanes. The task returns whether the pause lasted until it was ended.
-    hold: Option<(mpsc::Sender<()>, JoinHandle<bool>)>,
+    pause: Option<(mpsc::Sender<()>, JoinHandle<bool>)>,
 }
 
 impl<'a> Export<'a> {
@@ -43,7 +43,7 @@ impl<'a> Export<'a> {
         check_copied(core)?;
         tracing::info!(slots = slots.count(), "a backup is being taken");
         let copy = SlotExport::begin(engine, Arc::clone(&slots), engine.lanes.databases());
-        Ok(Self { core, epoch, slots, log, copy, pace: Pace::for_slots(engine), cut: None, hold: None })
+        Ok(Self { core, epoch, slots, log, copy, pace: Pace::for_slots(engine), cut: None, pause: None })
     }
 
     /// Returns the next effects of the export. The reply's `done` is set once all slots are copied and the
@@ -51,12 +51,12 @@ impl<'a> Export<'a> {
     pub(super) async fn next(&mut self) -> Result<Reply, Refusal> {
         let engine = &self.core.engine;
         let (end, until) = (self.cut.unwrap_or_else(|| engine.log.last()), engine.now().after(STEP_TIME));
-        let is_level = |it: &Self| it.copy.is_copied() && it.log.position() >= end;
+        let has_caught_up = |it: &Self| it.copy.is_copied() && it.log.position() >= end;
         let mut payload = Vec::new();
-        while !is_level(self) && payload.len() < STEP_BYTES && engine.now() < until {
+        while !has_caught_up(self) && payload.len() < STEP_BYTES && engine.now() < until {
             if self.copy.take_piece().await.is_some() {
                 self.pace.rest().await;
-            } else if !is_level(self) {
+            } else if !has_caught_up(self) {
                 // If no batch arrives, the step's time is up, and the reply has what there is.
                 let _ = tokio::time::timeout(STEP_TIME, self.log.until_more()).await;
                 for frame in self.log.read_through(self.cut).await? {
@@ -65,18 +65,18 @@ impl<'a> Export<'a> {
             }
             yield_to_clients().await;
         }
-        if is_level(self) {
+        if has_caught_up(self) {
             self.copy.relay.emit_pending_swaps(&mut payload);
         }
         let (keys, position) = (self.copy.relay.keys(), self.log.position());
-        Ok(Reply { done: is_level(self), keys, position, payload, ..Reply::default() })
+        Ok(Reply { done: has_caught_up(self), keys, position, payload, ..Reply::default() })
     }
 
     /// Locks all lanes for at most `limit`, and fixes the log position at which the export ends. The CLI
     /// pauses all primaries together, so that the backup is of one instant. Returns once no command is
     /// executing.
     pub(super) async fn pause(&mut self, limit: Duration) -> Result<Reply, Refusal> {
-        (self.copy.is_copied() && self.hold.is_none()).then_some(()).ok_or(Refusal::UnexpectedRequest)?;
+        (self.copy.is_copied() && self.pause.is_none()).then_some(()).ok_or(Refusal::UnexpectedRequest)?;
         let (core, slots, epoch) = (Arc::clone(self.core), Arc::clone(&self.slots), self.epoch);
         let ((tell, told), (go, going)) = (oneshot::channel(), mpsc::channel());
         let lasted = tokio::task::spawn_blocking(move || {
@@ -93,14 +93,14 @@ impl<'a> Export<'a> {
         });
         let (keys, position) = told.await.map_err(|_| Refusal::Stopping)?;
         let keys = keys?;
-        (self.cut, self.hold) = (Some(position), Some((go, lasted)));
+        (self.cut, self.pause) = (Some(position), Some((go, lasted)));
         Ok(Reply { keys, position, ..Reply::default() })
     }
 
     /// Ends the pause. Returns `true` if it lasted until now without timing out, and the node is still the
     /// primary.
     pub(super) async fn resume(&mut self) -> Result<bool, Refusal> {
-        let (go, lasted) = self.hold.take().ok_or(Refusal::UnexpectedRequest)?;
+        let (go, lasted) = self.pause.take().ok_or(Refusal::UnexpectedRequest)?;
         Ok(go.send(()).is_ok() && lasted.await.unwrap_or(false))
     }
 }

@@ -65,7 +65,7 @@ enum Refusal {
         "its cluster takes no writes (`capstan standby`): restore into the active cluster, or detach this one"
     )]
     Following,
-    #[error("clients write faster than this is copied ({0}): try again at a quieter time")]
+    #[error("clients write faster than this is copied: {0}")]
     Outrun(LogReadError),
     #[error("its log cannot be read: {0}")]
     Log(#[from] FrameError),

@@ -78,7 +78,7 @@ pub(crate) struct LogReader {
     /// The log has been read up to this position.
     position: Position,
     read_bytes: usize,
-    /// Keeps the frames from the last read on in the backlog.
+    /// Keeps the frames after `position` in the backlog.
     hold: Option<Hold>,
     /// Set while the frames come from the WAL.
     wal: Option<WalReader>,
@@ -108,12 +108,12 @@ impl LogReader {
     fn at_end(disk: &Arc<Persistence>) -> Self {
         let engine = &disk.engine;
         let hold = Some(engine.log.hold(None, engine.config.output_limits().replica));
-        Self { hold, read_bytes: READ_BYTES, ..Self::for_replica(disk, engine.log.last()) }
+        Self { hold, read_bytes: READ_BYTES, ..Self::without_hold(disk, engine.log.last()) }
     }
 
     /// Starts after `position`, and keeps no frame in the backlog. A replica's session does that instead, because it
     /// keeps each frame until the replica has acknowledged it.
-    pub(crate) fn for_replica(disk: &Arc<Persistence>, position: Position) -> Self {
+    pub(crate) fn without_hold(disk: &Arc<Persistence>, position: Position) -> Self {
         let (disk, role) = (Arc::clone(disk), role(&disk.engine));
         Self { disk, role, position, read_bytes: REPLICA_READ_BYTES, hold: None, wal: None, recording: None }
     }
@@ -126,16 +126,20 @@ impl LogReader {
         self.wal.is_some()
     }
 
-    /// Goes forward to `position`, up to which the job has got the data in another way.
+    /// Continues after `position`, up to which the job has got the data in another way.
     pub(crate) fn skip_to(&mut self, position: Position) {
         (self.position, self.wal) = (position, None);
-        self.release_read_frames();
+        self.move_hold();
     }
 
-    /// Goes back to `position`, before the first read. Fails and stays where it is if [`Self::check_readable`] fails.
+    /// Goes back to `position`. Fails and stays where it is if [`Self::check_readable`] fails.
     pub(crate) async fn resume(&mut self, position: Position) -> Result<(), LogReadError> {
+        // An empty log is a prefix of every log, but says nothing about the data that the job's receiver has.
+        if position == Position::default() {
+            return Err(LogReadError::Diverged(position));
+        }
         Self::check_readable(&self.disk, position).await?;
-        self.position = position;
+        self.skip_to(position);
         Ok(())
     }
 
@@ -149,7 +153,7 @@ impl LogReader {
         disk: &Arc<Persistence>,
         position: Position,
     ) -> Result<(), LogReadError> {
-        let mut reader = Self::for_replica(disk, position);
+        let mut reader = Self::without_hold(disk, position);
         if reader.read_backlog(0)?.is_none() {
             reader.open_wal().await?;
         }
@@ -169,7 +173,6 @@ impl LogReader {
 
     /// Like [`Self::read`], but returns no frame after `end`.
     pub(crate) async fn read_through(&mut self, end: Option<Position>) -> Result<Vec<Frame>, LogReadError> {
-        self.release_read_frames();
         let frames = match self.read_backlog(self.read_bytes) {
             Ok(None) => self.read_wal().await,
             from_backlog => {
@@ -185,11 +188,12 @@ impl LogReader {
             self.wal = None;
         }
         self.position = frames.last().map_or(self.position, Frame::position);
+        self.move_hold();
         Ok(frames)
     }
 
-    fn release_read_frames(&self) {
-        self.hold.iter().for_each(|hold| hold.advance(self.position.batch.0));
+    fn move_hold(&self) {
+        self.hold.iter().for_each(|hold| hold.move_to(self.position.batch.0));
     }
 
     /// Returns `None` if the next frame has left the backlog.
@@ -272,8 +276,8 @@ mod tests {
         let written = write_batches(&node, 5);
         assert_eq!(positions(reader.read_through(Some(written[1])).await), written[..2]);
         assert_eq!(positions(reader.read().await), written[2..]);
-        assert_eq!(positions(reader.read().await), []);
         assert_eq!(node.engine.log.held_bytes(), 0);
+        assert_eq!(positions(reader.read().await), []);
     }
 
     #[tokio::test]

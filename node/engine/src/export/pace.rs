@@ -20,7 +20,7 @@ pub(crate) async fn yield_to_clients() {
     std::thread::yield_now();
 }
 
-/// The rests of one job. All time between two rests counts as work, also the job's waits.
+/// Decides when one job sleeps. All time between two rests counts as work, also the job's waits.
 pub(crate) struct Pace<'a> {
     engine: &'a Engine,
     /// How long the job works before it may sleep.

@@ -3,6 +3,9 @@
 //! The job alternates between two steps. It takes a piece of the slots, and it passes frames of the log to the relay
 //! until the piece's marker has appeared there. The relay's output has the pieces and the later effects on those slots,
 //! in the order of the log. Once the copy is complete, the relay goes on for as long as the job passes it frames.
+//!
+//! A slot that migrates to another shard appears in the output as cleared. A job that outlives a migration must
+//! therefore stop relaying the slot first, as `standby/source.rs` does (rule `move-ends-following`).
 
 use super::pieces::{PieceTaker, SlotSelection};
 use super::relay::Relay;

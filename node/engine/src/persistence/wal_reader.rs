@@ -18,7 +18,9 @@ pub enum WalReadError {
     Unavailable(&'static str),
     #[error("the WAL no longer has batch {0}")]
     Missing(u64),
-    #[error("the rest of the WAL has {0} bytes, which is more than the data or repl-wal-size")]
+    #[error(
+        "the rest of the WAL has {0} bytes, more than the data or repl-wal-size, so a new copy is less work"
+    )]
     TooLong(u64),
     #[error("cannot read {0}")]
     Unreadable(String),

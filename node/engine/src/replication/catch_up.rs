@@ -10,7 +10,7 @@ const PROGRESS_LOG_INTERVAL: Duration = Duration::from_secs(2);
 impl Session<'_> {
     /// Sends all frames after `position`, and returns the position of the last one.
     pub(super) async fn catch_up(&self, position: Position) -> Result<Position, SessionError> {
-        let (engine, mut log) = (&self.core.engine, LogReader::for_replica(&self.core.disk, position));
+        let (engine, mut log) = (&self.core.engine, LogReader::without_hold(&self.core.disk, position));
         let mut next_message = engine.now();
         while !self.follower.has_ended() {
             let frames = log.read().await?;

@@ -60,7 +60,7 @@ pub(crate) enum SessionError {
     SecondHello,
     #[error("refused: {0}")]
     Refused(#[from] Refusal),
-    #[error("the log cannot be continued: {0}")]
+    #[error("the replica needs a new sync: {0}")]
     Log(#[from] LogReadError),
     #[error("it cannot be rewound by keys: {0}")]
     NoRewind(&'static str),

@@ -33,9 +33,6 @@ impl<'a> TransactionReader<'a> {
     /// Goes back to `position`, before the first read. Fails and stays where it is if the log has diverged from that
     /// position, or no longer reaches back to it.
     pub(super) async fn resume(&mut self, position: Position) -> Result<(), LogReadError> {
-        if position == Position::default() {
-            return Err(LogReadError::Diverged(position));
-        }
         self.log.resume(position).await?;
         self.position = position;
         Ok(())

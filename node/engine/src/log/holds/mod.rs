@@ -69,6 +69,15 @@ impl Hold {
         ring.trim();
     }
 
+    /// Like [`Self::advance`], but `batch` may also be earlier than before.
+    pub(crate) fn move_to(&self, batch: u64) {
+        let ring = &mut self.log.shared.lock().ring;
+        if let Some(reader) = ring.readers.find(self.id) {
+            reader.needs = batch.saturating_add(1);
+        }
+        ring.trim();
+    }
+
     /// Leaves the claim in force until `expires`, or until the same replica makes a new one.
     pub(crate) fn keep_until(self, expires: BootInstant) {
         if let Some(reader) = self.log.shared.lock().ring.readers.find(self.id) {

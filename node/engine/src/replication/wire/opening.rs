@@ -33,6 +33,7 @@ pub(crate) enum LinkKind {
 }
 
 impl LinkKind {
+    /// The links that a node accepts. A new variant must be added here.
     const ALL: [Self; 5] = [Self::Admin, Self::PubSub, Self::Witness, Self::Search, Self::KeyMoves];
 
     /// Returns the first message of this link.
