@@ -148,6 +148,7 @@ fn planner_input(
         reached: led.map(|(last, disk)| PrimaryProgress {
             last,
             near: Position { batch: BatchNumber(disk.near), ..last },
+            acknowledged: disk.acknowledged.and_then(|position| position.try_into().ok()),
         }),
     })
 }

@@ -189,7 +189,7 @@ impl LeaderState {
         let PlanningSnapshot { state, now, skipped_shards, expired: over, young, .. } = snapshot;
         View {
             topology: state.topology(),
-            progress: state.progress(),
+            acknowledged: state.acknowledged(),
             heartbeats: &self.heartbeats,
             skipped_shards,
             lease_expired: over,

@@ -18,13 +18,14 @@
 //! * `autopilot` works towards the wanted shape.
 //! * `announcements` stops the source of a slot before its migration is proposed.
 //! * `nodes_ahead` refuses the nodes that have seen a cluster state which the group lacks.
-//! * `progress` commits how far the primaries have written.
+//! * `acknowledged` commits how far the primaries have acknowledged writes.
 //! * `drains` and `backoffs` delay retries.
 //! * `lowered` tracks a lowered TTL, `loss` estimates the writes that a promotion may lose, and `offsets`
 //!   distributes replication offsets.
 //! * `propagation` and `users` wait until a change is in force, and `old_config` judges the primaries that
 //!   lack it.
 
+mod acknowledged;
 mod announcements;
 mod autopilot;
 mod backoffs;
@@ -46,7 +47,6 @@ mod offsets;
 mod old_config;
 mod orphans;
 mod pace;
-mod progress;
 mod propagation;
 pub mod reconcile;
 mod restarts;
@@ -159,7 +159,7 @@ impl Controller {
                     () = self.answer_rounds(leader_id) => {}
                     () = self.reconcile(leader_id) => {}
                     () = self.migrate_replicas(leader_id) => {}
-                    () = self.record_progress(leader_id) => {}
+                    () = self.record_acknowledged(leader_id) => {}
                     () = self.follow_layout(leader_id) => {}
                     () = self.run_autopilot(leader_id) => {}
                     () = async { drop(leader.wait_for(|leader| *leader != mine).await) } => {}

@@ -209,8 +209,8 @@ pub struct PositionQuery {
 pub struct View<'a> {
     /// The applied cluster state, read after a quorum confirmed this leader.
     pub topology: &'a Topology,
-    /// The positions of the primaries that this leader or an earlier one has committed.
-    pub progress: &'a crate::state::Progress,
+    /// The positions up to which the primaries have acknowledged writes, as far as a leader has committed them.
+    pub acknowledged: &'a crate::state::AcknowledgedPositions,
     /// The last heartbeat of each node.
     pub heartbeats: &'a BTreeMap<NodeId, LastHeartbeat>,
     /// Shards to skip, because the outcome of a proposal is not yet known, because they are backing off, or because a

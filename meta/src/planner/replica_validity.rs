@@ -126,7 +126,8 @@ mod tests {
             scene.node(REPLICA).holding.missed_writes = true;
             let heartbeat = scene.heartbeats.get_mut(&PRIMARY).expect("heard");
             heartbeat.disk = Some(Disk { of: Some(SHARD), ..Disk::default() });
-            heartbeat.reached = Some(PrimaryProgress { last: at(4, 100), near: at(4, 80) });
+            heartbeat.reached =
+                Some(PrimaryProgress { last: at(4, 100), near: at(4, 80), acknowledged: None });
             assert_eq!(scene.plan(), []);
             scene.advance(10_000);
             assert_eq!(scene.plan().len(), decisions, "factor {factor}");

@@ -30,7 +30,7 @@ pub(crate) fn at(epoch: u64, batch: u64) -> Position {
 /// no heartbeat yet.
 pub(crate) struct Scene {
     pub(crate) topology: Topology,
-    pub(crate) progress: crate::state::Progress,
+    pub(crate) acknowledged: crate::state::AcknowledgedPositions,
     pub(crate) heartbeats: BTreeMap<NodeId, LastHeartbeat>,
     pub(crate) skipped_shards: BTreeSet<ShardId>,
     pub(crate) lease_expired: BTreeSet<ShardId>,
@@ -83,7 +83,7 @@ impl Scene {
             asked: BTreeMap::new(),
             attempts: BTreeMap::new(),
             migrations: BTreeMap::new(),
-            progress: BTreeMap::new(),
+            acknowledged: BTreeMap::new(),
             now: BootInstant(60_000_000_000),
             rules: Rules::ALL,
             beats: 0,
@@ -125,7 +125,7 @@ impl Scene {
     pub(crate) fn view(&self) -> View<'_> {
         View {
             topology: &self.topology,
-            progress: &self.progress,
+            acknowledged: &self.acknowledged,
             heartbeats: &self.heartbeats,
             skipped_shards: &self.skipped_shards,
             lease_expired: &self.lease_expired,

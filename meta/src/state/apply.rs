@@ -12,8 +12,8 @@ use super::outcome::{Applied, Done, Outcome};
 use super::rejection::Rejection;
 use super::requests::{Digest, FinishedRequest};
 use super::{
-    State, access, announcements, autopilot, cluster_commands, failover, key_moves, layout, levels,
-    libraries, members, migrations, notes, pairing, past, plain, planned, progress, replicas, restore,
+    State, access, acknowledged, announcements, autopilot, cluster_commands, failover, key_moves, layout,
+    levels, libraries, members, migrations, notes, pairing, past, plain, planned, replicas, restore,
     search_indexes, settings, shard_versions, slots, timelines, users, witnesses,
 };
 use capstan_proto::codec;
@@ -82,11 +82,14 @@ impl State {
                 false => rejected(Rejection::RequestIdReused),
             };
         }
-        let (outcome, rows) = match self.judge(entry, command) {
+        let judged = self.judge(entry, command);
+        // Such commands are harmless to repeat, and so frequent that they would displace the operators' requests.
+        let is_routine = judged.as_ref().is_ok_and(|change| change.acknowledged.is_some());
+        let (outcome, rows) = match judged {
             Ok(change) => self.commit(entry, command, change),
             Err(rejection) => (Outcome::Rejected(rejection), Vec::new()),
         };
-        if let Some(outcome) = levels::remembered(self.topology.level, &outcome) {
+        if let Some(outcome) = levels::remembered(self.topology.level, &outcome).filter(|_| !is_routine) {
             self.requests.remember(FinishedRequest { request: command.request, digest, outcome });
         }
         Applied { outcome, rows, repeated: false }
@@ -174,7 +177,7 @@ impl State {
             Operation::Outage(outage) => Ok(outage.record(self)),
             Operation::Want(rows) => super::wanted::judge(self, rows),
             Operation::BeginTimeline(timeline) => Ok(timelines::begin(self, *timeline)),
-            Operation::RecordProgress(reported) => Ok(progress::record(self, reported)),
+            Operation::RecordAcknowledged(reported) => Ok(acknowledged::record(self, reported)),
             Operation::Autopilot(change) => autopilot::judge(self, change),
             Operation::AutopilotStep(step) => autopilot::steps::judge(self, step, command, rules),
             Operation::Pairing(request) => pairing::judge(self, request),
@@ -218,8 +221,8 @@ impl State {
         if let Some(credentials) = change.credentials {
             self.credentials = credentials;
         }
-        if let Some(progress) = change.progress {
-            self.progress = progress;
+        if let Some(positions) = change.acknowledged {
+            self.acknowledged = positions;
         }
         self.lowered = change.lowered.or(self.lowered);
         self.shards_founded = self.shards_founded.saturating_add(change.shards_created);

@@ -2,10 +2,10 @@
 //! commits it.
 
 use super::access::Credentials;
+use super::acknowledged::AcknowledgedPositions;
 use super::command::NodeEvent;
 use super::key_moves::Step;
 use super::outcome::Done;
-use super::progress::Progress;
 use super::rejection::Rejection;
 use capstan_proto::env::UnixMs;
 use capstan_proto::epoch_ends::EpochEnd;
@@ -47,7 +47,7 @@ pub(super) struct Change {
     /// The new set of admin credentials, if it changes.
     pub(super) credentials: Option<Credentials>,
     /// The new positions of the primaries, if the command records any.
-    pub(super) progress: Option<Progress>,
+    pub(super) acknowledged: Option<AcknowledgedPositions>,
 }
 
 /// The command-specific part of a history event. Its sentences are for people, and code reads `facts`.
@@ -96,7 +96,7 @@ impl Change {
             noted: None,
             generation: None,
             credentials: None,
-            progress: None,
+            acknowledged: None,
         }
     }
 

@@ -257,9 +257,9 @@ pub enum Operation {
     /// Begins the timeline of a meta leader (rule `same-lineage`).
     #[serde(skip)]
     BeginTimeline(capstan_proto::lineage::TimelineId),
-    /// Records the positions that primaries with a WAL have reported. Changes no rows.
+    /// Records up to which positions the primaries with a WAL have acknowledged writes. Changes no rows.
     #[serde(skip)]
-    RecordProgress(super::Progress),
+    RecordAcknowledged(super::AcknowledgedPositions),
     /// Sets or removes wanted settings of the data nodes.
     #[serde(skip)]
     Want(Vec<capstan_proto::wanted::WantedRow>),

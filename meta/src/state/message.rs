@@ -98,7 +98,9 @@ impl Message {
             Deed::Witnesses(change) => Operation::Witnesses(change.try_into()?),
             Deed::Outage(outage) => Operation::Outage(outage.into()),
             Deed::BeginTimeline(timeline) => Operation::BeginTimeline(TimelineId(timeline)),
-            Deed::RecordProgress(reported) => Operation::RecordProgress(super::progress::read(reported)?),
+            Deed::RecordAcknowledged(reported) => {
+                Operation::RecordAcknowledged(super::acknowledged::from_message(reported)?)
+            }
             Deed::Want(change) => Operation::Want(capstan_proto::wanted::read_change(change)?),
             Deed::AutopilotChange(change) => Operation::Autopilot(change.try_into()?),
             Deed::AutopilotStep(step) => Operation::AutopilotStep(step.try_into()?),
@@ -219,9 +221,10 @@ fn to_protobuf(operation: &Operation) -> Option<(Level, Deed)> {
         Operation::Witnesses(change) => (Level::WITNESSES, Deed::Witnesses(change.into())),
         Operation::Outage(outage) => (Level::OUTAGES, Deed::Outage((*outage).into())),
         Operation::BeginTimeline(timeline) => (Level::LINEAGE, Deed::BeginTimeline(timeline.0)),
-        Operation::RecordProgress(reported) => {
-            (Level::PRIMARY_PROGRESS, Deed::RecordProgress(super::progress::write(reported)))
-        }
+        Operation::RecordAcknowledged(reported) => (
+            Level::ACKNOWLEDGED_POSITIONS,
+            Deed::RecordAcknowledged(super::acknowledged::to_message(reported)),
+        ),
         Operation::Want(rows) => {
             (Level::WANTED_SETTINGS, Deed::Want(capstan_proto::wanted::write_change(rows)))
         }
@@ -316,9 +319,13 @@ fn update(node: &NodeId, incarnation: &Incarnation, what: &NodeUpdate) -> Option
 
 /// Returns the feature level that is needed to read `addresses`.
 fn level_of(addresses: &Addresses) -> Level {
-    let has_zone_or_is_plain =
-        addresses.location != Location::default() || addresses.is_plain || addresses.sentinel_port != 0;
-    if has_zone_or_is_plain { Level::ZONES } else { Level::PROTOBUF_STATE }
+    if addresses.is_plain || addresses.sentinel_port != 0 {
+        Level::PLAIN_GROUPS
+    } else if addresses.location != Location::default() {
+        Level::ZONES
+    } else {
+        Level::PROTOBUF_STATE
+    }
 }
 
 impl Register {

@@ -7,11 +7,12 @@
 //! Each kind of command is validated in its own module: [`members`], [`slots`], [`failover`], [`holders`],
 //! [`in_sync`], [`witnesses`], [`planned`], [`migrations`], [`announcements`], [`replicas`],
 //! [`cluster_commands`], [`layout`], [`notes`], [`settings`], [`libraries`], [`users`], [`access`],
-//! [`autopilot`], [`pairing`], [`timelines`], [`progress`], [`levels`] and [`restore`]. [`apply`] orders the steps, and [`invariants`] states
+//! [`autopilot`], [`pairing`], [`timelines`], [`acknowledged`], [`levels`] and [`restore`]. [`apply`] orders the steps, and [`invariants`] states
 //! what must hold after each command. [`levels`] also defines what two releases that read the same log must
 //! agree on.
 
 mod access;
+mod acknowledged;
 mod announcements;
 mod apply;
 mod autopilot;
@@ -40,7 +41,6 @@ mod pairing;
 mod past;
 mod plain;
 mod planned;
-mod progress;
 mod promotion;
 mod rejection;
 pub(crate) mod replicas;
@@ -62,6 +62,7 @@ pub mod witnesses;
 mod tests;
 
 pub use access::Credentials;
+pub use acknowledged::AcknowledgedPositions;
 pub use announcements::AnnouncementEnd;
 pub use apply::BATCH_MAX;
 pub use autopilot::{Action, AutopilotChange, AutopilotStep};
@@ -79,7 +80,6 @@ pub use outage::Outage;
 pub use outcome::{Applied, Done, Outcome};
 pub use pairing::{PairingRequest, PairingStep, Source};
 pub use past::NotKept;
-pub use progress::Progress;
 pub use promotion::{Consent, Fence, Observations, Promote};
 pub use rejection::Rejection;
 pub use replicas::ReplicaMove;
@@ -124,7 +124,7 @@ pub struct State {
     /// The number of shards ever created, which is also the number of the newest shard.
     shards_founded: u32,
     notes: Notes,
-    progress: Progress,
+    acknowledged: AcknowledgedPositions,
     touched: GrantVersions,
 }
 
@@ -149,7 +149,7 @@ impl State {
             latest: UnixMs::default(),
             shards_founded: 0,
             notes: Notes::default(),
-            progress: Progress::new(),
+            acknowledged: AcknowledgedPositions::new(),
             touched: GrantVersions::default(),
         }
     }
@@ -198,10 +198,10 @@ impl State {
         &self.history
     }
 
-    /// Returns the last committed position of each primary with a WAL. A position may be of an earlier epoch.
+    /// Returns up to which position each primary with a WAL is known to have acknowledged writes. A position may be of an earlier epoch.
     #[must_use]
-    pub const fn progress(&self) -> &Progress {
-        &self.progress
+    pub const fn acknowledged(&self) -> &AcknowledgedPositions {
+        &self.acknowledged
     }
 
     /// Returns whether the event `what`, reported by `node`, is already recorded in the history.

@@ -13,7 +13,7 @@ use super::notes::Notes;
 use super::past::Past;
 use super::requests::Requests;
 use super::shard_versions::GrantVersions;
-use super::{Credentials, Progress, State, stored};
+use super::{AcknowledgedPositions, Credentials, State, stored};
 use capstan_proto::codec::{self, CodecError};
 use capstan_proto::env::UnixMs;
 use capstan_proto::ids::Version;
@@ -110,7 +110,7 @@ impl State {
             latest: stored.latest,
             shards_founded: stored.shards_founded,
             notes: Notes::default(),
-            progress: Progress::new(),
+            acknowledged: AcknowledgedPositions::new(),
             touched: GrantVersions::since(stored.version),
         }
     }

@@ -13,7 +13,7 @@ use super::rejection::Rejection;
 use super::requests::{Digest, FinishedRequest, Requests};
 use super::shard_versions::GrantVersions;
 use super::snapshot::BadSnapshot;
-use super::{State, progress};
+use super::{State, acknowledged};
 use bytes::Bytes;
 use capstan_proto::env::UnixMs;
 use capstan_proto::event::Subject;
@@ -45,7 +45,7 @@ pub(super) fn write(format: u8, state: &State, requests: &Requests) -> Vec<u8> {
         latest_ms: state.latest.0,
         shards_founded: state.shards_founded,
         noted: state.notes.0.iter().map(noted).collect(),
-        progress: (!state.progress.is_empty()).then(|| progress::write(&state.progress)),
+        acknowledged: (!state.acknowledged.is_empty()).then(|| acknowledged::to_message(&state.acknowledged)),
     };
     let mut bytes = Vec::with_capacity(1 + stored.encoded_len());
     bytes.push(format);
@@ -84,7 +84,7 @@ pub(super) fn read(message: &[u8]) -> Result<State, BadSnapshot> {
         latest: UnixMs(stored.latest_ms),
         shards_founded: stored.shards_founded,
         notes: Notes(stored.noted.into_iter().map(read_noted).collect::<Result<_, _>>()?),
-        progress: progress::read(stored.progress.unwrap_or_default())?,
+        acknowledged: acknowledged::from_message(stored.acknowledged.unwrap_or_default())?,
     })
 }
 

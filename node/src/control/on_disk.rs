@@ -5,7 +5,7 @@ use super::disconnected::LastAck;
 use super::incarnation::IncarnationContext;
 use bytes::Bytes;
 use capstan_node_engine::config::Key;
-use capstan_proto::ids::{NodeId, Position};
+use capstan_proto::ids::{BatchNumber, NodeId, Position};
 use capstan_proto::rpc::v1;
 use capstan_proto::settings::FAILOVER_MAX_LOSS;
 use std::collections::VecDeque;
@@ -81,7 +81,12 @@ pub(super) fn disk_log_report(incarnation: &IncarnationContext) -> Option<v1::Di
         false => core.engine.topology().setting_number(FAILOVER_MAX_LOSS),
     };
     let (outrun_by, outrun_at) = journal.outrun();
+    let log = &core.engine.log;
+    let acknowledged = Position { epoch: log.primary_epoch(), batch: BatchNumber(log.reply_gate()) };
     Some(v1::DiskLog {
+        // After a promotion, the reply gate is at first in the previous epoch.
+        acknowledged: (acknowledged.epoch.0 != 0 && log.has_prefix(acknowledged))
+            .then(|| (&acknowledged).into()),
         stale: core.services.disk.recovered().is_some_and(|recovered| recovered.stale),
         basing: journal.gate() == 0,
         astray: down.is_some_and(|down| down > ASTRAY_AFTER_TIMEOUTS * incarnation.failure_timeout()),

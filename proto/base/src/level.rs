@@ -262,8 +262,8 @@ impl Level {
 
     /// The lineage of the cluster state, and the command that begins a timeline.
     pub const LINEAGE: Self = Self::ELEVENTH;
-    /// The record of the primaries' progress.
-    pub const PRIMARY_PROGRESS: Self = Self::ELEVENTH;
+    /// The record of the positions that primaries have acknowledged.
+    pub const ACKNOWLEDGED_POSITIONS: Self = Self::ELEVENTH;
     /// A replica's Hello names the incarnation that the replica takes for the primary.
     pub const INCARNATION_IN_HELLO: Self = Self::ELEVENTH;
     /// Tickets on the keys that MIGRATE sends within the cluster, and requests about them on the peer port.

@@ -135,7 +135,7 @@ impl Restarts {
         let primary = usize::from(state.topology().shards[&SHARD].primary == B);
         let view = View {
             topology: state.topology(),
-            progress: &BTreeMap::new(),
+            acknowledged: &BTreeMap::new(),
             heartbeats: &world.said,
             skipped_shards: &BTreeSet::new(),
             lease_expired: &(world.members[primary].phase == Phase::Down)

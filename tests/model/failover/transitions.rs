@@ -234,7 +234,7 @@ impl Failover {
         let decisions = planner::plan(&View {
             topology,
             heartbeats: &said,
-            progress: &BTreeMap::new(),
+            acknowledged: &BTreeMap::new(),
             skipped_shards: &skipped,
             lease_expired: &over,
             newly_promoted: &young,

@@ -210,7 +210,7 @@ impl InSync {
         let heard = (0..world.nodes.len()).filter(is_heard).filter(|at| Some(*at) != silent);
         let view = View {
             topology,
-            progress: &BTreeMap::new(),
+            acknowledged: &BTreeMap::new(),
             heartbeats: &heard.map(says).collect::<BTreeMap<NodeId, LastHeartbeat>>(),
             skipped_shards: &BTreeSet::new(),
             lease_expired: &BTreeSet::from([SHARD]),

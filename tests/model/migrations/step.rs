@@ -171,7 +171,7 @@ impl Migrations {
         let decisions = planner::plan(&View {
             topology: state.topology(),
             heartbeats: &said,
-            progress: &BTreeMap::new(),
+            acknowledged: &BTreeMap::new(),
             skipped_shards: &SHARDS.into_iter().collect(),
             lease_expired: &none,
             newly_promoted: &none,

@@ -293,7 +293,7 @@ impl Witnesses {
         with(&View {
             topology: state.topology(),
             heartbeats,
-            progress: &BTreeMap::new(),
+            acknowledged: &BTreeMap::new(),
             skipped_shards: &BTreeSet::new(),
             lease_expired: &left.is_zero().then_some(SHARD).into_iter().collect(),
             newly_promoted: &BTreeSet::new(),

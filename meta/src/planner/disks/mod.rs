@@ -62,6 +62,8 @@ pub struct PrimaryProgress {
     pub last: Position,
     /// A replica at or above this position lags by no more than `failover-max-loss` bytes.
     pub near: Position,
+    /// The primary may have acknowledged the writes up to this position. An earlier release does not report it.
+    pub acknowledged: Option<Position>,
 }
 
 /// The members that may have more data than the best candidate, and how long to wait for them.
@@ -138,6 +140,12 @@ pub(super) fn primary_progress(view: &View<'_>, shard: &ShardRow) -> Option<Prim
     view.heartbeats.get(&shard.primary)?.reached.filter(|reached| reached.last.epoch == shard.epoch)
 }
 
+/// Returns whether a log that ends at `position` has the writes that the primary is known to have acknowledged. A WAL from
+/// a disk snapshot lacks some, although its node takes it for intact.
+pub(super) fn has_acknowledged_writes(view: &View<'_>, shard: &ShardRow, position: Position) -> bool {
+    view.acknowledged.get(&shard.id).is_none_or(|known| known.epoch != shard.epoch || position >= *known)
+}
+
 /// Returns the disk state of the shard's restarted primary, if its recovered log shows how much data the
 /// shard had. That log must be of the current epoch and not stale, must include all slots migrated to the
 /// shard (rule `target-has-all-data`), and must not be ahead of the candidate `best`.
@@ -148,7 +156,7 @@ pub(super) fn of_primary(view: &View<'_>, shard: &ShardRow, best: CandidatePosit
     // The node itself cannot detect that its whole data directory was replaced with an older copy, so check
     // its `intact` against the cluster state and its earlier reports.
     disk.intact &= !row.holding.directory_replaced
-        && Some(&position) >= view.progress.get(&shard.id).filter(|reached| reached.epoch == shard.epoch)
+        && has_acknowledged_writes(view, shard, position)
         && primary_progress(view, shard).is_none_or(|reached| position >= reached.last);
     (position.epoch == shard.epoch && Some(position) >= shard.floor && best.position >= position)
         .then_some(disk)

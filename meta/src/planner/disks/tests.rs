@@ -46,7 +46,7 @@ fn killed(replica: u64) -> Scene {
     let mut scene = scene(&[REPLICA]);
     let heartbeat = scene.heartbeat(PRIMARY);
     (heartbeat.disk, heartbeat.reached) =
-        (Some(TRUNCATED), Some(PrimaryProgress { last: at(4, 100), near: at(4, 80) }));
+        (Some(TRUNCATED), Some(PrimaryProgress { last: at(4, 100), near: at(4, 80), acknowledged: None }));
     scene.node(PRIMARY).dead = true;
     scene.ask();
     report(&mut scene, REPLICA, TRUNCATED, replica);
@@ -77,7 +77,7 @@ fn member_that_has_just_overtaken_a_caught_up_replica_does_not_block_the_failove
     let mut scene = scene(&[REPLICA, OTHER]);
     let heartbeat = scene.heartbeat(PRIMARY);
     (heartbeat.disk, heartbeat.reached) =
-        (Some(TRUNCATED), Some(PrimaryProgress { last: at(4, 100), near: at(4, 80) }));
+        (Some(TRUNCATED), Some(PrimaryProgress { last: at(4, 100), near: at(4, 80), acknowledged: None }));
     scene.node(PRIMARY).dead = true;
     scene.ask();
     is_back(&mut scene, OTHER, INTACT, 91);
@@ -136,7 +136,7 @@ fn wal_is_not_intact_if_replaced_or_shorter_than_last_reported() {
     assert_eq!(scene.plan(), []);
     scene.node(PRIMARY).holding.directory_replaced = false;
     scene.heartbeats.get_mut(&PRIMARY).expect("heard").reached =
-        Some(PrimaryProgress { last: at(4, 100), near: at(4, 1) });
+        Some(PrimaryProgress { last: at(4, 100), near: at(4, 1), acknowledged: None });
     assert_eq!(scene.plan(), []);
 }
 
@@ -145,7 +145,7 @@ fn wal_is_not_intact_if_shorter_than_an_earlier_leader_has_committed() {
     let mut scene = first_back(PRIMARY, INTACT, 99);
     scene.advance(DAY_MS);
     for (committed, is_intact) in [(at(4, 100), false), (at(4, 99), true), (at(3, 500), true)] {
-        scene.progress.insert(SHARD, committed);
+        scene.acknowledged.insert(SHARD, committed);
         assert_eq!(!scene.plan().is_empty(), is_intact, "{committed}");
     }
 }

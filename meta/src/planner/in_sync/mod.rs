@@ -60,6 +60,7 @@ fn holds_all(view: &View<'_>, shard: &ShardRow, answer: CandidatePosition) -> bo
     let disk = view.current_heartbeat(row.id).and_then(|heartbeat| heartbeat.disk);
     member.counter.checked_add(1) == Some(row.incarnation.counter)
         && !row.holding.directory_replaced
+        && disks::has_acknowledged_writes(view, shard, answer.position)
         && disk.is_some_and(|disk| disk.intact && !disk.stale)
 }
 

@@ -53,6 +53,7 @@ fn successor(rules: Rules, fates: [NodeCondition; 3]) -> Option<NodeId> {
     let mut scene = Scene::new(&[REPLICA, OTHER]);
     scene.rules = rules;
     scene.topology.level = Level::SIXTH;
+    scene.acknowledged.insert(SHARD, at(4, 3));
     let safety = &mut scene.shard().safety;
     safety.own = Some(WriteSafety::Strict);
     safety.in_sync.members.push(Member { node: REPLICA, incarnation: nth_incarnation(1) });
@@ -83,6 +84,9 @@ fn strict_shard_promotes_a_complete_member_or_waits_for_every_disk() {
         ([LostPower(5), Running(7), Down], Some(REPLICA)),
         // The replica's disk only proves what its second incarnation acknowledged.
         ([Down, CrashedTwice(7), Down], None),
+        // A disk from a snapshot lacks batch 3, which the primary has acknowledged.
+        ([Down, Crashed(2), Down], None),
+        ([Crashed(2), Down, Down], None),
         ([Down, LostPower(7), Running(5)], None),
         ([LostPower(7), Down, Running(5)], None),
         ([LostPower(7), LostPower(8), Down], None),

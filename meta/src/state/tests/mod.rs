@@ -2,6 +2,7 @@
 //! golden files.
 
 mod access;
+mod acknowledged;
 mod announcements;
 mod autopilot;
 mod backups;

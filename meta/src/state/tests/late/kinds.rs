@@ -2,7 +2,7 @@
 
 use crate::state::Operation;
 
-pub(super) const KINDS: [&str; 39] = [
+pub(super) const KINDS: [&str; 38] = [
     "Found",
     "Register",
     "Dead",
@@ -40,7 +40,6 @@ pub(super) const KINDS: [&str; 39] = [
     "AutopilotStep",
     "Pairing",
     "BeginTimeline",
-    "RecordProgress",
     "Want",
 ];
 
@@ -85,7 +84,8 @@ pub(super) fn kind(operation: &Operation) -> &'static str {
         Operation::Pairing(_) => "Pairing",
         Operation::Want(_) => "Want",
         Operation::BeginTimeline(_) => "BeginTimeline",
-        Operation::RecordProgress(_) => "RecordProgress",
+        // Its outcome is not remembered, so `tests/acknowledged.rs` has its late duplicate.
+        Operation::RecordAcknowledged(_) => "RecordAcknowledged",
         // Another encoding of one of the other kinds.
         Operation::Message(_) => "Message",
     }

@@ -10,7 +10,6 @@ use crate::state::{
     Action, AutopilotChange, AutopilotStep, Done, Operation, PairingStep, WitnessChange, WitnessStep,
 };
 use capstan_proto::access::{AccessChange, Credential, Identity, Kind, Role};
-use capstan_proto::ids::{BatchNumber, Position};
 use capstan_proto::level::Level;
 use capstan_proto::library::{Library, LibraryChange, Policy};
 use capstan_proto::lineage::TimelineId;
@@ -62,7 +61,6 @@ pub(super) fn cases() -> Vec<Case> {
         loss(),
         outage(),
         timeline(),
-        progress(),
         wanted_setting(),
         autopilot_change(),
         autopilot_step(),
@@ -249,31 +247,6 @@ fn timeline() -> Case {
         },
         moves_on: |bench| {
             bench.done(Operation::BeginTimeline(TimelineId(2)));
-        },
-        then: Expected::NoChange(Done::Updated),
-    }
-}
-
-fn progress() -> Case {
-    fn reached(bench: &Fixture, batch: u64) -> Operation {
-        let position = |epoch| Position { epoch, batch: BatchNumber(batch) };
-        let shards = bench.state.topology().shards.values();
-        Operation::RecordProgress(shards.map(|shard| (shard.id, position(shard.epoch))).collect())
-    }
-    Case {
-        what: "the primaries' positions, after later ones",
-        command: |bench| {
-            bench.done(Operation::Raise { level: Level::ELEVENTH, evidence: String::new() });
-            reached(bench, 5)
-        },
-        moves_on: |bench| {
-            bench.done(reached(bench, 9));
-            bench.done(reached(bench, 7));
-            let progress = bench.state.progress();
-            assert!(!progress.is_empty() && progress.values().all(|position| position.batch.0 == 9));
-            let restored = crate::state::State::decode(&bench.state.encode().unwrap()).unwrap();
-            assert_eq!(restored.progress(), progress);
-            next_incarnation(bench, 2);
         },
         then: Expected::NoChange(Done::Updated),
     }

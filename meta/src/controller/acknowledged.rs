@@ -1,8 +1,8 @@
-//! Commits the positions that primaries with a WAL have reported, so that the next leader knows them too
-//! (`state/progress.rs`).
+//! Commits up to which positions the primaries with a WAL have acknowledged writes, so that the next leader knows them too
+//! (`state/acknowledged.rs`).
 
 use super::Controller;
-use crate::state::{Operation, Progress};
+use crate::state::{AcknowledgedPositions, Operation};
 use capstan_proto::ids::LeaderId;
 use capstan_proto::level::Level;
 use std::time::Duration;
@@ -13,27 +13,27 @@ const COMMIT_INTERVAL: Duration = Duration::from_secs(2);
 
 impl Controller {
     /// Commits the primaries' new positions, for as long as this server is the leader under `leader_id`.
-    pub(super) async fn record_progress(&self, leader_id: LeaderId) {
+    pub(super) async fn record_acknowledged(&self, leader_id: LeaderId) {
         loop {
             tokio::time::sleep(COMMIT_INTERVAL).await;
-            let Some(progress) = self.unrecorded_progress(leader_id).filter(|it| !it.is_empty()) else {
+            let Some(positions) = self.unrecorded_positions(leader_id).filter(|it| !it.is_empty()) else {
                 continue;
             };
-            let command = self.command(leader_id, Operation::RecordProgress(progress));
+            let command = self.command(leader_id, Operation::RecordAcknowledged(positions));
             if let Err(error) = self.raft.propose(command).await {
                 tracing::debug!(%error, "the primaries' positions are not committed yet: retrying");
             }
         }
     }
 
-    fn unrecorded_progress(&self, leader_id: LeaderId) -> Option<Progress> {
-        let state =
-            Some(self.raft.state()).filter(|state| state.topology().level >= Level::PRIMARY_PROGRESS)?;
+    fn unrecorded_positions(&self, leader_id: LeaderId) -> Option<AcknowledgedPositions> {
+        let state = Some(self.raft.state())
+            .filter(|state| state.topology().level >= Level::ACKNOWLEDGED_POSITIONS)?;
         self.with_leader(leader_id, |leader, _| {
             let reported = state.topology().shards.values().filter_map(|shard| {
-                let position = leader.heartbeats.get(&shard.primary)?.reached?.last;
+                let position = leader.heartbeats.get(&shard.primary)?.reached?.acknowledged?;
                 let is_new =
-                    position.epoch == shard.epoch && Some(&position) > state.progress().get(&shard.id);
+                    position.epoch == shard.epoch && Some(&position) > state.acknowledged().get(&shard.id);
                 is_new.then_some((shard.id, position))
             });
             reported.collect()

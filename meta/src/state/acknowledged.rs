@@ -1,4 +1,4 @@
-//! Records how far each primary with a WAL has written (rule `wait-for-holders`).
+//! Records up to which position each primary with a WAL has acknowledged writes (rule `wait-for-holders`).
 //!
 //! A WAL that is put back from a disk snapshot looks intact to its node. Only a position that the primary has
 //! reported since the snapshot shows what is missing, and a new meta leader has received no such report. So the
@@ -13,33 +13,32 @@ use capstan_proto::rpc::convert::BadMessage;
 use capstan_proto::rpc::v1;
 use std::collections::BTreeMap;
 
-/// A position that the primary of each shard has reached.
-pub type Progress = BTreeMap<ShardId, Position>;
+/// For each shard, a position up to which its primary has acknowledged all writes.
+pub type AcknowledgedPositions = BTreeMap<ShardId, Position>;
 
 /// Raises the recorded positions to `reported`. Drops every position that is not of its shard's current epoch.
-pub(super) fn record(state: &State, reported: &Progress) -> Change {
-    let mut progress = state.progress.clone();
-    let is_current = |shard: &ShardId, position: &Position| {
+pub(super) fn record(state: &State, reported: &AcknowledgedPositions) -> Change {
+    let is_current = |(shard, position): &(&ShardId, &Position)| {
         state.topology.shards.get(shard).is_some_and(|row| row.epoch == position.epoch)
     };
-    progress.retain(|shard, position| is_current(shard, position));
-    for (shard, position) in reported.iter().filter(|(shard, position)| is_current(shard, position)) {
-        let recorded = progress.entry(*shard).or_default();
+    let mut positions = AcknowledgedPositions::new();
+    for (shard, position) in state.acknowledged.iter().chain(reported).filter(is_current) {
+        let recorded = positions.entry(*shard).or_default();
         *recorded = (*recorded).max(*position);
     }
-    Change { progress: Some(progress), ..Change::nothing(Done::Updated) }
+    Change { acknowledged: Some(positions), ..Change::nothing(Done::Updated) }
 }
 
-pub(super) fn write(progress: &Progress) -> v1::Progress {
-    let shards = progress.iter().map(|(shard, position)| v1::ShardProgress {
+pub(super) fn to_message(positions: &AcknowledgedPositions) -> v1::AcknowledgedPositions {
+    let shards = positions.iter().map(|(shard, position)| v1::ShardPosition {
         shard: shard.0.to_vec().into(),
         position: Some(position.into()),
     });
-    v1::Progress { shards: shards.collect() }
+    v1::AcknowledgedPositions { shards: shards.collect() }
 }
 
-pub(super) fn read(message: v1::Progress) -> Result<Progress, BadMessage> {
-    let read_shard = |entry: v1::ShardProgress| {
+pub(super) fn from_message(message: v1::AcknowledgedPositions) -> Result<AcknowledgedPositions, BadMessage> {
+    let read_shard = |entry: v1::ShardPosition| {
         let position = entry.position.ok_or(BadMessage::Missing("position"))?.try_into()?;
         Ok((ShardId::from_slice(&entry.shard)?, position))
     };
