@@ -223,3 +223,18 @@ fn a_cold_copy_of_the_only_node_can_be_put_back() {
     ends_with(&cluster, &shard, OLD_KEYS);
     assert!(cluster.history().iter().any(|event| event.evidence.contains("possible loss of writes after")));
 }
+
+#[test]
+#[ignore = "slow"]
+fn reset_of_a_replica_just_after_its_primary_has_died_does_not_prevent_the_failover() {
+    let (mut cluster, shard) = filled(Links::Direct);
+    replace_keys(&shard);
+    assert_eq!(ask(shard.primary, "SET last 1"), "+OK");
+    cluster.wait("the replica has every key", || {
+        ask(shard.replicas[0], "DBSIZE") == format!(":{}", NEW_KEYS + 1)
+    });
+    cluster.kill_at_once(&[shard.primary], &[]);
+    assert_ne!(ask(shard.replicas[0], "CLUSTER RESET"), "+OK");
+    let served = cluster.wait_for_another_epoch(&shard);
+    assert_eq!((served.primary, ask(served.primary, "GET last")), (shard.replicas[0], "1".to_owned()));
+}

@@ -2,12 +2,11 @@
 //! keeps the copy that its failover needs (rule `wait-for-holders`).
 //!
 //! A failure is noticed with a delay. So a replica with a copy leaves only once the leader has received a heartbeat of the
-//! primary after the request. If the primary's exit is recorded, a heartbeat of another replica that can take over is
-//! enough. `apply` then checks again, so that two replicas cannot leave on the strength of each other.
+//! primary after the request. Another replica is no substitute, because it may have failed too, or be leaving as well.
+//! If that replica takes over meanwhile, its heartbeat is that of the primary.
 
 use super::Controller;
-use crate::planner::candidates::Urgency;
-use crate::planner::{View, candidates, failover};
+use crate::planner::{View, failover};
 use crate::state::{ClusterRequest, Operation, Rejection, holders};
 use capstan_proto::env::BootInstant;
 use capstan_proto::ids::{NodeId, ShardId};
@@ -75,17 +74,12 @@ fn judge(view: &View<'_>, operation: &Operation, requested_at: BootInstant) -> V
     let Some((row, shard)) = member.filter(|(row, shard)| shard.primary != row.id) else {
         return Verdict::MayLeave;
     };
-    let is_heard =
-        |node| view.current_heartbeat(node).is_some_and(|heartbeat| heartbeat.received >= requested_at);
-    let has_exited = failover::primary_exited(view, shard);
-    let Err(why) = holders::may_leave_unserved(view.topology, shard, row, |other| {
-        has_exited
-            && is_heard(other.id)
-            && candidates::why_ineligible_at(view, shard, other, Urgency::KeysFirst).is_none()
-    }) else {
+    let Err(why) = holders::may_leave_unserved(view.topology, shard, row, |_| false) else {
         return Verdict::MayLeave;
     };
-    if is_heard(shard.primary) && !failover::is_primary_away(view, shard) {
+    let is_heard =
+        view.current_heartbeat(shard.primary).is_some_and(|heartbeat| heartbeat.received >= requested_at);
+    if is_heard && !failover::is_primary_away(view, shard) {
         Verdict::MayLeave
     } else if view.now.since(requested_at) < Duration::from_millis(PRESUMED_RUNNING_MS) {
         Verdict::AwaitsHeartbeat(why)
@@ -128,9 +122,6 @@ mod tests {
 
         scene.heartbeat(OTHER);
         assert_ne!(verdict(&scene, &ways[0]), Verdict::MayLeave, "the other replica may be leaving too");
-        scene.node(PRIMARY).dead = true;
-        assert_eq!(verdict(&scene, &ways[0]), Verdict::MayLeave, "the other replica takes over");
-        scene.node(PRIMARY).dead = false;
         scene.heartbeat(PRIMARY);
         assert!(ways.iter().all(|way| verdict(&scene, way) == Verdict::MayLeave));
     }

@@ -29,6 +29,8 @@ const ACCEPT_RETRY: Duration = Duration::from_millis(20);
 pub enum Link {
     /// The node's connections to the meta servers.
     Meta(u16),
+    /// The bytes that the meta servers send to the node. They still receive the node's.
+    FromMeta(u16),
     /// The node's connections with other data nodes, whichever side opened them.
     Peers(u16),
     /// The bytes that one server sends to another, whichever of the two dialled.
@@ -239,7 +241,10 @@ impl Front {
     /// Returns the links that one direction of a connection depends on.
     fn links(self, dialler: Option<u16>, direction: Direction) -> Vec<Link> {
         let mut links = match (self, dialler) {
-            (Self::Meta, Some(dialler)) => vec![Link::Meta(dialler)],
+            (Self::Meta, Some(dialler)) => match direction {
+                Direction::ToTarget => vec![Link::Meta(dialler)],
+                Direction::ToDialler => vec![Link::Meta(dialler), Link::FromMeta(dialler)],
+            },
             (Self::Peers(node) | Self::Clients(node), Some(peer)) => {
                 vec![Link::Peers(node), Link::Peers(peer)]
             }

@@ -102,13 +102,13 @@ fn the_removal_of_a_replica_and_its_repetitions_fail_while_its_primary_does_not_
     let (replica, other) = (shards[0].replicas[0], shards[1].primary);
     let forget = format!("CLUSTER FORGET {}", cluster.node(replica).id);
     let remove = ["remove-node", &local(replica).to_string(), "--yes"];
-    // The only replica may leave only while the meta leader still counts its primary's grant.
+    // A replica may leave only while the meta leader hears its primary, and counts that primary's grant.
     cluster.set_lease(8000);
     cluster.wait("the primary has a long grant", || {
         let state = cluster.leader_state().unwrap_or_default();
         state.reports.iter().filter(|report| report.lease_left_ms > 6000).count() == shards.len()
     });
-    cluster.cuts.cut_only(&[Link::Meta(shards[0].primary), Link::Meta(replica)]);
+    cluster.cuts.cut_only(&[Link::FromMeta(shards[0].primary), Link::Meta(replica)]);
 
     let assert_forget_is_not_in_force = || {
         let reply = ask(other, &forget);

@@ -229,7 +229,7 @@ pub fn is_primary_away(view: &View<'_>, shard: &ShardRow) -> bool {
 
 /// Returns whether the worker that was promoted to primary of `shard` has provably exited: its exit is
 /// recorded, or its node has registered a later incarnation (rule `death-needs-proof`).
-pub(crate) fn primary_exited(view: &View<'_>, shard: &ShardRow) -> bool {
+pub(super) fn primary_exited(view: &View<'_>, shard: &ShardRow) -> bool {
     let primary = view.topology.nodes.get(&shard.primary);
     primary.is_some_and(|row| row.dead || row.incarnation != shard.incarnation)
 }
