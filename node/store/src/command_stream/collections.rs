@@ -44,6 +44,9 @@ pub(super) fn replace(out: &mut Output, entry: &Entry) {
     }
 }
 
+/// The start of the year 3000, which is within Redis' limit for the expiry time of a field.
+const DISTANT_EXPIRY: capstan_proto::env::UnixMs = capstan_proto::env::UnixMs(32_503_680_000_000);
+
 pub(super) fn hash(out: &mut Output, key: &[u8], change: hash::Change<'_>) {
     match change {
         hash::Change::Set { field, value } => out.command(&[b"HSET", key, field, value]),
@@ -55,6 +58,8 @@ pub(super) fn hash(out: &mut Output, key: &[u8], change: hash::Change<'_>) {
             out.newer_command(&[b"HPEXPIREAT", key, &decimal(at.0), b"FIELDS", b"1", field]);
         }
         hash::Change::Expire { field, at: None } => {
+            // A Redis replica that lags beyond the field's expiry time ignores HPERSIST, but accepts a later time.
+            hash(out, key, hash::Change::Expire { field, at: Some(DISTANT_EXPIRY) });
             out.newer_command(&[b"HPERSIST", key, b"FIELDS", b"1", field])
         }
         hash::Change::Delete { field } => out.command(&[b"HDEL", key, field]),
