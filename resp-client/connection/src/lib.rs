@@ -154,7 +154,7 @@ impl Reader {
 
     /// Waits until at least one more byte is in the decoder.
     pub async fn fill(&mut self) -> Result<(), Error> {
-        // A string shares its buffer with the caller, so a long one gets a buffer of its own size.
+        // A string shares its buffer with the caller, so up to the limit a long one gets a buffer of its own size.
         let missing_bytes = self.decoder.missing_string_bytes().filter(|bytes| *bytes > 0);
         let buffer = self.decoder.buffer();
         buffer.reserve(missing_bytes.map_or(READ_BYTES, |bytes| bytes.min(RESERVED_BYTES_MAX)));

@@ -108,7 +108,9 @@ impl LogReader {
     fn at_end(disk: &Arc<Persistence>) -> Self {
         let engine = &disk.engine;
         let hold = Some(engine.log.hold(None, engine.config.output_limits().replica));
-        Self { hold, read_bytes: READ_BYTES, ..Self::without_hold(disk, engine.log.last()) }
+        let reader = Self { hold, read_bytes: READ_BYTES, ..Self::without_hold(disk, engine.log.last()) };
+        reader.move_hold();
+        reader
     }
 
     /// Starts after `position`, and keeps no frame in the backlog. A replica's session does that instead, because it

@@ -45,7 +45,7 @@ pub(super) fn bytes_max(disk: &Persistence) -> u64 {
 }
 
 /// Returns whether recovery no longer needs the WAL's copy of `batch`.
-fn is_checkpointed(disk: &Persistence, batch: u64) -> bool {
+pub(super) fn is_checkpointed(disk: &Persistence, batch: u64) -> bool {
     !disk.engine.log.wal().state.lock().watermarks.current.needed.includes(batch)
 }
 

@@ -16,7 +16,9 @@ use crate::log::wal::format::FileName;
 pub enum WalReadError {
     #[error("{0}")]
     Unavailable(&'static str),
-    #[error("the WAL no longer has batch {0}")]
+    #[error(
+        "the WAL no longer has batch {0}: it was switched off, or has exceeded the size of the data or repl-wal-size"
+    )]
     Missing(u64),
     #[error(
         "the rest of the WAL has {0} bytes, more than the data or repl-wal-size, so a new copy is less work"
@@ -89,7 +91,7 @@ impl WalReader {
     ) -> Result<Vec<Frame>, WalReadError> {
         let (mut frames, mut bytes) = (Vec::new(), 0);
         while bytes < bytes_wanted && !self.is_exhausted() {
-            let frame = self.next_frame(disk).inspect_err(|error| self.record_failure(disk, error))?;
+            let frame = self.next_frame(disk).map_err(|error| self.explain_failure(disk, error))?;
             bytes += frame.bytes().len();
             frames.push(frame);
             self.next_batch += 1;
@@ -124,6 +126,17 @@ impl WalReader {
         Err(DiskError::from(segment.damage(format!("batch {} is missing", self.next_batch))).into())
     }
 
+    /// Returns the error to report. A segment that this node has deleted or reused meanwhile is not damaged.
+    fn explain_failure(&self, disk: &Persistence, error: WalReadError) -> WalReadError {
+        let is_gone = |name| self.dir.list().is_ok_and(|listing| !listing.contains_key(&name));
+        let is_obsolete = catch_up_segments::is_checkpointed(disk, self.next_batch);
+        if is_obsolete && self.segment_of_next().is_some_and(is_gone) {
+            return WalReadError::Missing(self.next_batch);
+        }
+        self.record_failure(disk, &error);
+        error
+    }
+
     /// Keeps readers from trying the unreadable batch again. If recovery would need it, a checkpoint
     /// becomes due.
     fn record_failure(&self, disk: &Persistence, error: &WalReadError) {
@@ -138,7 +151,7 @@ impl WalReader {
         if is_needed {
             tracing::error!(%error, "cannot read this node's own WAL: a checkpoint will replace it. Check the disk");
         } else {
-            tracing::warn!(%error, "an old WAL segment is damaged or has just been deleted; recovery does not need it");
+            tracing::warn!(%error, "an old WAL segment is damaged; recovery does not need it");
         }
     }
 }
