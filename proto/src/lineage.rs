@@ -6,6 +6,10 @@
 //! The *lineage* of a state lists the timelines that have led to it, each with its last version.
 //!
 //! The Raft term could not serve as the id, because terms repeat like versions.
+//!
+//! If only some meta servers are put back, Raft may not notice that their logs differ, and the servers then apply the same
+//! commands to different states. So a timeline's id also depends on the state that it follows, and such servers never
+//! agree on an id again.
 
 use crate::ids::Version;
 use crate::level::Level;
@@ -21,6 +25,17 @@ pub const EARLIER_STATES_MAX: usize = 2 * ENDED_TIMELINES_MAX + 1;
 /// The random id of a timeline. The default value stands for all states from before feature level 11.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct TimelineId(pub u64);
+
+impl TimelineId {
+    /// Returns the id of the timeline that a leader begins after `previous` with this random number. The result is part of
+    /// the cluster state, so the formula must never change.
+    #[must_use]
+    pub fn following(self, previous: StateId) -> Self {
+        let parts = [previous.timeline.0, previous.version.generation, previous.version.index];
+        let mix = |mixed: u64, part: u64| (mixed ^ part).wrapping_mul(0x9E37_79B9_7F4A_7C15).rotate_left(32);
+        Self(parts.into_iter().fold(self.0, mix))
+    }
+}
 
 /// Identifies one cluster state of a meta group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -67,6 +82,16 @@ impl Lineage {
     #[must_use]
     pub const fn current(&self) -> TimelineId {
         self.current
+    }
+
+    /// Returns the timeline that a leader has begun with the random number `seed`, if this lineage has it.
+    #[must_use]
+    pub fn begun_with(&self, seed: TimelineId) -> Option<TimelineId> {
+        let successors = self.ended.iter().skip(1).map(|last| last.timeline).chain([self.current]);
+        self.ended
+            .iter()
+            .zip(successors)
+            .find_map(|(previous, id)| (seed.following(*previous) == id).then_some(id))
     }
 
     /// Returns the lineage in which `timeline` follows the state at `version`. Returns `None` if `timeline` has

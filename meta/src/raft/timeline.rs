@@ -26,7 +26,8 @@ pub(super) struct OwnTimeline {
 }
 
 struct DrawnTimeline {
-    id: TimelineId,
+    /// The random number from which the timeline's id is derived.
+    seed: TimelineId,
     /// The newest leader id under which this process has written.
     leader: LeaderId,
     /// Both clocks at the last command.
@@ -47,25 +48,26 @@ impl OwnTimeline {
 
     /// Makes the next command begin another timeline, if this process writes in `timeline`.
     pub(super) fn abandon(&self, timeline: TimelineId) {
-        self.drawn.lock().take_if(|drawn| drawn.id == timeline);
+        let state = self.machine.state();
+        self.drawn.lock().take_if(|drawn| state.topology().lineage.begun_with(drawn.seed) == Some(timeline));
     }
 
-    /// Returns the timeline for a command that `leader` writes now.
-    fn for_next_command(&self, env: &Env, leader: LeaderId) -> TimelineId {
+    /// Returns the seed of the timeline for a command that `leader` writes now.
+    fn seed_for_next_command(&self, env: &Env, leader: LeaderId) -> TimelineId {
         let now = (env.clock.boot(), env.clock.wall());
         let mut drawn = self.drawn.lock();
         let kept = drawn.take().filter(|drawn| drawn.leader == leader && !drawn.has_clock_jumped(now));
-        let id = kept.map_or_else(|| TimelineId(env.random.u64()), |drawn| drawn.id);
-        *drawn = Some(DrawnTimeline { id, leader, used_at: now });
-        id
+        let seed = kept.map_or_else(|| TimelineId(env.random.u64()), |drawn| drawn.seed);
+        *drawn = Some(DrawnTimeline { seed, leader, used_at: now });
+        seed
     }
 
     /// Returns the command that must precede the next entry of `leader`, or `None` if the leader's timeline has
     /// begun. It returns such a command until one is applied; the repetitions change nothing.
     pub(super) fn command_to_begin(&self, env: &Env, leader: LeaderId) -> Option<Command> {
         let state = Some(self.machine.state()).filter(|state| state.topology().level >= Level::LINEAGE)?;
-        let timeline = self.for_next_command(env, leader);
-        if state.topology().lineage.current() == timeline {
+        let seed = self.seed_for_next_command(env, leader);
+        if state.topology().lineage.begun_with(seed).is_some() {
             return None;
         }
         let mut request = [0; 16];
@@ -77,7 +79,7 @@ impl OwnTimeline {
             author: format!("meta {}", leader.node),
             at: env.clock.wall(),
             leader: None,
-            operation: Operation::BeginTimeline(timeline),
+            operation: Operation::BeginTimeline(seed),
         };
         command.for_log(state.topology().level).ok()
     }
@@ -90,7 +92,7 @@ mod tests {
     #[test]
     fn only_a_gain_of_the_wall_clock_counts_as_a_jump() {
         let leader = LeaderId { term: 1, node: capstan_proto::ids::MetaId(1) };
-        let drawn = DrawnTimeline { id: TimelineId(1), leader, used_at: (BootInstant(0), UnixMs(100_000)) };
+        let drawn = DrawnTimeline { seed: TimelineId(1), leader, used_at: (BootInstant(0), UnixMs(100_000)) };
         let a_minute_later = BootInstant(0).after(Duration::from_secs(60));
         let has_jumped = |wall_ms| drawn.has_clock_jumped((a_minute_later, UnixMs(wall_ms)));
         assert_eq!([0, 160_000, 164_999, 165_000].map(has_jumped), [false, false, false, true]);

@@ -254,7 +254,7 @@ pub enum Operation {
     /// Records in the history that the meta group had no leader. Changes no rows.
     #[serde(skip)]
     Outage(super::Outage),
-    /// Begins the timeline of a meta leader (rule `same-lineage`).
+    /// Begins the timeline of a meta leader, whose id is derived from this random number (rule `same-lineage`).
     #[serde(skip)]
     BeginTimeline(capstan_proto::lineage::TimelineId),
     /// Records up to which positions the primaries with a WAL have acknowledged writes. Changes no rows.

@@ -151,3 +151,18 @@ fn restore_keeps_the_lineage_of_the_new_group() {
     bench.done(restore);
     assert_eq!(ancestry(&bench.state, seen_by_a_new_node, Rules::ALL), Ancestry::Included);
 }
+
+/// This happens if only some meta servers are put back, and Raft takes their log for a prefix of another server's.
+#[test]
+fn servers_with_different_states_never_agree_on_a_timeline_again() {
+    let [rolled_back, intact] = [1, 2].map(|first_seed| {
+        let mut server = Fixture::cluster();
+        server.done(Operation::Raise { level: Level::ELEVENTH, evidence: String::new() });
+        for seed in [first_seed, 7, 8] {
+            server.done(Operation::BeginTimeline(TimelineId(seed)));
+        }
+        server.state.topology().clone()
+    });
+    assert_eq!(rolled_back.version, intact.version);
+    assert_eq!(rolled_back.ancestry_of(intact.state_id()), capstan_proto::lineage::Ancestry::Forked);
+}
