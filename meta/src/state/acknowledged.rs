@@ -16,13 +16,14 @@ use std::collections::BTreeMap;
 /// For each shard, a position up to which its primary has acknowledged all writes.
 pub type AcknowledgedPositions = BTreeMap<ShardId, Position>;
 
-/// Raises the recorded positions to `reported`. Drops every position that is not of its shard's current epoch.
+/// Raises the recorded positions to `reported`. Drops the positions of shards that are gone, and of epochs that have not
+/// begun.
 pub(super) fn record(state: &State, reported: &AcknowledgedPositions) -> Change {
-    let is_current = |(shard, position): &(&ShardId, &Position)| {
-        state.topology.shards.get(shard).is_some_and(|row| row.epoch == position.epoch)
+    let is_valid = |(shard, position): &(&ShardId, &Position)| {
+        state.topology.shards.get(shard).is_some_and(|row| row.epoch >= position.epoch)
     };
     let mut positions = AcknowledgedPositions::new();
-    for (shard, position) in state.acknowledged.iter().chain(reported).filter(is_current) {
+    for (shard, position) in state.acknowledged.iter().chain(reported).filter(is_valid) {
         let recorded = positions.entry(*shard).or_default();
         *recorded = (*recorded).max(*position);
     }

@@ -83,10 +83,10 @@ pub(super) fn disk_log_report(incarnation: &IncarnationContext) -> Option<v1::Di
     let (outrun_by, outrun_at) = journal.outrun();
     let log = &core.engine.log;
     let acknowledged = Position { epoch: log.primary_epoch(), batch: BatchNumber(log.reply_gate()) };
+    // The batch that opens an epoch has no write, and may pass the gate before a strict primary waits for its replicas.
+    let previous = Position { batch: BatchNumber(acknowledged.batch.0.saturating_sub(1)), ..acknowledged };
     Some(v1::DiskLog {
-        // After a promotion, the reply gate is at first in the previous epoch.
-        acknowledged: (acknowledged.epoch.0 != 0 && log.has_prefix(acknowledged))
-            .then(|| (&acknowledged).into()),
+        acknowledged: (acknowledged.epoch.0 != 0 && log.has_prefix(previous)).then(|| (&acknowledged).into()),
         stale: core.services.disk.recovered().is_some_and(|recovered| recovered.stale),
         basing: journal.gate() == 0,
         astray: down.is_some_and(|down| down > ASTRAY_AFTER_TIMEOUTS * incarnation.failure_timeout()),

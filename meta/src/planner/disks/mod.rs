@@ -143,7 +143,7 @@ pub(super) fn primary_progress(view: &View<'_>, shard: &ShardRow) -> Option<Prim
 /// Returns whether a log that ends at `position` has the writes that the primary is known to have acknowledged. A WAL from
 /// a disk snapshot lacks some, although its node takes it for intact.
 pub(super) fn has_acknowledged_writes(view: &View<'_>, shard: &ShardRow, position: Position) -> bool {
-    view.acknowledged.get(&shard.id).is_none_or(|known| known.epoch != shard.epoch || position >= *known)
+    view.acknowledged.get(&shard.id).is_none_or(|known| position >= *known)
 }
 
 /// Returns the disk state of the shard's restarted primary, if its recovered log shows how much data the

@@ -6,7 +6,7 @@ use capstan_proto::ids::{BatchNumber, Position, ShardEpoch};
 use capstan_proto::level::Level;
 
 #[test]
-fn position_only_rises_within_its_epoch_and_displaces_no_request() {
+fn position_only_rises_and_displaces_no_request() {
     let mut cluster = Fixture::cluster();
     cluster.done(Operation::Raise { level: Level::ACKNOWLEDGED_POSITIONS, evidence: String::new() });
     let (version, epoch) = (cluster.state.version(), cluster.epoch(1));
