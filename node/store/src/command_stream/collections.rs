@@ -3,6 +3,7 @@
 use super::output::{Output, Words, decimal};
 use crate::object::{End, hash, list, set, zset};
 use crate::{Change, Entry, rebuild};
+use capstan_base::time::UnixMs;
 use capstan_node_resp::numbers::double;
 
 /// Inserts `ARGV[2]` before index `ARGV[1]`. LINSERT finds its place by value, so the element there is
@@ -45,7 +46,7 @@ pub(super) fn replace(out: &mut Output, entry: &Entry) {
 }
 
 /// The start of the year 3000, which is within Redis' limit for the expiry time of a field.
-const DISTANT_EXPIRY: capstan_proto::env::UnixMs = capstan_proto::env::UnixMs(32_503_680_000_000);
+const DISTANT_EXPIRY: UnixMs = UnixMs(32_503_680_000_000);
 
 pub(super) fn hash(out: &mut Output, key: &[u8], change: hash::Change<'_>) {
     match change {
