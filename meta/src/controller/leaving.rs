@@ -39,6 +39,8 @@ impl Controller {
                 })
             });
             match verdict {
+                // A new leader has no table of heartbeats for a moment.
+                None if self.raft.leads().is_some() => tokio::time::sleep(POLL_INTERVAL).await,
                 // A non-leader skips the check, because it cannot propose anyway.
                 None | Some(Verdict::MayLeave) => return Ok(()),
                 Some(Verdict::Refused(why)) => return Err(why),

@@ -238,11 +238,6 @@ async fn submit(
         return;
     }
     let Some(leader) = lead.mine() else { return refuse(items, &ProposeError::NotLeader { leader: None }) };
-    if let Some(begin) = timeline.command_to_begin(env, leader)
-        && raft.client_write_ff(begin, None).await.is_err()
-    {
-        return refuse(items, &ProposeError::Stopping);
-    }
     let command = if items.len() == 1 {
         items[0].command.clone()
     } else {
@@ -259,7 +254,7 @@ async fn submit(
         }
     };
     let (responder, written) = ProgressResponder::complete_only();
-    match raft.client_write_ff(command, Some(responder)).await {
+    match raft.client_write_ff(timeline.entry_for(env, leader, command), Some(responder)).await {
         Err(fatal) => refuse(items, &ProposeError::Unknown(fatal.to_string())),
         Ok(()) => {
             tokio::spawn(async move {

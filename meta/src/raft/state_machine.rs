@@ -166,8 +166,13 @@ impl Inner {
             EntryPayload::Normal(command) => {
                 let leader = LeaderId { term: leader_id.term, node: MetaId(leader_id.node_id) };
                 let before = self.state.version();
+                let inner = if let Operation::InTimeline { command, .. } = &command.operation {
+                    &**command
+                } else {
+                    &command
+                };
                 let members: &[Command] =
-                    if let Operation::Batch(members) = &command.operation { members } else { &[] };
+                    if let Operation::Batch(members) = &inner.operation { members } else { &[] };
                 let known = |member: &Command| self.state.outcome_of(&member.request).is_some();
                 let members_repeated = members.iter().map(known).collect();
                 let applied =

@@ -1,4 +1,7 @@
-//! Begins a timeline before a leader's first command (rule `same-lineage`, `capstan_proto::lineage`).
+//! Puts each entry of a leader into that leader's timeline (rule `same-lineage`, `capstan_proto::lineage`).
+//!
+//! Every entry names the timeline, not only the first. If some meta servers were put back, another one may get only their
+//! leader's later entries, and must not take them for a part of the timeline that it has.
 //!
 //! The id exists only in this process' memory, so a server that is started from a copy of its directory draws
 //! another one. That holds even if Raft lets the server go on leading in the same term.
@@ -9,7 +12,7 @@
 use super::state_machine::Machine;
 use crate::state::{Command, Operation};
 use capstan_proto::env::{BootInstant, Env, UnixMs};
-use capstan_proto::ids::{LeaderId, RequestId};
+use capstan_proto::ids::LeaderId;
 use capstan_proto::level::Level;
 use capstan_proto::lineage::TimelineId;
 use parking_lot::Mutex;
@@ -46,10 +49,12 @@ impl OwnTimeline {
         Self { machine, drawn: Mutex::new(None) }
     }
 
-    /// Makes the next command begin another timeline, if this process writes in `timeline`.
+    /// Makes the next command begin another timeline, if this process writes in `timeline`, or may be about to.
     pub(super) fn abandon(&self, timeline: TimelineId) {
         let state = self.machine.state();
-        self.drawn.lock().take_if(|drawn| state.topology().lineage.begun_with(drawn.seed) == Some(timeline));
+        self.drawn
+            .lock()
+            .take_if(|drawn| state.topology().lineage.begun_with(drawn.seed).is_none_or(|id| id == timeline));
     }
 
     /// Returns the seed of the timeline for a command that `leader` writes now.
@@ -62,26 +67,14 @@ impl OwnTimeline {
         seed
     }
 
-    /// Returns the command that must precede the next entry of `leader`, or `None` if the leader's timeline has
-    /// begun. It returns such a command until one is applied; the repetitions change nothing.
-    pub(super) fn command_to_begin(&self, env: &Env, leader: LeaderId) -> Option<Command> {
-        let state = Some(self.machine.state()).filter(|state| state.topology().level >= Level::LINEAGE)?;
-        let seed = self.seed_for_next_command(env, leader);
-        if state.topology().lineage.begun_with(seed).is_some() {
-            return None;
+    /// Returns the entry with which `leader` writes `command`.
+    pub(super) fn entry_for(&self, env: &Env, leader: LeaderId, command: Command) -> Command {
+        if self.machine.state().topology().level < Level::LINEAGE {
+            return command;
         }
-        let mut request = [0; 16];
-        env.random.fill(&mut request);
-        // With a leader id, it would be rejected if the term changed just now, while the next entry could be
-        // accepted, and would then land in the previous timeline.
-        let command = Command {
-            request: RequestId(request),
-            author: format!("meta {}", leader.node),
-            at: env.clock.wall(),
-            leader: None,
-            operation: Operation::BeginTimeline(seed),
-        };
-        command.for_log(state.topology().level).ok()
+        let (seed, request, at) = (self.seed_for_next_command(env, leader).0, command.request, command.at);
+        let operation = Operation::InTimeline { seed, command: Box::new(command) };
+        Command { request, author: String::new(), at, leader: None, operation }
     }
 }
 

@@ -49,6 +49,14 @@ impl State {
         command: &Command,
     ) -> Applied {
         let entry = Entry { index, leader, switches };
+        if let Operation::InTimeline { seed, command } = &command.operation {
+            let Some(change) = timelines::begin(self, *seed) else {
+                return self.apply_with(switches, index, leader, command);
+            };
+            let (_, lineage_rows) = self.commit(entry, command, change);
+            let applied = self.apply_with(switches, index, leader, command);
+            return Applied { rows: last_of_each([lineage_rows, applied.rows].concat()), ..applied };
+        }
         let Operation::Batch(members) = &command.operation else {
             return self.apply_one(entry, command);
         };
@@ -176,7 +184,6 @@ impl State {
             Operation::Witnesses(change) => witnesses::judge(self, change, command.leader, rules),
             Operation::Outage(outage) => Ok(outage.record(self)),
             Operation::Want(rows) => super::wanted::judge(self, rows),
-            Operation::BeginTimeline(timeline) => Ok(timelines::begin(self, *timeline)),
             Operation::RecordAcknowledged(reported) => Ok(acknowledged::record(self, reported)),
             Operation::Autopilot(change) => autopilot::judge(self, change),
             Operation::AutopilotStep(step) => autopilot::steps::judge(self, step, command, rules),
@@ -186,7 +193,7 @@ impl State {
                 members::lost(self, *node, *incarnation, *powered_off, command.leader, rules)
             }
             // A batch or a message may not be nested in another.
-            Operation::Batch(_) | Operation::Message(_) => {
+            Operation::Batch(_) | Operation::Message(_) | Operation::InTimeline { .. } => {
                 Err(Rejection::BadBatch { most: BATCH_MAX as u32 })
             }
         }

@@ -6,7 +6,7 @@
 //!
 //! The serde encoding of these types is the format of the first release, and is frozen. A new field or
 //! variant must be `#[serde(skip)]` and be written as a protobuf message (`message.rs`), once the feature
-//! level allows it (`levels.rs`).
+//! level allows it (`levels.rs`). The only exception is `InTimeline`, which wraps commands of both formats.
 
 use super::announcements::AnnouncementEnd;
 use super::cluster_commands::ClusterRequest;
@@ -152,6 +152,10 @@ pub enum Operation {
     /// A command encoded as protobuf, which allows new fields. The variants marked `#[serde(skip)]`, and all
     /// future ones, appear in the log only in this form.
     Message(Message),
+    /// Applies `command` in the timeline that its leader has drawn `seed` for, and begins that timeline if necessary (rule
+    /// `same-lineage`). From feature level 11, every entry has this form. It is no protobuf message, because `command`
+    /// may be in either format.
+    InTimeline { seed: u64, command: Box<Command> },
     /// Raises the feature level, after every server has reported that it can read the new level.
     #[serde(skip)]
     Raise {
@@ -254,9 +258,6 @@ pub enum Operation {
     /// Records in the history that the meta group had no leader. Changes no rows.
     #[serde(skip)]
     Outage(super::Outage),
-    /// Begins the timeline of a meta leader, whose id is derived from this random number (rule `same-lineage`).
-    #[serde(skip)]
-    BeginTimeline(capstan_proto::lineage::TimelineId),
     /// Records up to which positions the primaries with a WAL have acknowledged writes. Changes no rows.
     #[serde(skip)]
     RecordAcknowledged(super::AcknowledgedPositions),

@@ -9,7 +9,6 @@ use super::{cluster_commands, migrations, promotion};
 use capstan_proto::holding::LagCounter;
 use capstan_proto::ids::{Incarnation, NodeId, ShardEpoch, ShardId, SpawnToken};
 use capstan_proto::level::Level;
-use capstan_proto::lineage::TimelineId;
 use capstan_proto::rpc::convert::BadMessage;
 use capstan_proto::rpc::v1::{self, deed::Deed};
 use capstan_proto::topology::{Addresses, Location, Predecessor};
@@ -97,7 +96,6 @@ impl Message {
             Deed::Users(change) => Operation::Users(change.try_into()?),
             Deed::Witnesses(change) => Operation::Witnesses(change.try_into()?),
             Deed::Outage(outage) => Operation::Outage(outage.into()),
-            Deed::BeginTimeline(timeline) => Operation::BeginTimeline(TimelineId(timeline)),
             Deed::RecordAcknowledged(reported) => {
                 Operation::RecordAcknowledged(super::acknowledged::from_message(reported)?)
             }
@@ -220,7 +218,6 @@ fn to_protobuf(operation: &Operation) -> Option<(Level, Deed)> {
         Operation::Users(change) => (change.level(), Deed::Users(change.into())),
         Operation::Witnesses(change) => (Level::WITNESSES, Deed::Witnesses(change.into())),
         Operation::Outage(outage) => (Level::OUTAGES, Deed::Outage((*outage).into())),
-        Operation::BeginTimeline(timeline) => (Level::LINEAGE, Deed::BeginTimeline(timeline.0)),
         Operation::RecordAcknowledged(reported) => (
             Level::ACKNOWLEDGED_POSITIONS,
             Deed::RecordAcknowledged(super::acknowledged::to_message(reported)),
@@ -271,6 +268,7 @@ fn to_protobuf(operation: &Operation) -> Option<(Level, Deed)> {
         | Operation::BeginForced { .. }
         | Operation::Drain { .. }
         | Operation::Note { what: NodeEvent::Held { .. }, .. }
+        | Operation::InTimeline { .. }
         | Operation::Message(_) => return None,
     })
 }

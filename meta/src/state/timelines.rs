@@ -7,12 +7,13 @@ use super::outcome::Done;
 use capstan_proto::lineage::TimelineId;
 use capstan_proto::topology::Row;
 
-/// Ends the current timeline at the state's version, and begins the one with the random number `seed`, unless that has
-/// begun before.
-pub(super) fn begin(state: &State, seed: TimelineId) -> Change {
-    let (present, timeline) = (&state.topology.lineage, seed.following(state.topology.state_id()));
-    let lineage =
-        present.followed_by(timeline, state.version()).filter(|_| present.begun_with(seed).is_none());
-    let rows = Vec::from_iter(lineage.map(|lineage| Row::Lineage(lineage.into())));
-    Change { rows, ..Change::nothing(Done::Updated) }
+/// Returns the change that ends the current timeline at the state's version, and begins the one with the random number
+/// `seed`. Returns `None` if that has begun before.
+pub(super) fn begin(state: &State, seed: u64) -> Option<Change> {
+    let (present, seed) = (&state.topology.lineage, TimelineId(seed));
+    if present.begun_with(seed).is_some() {
+        return None;
+    }
+    let lineage = present.followed_by(seed.following(state.topology.state_id()), state.version())?;
+    Some(Change { rows: vec![Row::Lineage(lineage.into())], ..Change::nothing(Done::Updated) })
 }

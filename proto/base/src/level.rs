@@ -260,7 +260,7 @@ impl Level {
 
     // Level 11
 
-    /// The lineage of the cluster state, and the command that begins a timeline.
+    /// The lineage of the cluster state, and log entries that name their timeline.
     pub const LINEAGE: Self = Self::ELEVENTH;
     /// The record of the positions that primaries have acknowledged.
     pub const ACKNOWLEDGED_POSITIONS: Self = Self::ELEVENTH;

@@ -152,6 +152,16 @@ impl Fixture {
         self.apply(&command).outcome
     }
 
+    /// Applies a command that changes nothing, as the leader that has drawn `seed`.
+    pub(super) fn begin_timeline(&mut self, seed: u64) {
+        self.done_in_timeline(seed, Operation::Raise { level: Level::FIRST, evidence: String::new() });
+    }
+
+    pub(super) fn done_in_timeline(&mut self, seed: u64, operation: Operation) {
+        let command = Box::new(self.command(Some(LEADER), operation));
+        self.done(Operation::InTimeline { seed, command });
+    }
+
     pub(super) fn done(&mut self, operation: Operation) -> Done {
         match self.submit(operation) {
             Outcome::Done { done, .. } => done,

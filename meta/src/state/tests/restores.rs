@@ -7,7 +7,7 @@ use crate::state::{Draining, MigrationRequest, Operation, Restore, State, Switch
 use capstan_proto::env::BootInstant;
 use capstan_proto::ids::{AttemptId, GroupId, Incarnation, Version};
 use capstan_proto::level::Level;
-use capstan_proto::lineage::{Ancestry, TimelineId};
+use capstan_proto::lineage::Ancestry;
 use capstan_proto::migration::MigrationKind;
 use capstan_proto::rpc::v1;
 use capstan_proto::rules::{Rule, Rules};
@@ -128,7 +128,7 @@ fn without_same_lineage_a_rolled_back_group_answers_a_node_from_its_abandoned_fu
     let continued = |timeline, drained| {
         let mut bench = Fixture::cluster();
         bench.raise_level();
-        bench.done(Operation::BeginTimeline(TimelineId(timeline)));
+        bench.begin_timeline(timeline);
         bench.done(Operation::Drain { node: node(drained), what: Draining::Begins });
         bench.state
     };
@@ -144,9 +144,9 @@ fn without_same_lineage_a_rolled_back_group_answers_a_node_from_its_abandoned_fu
 fn restore_keeps_the_lineage_of_the_new_group() {
     let mut bench = Fixture::cluster();
     bench.raise_level();
-    bench.done(Operation::BeginTimeline(TimelineId(1)));
+    bench.begin_timeline(1);
     let restore = loses_its_group(&mut bench);
-    bench.done(Operation::BeginTimeline(TimelineId(2)));
+    bench.begin_timeline(2);
     let seen_by_a_new_node = bench.state.topology().state_id();
     bench.done(restore);
     assert_eq!(ancestry(&bench.state, seen_by_a_new_node, Rules::ALL), Ancestry::Included);
@@ -159,10 +159,25 @@ fn servers_with_different_states_never_agree_on_a_timeline_again() {
         let mut server = Fixture::cluster();
         server.done(Operation::Raise { level: Level::ELEVENTH, evidence: String::new() });
         for seed in [first_seed, 7, 8] {
-            server.done(Operation::BeginTimeline(TimelineId(seed)));
+            server.begin_timeline(seed);
         }
         server.state.topology().clone()
     });
     assert_eq!(rolled_back.version, intact.version);
-    assert_eq!(rolled_back.ancestry_of(intact.state_id()), capstan_proto::lineage::Ancestry::Forked);
+    assert_eq!(rolled_back.ancestry_of(intact.state_id()), Ancestry::Forked);
+}
+
+/// The server has a part of the abandoned timeline, and Raft sends it only the later entries of the rolled-back leader.
+#[test]
+fn server_that_misses_a_leaders_first_entry_does_not_continue_the_previous_timeline() {
+    let [intact, mixed] = [1, 2].map(|later_seed| {
+        let mut server = Fixture::cluster();
+        server.done(Operation::Raise { level: Level::ELEVENTH, evidence: String::new() });
+        server.begin_timeline(1);
+        let drained = node(1 + later_seed as u8);
+        server.done_in_timeline(later_seed, Operation::Drain { node: drained, what: Draining::Begins });
+        server.state.topology().clone()
+    });
+    assert_eq!(intact.version, mixed.version);
+    assert_eq!(mixed.ancestry_of(intact.state_id()), Ancestry::Forked);
 }

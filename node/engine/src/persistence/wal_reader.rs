@@ -17,7 +17,7 @@ pub enum WalReadError {
     #[error("{0}")]
     Unavailable(&'static str),
     #[error(
-        "the WAL no longer has batch {0}: it was switched off, or has exceeded the size of the data or repl-wal-size"
+        "the WAL no longer has batch {0}: old WAL is kept only within repl-wal-size, repl-wal-ttl and the size of the data, and on a sound disk with room"
     )]
     Missing(u64),
     #[error(

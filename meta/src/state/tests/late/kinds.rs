@@ -2,7 +2,7 @@
 
 use crate::state::Operation;
 
-pub(super) const KINDS: [&str; 38] = [
+pub(super) const KINDS: [&str; 37] = [
     "Found",
     "Register",
     "Dead",
@@ -39,7 +39,6 @@ pub(super) const KINDS: [&str; 38] = [
     "Autopilot",
     "AutopilotStep",
     "Pairing",
-    "BeginTimeline",
     "Want",
 ];
 
@@ -83,7 +82,7 @@ pub(super) fn kind(operation: &Operation) -> &'static str {
         Operation::AutopilotStep(_) => "AutopilotStep",
         Operation::Pairing(_) => "Pairing",
         Operation::Want(_) => "Want",
-        Operation::BeginTimeline(_) => "BeginTimeline",
+        Operation::InTimeline { command, .. } => kind(&command.operation),
         // Its outcome is not remembered, so `tests/acknowledged.rs` has its late duplicate.
         Operation::RecordAcknowledged(_) => "RecordAcknowledged",
         // Another encoding of one of the other kinds.

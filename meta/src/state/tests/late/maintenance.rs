@@ -12,7 +12,6 @@ use crate::state::{
 use capstan_proto::access::{AccessChange, Credential, Identity, Kind, Role};
 use capstan_proto::level::Level;
 use capstan_proto::library::{Library, LibraryChange, Policy};
-use capstan_proto::lineage::TimelineId;
 use capstan_proto::rpc::v1::autopilot_change::Switch;
 use capstan_proto::search_index::{IndexChange, IndexRow};
 use capstan_proto::users::{RuleText, UserChange};
@@ -60,7 +59,6 @@ pub(super) fn cases() -> Vec<Case> {
         ),
         loss(),
         outage(),
-        timeline(),
         wanted_setting(),
         autopilot_change(),
         autopilot_step(),
@@ -235,20 +233,6 @@ fn outage() -> Case {
         },
         moves_on: |bench| next_incarnation(bench, 2),
         then: Expected::NoChange(Done::Noted),
-    }
-}
-
-fn timeline() -> Case {
-    Case {
-        what: "the beginning of a timeline, after the next one has begun",
-        command: |bench| {
-            bench.done(Operation::Raise { level: Level::ELEVENTH, evidence: String::new() });
-            Operation::BeginTimeline(TimelineId(1))
-        },
-        moves_on: |bench| {
-            bench.done(Operation::BeginTimeline(TimelineId(2)));
-        },
-        then: Expected::NoChange(Done::Updated),
     }
 }
 
