@@ -8,8 +8,8 @@
 //! The Raft term could not serve as the id, because terms repeat like versions.
 //!
 //! If only some meta servers are put back, Raft may not notice that their logs differ, and the servers then apply the same
-//! commands to different states. So a timeline's id also depends on the state that it follows, and such servers never
-//! agree on an id again.
+//! commands to different states. So a timeline's id also depends on the state that it follows and on the entry that
+//! begins it, and such servers never agree on an id again.
 
 use crate::ids::Version;
 use crate::level::Level;
@@ -26,17 +26,6 @@ pub const EARLIER_STATES_MAX: usize = 2 * ENDED_TIMELINES_MAX + 1;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct TimelineId(pub u64);
 
-impl TimelineId {
-    /// Returns the id of the timeline that a leader begins after `previous` with this random number. The result is part of
-    /// the cluster state, so the formula must never change.
-    #[must_use]
-    pub fn following(self, previous: StateId) -> Self {
-        let parts = [previous.timeline.0, previous.version.generation, previous.version.index];
-        let mix = |mixed: u64, part: u64| (mixed ^ part).wrapping_mul(0x9E37_79B9_7F4A_7C15).rotate_left(32);
-        Self(parts.into_iter().fold(self.0, mix))
-    }
-}
-
 /// Identifies one cluster state of a meta group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct StateId {
@@ -48,6 +37,8 @@ pub struct StateId {
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Lineage {
     current: TimelineId,
+    /// The leader's random number from which `current` was derived. It is 0 for entries that name no timeline.
+    seed: u64,
     /// The last state of each earlier timeline, oldest first.
     ended: Vec<StateId>,
     /// The last version of the newest timeline that was dropped from `ended`.
@@ -84,20 +75,28 @@ impl Lineage {
         self.current
     }
 
-    /// Returns the timeline that a leader has begun with the random number `seed`, if this lineage has it.
+    /// Returns the random number of the leader that writes the current timeline.
     #[must_use]
-    pub fn begun_with(&self, seed: TimelineId) -> Option<TimelineId> {
-        let successors = self.ended.iter().skip(1).map(|last| last.timeline).chain([self.current]);
-        self.ended
-            .iter()
-            .zip(successors)
-            .find_map(|(previous, id)| (seed.following(*previous) == id).then_some(id))
+    pub const fn seed(&self) -> u64 {
+        self.seed
+    }
+
+    /// Returns the lineage after the Raft log entry at `index`, which names `seed`, has followed the state at `version`.
+    /// Returns `None` if the entry continues the current timeline.
+    #[must_use]
+    pub fn after_entry(&self, seed: u64, index: u64, version: Version) -> Option<Self> {
+        if seed == self.seed {
+            return None;
+        }
+        // Every meta server computes the id, so the formula must never change.
+        let mix = |mixed: u64, part: u64| (mixed ^ part).wrapping_mul(0x9E37_79B9_7F4A_7C15).rotate_left(32);
+        let id = [seed, self.current.0, version.generation, version.index, index].into_iter().fold(0, mix);
+        Some(Self { seed, ..self.followed_by(TimelineId(id), version)? })
     }
 
     /// Returns the lineage in which `timeline` follows the state at `version`. Returns `None` if `timeline` has
     /// already begun.
-    #[must_use]
-    pub fn followed_by(&self, timeline: TimelineId, version: Version) -> Option<Self> {
+    fn followed_by(&self, timeline: TimelineId, version: Version) -> Option<Self> {
         if self.current == timeline || self.ended.iter().any(|last| last.timeline == timeline) {
             return None;
         }
@@ -241,6 +240,7 @@ impl From<&Lineage> for v1::Lineage {
     fn from(lineage: &Lineage) -> Self {
         Self {
             current: lineage.current.0,
+            seed: lineage.seed,
             ended: lineage.ended.iter().copied().map(Into::into).collect(),
             forgotten_through: Some((&lineage.forgotten_through).into()),
             restored: lineage.restored.iter().copied().map(Into::into).collect(),
@@ -254,6 +254,7 @@ impl TryFrom<v1::Lineage> for Lineage {
     fn try_from(lineage: v1::Lineage) -> Result<Self, BadMessage> {
         Ok(Self {
             current: TimelineId(lineage.current),
+            seed: lineage.seed,
             ended: lineage.ended.into_iter().map(TryInto::try_into).collect::<Result<_, _>>()?,
             forgotten_through: lineage.forgotten_through.unwrap_or_default().try_into()?,
             restored: lineage.restored.into_iter().map(TryInto::try_into).collect::<Result<_, _>>()?,
@@ -298,6 +299,18 @@ mod tests {
         for abandoned in [id(0, 6), id(71, 10), id(71, 50), id(88, 12), id(88, 100)] {
             assert_eq!(restored.ancestry_of(abandoned), Ancestry::Forked, "{abandoned:?}");
         }
+    }
+
+    #[test]
+    fn timeline_depends_on_the_entry_that_begins_it_and_ends_at_any_other_seed() {
+        let version = Version::default();
+        let [first, later] =
+            [102, 111].map(|index| Lineage::default().after_entry(7, index, version).unwrap());
+        assert_ne!(first.current(), later.current());
+        assert_eq!(first.after_entry(7, 103, version), None);
+        assert_eq!(Lineage::default().after_entry(0, 103, version), None);
+        assert_ne!(first.after_entry(0, 103, version).unwrap().current(), first.current());
+        assert_eq!(Lineage::try_from(v1::Lineage::from(&first)), Ok(first));
     }
 
     #[test]

@@ -14,6 +14,8 @@ use capstan_proto::rules::Rule;
 use capstan_proto::timing::PRESUMED_RUNNING_MS;
 use std::time::Duration;
 
+/// The longest wait for a heartbeat of the primary.
+const HEARTBEAT_WAIT: Duration = Duration::from_millis(PRESUMED_RUNNING_MS);
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
 
 #[derive(Debug, PartialEq)]
@@ -40,7 +42,11 @@ impl Controller {
             });
             match verdict {
                 // A new leader has no table of heartbeats for a moment.
-                None if self.raft.leads().is_some() => tokio::time::sleep(POLL_INTERVAL).await,
+                None if self.raft.leads().is_some()
+                    && self.env.clock.boot().since(requested_at) < HEARTBEAT_WAIT =>
+                {
+                    tokio::time::sleep(POLL_INTERVAL).await
+                }
                 // A non-leader skips the check, because it cannot propose anyway.
                 None | Some(Verdict::MayLeave) => return Ok(()),
                 Some(Verdict::Refused(why)) => return Err(why),
@@ -83,7 +89,7 @@ fn judge(view: &View<'_>, operation: &Operation, requested_at: BootInstant) -> V
         view.current_heartbeat(shard.primary).is_some_and(|heartbeat| heartbeat.received >= requested_at);
     if is_heard && !failover::is_primary_away(view, shard) {
         Verdict::MayLeave
-    } else if view.now.since(requested_at) < Duration::from_millis(PRESUMED_RUNNING_MS) {
+    } else if view.now.since(requested_at) < HEARTBEAT_WAIT {
         Verdict::AwaitsHeartbeat(why)
     } else {
         Verdict::Refused(why)

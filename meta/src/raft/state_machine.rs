@@ -166,11 +166,7 @@ impl Inner {
             EntryPayload::Normal(command) => {
                 let leader = LeaderId { term: leader_id.term, node: MetaId(leader_id.node_id) };
                 let before = self.state.version();
-                let inner = if let Operation::InTimeline { command, .. } = &command.operation {
-                    &**command
-                } else {
-                    &command
-                };
+                let (_, inner) = command.in_timeline();
                 let members: &[Command] =
                     if let Operation::Batch(members) = &inner.operation { members } else { &[] };
                 let known = |member: &Command| self.state.outcome_of(&member.request).is_some();

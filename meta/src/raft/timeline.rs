@@ -30,7 +30,7 @@ pub(super) struct OwnTimeline {
 
 struct DrawnTimeline {
     /// The random number from which the timeline's id is derived.
-    seed: TimelineId,
+    seed: u64,
     /// The newest leader id under which this process has written.
     leader: LeaderId,
     /// Both clocks at the last command.
@@ -49,20 +49,19 @@ impl OwnTimeline {
         Self { machine, drawn: Mutex::new(None) }
     }
 
-    /// Makes the next command begin another timeline, if this process writes in `timeline`, or may be about to.
+    /// Makes the next command begin another timeline, if this process writes in `timeline`.
     pub(super) fn abandon(&self, timeline: TimelineId) {
         let state = self.machine.state();
-        self.drawn
-            .lock()
-            .take_if(|drawn| state.topology().lineage.begun_with(drawn.seed).is_none_or(|id| id == timeline));
+        let lineage = &state.topology().lineage;
+        self.drawn.lock().take_if(|drawn| (lineage.current(), lineage.seed()) == (timeline, drawn.seed));
     }
 
     /// Returns the seed of the timeline for a command that `leader` writes now.
-    fn seed_for_next_command(&self, env: &Env, leader: LeaderId) -> TimelineId {
+    fn seed_for_next_command(&self, env: &Env, leader: LeaderId) -> u64 {
         let now = (env.clock.boot(), env.clock.wall());
         let mut drawn = self.drawn.lock();
         let kept = drawn.take().filter(|drawn| drawn.leader == leader && !drawn.has_clock_jumped(now));
-        let seed = kept.map_or_else(|| TimelineId(env.random.u64()), |drawn| drawn.seed);
+        let seed = kept.map_or_else(|| env.random.u64(), |drawn| drawn.seed);
         *drawn = Some(DrawnTimeline { seed, leader, used_at: now });
         seed
     }
@@ -72,7 +71,7 @@ impl OwnTimeline {
         if self.machine.state().topology().level < Level::LINEAGE {
             return command;
         }
-        let (seed, request, at) = (self.seed_for_next_command(env, leader).0, command.request, command.at);
+        let (seed, request, at) = (self.seed_for_next_command(env, leader), command.request, command.at);
         let operation = Operation::InTimeline { seed, command: Box::new(command) };
         Command { request, author: String::new(), at, leader: None, operation }
     }
@@ -85,7 +84,7 @@ mod tests {
     #[test]
     fn only_a_gain_of_the_wall_clock_counts_as_a_jump() {
         let leader = LeaderId { term: 1, node: capstan_proto::ids::MetaId(1) };
-        let drawn = DrawnTimeline { seed: TimelineId(1), leader, used_at: (BootInstant(0), UnixMs(100_000)) };
+        let drawn = DrawnTimeline { seed: 1, leader, used_at: (BootInstant(0), UnixMs(100_000)) };
         let a_minute_later = BootInstant(0).after(Duration::from_secs(60));
         let has_jumped = |wall_ms| drawn.has_clock_jumped((a_minute_later, UnixMs(wall_ms)));
         assert_eq!([0, 160_000, 164_999, 165_000].map(has_jumped), [false, false, false, true]);

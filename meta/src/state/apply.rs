@@ -49,14 +49,15 @@ impl State {
         command: &Command,
     ) -> Applied {
         let entry = Entry { index, leader, switches };
-        if let Operation::InTimeline { seed, command } = &command.operation {
-            let Some(change) = timelines::begin(self, *seed) else {
-                return self.apply_with(switches, index, leader, command);
-            };
-            let (_, lineage_rows) = self.commit(entry, command, change);
-            let applied = self.apply_with(switches, index, leader, command);
-            return Applied { rows: last_of_each([lineage_rows, applied.rows].concat()), ..applied };
-        }
+        let (seed, command) = command.in_timeline();
+        let Some(change) = timelines::begin(self, seed, index) else { return self.apply_all(entry, command) };
+        let (_, lineage_rows) = self.commit(entry, command, change);
+        let applied = self.apply_all(entry, command);
+        Applied { rows: last_of_each([lineage_rows, applied.rows].concat()), ..applied }
+    }
+
+    /// Applies `command`, or each command of its batch.
+    fn apply_all(&mut self, entry: Entry, command: &Command) -> Applied {
         let Operation::Batch(members) = &command.operation else {
             return self.apply_one(entry, command);
         };

@@ -44,6 +44,18 @@ pub struct Command {
     pub operation: Operation,
 }
 
+impl Command {
+    /// Returns the seed of the timeline that this log entry names, or 0, and the command that the entry carries.
+    #[must_use]
+    pub fn in_timeline(&self) -> (u64, &Self) {
+        if let Operation::InTimeline { seed, command } = &self.operation {
+            (*seed, command)
+        } else {
+            (0, self)
+        }
+    }
+}
+
 /// The operation that a command requests.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Operation {
@@ -153,7 +165,7 @@ pub enum Operation {
     /// future ones, appear in the log only in this form.
     Message(Message),
     /// Applies `command` in the timeline that its leader has drawn `seed` for, and begins that timeline if necessary (rule
-    /// `same-lineage`). From feature level 11, every entry has this form. It is no protobuf message, because `command`
+    /// `same-lineage`). A leader at feature level 11 writes every entry so. It is no protobuf message, because `command`
     /// may be in either format.
     InTimeline { seed: u64, command: Box<Command> },
     /// Raises the feature level, after every server has reported that it can read the new level.

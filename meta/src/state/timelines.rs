@@ -4,16 +4,10 @@
 use super::State;
 use super::change::Change;
 use super::outcome::Done;
-use capstan_proto::lineage::TimelineId;
 use capstan_proto::topology::Row;
 
-/// Returns the change that ends the current timeline at the state's version, and begins the one with the random number
-/// `seed`. Returns `None` if that has begun before.
-pub(super) fn begin(state: &State, seed: u64) -> Option<Change> {
-    let (present, seed) = (&state.topology.lineage, TimelineId(seed));
-    if present.begun_with(seed).is_some() {
-        return None;
-    }
-    let lineage = present.followed_by(seed.following(state.topology.state_id()), state.version())?;
+/// Returns the change that begins a timeline with the entry at `index`, unless the entry's `seed` is that of the current one.
+pub(super) fn begin(state: &State, seed: u64, index: u64) -> Option<Change> {
+    let lineage = state.topology.lineage.after_entry(seed, index, state.version())?;
     Some(Change { rows: vec![Row::Lineage(lineage.into())], ..Change::nothing(Done::Updated) })
 }
