@@ -8,8 +8,9 @@
 //! The Raft term could not serve as the id, because terms repeat like versions.
 //!
 //! If only some meta servers are put back, Raft may not notice that their logs differ, and the servers then apply the same
-//! commands to different states. So a timeline's id also depends on the state that it follows and on the entry that
-//! begins it, and such servers never agree on an id again.
+//! commands to different states. So a timeline's id also depends on the state that it follows and on the entries
+//! between which it begins, and a timeline has no gaps. Such servers then never agree on an id again, unless their states
+//! already differed before feature level 11.
 
 use crate::ids::Version;
 use crate::level::Level;
@@ -82,16 +83,17 @@ impl Lineage {
     }
 
     /// Returns the lineage after the Raft log entry at `index`, which names `seed`, has followed the state at `version`.
-    /// Returns `None` if the entry continues the current timeline.
+    /// `previous_index` is the last entry before it that has named a seed. Returns `None` if the entry continues the
+    /// current timeline, which takes the same seed and no entry in between.
     #[must_use]
-    pub fn after_entry(&self, seed: u64, index: u64, version: Version) -> Option<Self> {
-        if seed == self.seed {
+    pub fn after_entry(&self, seed: u64, previous_index: u64, index: u64, version: Version) -> Option<Self> {
+        if seed == self.seed && (seed == 0 || index == previous_index.wrapping_add(1)) {
             return None;
         }
         // Every meta server computes the id, so the formula must never change.
         let mix = |mixed: u64, part: u64| (mixed ^ part).wrapping_mul(0x9E37_79B9_7F4A_7C15).rotate_left(32);
-        let id = [seed, self.current.0, version.generation, version.index, index].into_iter().fold(0, mix);
-        Some(Self { seed, ..self.followed_by(TimelineId(id), version)? })
+        let parts = [seed, self.current.0, version.generation, version.index, previous_index, index];
+        Some(Self { seed, ..self.followed_by(TimelineId(parts.into_iter().fold(0, mix)), version)? })
     }
 
     /// Returns the lineage in which `timeline` follows the state at `version`. Returns `None` if `timeline` has
@@ -302,14 +304,16 @@ mod tests {
     }
 
     #[test]
-    fn timeline_depends_on_the_entry_that_begins_it_and_ends_at_any_other_seed() {
+    fn timeline_depends_on_where_it_begins_and_ends_at_a_gap_or_another_seed() {
         let version = Version::default();
-        let [first, later] =
-            [102, 111].map(|index| Lineage::default().after_entry(7, index, version).unwrap());
-        assert_ne!(first.current(), later.current());
-        assert_eq!(first.after_entry(7, 103, version), None);
-        assert_eq!(Lineage::default().after_entry(0, 103, version), None);
-        assert_ne!(first.after_entry(0, 103, version).unwrap().current(), first.current());
+        let begun = |previous, index| Lineage::default().after_entry(7, previous, index, version).unwrap();
+        let first = begun(100, 102);
+        assert!([begun(100, 111), begun(101, 102)].iter().all(|other| other.current() != first.current()));
+        assert_eq!(first.after_entry(7, 102, 103, version), None);
+        assert_eq!(Lineage::default().after_entry(0, 0, 103, version), None);
+        for (seed, index) in [(0, 103), (8, 103), (7, 104)] {
+            assert_ne!(first.after_entry(seed, 102, index, version).unwrap().current(), first.current());
+        }
         assert_eq!(Lineage::try_from(v1::Lineage::from(&first)), Ok(first));
     }
 

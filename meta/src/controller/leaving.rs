@@ -42,11 +42,7 @@ impl Controller {
             });
             match verdict {
                 // A new leader has no table of heartbeats for a moment.
-                None if self.raft.leads().is_some()
-                    && self.env.clock.boot().since(requested_at) < HEARTBEAT_WAIT =>
-                {
-                    tokio::time::sleep(POLL_INTERVAL).await
-                }
+                None if self.raft.leads().is_some() => tokio::time::sleep(POLL_INTERVAL).await,
                 // A non-leader skips the check, because it cannot propose anyway.
                 None | Some(Verdict::MayLeave) => return Ok(()),
                 Some(Verdict::Refused(why)) => return Err(why),

@@ -50,7 +50,11 @@ impl State {
     ) -> Applied {
         let entry = Entry { index, leader, switches };
         let (seed, command) = command.in_timeline();
-        let Some(change) = timelines::begin(self, seed, index) else { return self.apply_all(entry, command) };
+        let beginning = timelines::begin(self, seed, index);
+        if seed != 0 {
+            self.timeline_entry = index;
+        }
+        let Some(change) = beginning else { return self.apply_all(entry, command) };
         let (_, lineage_rows) = self.commit(entry, command, change);
         let applied = self.apply_all(entry, command);
         Applied { rows: last_of_each([lineage_rows, applied.rows].concat()), ..applied }

@@ -125,6 +125,8 @@ pub struct State {
     shards_founded: u32,
     notes: Notes,
     acknowledged: AcknowledgedPositions,
+    /// The index of the last log entry that has named its timeline, or 0.
+    timeline_entry: u64,
     touched: GrantVersions,
 }
 
@@ -150,6 +152,7 @@ impl State {
             shards_founded: 0,
             notes: Notes::default(),
             acknowledged: AcknowledgedPositions::new(),
+            timeline_entry: 0,
             touched: GrantVersions::default(),
         }
     }

@@ -111,6 +111,7 @@ impl State {
             shards_founded: stored.shards_founded,
             notes: Notes::default(),
             acknowledged: AcknowledgedPositions::new(),
+            timeline_entry: 0,
             touched: GrantVersions::since(stored.version),
         }
     }

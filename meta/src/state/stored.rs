@@ -44,6 +44,7 @@ pub(super) fn write(format: u8, state: &State, requests: &Requests) -> Vec<u8> {
             .map(|lowered| v1::LoweredTtl { ttl_ms: lowered.ttl_ms, until_ms: lowered.until.0 }),
         latest_ms: state.latest.0,
         shards_founded: state.shards_founded,
+        timeline_entry: state.timeline_entry,
         noted: state.notes.0.iter().map(noted).collect(),
         acknowledged: (!state.acknowledged.is_empty()).then(|| acknowledged::to_message(&state.acknowledged)),
     };
@@ -83,6 +84,7 @@ pub(super) fn read(message: &[u8]) -> Result<State, BadSnapshot> {
             .map(|lowered| LoweredTtl { ttl_ms: lowered.ttl_ms, until: UnixMs(lowered.until_ms) }),
         latest: UnixMs(stored.latest_ms),
         shards_founded: stored.shards_founded,
+        timeline_entry: stored.timeline_entry,
         notes: Notes(stored.noted.into_iter().map(read_noted).collect::<Result<_, _>>()?),
         acknowledged: acknowledged::from_message(stored.acknowledged.unwrap_or_default())?,
     })

@@ -159,7 +159,10 @@ impl Fixture {
 
     pub(super) fn done_in_timeline(&mut self, seed: u64, operation: Operation) {
         let command = Box::new(self.command(Some(LEADER), operation));
-        self.done(Operation::InTimeline { seed, command });
+        let entry =
+            Command { operation: Operation::InTimeline { seed, command: command.clone() }, ..*command };
+        let outcome = self.apply(&entry).outcome;
+        assert!(matches!(outcome, Outcome::Done { .. }), "{outcome:?}");
     }
 
     pub(super) fn done(&mut self, operation: Operation) -> Done {

@@ -129,7 +129,7 @@ fn without_same_lineage_a_rolled_back_group_answers_a_node_from_its_abandoned_fu
         let mut bench = Fixture::cluster();
         bench.raise_level();
         bench.begin_timeline(timeline);
-        bench.done(Operation::Drain { node: node(drained), what: Draining::Begins });
+        bench.done_in_timeline(timeline, Operation::Drain { node: node(drained), what: Draining::Begins });
         bench.state
     };
     let (abandoned, restored) = (continued(1, 2), continued(2, 3));
@@ -148,7 +148,7 @@ fn restore_keeps_the_lineage_of_the_new_group() {
     let restore = loses_its_group(&mut bench);
     bench.begin_timeline(2);
     let seen_by_a_new_node = bench.state.topology().state_id();
-    bench.done(restore);
+    bench.done_in_timeline(2, restore);
     assert_eq!(ancestry(&bench.state, seen_by_a_new_node, Rules::ALL), Ancestry::Included);
 }
 
@@ -180,4 +180,15 @@ fn server_that_misses_a_leaders_first_entry_does_not_continue_the_previous_timel
     });
     assert_eq!(intact.version, mixed.version);
     assert_eq!(mixed.ancestry_of(intact.state_id()), Ancestry::Forked);
+}
+
+#[test]
+fn server_that_installs_a_snapshot_continues_the_timeline() {
+    let mut server = Fixture::cluster();
+    server.done(Operation::Raise { level: Level::ELEVENTH, evidence: String::new() });
+    server.begin_timeline(7);
+    let begun = server.state.topology().state_id();
+    server.state = crate::state::State::decode(&server.state.encode().unwrap()).unwrap();
+    server.begin_timeline(7);
+    assert_eq!(server.state.topology().state_id(), begun);
 }
