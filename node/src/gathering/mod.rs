@@ -4,7 +4,7 @@
 //! This node's cluster state only suggests whom to ask. Each answer names the slots that it covers, and the
 //! others are asked for again. A slot is in at most one question at a time.
 //!
-//! [`shares`] decides whom to ask, [`coverage`] decides when to ask again, and [`rounds`] asks. [`primary`]
+//! [`mod@shares`] decides whom to ask, [`coverage`] decides when to ask again, and [`rounds`] asks. [`primary`]
 //! limits the wait for another node, and [`answering`] has the checks of the node that answers. The
 //! implementation of [`Question`] supplies the messages and their transport.
 
