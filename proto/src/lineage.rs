@@ -10,7 +10,7 @@
 //! If only some meta servers are put back, Raft may not notice that their logs differ, and the servers then apply the same
 //! commands to different states. So a timeline's id also depends on the state that it follows and on the entries
 //! between which it begins, and a timeline has no gaps. Such servers then never agree on an id again, unless their states
-//! already differed before feature level 11.
+//! already differed before the first timeline.
 
 use crate::ids::Version;
 use crate::level::Level;
@@ -308,6 +308,7 @@ mod tests {
         let version = Version::default();
         let begun = |previous, index| Lineage::default().after_entry(7, previous, index, version).unwrap();
         let first = begun(100, 102);
+        assert_eq!(first.current(), TimelineId(0x6B41_ADFA_A15A_9EF7), "every release must derive this id");
         assert!([begun(100, 111), begun(101, 102)].iter().all(|other| other.current() != first.current()));
         assert_eq!(first.after_entry(7, 102, 103, version), None);
         assert_eq!(Lineage::default().after_entry(0, 0, 103, version), None);
