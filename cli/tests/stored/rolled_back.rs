@@ -370,7 +370,8 @@ fn primary_from_a_snapshot_waits_for_its_replica_under_a_new_meta_leader() {
     });
     servers.node_at(&primary, &[]);
     servers.wait("the shard waits for the replica", |all| {
-        all.verb(&["check"]).1.contains(&format!("capstan lost {replica}"))
+        std::net::TcpStream::connect(&primary).is_ok()
+            && all.verb(&["check"]).1.contains(&format!("capstan lost {replica}"))
     });
     assert!(!wait_until(Duration::from_secs(4), || lease_source(&servers, &primary) == "grant"));
     servers.node_at(&replica, &[]);
