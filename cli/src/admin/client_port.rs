@@ -36,6 +36,13 @@ pub(super) enum NodeError {
          --drop-duplicates deletes such copies"
     )]
     Duplicates { at: String, key: String },
+    #[error(
+        "node {at} has keys of database {db}, which MIGRATE cannot move. To serve them, give it slot {home}: send it \
+         MULTI, CLUSTER DELSLOTS {home}, CLUSTER ADDSLOTS {home} and EXEC. That fails if the slot's owner has keys in \
+         that database too: then run SAVE and CLUSTER FLUSHSLOT {home} on {at}, and import them from its dump. Afterwards run \
+         `capstan repair` again"
+    )]
+    PinnedKeys { at: String, db: u8, home: capstan_proto::slot::Slot },
 }
 
 impl NodeError {

@@ -128,6 +128,13 @@ fn planner_input(
         first_served: last.first_served.map(served),
         client_pause: last.held.as_ref().map(held).transpose()?,
         stopped_serving: last.let_go.iter().map(stopped_serving).collect::<Result<_, _>>()?,
+        with_pinned_keys: last
+            .let_go
+            .iter()
+            .filter(|report| report.has_pinned_keys)
+            .flat_map(stopped_serving)
+            .map(|(id, _)| id)
+            .collect(),
         broken_links: last
             .let_go
             .iter()

@@ -110,6 +110,8 @@ pub struct LastHeartbeat {
     /// The migrations whose slots the node has stopped serving, each with the number of keys left in those
     /// slots (rule `owner-stops-first`).
     pub stopped_serving: Vec<(MigrationId, u64)>,
+    /// The migrations in `stopped_serving` whose slots have keys of a pinned database.
+    pub with_pinned_keys: Vec<MigrationId>,
     /// The migrations in `stopped_serving` whose link to the target has since broken.
     pub broken_links: Vec<MigrationId>,
     /// The migrations that the node is importing as the target.
@@ -162,6 +164,7 @@ impl LastHeartbeat {
             first_served: None,
             client_pause: None,
             stopped_serving: Vec::new(),
+            with_pinned_keys: Vec::new(),
             broken_links: Vec::new(),
             imports: Vec::new(),
             disk: None,

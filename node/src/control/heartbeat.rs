@@ -13,6 +13,7 @@ use super::watch_lag::Lag;
 use bytes::Bytes;
 use capstan_node_engine::config::Key;
 use capstan_node_engine::engine::addresses;
+use capstan_node_engine::engine::slot_handoff::stopped_migrations;
 use capstan_node_engine::view::lease::{Grant, GrantOutcome, LeaseSource, PrimaryRole, StreamNumber};
 use capstan_node_engine::view::report::ImportProgress;
 use capstan_proto::env::BoxFuture;
@@ -422,11 +423,7 @@ fn status_fields(incarnation: &IncarnationContext, claim: Option<PrimaryRole>) -
             attempt: held.attempt.0,
             hold_us: micros(held.duration),
         }),
-        let_go: report
-            .stopped_serving(claim)
-            .into_iter()
-            .map(|(id, keys)| v1::LetGo { id: Some((&id).into()), keys, broken: report.is_broken(id, claim) })
-            .collect(),
+        let_go: stopped_migrations(&incarnation.core.engine, claim),
         announced: super::announcements::reports(incarnation, claim),
         taken_in: report.imports(claim).into_iter().map(taken_in).collect(),
         in_sync: super::in_sync::current_proposal(incarnation),

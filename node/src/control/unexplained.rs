@@ -111,7 +111,10 @@ impl Counter<'_> {
 
 async fn count(core: Arc<Control>, shard: ShardId) -> Counts {
     let mut found = Counts::new();
-    for lane in (0..core.engine.lanes.count()).filter(|lane| core.engine.lanes.keys_of(*lane, 0) > 0) {
+    let lanes = &core.engine.lanes;
+    let has_keys =
+        |lane: &usize| (0..=u8::MAX).take(lanes.databases()).any(|db| lanes.keys_of(*lane, db) > 0);
+    for lane in (0..lanes.count()).filter(has_keys) {
         let look = |lane: &mut Lane| {
             let topology = core.engine.topology();
             let filled = lane.slots().filter(|(_, table)| !table.is_empty() && !table.access().is_served());
@@ -120,7 +123,7 @@ async fn count(core: Arc<Control>, shard: ShardId) -> Counts {
             });
             found.extend(unexplained.map(|(slot, table)| (slot, table.len() as u64)));
         };
-        with_lane(&core.engine.lanes, lane, look).await;
+        with_lane(lanes, lane, look).await;
     }
     found
 }

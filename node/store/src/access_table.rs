@@ -88,7 +88,7 @@ impl AccessTable {
         // changes.
         let is_own = |slot: Slot| access.get(slot.index()).is_some_and(|access| access.is_own());
         let leaves = |slot: Slot| lane.slot(slot).access().is_own() && !is_own(slot);
-        lane.watchers.touch_where(|_, key| leaves(Slot::of_key(key)));
+        lane.watchers.touch_where(|db, key| leaves(lane.layout.slot_of(db, key)));
         lane.invalidate_leaving(&access);
         for (slot, wanted) in access.iter().enumerate().skip(lane.number()).step_by(self.lanes) {
             if let Some(slot) = Slot::new(slot as u16) {

@@ -9,11 +9,12 @@
 //!   an expiry.
 //! * `databases[d]` counts the lane's entries of database `d`, and those with an expiry. `counters` publishes
 //!   the same numbers to threads that do not hold the lane. Entries of staged slots are counted in `staged`
-//!   instead; only clusters have staged slots, and they have one database.
+//!   instead; only sharded clusters have staged slots.
 //! * Data changes only through [`super::effect::apply`], or incrementally through [`super::edit`], which logs
 //!   the same effects.
 
 use super::counters::Counters;
+use super::databases::Databases;
 use super::effect::{Change, Effect, KeyChange, NodeWide};
 use super::entries::Entries;
 use super::expiry::{Deadline, DeadlineIndex};
@@ -122,7 +123,8 @@ pub struct Lane {
     pub(super) slots: Box<[SlotTable]>,
     pub(super) shift: u32,
     pub(super) databases: Vec<DatabaseCount>,
-    pub(super) staged: DatabaseCount,
+    pub(super) staged: Vec<DatabaseCount>,
+    pub(super) layout: Databases,
     /// The number of node-wide changes so far.
     node_wide_changes: u32,
     pub(super) hasher: Hasher,
@@ -158,19 +160,21 @@ impl Lane {
     pub(super) fn new(
         number: usize,
         lanes: usize,
-        databases: usize,
+        layout: Databases,
         hasher: Hasher,
         reclaimer: Arc<Reclaimer>,
         sum: Arc<MemorySum>,
         usage: Arc<Usage>,
     ) -> Self {
         let slots = usize::from(capstan_base::slot::SLOTS) / lanes;
+        let databases = layout.count();
         Self {
             number,
             slots: (0..slots).map(|_| SlotTable::default()).collect(),
             shift: lanes.trailing_zeros(),
             databases: vec![DatabaseCount::default(); databases],
-            staged: DatabaseCount::default(),
+            staged: vec![DatabaseCount::default(); databases],
+            layout,
             node_wide_changes: 0,
             deadlines: DeadlineIndex::default(),
             expiry_debt: 0,
@@ -269,6 +273,9 @@ impl Lane {
     /// Changes what this node may do with `slot`. This happens under the lane lock (rule
     /// `check-under-lane-lock`).
     pub fn set_access(&mut self, slot: Slot, access: Access) {
+        if (self.slot(slot).access == Access::Staged) != (access == Access::Staged) {
+            self.move_counts(slot, access);
+        }
         let table = self.slot_mut(slot);
         let before = std::mem::replace(&mut table.access, access);
         table.is_freed &= access == Access::Replica;
@@ -279,11 +286,14 @@ impl Lane {
         if before.is_served() != access.is_served() {
             self.schedule_slot(slot);
         }
-        if (before == Access::Staged) == (access == Access::Staged) || self.slot(slot).is_empty() {
+    }
+
+    /// Moves the key counts of `slot` into or out of `staged`, before the slot gets `access`.
+    fn move_counts(&mut self, slot: Slot, access: Access) {
+        if self.slot(slot).is_empty() {
             return;
         }
-        let count = self.slot_count(slot);
-        let Some(shown) = self.databases.first_mut() else { return };
+        let (counts, shown) = (self.counts_in(slot), &mut self.databases);
         let (from, to) = match access {
             Access::Staged => (shown, &mut self.staged),
             Access::Unassigned
@@ -295,7 +305,10 @@ impl Lane {
             | Access::Replica
             | Access::Elsewhere => (&mut self.staged, shown),
         };
-        (*from, *to) = (*from - count, *to + count);
+        for (db, count) in counts {
+            let db = usize::from(db);
+            (from[db], to[db]) = (from[db] - count, to[db] + count);
+        }
         self.publish_counts();
     }
 
@@ -309,7 +322,7 @@ impl Lane {
     #[inline]
     pub(super) fn count_mut(&mut self, slot: Slot, db: u8) -> Option<&mut DatabaseCount> {
         if self.slot(slot).access == Access::Staged {
-            return Some(&mut self.staged);
+            return self.staged.get_mut(usize::from(db));
         }
         self.databases.get_mut(usize::from(db))
     }

@@ -13,6 +13,7 @@ pub mod codec;
 pub mod command_stream;
 pub mod compaction;
 pub(crate) mod counters;
+pub mod databases;
 pub mod deferred_cleanup;
 pub mod digest;
 pub mod edit;
@@ -54,6 +55,7 @@ pub mod watch;
 mod written;
 
 pub use capstan_base::slot_set;
+pub use databases::Databases;
 pub use effect::{Change, Effect, NodeWide};
 pub use lane::{Access, Lane, SlotTable};
 pub use lanes::{Busy, LaneGuard, Lanes, WaitPolicy};
@@ -453,7 +455,7 @@ impl<'a> Data<'a> {
         for (db, key) in wanted {
             self.db = db;
             let hash = self.lanes.hash(&key);
-            self.note_ready(Key { bytes: &key, slot: Slot::of_key(&key), hash });
+            self.note_ready(Key { bytes: &key, slot: self.lanes.slot_of(db, &key), hash });
         }
         self.db = home;
     }

@@ -4,6 +4,7 @@
 //! The threads never wait for each other, even at a node-wide record, because no effect involves two lanes.
 //! Replay reads no clock, so no key expires during it (rule `primary-expires-keys`).
 
+use super::databases::{Databases, Misplaced};
 use super::entries::{PrefetchDepth, Step};
 use super::frame::{Frame, FrameError, Kind};
 use super::{Effect, Lane, NodeWide, codec};
@@ -17,11 +18,25 @@ pub enum ReplayError {
     /// The frame contains a record that this version of Capstan does not know.
     #[error("{0}: start the version of capstan that wrote it, or a newer one")]
     Unknown(#[from] FrameError),
-    /// The frame refers to a database that this node does not have.
+    /// The frame refers to a database that this node does not have, or has pinned while the writer had not.
     #[error(
-        "it has keys in database {0}, which this node lacks. A cluster has only database 0: start the node without --meta, with --appendonly yes and enough `databases`, MOVE or flush those keys, and run BGREWRITEAOF"
+        "it has keys in database {0}, which this node cannot load. A cluster takes only database 0 from a standalone node or a plain group: start the node without --meta, with --appendonly yes and enough `databases`, MOVE or flush those keys, and run BGREWRITEAOF"
     )]
     Database(u8),
+    /// The frame has a key of a pinned database, and this node is not in a sharded cluster.
+    #[error(
+        "it has keys in database {0} of a sharded cluster, which only a node of such a cluster can load from a WAL: start the node in its cluster, run SAVE, and load that dump here"
+    )]
+    Pinned(u8),
+}
+
+impl From<Misplaced> for ReplayError {
+    fn from(misplaced: Misplaced) -> Self {
+        match misplaced {
+            Misplaced::ByName(db) => Self::Database(db),
+            Misplaced::Pinned(db) => Self::Pinned(db),
+        }
+    }
 }
 
 /// Decodes all effects in the body of `frame`, ignoring the count in its header.
@@ -45,7 +60,7 @@ pub fn check(frame: &Frame) -> Result<(), ReplayError> {
 /// The lanes that one replay thread fills, indexed by lane number. Other threads' lanes are `None`.
 pub struct LaneShare<'a> {
     lanes: Vec<Option<&'a mut Lane>>,
-    databases: usize,
+    databases: Databases,
 }
 
 /// An effect, its lane number, its key's hash, and the next prefetch step.
@@ -55,7 +70,7 @@ impl<'a> LaneShare<'a> {
     /// Distributes `lanes` round-robin into one share per replay thread. Returns `count` shares, but at least
     /// one and at most one per lane.
     pub(super) fn split(lanes: &'a mut [Lane], count: usize) -> Vec<Self> {
-        let (count, databases) = (count.clamp(1, lanes.len()), lanes[0].databases().len());
+        let (count, databases) = (count.clamp(1, lanes.len()), lanes[0].layout);
         let none = |_| Self { lanes: lanes.iter().map(|_| None).collect(), databases };
         let mut shares: Vec<Self> = (0..count).map(none).collect();
         for (number, lane) in lanes.iter_mut().enumerate() {
@@ -77,7 +92,7 @@ impl<'a> LaneShare<'a> {
                 let effect = effect?;
                 let number = effect.slot.index() & (self.lanes.len() - 1);
                 let Some(lane) = &self.lanes[number] else { continue };
-                self.check_database(effect.db)?;
+                self.databases.check(&effect)?;
                 let hash = lane.hasher().hash(effect.key);
                 lane.slot(effect.slot).table().first_line(hash).fetch();
                 // Consecutive effects for one slot, as in a checkpoint, find the table in the CPU cache and
@@ -93,14 +108,8 @@ impl<'a> LaneShare<'a> {
         Ok(())
     }
 
-    fn check_database(&self, db: u8) -> Result<(), ReplayError> {
-        if usize::from(db) < self.databases { Ok(()) } else { Err(ReplayError::Database(db)) }
-    }
-
     fn apply_node_wide(&mut self, record: NodeWide) -> Result<(), ReplayError> {
-        if let NodeWide::SwapDb(a, b) = record {
-            self.check_database(a.max(b))?;
-        }
+        self.databases.check_node_wide(record)?;
         self.lanes.iter_mut().flatten().for_each(|lane| lane.apply_node_wide(record));
         Ok(())
     }

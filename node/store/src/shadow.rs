@@ -12,6 +12,7 @@
 //! * Dropping a shadow frees its entries in the background and removes them from that account.
 
 use super::codec::{self, DecodeError};
+use super::databases::Misplaced;
 use super::effect::{self, Change, Effect, KeyChange, NodeWide, TextChange};
 use super::indexing::Contents;
 use super::lane::Lane;
@@ -19,6 +20,15 @@ use super::lanes::Lanes;
 use super::raw::Entry;
 use super::replay::LaneShare;
 use capstan_base::slot::{SLOTS, Slot};
+
+/// Why a piece cannot be applied.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum PieceError {
+    #[error(transparent)]
+    Entry(#[from] DecodeError),
+    #[error(transparent)]
+    Misplaced(#[from] Misplaced),
+}
 
 /// A copy of all slots that is still being built.
 #[derive(Debug)]
@@ -35,6 +45,12 @@ impl Shadow {
     pub fn of(lanes: &Lanes) -> Self {
         let begun = vec![false; usize::from(SLOTS)].into();
         Self { lanes: lanes.empty_copies(), begun, slots_begun: 0, keys: 0 }
+    }
+
+    /// Returns how keys are mapped to slots.
+    #[must_use]
+    pub fn layout(&self) -> crate::Databases {
+        self.lanes[0].layout
     }
 
     /// Returns whether the copy of every slot has started.
@@ -66,7 +82,7 @@ impl Shadow {
 
     /// Applies a piece: starts the copy of each slot in `begins`, emptying a slot that had started before,
     /// then applies the encoded `effects` that build the piece's keys.
-    pub fn apply_piece(&mut self, begins: &[Slot], mut effects: &[u8]) -> Result<(), DecodeError> {
+    pub fn apply_piece(&mut self, begins: &[Slot], mut effects: &[u8]) -> Result<(), PieceError> {
         for slot in begins {
             if std::mem::replace(&mut self.begun[slot.index()], true) {
                 effect::clear_slot(self.lane(*slot), *slot);
@@ -76,6 +92,7 @@ impl Shadow {
         }
         while !effects.is_empty() {
             let (effect, rest) = codec::decode(effects)?;
+            self.layout().check(&effect)?;
             // Count each key by its first change, which sets its value, deletes any old value, or reserves
             // capacity for a large value.
             let begins = matches!(

@@ -23,7 +23,8 @@ const BUCKETS_PER_STEP: usize = 1024;
 #[derive(Debug)]
 struct Item {
     key: Box<[u8]>,
-    slot: Slot,
+    /// `None` if the name was read in several slots, as in a pinned database and in database 0.
+    slot: Option<Slot>,
     readers: Readers,
 }
 
@@ -112,6 +113,7 @@ impl Tracked {
     /// limit), invalidates another key of this lane.
     pub fn remember(&mut self, key: Key<'_>, reader: TrackerId, max_keys: u64) {
         if let Some(item) = self.table.find_mut(key.hash, |item| *item.key == *key.bytes) {
+            item.slot = item.slot.filter(|slot| *slot == key.slot);
             if item.readers.add(reader) {
                 self.count_in(0);
             }
@@ -123,7 +125,7 @@ impl Tracked {
         if self.table.len() == self.table.capacity() {
             self.layout = self.layout.wrapping_add(1);
         }
-        let item = Item { key: key.bytes.into(), slot: key.slot, readers: Readers::One(reader) };
+        let item = Item { key: key.bytes.into(), slot: Some(key.slot), readers: Readers::One(reader) };
         self.table.insert_unique(key.hash, item, |item| self.hasher.hash(&item.key));
         self.count_in(1);
     }
@@ -215,7 +217,7 @@ impl Tracked {
 
     /// Invalidates all keys of the slots that `is_affected` selects.
     pub(crate) fn invalidate_slots(&mut self, is_affected: impl Fn(Slot) -> bool) {
-        let gone: Vec<Item> = self.table.extract_if(|item| is_affected(item.slot)).collect();
+        let gone: Vec<Item> = self.table.extract_if(|item| item.slot.is_none_or(&is_affected)).collect();
         gone.iter().for_each(|item| self.invalidate(item, None));
         self.shrink();
         if self.observers.broadcasts() {
@@ -282,5 +284,22 @@ mod tests {
         read(&mut tracked, 3000..9000, staying);
         while !tracked.sweep(&mut sweep, |reader| reader == staying) {}
         assert_eq!((tracked.len(), observers.tracked_keys(), observers.tracked_items()), (7000, 7000, 7000));
+    }
+
+    #[test]
+    fn name_that_was_read_in_two_slots_is_invalidated_with_either() {
+        let (slots, hasher) = ([Slot::of_key(b"a"), Slot::home_of(1).unwrap()], Hasher::seeded(1));
+        for leaving in slots {
+            let mut tracked = Tracked::new(Arc::default(), hasher.clone());
+            for slot in slots {
+                tracked.remember(
+                    Key { bytes: b"a", slot, hash: hasher.hash(b"a") },
+                    TrackerId(NonZeroU64::MIN),
+                    0,
+                );
+            }
+            tracked.invalidate_slots(|slot| slot == leaving);
+            assert_eq!(tracked.len(), 0);
+        }
     }
 }

@@ -290,4 +290,8 @@ impl Level {
     pub const DEFAULT_SCORER: Self = Self::ELEVENTH;
     /// FT.SUGDEL deletes a dictionary that it has emptied.
     pub const EMPTY_DICTIONARY_DELETION: Self = Self::ELEVENTH;
+    /// The links on which a gateway forwards commands to the owners of their slots.
+    pub const GATEWAY: Self = Self::ELEVENTH;
+    /// Keys in the databases 1 to 15 of a sharded cluster, each of which is pinned to one slot.
+    pub const PINNED_DATABASES: Self = Self::ELEVENTH;
 }

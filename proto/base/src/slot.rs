@@ -11,6 +11,14 @@ use std::sync::LazyLock;
 
 /// The number of slots in a cluster.
 pub const SLOTS: u16 = 16384;
+/// The highest database of a sharded cluster. Each database from 1 to this one is pinned to a slot, its home.
+pub const PINNED_DATABASE_MAX: u8 = 15;
+/// The distance between the homes of consecutive databases, which spreads them over lanes and shards. Stored data
+/// depends on it, so it never changes.
+const HOME_STRIDE: u16 = 10125;
+/// The inverse of `HOME_STRIDE` modulo [`SLOTS`].
+const HOME_STRIDE_INVERSE: u16 = 13125;
+const _: () = assert!(HOME_STRIDE.wrapping_mul(HOME_STRIDE_INVERSE) % SLOTS == 1);
 
 /// One of the 16384 hash slots: the unit of ownership, of migration and of snapshots.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -43,6 +51,24 @@ impl Slot {
     #[must_use]
     pub fn of_key(key: &[u8]) -> Self {
         Self(crc16(hash_tag(key)) % SLOTS)
+    }
+
+    /// Returns the slot that has all keys of database `db` in a sharded cluster, or `None` if `db` is not pinned.
+    #[inline]
+    #[must_use]
+    pub const fn home_of(db: u8) -> Option<Self> {
+        match db {
+            1..=PINNED_DATABASE_MAX => Some(Self((db as u16).wrapping_mul(HOME_STRIDE) % SLOTS)),
+            _ => None,
+        }
+    }
+
+    /// Returns the database whose home is this slot in a sharded cluster.
+    #[inline]
+    #[must_use]
+    pub const fn pinned_database(self) -> Option<u8> {
+        let db = self.0.wrapping_mul(HOME_STRIDE_INVERSE) % SLOTS;
+        if db >= 1 && db <= PINNED_DATABASE_MAX as u16 { Some(db as u8) } else { None }
     }
 
     /// All slots, in order.
@@ -173,6 +199,23 @@ mod tests {
     fn known_keys_fall_into_the_slots_that_redis_gives_them() {
         for (key, slot) in [("foo", 12182), ("bar", 5061), ("", 0), ("123456789", 0x31c3)] {
             assert_eq!(Slot::of_key(key.as_bytes()).number(), slot, "{key}");
+        }
+    }
+
+    #[test]
+    fn homes_of_pinned_databases_never_change() {
+        let homes = Vec::from_iter((0..=u8::MAX).filter_map(Slot::home_of).map(Slot::number));
+        assert_eq!(
+            homes,
+            [10125, 3866, 13991, 7732, 1473, 11598, 5339, 15464, 9205, 2946, 13071, 6812, 553, 10678, 4419]
+        );
+        assert_eq!(Slot::home_of(0), None);
+    }
+
+    #[test]
+    fn only_homes_have_a_pinned_database() {
+        for slot in Slot::all() {
+            assert_eq!(slot.pinned_database(), (0..=u8::MAX).find(|db| Slot::home_of(*db) == Some(slot)));
         }
     }
 

@@ -101,7 +101,7 @@ impl super::Topology {
         primary.is_some_and(|primary| primary.addresses.is_plain)
     }
 
-    /// Returns the number of databases that the cluster's nodes have.
+    /// Returns the number of databases that SELECT accepts on the nodes' client ports.
     #[must_use]
     pub fn databases(&self) -> u8 {
         if self.is_plain() { PLAIN_GROUP_DATABASES } else { 1 }

@@ -84,6 +84,12 @@ fn end(view: &View<'_>, migration: &Migration) -> Option<(MigrationOutcome, Opti
             Some((MigrationOutcome::Aborted { why: why.to_string() }, Some(why)))
         }
         MigrationKind::Emptied => arrived(None, EMPTIED_EVIDENCE.to_owned()),
+        MigrationKind::Left
+            if view.heartbeats.get(&source.primary)?.with_pinned_keys.contains(&migration.id) =>
+        {
+            let why = "the keys of a pinned database would stay behind, and MIGRATE cannot move them: use `capstan move-slots`";
+            Some(undone(migration, why.to_owned()))
+        }
         MigrationKind::Left => {
             arrived(None, format!("its primary had stopped serving them; {keys} keys stay there"))
         }

@@ -63,6 +63,17 @@ fn emptied_slot_moves_once_the_source_stops_and_no_keys_remain() {
 }
 
 #[test]
+fn home_does_not_leave_without_its_pinned_keys() {
+    let (mut scene, id) = scene(MigrationKind::Left);
+    hear(&mut scene, PRIMARY).stopped_serving = vec![(id, 3)];
+    assert!(matches!(end(&scene), Some(MigrationOutcome::Completed { .. })));
+    hear(&mut scene, PRIMARY).with_pinned_keys = vec![id];
+    assert!(
+        matches!(end(&scene), Some(MigrationOutcome::Aborted { why }) if why.contains("capstan move-slots"))
+    );
+}
+
+#[test]
 fn slots_leave_a_dead_shard_only_without_their_keys() {
     for way in [MigrationKind::Left, MigrationKind::Emptied, MigrationKind::Copied] {
         let (mut scene, _) = scene(way);

@@ -42,7 +42,7 @@ impl<'a> Export<'a> {
         has_lease(core).then_some(()).ok_or(Refusal::NotPrimary)?;
         check_copied(core)?;
         tracing::info!(slots = slots.count(), "a backup is being taken");
-        let copy = SlotExport::begin(engine, Arc::clone(&slots), engine.lanes.databases());
+        let copy = SlotExport::begin(engine, Arc::clone(&slots));
         Ok(Self { core, epoch, slots, log, copy, pace: Pace::for_slots(engine), cut: None, pause: None })
     }
 

@@ -82,8 +82,14 @@ enum Refusal {
     MemoryBesideKeys { what: &'static str, limit: usize, kept_bytes: usize },
     #[error("the backup has values that need feature level {0}: finish the upgrade of the cluster first")]
     Level(capstan_proto::level::Level),
-    #[error("the backup uses database {0}, and a cluster has only database 0: restore it into a plain group")]
+    #[error(
+        "the backup uses database {0} of a plain group, from which a cluster takes only database 0: restore it into a plain group"
+    )]
     Database(u8),
+    #[error(
+        "the backup uses database {0} of a sharded cluster, which a plain group cannot take: restore it into a cluster"
+    )]
+    PinnedDatabase(u8),
     #[error("another restore is under way: wait for its end, or stop it")]
     Restoring,
     #[error("a client has written to slot {0} meanwhile, which --replace would remove")]

@@ -21,6 +21,7 @@ use crate::engine::memory::{Incoming, Placing};
 use crate::migration::replica_acks;
 use crate::view::lease::PrimaryRole;
 use capstan_node_live_indexes::TrialIndexes;
+use capstan_node_store::databases::Misplaced;
 use capstan_node_store::effect::{KeyChange, TextChange};
 use capstan_node_store::object::{Preallocation, ValueType};
 use capstan_node_store::shadow::Shadow;
@@ -95,11 +96,12 @@ impl Restoring {
         while !load.is_empty() {
             let (effect, rest) = codec::decode(load)?;
             self.slots.has(effect.slot).then_some(()).ok_or(Refusal::UnexpectedRequest)?;
-            let highest_db = effect.highest_database();
-            (usize::from(highest_db) < core.engine.lanes.databases())
-                .then_some(())
-                .ok_or(Refusal::Database(highest_db))?;
-            let needed = effect.change.level();
+            let databases = core.engine.lanes.layout();
+            databases.check(&effect).map_err(|misplaced| match misplaced {
+                Misplaced::ByName(db) => Refusal::Database(db),
+                Misplaced::Pinned(db) => Refusal::PinnedDatabase(db),
+            })?;
+            let needed = effect.change.level().max(databases.level(effect.db));
             (needed <= core.engine.lanes.open_batch().level()).then_some(()).ok_or(Refusal::Level(needed))?;
             self.shadow.lane(effect.slot).apply(&effect);
             self.indexes.note(&effect);

@@ -72,16 +72,18 @@ pub enum LogRecord<'a> {
     Changed(Slot, &'a [u8]),
 }
 
-/// Calls `each` for every record in `frame`, which is from a shard with `databases` databases.
+/// Calls `each` for every record in `frame`, which is from a shard with these `databases`.
 pub fn each_record(
     frame: &Frame,
-    databases: usize,
+    databases: capstan_node_store::Databases,
     each: &mut dyn FnMut(LogRecord<'_>),
 ) -> Result<(), FrameError> {
     let (clear, mut flushed, mut rest) = (Change::Key(KeyChange::Clear), Vec::new(), frame.body());
     if frame.kind() == Kind::NodeWide {
         let change = frame.node_wide_change()?;
-        Slot::all().for_each(|slot| effects::encode(&change.on_slot(slot, databases), &mut flushed));
+        for effect in Slot::all().filter_map(|slot| change.on_slot(slot, databases)) {
+            effects::encode(&effect, &mut flushed);
+        }
         rest = &flushed;
     }
     while !rest.is_empty() {

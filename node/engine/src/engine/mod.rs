@@ -141,7 +141,12 @@ impl Engine {
         let mode = if config.in_cluster() { Mode::Cluster } else { Mode::Emulated };
         let lanes = usize::try_from(config.size(Key::Lanes)).unwrap_or(usize::MAX);
         let databases = usize::try_from(config.databases()).unwrap_or(usize::MAX);
-        let lanes = Arc::new(Lanes::new(lanes, databases, env.random.u64()));
+        let (is_sharded, seed) = (mode == Mode::Cluster && !config.is_plain(), env.random.u64());
+        let lanes = Arc::new(if is_sharded {
+            Lanes::pinned(lanes, seed)
+        } else {
+            Lanes::new(lanes, databases, seed)
+        });
         let budget = usize::try_from(config.size(Key::ReplBacklogSize)).unwrap_or(usize::MAX);
         let log = Arc::new(Log::new(lanes.clone(), env.clock.clone(), env.rules, budget));
         let serving = match mode {
@@ -161,7 +166,7 @@ impl Engine {
         let config = Arc::new(config);
         Arc::new(Self {
             mode,
-            is_sharded: mode == Mode::Cluster && !config.is_plain(),
+            is_sharded,
             memory: Arc::new(MemoryBudget::new(Arc::clone(&config), Arc::clone(&lanes))),
             indexes: new_indexes(&lanes, &env, Arc::clone(&config)),
             config,

@@ -18,6 +18,7 @@ use capstan_node_store::{Access, Lane};
 use capstan_proto::ids::NodeId;
 use capstan_proto::level::Level;
 use capstan_proto::migration::{Migration, MigrationId, MigrationKind};
+use capstan_proto::rpc::v1;
 use capstan_proto::rules::Rule;
 use capstan_proto::settings::HOLD_LIMIT;
 use capstan_proto::slot::{Slot, SlotRange};
@@ -194,6 +195,20 @@ pub fn settle(core: &Engine) {
 /// began.
 pub(crate) fn confirm_stopped(core: &Engine, primary_role: PrimaryRole, let_go: (MigrationId, u64)) {
     report_stopped(core, primary_role, vec![let_go]);
+}
+
+/// Returns the heartbeat's list of migrations whose slots this node has stopped serving as the primary in `claim`.
+#[must_use]
+pub fn stopped_migrations(core: &Engine, claim: Option<PrimaryRole>) -> Vec<v1::LetGo> {
+    let describe = |(id, keys): (MigrationId, u64)| {
+        let topology = core.topology();
+        let mut slots =
+            topology.migrations.get(&id).into_iter().flat_map(|it| &it.slots).flat_map(SlotRange::slots);
+        let has_pinned_keys =
+            core.lanes.has_pinned_keys() && slots.any(|slot| core.lanes.occupant(slot).is_some());
+        v1::LetGo { id: Some((&id).into()), keys, broken: core.report.is_broken(id, claim), has_pinned_keys }
+    };
+    core.report.stopped_serving(claim).into_iter().map(describe).collect()
 }
 
 /// Cancels the pause of migration `id` that was requested in the shard and epoch `primary_role` but never

@@ -8,6 +8,8 @@
 //! The output has only effects on slots, so FLUSHDB or SWAPDB could add one for every slot, and frequent ones
 //! would outrun the receiver. A flush is therefore sent only for the slots that have got a key since the previous
 //! one. A swap only renumbers the databases of later effects, until [`Relay::emit_pending_swaps`].
+//!
+//! In a sharded cluster, a flush of database 0 clears whole slots, except the homes that may have pinned keys.
 
 use crate::log::FrameError;
 use capstan_node_store::codec::DecodeError;
@@ -15,7 +17,8 @@ use capstan_node_store::effect::KeyChange;
 use capstan_node_store::frame::{Frame, Kind};
 use capstan_node_store::slot_set::SlotSet;
 use capstan_node_store::slot_stream::SlotPiece;
-use capstan_node_store::{Change, Effect, NodeWide, codec};
+use capstan_node_store::{Change, Databases, Effect, NodeWide, codec};
+use capstan_proto::level::Level;
 use capstan_proto::slot::Slot;
 use std::sync::Arc;
 
@@ -28,6 +31,7 @@ pub(crate) const FINAL_MARKER: u64 = u64::MAX;
 pub(crate) struct Relay {
     copy: u64,
     slots: Arc<SlotSet>,
+    databases: Databases,
     /// The receiver's number for each database of this node.
     numbers: Vec<u8>,
     /// For each database of the receiver, the slots in which it may have keys.
@@ -43,16 +47,33 @@ pub(crate) struct Relay {
 
 impl Relay {
     /// Creates a relay for the copy with id `copy`.
-    pub(crate) fn new(copy: u64, slots: Arc<SlotSet>, databases: usize) -> Self {
+    pub(crate) fn new(copy: u64, slots: Arc<SlotSet>, databases: Databases) -> Self {
         let (numbers, filled) =
-            ((0..=u8::MAX).take(databases).collect(), vec![SlotSet::default(); databases]);
-        Self { copy, slots, numbers, filled, begun: SlotSet::default(), waiting: None, keys: 0, ended: 0 }
+            ((0..=u8::MAX).take(databases.count()).collect(), vec![SlotSet::default(); databases.count()]);
+        Self {
+            copy,
+            slots,
+            databases,
+            numbers,
+            filled,
+            begun: SlotSet::default(),
+            waiting: None,
+            keys: 0,
+            ended: 0,
+        }
     }
 
     /// Relays all further effects on `slots`, of which the receiver already has a copy. No swap may be pending.
-    pub(crate) fn follow(&mut self, slots: &SlotSet) {
+    /// `level` is the cluster's feature level, which tells whether that copy may have pinned keys.
+    pub(crate) fn follow(&mut self, slots: &SlotSet, level: Level) {
         self.begun.add_all(slots);
-        self.filled.iter_mut().for_each(|filled| filled.add_all(slots));
+        for (db, filled) in (0..=u8::MAX).zip(&mut self.filled) {
+            match self.databases.home(db) {
+                None => filled.add_all(slots),
+                Some(home) if slots.has(home) && level >= Level::PINNED_DATABASES => filled.add(home),
+                Some(_) => {}
+            }
+        }
     }
 
     /// Relays no further effect on `slot`. No swap may be pending.
@@ -132,13 +153,25 @@ impl Relay {
             NodeWide::FlushDb(db) => {
                 let Some(&db) = self.numbers.get(usize::from(db)) else { return };
                 for slot in std::mem::take(&mut self.filled[usize::from(db)]).slots() {
-                    codec::encode(&NodeWide::FlushDb(db).on_slot(slot, databases), out);
+                    match self.databases.pinned_to(slot) {
+                        Some(pinned) if db == 0 && !self.filled[usize::from(pinned)].has(slot) => {
+                            clear(slot, out)
+                        }
+                        Some(_) | None => self.emit(NodeWide::FlushDb(db), slot, out),
+                    }
                 }
             }
             NodeWide::SwapDb(first, second) if usize::from(first.max(second)) < databases => {
                 self.numbers.swap(first.into(), second.into());
             }
             NodeWide::SwapDb(..) => {}
+        }
+    }
+
+    /// Appends the effect that `change` has on `slot`.
+    fn emit(&self, change: NodeWide, slot: Slot, out: &mut Vec<u8>) {
+        if let Some(effect) = change.on_slot(slot, self.databases) {
+            codec::encode(&effect, out);
         }
     }
 
@@ -154,9 +187,7 @@ impl Relay {
             };
             let mut slots = self.filled[index].clone();
             slots.add_all(&self.filled[usize::from(other)]);
-            slots
-                .slots()
-                .for_each(|slot| codec::encode(&NodeWide::SwapDb(db, other).on_slot(slot, databases), out));
+            slots.slots().for_each(|slot| self.emit(NodeWide::SwapDb(db, other), slot, out));
             self.filled.swap(index, other.into());
             self.numbers.swap(index, displaced);
         }
@@ -190,4 +221,51 @@ impl Relay {
 /// Appends an effect that clears `slot`.
 fn clear(slot: Slot, out: &mut Vec<u8>) {
     codec::encode(&Effect { slot, db: 0, key: b"", change: Change::Key(KeyChange::Clear) }, out);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const HOME: Slot = Slot::home_of(1).unwrap();
+    const CLEAR: Change<'_> = Change::Key(KeyChange::Clear);
+    const CLEAR_DATABASE: Change<'_> = Change::Key(KeyChange::ClearDatabase);
+
+    /// Returns a relay of a sharded cluster that follows slot 0 and the home of database 1.
+    fn following(level: Level) -> Relay {
+        let (mut relay, mut slots) = (Relay::new(1, Arc::default(), Databases::Pinned), SlotSet::default());
+        [Slot::FIRST, HOME].into_iter().for_each(|slot| slots.add(slot));
+        relay.follow(&slots, level);
+        relay
+    }
+
+    #[track_caller]
+    fn assert_flush_sends(mut relay: Relay, for_home: Change<'_>) {
+        let (mut sent, mut wanted) = (Vec::new(), Vec::new());
+        relay.node_wide(NodeWide::FlushDb(0), &mut sent);
+        clear(Slot::FIRST, &mut wanted);
+        codec::encode(&Effect { slot: HOME, db: 0, key: b"", change: for_home }, &mut wanted);
+        assert_eq!(sent, wanted);
+    }
+
+    #[test]
+    fn flush_clears_a_home_whole_if_it_cannot_have_pinned_keys() {
+        assert_flush_sends(following(Level::TENTH), CLEAR);
+    }
+
+    #[test]
+    fn flush_spares_pinned_keys_that_the_receiver_had_before() {
+        assert_flush_sends(following(Level::PINNED_DATABASES), CLEAR_DATABASE);
+    }
+
+    #[test]
+    fn flush_spares_pinned_keys_that_were_relayed() {
+        let mut relay = following(Level::TENTH);
+        relay.effect(
+            Effect { slot: HOME, db: 1, key: b"a", change: Change::set(b"v", None) },
+            b"",
+            &mut Vec::new(),
+        );
+        assert_flush_sends(relay, CLEAR_DATABASE);
+    }
 }

@@ -27,13 +27,13 @@ pub(crate) struct SlotExport<'a> {
 }
 
 impl<'a> SlotExport<'a> {
-    /// Begins an export for a receiver that has this many `databases`. The job's `LogReader` must have started before.
-    pub(crate) fn begin(engine: &'a Arc<Engine>, slots: Arc<SlotSet>, databases: usize) -> Self {
+    /// Begins an export. The job's `LogReader` must have started before.
+    pub(crate) fn begin(engine: &'a Arc<Engine>, slots: Arc<SlotSet>) -> Self {
         let id = engine.env.random.u64();
         Self {
             id,
             lanes: slots.slots().map(|slot| engine.lanes.of(slot)).collect(),
-            relay: Relay::new(id, Arc::clone(&slots), databases),
+            relay: Relay::new(id, Arc::clone(&slots), engine.lanes.layout()),
             taker: PieceTaker::new(engine, id, SlotSelection::Some(slots)),
             cursor: StreamCursor::default(),
             pieces_taken: 0,

@@ -249,7 +249,7 @@ impl Session<'_> {
         self.send_message(MigrationMessage::Begin { keys, bytes, index_bytes }).await?;
         let mut course = SendProgress {
             log: LogReader::once_logged(&self.core.replication.disk).await,
-            export: SlotExport::begin(&self.core.engine, Arc::clone(&self.slots), 1),
+            export: SlotExport::begin(&self.core.engine, Arc::clone(&self.slots)),
             ready: Vec::new(),
             sent: 0,
             rounds: Rounds::default(),

@@ -32,6 +32,8 @@ pub(super) const VERSION_FIELD: &str = "capstan-ver";
 /// The RDB auxiliary field that records where the WAL ended at the dump's instant, or was about to end. At
 /// startup it shows whether the dump or the WAL is newer.
 pub(super) const LOG_FIELD: &str = "capstan-log";
+/// The auxiliary field that marks the databases other than 0 as pinned. Only a dump with such keys has it.
+pub(super) const PINNED_FIELD: &str = "capstan-pinned";
 /// The target size of one piece of a dump. A piece may exceed it by one step of the snapshot.
 pub(super) const PIECE_BYTES: usize = 256 * 1024;
 /// A dump is fsynced each time this many bytes have been written, so that the WAL's fsyncs never queue behind
@@ -134,6 +136,7 @@ impl Dump {
         purpose: Purpose,
     ) -> Result<Self, CopyError> {
         let snapshot = Some(completeness::snapshot(core, all, purpose)?);
+        self.mark_pinned_keys(&core.engine.lanes);
         let catalog = core.engine.indexes.catalog();
         if let Some(writing) = self.writing.as_mut().filter(|_| !catalog.is_empty()) {
             writing.search_indexes(&capstan_proto::search_index::encode(&catalog));
@@ -142,9 +145,19 @@ impl Dump {
     }
 
     /// Adds all keys in `lanes`, complete or not, except those that a migration is still copying here. Blocking.
-    pub fn with_keys_of(self, lanes: &Lanes) -> Result<Self, CopyError> {
-        let snapshot = Snapshot::begin(&mut lanes.lock_all(), |_, table| table.access() != Access::Staged);
+    pub fn with_keys_of(mut self, lanes: &Lanes) -> Result<Self, CopyError> {
+        let mut all = lanes.lock_all();
+        let snapshot = Snapshot::begin(&mut all, |_, table| table.access() != Access::Staged);
+        self.mark_pinned_keys(lanes);
+        drop(all);
         Ok(Self { snapshot: Some(snapshot.ok_or(CopyError::TooMany)?), ..self })
+    }
+
+    /// Adds [`PINNED_FIELD`] if the node has pinned keys. The caller holds all `lanes`.
+    fn mark_pinned_keys(&mut self, lanes: &Lanes) {
+        if let Some(writing) = self.writing.as_mut().filter(|_| lanes.has_pinned_keys()) {
+            writing.aux_field(PINNED_FIELD, "yes");
+        }
     }
 
     /// Adds function libraries. Must be called before the first piece is taken.

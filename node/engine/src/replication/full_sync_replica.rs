@@ -13,7 +13,7 @@ use super::{COPY_WINDOW_BYTES, HUGE_FRAME_BYTES};
 use crate::log::{EpochStart, Log};
 use capstan_node_store::effect::KeyChange;
 use capstan_node_store::frame::{Frame, Kind};
-use capstan_node_store::shadow::Shadow;
+use capstan_node_store::shadow::{PieceError, Shadow};
 use capstan_node_store::{Change, Lanes};
 use capstan_proto::env::BootInstant;
 use capstan_proto::ids::{BatchNumber, Position, ShardEpoch};
@@ -119,7 +119,11 @@ impl IncomingFullSync {
         }
         match frame.kind() {
             Kind::Effects => self.effects(&frame)?,
-            Kind::NodeWide => self.shadow.apply_node_wide(frame.node_wide_change()?),
+            Kind::NodeWide => {
+                let change = frame.node_wide_change()?;
+                self.shadow.layout().check_node_wide(change)?;
+                self.shadow.apply_node_wide(change);
+            }
             Kind::EpochOpened => {}
         }
         self.position = got;
@@ -135,6 +139,7 @@ impl IncomingFullSync {
                     self.apply_piece(piece)?;
                 }
             } else {
+                self.shadow.layout().check(&effect)?;
                 self.shadow.apply(&effect);
             }
         }
@@ -145,7 +150,10 @@ impl IncomingFullSync {
         let Some(piece) = self.waiting.remove(&number) else {
             return Err(LinkError::OutOfPlace("a marker came before its piece"));
         };
-        self.shadow.apply_piece(&piece.begins, &piece.effects).map_err(LinkError::Entry)?;
+        self.shadow.apply_piece(&piece.begins, &piece.effects).map_err(|error| match error {
+            PieceError::Entry(error) => LinkError::Entry(error),
+            PieceError::Misplaced(misplaced) => misplaced.into(),
+        })?;
         self.pieces_applied += 1;
         self.waiting_bytes -= size(&piece);
         self.progress.bytes += size(&piece);

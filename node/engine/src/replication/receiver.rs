@@ -93,6 +93,9 @@ pub(crate) enum LinkError {
     /// An entry of a full sync or rewind cannot be decoded.
     #[error(transparent)]
     Entry(DecodeError),
+    /// A full sync has a key that commands would not find on this node.
+    #[error("the primary has sent {0}: give this node the same `cluster-enabled` as its primary")]
+    Misplaced(#[from] capstan_node_store::databases::Misplaced),
     /// A message or frame that the protocol does not allow at this point.
     #[error("protocol violation: {0} was not expected")]
     OutOfPlace(&'static str),

@@ -62,8 +62,13 @@ impl Rewinding {
                     // because the primary logs the same change itself. If it freed the slot's keys, that
                     // appears as `Clear` below.
                     Change::Key(KeyChange::Marker { .. } | KeyChange::Version(_)) => continue,
-                    // A rewind fetches keys from the primary, and cannot fetch a bookmark.
-                    Change::Key(KeyChange::Clear | KeyChange::Bookmark(_)) => return None,
+                    // A rewind fetches keys from the primary, and cannot fetch a bookmark or a whole slot.
+                    Change::Key(
+                        KeyChange::Clear
+                        | KeyChange::ClearDatabase
+                        | KeyChange::SwapDatabases { .. }
+                        | KeyChange::Bookmark(_),
+                    ) => return None,
                     Change::Key(KeyChange::Rename { to }) => Some(to),
                     Change::Key(_)
                     | Change::Text(_)

@@ -52,7 +52,7 @@ impl<'a> SlotCopy<'a> {
                 break;
             }
         }
-        let export = SlotExport::begin(engine, Arc::new(slots.clone()), engine.lanes.databases());
+        let export = SlotExport::begin(engine, Arc::new(slots.clone()));
         (!slots.is_empty()).then_some(Self { slots, bytes, export })
     }
 }

@@ -56,6 +56,10 @@ pub enum FollowError {
     Effect(#[from] DecodeError),
     #[error("the source has sent {0}")]
     Unexpected(&'static str),
+    #[error("the source has sent {0}: a standby and its source must both be clusters, or both plain groups")]
+    Misplaced(#[from] capstan_node_store::databases::Misplaced),
+    #[error("the source has keys in database {0}, which need a higher feature level: upgrade this cluster")]
+    PinnedDatabase(u8),
     #[error("the source's data does not fit into maxmemory ({limit} bytes): raise maxmemory, or add shards")]
     Memory { limit: usize },
     #[error("this node's disk has failed")]

@@ -20,7 +20,7 @@ use capstan_node_store::bookmarks::BookmarkId;
 use capstan_node_store::effect::KeyChange;
 use capstan_node_store::shadow::Shadow;
 use capstan_node_store::slot_set::SlotSet;
-use capstan_node_store::{Change, Data, Effect, Lane, codec};
+use capstan_node_store::{Change, Data, Effect, Lane, Lanes, codec};
 use capstan_proto::call_token::CallToken;
 use capstan_proto::ids::ShardId;
 use capstan_proto::pairing::read_position;
@@ -273,7 +273,7 @@ impl Link {
         let filling = Offload::of(&engine.env).run(move || {
             let mut shadow = shadow.unwrap_or_else(|| Shadow::of(&engine.lanes));
             for part in &copy {
-                check_effects(part, engine.lanes.databases())?;
+                check_effects(part, &engine.lanes)?;
                 effects_in(part).for_each(|effect| shadow.lane(effect.slot).apply(&effect));
             }
             Ok::<_, FollowError>(shadow)
@@ -288,7 +288,7 @@ impl Link {
         let effects = Bytes::from(std::mem::take(&mut self.effects));
         let copy = if commit.ends_copy { self.copy.take() } else { Vec::new() };
         let engine = &self.follower.core.engine;
-        let mut touched = check_effects(&effects, engine.lanes.databases())?;
+        let mut touched = check_effects(&effects, &engine.lanes)?;
         touched.add_all(&left);
         if !touched.is_subset(&self.followed) || !joined.is_subset(&self.follower.slots) {
             return Err(FollowError::Unexpected("a slot that was not requested"));
@@ -387,7 +387,7 @@ impl Commit {
     /// Applies the commit, or nothing of it.
     fn apply(self, follower: &Follower, data: &mut Data<'_>) -> Result<(), FollowError> {
         for part in &self.copy {
-            check_effects(part, data.lanes().databases())?;
+            check_effects(part, data.lanes())?;
         }
         let bookmarks = coverage::bookmarks_in(data.lane(Slot::FIRST), follower.scope);
         // An earlier link to the same shard may have applied a commit after this one was opened.
@@ -456,14 +456,15 @@ fn apply_effect(lane: &mut Lane, effect: &Effect<'_>) {
     }
 }
 
-/// Checks that `bytes` are effects on keys of a node with `databases` databases, and returns their slots.
-fn check_effects(mut bytes: &[u8], databases: usize) -> Result<SlotSet, FollowError> {
+/// Checks that `bytes` are effects on keys that `lanes` can store, and returns their slots.
+fn check_effects(mut bytes: &[u8], lanes: &Lanes) -> Result<SlotSet, FollowError> {
     let mut slots = SlotSet::default();
     while !bytes.is_empty() {
         let effect;
         (effect, bytes) = codec::decode(bytes)?;
-        if usize::from(effect.highest_database()) >= databases {
-            return Err(FollowError::Unexpected("a database that this node lacks"));
+        lanes.layout().check(&effect)?;
+        if lanes.home(effect.db).is_some() && lanes.open_batch().level() < lanes.layout().level(effect.db) {
+            return Err(FollowError::PinnedDatabase(effect.db));
         }
         if let Change::Key(KeyChange::Version(_) | KeyChange::Marker { .. } | KeyChange::Bookmark(_)) =
             effect.change

@@ -208,7 +208,7 @@ impl<'a> Session<'a> {
             owned: SlotSet::default(),
             complete: SlotSet::default(),
             access: Arc::default(),
-            relay: Relay::new(core.engine.env.random.u64(), Arc::default(), core.engine.lanes.databases()),
+            relay: Relay::new(core.engine.env.random.u64(), Arc::default(), core.engine.lanes.layout()),
             copy: None,
             pace: Pace::for_slots(&core.engine),
             is_copy_of_all: false,
@@ -228,7 +228,7 @@ impl<'a> Session<'a> {
         session.step.has_diverged = has_diverged;
         session.step.descent = core.descent_of(&core.engine.topology());
         session.step.present_bytes = Some(occupied_bytes(&core.engine, &session.wanted).await as u64);
-        session.relay.follow(&session.followed);
+        session.relay.follow(&session.followed, core.engine.topology().level);
         session.is_copy_of_all = request.replaces_all_at_once && session.followed.is_empty();
         Ok(session)
     }
@@ -456,7 +456,7 @@ impl<'a> Session<'a> {
             self.copy.take_if(|copy| copy.export.is_copied() && self.step.disowned.is_empty())
         {
             copy.export.relay.emit_pending_swaps(&mut self.step.copy);
-            self.relay.follow(&copy.slots);
+            self.relay.follow(&copy.slots, self.core.engine.topology().level);
             self.followed.add_all(&copy.slots);
             self.frozen.remove_all(&copy.slots);
             (commit.ends_copy, commit.joined) = (true, write_slot_set(&copy.slots));

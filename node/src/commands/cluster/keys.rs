@@ -9,7 +9,7 @@ use crate::metrics::slot_load::Load;
 use capstan_node_resp::Error;
 use capstan_node_resp::numbers::text::parse_int;
 use capstan_node_store::events::Class;
-use capstan_node_store::{Change, Effect, Entry, Lane, SlotTable};
+use capstan_node_store::{Change, Databases, Effect, Entry, Lane, SlotTable};
 use capstan_proto::env::UnixMs;
 use capstan_proto::slot::Slot;
 use std::cmp::Reverse;
@@ -28,9 +28,14 @@ pub(super) fn count(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let slot = slot_argument(args.at(2))?.ok_or_else(|| Error::err("Invalid slot"))?;
     let (db, now) = (ctx.session.db, ctx.now);
     let Some(lane) = ctx.data.visit(ctx.core.lanes().of(slot)) else { return Ok(()) };
-    let others = lane.databases().iter().enumerate().any(|(n, count)| n != usize::from(db) && count.keys > 0);
+    let others = match ctx.core.lanes().layout() {
+        Databases::Pinned => db != 0 || ctx.core.lanes().occupant(slot).is_some(),
+        Databases::ByName(_) => {
+            lane.databases().iter().enumerate().any(|(n, count)| n != usize::from(db) && count.keys > 0)
+        }
+    };
     let table = lane.slot(slot);
-    // Scan the entries only if some may have expired, or may belong to another database of a standalone node.
+    // Scan the entries only if some may have expired, or may belong to another database.
     let keys =
         if others || table.expiring() > 0 { live_entries(table, db, now).count() } else { table.len() };
     ctx.out.count(keys);

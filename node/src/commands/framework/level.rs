@@ -114,8 +114,9 @@ fn most_demanding_key(core: &NodeCore, level: Level) -> Option<(Level, String)> 
         }
         let lane = core.lanes().lock(number);
         for entry in lane.slots().flat_map(|(_, table)| table.entries()) {
-            if rebuild::level(entry) > highest {
-                (highest, key) = (rebuild::level(entry), Some(entry.key().escape_ascii().to_string()));
+            let needed = rebuild::level(entry).max(core.lanes().layout().level(entry.db()));
+            if needed > highest {
+                (highest, key) = (needed, Some(entry.key().escape_ascii().to_string()));
             }
         }
     }
@@ -155,6 +156,18 @@ mod tests {
         }
         assert_eq!(most_demanding_key(&node.core, Level::FIRST), Some((Level::NINTH, "document".into())));
         assert_eq!(most_demanding_key(&node.core, Level::NINTH), None);
+    }
+
+    #[test]
+    fn pinned_key_needs_the_level_of_pinned_databases() {
+        let node = TestNode::at_level(Level::TENTH);
+        let (lanes, change) = (node.core.lanes(), capstan_node_store::Change::set(b"v", None));
+        let slot = lanes.slot_of(1, b"job");
+        lanes.lock(lanes.of(slot)).apply(&capstan_node_store::Effect { slot, db: 1, key: b"job", change });
+        assert_eq!(
+            most_demanding_key(&node.core, Level::TENTH),
+            Some((Level::PINNED_DATABASES, "job".into()))
+        );
     }
 
     #[test]

@@ -24,6 +24,7 @@ mod file_tests;
 mod libraries;
 mod modules;
 mod newer;
+mod report;
 mod slots;
 #[cfg(test)]
 mod tests;
@@ -47,78 +48,17 @@ use capstan_node_store::rdb::payload::{self, PayloadError};
 use capstan_node_store::{Change, Data, Effect, Entry, Lane, Locked};
 use capstan_proto::env::UnixMs;
 use capstan_proto::slot::{Slot, SlotRange};
-use std::collections::{BTreeMap, BTreeSet};
+use report::{KeyList, Remedy, UnsupportedKeys};
+use std::collections::BTreeMap;
 use std::fmt;
 
-/// Maximum number of unsupported keys that a report lists. Each name is truncated to `NAME_BYTES_MAX`.
-const LISTED_KEYS_MAX: usize = 100;
+/// Maximum length of a name in a report or an error.
 const NAME_BYTES_MAX: usize = 200;
 /// Commands that Redis logs although they change no key.
 const IGNORED_COMMANDS: [&str; 5] = ["SCRIPT", "PUBLISH", "SPUBLISH", "PING", "REPLCONF"];
 
 /// A function that replays, in the selected database, a logged command that the normal handlers cannot run.
 type Replay = fn(&mut Importer<'_>, Args<'_>) -> Outcome;
-
-/// A way to avoid losing the keys that `--leave-out-unknown` would drop.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Remedy {
-    Rewrite,
-    Databases,
-}
-
-/// A bounded list of keys for a report, each with a remark.
-#[derive(Debug, Default)]
-struct KeyList {
-    named: BTreeSet<String>,
-    are_more: bool,
-}
-
-/// A report of the keys that this node cannot import.
-#[derive(Debug, Default)]
-pub(crate) struct UnsupportedKeys {
-    keys: KeyList,
-    remedies: BTreeSet<Remedy>,
-}
-
-impl UnsupportedKeys {
-    pub(super) fn is_empty(&self) -> bool {
-        self.keys.named.is_empty()
-    }
-
-    /// Returns advice for the operator. The remedies that preserve the keys come first, and the option that
-    /// drops them last.
-    pub(super) fn advice(&self) -> String {
-        let remedies = self.remedies.iter().map(|remedy| match remedy {
-            Remedy::Rewrite => {
-                "First run BGREWRITEAOF on the server that wrote the files and take the new files, which have only the current values. "
-            }
-            Remedy::Databases => {
-                "To keep the keys of another database, start a standalone node with enough --databases, or MOVE them to database 0 there. "
-            }
-        });
-        remedies.chain(["With --leave-out-unknown yes the node starts without the named keys"]).collect()
-    }
-}
-
-impl fmt::Display for UnsupportedKeys {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.keys.fmt(f)
-    }
-}
-
-impl KeyList {
-    fn note(&mut self, key: &[u8], what: impl fmt::Display) {
-        self.named.insert(format!("'{}' ({what})", key[..key.len().min(NAME_BYTES_MAX)].escape_ascii()));
-        self.are_more |= self.named.len() > LISTED_KEYS_MAX && self.named.pop_last().is_some();
-    }
-}
-
-impl fmt::Display for KeyList {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let names = self.named.iter().map(String::as_str).chain(self.are_more.then_some("and more"));
-        f.write_str(&names.collect::<Vec<_>>().join(", "))
-    }
-}
 
 /// The result of an import.
 #[derive(Debug, Default)]
@@ -138,6 +78,8 @@ struct Importer<'a> {
     ctx: Ctx<'a>,
     /// The database that the file has selected, which may not exist on this node.
     db: i64,
+    /// The number of databases into which the file's keys may go.
+    databases: u64,
     /// A random prefix that distinguishes real values from placeholders, the strings that stand in for keys
     /// of unsupported types.
     placeholder_prefix: [u8; 16],
@@ -151,9 +93,18 @@ struct Importer<'a> {
 }
 
 /// Imports the items produced by `read` into an empty node. Returns the import's result and the return value
-/// of `read`. Blocking.
+/// of `read`. A sharded cluster takes only database 0. Blocking.
 pub(super) fn fill<T, E>(
     core: &NodeCore,
+    read: impl FnOnce(&Hasher, Visitor<'_>) -> Result<T, E>,
+) -> Result<(ImportResult, T), E> {
+    fill_databases(core, core.config().databases(), read)
+}
+
+/// Like [`fill`], but takes the keys of the first `databases` databases.
+fn fill_databases<T, E>(
+    core: &NodeCore,
+    databases: u64,
     read: impl FnOnce(&Hasher, Visitor<'_>) -> Result<T, E>,
 ) -> Result<(ImportResult, T), E> {
     let hasher = core.lanes().lock(0).hasher().clone();
@@ -164,6 +115,7 @@ pub(super) fn fill<T, E>(
     let mut importer = Importer {
         ctx,
         db: 0,
+        databases,
         placeholder_prefix: [0; 16],
         has_emptied_root: false,
         has_filter_of_unknown_capacity: false,
@@ -186,7 +138,11 @@ impl Importer<'_> {
     fn take(&mut self, item: Item<'_>) -> Result<(), String> {
         match item {
             Item::Found(found) => self.put(found),
-            Item::Commands => self.db = 0,
+            Item::Commands => {
+                // Only a dump can have pinned keys.
+                (self.db, self.databases) = (0, self.ctx.core.config().databases());
+                self.select(0);
+            }
             // Redis logs a renamed command under its new name.
             Item::Command(args) => {
                 self.replay_command(self.ctx.core.renames.translate(args).args(args).unwrap_or(args))?
@@ -226,7 +182,7 @@ impl Importer<'_> {
     /// silently, and is reported as unsupported only if a later command in the file uses it.
     fn is_expired_in_missing_db(&self, db: u8, expires: Option<UnixMs>) -> bool {
         let core = self.ctx.core;
-        usize::from(db) >= core.lanes().databases() && expires.is_some_and(|at| at < core.engine.wall_time())
+        u64::from(db) >= self.databases && expires.is_some_and(|at| at < core.engine.wall_time())
     }
 
     /// Replays one command of an append-only file.
@@ -329,7 +285,8 @@ impl Importer<'_> {
                 let expires = ttl.map(|ttl| UnixMs(self.ctx.now.0.saturating_add(ttl)));
                 // RESTORE replaces both the previous value and its expiry.
                 self.ctx.data.apply(self.key(key), Change::DELETE);
-                let hasher = self.ctx.data.lane(Slot::of_key(key)).hasher().clone();
+                let slot = self.key(key).slot;
+                let hasher = self.ctx.data.lane(slot).hasher().clone();
                 let place = TargetKey { db: self.ctx.data.db(), key, hasher: &hasher };
                 match payload::read(args.at(3), place) {
                     Ok(mut entry) => {
@@ -353,12 +310,13 @@ impl Importer<'_> {
     }
 
     fn key<'k>(&self, bytes: &'k [u8]) -> Key<'k> {
-        Key { bytes, slot: Slot::of_key(bytes), hash: self.ctx.core.lanes().hash(bytes) }
+        let lanes = self.ctx.core.lanes();
+        Key { bytes, slot: lanes.slot_of(self.ctx.data.db(), bytes), hash: lanes.hash(bytes) }
     }
 
     /// Selects database `db`, and returns whether this node has it.
     fn select(&mut self, db: i64) -> bool {
-        let here = u8::try_from(db).ok().filter(|db| usize::from(*db) < self.ctx.core.lanes().databases());
+        let here = u8::try_from(db).ok().filter(|db| u64::from(*db) < self.databases);
         self.ctx.session.db = here.unwrap_or(0);
         self.ctx.data.set_db(self.ctx.session.db);
         here.is_some()
@@ -453,7 +411,12 @@ fn counts_from_now(spec: &Spec, args: Args<'_>) -> bool {
 pub(crate) fn load(core: &NodeCore, source: &Source) -> Result<(), StartError> {
     let (from, began) = (source.path(), core.now());
     core.disk.begin_loading(source.bytes()?);
-    let (filled, torn) = fill(core, |hasher, show| source.read(hasher, show))?;
+    let read = |hasher: &Hasher, show: Visitor<'_>| source.read(hasher, show);
+    let (filled, torn) = if source.has_pinned_keys() {
+        fill_databases(core, core.lanes().databases() as u64, read)?
+    } else {
+        fill(core, read)?
+    };
     crate::commands::framework::level::check_imported(core, source)?;
     versions::assign(&core.engine, source);
     torn.iter().for_each(|torn| tracing::warn!("{torn}"));

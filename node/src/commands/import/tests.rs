@@ -4,6 +4,7 @@
 use super::{ImportResult, fill};
 use crate::commands::test_harness::TestNode;
 use capstan_node_engine::persistence::import::reading::{Unreadable, Window};
+use capstan_proto::level::Level;
 
 /// Loads `dump`, unless it is empty, followed by the commands in `lines`, which are separated by `;`.
 fn load(dump: &[u8], lines: &str) -> Result<(TestNode, ImportResult), Unreadable> {
@@ -159,4 +160,36 @@ fn later_commands_settle_whether_an_emptied_document_was_deleted() {
         assert!(filled.unknown.is_empty(), "{later}: {}", filled.unknown);
         assert_eq!(filled.keys, keys, "{later}");
     }
+}
+
+/// Writes a dump of `node` after it has set the key `job` in database 3, and loads it into a node of a sharded cluster.
+fn reloaded_in_cluster(node: &TestNode) -> Result<TestNode, String> {
+    use capstan_node_engine::persistence::dump::{Dump, Format};
+    use capstan_node_engine::persistence::import::sources::Source;
+    use capstan_node_store::{Change, Effect};
+    let (lanes, directory) = (node.core.lanes(), tempfile::tempdir().unwrap());
+    let (slot, path) = (lanes.slot_of(3, b"job"), directory.path().join("dump.rdb"));
+    lanes.lock(lanes.of(slot)).apply(&Effect { slot, db: 3, key: b"job", change: Change::set(b"v", None) });
+    std::fs::write(&path, Dump::new(node.now, Format::REDIS).with_keys_of(lanes).unwrap().piece(lanes))
+        .unwrap();
+    let (target, mut topology) =
+        (TestNode::at_level(Level::NEWEST), capstan_proto::topology::Topology::default());
+    topology.level = Level::NEWEST;
+    let states = tokio::sync::watch::Sender::new(std::sync::Arc::new(topology));
+    target.core.engine.group_binding.seen.get_or_init(|| states.subscribe());
+    super::load(&target.core, &Source::OurDump(path)).map_err(|why| why.to_string())?;
+    Ok(target)
+}
+
+#[test]
+fn dump_of_a_sharded_node_brings_pinned_keys_back_to_their_home() {
+    let node = reloaded_in_cluster(&TestNode::at_level(Level::NEWEST)).unwrap();
+    let (lanes, home) = (node.core.lanes(), node.core.lanes().home(3).unwrap());
+    assert_eq!((lanes.occupant(home), lanes.lock(lanes.of(home)).slot(home).len()), (Some(3), 1));
+}
+
+#[test]
+fn cluster_refuses_other_databases_in_a_standalone_dump() {
+    let why = reloaded_in_cluster(&TestNode::new()).err().unwrap();
+    assert!(why.contains("'job' (in database 3)") && why.contains("through a gateway port"), "{why}");
 }

@@ -194,6 +194,7 @@ impl CommandWriter {
 
     /// Adds the command for `change` to the current batch.
     pub fn node_wide(&mut self, change: NodeWide) {
+        self.finish_rebuilding();
         match change {
             NodeWide::FlushAll => self.out.command(&[b"FLUSHALL", b"ASYNC"]),
             NodeWide::FlushDb(db) => {

@@ -21,6 +21,7 @@ pub(super) mod places;
 mod resize;
 mod slot_databases;
 
+use crate::databases::Databases;
 use places::KeyLocation;
 
 /// The value of `copy` in a marker which records that its slot was marked as MIGRATING. From then on, the log
@@ -232,15 +233,16 @@ pub enum NodeWide {
 }
 
 impl NodeWide {
-    /// Returns the effect that this change has on `slot` of a node with `databases` databases.
+    /// Returns the effect that this change has on `slot` of a node with these `databases`, if it has any.
     #[must_use]
-    pub const fn on_slot(self, slot: Slot, databases: usize) -> Effect<'static> {
+    pub fn on_slot(self, slot: Slot, databases: Databases) -> Option<Effect<'static>> {
         let (db, change) = match self {
-            Self::FlushDb(db) if databases > 1 => (db, KeyChange::ClearDatabase),
+            Self::FlushDb(db) if databases.home(db).is_some_and(|home| home != slot) => return None,
+            Self::FlushDb(db) if !databases.has_only_first(slot) => (db, KeyChange::ClearDatabase),
             Self::FlushAll | Self::FlushDb(_) => (0, KeyChange::Clear),
             Self::SwapDb(db, other) => (db, KeyChange::SwapDatabases { other }),
         };
-        Effect { slot, db, key: b"", change: Change::Key(change) }
+        Some(Effect { slot, db, key: b"", change: Change::Key(change) })
     }
 }
 
@@ -320,7 +322,7 @@ pub(super) fn apply_node_wide(lane: &mut Lane, record: NodeWide) {
 
 fn key_exists(lane: &Lane, db: u8, key: &[u8]) -> bool {
     let hash = lane.hasher.hash(key);
-    lane.slot(Slot::of_key(key)).entries.find(hash, |entry| entry.is(db, key)).is_some()
+    lane.slot(lane.layout.slot_of(db, key)).entries.find(hash, |entry| entry.is(db, key)).is_some()
 }
 
 /// Swaps the lane's tables for empty ones; the old ones are freed in the background.
@@ -328,9 +330,17 @@ fn flush_all(lane: &mut Lane) {
     // As in Redis, a watched key counts as changed only if it existed before the flush.
     lane.watchers.touch_where(|db, key| key_exists(lane, db, key));
     lane.leave_accounts();
+    drop_tables(lane, 0..lane.slots.len());
+    lane.clear_deadlines();
+    lane.databases.fill(DatabaseCount::default());
+    lane.staged.fill(DatabaseCount::default());
+}
+
+/// Frees the tables at `indices` in the background. The caller corrects the lane's accounts, counts and deadlines.
+fn drop_tables(lane: &mut Lane, indices: impl Iterator<Item = usize>) {
     let mut gone = Vec::new();
     let mut bytes = 0;
-    for index in 0..lane.slots.len() {
+    for index in indices {
         let slot = &mut lane.slots[index];
         slot.expiring = 0;
         let size = std::mem::take(&mut slot.bytes) + slot.entries.allocation_size();
@@ -342,24 +352,21 @@ fn flush_all(lane: &mut Lane) {
             gone.push(entries);
         }
     }
-    lane.clear_deadlines();
-    lane.databases.iter_mut().for_each(|database| *database = Default::default());
-    lane.staged = Default::default();
     if !gone.is_empty() {
         lane.reclaimer.free(Garbage::Tables { tables: gone, bytes });
     }
 }
 
-/// Empties one slot, and frees its entries in the background. If the node has a single database, this takes
-/// the same time for any number of keys.
+/// Empties one slot, and frees its entries in the background. In a sharded cluster, or with a single database, this
+/// takes the same time for any number of keys.
 pub(super) fn clear_slot(lane: &mut Lane, slot: Slot) {
-    lane.watchers.touch_where(|db, key| Slot::of_key(key) == slot && key_exists(lane, db, key));
+    lane.watchers.touch_where(|db, key| lane.layout.slot_of(db, key) == slot && key_exists(lane, db, key));
     lane.invalidate_cleared(slot);
     if !lane.watchers.is_idle() && !lane.slot(slot).is_empty() {
         lane.watchers.unreported.add_cleared(slot);
     }
     lane.waiting.nudge_all();
-    let whole_slot = lane.slot_count(slot);
+    let counts = lane.counts_in(slot);
     let table = lane.slot_mut(slot);
     table.is_freed = table.access == Access::Replica;
     let entries = std::mem::take(&mut table.entries);
@@ -367,14 +374,14 @@ pub(super) fn clear_slot(lane: &mut Lane, slot: Slot) {
     table.expiring = 0;
     table.moves = table.moves.wrapping_add(1);
     lane.clear_slot_deadlines(slot);
-    let one_database = lane.databases.len() == 1;
+    let has_counts = matches!(lane.layout, Databases::Pinned | Databases::ByName(1));
     let mut count_out = |db, removed| {
         if let Some(count) = lane.count_mut(slot, db) {
             *count = *count - removed;
         }
     };
-    match one_database {
-        true => count_out(0, whole_slot),
+    match has_counts {
+        true => counts.for_each(|(db, count)| count_out(db, count)),
         false => entries.iter().for_each(|entry| count_out(entry.db(), DatabaseCount::of(entry))),
     }
     lane.publish_counts();
@@ -389,18 +396,27 @@ pub(super) fn clear_slot(lane: &mut Lane, slot: Slot) {
 /// Removes one database's entries from the lane. If the lane has no keys in other databases, it takes the
 /// faster path of `flush_all`.
 fn flush_db(lane: &mut Lane, db: u8) {
-    let others = lane.databases.iter().enumerate().any(|(i, d)| i != usize::from(db) && d.keys > 0);
-    if !others {
+    let has_keys = |db: usize| {
+        [&lane.databases, &lane.staged]
+            .iter()
+            .any(|counts| counts.get(db).is_some_and(|count| count.keys > 0))
+    };
+    if !(0..lane.databases.len()).any(|other| other != usize::from(db) && has_keys(other)) {
         return flush_all(lane);
     }
-    if lane.databases.get(usize::from(db)).is_none_or(|count| count.keys == 0) {
+    if !has_keys(db.into()) {
         return;
     }
     lane.watchers.touch_where(|there, key| there == db && key_exists(lane, db, key));
     lane.leave_accounts();
     let (mut gone, hasher) = (Vec::new(), lane.hasher.clone());
-    let slots: Vec<Slot> = lane.slots().map(|(slot, _)| slot).collect();
-    for slot in slots {
+    let is_unmixed =
+        |slot: &Slot| db == 0 && lane.layout == Databases::Pinned && lane.pinned_count(*slot).is_none();
+    let (unmixed, mixed): (Vec<Slot>, Vec<Slot>) = lane.slots().map(|(slot, _)| slot).partition(is_unmixed);
+    let shift = lane.shift;
+    drop_tables(lane, unmixed.iter().map(|slot| slot.index() >> shift));
+    unmixed.into_iter().for_each(|slot| lane.clear_slot_deadlines(slot));
+    for slot in mixed {
         let table = &mut lane.slot_mut(slot).entries;
         for (bucket, entry) in table.extract_if(|entry| hasher.hash(entry.key()), |entry| entry.db() == db) {
             lane.slot_mut(slot).bytes -= entry.allocated();
@@ -413,8 +429,8 @@ fn flush_db(lane: &mut Lane, db: u8) {
             }
         }
     }
-    if let Some(database) = lane.databases.get_mut(usize::from(db)) {
-        *database = Default::default();
+    for counts in [&mut lane.databases, &mut lane.staged] {
+        counts[usize::from(db)] = DatabaseCount::default();
     }
     let bytes: usize = gone.iter().map(Entry::allocated).sum();
     lane.enter_accounts();

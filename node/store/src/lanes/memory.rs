@@ -135,7 +135,7 @@ impl Lanes {
 
     /// Returns the key counts of `lane` over all databases.
     pub(crate) fn count_of(&self, lane: usize) -> DatabaseCount {
-        (0..self.databases).map(|db| self.lanes[lane].counters.database(db)).sum()
+        (0..self.databases()).map(|db| self.lanes[lane].counters.database(db)).sum()
     }
 
     /// Locks a lane, unless a long command holds it or it stays locked for more than a moment.

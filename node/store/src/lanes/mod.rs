@@ -20,6 +20,7 @@ mod starvation;
 
 use super::access_table::AccessTable;
 use super::counters::Counters;
+use super::databases::Databases;
 use super::deferred_cleanup::DeferredCleanup;
 use super::effect::NodeWide;
 use super::fairness::WaiterCount;
@@ -210,7 +211,7 @@ pub struct Lanes {
     lanes: Box<[PaddedLane]>,
     /// The address of each lane's slot tables, which never move. Read without the lock, only for prefetching.
     tables: Box<[usize]>,
-    databases: usize,
+    databases: Databases,
     hasher: Hasher,
     reclaimer: Arc<Reclaimer>,
     memory: Arc<MemorySum>,
@@ -237,11 +238,20 @@ impl Lanes {
         Self::with_order(lanes, databases, seed, Order::default())
     }
 
+    /// Like [`Self::new`], for a node of a sharded cluster.
+    #[must_use]
+    pub fn pinned(lanes: usize, seed: u64) -> Self {
+        Self::create(lanes, Databases::Pinned, seed, Order::default())
+    }
+
     #[doc(hidden)]
     pub fn with_order(lanes: usize, databases: usize, seed: u64, order: Order) -> Self {
+        Self::create(lanes, Databases::ByName(databases.clamp(1, 256)), seed, order)
+    }
+
+    fn create(lanes: usize, databases: Databases, seed: u64, order: Order) -> Self {
         let open_batch = Arc::new(OpenBatch::new(order));
         let lanes = lanes.clamp(1, LANES_MAX).next_power_of_two();
-        let databases = databases.clamp(1, 256);
         let hasher = Hasher::seeded(seed);
         let reclaimer = Arc::new(Reclaimer::start());
         let (memory, usage): (Arc<MemorySum>, Arc<Usage>) = Default::default();
@@ -297,6 +307,13 @@ impl Lanes {
     /// Returns the number of databases.
     #[must_use]
     pub const fn databases(&self) -> usize {
+        self.databases.count()
+    }
+
+    /// Returns how keys are mapped to slots.
+    #[inline]
+    #[must_use]
+    pub const fn layout(&self) -> Databases {
         self.databases
     }
 
@@ -343,7 +360,7 @@ impl Lanes {
     /// Returns the key counts of each database.
     #[must_use]
     pub fn by_database(&self) -> Vec<DatabaseCount> {
-        (0..self.databases).map(|db| self.by_lane(db).sum()).collect()
+        (0..self.databases()).map(|db| self.by_lane(db).sum()).collect()
     }
 
     /// Gives the thread that frees memory its periodic tick. Must be called every [`Reclaimer::TICK`].

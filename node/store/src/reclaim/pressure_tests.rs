@@ -12,7 +12,18 @@ use capstan_base::slot::Slot;
 fn starved_lane() -> (Lane, Receiver<Job>) {
     let (queue, jobs) = channel();
     let reclaimer = Arc::new(Reclaimer { queue, work: Arc::default() });
-    (Lane::new(0, 1, 1, Hasher::seeded(1), reclaimer, Arc::default(), Arc::default()), jobs)
+    (
+        Lane::new(
+            0,
+            1,
+            crate::Databases::ByName(1),
+            Hasher::seeded(1),
+            reclaimer,
+            Arc::default(),
+            Arc::default(),
+        ),
+        jobs,
+    )
 }
 
 fn apply(lane: &mut Lane, key: &[u8], change: Change<'_>) {

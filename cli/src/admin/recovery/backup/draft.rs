@@ -6,11 +6,14 @@ use super::folder::{Folder, error_at};
 use super::manifest::{Manifest, Tally};
 use super::stored::shard_file;
 use crate::output::Ended;
+use capstan_node::store::codec;
 
 /// Dropping it before `finish` removes its files.
 pub(super) struct Draft {
     target: Target,
     tallies: Vec<Tally>,
+    /// The highest database that the files use.
+    highest_db: u8,
 }
 
 enum Target {
@@ -25,7 +28,7 @@ impl Draft {
             Folder::Directory(dir) => Target::Directory(Files::begin(dir)?),
             Folder::Bucket(prefix) => Target::Bucket(Uploads::begin(prefix).await?),
         };
-        Ok(Self { target, tallies: Vec::new() })
+        Ok(Self { target, tallies: Vec::new(), highest_db: 0 })
     }
 
     /// Starts an empty file for each of `shards`, given as its number and the expected size of its file in
@@ -33,6 +36,7 @@ impl Draft {
     pub(super) async fn open(&mut self, shards: impl IntoIterator<Item = (u32, u64)>) -> Result<(), Ended> {
         let wanted = Vec::from_iter(shards.into_iter().map(|(shard, bytes)| (shard_file(shard), bytes)));
         self.tallies = vec![Tally::default(); wanted.len()];
+        self.highest_db = 0;
         match &mut self.target {
             Target::Directory(files) => files.open(&Vec::from_iter(wanted.into_iter().map(|(name, _)| name))),
             Target::Bucket(uploads) => uploads.open(&wanted).await,
@@ -48,6 +52,10 @@ impl Draft {
                 Target::Bucket(uploads) => uploads.append(index, payload).await?,
             };
             self.tallies[index].add(payload, sum);
+            let mut rest = payload;
+            while let Ok((effect, after)) = codec::decode(rest) {
+                (self.highest_db, rest) = (self.highest_db.max(effect.db), after);
+            }
         }
         Ok(self.tallies[index])
     }
@@ -67,7 +75,7 @@ impl Draft {
 
     /// Makes the files durable, and then writes the manifest.
     pub(super) async fn finish(self, manifest: &Manifest) -> Result<(), Ended> {
-        let text = manifest.write().map_err(error_at("the manifest cannot be written"))?;
+        let text = manifest.write(self.highest_db).map_err(error_at("the manifest cannot be written"))?;
         match self.target {
             Target::Directory(files) => files.finish(&text).await,
             Target::Bucket(uploads) => uploads.finish(text).await,

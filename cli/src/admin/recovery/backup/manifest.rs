@@ -16,6 +16,8 @@ use std::collections::BTreeMap;
 const HEADER_PREFIX: &str = "capstan backup 1 ";
 /// The header of a plain group's backup, whose files may have other databases and the effects on them.
 const PLAIN_HEADER_PREFIX: &str = "capstan backup 2 ";
+/// The header of a backup with pinned keys. An earlier release would restore them into a plain group, in the wrong slots.
+const PINNED_HEADER_PREFIX: &str = "capstan backup 3 ";
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Manifest {
@@ -121,9 +123,14 @@ impl Manifest {
         }
     }
 
-    pub(super) fn write(&self) -> serde_json::Result<String> {
+    /// Encodes the manifest of a backup whose files use no database above `highest_db`.
+    pub(super) fn write(&self, highest_db: u8) -> serde_json::Result<String> {
         let body = serde_json::to_string_pretty(self)? + "\n";
-        let prefix = if self.is_of_plain_group() { PLAIN_HEADER_PREFIX } else { HEADER_PREFIX };
+        let prefix = match highest_db {
+            _ if self.is_of_plain_group() => PLAIN_HEADER_PREFIX,
+            0 => HEADER_PREFIX,
+            1.. => PINNED_HEADER_PREFIX,
+        };
         Ok(format!("{prefix}{:08x}\n{body}", crc32c::crc32c(body.as_bytes())))
     }
 
@@ -131,6 +138,7 @@ impl Manifest {
         let parts = text
             .strip_prefix(HEADER_PREFIX)
             .or_else(|| text.strip_prefix(PLAIN_HEADER_PREFIX))
+            .or_else(|| text.strip_prefix(PINNED_HEADER_PREFIX))
             .and_then(|rest| rest.split_once('\n'));
         let (sum, body) = parts.ok_or("it is damaged, or was written by a later capstan")?;
         if sum != format!("{:08x}", crc32c::crc32c(body.as_bytes())) {
@@ -190,5 +198,18 @@ impl Manifest {
             }
             None => format!("{shards}, topology only"),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn backup_has_version_3_only_if_it_has_pinned_keys() {
+        let manifest = Manifest::of(&crate::admin::fixtures::well(), UnixMs(0));
+        assert!(manifest.write(0).unwrap().starts_with(HEADER_PREFIX));
+        let pinned = manifest.write(1).unwrap();
+        assert!(pinned.starts_with(PINNED_HEADER_PREFIX) && Manifest::read(&pinned).is_ok());
     }
 }

@@ -24,6 +24,7 @@ use crate::output::{self, Code, Ended};
 use crate::progress::{Meter, StatusLines};
 use capstan_proto::env::{Clock, RealClock};
 use capstan_proto::ids::{Position, ShardId};
+use capstan_proto::level::Level;
 use capstan_proto::library::Policy;
 use capstan_proto::rpc::v1;
 use capstan_proto::rpc::v1::verb::Verb;
@@ -134,13 +135,19 @@ async fn check_restorable(
     view: &View,
     options: &AdminOptions,
 ) -> Result<(), Ended> {
-    match check(folder, manifest, options.json).await? {
-        highest_db if highest_db == 0 || shape::has_plain_nodes(view) => Ok(()),
-        highest_db => Err(Ended::refused(format!(
-            "nothing was changed: the backup uses database {highest_db}, and a cluster has only database 0: restore it \
-             into a plain group"
-        ))),
-    }
+    let highest_db = check(folder, manifest, options.json).await?;
+    let obstacle = match (manifest.is_of_plain_group(), shape::has_plain_nodes(view)) {
+        _ if highest_db == 0 => return Ok(()),
+        (true, false) => {
+            "of a plain group, from which a cluster takes only database 0: restore it into a plain group"
+        }
+        (false, true) => "of a sharded cluster, which a plain group cannot take: restore it into a cluster",
+        (false, false) if view.topology.level < Level::PINNED_DATABASES && !view.awaits_newest_level() => {
+            "of a sharded cluster, which needs a higher feature level: finish the upgrade of the cluster first"
+        }
+        (true, true) | (false, false) => return Ok(()),
+    };
+    Err(Ended::refused(format!("nothing was changed: the backup uses database {highest_db} {obstacle}")))
 }
 
 impl IndexChanges {

@@ -6,16 +6,18 @@ use super::stored::Reader;
 use crate::output::{self, Ended};
 use crate::progress::Meter;
 use capstan_node::store::codec;
+use capstan_proto::slot::Slot;
 use serde_json::json;
 
 /// Verifies the backup by reading every block and every effect. Returns the highest database that it uses.
 pub(super) async fn check(folder: &Folder, manifest: &Manifest, json: bool) -> Result<u8, Ended> {
     let (mut meter, mut read, mut highest_db) = (Meter::new("read", manifest.bytes(), json), 0, 0);
-    let may_have_databases = manifest.is_of_plain_group();
+    let is_of_plain_group = manifest.is_of_plain_group();
     for mut reader in Reader::all(folder, manifest).await? {
         loop {
-            let count = |_, effect: &[u8]| {
+            let count = |slot: Slot, effect: &[u8]| {
                 read += effect.len() as u64;
+                let may_have_databases = is_of_plain_group || slot.pinned_database().is_some();
                 if may_have_databases && let Ok((effect, _)) = codec::decode(effect) {
                     highest_db = effect.highest_database().max(highest_db);
                 }

@@ -256,7 +256,11 @@ impl<'c> Pending<'c> {
                         "the node that sent the keys has exited or was replaced, and some may be left"
                             .to_owned()
                     }
-                    Err(trouble @ (NodeError::Duplicates { .. } | NodeError::Password { .. })) => {
+                    Err(
+                        trouble @ (NodeError::Duplicates { .. }
+                        | NodeError::PinnedKeys { .. }
+                        | NodeError::Password { .. }),
+                    ) => {
                         return Err(stopped(&trouble.to_string()));
                     }
                     Err(trouble @ NodeError::Failed { .. }) => trouble.to_string(),

@@ -7,6 +7,7 @@ use crate::admin::client_port::{MIGRATE_TIMEOUT_MS, NodeConnection, NodeCredenti
 use crate::admin::view::View;
 use crate::args::scaling::Measure;
 use capstan_proto::ids::{NodeId, ShardId, Version};
+use capstan_proto::level::Level;
 use capstan_proto::rpc::v1;
 use capstan_proto::slot::Slot;
 use capstan_proto::topology::ShardRow;
@@ -59,14 +60,27 @@ impl NodeCredentials {
         None
     }
 
-    /// Returns the number of keys that `node` has in each of `slots`, whether or not it owns them.
+    /// Returns those of `slots` in which `node` has keys of a pinned database.
+    pub(super) async fn occupied_homes(
+        &self,
+        view: &View,
+        node: NodeId,
+        slots: &[Slot],
+    ) -> Result<Vec<Slot>, NodeError> {
+        if !may_have_pinned_keys(view, slots) {
+            return Ok(Vec::new());
+        }
+        Ok(self.dial(view, node).await?.pinned_keys(view, slots).await?.into_keys().collect())
+    }
+
+    /// Returns the number of keys that `node` has in each of `slots`, in all databases, whether or not it owns them.
     pub(super) async fn count(
         &self,
         view: &View,
         node: NodeId,
         slots: &[Slot],
     ) -> Result<Vec<u64>, NodeError> {
-        let (mut connection, mut counts) = (self.dial(view, node).await?, Vec::new());
+        let (mut connection, mut counts) = (self.dial(view, node).await?, Vec::<u64>::new());
         for some in slots.chunks(BATCH) {
             some.iter().for_each(|slot| {
                 connection.enqueue(&[b"CLUSTER", b"COUNTKEYSINSLOT", slot.to_string().as_bytes()])
@@ -78,10 +92,11 @@ impl NodeCredentials {
                 );
             }
         }
-        Ok(counts)
+        let pinned = connection.pinned_keys(view, slots).await?;
+        Ok(counts.iter().zip(slots).map(|(keys, slot)| keys + pinned.get(slot).unwrap_or(&0)).collect())
     }
 
-    /// Migrates all keys of an open slot from node `from` to node `to`.
+    /// Migrates all keys of an open slot from node `from` to node `to`. Fails if pinned keys stay behind.
     pub(super) async fn send(
         &self,
         view: &View,
@@ -96,12 +111,13 @@ impl NodeCredentials {
         let (port, limit) = (to.addresses.port_for(is_tls).to_string(), MIGRATE_TIMEOUT_MS.to_string());
         let mut migrate = vec!["MIGRATE", to.machine(), &port, "", "0", &limit];
         migrate.extend((duplicates == Duplicates::Replace).then_some("REPLACE"));
+        let home = slot;
         let (slot, mut batch, mut may_renew_login) = (slot.to_string(), BATCH, false);
         loop {
             let most = batch.to_string();
             let keys =
                 connection.call(&[b"CLUSTER", b"GETKEYSINSLOT", slot.as_bytes(), most.as_bytes()]).await?;
-            let Some(first) = keys.first() else { return Ok(()) };
+            let Some(first) = keys.first() else { return connection.check_no_pinned_keys(view, home).await };
             let auth = [None, Some("AUTH"), Some("AUTH2")].get(login.len()).copied().flatten();
             let words =
                 migrate.iter().copied().chain(auth).chain(login.iter().map(String::as_str)).chain(["KEYS"]);
@@ -131,7 +147,41 @@ impl NodeCredentials {
     }
 }
 
+fn may_have_pinned_keys(view: &View, slots: &[Slot]) -> bool {
+    view.topology.level >= Level::PINNED_DATABASES
+        && !view.topology.is_plain()
+        && slots.iter().any(|slot| slot.pinned_database().is_some())
+}
+
+/// Parses the reply to `INFO keyspace`, and returns the number of keys of each pinned database by its home.
+fn pinned_keys_in(keyspace: &str) -> BTreeMap<Slot, u64> {
+    let parse = |line: &str| {
+        let (db, rest) = line.strip_prefix("db")?.split_once(":keys=")?;
+        Some((Slot::home_of(db.parse().ok()?)?, rest.split(',').next()?.parse().ok()?))
+    };
+    keyspace.lines().filter_map(parse).collect()
+}
+
 impl NodeConnection {
+    /// Returns the number of pinned keys in each of `slots` that has any. COUNTKEYSINSLOT leaves them out.
+    async fn pinned_keys(&mut self, view: &View, slots: &[Slot]) -> Result<BTreeMap<Slot, u64>, NodeError> {
+        if !may_have_pinned_keys(view, slots) {
+            return Ok(BTreeMap::new());
+        }
+        let keyspace = self.call(&[b"INFO", b"keyspace"]).await?.concat();
+        let mut keys = pinned_keys_in(&String::from_utf8_lossy(&keyspace));
+        keys.retain(|home, _| slots.contains(home));
+        Ok(keys)
+    }
+
+    async fn check_no_pinned_keys(&mut self, view: &View, home: Slot) -> Result<(), NodeError> {
+        let is_occupied = !self.pinned_keys(view, &[home]).await?.is_empty();
+        match home.pinned_database().filter(|_| is_occupied) {
+            Some(db) => Err(NodeError::PinnedKeys { at: self.at.clone(), db, home }),
+            None => Ok(()),
+        }
+    }
+
     /// Queries the load of each slot of `shard`, retrying until the node's slots agree with `view`.
     async fn loads(
         &mut self,
@@ -167,4 +217,15 @@ pub(super) fn agrees(view: &View, shard: ShardId, reported: &BTreeMap<Slot, u64>
         reported.contains_key(&slot) == (topology.owner(slot) == Some(shard))
             || topology.migration_of(slot).is_some()
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn keyspace_lines_give_the_key_counts_of_homes() {
+        let keyspace = "# Keyspace\r\ndb0:keys=9,expires=0,avg_ttl=0\r\ndb2:keys=4,expires=1,avg_ttl=5\r\n";
+        assert_eq!(pinned_keys_in(keyspace), BTreeMap::from([(Slot::home_of(2).unwrap(), 4)]));
+    }
 }

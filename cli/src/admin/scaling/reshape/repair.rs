@@ -5,6 +5,8 @@
 //! * A manual slot move is completed if it has begun, and otherwise reverted.
 //! * Unexplained keys move to the owner of their slot. All keys of a slot thus end up at its owner, and
 //!   clients keep seeing the same values.
+//! * Keys of a pinned database cannot be moved one by one. Their shard therefore gets their home if that has no
+//!   owner, and keeps it if it is open. If they are outside their home's owner, the repair stops with advice.
 //! * Nodes that were declared lost are replaced with unassigned nodes.
 
 use super::execute;
@@ -29,6 +31,9 @@ use std::collections::{BTreeMap, BTreeSet};
 /// that has any.
 pub(super) type KeyCounts = BTreeMap<Slot, BTreeMap<ShardId, u64>>;
 
+/// The homes among the slots of [`KeyCounts`], each with the shards that have keys of its pinned database.
+pub(super) type OccupiedHomes = BTreeSet<(Slot, ShardId)>;
+
 /// The kinds of health findings that the repair plan deals with itself. Other findings are listed as "not
 /// repaired".
 const HANDLED_KINDS: [Kind; 4] =
@@ -47,7 +52,7 @@ pub(crate) async fn run(args: RepairArgs) -> Result<Ended, Ended> {
     let primaries = NodeCredentials::with_password(&client, args.password.requirepass)
         .with_tickets(client.inspector_of(&servers));
     let unknown = |why| Ended::refused(format!("nothing was done, since not all keys can be found: {why}"));
-    let found = search(&view, &primaries).await.map_err(unknown)?;
+    let (found, homes) = search(&view, &primaries).await.map_err(unknown)?;
     if !found.is_empty() {
         let after = View::fetch(&mut client).await?;
         if let Some(shard) = view.shards().into_iter().find(|it| !is_same_primary(&view, &after, it.primary))
@@ -56,8 +61,12 @@ pub(crate) async fn run(args: RepairArgs) -> Result<Ended, Ended> {
             return Err(unknown(NodeError::Failed { at: view.address(shard.primary), why }));
         }
     }
-    let mut plan =
-        plan(&view, &found, if args.drop_duplicates { Duplicates::DropSource } else { Duplicates::Fail });
+    let mut plan = plan(
+        &view,
+        &found,
+        &homes,
+        if args.drop_duplicates { Duplicates::DropSource } else { Duplicates::Fail },
+    );
     let left =
         health::assess(&view, &servers).1.into_iter().filter(|found| !HANDLED_KINDS.contains(&found.kind));
     let given_up = |subject: &Subject| {
@@ -68,7 +77,7 @@ pub(crate) async fn run(args: RepairArgs) -> Result<Ended, Ended> {
     execute::run(&mut client, &primaries, &plan, &args.reshape, "found nothing that `repair` can fix").await
 }
 
-async fn search(view: &View, primaries: &NodeCredentials) -> Result<KeyCounts, NodeError> {
+async fn search(view: &View, primaries: &NodeCredentials) -> Result<(KeyCounts, OccupiedHomes), NodeError> {
     let topology = &view.topology;
     let ownerless = Slot::all().filter(|slot| topology.owner(*slot).is_none());
     let astray: Vec<SlotRange> = Unexplained::all(view).flat_map(|keys| keys.within).collect();
@@ -77,6 +86,7 @@ async fn search(view: &View, primaries: &NodeCredentials) -> Result<KeyCounts, N
     let scattered = scattered.filter(|slot| topology.migration_of(*slot).is_none());
     let mut found: KeyCounts = ownerless.chain(scattered).map(|slot| (slot, BTreeMap::new())).collect();
     let slots: Vec<Slot> = found.keys().copied().collect();
+    let mut homes = OccupiedHomes::new();
     for shard in view.shards().into_iter().filter(|_| !slots.is_empty()) {
         if is_lost(view, shard.primary) {
             if has_no_copy(view, shard) {
@@ -94,13 +104,20 @@ async fn search(view: &View, primaries: &NodeCredentials) -> Result<KeyCounts, N
         for (holders, keys) in found.values_mut().zip(counts).filter(|(_, keys)| *keys > 0) {
             holders.insert(shard.id, keys);
         }
+        let occupied = primaries.occupied_homes(view, shard.primary, &slots).await?;
+        homes.extend(occupied.into_iter().map(|home| (home, shard.id)));
     }
-    Ok(found)
+    Ok((found, homes))
 }
 
 /// Plans the repair. Primaries and slot owners come first, because without them the cluster may be down and
 /// no key could be moved.
-pub(super) fn plan<'v>(view: &'v View, found: &KeyCounts, strays: Duplicates) -> Plan<'v> {
+pub(super) fn plan<'v>(
+    view: &'v View,
+    found: &KeyCounts,
+    homes: &OccupiedHomes,
+    strays: Duplicates,
+) -> Plan<'v> {
     let mut plan = Plan::new(view);
     let idle = |row: &&NodeRow| {
         row.shard.is_none() && is_running(view, row.id) && !view.topology.drained.contains(&row.id)
@@ -109,9 +126,9 @@ pub(super) fn plan<'v>(view: &'v View, found: &KeyCounts, strays: Duplicates) ->
     let mut free = view.topology.nodes.values().filter(idle).filter(is_empty).collect();
     plan.notes.extend(admission::unusable_spares(view));
     revive_shards(&mut plan, &mut free);
-    assign_ownerless_slots(&mut plan, found);
+    assign_ownerless_slots(&mut plan, found, homes);
     for (slot, holders) in found {
-        close(&mut plan, *slot, holders, strays);
+        close(&mut plan, *slot, holders, homes, strays);
     }
     if !view.topology.open.is_empty() {
         plan.notes.push(
@@ -122,11 +139,13 @@ pub(super) fn plan<'v>(view: &'v View, found: &KeyCounts, strays: Duplicates) ->
     plan
 }
 
-fn assign_ownerless_slots(plan: &mut Plan<'_>, found: &KeyCounts) {
+fn assign_ownerless_slots(plan: &mut Plan<'_>, found: &KeyCounts, homes: &OccupiedHomes) {
     let view = plan.view;
     let (mut given, mut empty) = (BTreeMap::<ShardId, BTreeSet<Slot>>::new(), Vec::new());
     for (&slot, holders) in found.iter().filter(|(slot, _)| view.topology.owner(**slot).is_none()) {
-        let Some((&owner, _)) = holders.iter().max_by_key(|(_, keys)| **keys) else {
+        let Some((&owner, _)) =
+            holders.iter().max_by_key(|(shard, keys)| (homes.contains(&(slot, **shard)), **keys))
+        else {
             empty.push(slot);
             continue;
         };
@@ -154,7 +173,13 @@ fn assign_ownerless_slots(plan: &mut Plan<'_>, found: &KeyCounts) {
 }
 
 /// Adds steps that gather the keys of `slot` in one shard and close the slot everywhere.
-fn close(plan: &mut Plan<'_>, slot: Slot, holders: &BTreeMap<ShardId, u64>, strays: Duplicates) {
+fn close(
+    plan: &mut Plan<'_>,
+    slot: Slot,
+    holders: &BTreeMap<ShardId, u64>,
+    homes: &OccupiedHomes,
+    strays: Duplicates,
+) {
     let (topology, Some(owner)) = (&plan.view.topology, plan.owner(slot)) else { return };
     let mut open: BTreeSet<ShardId> = topology.marks_of(slot).map(|(shard, _)| shard).collect();
     // A shard without a node can neither take the slot nor close it.
@@ -167,6 +192,7 @@ fn close(plan: &mut Plan<'_>, slot: Slot, holders: &BTreeMap<ShardId, u64>, stra
         open.insert(owner);
     }
     let to = match topology.open.get(&(slot, owner)) {
+        _ if homes.contains(&(slot, owner)) => owner,
         Some(Mark::Migrating { to }) if open.contains(to) || holders.contains_key(to) => *to,
         Some(Mark::Migrating { .. } | Mark::Importing { .. } | Mark::Emptying { .. }) | None => owner,
     };
@@ -292,5 +318,18 @@ mod tests {
         node(&mut view, PRIMARY).incarnation = incarnation(9);
         let why = search(&view, &NodeCredentials::default()).await.expect_err("its replica has the keys");
         assert!(why.to_string().contains("has restarted"), "{why}");
+    }
+
+    #[test]
+    fn move_of_an_occupied_home_is_reverted() {
+        let (mut view, home, target) = (well(), Slot::home_of(1).expect("a home"), ShardId([8; 20]));
+        view.topology.open.insert((home, SHARD), Mark::Migrating { to: target });
+        let found = KeyCounts::from([(home, BTreeMap::from([(SHARD, 1), (target, 5)]))]);
+        let is_completed = |homes: OccupiedHomes| {
+            let steps = plan(&view, &found, &homes, Duplicates::Fail).steps;
+            steps.iter().any(|step| matches!(step, Step::AssignSlot { .. }))
+        };
+        assert!(is_completed(OccupiedHomes::new()));
+        assert!(!is_completed([(home, SHARD)].into()));
     }
 }

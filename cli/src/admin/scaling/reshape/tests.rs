@@ -125,7 +125,10 @@ fn repair_reverts_an_unstarted_move_and_assigns_slots_by_key_count() {
         "1 key of slot 7 from shard 1 to shard 2",
         "slot 7 is closed at shard 1",
     ];
-    assert_eq!(descriptions(Ok(repair::plan(&view, &found, Duplicates::Fail))), steps);
+    assert_eq!(
+        descriptions(Ok(repair::plan(&view, &found, &repair::OccupiedHomes::new(), Duplicates::Fail))),
+        steps
+    );
 }
 
 #[test]
@@ -138,7 +141,8 @@ fn repair_reverts_a_move_whose_target_has_no_node_left() {
         node(&mut view, id(port)).dead = true;
     }
     let found: repair::KeyCounts = [(slot(1), [(shard(1), 1)].into())].into();
-    let steps = descriptions(Ok(repair::plan(&view, &found, Duplicates::Fail)));
+    let steps =
+        descriptions(Ok(repair::plan(&view, &found, &repair::OccupiedHomes::new(), Duplicates::Fail)));
     assert_eq!(steps, ["slot 1 is closed at shard 1"]);
 }
 
@@ -157,8 +161,14 @@ fn no_key_is_dropped_at_a_shard_that_became_its_owner_after_planning() {
 #[test]
 fn node_is_replaced_only_after_it_is_declared_lost() {
     let mut view = cluster();
-    let repaired =
-        |view: &View| descriptions(Ok(repair::plan(view, &repair::KeyCounts::new(), Duplicates::Fail)));
+    let repaired = |view: &View| {
+        descriptions(Ok(repair::plan(
+            view,
+            &repair::KeyCounts::new(),
+            &repair::OccupiedHomes::new(),
+            Duplicates::Fail,
+        )))
+    };
     node(&mut view, id(2)).dead = true;
     assert!(repaired(&view).is_empty());
     view.topology.drained.insert(id(2));
@@ -380,9 +390,12 @@ fn repair_gives_a_shard_of_weight_0_only_the_slots_whose_keys_it_has() {
     view.topology.set(Row::Slots(SlotRun { first: slot(8192), last: slot(16_383), owner: None }));
     Arc::make_mut(&mut view.topology.autopilot).balance.weights.insert(shard(2), 0);
     let mut found: repair::KeyCounts = (8192..16_384).map(|number| (slot(number), [].into())).collect();
-    assert_eq!(repair::plan(&view, &found, Duplicates::Fail).slot_count(shard(1)), 16_384);
+    assert_eq!(
+        repair::plan(&view, &found, &repair::OccupiedHomes::new(), Duplicates::Fail).slot_count(shard(1)),
+        16_384
+    );
     found.insert(slot(9000), [(shard(2), 5)].into());
-    let plan = repair::plan(&view, &found, Duplicates::Fail);
+    let plan = repair::plan(&view, &found, &repair::OccupiedHomes::new(), Duplicates::Fail);
     assert_eq!((plan.slot_count(shard(1)), plan.owner(slot(9000))), (16_383, Some(shard(2))));
 }
 

@@ -88,6 +88,10 @@ impl Tail {
             }
             for effect in frame.entries() {
                 let effect = effect.ok()?;
+                if effect.change == Change::Key(KeyChange::ClearDatabase) {
+                    is_short = false;
+                    continue;
+                }
                 if let Change::Key(KeyChange::Rename { to }) = effect.change {
                     written.insert((effect.db, effect.slot, to));
                 }

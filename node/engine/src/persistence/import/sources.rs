@@ -64,6 +64,12 @@ impl Source {
         !matches!(self, Self::OurDump(_))
     }
 
+    /// Returns whether this is a dump of a sharded cluster with keys in pinned databases.
+    #[must_use]
+    pub fn has_pinned_keys(&self) -> bool {
+        !self.is_foreign() && long_aux_field(self.path(), dump::PINNED_FIELD).is_some()
+    }
+
     /// Returns whether this is a dump written by `node`.
     pub(crate) fn is_written_by(&self, node: NodeId) -> bool {
         !self.is_foreign()

@@ -155,7 +155,7 @@ impl Feed {
         check_available(core)?;
         (slot_versions() == versions_before).then_some(()).ok_or(FeedError::Migrating)?;
         let random = [engine.env.random.u64(), engine.env.random.u64()];
-        let translator = Some(Translator::new(random, dialect, position.batch.0));
+        let translator = Some(Translator::new(random, dialect, core.engine.lanes.layout(), position.batch.0));
         let (engine, last_sent) = (Arc::clone(engine), engine.now());
         let feed = Self { engine, log, translator, libraries_version, last_sent };
         feed.check_role().map(|()| (feed, file))

@@ -6,8 +6,9 @@ use super::{Dialect, FeedError};
 use crate::log::{Frame, FrameError, Kind};
 use crate::persistence::dump::NotLoadable;
 use capstan_node_store::command_stream::{CommandWriter, Follower};
+use capstan_node_store::effect::KeyChange;
 use capstan_node_store::rdb::Origin;
-use capstan_node_store::{Change, Effect, codec};
+use capstan_node_store::{Change, Databases, Effect, NodeWide, codec};
 use capstan_proto::library::Libraries;
 use std::collections::VecDeque;
 
@@ -16,6 +17,7 @@ const PIECE_BYTES: usize = 256 * 1024;
 
 pub(super) struct Translator {
     writer: CommandWriter,
+    databases: Databases,
     /// Whether the client is told the batch numbers.
     is_capstan_import: bool,
     /// The server that the client is, as far as its RDB format shows.
@@ -30,11 +32,19 @@ pub(super) struct Translator {
 
 impl Translator {
     /// Creates a translator for the frames after `batch`. `random` must be unpredictable.
-    pub(super) fn new(random: [u64; 2], dialect: Dialect, batch: u64) -> Self {
+    pub(super) fn new(random: [u64; 2], dialect: Dialect, databases: Databases, batch: u64) -> Self {
         let (follower, origin) = (dialect.follower, dialect.format.origin);
         let (writer, is_capstan_import) =
             (CommandWriter::new(random, follower), follower == Follower::CapstanImport);
-        Self { writer, is_capstan_import, origin, frames: VecDeque::new(), translated_bytes: 0, batch }
+        Self {
+            writer,
+            databases,
+            is_capstan_import,
+            origin,
+            frames: VecDeque::new(),
+            translated_bytes: 0,
+            batch,
+        }
     }
 
     pub(super) const fn batch(&self) -> u64 {
@@ -83,7 +93,13 @@ impl Translator {
         while self.translated_bytes < body.len() && self.writer.pending_bytes() < PIECE_BYTES {
             let (effect, rest) = codec::decode(&body[self.translated_bytes..]).map_err(FrameError::from)?;
             self.check_type(&effect)?;
-            self.writer.effect(&effect)?;
+            if effect.change == Change::Key(KeyChange::ClearDatabase)
+                && self.databases.home(effect.db).is_some()
+            {
+                self.writer.node_wide(NodeWide::FlushDb(effect.db));
+            } else {
+                self.writer.effect(&effect)?;
+            }
             self.translated_bytes = body.len() - rest.len();
         }
         Ok(())
@@ -134,7 +150,7 @@ mod tests {
         let position = Position { epoch: ShardEpoch(1), batch: BatchNumber(8) };
         let dialect =
             Dialect { format: Format::REDIS, contents: Contents::All, follower: Follower::CapstanImport };
-        let mut translator = Translator::new([1, 2], dialect, 7);
+        let mut translator = Translator::new([1, 2], dialect, Databases::Pinned, 7);
         translator.add(vec![Frame::seal(bytes[..].into(), position, Kind::Effects, 300)]);
         let mut all = String::new();
         while !translator.is_idle() {
@@ -147,5 +163,24 @@ mod tests {
         let wanted =
             [&["MULTI", "SELECT", "0"][..], &["SET"; 300], &["EXEC", "SELECT", "0", "PING", "batch 8"]];
         assert_eq!((Vec::from_iter(words), translator.batch()), (wanted.concat(), 8));
+    }
+
+    #[test]
+    fn clearing_a_database_in_its_home_becomes_flushdb_only_if_it_is_pinned() {
+        let (slot, mut bytes) = (Slot::home_of(3).unwrap(), vec![0; FRAME_HEADER_BYTES]);
+        codec::encode(
+            &Effect { slot, db: 3, key: b"", change: Change::Key(KeyChange::ClearDatabase) },
+            &mut bytes,
+        );
+        let translated = |databases| {
+            let dialect =
+                Dialect { format: Format::REDIS, contents: Contents::All, follower: Follower::Plain };
+            let mut translator = Translator::new([1, 2], dialect, databases, 0);
+            translator.add(vec![Frame::seal(bytes[..].into(), Position::default(), Kind::Effects, 1)]);
+            translator.next_piece().map(|piece| String::from_utf8(piece).unwrap())
+        };
+        let commands = translated(Databases::Pinned).unwrap();
+        assert!(commands.contains("SELECT\r\n$1\r\n3\r\n*2\r\n$7\r\nFLUSHDB"), "{commands}");
+        assert!(translated(Databases::ByName(16)).is_err());
     }
 }

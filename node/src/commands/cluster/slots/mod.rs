@@ -150,10 +150,17 @@ pub(super) fn add(request: &ChangeRequest<'_>) -> Result<ChangeAction, Error> {
 pub(super) fn delete(request: &ChangeRequest<'_>) -> Result<ChangeAction, Error> {
     let slots = checked_slots(request, |slot, holder| match holder {
         SlotOwner::Unassigned => Err(Error::err(format!("Slot {slot} is already unassigned"))),
-        SlotOwner::Here | SlotOwner::Elsewhere(_) => Ok(()),
+        SlotOwner::Here => check_no_pinned_keys(request.core, slot, "Use `capstan move-slots`"),
+        SlotOwner::Elsewhere(_) => Ok(()),
     })?;
     let here = slots.into_iter().filter(|slot| slot_owner(request.view, *slot) == SlotOwner::Here);
     Ok(delete_own_slots(request, here.collect()))
+}
+
+/// Fails if `slot` is the home of a database that has keys here. A tool that moves the slot key by key would not see them.
+fn check_no_pinned_keys(core: &NodeCore, slot: Slot, advice: &str) -> Result<(), Error> {
+    let Some(db) = core.lanes().occupant(slot) else { return Ok(()) };
+    Err(Error::err(format!("Slot {slot} holds database {db}, whose keys MIGRATE cannot move. {advice}")))
 }
 
 fn delete_own_slots(request: &ChangeRequest<'_>, slots: BTreeSet<Slot>) -> ChangeAction {
@@ -256,7 +263,11 @@ pub(super) fn set(request: &ChangeRequest<'_>) -> Result<ChangeAction, Error> {
             if !is_mine {
                 return Err(Error::err(format!("I'm not the owner of hash slot {slot}")));
             }
-            Ok(open(Some(primary(request, "I don't know about node")?.0), None))
+            let target = primary(request, "I don't know about node")?.0;
+            // Tools have marked the slot as IMPORTING by now, which also blocks a migration.
+            let advice = "Close the slot at the target with `capstan repair`, then use `capstan move-slots`";
+            check_no_pinned_keys(request.core, slot, advice)?;
+            Ok(open(Some(target), None))
         }
         5 if args.is(3, "IMPORTING") => {
             if is_mine {

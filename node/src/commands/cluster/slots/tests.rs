@@ -158,3 +158,23 @@ fn setslot_timeout_is_validated_and_does_not_change_the_action() {
         assert_eq!(immediate_reply(1, &topology, &format!("SETSLOT 100 {options}")), text, "{options}");
     }
 }
+
+#[test]
+fn occupied_home_cannot_be_opened_or_given_up() {
+    use capstan_node_store::{Change, Effect};
+    let core = crate::commands::test_harness::TestNode::at_level(capstan_proto::level::Level::NEWEST).core;
+    let (home, topology) = (Slot::home_of(1).unwrap(), cluster());
+    let is_owner = |byte: &u8| topology.led_by(node(*byte)).map(|shard| shard.id) == topology.owner(home);
+    let owner = (1..=9).find(is_owner).expect("the home has an owner");
+    let target = topology.shards.values().find(|shard| shard.primary != node(owner)).unwrap().primary;
+    let view = seen_by(owner, topology.clone());
+    let opened = || on(&core, &view, &format!("SETSLOT {home} MIGRATING {target}"), set);
+    let deleted = || on(&core, &view, &format!("DELSLOTS {home}"), delete);
+    assert!(opened().is_ok() && deleted().is_ok());
+    let effect = Effect { slot: home, db: 1, key: b"job", change: Change::set(b"v", None) };
+    core.lanes().lock(core.lanes().of(home)).apply(&effect);
+    for refusal in [opened(), deleted()] {
+        let text = refusal.unwrap_err().to_string();
+        assert!(text.contains("holds database 1") && text.contains("capstan move-slots"), "{text}");
+    }
+}

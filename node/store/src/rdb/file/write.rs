@@ -49,6 +49,13 @@ impl RdbWriter {
         functions::put(&mut self.out, source);
     }
 
+    /// Appends an auxiliary field. [`super::aux_field`] finds it only if no library or key precedes it.
+    pub fn aux_field(&mut self, name: &str, value: &str) {
+        self.out.push(AUX);
+        output::text(&mut self.out, name.as_bytes());
+        output::text(&mut self.out, value.as_bytes());
+    }
+
     /// Appends the encoded definitions of search indexes.
     pub fn search_indexes(&mut self, catalog: &[u8]) {
         self.out.push(AUX);

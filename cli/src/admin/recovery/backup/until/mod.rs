@@ -23,7 +23,9 @@ use crate::args::location::BackupLocation;
 use crate::args::options::AdminOptions;
 use crate::output::{self, Ended};
 use crate::progress::{Meter, StatusLines};
+use capstan_node::store::Databases;
 use capstan_proto::env::{Clock, RealClock, UnixMs};
+use capstan_proto::level::Level;
 use capstan_proto::lineage::Ancestry;
 use capstan_proto::rules::{Rule, Rules};
 use capstan_proto::settings::LOG_RETENTION;
@@ -186,7 +188,7 @@ impl<'a> BackupBuilder<'a> {
                 Ok(frames) => {
                     for frame in frames {
                         batch = frame.number();
-                        each_record(&frame, self.view.topology.databases().into(), &mut |told| {
+                        each_record(&frame, databases_in_logs(&self.view.topology), &mut |told| {
                             log.timeline.note(batch, told)
                         })
                         .map_err(Ended::refused)?;
@@ -288,7 +290,7 @@ impl<'a> BackupBuilder<'a> {
             for frame in frames.iter().take_while(|frame| frame.number() <= last) {
                 batch = frame.number();
                 let read =
-                    each_record(frame, self.view.topology.databases().into(), &mut |told| match told {
+                    each_record(frame, databases_in_logs(&self.view.topology), &mut |told| match told {
                         LogRecord::Emptied(slot, effect) | LogRecord::Changed(slot, effect) => {
                             add(&mut block, slot, effect)
                         }
@@ -302,6 +304,15 @@ impl<'a> BackupBuilder<'a> {
             meter.at(batch - log.from);
         }
         draft.append(place, &block).await
+    }
+}
+
+/// Returns the databases that the cluster's logs may have keys in.
+fn databases_in_logs(topology: &Topology) -> Databases {
+    if topology.is_plain() || topology.level < Level::PINNED_DATABASES {
+        Databases::ByName(topology.databases().into())
+    } else {
+        Databases::Pinned
     }
 }
 
