@@ -28,6 +28,8 @@ pub mod dispatch;
 mod distributed_search;
 mod eviction;
 mod expiry;
+mod forwarding;
+mod gateway;
 mod gathering;
 pub mod metrics;
 mod notifications;

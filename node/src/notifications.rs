@@ -37,12 +37,16 @@ pub(crate) fn follow_settings(engine: &Engine) {
 fn publish(core: &NodeCore, event: Event<'_>) {
     let (mut channel, mut digits) = (output::borrow(), itoa::Buffer::new());
     let (db, name, key) = (digits.format(event.db).as_bytes(), event.name.as_bytes(), event.key);
+    let is_relayed = core.link_channels.has_subscribers() && core.engine.log.primary_epoch().0 != 0;
     let mut send = |class, prefix: &str, subject: &[&[u8]], message: &[u8]| {
         if event.channels.contains(class) {
             channel.clear();
             [prefix.as_bytes(), db, b"__:"].iter().for_each(|part| channel.extend_from_slice(part));
             subject.iter().for_each(|part| channel.extend_from_slice(part));
-            core.pubsub.publish_local(&channel, message);
+            core.pubsub.publish_event(&channel, message);
+            if is_relayed {
+                core.link_channels.publish_local(&channel, message);
+            }
         }
     };
     send(Class::KEYSPACE, "__keyspace@", &[key], name);
@@ -81,7 +85,8 @@ fn with_lengths(names: &[&[u8]]) -> Vec<u8> {
 
 impl Listener for NodeCore {
     fn event(&self, event: Event<'_>) {
-        if self.pubsub.has_subscribers() && !self.held_events.try_defer(&self.engine, event) {
+        let has_subscribers = self.pubsub.has_subscribers() || self.link_channels.has_subscribers();
+        if has_subscribers && !self.held_events.try_defer(&self.engine, event) {
             publish(self, event);
         }
     }

@@ -21,6 +21,7 @@ const SERVER_GROUPS: &[Group] = &[
         "meta id peers founders join zone physical-host cluster-enabled cluster-mode \
          cluster-preferred-endpoint-type migration-rate migrations-per-node autopilot-*",
     ),
+    ("Gateway", "gateway-*"),
     ("Plain groups", "plain sentinel-*"),
     (
         "Replication and failover",

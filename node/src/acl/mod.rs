@@ -19,7 +19,7 @@ pub mod throttle;
 mod tickets;
 pub mod user;
 
-use crate::clients::{Client, Clients};
+use crate::clients::{Client, ClientKind, Clients};
 use crate::pubsub::{Kind, PubSub};
 use arc_swap::ArcSwap;
 use capstan_node_engine::config::{Key, Mode};
@@ -230,6 +230,10 @@ impl Acl {
     /// Disconnects `client` if its ACL user was deleted between the tables `old` and `new`, or no longer
     /// permits one of its subscriptions.
     pub(crate) fn review(&self, client: &Client, old: &Table, new: &Table) {
+        if client.kind == ClientKind::Link {
+            // A link has no user of its own, and its gateway reviews the subscribers.
+            return;
+        }
         let name = client.names().user;
         if name == capstan_proto::users::TICKET_USER && old.get(name.as_bytes()).is_none() {
             return;
@@ -250,10 +254,12 @@ impl Acl {
     }
 
     /// Disconnects subscribers and monitors, which would otherwise keep receiving data without sending a
-    /// command that could be checked. The Sentinel port publishes no data.
+    /// command that could be checked. The Sentinel port publishes no data, and a gateway checks its own subscribers.
     fn disconnect_listeners(&self) {
         let receives_data = |client: &&Arc<Client>| {
-            client.is_listening() && Some(client.to.port()) != self.engine.config.sentinel_port()
+            client.is_listening()
+                && client.kind != ClientKind::Link
+                && Some(client.to.port()) != self.engine.config.sentinel_port()
         };
         self.clients.list().iter().filter(receives_data).for_each(|client| client.kill());
     }

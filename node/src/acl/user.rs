@@ -282,7 +282,12 @@ impl User {
     /// this one was deleted.
     #[must_use]
     pub fn is_same(&self, other: &Self) -> bool {
-        self.serial == other.serial || self.serial == 0 || other.serial == 0
+        self.has_serial(other.serial)
+    }
+
+    /// Like [`Self::is_same`], for a user of which only the `serial` is known.
+    pub(crate) const fn has_serial(&self, serial: u64) -> bool {
+        self.serial == serial || self.serial == 0 || serial == 0
     }
 
     /// Returns the root selector, followed by the others.

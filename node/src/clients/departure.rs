@@ -4,7 +4,7 @@
 //! Clients that use Sentinel or a proxy look for the primary only when they connect. Without the close, idle,
 //! blocked and subscribed clients would stay with the former primary for ever.
 
-use super::{Client, Clients, blocking};
+use super::{Client, ClientKind, Clients, blocking};
 use capstan_node_engine::engine::Engine;
 use capstan_node_engine::view::{View, ViewSource};
 use capstan_node_resp::Error;
@@ -24,13 +24,16 @@ pub(crate) fn close_after_demotion(engine: &Engine, clients: &Clients, reason: &
     close_connections(engine, clients, reason);
 }
 
-/// Closes all connections except those to the Sentinel port. Does nothing outside a plain group.
+/// Closes the connections of direct clients, except those to the Sentinel port. A gateway finds the new primary
+/// itself. Does nothing outside a plain group.
 pub(crate) fn close_connections(engine: &Engine, clients: &Clients, reason: &str) {
     if !engine.is_in_plain_group() {
         return;
     }
     let mut leaving = clients.list();
-    leaving.retain(|client| Some(client.to.port()) != engine.config.sentinel_port());
+    leaving.retain(|client| {
+        client.kind == ClientKind::Direct && Some(client.to.port()) != engine.config.sentinel_port()
+    });
     if !leaving.is_empty() {
         tracing::info!(connections = leaving.len(), "{reason}: closing the clients' connections");
     }

@@ -17,22 +17,38 @@ pub(crate) mod outgoing;
 pub mod pause;
 pub(crate) mod peer;
 mod pushes;
+mod registry;
 pub(crate) mod scripts;
 pub(crate) mod sweep;
 pub mod tracking;
 
+pub(crate) use registry::share_of_gateways;
+#[cfg(test)]
+pub(crate) use registry::tests;
+pub use registry::{ClientGuard, Clients, TooManyClients};
+
 use capstan_node_resp::Resp;
 use capstan_proto::env::BootInstant;
-use endpoints::Endpoints;
 use parking_lot::Mutex;
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{
-    AtomicBool, AtomicI32, AtomicU8, AtomicU32, AtomicU64, AtomicUsize, Ordering::Relaxed,
-};
+use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU8, AtomicU64, AtomicUsize, Ordering::Relaxed};
 use tokio::net::TcpStream;
-use tokio::sync::Notify;
+
+/// The ids of gateway clients are at least this number, and those of all other clients are below it.
+pub(crate) const GATEWAY_ID_MIN: u64 = 1 << 52;
+
+/// How a client has reached this node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum ClientKind {
+    /// Through any port but the gateway port, or through the Unix socket.
+    #[default]
+    Direct,
+    /// Through the gateway port.
+    Gateway,
+    /// The client is a gateway, which sends the commands of its own clients.
+    Link,
+}
 
 /// A client's names and login state.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -82,6 +98,7 @@ type Socket = (Arc<TcpStream>, Option<Box<capstan_io::tls::Session>>);
 pub struct Client {
     /// The CLIENT ID, which a process never reuses.
     pub id: u64,
+    pub kind: ClientKind,
     /// The client's address.
     pub from: SocketAddr,
     /// The local address that the client connected to.
@@ -95,6 +112,8 @@ pub struct Client {
     /// The client's CLIENT TRACKING options.
     pub tracking: tracking::TrackingInfo,
     names: Mutex<Names>,
+    /// For a link: the address of the gateway client whose commands it runs now.
+    forwarded_for: Mutex<Option<SocketAddr>>,
     pushes: pushes::Pushes,
     socket: Option<Arc<TcpStream>>,
     killed: AtomicBool,
@@ -286,204 +305,5 @@ impl Client {
     /// Sets the CLIENT NO-TOUCH flag for display. The session enforces it.
     pub fn set_no_touch(&self, on: bool) {
         self.no_touch.store(on, Relaxed);
-    }
-}
-
-/// The error for a connection beyond the node's client limit.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("ERR max number of clients reached")]
-pub struct TooManyClients;
-
-/// All connected clients of a node.
-#[derive(Debug, Default)]
-pub struct Clients {
-    all: Mutex<BTreeMap<u64, Arc<Client>>>,
-    last: AtomicU64,
-    count: AtomicU32,
-    left: Notify,
-    /// When a primary of a plain group last closed its clients' connections, or `None` if it never has.
-    demoted_at: Mutex<Option<BootInstant>>,
-    /// The time at which the cluster became read-only. It is reset once all older connections have been closed.
-    read_only_at: Mutex<Option<BootInstant>>,
-    /// When a connection was last refused, and the value of `maxclients` then.
-    last_refusal: Mutex<Option<(BootInstant, u64)>>,
-}
-
-/// A connection's entry in `Clients`, which is removed on drop.
-#[derive(Debug)]
-pub struct ClientGuard {
-    client: Arc<Client>,
-    clients: Arc<Clients>,
-}
-
-impl ClientGuard {
-    #[must_use]
-    pub const fn client(&self) -> &Arc<Client> {
-        &self.client
-    }
-}
-
-impl Drop for ClientGuard {
-    fn drop(&mut self) {
-        self.clients.all.lock().remove(&self.client.id);
-        self.clients.count.fetch_sub(1, Relaxed);
-        self.clients.left.notify_waiters();
-    }
-}
-
-impl Clients {
-    /// Registers a connection, unless there are already `max_clients`. `descriptor` is only displayed to
-    /// operators.
-    pub fn register(
-        self: &Arc<Self>,
-        socket: Arc<TcpStream>,
-        descriptor: i32,
-        max_clients: u64,
-        now: BootInstant,
-    ) -> Result<ClientGuard, TooManyClients> {
-        let endpoints = Endpoints::of_tcp(&socket);
-        self.add(Some((socket, None)), endpoints, descriptor, max_clients, now)
-    }
-
-    /// Like `register`, for a connection of any kind.
-    pub(crate) fn add(
-        self: &Arc<Self>,
-        socket: Option<Socket>,
-        Endpoints { from, to, unix_socket }: Endpoints,
-        descriptor: i32,
-        max_clients: u64,
-        now: BootInstant,
-    ) -> Result<ClientGuard, TooManyClients> {
-        if u64::from(self.count.fetch_add(1, Relaxed)) >= max_clients {
-            self.count.fetch_sub(1, Relaxed);
-            self.note_refusal(max_clients, now);
-            return Err(TooManyClients);
-        }
-        let client = Arc::new(Client {
-            id: self.last.fetch_add(1, Relaxed) + 1,
-            from,
-            to,
-            unix_socket,
-            descriptor,
-            since: now,
-            tracking: tracking::TrackingInfo::default(),
-            names: Mutex::new(Names { user: "default".into(), ..Names::default() }),
-            socket: socket.as_ref().map(|(stream, _)| stream.clone()),
-            pushes: pushes::Pushes::new(socket),
-            killed: AtomicBool::new(false),
-            no_evict: AtomicBool::new(false),
-            no_touch: AtomicBool::new(false),
-            follows_redirects: AtomicBool::new(false),
-            monitor: AtomicBool::new(false),
-            has_feed: AtomicBool::new(false),
-            blocked: AtomicBool::new(false),
-            awaits_reply: AtomicBool::new(false),
-            readonly: AtomicBool::new(false),
-            used: AtomicU64::new(now.0),
-            command: AtomicUsize::new(usize::MAX),
-            db: AtomicU8::new(0),
-            resp: AtomicU8::new(2),
-            multi: AtomicI32::new(-1),
-            queued: AtomicUsize::new(0),
-            query: AtomicUsize::new(0),
-            query_free: AtomicUsize::new(0),
-            waiting: AtomicUsize::new(0),
-            above_since: AtomicU64::new(u64::MAX),
-        });
-        self.all.lock().insert(client.id, client.clone());
-        Ok(ClientGuard { client, clients: self.clone() })
-    }
-
-    /// Returns the number of connected clients.
-    #[must_use]
-    pub fn count(&self) -> u32 {
-        self.count.load(Relaxed)
-    }
-
-    /// Returns whether another connection would be refused at this value of `maxclients`.
-    pub(crate) fn is_full(&self, max_clients: u64) -> bool {
-        u64::from(self.count()) >= max_clients
-    }
-
-    pub(crate) fn note_refusal(&self, max_clients: u64, now: BootInstant) {
-        *self.last_refusal.lock() = Some((now, max_clients));
-    }
-
-    /// Returns whether the node is full, or has just refused a connection and has no higher limit since. Short
-    /// connections can fill a node between any two looks at its count.
-    pub(crate) fn refuses_connections(&self, max_clients: u64, now: BootInstant) -> bool {
-        const RECENT: std::time::Duration = std::time::Duration::from_secs(5);
-        let last_refusal = *self.last_refusal.lock();
-        self.is_full(max_clients)
-            || last_refusal.is_some_and(|(at, limit)| now.since(at) < RECENT && max_clients <= limit)
-    }
-
-    /// Waits until no client is connected.
-    pub async fn all_gone(&self) {
-        loop {
-            let left = self.left.notified();
-            tokio::pin!(left);
-            // Register for the notification before checking, so that a disconnect in between is not missed.
-            left.as_mut().enable();
-            if self.count() == 0 {
-                return;
-            }
-            left.await;
-        }
-    }
-
-    /// Returns all clients, ordered by id.
-    #[must_use]
-    pub fn list(&self) -> Vec<Arc<Client>> {
-        self.all.lock().values().cloned().collect()
-    }
-
-    #[must_use]
-    pub fn get(&self, id: u64) -> Option<Arc<Client>> {
-        self.all.lock().get(&id).cloned()
-    }
-}
-
-#[cfg(test)]
-pub(crate) mod tests {
-    use super::*;
-
-    pub(crate) fn enter(
-        clients: &Arc<Clients>,
-        most: u64,
-        now: BootInstant,
-    ) -> Result<ClientGuard, TooManyClients> {
-        let address = |port| SocketAddr::from(([127, 0, 0, 1], port));
-        clients.add(
-            None,
-            Endpoints { from: address(5000), to: address(6379), unix_socket: None },
-            8,
-            most,
-            now,
-        )
-    }
-
-    #[test]
-    fn clients_beyond_the_limit_are_refused_until_one_leaves() {
-        let clients = Arc::new(Clients::default());
-        let first = enter(&clients, 2, BootInstant(0)).expect("room");
-        let second = enter(&clients, 2, BootInstant(0)).expect("room");
-        assert!(enter(&clients, 2, BootInstant(0)).is_err());
-        assert_eq!((first.client().id, second.client().id, clients.count()), (1, 2, 2));
-        drop(first);
-        let third = enter(&clients, 2, BootInstant(0)).expect("room again");
-        assert_eq!(third.client().id, 3, "ids are not given twice");
-        assert_eq!(clients.list().iter().map(|c| c.id).collect::<Vec<_>>(), [2, 3]);
-        assert!(clients.get(1).is_none());
-    }
-
-    #[test]
-    fn refusal_is_reported_for_a_few_seconds_unless_the_limit_is_raised() {
-        let (clients, at) = (Arc::new(Clients::default()), |second: u64| BootInstant(second * 1_000_000_000));
-        let only = enter(&clients, 1, at(0)).expect("room");
-        assert!(enter(&clients, 1, at(0)).is_err());
-        drop(only);
-        let refuses = |max_clients, second| clients.refuses_connections(max_clients, at(second));
-        assert_eq!([refuses(1, 4), refuses(1, 5), refuses(2, 4)], [true, false, false]);
     }
 }

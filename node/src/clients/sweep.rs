@@ -5,7 +5,7 @@
 //! that exceeds a *hard* limit detects that itself at once. Time in which the node was suspended or
 //! overloaded does not count against a client.
 
-use super::Client;
+use super::{Client, ClientKind};
 use capstan_node_engine::config::{LimitVerdict, OutputLimits};
 use capstan_node_engine::engine::awake::AwakeClock;
 use capstan_proto::env::BootInstant;
@@ -52,9 +52,9 @@ pub(crate) fn judge(
         // A reply is withheld, as during a gap in the lease. The idle time starts when it is sent.
         client.used.store(clock.now().0, Relaxed);
     }
-    // A client that is waiting for a reply or for messages is not idle.
+    // A client that is waiting for a reply or for messages is not idle. A gateway closes its own idle links.
     let listens = client.is_subscriber() || client.monitor.load(Relaxed);
-    let owed = waiting > 0 || client.awaits_reply.load(Relaxed) || listens;
+    let owed = waiting > 0 || client.awaits_reply.load(Relaxed) || listens || client.kind == ClientKind::Link;
     let idle = !idle_max.is_zero() && !owed && clock.elapsed(client.last_used()) > idle_max;
     idle.then_some(Reason::Idle)
 }

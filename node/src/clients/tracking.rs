@@ -3,7 +3,7 @@
 //! The lanes know which keys were read, by [`TrackerId`]. This registry knows where the messages for each id
 //! go.
 
-use super::Client;
+use super::{Client, ClientKind};
 use capstan_node_engine::engine::{Engine, output};
 use capstan_node_resp::{Reply, Resp};
 use capstan_node_store::observe::{Audience, TrackerId};
@@ -92,6 +92,8 @@ struct Registry {
     /// The number of clients that have stopped tracking, and whose ids may remain in the lanes' tables of
     /// tracked keys.
     departures: u64,
+    /// Whether the clients are those of the gateway, for which this node's lanes need not track anything.
+    is_of_gateway: bool,
 }
 
 /// All tracking clients of a node.
@@ -170,11 +172,22 @@ impl Registry {
     }
 
     fn update_observers(&self, engine: &Engine) {
-        engine.lanes.observers().set_trackers(self.all.len(), self.by_prefix.len());
+        if !self.is_of_gateway {
+            engine.lanes.observers().set_trackers(self.all.len(), self.by_prefix.len());
+        }
     }
 }
 
 impl Trackers {
+    /// Creates the registry for the clients of the gateway.
+    pub(crate) fn of_gateway() -> Self {
+        Self { registry: RwLock::new(Registry { is_of_gateway: true, ..Registry::default() }) }
+    }
+
+    pub(crate) fn has(&self, id: TrackerId) -> bool {
+        self.registry.read().all.contains_key(&id)
+    }
+
     /// Turns tracking on for a client.
     pub fn begin(self: &Arc<Self>, engine: &Arc<Engine>, client: Arc<Client>, options: Options) -> Tracking {
         let mut registry = self.registry.write();
@@ -227,6 +240,10 @@ impl Trackers {
             let all: Vec<&[u8]> = matching.iter().map(|(key, _)| *key).collect();
             let message = Message::new(Some(&all));
             for (id, tracker) in ids.iter().filter_map(|id| registry.all.get_key_value(id)) {
+                if tracker.client.kind == ClientKind::Link && engine.log.primary_epoch().0 == 0 {
+                    // The gateway has the same keys from the primary.
+                    continue;
+                }
                 if !tracker.options.no_loop || matching.iter().all(|(_, by)| *by != Some(*id)) {
                     tracker.send(engine, &message);
                     continue;

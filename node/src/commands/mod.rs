@@ -29,7 +29,7 @@ pub(crate) mod server;
 mod table_tests;
 #[cfg(test)]
 pub(crate) mod test_harness;
-mod types;
+pub(crate) mod types;
 
 pub(crate) use families::table;
 pub use framework::session;

@@ -15,7 +15,6 @@ use capstan_node_store::test_harness::{Contents, contents_of};
 use capstan_node_store::{Access, Data, Effect, Locked, codec};
 use capstan_proto::env::{BootInstant, Env, UnixMs};
 use capstan_proto::level::Level;
-use capstan_proto::slot::Slot;
 use std::sync::Arc;
 
 /// A node with one session.
@@ -90,7 +89,11 @@ impl TestNode {
             .into_iter()
             .map(|arg| {
                 let key = words[arg as usize];
-                KeyAt { arg, slot: Slot::of_key(key), hash: self.core.lanes().hash(key) }
+                KeyAt {
+                    arg,
+                    slot: self.core.lanes().slot_of(self.session.db, key),
+                    hash: self.core.lanes().hash(key),
+                }
             })
             .collect();
         let mut out = Reply::over(Vec::new(), Resp::Two);

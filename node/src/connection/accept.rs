@@ -53,7 +53,7 @@ pub(crate) async fn unix_clients(core: Arc<NodeCore>, listener: UnixListener) {
 
 /// Gives a Unix socket the type of all other client sockets. A connection only receives, sends, polls and
 /// shuts down, which works alike on both, so the hot path needs no second kind of socket.
-fn into_client_stream(stream: UnixStream) -> io::Result<TcpStream> {
+pub(super) fn into_client_stream(stream: UnixStream) -> io::Result<TcpStream> {
     TcpStream::from_std(OwnedFd::from(stream.into_std()?).into())
 }
 
@@ -148,7 +148,8 @@ fn is_about_one_connection(error: &io::Error) -> bool {
 /// Registers a connection and spawns its task, or rejects it if `maxclients` is reached.
 fn admit(core: &Arc<NodeCore>, stream: TcpStream, endpoints: Endpoints, connected_in_tenure: u64) {
     let stream = Arc::new(stream);
-    let most = core.config().size(Key::Maxclients);
+    let endpoints = endpoints.with_gateway(core.config().gateway_port(), core.gateway.id_base);
+    let most = endpoints.limit(core.config().size(Key::Maxclients));
     let now = core.now();
     match core.clients.add(Some((stream.clone(), None)), endpoints, stream.as_raw_fd(), most, now) {
         Ok(guard) => start(core, stream, guard, connected_in_tenure),
@@ -163,7 +164,9 @@ fn admit(core: &Arc<NodeCore>, stream: TcpStream, endpoints: Endpoints, connecte
 
 /// Like `admit`, after a TLS handshake.
 fn admit_tls(core: &Arc<NodeCore>, stream: Arc<TcpStream>, session: Session) {
-    let most = core.config().size(Key::Maxclients);
+    let endpoints =
+        Endpoints::of_tcp(&stream).with_gateway(core.config().gateway_port(), core.gateway.id_base);
+    let most = endpoints.limit(core.config().size(Key::Maxclients));
     if core.clients.is_full(most) {
         core.clients.note_refusal(most, core.now());
         core.engine.stats.connections_rejected.fetch_add(1, Relaxed);
@@ -171,7 +174,7 @@ fn admit_tls(core: &Arc<NodeCore>, stream: Arc<TcpStream>, session: Session) {
         return session.close(&stream);
     }
     let socket = (stream.clone(), Some(Box::new(session)));
-    match core.clients.add(Some(socket), Endpoints::of_tcp(&stream), stream.as_raw_fd(), most, core.now()) {
+    match core.clients.add(Some(socket), endpoints, stream.as_raw_fd(), most, core.now()) {
         // The client has just completed its handshake, so none of its commands has waited yet.
         Ok(guard) => start(core, stream, guard, core.engine.serving.tenure_count()),
         // Another client has just reached `maxclients`. This connection is closed without an error message.
@@ -185,7 +188,7 @@ fn start(core: &Arc<NodeCore>, stream: Arc<TcpStream>, guard: ClientGuard, conne
 
 /// Enables `TCP_NODELAY`, so that small replies are sent at once, and TCP keepalive, to detect dead client
 /// hosts.
-fn prepare(core: &NodeCore, stream: &TcpStream) -> io::Result<()> {
+pub(super) fn prepare(core: &NodeCore, stream: &TcpStream) -> io::Result<()> {
     stream.set_nodelay(true)?;
     let seconds = core.config().size(Key::TcpKeepalive);
     if seconds > 0 {

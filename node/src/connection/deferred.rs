@@ -53,6 +53,12 @@ impl Connection {
         }
         let answer = answer?;
         self.client_guard.client().note_blocked(false);
+        if let Err(error) = &answer.reply
+            && dispatch::link::stops_after_blocking(&self.core, &mut self.session, error)
+        {
+            outbox.answered(&self.core.engine, Vec::new(), Default::default());
+            return Ok(());
+        }
         if answer
             .reply
             .as_ref()

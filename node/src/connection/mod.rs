@@ -17,12 +17,14 @@
 
 pub mod accept;
 mod deferred;
+mod gateway;
+mod link;
 mod paused;
 mod replication;
 mod socket;
 mod standby;
 
-use crate::clients::{Activity, ClientGuard};
+use crate::clients::{Activity, ClientGuard, ClientKind};
 use crate::commands::framework::session::Session;
 use crate::core::NodeCore;
 use crate::dispatch::input::Input;
@@ -81,6 +83,8 @@ struct Connection {
     stream: Arc<TcpStream>,
     client_guard: ClientGuard,
     session: Session,
+    /// The state of a gateway client.
+    forwarding: crate::forwarding::ClientState,
     input: Input,
     /// All output to the client goes through this outbox.
     outbox: Arc<Outbox>,
@@ -98,17 +102,21 @@ pub async fn serve(
 ) {
     core.engine.stats.connections.fetch_add(1, Ordering::Relaxed);
     let is_sentinel = Some(client_guard.client().to.port()) == core.config().sentinel_port();
-    let mut session =
-        Session { client: Some(client_guard.client().clone()), is_sentinel, ..Session::default() };
-    crate::commands::framework::login::reset_to_default_user(&core, &mut session);
+    let (client, kind) = (Some(client_guard.client().clone()), client_guard.client().kind);
+    let mut session = Session { client, is_sentinel, kind, ..Session::default() };
+    if kind == ClientKind::Link {
+        (session.link, session.authenticated) = (Some(Box::default()), true);
+    } else {
+        crate::commands::framework::login::reset_to_default_user(&core, &mut session);
+    }
     let outbox =
         client_guard.client().outbox().cloned().unwrap_or_else(|| Arc::new(Outbox::new(stream.clone())));
     if let Some(tls) = outbox.tls() {
         crate::commands::framework::login::log_in_by_certificate(&core, &mut session, tls);
     }
-    let input = Input::default();
+    let (input, forwarding) = Default::default();
     let mut connection =
-        Connection { core, stream, client_guard, session, input, outbox, connected_in_tenure };
+        Connection { core, stream, client_guard, session, forwarding, input, outbox, connected_in_tenure };
     match connection.run().await {
         Ok(()) | Err(End::Closed | End::Killed) => {}
         Err(End::LeaseLost) => {
@@ -183,6 +191,7 @@ impl Connection {
             }
             if read.waited
                 && read.len <= SINGLE_COMMAND_BYTES_MAX
+                && self.session.kind == ClientKind::Direct
                 && prefetch::announce(self.core.lanes(), self.input.pending())
             {
                 self.input.release_buffer();
@@ -209,9 +218,13 @@ impl Connection {
                 }
             }
             if self.has_waited_through_gap() {
-                Box::pin(self.check_still_connected()).await?;
+                Box::pin(self.check_after_gap()).await?;
             }
-            if self.turn().await? {
+            let is_drained = match self.session.kind {
+                ClientKind::Direct | ClientKind::Link => self.turn(None).await?,
+                ClientKind::Gateway => Box::pin(self.forward()).await?,
+            };
+            if is_drained {
                 return Ok(());
             }
             // There is more input to execute. First wait until the pending output is small enough.
@@ -285,13 +298,17 @@ impl Connection {
     }
 
     /// Executes the complete commands and sends their replies. Returns whether all input has been processed.
-    async fn turn(&mut self) -> Result<bool, End> {
+    /// A gateway client's turn has only the next `count` commands.
+    async fn turn(&mut self, count: Option<usize>) -> Result<bool, End> {
         let mut out = self.outbox.reply_writer(output::borrow(), self.session.resp);
         let mut ran = RunSummary::default();
         self.outbox.begin_turn();
         let Self { core, session, input, .. } = self;
         let step = flush::gathering_pushes(|| {
-            Scratch::with(|scratch| dispatch::run(core, session, input, &mut out, scratch, &mut ran))
+            Scratch::with(|scratch| match count {
+                None => dispatch::run(core, session, input, &mut out, scratch, &mut ran),
+                Some(count) => dispatch::run_next(core, session, input, &mut out, scratch, &mut ran, count),
+            })
         });
         if ran.batch > 0 {
             core.engine.publish_if_full();
@@ -400,6 +417,12 @@ impl Connection {
         }
         if std::mem::take(&mut self.session.has_subscribed) {
             Box::pin(self.core.pubsub.wait_until_announced()).await;
+            if self.session.kind == ClientKind::Gateway {
+                Box::pin(self.core.relay().until_subscribed()).await;
+            }
+        }
+        if let Some(request) = self.session.link_request_mut() {
+            request.reply_bytes += out.total_len() as isize;
         }
         if self.outbox.end_turn(&self.core.engine, out, ran.reply_conditions()) {
             return Ok(());

@@ -37,7 +37,7 @@ const READ_DELAY_MAX: Duration = Duration::from_millis(500);
 
 /// What a connection does when a waiting client has sent as much as it may.
 #[derive(Debug, Clone, Copy)]
-enum WhenFull {
+pub(super) enum WhenFull {
     /// Disconnects the client, as Redis does during CLIENT PAUSE.
     Disconnect,
     /// Stops reading, so that the client sees only a delay.
@@ -76,7 +76,11 @@ impl Connection {
     }
 
     /// Reads the socket until `wait` completes. Fails as soon as the client disconnects.
-    async fn read_during(&mut self, wait: impl Future<Output = ()>, when_full: WhenFull) -> Result<(), End> {
+    pub(super) async fn read_during<T>(
+        &mut self,
+        wait: impl Future<Output = T>,
+        when_full: WhenFull,
+    ) -> Result<T, End> {
         let mut wait = std::pin::pin!(wait);
         loop {
             let pending = self.input.pending().len();
@@ -88,10 +92,19 @@ impl Connection {
             };
             tokio::select! {
                 biased;
-                () = &mut wait => return Ok(()),
+                result = &mut wait => return Ok(result),
                 read = self.read(), if may_read => self.handle_read_ahead(read?).await?,
             }
         }
+    }
+
+    /// Fails if the client has left during a gap. Of a link's clients only their gateway can tell that, so the link
+    /// returns its commands instead of running them.
+    pub(super) async fn check_after_gap(&mut self) -> Result<(), End> {
+        let Some(link) = &mut self.session.link else { return self.check_still_connected().await };
+        link.is_retired = true;
+        self.connected_in_tenure = self.core.engine.serving.tenure_count();
+        Ok(())
     }
 
     /// Fails if the client has disconnected. The end of the stream may be behind input that did not fit into

@@ -69,6 +69,9 @@ pub struct NodeCore {
     pub pubsub: Arc<crate::pubsub::PubSub>,
     /// The subscriptions on the Sentinel port, which has its own channels.
     pub(crate) sentinel_channels: crate::pubsub::PubSub,
+    /// The subscriptions of gateways' links, which get only keyspace events and the messages of shard channels.
+    pub(crate) link_channels: crate::pubsub::PubSub,
+    pub(crate) gateway: Arc<crate::gateway::Gateway>,
     /// In strict mode, the keyspace events that are held back until the in-sync set has acknowledged their
     /// writes.
     pub(crate) held_events: crate::pubsub::held::HeldEvents,
@@ -118,6 +121,10 @@ impl NodeCore {
     #[must_use]
     pub fn now(&self) -> BootInstant {
         self.engine.now()
+    }
+
+    pub(crate) fn relay(&self) -> crate::gateway::relay::Relay {
+        crate::gateway::relay::Relay { gateway: Arc::clone(&self.gateway), pubsub: Arc::clone(&self.pubsub) }
     }
 
     /// Counts an error reply.

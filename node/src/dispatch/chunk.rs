@@ -21,7 +21,7 @@ use capstan_proto::slot::Slot;
 use std::cell::RefCell;
 
 /// Maximum number of commands prepared before they are executed. More would evict the prefetched cache lines.
-const CHUNK_COMMANDS_MAX: usize = 64;
+pub(crate) const CHUNK_COMMANDS_MAX: usize = 64;
 
 /// One parsed command: its table row, and the location of its bytes, arguments and keys.
 #[derive(Debug, Clone, Copy)]
@@ -46,6 +46,8 @@ pub struct Scratch {
     to_prefetch: Vec<(Slot, u64)>,
     found: Vec<u32>,
     inline: Vec<u8>,
+    /// The slot of all keys, if the selected database is pinned.
+    home: Option<Slot>,
 }
 
 /// The reason that `Scratch::read` stopped parsing.
@@ -74,7 +76,7 @@ impl Scratch {
         SCRATCH.with_borrow_mut(use_it)
     }
 
-    /// Parses up to `CHUNK_COMMANDS_MAX` complete commands from the start of `input`. Returns the number of
+    /// Parses up to `commands_max` complete commands from the start of `input`. Returns the number of
     /// bytes that they and any empty commands occupy, and why parsing stopped.
     pub fn read(
         &mut self,
@@ -82,15 +84,17 @@ impl Scratch {
         session: &Session,
         input: &mut Input,
         limits: &Limits,
+        commands_max: usize,
     ) -> (usize, End) {
         self.clear();
+        self.home = core.lanes().home(session.db);
         // A successful AUTH raises the size limits for the next command, so commands are parsed one at a time
         // before authentication.
-        let most = if limits.authenticated { CHUNK_COMMANDS_MAX } else { 1 };
+        let most = if limits.authenticated { commands_max } else { 1 };
         let (parser, bytes) = input.parts();
         let (table, lanes) = (table(), core.lanes());
-        // The Sentinel port has its own commands.
-        let has_renames = !core.renames.is_empty() && !session.is_sentinel;
+        // The Sentinel port has its own commands, and a gateway sends the original names.
+        let has_renames = !core.renames.is_empty() && !session.is_sentinel && session.link.is_none();
         let (mut at, mut end, mut needs) = (0, End::Full, 0);
         while self.requests.len() < most {
             let first = self.spans.len();
@@ -167,12 +171,12 @@ impl Scratch {
         {
             match command.spec.keys.shape() {
                 Shape::None => {}
-                Shape::First => self.keys.push(locate(lanes, &mut self.to_prefetch, args, 1)),
+                Shape::First => self.keys.push(locate(lanes, self.home, &mut self.to_prefetch, args, 1)),
                 Shape::Other => {
                     self.found.clear();
                     command.spec.keys.find(args, &mut self.found);
                     for arg in &self.found {
-                        self.keys.push(locate(lanes, &mut self.to_prefetch, args, *arg));
+                        self.keys.push(locate(lanes, self.home, &mut self.to_prefetch, args, *arg));
                     }
                 }
             }
@@ -215,9 +219,15 @@ fn resolve(table: &CommandTable, args: Args<'_>) -> Option<Command> {
 /// Finds the slot and the hash of the key in argument `arg`. Unless they repeat those of the previous key,
 /// prefetches the slot's header and adds them to `to_prefetch`.
 #[inline(always)]
-fn locate(lanes: &Lanes, to_prefetch: &mut Vec<(Slot, u64)>, args: Args<'_>, arg: u32) -> KeyAt {
+fn locate(
+    lanes: &Lanes,
+    home: Option<Slot>,
+    to_prefetch: &mut Vec<(Slot, u64)>,
+    args: Args<'_>,
+    arg: u32,
+) -> KeyAt {
     let key = args.at(arg as usize);
-    let (slot, hash) = (Slot::of_key(key), lanes.hash(key));
+    let (slot, hash) = (home.unwrap_or_else(|| Slot::of_key(key)), lanes.hash(key));
     if to_prefetch.last().is_none_or(|(_, previous)| *previous != hash) {
         lanes.prefetch_slot(slot);
         to_prefetch.push((slot, hash));
@@ -238,6 +248,12 @@ impl<'a> Chunk<'a> {
     #[must_use]
     pub fn len(&self) -> usize {
         self.scratch.requests.len()
+    }
+
+    /// Returns whether the slots of the keys are right for the database that `session` has selected by now.
+    #[inline]
+    pub(super) fn has_slots_for(&self, core: &NodeCore, session: &Session) -> bool {
+        self.scratch.home == core.lanes().home(session.db)
     }
 
     /// Returns the offset just past the first `done` commands.

@@ -3,7 +3,7 @@
 //!
 //! [`attempt`] lists the checks in their order.
 
-use super::{RunSummary, refusals, script, standby};
+use super::{RunSummary, anchor, link, refusals, script, standby};
 use crate::clients::blocking;
 use crate::commands::framework::acl_check;
 use crate::commands::framework::invoke::account::Account;
@@ -110,12 +110,14 @@ pub(super) struct Runner<'c> {
     pub(super) work: usize,
     /// What the commands so far have written.
     pub(super) written: Written,
+    /// The control messages and skipped commands of a link so far.
+    pub(super) skipped: usize,
 }
 
 impl<'c> Runner<'c> {
     #[inline]
     pub(super) fn new(wait_policy: WaitPolicy, now: Now, account: Account<'c>) -> Self {
-        Self { wait_policy, now, account, work: 0, written: Written::default() }
+        Self { wait_policy, now, account, work: 0, written: Written::default(), skipped: 0 }
     }
 }
 
@@ -131,6 +133,9 @@ pub(super) fn run_command(
     call: &Call<'_>,
     runner: &mut Runner<'_>,
 ) -> Result<bool, WaitReason> {
+    if session.link.is_some() && link::intercept(core, session, out, call, runner) {
+        return Ok(false);
+    }
     let before = out.len();
     let (asked, reply) = (session.asking, session.reply);
     if reply == ReplyMode::SkipNext {
@@ -142,6 +147,10 @@ pub(super) fn run_command(
     });
     let under_lease = match attempted {
         Ok(under_lease) => under_lease,
+        Err(refused) if link::stops_for(core, session, &refused) => {
+            out.truncate(before);
+            false
+        }
         Err(Refused::Wait(stop)) => {
             out.truncate(before);
             session.reply = reply;
@@ -226,8 +235,14 @@ fn attempt(
     standby::check(core, session, spec, call, runner)?;
     // 4. The node's state: memory, disk and replicas.
     let leased = core.engine.serving.covers(runner.now.boot);
-    refusals::check(core, session, spec, call, !leased && replica::acts_as_one(core))
-        .map_err(|error| refusals::routing_error_or(core, session, spec, call, runner, error))?;
+    refusals::check(
+        core,
+        session,
+        spec,
+        call,
+        !leased && !session.is_behind_gateway() && replica::acts_as_one(core),
+    )
+    .map_err(|error| refusals::routing_error_or(core, session, spec, call, runner, error))?;
     // 5. An open transaction queues the command. EXEC goes through the remaining checks.
     let (wait_policy, now, account) = (runner.wait_policy, &mut runner.now, &mut runner.account);
     if session.multi.is_some() && !spec.flags.contains(Flags::UNQUEUED) {
@@ -324,7 +339,8 @@ fn hold_scripts(
     locked: &Locked<'_>,
     now: Now,
 ) -> Result<(), Refused> {
-    let slot = call.keys.first().map(|key| key.slot).or_else(|| super::queue::first_checked_slot(session));
+    let slot =
+        call.keys.first().map(|key| key.slot).or_else(|| super::queue::first_checked_slot(core, session));
     locked.all().try_for_each(|lane| locks::has_no_moving_keys(session, lane, slot, now))?;
     if core.engine.is_following() {
         standby::hold_scripts(core, session, spec, call.args, now)?;
@@ -379,7 +395,10 @@ fn lock(
 ) -> Result<Access, Refused> {
     let (core, session) = (ctx.core, &*ctx.session);
     let (locked, access) = match call.keys {
-        [] => (lock_keyless(core, session, spec, now, wait_policy)?, Access::Mine),
+        [] => match anchor::of(core, session, spec) {
+            Some(slot) => anchor::lock(core, session, routed, slot, now, wait_policy)?,
+            None => (lock_keyless(core, session, spec, now, wait_policy)?, Access::Mine),
+        },
         [key] if !takes_all_lanes(core, spec, call, wait_policy) => {
             let held = core.lanes().claim(core.lanes().of(key.slot), wait_policy)?;
             now.renew(core, wait_policy);
@@ -431,11 +450,14 @@ fn lock_keyless<'c>(
     if spec.flags.contains(Flags::EXEC) {
         return super::queue::lock(core, session, now, wait_policy);
     }
-    if wait_policy == WaitPolicy::Worker && spec.flags.contains(Flags::LONG) {
+    // A flush of some slots deletes key by key.
+    let is_long =
+        spec.flags.contains(Flags::LONG) || spec.flags.contains(Flags::WRITE) && session.has_scope();
+    if wait_policy == WaitPolicy::Worker && is_long {
         return Err(WaitReason::Long.into());
     }
     if spec.flags.contains(Flags::WHOLE_NODE.union(Flags::READONLY)) {
-        return lock_for_node_read(core, spec, now, wait_policy);
+        return lock_for_node_read(core, session, spec, now, wait_policy);
     }
     if !(spec.flags.contains(Flags::WHOLE_NODE) && spec.flags.contains(Flags::WRITE)) {
         return Ok(Locked::nothing(wait_policy));
@@ -450,17 +472,20 @@ fn lock_keyless<'c>(
 /// lanes, or they would show half of a transaction or a batch. SCAN and RANDOMKEY promise no such thing.
 fn lock_for_node_read<'c>(
     core: &'c NodeCore,
+    session: &Session,
     spec: &Spec,
     now: &mut Now,
     wait_policy: WaitPolicy,
 ) -> Result<Locked<'c>, Refused> {
     let is_replica = !core.engine.serving.covers(now.boot) && replica::is_replica(core);
+    let has_scope = session.has_scope();
     let locked = match spec.name {
         // Health checks send DBSIZE, so it waits for no long command, and reads the counter of its lane unlocked.
-        "dbsize" if !is_replica => {
+        "dbsize" if !is_replica && !has_scope => {
             Locked::Many((0..core.lanes().count()).map(|lane| core.lanes().enter(lane).ok()).collect())
         }
         "keys" | "dbsize" => locks::claim_all(core, wait_policy)?,
+        "randomkey" if has_scope => locks::claim_all(core, wait_policy)?,
         _ => Locked::nothing(wait_policy),
     };
     now.renew(core, wait_policy);

@@ -6,9 +6,11 @@
 //! have to wait (for a lane held by a long command, a full reply buffer, or a command that must run on a
 //! blocking thread), it returns a [`NextStep`] to the connection.
 
-mod chunk;
+mod anchor;
+pub(crate) mod chunk;
 mod execute;
 pub mod input;
+pub(crate) mod link;
 pub(crate) mod prefetch;
 mod queue;
 mod refusals;
@@ -34,7 +36,7 @@ pub use execute::{LongCall, Postponed};
 pub use script::wait_for_lane;
 
 use capstan_proto::env::BootInstant;
-use chunk::{Chunk, End};
+use chunk::{CHUNK_COMMANDS_MAX, Chunk, End};
 use execute::Runner;
 use input::Input;
 use std::sync::Arc;
@@ -177,7 +179,7 @@ pub fn run(
             return NextStep::Close;
         }
         let limits = limits(core, session);
-        let (read, end) = scratch.read(core, session, input, &limits);
+        let (read, end) = scratch.read(core, session, input, &limits, CHUNK_COMMANDS_MAX);
         let chunk = scratch.chunk(input.pending());
         let all = chunk.len();
         let (done, step) = if all == 0 { (0, None) } else { run_chunk(core, session, out, chunk, ran) };
@@ -201,6 +203,32 @@ pub fn run(
     }
 }
 
+/// Like [`run`], for at most the next `count` commands, which a gateway runs itself.
+pub(crate) fn run_next(
+    core: &NodeCore,
+    session: &mut Session,
+    input: &mut Input,
+    out: &mut Reply,
+    scratch: &mut Scratch,
+    ran: &mut RunSummary,
+    count: usize,
+) -> NextStep {
+    capstan_node_engine::engine::flush::resume();
+    scratch.read(core, session, input, &limits(core, session), count);
+    let chunk = scratch.chunk(input.pending());
+    let (done, step) = run_chunk(core, session, out, chunk, ran);
+    let executed = chunk.end_of(done);
+    input.consume(executed);
+    input.parser.reset();
+    step.unwrap_or(NextStep::Drained)
+}
+
+/// Removes the next command from `input` without running it.
+pub(crate) fn skip_next(core: &NodeCore, session: &Session, input: &mut Input, scratch: &mut Scratch) {
+    let (read, _) = scratch.read(core, session, input, &limits(core, session), 1);
+    input.consume(read);
+}
+
 /// Counts the error of a command that failed after waiting. `command` is its index in the command table.
 #[cold]
 pub(crate) fn count_late_error(core: &NodeCore, command: Option<usize>, error: &Error) {
@@ -213,7 +241,7 @@ pub(crate) fn count_late_error(core: &NodeCore, command: Option<usize>, error: &
     counter.fetch_add(1, Ordering::Relaxed);
 }
 
-fn limits(core: &NodeCore, session: &Session) -> Limits {
+pub(crate) fn limits(core: &NodeCore, session: &Session) -> Limits {
     use capstan_node_engine::config::Key;
     // Cap both limits at `LENGTH_MAX`, because offsets within a command are 32 bits wide, as are the lengths
     // in stored entries and effects.
@@ -228,7 +256,7 @@ fn limits(core: &NodeCore, session: &Session) -> Limits {
 /// Handles input that is not a valid request, and returns `NextStep::Close`. The client gets an error reply,
 /// unless its request was too long or was HTTP.
 #[cold]
-fn protocol_error(
+pub(crate) fn protocol_error(
     core: &NodeCore,
     session: &Session,
     input: &mut Input,
@@ -254,7 +282,7 @@ fn protocol_error(
     NextStep::Close
 }
 
-/// Executes the parsed commands in `chunk`, which is not empty. Returns how many were consumed, and the step
+/// Executes the parsed commands in `chunk`. Returns how many were consumed, and the step
 /// for the connection to take, if any.
 fn run_chunk(
     core: &NodeCore,
@@ -302,7 +330,7 @@ fn run_chunk(
         session.take_pushes(out);
         let must_yield = runner.work > CHUNK_WORK_MAX || runner.written.linking_nanos > 0;
         step = pending_step(session, out).or(must_yield.then_some(NextStep::Yield));
-        if step.is_some() {
+        if step.is_some() || !chunk.has_slots_for(core, session) {
             break;
         }
     }
@@ -320,7 +348,7 @@ fn run_chunk(
     let delay = core.migrations.pressure.delay_for(writes.map(|call| (call.keys, call.args)), now.boot);
     ran.reply_delay = ran.reply_delay.max(delay);
     ran.add_writes(core, session, chunk.calls().take(taken), runner.written);
-    core.engine.stats.processed.fetch_add(taken as u64, Ordering::Relaxed);
+    core.engine.stats.processed.fetch_add((taken - runner.skipped) as u64, Ordering::Relaxed);
     (taken, step)
 }
 

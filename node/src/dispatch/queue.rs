@@ -3,7 +3,7 @@
 //! The transaction commands (`commands::server::transaction`) open, run and discard the queue. This file
 //! ensures that EXEC holds the lanes of all queued commands and all watched keys.
 
-use super::script;
+use super::{anchor, script};
 use crate::commands::framework::invoke::call::Call;
 use crate::commands::framework::invoke::locks::{self, LaneSet, Now, Refused, WaitReason};
 use crate::commands::framework::invoke::open_slot;
@@ -33,13 +33,7 @@ pub(super) fn push(
     let most = core.config().size(Key::ClientQueryBufferLimit);
     let args = call.args.to_owned();
     let Some(multi) = &mut session.multi else { return Ok(()) };
-    let size = multi.size + args.size();
-    if size as u64 > most {
-        return Err(Error::err("transaction exceeds client-query-buffer-limit").into());
-    }
-    multi.size = size;
-    multi.flags |= command.spec.flags;
-    multi.queue.push((command, args));
+    multi.push(command, args, most)?;
     out.simple("QUEUED");
     Ok(())
 }
@@ -75,14 +69,18 @@ pub(super) fn lanes(core: &NodeCore, session: &Session) -> LaneSet {
     {
         (0..core.lanes().count()).for_each(|lane| set.add(lane));
     }
+    session.anchor(core).into_iter().for_each(|slot| set.add(core.lanes().of(slot)));
     for key in session.watched.keys() {
         set.add(core.lanes().of(key.slot));
     }
     set
 }
 
-/// Returns the first slot that [`lock`] checks for the session's transaction, if there is any.
-pub(super) fn first_checked_slot(session: &Session) -> Option<Slot> {
+/// Returns the first slot that is checked for the session's transaction or for a link's script, if there is any.
+pub(super) fn first_checked_slot(core: &NodeCore, session: &Session) -> Option<Slot> {
+    if let Some(anchor) = session.anchor(core) {
+        return Some(anchor);
+    }
     session.multi.iter().flat_map(|multi| &multi.queue).find_map(|(command, args)| {
         let writes_everywhere = command.spec.flags.contains(Flags::WHOLE_NODE.union(Flags::WRITE));
         let first_key = args.args().keys().next();
@@ -132,7 +130,7 @@ fn check(core: &NodeCore, session: &Session, locked: &Locked<'_>, now: Now) -> R
     {
         return Err(Error::CrossSlot.into());
     }
-    let mut is_open = false;
+    let mut is_open = anchor::check_for_exec(core, session, locked, now)?.is_open();
     for (command, args) in &multi.queue {
         let routed = script::routing_row(core, session, command.spec, args.args(), now);
         is_open |= locks::may_touch_all(core, session, routed, locked, args.key_positions(), now)?.is_open();

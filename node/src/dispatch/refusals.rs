@@ -9,6 +9,7 @@
 
 use super::execute::Runner;
 use super::queue;
+use crate::clients::ClientKind;
 use crate::commands::framework::invoke::call::{self, Call};
 use crate::commands::framework::invoke::locks::{self, Refused};
 use crate::commands::framework::invoke::{pubsub, replica};
@@ -36,7 +37,8 @@ pub(super) fn check(
     if !is_replica && does.contains(Flags::DENYOOM) && !expiry::make_room(core) {
         return Err(Error::OutOfMemory);
     }
-    if core.disk.is_troubled() {
+    // The commands that a gateway runs itself need no data.
+    if core.disk.is_troubled() && session.kind != ClientKind::Gateway {
         let (writes, runs_while_loading) = (does.contains(Flags::WRITE), does.contains(Flags::LOADING));
         persistence::refusal(&core.disk, writes, runs_while_loading, call.keys)?;
     }

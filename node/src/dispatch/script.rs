@@ -101,7 +101,9 @@ pub(super) fn before<'c>(
         return Ok((Some(core.running_scripts.gate.claim(wait_policy)?), spec));
     }
     if !core.engine.is_sharded {
-        session.scripts.checked_slot = super::queue::first_checked_slot(session);
+        // A script with keys locks only their lanes.
+        session.scripts.checked_slot =
+            super::queue::first_checked_slot(core, session).filter(|_| call.keys.is_empty());
         let routed = match spec.flags.contains(Flags::EXEC) {
             true => spec,
             false => row_for_flags(core, session, spec, script::declared_flags(core, spec, call.args)),
@@ -109,6 +111,12 @@ pub(super) fn before<'c>(
         return Ok((Some(core.running_scripts.gate.claim(wait_policy)?), routed));
     }
     session.scripts.source_digest = None;
+    if session.link.is_some() {
+        // The script is confined to one slot.
+        let is_exec = spec.flags.contains(Flags::EXEC);
+        let declared = || script::declared_flags(core, spec, call.args);
+        return Ok((None, if is_exec { spec } else { row_for_flags(core, session, spec, declared()) }));
+    }
     if spec.flags.contains(Flags::EXEC) {
         let lanes = || super::queue::lanes(core, session);
         return Ok((gate_in_cluster(core, reach::of_transaction(core, session), lanes, wait_policy)?, spec));
@@ -144,7 +152,7 @@ fn check_lease_without_keys(core: &NodeCore, session: &Session) -> Result<(), Re
     let view = engine.view();
     let is_primary = view.shard().is_some_and(|shard| shard.primary == view.me());
     let is_aborted = session.multi.as_ref().is_some_and(|multi| multi.aborted);
-    if is_primary && !is_aborted && super::queue::first_checked_slot(session).is_none() {
+    if is_primary && !is_aborted && super::queue::first_checked_slot(core, session).is_none() {
         return Err(locks::without_lease(core, Now::read(core), None));
     }
     Ok(())

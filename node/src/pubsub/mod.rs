@@ -26,12 +26,13 @@ mod incoming;
 mod ordering;
 mod outgoing;
 mod registry;
+pub(crate) mod relayed;
 pub mod shards;
 mod wire;
 
 pub use ordering::OpenTransaction;
 
-use crate::clients::Client;
+use crate::clients::{Client, ClientKind, GATEWAY_ID_MIN};
 use capstan_node_engine::config::Mode;
 use capstan_node_engine::engine::awake;
 use capstan_node_engine::engine::output;
@@ -43,14 +44,22 @@ use incoming::Incoming;
 use outgoing::Outgoing;
 use parking_lot::RwLock;
 use registry::{Audience, Registry};
+use relayed::Relayed;
 use std::io;
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 use wire::{Interest, Scope};
 
+/// Sets of subscribers, as ranges of client ids. Gateway clients get keyspace events and shard messages only through
+/// their relay, which has those of all primaries.
+const ALL_CLIENTS: Range<u64> = 0..u64::MAX;
+const OTHER_CLIENTS: Range<u64> = 0..GATEWAY_ID_MIN;
+const GATEWAY_CLIENTS: Range<u64> = GATEWAY_ID_MIN..u64::MAX;
+
 /// The kind of a subscription.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
     /// A channel of the whole cluster.
     Channel,
@@ -165,6 +174,7 @@ pub struct PubSub {
     incoming: [Incoming; 2],
     traffic: Arc<Traffic>,
     pub(crate) gate: DeliveryGate,
+    pub(crate) relayed: Relayed,
 }
 
 impl std::fmt::Debug for PubSub {
@@ -186,9 +196,9 @@ impl PubSub {
 
     /// Creates channels that no other node knows of. Only [`Self::publish_local`] delivers to them.
     pub(crate) fn unlinked(core: Arc<Services>) -> Self {
-        let (registry, has_subscribers, incoming, traffic, gate) = Default::default();
+        let (registry, has_subscribers, incoming, traffic, gate, relayed) = Default::default();
         let outgoing = [Scope::Cluster, Scope::Shard].map(Outgoing::new);
-        Self { core, registry, has_subscribers, outgoing, incoming, traffic, gate }
+        Self { core, registry, has_subscribers, outgoing, incoming, traffic, gate, relayed }
     }
 
     /// Returns whether any client of this node subscribes to a channel or a pattern.
@@ -254,46 +264,74 @@ impl PubSub {
     /// Sends a message to this node's subscribers of the channel and of matching patterns. Returns how many
     /// there are.
     pub fn publish_local(&self, channel: &[u8], message: &[u8]) -> usize {
+        self.publish_to(&ALL_CLIENTS, channel, message)
+    }
+
+    /// Like [`Self::publish_local`], for a keyspace event of this node.
+    pub(crate) fn publish_event(&self, channel: &[u8], message: &[u8]) {
+        self.publish_to(&OTHER_CLIENTS, channel, message);
+    }
+
+    fn publish_to(&self, ids: &Range<u64>, channel: &[u8], message: &[u8]) -> usize {
         let registry = self.registry.read();
         let direct = registry.audience(Kind::Channel, channel);
-        let mut count = direct.map_or(0, |audience| self.deliver(audience, &[b"message", channel, message]));
+        let mut count =
+            direct.map_or(0, |audience| self.deliver(audience, ids, &[b"message", channel, message]));
         for (pattern, audience) in registry.all(Kind::Pattern) {
             if glob::matches(pattern, channel, Case::Exact) {
-                count += self.deliver(audience, &[b"pmessage", pattern, channel, message]);
+                count += self.deliver(audience, ids, &[b"pmessage", pattern, channel, message]);
             }
         }
         count
     }
 
     /// Sends a message to this node's subscribers of a shard channel. Returns how many there are.
-    fn publish_to_shard_local(&self, channel: &[u8], message: &[u8]) -> usize {
+    pub(crate) fn publish_to_shard_local(&self, channel: &[u8], message: &[u8]) -> usize {
         let registry = self.registry.read();
         let audience = registry.audience(Kind::Shard, channel);
-        audience.map_or(0, |audience| self.deliver(audience, &[b"smessage", channel, message]))
+        audience
+            .map_or(0, |audience| self.deliver(audience, &OTHER_CLIENTS, &[b"smessage", channel, message]))
     }
 
-    /// Encodes a message once and pushes it to all subscribers. The subscriber list stays locked meanwhile,
-    /// so that all of them receive its messages in the same order.
-    fn deliver(&self, audience: &Audience, words: &[&[u8]]) -> usize {
+    /// Sends an encoded `push` from the relay to the gateway clients that subscribe to `name`.
+    pub(crate) fn deliver_relayed(&self, kind: Kind, name: &[u8], push: &[u8]) {
+        if let Some(audience) = self.registry.read().audience(kind, name) {
+            self.push_to(audience, &GATEWAY_CLIENTS, push);
+        }
+    }
+
+    /// Encodes a message once, and pushes it to the subscribers with these `ids`.
+    fn deliver(&self, audience: &Audience, ids: &Range<u64>, words: &[&[u8]]) -> usize {
         let mut out = Reply::over(output::borrow(), Resp::Three);
         out.push(words.len());
         words.iter().for_each(|word| out.bulk(word));
-        let members = audience.lock();
-        for outbox in members.values() {
-            outbox.push(&self.core.engine, out.bytes());
-        }
+        let count = self.push_to(audience, ids, out.bytes());
         output::give_back(out.into_bytes());
-        members.len()
+        count
+    }
+
+    /// The subscriber list stays locked meanwhile, so that all subscribers receive its messages in the same order.
+    fn push_to(&self, audience: &Audience, ids: &Range<u64>, push: &[u8]) -> usize {
+        let mut count = 0;
+        for (_, outbox) in audience.lock().range(ids.clone()) {
+            outbox.push(&self.core.engine, push);
+            count += 1;
+        }
+        count
     }
 
     /// Subscribes a client. `confirm` receives the subscription count, and runs before any message can be
     /// sent for this subscription.
     pub fn subscribe(&self, client: &Arc<Client>, kind: Kind, name: &[u8], confirm: impl FnOnce(usize)) {
         let mut registry = self.registry.write();
+        let counts_before = registry.counts_of(client.id);
         if registry.add(client, kind, name) {
             self.incoming[kind.scope() as usize].add(kind.interest(name));
         }
         let counts = registry.counts_of(client.id);
+        if client.kind == ClientKind::Gateway && counts != counts_before {
+            self.relayed.add(kind, name);
+        }
         confirm(kind.count(counts));
         client.note_subscriptions(counts, registry.size_of(client.id));
         self.update_has_subscribers(&registry);
@@ -308,10 +346,14 @@ impl PubSub {
 
     /// Removes a subscription, and returns the subscription count to report.
     fn remove(&self, registry: &mut Registry, client: &Client, kind: Kind, name: &[u8]) -> usize {
+        let counts_before = registry.counts_of(client.id);
         if registry.remove(client.id, kind, name) {
             self.incoming[kind.scope() as usize].remove(kind.interest(name));
         }
         let counts = registry.counts_of(client.id);
+        if client.kind == ClientKind::Gateway && counts != counts_before {
+            self.relayed.remove(kind, name);
+        }
         client.note_subscriptions(counts, registry.size_of(client.id));
         self.update_has_subscribers(registry);
         kind.count(counts)

@@ -1,6 +1,7 @@
 //! Decides which shard channels a node serves, and ends the subscriptions to all others.
 
 use super::{Kind, PubSub};
+use crate::clients::ClientKind;
 use capstan_node_engine::view::View;
 use capstan_node_resp::{Reply, Resp};
 use capstan_proto::migration::Mark;
@@ -50,7 +51,8 @@ impl PubSub {
         }
     }
 
-    /// Sends `sunsubscribe` for every shard channel whose slot this node's shard no longer has.
+    /// Sends `sunsubscribe` for every shard channel whose slot this node's shard no longer has. Gateway
+    /// clients stay subscribed.
     pub fn end_foreign_subscriptions(&self) {
         let is_foreign =
             |view: &View, name: &[u8]| Relation::of(view, Slot::of_key(name)) == Relation::Foreign;
@@ -69,7 +71,8 @@ impl PubSub {
             if !is_foreign(&self.core.engine.view(), &name) {
                 continue;
             }
-            for client in registry.members(Kind::Shard, &name) {
+            let members = registry.members(Kind::Shard, &name);
+            for client in members.into_iter().filter(|client| client.kind == ClientKind::Direct) {
                 let count = self.remove(&mut registry, &client, Kind::Shard, &name);
                 push.truncate(0);
                 super::confirm(&mut push, Kind::Shard.unsubscribed(), Some(&name), count);

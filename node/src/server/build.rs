@@ -41,6 +41,7 @@ impl NodeCore {
         Arc::new_cyclic(|me: &Weak<Self>| {
             engine.lanes.observers().listen(me.clone());
             let services = Services::new(engine.clone(), me.clone());
+            services.link_acceptor.get_or_init(|| me.clone());
             let (admin, notices, busy, promoting, clients, blocking, pause) = Default::default();
             let (pubsub, catalog) =
                 (crate::pubsub::PubSub::new(services.clone()), crate::commands::server::acl::catalog(table));
@@ -66,6 +67,8 @@ impl NodeCore {
             Self {
                 me: me.clone(),
                 pubsub,
+                link_channels: crate::pubsub::PubSub::unlinked(control.services.clone()),
+                gateway: crate::gateway::Gateway::new(control.services.clone()),
                 sentinel_channels: crate::pubsub::PubSub::unlinked(control.services.clone()),
                 search: crate::distributed_search::Search::new(control.services.clone(), Arc::clone(&pause)),
                 acl: control.acl.clone(),

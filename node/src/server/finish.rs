@@ -1,5 +1,6 @@
 //! Ends the client connections of a node that is stopping. Followers go last, so that they get every write.
 
+use crate::clients::ClientKind;
 use crate::commands::server::script::long;
 use crate::core::NodeCore;
 use capstan_node_engine::engine::stopping::SHUTDOWN_GRACE;
@@ -9,8 +10,13 @@ use std::time::Duration;
 /// How often a stopping node looks whether its followers have caught up.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
+/// How long the clients of the gateway have to get the replies to the commands that it has sent.
+const GATEWAY_GRACE: Duration = Duration::from_secs(1);
+
 /// Lets every connection finish, and kills those that do not finish in time.
 pub(super) async fn clients(core: &NodeCore) {
+    // A timeout only means that some of them are closed with the others.
+    let _ = tokio::time::timeout(GATEWAY_GRACE, gateway_clients(core)).await;
     core.clients.list().iter().filter(|client| !client.has_feed()).for_each(|client| client.finish());
     if tokio::time::timeout(SHUTDOWN_GRACE, followers(core)).await.is_err() {
         tracing::warn!("a follower has not caught up in time, and may lack the last writes");
@@ -51,6 +57,15 @@ async fn followers(core: &NodeCore) {
     }
     let last_batch = core.engine.log.last().batch.0;
     while has_any(&|feed| feed.batch < last_batch || feed.unacknowledged_bytes > 0) {
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Closes the clients of the gateway between their commands, while its links to this node still work.
+async fn gateway_clients(core: &NodeCore) {
+    let clients = core.clients.list().into_iter();
+    clients.filter(|client| client.kind == ClientKind::Gateway).for_each(|client| client.finish());
+    while core.clients.count_of(ClientKind::Gateway) > 0 {
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

@@ -2,9 +2,9 @@
 //! once a second, and drives the `Reclaimer`, which frees memory in the background.
 
 use super::usage::Meter;
-use crate::clients::Client;
 use crate::clients::departure::{self, LeaseWatch};
 use crate::clients::sweep::{self, Reason};
+use crate::clients::{Client, ClientKind};
 use crate::core::NodeCore;
 use crate::metrics::gauges::{TICK, Totals};
 use capstan_node_engine::config::{Key, Mode, memory};
@@ -22,17 +22,19 @@ const SWEEP_TICKS: u32 = (sweep::SWEEP_INTERVAL.as_millis() / TICK.as_millis()) 
 /// The number of `TICK`s between two calls of `reclaim_tick`.
 const RECLAIM_TICKS: u32 = (Reclaimer::TICK.as_millis() / TICK.as_millis()) as u32;
 
+const _: () = assert!(TICK.as_millis() == crate::gateway::pool::TICK.as_millis());
 const _: () = assert!(2 * TICK.as_millis() < LATE_AFTER.as_millis());
 const _: () = assert!(2 * TICK.as_millis() < SILENCE_MAX.as_millis());
 
 /// How many bytes of the replication log are kept in memory while it has no reader, such as a replica.
 const UNREAD_LOG_BYTES: usize = 1 << 20;
 
-/// Returns whether `client` stays connected when the cluster becomes read-only. That holds for a client of the
+/// Returns whether `client` stays connected when the cluster becomes read-only. That holds for a link, for a client of the
 /// Sentinel port, and for the other cluster of the pair, which must learn the outcome of its switchover.
 fn stays_connected(core: &NodeCore, client: &Client) -> bool {
     let last = client.last_command().and_then(|id| crate::commands::table().all().get(id).copied());
-    Some(client.to.port()) == core.config().sentinel_port()
+    client.kind == ClientKind::Link
+        || Some(client.to.port()) == core.config().sentinel_port()
         || last.is_some_and(|command| [command.spec.container, command.spec.name].contains(&"standby"))
 }
 
@@ -66,6 +68,7 @@ pub(super) async fn run(core: Arc<NodeCore>) {
         lease_watch.tick(&core.engine, &core.clients);
         departure::close_former_writers(&core.clients, core.now(), |client| stays_connected(&core, client));
         core.acl.tick(core.now());
+        core.gateway.tick(core.now());
         core.engine.log.follow_required(core.config());
         count = count.wrapping_add(1);
         if count.is_multiple_of(SWEEP_TICKS) {

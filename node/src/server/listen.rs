@@ -37,6 +37,9 @@ pub enum ListenError {
     /// An error on the Sentinel port.
     #[error("the Sentinel port cannot be opened: {}", .0.to_string().replace("--port", "--sentinel-port"))]
     Sentinel(Box<ListenError>),
+    /// An error on the gateway port.
+    #[error("the gateway port cannot be opened: {}", .0.to_string().replace("--port", "--gateway-port"))]
+    Gateway(Box<ListenError>),
     /// An error on the Unix socket.
     #[error("unixsocket {} cannot be opened: {error}", path.display())]
     UnixSocket { path: std::path::PathBuf, error: io::Error },
@@ -63,6 +66,17 @@ pub(super) async fn sentinel(config: &Config) -> Result<Vec<TcpListener>, Listen
     let listeners = listeners.map_err(|error| ListenError::Sentinel(Box::new(error)))?;
     for address in listeners.iter().filter_map(|listener| listener.local_addr().ok()) {
         tracing::info!(%address, "listening on the Sentinel port");
+    }
+    Ok(listeners)
+}
+
+/// Listens on the gateway port, if one is configured.
+pub(super) async fn gateway(config: &Config) -> Result<Vec<TcpListener>, ListenError> {
+    let Some(port) = config.gateway_port() else { return Ok(Vec::new()) };
+    let listeners = on(config, port, config.bind_addresses()).await;
+    let listeners = listeners.map_err(|error| ListenError::Gateway(Box::new(error)))?;
+    for address in listeners.iter().filter_map(|listener| listener.local_addr().ok()) {
+        tracing::info!(%address, "listening on the gateway port");
     }
     Ok(listeners)
 }

@@ -93,7 +93,7 @@ pub struct NodeConfig {
 pub struct Server {
     core: Arc<NodeCore>,
     listeners: Vec<TcpListener>,
-    /// The listeners of the admin port and the Sentinel port.
+    /// The listeners of the admin, Sentinel and gateway ports.
     other_listeners: Vec<TcpListener>,
     unix_socket: Option<(UnixListener, unix_socket::SocketFile)>,
     peers: Vec<Box<dyn Listener>>,
@@ -133,6 +133,7 @@ impl Server {
         // Listen only after the slow steps: from now on, a client that connects waits for a reply.
         let mut other_listeners = listen::admin(core.config()).await?;
         other_listeners.extend(listen::sentinel(core.config()).await?);
+        other_listeners.extend(listen::gateway(core.config()).await?);
         let listeners = listen::all(core.config()).await?;
         let unix_socket = unix_socket::listen(core.config()).await?;
         if let Some(trace) = config.trace {
@@ -288,6 +289,9 @@ fn spawn_background_tasks(core: &Arc<NodeCore>, tasks: &mut tokio::task::JoinSet
     tasks.spawn(core.pubsub.clone().follow_cluster());
     tasks.spawn(core.pubsub.clone().deliver_waiting());
     tasks.spawn(crate::expiry::run(core.clone()));
+    if core.config().gateway_port().is_some() {
+        tasks.spawn(core.relay().run());
+    }
     if core.config().sentinel_port().is_some() {
         tasks.spawn(sentinel::run(core.clone()));
     }

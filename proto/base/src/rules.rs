@@ -132,6 +132,13 @@ pub enum Rule {
     /// Rule `same-history`: a replica, a standby or a restore continues a shard's log only within the history from which
     /// it has its data.
     SameHistory = 45,
+    /// Rule `forward-at-most-once`: the gateway sends a write again only if it knows that the write has not run.
+    ForwardAtMostOnce = 46,
+    /// Rule `forward-in-slot-order`: the gateway sends a command only behind its client's earlier commands on the same
+    /// slot, or after their replies.
+    ForwardInSlotOrder = 47,
+    /// Rule `retry-needs-client`: the gateway sends a command that has waited only if its client is still connected.
+    RetryNeedsClient = 48,
 }
 
 impl Rule {
@@ -182,6 +189,9 @@ impl Rule {
             Self::SameLineage => "same-lineage",
             Self::OneCopyCounts => "one-copy-counts",
             Self::SameHistory => "same-history",
+            Self::ForwardAtMostOnce => "forward-at-most-once",
+            Self::ForwardInSlotOrder => "forward-in-slot-order",
+            Self::RetryNeedsClient => "retry-needs-client",
         }
     }
 }
@@ -212,12 +222,14 @@ pub enum Break {
     AnyHistory,
     /// MIGRATE leaves keys in both shards after a failure, and a new primary serves them at once.
     UnsettledKeys,
+    /// The gateway sends a write again after its link has broken.
+    RepeatedForward,
 }
 
 /// Each injectable defect, with its name and the rules that it switches off. A defect that needs more than a
 /// disabled rule is injected by code that checks [`Rules::is_broken`].
 #[cfg(debug_assertions)]
-const BREAKS: [(&str, Break, &[Rule]); 11] = [
+const BREAKS: [(&str, Break, &[Rule]); 12] = [
     ("no-lease-check", Break::NoLeaseCheck, &[Rule::CheckUnderLaneLock, Rule::CheckBeforeReply]),
     ("no-grace-period", Break::NoGracePeriod, &[Rule::NewLeaderWaits]),
     ("reply-before-in-sync", Break::ReplyBeforeInSync, &[Rule::RepliesWaitForInSync]),
@@ -229,6 +241,7 @@ const BREAKS: [(&str, Break, &[Rule]); 11] = [
     ("any-lineage", Break::AnyLineage, &[Rule::SameLineage]),
     ("any-history", Break::AnyHistory, &[Rule::SameHistory]),
     ("unsettled-keys", Break::UnsettledKeys, &[Rule::OneCopyCounts]),
+    ("repeated-forward", Break::RepeatedForward, &[Rule::ForwardAtMostOnce]),
 ];
 
 /// The set of rules in force. In a release build, [`Rules::ALL`] is the only possible value.

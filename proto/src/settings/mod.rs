@@ -92,6 +92,10 @@ pub const HOLD_LIMIT: &str = "hold-limit";
 pub const FAILOVER_MAX_LOSS: &str = "failover-max-loss";
 /// How long a failover waits for the primary to restart if all replicas lag by more than `failover-max-loss`.
 pub const RESTART_WAIT: &str = "restart-wait";
+/// Whether the gateway splits a command on several slots, or refuses it.
+pub const GATEWAY_CROSS_SLOT: &str = "gateway-cross-slot";
+/// For how long the gateway retries a command that no node can run.
+pub const GATEWAY_TIMEOUT: &str = "gateway-timeout";
 /// How many events the history keeps.
 pub const HISTORY_LENGTH: &str = "history-length";
 /// For how many seconds nodes keep WAL that a checkpoint has made obsolete.
@@ -149,6 +153,7 @@ impl ClusterSetting {
     #[must_use]
     pub fn since(&self) -> Level {
         match self.name {
+            GATEWAY_CROSS_SLOT | GATEWAY_TIMEOUT => Level::GATEWAY,
             SEARCH_DEFAULT_SCORER => Level::DEFAULT_SCORER,
             SEARCH_DEFAULT_DIALECT | SEARCH_MAX_RESULTS | SEARCH_TIMEOUT => Level::EXTENDED_SEARCH,
             AUTOPILOT_EXCHANGE | EXCHANGE_CONSENT => Level::REPLICA_TRADES,

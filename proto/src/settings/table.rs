@@ -2,11 +2,11 @@
 
 use super::{
     AUTOPILOT_EXCHANGE, ClusterSetting, EXCHANGE_CONSENT, FAILOVER_MAX_LOSS, FULL_COVERAGE, Form,
-    HISTORY_LENGTH, HOLD_LIMIT, LOG_RETENTION, LOG_RETENTION_SIZE, MIGRATION_BARRIER, MIGRATION_RATE,
-    MIGRATIONS_PER_NODE, MIN_IN_SYNC, MIN_REPLICAS_MAX_LAG, MIN_REPLICAS_TO_WRITE, NODE_TIMEOUT,
-    REPLICA_MIGRATION, RESTART_WAIT, SEARCH_DEFAULT_DIALECT, SEARCH_DEFAULT_SCORER, SEARCH_MAX_RESULTS,
-    SEARCH_TIMEOUT, SENTINEL_PRIMARY_NAME, SERVE_WITHOUT_META, STALLED_MEMBER_TIMEOUT, UNFINISHED_CREATE,
-    UNFINISHED_RESTORE, VALIDITY_FACTOR, WRITE_SAFETY,
+    GATEWAY_CROSS_SLOT, GATEWAY_TIMEOUT, HISTORY_LENGTH, HOLD_LIMIT, LOG_RETENTION, LOG_RETENTION_SIZE,
+    MIGRATION_BARRIER, MIGRATION_RATE, MIGRATIONS_PER_NODE, MIN_IN_SYNC, MIN_REPLICAS_MAX_LAG,
+    MIN_REPLICAS_TO_WRITE, NODE_TIMEOUT, REPLICA_MIGRATION, RESTART_WAIT, SEARCH_DEFAULT_DIALECT,
+    SEARCH_DEFAULT_SCORER, SEARCH_MAX_RESULTS, SEARCH_TIMEOUT, SENTINEL_PRIMARY_NAME, SERVE_WITHOUT_META,
+    STALLED_MEMBER_TIMEOUT, UNFINISHED_CREATE, UNFINISHED_RESTORE, VALIDITY_FACTOR, WRITE_SAFETY,
 };
 use crate::backups::{BACKUP_INTERVAL, BACKUP_SCHEDULE_START, LAST_BACKUP};
 use crate::timing::{LEASE_TTL_CEILING_MS, LEASE_TTL_FLOOR_MS};
@@ -84,6 +84,20 @@ pub static CLUSTER_SETTINGS: &[ClusterSetting] = &[
         form: Form::Bytes { max: 1 << 40 },
         unit: "bytes",
         about: "Maximum replication lag at which a replica is promoted without waiting for the primary to restart",
+    },
+    ClusterSetting {
+        name: GATEWAY_CROSS_SLOT,
+        default: "split",
+        form: Form::Word(&["split", "refuse"]),
+        unit: "",
+        about: "Whether the gateway splits commands such as MGET by slot, or answers CROSSSLOT and runs pipelines in order",
+    },
+    ClusterSetting {
+        name: GATEWAY_TIMEOUT,
+        default: "10000",
+        form: Form::Number { min: 1, max: DAY_MS },
+        unit: "ms",
+        about: "Time for which the gateway retries a command that no node can run, before it answers TRYAGAIN",
     },
     ClusterSetting {
         name: HISTORY_LENGTH,

@@ -98,6 +98,7 @@ const _: () = assert!(FAILOVER_SETTINGS.len() <= capstan_proto::usage::REPORTED_
 const PER_NODE: &[Key] = &[
     Key::Port,
     Key::Bind,
+    Key::GatewayPort,
     Key::SentinelPort,
     Key::SentinelAnnouncePort,
     Key::AdminPort,

@@ -20,12 +20,13 @@ impl Config {
         }
     }
 
-    /// Returns whether a RESP port uses TLS. The admin and Sentinel ports do if the node has no plain-text
+    /// Returns whether a RESP port uses TLS. The admin, Sentinel and gateway ports do if the node has no plain-text
     /// port, since they would otherwise bypass TLS.
     #[must_use]
     pub fn uses_tls_on(&self, port: u16) -> bool {
         Some(port) == self.tls_port()
-            || [self.admin_port(), self.sentinel_port()].contains(&Some(port)) && !self.has_plaintext_port()
+            || [self.admin_port(), self.sentinel_port(), self.gateway_port()].contains(&Some(port))
+                && !self.has_plaintext_port()
     }
 
     /// The former name of [`Self::uses_tls_on`].

@@ -169,6 +169,7 @@ fn check(config: &Config) -> Result<(), LoadError> {
         return Err(LoadError::Value { place: "port".into(), why });
     }
     config.check_admin_port().map_err(|why| LoadError::Value { place: "admin-port".into(), why })?;
+    config.check_gateway_port().map_err(|why| LoadError::Value { place: "gateway-port".into(), why })?;
     config.check_sentinel_port().map_err(|why| LoadError::Value { place: "sentinel-port".into(), why })?;
     config.check_tls().map_err(|(place, why)| LoadError::Value { place: place.into(), why })?;
     let addresses = config.bind_addresses();

@@ -12,6 +12,7 @@ pub(crate) mod dumps;
 mod ferrite;
 pub mod file;
 pub mod foreign;
+mod gateway;
 mod help;
 mod ignored;
 pub(crate) mod kind;

@@ -134,6 +134,7 @@ rows! {
         Port "port": PORT, "6379", Node, Start, "Client port; 0 picks a free one, or with tls-port or unixsocket turns it off. In a cluster at most 55535, because the peer port is port + 10000";
         Bind "bind": Kind::Text, "127.0.0.1 -::1", Node, Start, "Addresses to listen on, separated by spaces; one with a leading '-' is skipped if the host does not have it";
         ProtectedMode "protected-mode": Kind::Fixed("without a password a node listens on loopback addresses only"), "yes", Node, Running, "Without requirepass the node listens on loopback only";
+        GatewayPort "gateway-port": PORT, "0", Node, Start, "Port on which the cluster looks like one standalone Redis, for clients without cluster support; 0 means none";
         SentinelPort "sentinel-port": PORT, "0", Node, Start, "Port on which a node of a plain group answers Sentinel clients; 0 means none";
         SentinelAnnouncePort "sentinel-announce-port": PORT, "0", Node, Running, "Sentinel port announced to others; 0 means the real one";
         SentinelAnonymous "sentinel-anonymous": Kind::YesNo, "no", Node, Running, "Whether the Sentinel port answers look-ups without a password; SENTINEL FAILOVER always needs one";
@@ -280,6 +281,8 @@ rows! {
         MinReplicasMaxLag "min-replicas-max-lag" | "min-slaves-max-lag";
         AutopilotExchange "autopilot-exchange";
         FailoverMaxLoss "failover-max-loss";
+        GatewayCrossSlot "gateway-cross-slot";
+        GatewayTimeout "gateway-timeout";
         HistoryLength "history-length";
         HoldLimit "hold-limit";
         LogRetention "log-retention";

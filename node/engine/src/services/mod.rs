@@ -1,5 +1,6 @@
 //! Connects persistence and the jobs that move data to one engine, and provides the peer port.
 
+pub mod gateway_link;
 pub mod peer_port;
 pub mod pubsub_link;
 pub mod search_link;
@@ -34,6 +35,8 @@ pub struct Services {
     pub subscribers: std::sync::OnceLock<Weak<dyn pubsub_link::Subscribers>>,
     /// The handler for the searches of other nodes.
     pub searcher: std::sync::OnceLock<Weak<dyn search_link::Searcher>>,
+    /// The handler for the links of gateways.
+    pub link_acceptor: std::sync::OnceLock<Weak<dyn gateway_link::LinkAcceptor>>,
     /// The connections on which primaries ask this node for promises.
     pub witness_links: witness_link::WitnessLinks,
 }
@@ -58,6 +61,7 @@ impl Services {
             backups: backups.into(),
             subscribers: Default::default(),
             searcher: Default::default(),
+            link_acceptor: Default::default(),
             witness_links: Default::default(),
         })
     }

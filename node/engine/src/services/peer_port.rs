@@ -159,7 +159,9 @@ pub(crate) async fn serve(
             }
             ((_read, out), Err(_)) => source::refuse(&out, moving::Refusal::Full).await.into(),
         },
-        Opening::Other(kind) => serve_link(core, kind, stream, inbox.buffer_mut().split(), sessions).await,
+        Opening::Other(kind) => {
+            serve_link(core, kind, stream, inbox.buffer_mut().split(), from, sessions).await
+        }
     }
 }
 
@@ -169,6 +171,7 @@ async fn serve_link(
     kind: LinkKind,
     stream: Stream,
     received: BytesMut,
+    from: SocketAddr,
     sessions: &Semaphore,
 ) -> Ended {
     match kind {
@@ -184,6 +187,13 @@ async fn serve_link(
         LinkKind::Witness => core.witness_links.pass_on(AcceptedLink { stream, received }).into(),
         LinkKind::Search => match core.searcher.get().and_then(Weak::upgrade) {
             Some(searcher) => searcher.serve(stream, received).await.into(),
+            None => WireError::Foreign.into(),
+        },
+        // A gateway sends nothing before it has the node's greeting.
+        LinkKind::Gateway => match core.link_acceptor.get().and_then(Weak::upgrade) {
+            Some(acceptor) => {
+                acceptor.accept(stream, from).await.map_or_else(Ended::from, |()| "it is a client now".into())
+            }
             None => WireError::Foreign.into(),
         },
         LinkKind::KeyMoves => {

@@ -62,6 +62,7 @@ struct OwnedKey {
 pub struct Recipient {
     /// The client's id.
     pub id: u64,
+    pub kind: super::ClientKind,
     /// The protocol version of the answer.
     pub resp: Resp,
     /// The address at which the client reached this node, for redirects.
@@ -223,7 +224,7 @@ pub fn release_all(core: &Engine, blocking: &Blocking, why: ReleaseReason) {
         let error = match why {
             ReleaseReason::RoleChanged => Some(role_changed()),
             ReleaseReason::SlotsLeft => {
-                waiter.keys.iter().find_map(|key| redirect(core, key.slot, &waiter.client.own_ip))
+                waiter.keys.iter().find_map(|key| redirect(core, key.slot, &waiter.client))
             }
         };
         if let Some(error) = error {
@@ -234,7 +235,7 @@ pub fn release_all(core: &Engine, blocking: &Blocking, why: ReleaseReason) {
 
 /// Returns the error that redirects a client for `slot`, or `None` if the client can keep waiting on this
 /// node.
-fn redirect(core: &Engine, slot: Slot, own_ip: &LocalEndpoint<'_>) -> Option<Error> {
+fn redirect(core: &Engine, slot: Slot, client: &Recipient) -> Option<Error> {
     let access = core.lanes.lock(core.lanes.of(slot)).slot(slot).access();
     // The client keeps waiting if the slot is served here, even as an open slot, or is paused: a paused slot
     // still belongs to this node, and may stay here. The clients of a cluster that has become a standby are
@@ -243,14 +244,14 @@ fn redirect(core: &Engine, slot: Slot, own_ip: &LocalEndpoint<'_>) -> Option<Err
         return None;
     }
     if core.is_in_plain_group() {
-        // A replica serves XREAD. The clients that blocked before a demotion are disconnected (`departure.rs`).
-        return (access != Access::Replica).then(role_changed);
+        // A replica serves XREAD. The direct clients that blocked before a demotion are disconnected (`departure.rs`).
+        return (access != Access::Replica || client.kind == super::ClientKind::Link).then(role_changed);
     }
     let view = core.view();
     let refusal =
         route::decide(view.for_redirects(), slot, access, Intent::Write, ReadPreference::PrimariesOnly)
             .err()?;
-    Some(refusal.error(&view, slot, own_ip))
+    Some(refusal.error(&view, slot, &client.own_ip))
 }
 
 /// Blocks a client on `keys`, whose lanes must be locked. Must not be called inside a transaction.
@@ -356,7 +357,12 @@ mod tests {
     async fn wait_dismissed_during_a_failed_attempt_ends_afterwards() {
         let (sender, receiver) = oneshot::channel();
         let waiter = Waiter {
-            client: Recipient { id: 1, resp: Resp::Two, own_ip: LocalEndpoint::default() },
+            client: Recipient {
+                id: 1,
+                kind: Default::default(),
+                resp: Resp::Two,
+                own_ip: LocalEndpoint::default(),
+            },
             db: 0,
             keys: Vec::new(),
             wanted: Wanted { kind: Kind::List, target: None, attempt: Box::new(|_, _, _| Ok(false)) },

@@ -9,7 +9,9 @@ use super::session::{Session, own_ip};
 use super::{Args, Outcome, acl_check};
 use crate::clients::blocking::readers::{self, Reader};
 use crate::clients::blocking::{self, Recipient, ServeFn, Wanted};
+use crate::clients::{ClientKind, share_of_gateways};
 use crate::core::NodeCore;
+use crate::gateway::wire::Stop;
 use capstan_node_engine::config::Key as Setting;
 use capstan_node_resp::key::Key;
 use capstan_node_resp::{Error, Reply};
@@ -91,6 +93,7 @@ impl<'a> DataCtx<'_, 'a> {
         wanted: Wanted,
         timeout: Option<Duration>,
     ) {
+        let Some(timeout) = self.remaining_wait(timeout) else { return };
         let mut attempt = acl_check::guarded(self, args, wanted.attempt);
         if let (Some(client), Some(_)) = (&self.session.client, &self.session.tracking) {
             attempt = client.reply_before_pushes(&self.core.engine, attempt);
@@ -127,6 +130,7 @@ impl<'a> DataCtx<'_, 'a> {
     /// Blocks the client until one of the command's streams can serve it. The caller must have checked that
     /// the command may block, which it may not inside a transaction.
     pub(crate) fn block_on_streams(&mut self, args: Args<'_>, wait: StreamWait) {
+        let Some(timeout) = self.remaining_wait(wait.timeout) else { return };
         let attempt = self.serve_if_connected(acl_check::guarded(self, args, wait.attempt));
         let core = self.core.me.clone();
         let reader = Reader {
@@ -136,16 +140,33 @@ impl<'a> DataCtx<'_, 'a> {
             is_paused: Box::new(move |now| {
                 core.upgrade().is_none_or(|core| core.pause.is_on(now) || !accepts_writes(&core))
             }),
-            timeout: wait.timeout,
+            timeout,
         };
         let (engine, blocking) = (&self.core.engine, &self.core.blocking);
         self.session.later =
             Some(readers::wait(engine, blocking, self.recipient(), self.data, args.keys(), reader));
     }
 
+    /// Returns what is left of the `timeout` of a command that is about to block. Returns `None` if the command must
+    /// not block on this link, and then leaves the command to the gateway.
+    fn remaining_wait(&mut self, timeout: Option<Duration>) -> Option<Option<Duration>> {
+        let Some(request) = self.session.link_request_mut() else { return Some(timeout) };
+        let (clients, max_clients) = (&self.core.clients, self.core.config().size(Setting::Maxclients));
+        let occupied = clients.count().saturating_sub(clients.count_of(ClientKind::Link)) as usize
+            + self.core.blocking.count();
+        request.stop = if !request.may_wait {
+            Some(Stop::WouldWait)
+        } else if occupied as u64 >= share_of_gateways(max_clients) {
+            Some(Stop::Unavailable("too many clients are blocked on its primary: raise maxclients".into()))
+        } else {
+            None
+        };
+        request.stop.is_none().then(|| timeout.map(|timeout| timeout.saturating_sub(request.waited)))
+    }
+
     fn recipient(&self) -> Recipient {
         let id = self.session.client.as_ref().map_or(0, |client| client.id);
-        Recipient { id, resp: self.session.resp, own_ip: own_ip(self.session) }
+        Recipient { id, kind: self.session.kind, resp: self.session.resp, own_ip: own_ip(self.session) }
     }
 
     fn serve_if_connected(&self, attempt: blocking::ServeFn) -> blocking::ServeFn {

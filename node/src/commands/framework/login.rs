@@ -11,6 +11,7 @@ use crate::acl::table::Table;
 use crate::acl::user::{PasswordHash, User};
 use crate::clients::deferred_reply::{Answer, DeferredReply, OnDisconnect};
 use crate::core::NodeCore;
+use crate::gateway::wire::UserId;
 use capstan_io::tls;
 use capstan_node_engine::config::Key;
 use capstan_node_resp::Error;
@@ -66,6 +67,11 @@ impl Login {
     pub fn name(&self) -> &str {
         self.user.as_ref().map_or(DEFAULT_USER, |user| &user.name)
     }
+
+    /// Returns what another node needs to find the same user.
+    pub(crate) fn user_id(&self) -> UserId {
+        UserId { name: self.name().to_owned(), serial: self.user.as_ref().map_or(0, |user| user.serial) }
+    }
 }
 
 /// Updates a connection's cached ACL user if it may be outdated. This runs after commands were read from the
@@ -79,11 +85,15 @@ pub(crate) fn refresh(core: &NodeCore, session: &mut Session, now: BootInstant) 
 
 #[cold]
 fn renew(core: &NodeCore, session: &mut Session, now: BootInstant) {
+    if session.link_request().is_some_and(|request| request.is_internal) {
+        return;
+    }
     let (trust, generation, table) = (core.acl.trust(now), core.acl.generation(), core.acl.table());
     let login = &mut session.login;
     let present = login.user.as_ref().map_or(Some(&table.default), |old| table.successor_of(old));
     let user = present.cloned().unwrap_or_else(|| {
-        session.closing = true;
+        // A link goes on for other users.
+        session.closing = session.link.is_none();
         Arc::new(User::new(login.name(), &core.acl.reader()))
     });
     if trust == Trust::Confirmed
@@ -97,6 +107,22 @@ fn renew(core: &NodeCore, session: &mut Session, now: BootInstant) {
     login.is_checked = !may_run || !user.is_unrestricted();
     login.seen = if may_run && login.unconfirmed.is_none() { generation } else { UNSEEN };
     (login.user, login.trust) = (Some(user), trust);
+}
+
+/// Makes a link run its next commands as `user`. Returns `false` if this node has no such user.
+pub(crate) fn act_as(core: &NodeCore, session: &mut Session, user: &UserId, now: BootInstant) -> bool {
+    let is_cached =
+        session.login.user.as_ref().is_some_and(|it| it.serial == user.serial && it.name == user.name);
+    if is_cached && core.acl.is_current(session.login.seen, now) {
+        return true;
+    }
+    let table = core.acl.table();
+    let found =
+        table.get(user.name.as_bytes()).or((user.name == TICKET_USER).then_some(&table.ticket_holder));
+    let Some(found) = found.filter(|found| found.has_serial(user.serial)) else { return false };
+    session.login = Login { user: Some(Arc::clone(found)), ..Login::default() };
+    renew(core, session, now);
+    true
 }
 
 /// Resets a connection to the default user, logged in if that needs no password. Called for a new connection

@@ -1,5 +1,6 @@
 //! The commands for whole databases: DBSIZE, FLUSHALL, FLUSHDB and SWAPDB.
 
+use super::scan::scoped;
 use crate::commands::{Args, Ctx, Outcome, search};
 use capstan_node_resp::Error;
 use capstan_node_store::NodeWide;
@@ -7,6 +8,9 @@ use capstan_node_store::indexing::INDEXED_DB;
 
 /// `DBSIZE`
 pub(super) fn dbsize(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
+    if scoped::applies(ctx) {
+        return scoped::dbsize(ctx);
+    }
     let keys: u64 = ctx.core.lanes().by_lane(ctx.data.db().into()).map(|database| database.keys).sum();
     ctx.out.int(i64::try_from(keys).unwrap_or(i64::MAX));
     Ok(())
@@ -35,7 +39,9 @@ fn flush(ctx: &mut Ctx<'_>, args: Args<'_>, record: NodeWide) -> Outcome {
     if matches!(record, NodeWide::FlushAll | NodeWide::FlushDb(INDEXED_DB)) {
         search::drop_all_for_flush(ctx)?;
     }
-    ctx.data.apply_node_wide(record);
+    if !(scoped::applies(ctx) && scoped::flush(ctx, record)) {
+        ctx.data.apply_node_wide(record);
+    }
     ctx.out.ok();
     Ok(())
 }

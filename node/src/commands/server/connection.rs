@@ -1,10 +1,11 @@
 //! The commands that act on the connection itself: AUTH, ECHO, HELLO, PING, QUIT, RESET and SELECT.
 
-use crate::clients::line;
+use crate::clients::{ClientKind, line};
 use crate::commands::framework::login;
 use crate::commands::framework::session::ReplyMode;
 use crate::commands::{Arg, Args, Ctx, Flags, Group, Handler, Outcome, Spec};
 use capstan_node_engine::config::Key;
+use capstan_node_engine::view::role::Role;
 use capstan_node_resp::{Error, Resp};
 
 const ANYTIME: Flags = Flags::NOSCRIPT.union(Flags::LOADING).union(Flags::STALE).union(Flags::FAST);
@@ -115,10 +116,19 @@ fn quit(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
 
 fn select(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let index = args.int_between(1, i32::MIN.into(), i32::MAX.into())?;
-    if ctx.core.engine.is_sharded && index != 0 {
-        return Err(Error::err("SELECT is not allowed in cluster mode"));
-    }
-    let known = u64::try_from(index).is_ok_and(|index| index < ctx.core.config().databases());
+    let databases = match ctx.session.kind {
+        ClientKind::Direct if ctx.core.engine.is_sharded && index != 0 => {
+            return Err(Error::err("SELECT is not allowed in cluster mode"));
+        }
+        ClientKind::Link if ctx.core.engine.is_sharded && index != i64::from(ctx.session.db) => {
+            return Err(Error::err(
+                "SELECT is not allowed in a script of a sharded cluster: send it before the script",
+            ));
+        }
+        ClientKind::Direct => ctx.core.config().databases(),
+        ClientKind::Gateway | ClientKind::Link => ctx.core.lanes().databases() as u64,
+    };
+    let known = u64::try_from(index).is_ok_and(|index| index < databases);
     ctx.session.db = u8::try_from(index).ok().filter(|_| known).ok_or(Error::DbIndexOutOfRange)?;
     ctx.out.ok();
     Ok(())
@@ -239,13 +249,16 @@ fn hello(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     ctx.out.bulk(b"id");
     ctx.out.int(client.map_or(0, |client| client.id as i64));
     ctx.out.bulk(b"mode");
-    ctx.out.bulk(match (ctx.session.is_sentinel, ctx.core.config().is_plain()) {
-        (true, _) => b"sentinel",
-        (false, true) => b"standalone",
-        (false, false) => b"cluster",
-    });
+    ctx.out.bulk(
+        match (ctx.session.is_sentinel, ctx.core.config().is_plain() || ctx.session.is_behind_gateway()) {
+            (true, _) => b"sentinel",
+            (false, true) => b"standalone",
+            (false, false) => b"cluster",
+        },
+    );
     ctx.out.bulk(b"role");
-    ctx.out.bulk(ctx.core.engine.reported_role().text().as_bytes());
+    let role = if ctx.session.is_behind_gateway() { Role::Primary } else { ctx.core.engine.reported_role() };
+    ctx.out.bulk(role.text().as_bytes());
     ctx.out.bulk(b"modules");
     if ctx.session.is_sentinel {
         ctx.out.array(0);

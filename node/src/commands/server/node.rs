@@ -4,6 +4,7 @@ use super::info::facts::Facts;
 use super::info::{self, text};
 use super::script::long;
 use crate::clients::deferred_reply::{Answer, DeferredReply, OnDisconnect};
+use crate::commands::framework::session::link::LinkRequest;
 use crate::commands::framework::table::Categories;
 use crate::commands::{Arg, Args, Ctx, Flags, Group, Handler, Outcome, Spec};
 use crate::core::NodeCore;
@@ -94,13 +95,25 @@ pub(crate) static ROWS: &[Spec] = &[
 ];
 
 fn show_info(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
-    let sections = info::wanted(args.from(1));
+    let mut sections = info::wanted(args.from(1));
     let lanes = ctx.core.lanes();
     let mut facts = Facts::collect(ctx.core, ctx.table, lanes.stats(), lanes.by_database());
     if sections.contains(&info::Section::Latencystats) {
         facts.latencies = super::slow::percentile_fields(ctx.core, ctx.table);
     }
-    ctx.out.verbatim(*b"txt", text::print(&facts, &sections).as_bytes());
+    if ctx.session.is_behind_gateway() {
+        facts.pose_as_standalone(ctx.core.config().gateway_port());
+    }
+    // A client of the gateway gets the key counts of the whole cluster, or none.
+    let has_all_keys = |request: &LinkRequest| request.is_internal || !ctx.core.engine.is_sharded;
+    if ctx.session.is_behind_gateway() && !ctx.session.link_request().is_some_and(has_all_keys) {
+        sections.retain(|section| *section != info::Section::Keyspace);
+    }
+    let mut text = text::print(&facts, &sections);
+    if let Some(keyspace) = ctx.session.keyspace.take() {
+        text.extend([if text.is_empty() { "" } else { "\r\n" }, "# Keyspace\r\n", &keyspace]);
+    }
+    ctx.out.verbatim(*b"txt", text.as_bytes());
     Ok(())
 }
 
@@ -131,7 +144,10 @@ fn time(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
 }
 
 fn role(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
-    let facts = ReplicationFacts::collect(&ctx.core.replication);
+    let mut facts = ReplicationFacts::collect(&ctx.core.replication);
+    if ctx.session.is_behind_gateway() {
+        (facts.role, facts.followers) = (Role::Primary, Vec::new());
+    }
     let offset = |batch: u64| i64::try_from(batch).unwrap_or(i64::MAX);
     match &facts.role {
         Role::Primary => {

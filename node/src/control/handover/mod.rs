@@ -143,7 +143,9 @@ async fn release_lease(incarnation: &Arc<IncarnationContext>, attempt: Attempt) 
 async fn release_replies(incarnation: &IncarnationContext) {
     let core = &incarnation.core;
     let clients = core.clients.list();
-    let outboxes = || clients.iter().filter_map(|client| client.outbox());
+    // A gateway client may be waiting for the end of this very handover.
+    let served_here = || clients.iter().filter(|client| client.kind != crate::clients::ClientKind::Gateway);
+    let outboxes = || served_here().filter_map(|client| client.outbox());
     let arrived = async {
         while core.blocking.has_undelivered_answer() {
             tokio::time::sleep(POLL_INTERVAL).await;

@@ -21,6 +21,12 @@ pub fn take_over_sockets() {
     TAKES_OVER.set(true);
 }
 
+/// Returns the socket of an accepted connection, or the connection itself if it is more than a socket, as with TLS.
+pub fn into_socket(mut stream: super::Stream) -> Result<TcpStream, super::Stream> {
+    let any: &mut dyn std::any::Any = &mut *stream;
+    any.downcast_mut::<Accepted>().and_then(|accepted| accepted.stream.take()).ok_or(stream)
+}
+
 /// A connection that a listener of the real network has accepted.
 pub(super) struct Accepted {
     /// `None` if moving the socket has failed, which closes it.

@@ -16,7 +16,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 const LISTEN_BACKLOG: i32 = 4096;
 
 /// A connected byte stream.
-pub trait Io: AsyncRead + AsyncWrite + Send + Unpin + 'static {}
+pub trait Io: AsyncRead + AsyncWrite + Send + Unpin + std::any::Any {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin + 'static> Io for T {}
 
 /// A boxed, connected byte stream.

@@ -30,11 +30,14 @@ pub(crate) enum LinkKind {
     Search = 96,
     /// A node asks about the keys that its MIGRATE has sent (`key_moves/link.rs`).
     KeyMoves = 112,
+    /// A gateway forwards the commands of its clients (`node/src/gateway/wire.rs`).
+    Gateway = 128,
 }
 
 impl LinkKind {
     /// The links that a node accepts. A new variant must be added here.
-    const ALL: [Self; 5] = [Self::Admin, Self::PubSub, Self::Witness, Self::Search, Self::KeyMoves];
+    const ALL: [Self; 6] =
+        [Self::Admin, Self::PubSub, Self::Witness, Self::Search, Self::KeyMoves, Self::Gateway];
 
     /// Returns the first message of this link.
     pub(crate) const fn opening(self) -> [u8; PREFIX] {

@@ -81,13 +81,7 @@ fn not_in_multi(spec: &Spec) -> Error {
 #[inline]
 fn check(core: &NodeCore, session: &Session, command: Command, call: &Call<'_>) -> Result<(), Error> {
     let spec = command.spec;
-    check_arity(spec, call)?;
-    if spec.flags.contains(Flags::NO_MULTI) && session.multi.is_some() {
-        return Err(not_in_multi(spec));
-    }
-    if !session.authenticated | session.login.is_checked {
-        acl_check::admit(core, session, command, call.args)?;
-    }
+    check_permitted(core, session, command, call)?;
     if core.engine.is_sharded
         && let [first, rest @ ..] = call.keys
         && rest.iter().any(|key| key.slot != first.slot)
@@ -96,6 +90,25 @@ fn check(core: &NodeCore, session: &Session, command: Command, call: &Call<'_>) 
     }
     if spec.flags.contains(Flags::PUBSUB) {
         pubsub::admit(core, session, spec, call.args)?;
+    }
+    Ok(())
+}
+
+/// Performs the checks of [`admit`] that do not concern slots.
+#[inline]
+pub(crate) fn check_permitted(
+    core: &NodeCore,
+    session: &Session,
+    command: Command,
+    call: &Call<'_>,
+) -> Result<(), Error> {
+    let spec = command.spec;
+    check_arity(spec, call)?;
+    if spec.flags.contains(Flags::NO_MULTI) && session.multi.is_some() {
+        return Err(not_in_multi(spec));
+    }
+    if !session.authenticated | session.login.is_checked {
+        acl_check::admit(core, session, command, call.args)?;
     }
     Ok(())
 }
@@ -231,7 +244,7 @@ pub(crate) fn call(
 }
 
 #[cold]
-fn no_cluster_support() -> Error {
+pub(crate) fn no_cluster_support() -> Error {
     Error::err("This instance has cluster support disabled")
 }
 

@@ -151,6 +151,10 @@ pub(crate) fn may_touch(
         | Access::Staged
         | Access::Importing
         | Access::Unassigned) => {
+            if session.link.is_some() && core.engine.is_in_plain_group() {
+                // A gateway never reads from a replica.
+                return Err(Error::ClusterDown.into());
+            }
             let is_too_stale = access == Access::Replica && core.replication.is_too_stale(now.boot);
             if core.engine.is_in_plain_group() {
                 super::plain::route(&core.engine.view(), access, intent_of(spec), is_too_stale)?;

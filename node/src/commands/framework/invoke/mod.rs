@@ -13,4 +13,4 @@ pub(crate) mod pubsub;
 pub(crate) mod relock;
 pub(crate) mod replica;
 pub(crate) mod stopwatch;
-mod tracking;
+pub(crate) mod tracking;

@@ -38,7 +38,7 @@ fn show(ctx: &Ctx<'_>, spec: &Spec, args: Args<'_>) {
     let _ = match (ctx.within, &client.unix_socket) {
         (Within::Script, _) => write!(line, "lua]"),
         (Within::Connection | Within::Exec, Some(path)) => write!(line, "unix:{path}]"),
-        (Within::Connection | Within::Exec, None) => write!(line, "{}]", client.from),
+        (Within::Connection | Within::Exec, None) => write!(line, "{}]", client.shown_address()),
     };
     let secrets = secrets::positions(spec, args);
     let shown = |(at, arg)| if secrets.binary_search(&at).is_ok() { b"(redacted)".as_slice() } else { arg };

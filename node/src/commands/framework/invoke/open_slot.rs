@@ -10,9 +10,11 @@ use crate::commands::framework::{Flags, Spec};
 use crate::core::NodeCore;
 use capstan_node_engine::view::route::{self, KeyPresence, Refusal};
 use capstan_node_engine::view::slot_pause::PauseAction;
+use capstan_node_resp::Error;
 use capstan_node_resp::key::Key;
 use capstan_node_store::{Access, Busy, Lane, Locked};
 use capstan_proto::migration::Mark;
+use capstan_proto::slot::Slot;
 
 /// The name of the command that moves keys out of an open slot. It is never redirected, because it must run
 /// on the node that it was sent to.
@@ -29,6 +31,20 @@ pub(crate) fn may_run<'k>(
     keys: impl Iterator<Item = Key<'k>>,
     now: Now,
 ) -> Result<(), Refused> {
+    let flags = spec.map_or_else(
+        || session.multi.as_ref().map(|multi| multi.flags).unwrap_or_default(),
+        |spec| spec.flags,
+    );
+    // The flags of a transaction are those of all its commands, so READONLY does not rule out a write.
+    let may_write = flags.contains(Flags::WRITE)
+        || flags.contains(Flags::SCRIPT) && (spec.is_none() || !flags.contains(Flags::READONLY));
+    if let Some(home) = core.lanes().home(session.db) {
+        return may_run_in_open_home(core, session.db, home, locked, may_write);
+    }
+    if session.link.is_some() && spec.is_some_and(|spec| spec.name == "watch") {
+        // The transaction must run where its keys are watched, but its other keys may be on the other node.
+        return Err(Error::TryAgain.into());
+    }
     let mut keys = keys.peekable();
     let Some(first) = keys.peek().copied() else { return Ok(()) };
     let Some(lane) = locked.lane(core.lanes().of(first.slot)) else { return Ok(()) };
@@ -48,8 +64,6 @@ pub(crate) fn may_run<'k>(
         found.some_missing |= entry.is_none();
         found.are_several |= key.bytes != first.bytes;
     }
-    let queued = || session.multi.as_ref().map(|multi| multi.flags).unwrap_or_default();
-    let flags = spec.map_or_else(queued, |spec| spec.flags);
     let brings_keys = flags.contains(Flags::ASKING);
     let (slot, access) = (first.slot, lane.slot(first.slot).access());
     let (view, own_ip) = (core.engine.view(), session::own_ip(session));
@@ -79,9 +93,6 @@ pub(crate) fn may_run<'k>(
         return decide(if is_closed_here { stated } else { access }, sent_on && stated.is_served())
             .map_err(in_words);
     }
-    // The flags of a transaction are those of all its commands, so READONLY does not rule out a write.
-    let may_write = flags.contains(Flags::WRITE)
-        || flags.contains(Flags::SCRIPT) && (spec.is_none() || !flags.contains(Flags::READONLY));
     let is_held = awaits_keys && may_write && access == Access::Migrating;
     let decided = if gathered && (found.some_missing || is_held) {
         Err(Refusal::Split)
@@ -94,4 +105,26 @@ pub(crate) fn may_run<'k>(
         PauseAction::Wait => Refused::Wait(WaitReason::Paused),
         PauseAction::TimedOut(_) | PauseAction::NotPaused => in_words(refusal),
     })
+}
+
+/// Checks a command of the pinned database `db`, whose `home` is open.
+///
+/// MIGRATE cannot see pinned keys, so they stay with the slot's owner. An empty database stays empty meanwhile,
+/// because a key would keep the slot from changing its owner.
+fn may_run_in_open_home(
+    core: &NodeCore,
+    db: u8,
+    home: Slot,
+    locked: &Locked<'_>,
+    may_write: bool,
+) -> Result<(), Refused> {
+    let Some(lane) = locked.lane(core.lanes().of(home)) else { return Ok(()) };
+    let is_empty = lane.databases().get(usize::from(db)).is_none_or(|count| count.keys == 0);
+    if lane.slot(home).access() == Access::Migrating && !(is_empty && may_write) {
+        return Ok(());
+    }
+    let text = format!(
+        "TRYAGAIN slot {home}, the home of database {db}, is open: finish its migration, or run `capstan repair`"
+    );
+    Err(Error::Custom(text.into()).into())
 }

@@ -29,6 +29,9 @@ pub(super) fn route(view: &View, access: Access, intent: Intent, is_too_stale: b
 /// or if the client probably took this replica for the primary.
 #[cold]
 pub(crate) fn refuse_as_plain_redis(clients: &Clients, session: &mut Session, error: Error) -> Error {
+    if session.link.is_some() {
+        return error;
+    }
     if let (Error::ReadOnly, Some(client)) = (&error, &session.client) {
         session.closing |= departure::may_have_stale_address(clients, client);
     }

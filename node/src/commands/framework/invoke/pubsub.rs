@@ -3,6 +3,7 @@
 //! Every member of the slot's shard serves its shard channels, a replica too. They touch no data, so they
 //! need neither a lane nor the lease, and go on while the shard fails over or the cluster is down.
 
+use crate::clients::ClientKind;
 use crate::commands::framework::session::{Session, own_ip};
 use crate::commands::framework::{Args, Flags, Outcome, Spec};
 use crate::core::NodeCore;
@@ -47,6 +48,10 @@ pub(crate) fn not_in_subscriber_mode(command: &str) -> Error {
 #[inline(never)]
 pub(crate) fn admit(core: &NodeCore, session: &Session, spec: &Spec, args: Args<'_>) -> Outcome {
     if !spec.flags.contains(Flags::PUBSUB) || spec.keys.specs().is_empty() {
+        return Ok(());
+    }
+    if session.kind != ClientKind::Direct && spec.name != "spublish" {
+        // A gateway subscribes at all nodes.
         return Ok(());
     }
     let (_, last, _) = spec.keys.one_run();

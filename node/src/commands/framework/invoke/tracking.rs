@@ -32,7 +32,7 @@ pub(super) fn run(ctx: &mut Ctx<'_>, spec: &Spec, args: Args<'_>) -> Outcome {
 }
 
 /// Clears CLIENT CACHING after the command that it applies to, unless a transaction is still open.
-pub(super) fn end_caching(session: &mut Session) {
+pub(crate) fn end_caching(session: &mut Session) {
     if session.multi.is_none()
         && let Some(tracking) = &mut session.tracking
     {

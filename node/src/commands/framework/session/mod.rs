@@ -1,16 +1,17 @@
 //! The state that a connection keeps between commands. The commands and `dispatch` modify it.
 
+pub mod link;
 pub(crate) mod notice_subscription;
 pub(crate) mod sync;
 
 use super::Flags;
 use super::lookup::Command;
-use crate::clients::Client;
 use crate::clients::deferred_reply::DeferredReply;
+use crate::clients::{Client, ClientKind};
 use capstan_node_engine::engine::gathering::Gathering;
 use capstan_node_engine::view::LocalEndpoint;
 use capstan_node_resp::args::OwnedArgs;
-use capstan_node_resp::{Reply, Resp};
+use capstan_node_resp::{Error, Reply, Resp};
 use capstan_node_store::watch::Watched;
 use capstan_proto::env::BootInstant;
 use capstan_proto::ids::{BatchNumber, Position, ShardEpoch};
@@ -27,6 +28,11 @@ pub struct Session {
     pub is_import: bool,
     /// Whether the connection is to the Sentinel port.
     pub is_sentinel: bool,
+    pub kind: ClientKind,
+    /// Set if the connection is a gateway's link.
+    pub link: Option<Box<link::LinkState>>,
+    /// The lines of the section Keyspace for a gateway client's next INFO, if all shards have answered.
+    pub keyspace: Option<String>,
     /// The selected database.
     pub db: u8,
     /// The protocol version.
@@ -105,7 +111,11 @@ pub struct Session {
 impl Session {
     /// Returns the channels to which this connection can subscribe.
     pub(crate) fn channels<'c>(&self, core: &'c crate::core::NodeCore) -> &'c crate::pubsub::PubSub {
-        if self.is_sentinel { &core.sentinel_channels } else { &core.pubsub }
+        match self.kind {
+            ClientKind::Direct if self.is_sentinel => &core.sentinel_channels,
+            ClientKind::Direct | ClientKind::Gateway => &core.pubsub,
+            ClientKind::Link => &core.link_channels,
+        }
     }
 
     /// Returns the subscription to maintenance notifications, unless CLIENT REPLY or an open transaction
@@ -177,6 +187,20 @@ pub struct Multi {
     pub size: usize,
     /// The combined flags of the queued commands.
     pub flags: Flags,
+}
+
+impl Multi {
+    /// Queues a command, unless the queue would exceed `bytes_max`.
+    pub(crate) fn push(&mut self, command: Command, args: OwnedArgs, bytes_max: u64) -> Result<(), Error> {
+        let size = self.size + args.size();
+        if size as u64 > bytes_max {
+            return Err(Error::err("transaction exceeds client-query-buffer-limit"));
+        }
+        self.size = size;
+        self.flags |= command.spec.flags;
+        self.queue.push((command, args));
+        Ok(())
+    }
 }
 
 /// The mode set by CLIENT REPLY.

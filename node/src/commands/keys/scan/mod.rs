@@ -5,6 +5,7 @@
 //! lane, and RANDOMKEY tries another. Expired keys are skipped but not removed; that is left to the commands
 //! that access them and to the background sweep.
 
+pub(super) mod scoped;
 pub(super) mod slots;
 
 use crate::commands::framework::invoke::call::Within;
@@ -91,6 +92,9 @@ struct Walk<'a> {
 
 /// `SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]`
 pub(super) fn scan(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+    if scoped::applies(ctx) {
+        return scoped::scan(ctx, args);
+    }
     let began = Cursor::parse(args.at(1)).ok_or_else(|| Error::err("invalid cursor"))?;
     let mut cursor = began;
     let filter = Filter::read(args)?;
@@ -119,14 +123,18 @@ pub(super) fn scan(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
         };
         cursor = walk.visit(lane, slot, cursor);
     }
-    ctx.out.array(2);
-    ctx.out.bulk(itoa::Buffer::new().format(cursor.encode()).as_bytes());
-    ctx.out.array(usize::try_from(walk.found).unwrap_or(usize::MAX));
-    ctx.out.raw(walk.bulks.bytes());
+    walk.write_reply(ctx.out, cursor);
     Ok(())
 }
 
 impl Walk<'_> {
+    fn write_reply(&self, out: &mut Reply, cursor: Cursor) {
+        out.array(2);
+        out.bulk(itoa::Buffer::new().format(cursor.encode()).as_bytes());
+        out.array(usize::try_from(self.found).unwrap_or(usize::MAX));
+        out.raw(self.bulks.bytes());
+    }
+
     fn is_over(&self) -> bool {
         self.seen >= self.filter.count || self.probes >= BASE_PROBES + 10 * self.filter.count
     }
@@ -173,6 +181,9 @@ impl Walk<'_> {
 /// `KEYS pattern`
 pub(super) fn keys(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let pattern = args.at(1);
+    if scoped::applies(ctx) {
+        return scoped::keys(ctx, pattern);
+    }
     let (db, now) = (ctx.data.db(), ctx.now);
     let (mut found, mut bulks) = (0, Reply::over(Vec::new(), ctx.out.resp()));
     for number in 0..ctx.core.lanes().count() {
@@ -197,6 +208,9 @@ pub(super) fn keys(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 /// `RANDOMKEY`. Picks a random position among all entries, and returns the next key from there that is in
 /// this database.
 pub(super) fn randomkey(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
+    if scoped::applies(ctx) {
+        return scoped::randomkey(ctx);
+    }
     let (db, now) = (ctx.data.db(), ctx.now);
     let keys_by_lane: Vec<u64> = ctx.core.lanes().by_lane(db.into()).map(|database| database.keys).collect();
     let total: u64 = keys_by_lane.iter().sum();

@@ -156,7 +156,8 @@ impl<'a> Options<'a> {
 /// Checks that the command may read every key that the pattern of `option` can name. `slot` is the slot of
 /// those keys, if they all have the same.
 fn permit(ctx: &Ctx<'_>, args: Args<'_>, option: &str, slot: Option<Slot>) -> Outcome {
-    let reason = if ctx.core.engine.is_sharded && slot != Some(args.key(0).slot) {
+    let is_pinned = ctx.core.lanes().home(ctx.session.db).is_some();
+    let reason = if ctx.core.engine.is_sharded && !is_pinned && slot != Some(args.key(0).slot) {
         "in Cluster mode when keys formed by the pattern may be in different slots"
     } else if !acl_check::may_read_any_key(ctx, args) {
         "due to insufficient ACL permissions"

@@ -37,9 +37,17 @@ impl<'a> Pattern<'a> {
     /// another type.
     pub(super) fn look_up(self, ctx: &mut Ctx<'_>, element: &[u8]) -> Result<Option<Box<[u8]>>, Error> {
         let name = [self.prefix, element, self.suffix].concat();
-        let key = Key { bytes: &name, slot: Slot::of_key(&name), hash: ctx.core.lanes().hash(&name) };
+        let key = Key {
+            bytes: &name,
+            slot: ctx.core.lanes().slot_of(ctx.session.db, &name),
+            hash: ctx.core.lanes().hash(&name),
+        };
         // In a slot that migrates key by key, a missing key may be on the other node.
-        if ctx.data.lane(key.slot).slot(key.slot).access().is_open() && ctx.data.peek(key).is_none() {
+        let is_pinned = ctx.core.lanes().home(ctx.session.db).is_some();
+        if !is_pinned
+            && ctx.data.lane(key.slot).slot(key.slot).access().is_open()
+            && ctx.data.peek(key).is_none()
+        {
             // A client repeats a command after TRYAGAIN. A script or a transaction may have written already
             // and must not be repeated, so it gets ERR.
             return Err(match ctx.within.may_wait() {

@@ -6,7 +6,7 @@ pub(crate) mod pause;
 pub(crate) mod tracking;
 
 use crate::clients::blocking::Unblock;
-use crate::clients::{Client, line};
+use crate::clients::{Client, ClientKind, line};
 use crate::commands::framework::help;
 use crate::commands::framework::session::ReplyMode;
 use crate::commands::framework::session::notice_subscription::NoticeSubscription;
@@ -295,6 +295,7 @@ fn matching_clients(ctx: &Ctx<'_>, args: Args<'_>, filter: &Filter<'_>) -> Vec<A
     let (mut clients, now) = (ctx.core.clients.list(), ctx.core.now());
     // Skip clients that were just killed, even if their connections are still closing.
     clients.retain(|client| !client.is_killed() && filter.matches(client, me, now));
+    clients.retain(|client| client.kind != ClientKind::Link || ctx.session.kind == ClientKind::Direct);
     clients
 }
 

@@ -1,8 +1,8 @@
 //! Client-side caching: CLIENT TRACKING, CACHING, GETREDIR and TRACKINGINFO.
 
 use super::{BASE, own_client};
-use crate::clients::Client;
 use crate::clients::tracking::{Mode, Options};
+use crate::clients::{Client, ClientKind};
 use crate::commands::{Arg, Args, Ctx, Handler, Outcome, Spec};
 use crate::core::NodeCore;
 use capstan_node_resp::Error;
@@ -66,9 +66,15 @@ fn tracking(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
         let options = words.options(ctx.session.tracking.as_ref().map(|tracking| tracking.options()))?;
         let client = own_client(ctx)?;
         ctx.session.receives_pushes = true;
+        let is_of_gateway = client.kind == ClientKind::Gateway;
+        let trackers = if is_of_gateway { &ctx.core.gateway.trackers } else { &ctx.core.trackers };
         match &mut ctx.session.tracking {
             Some(tracking) => tracking.change(client, options),
-            none @ None => *none = Some(Box::new(ctx.core.trackers.begin(&ctx.core.engine, client, options))),
+            none @ None => *none = Some(Box::new(trackers.begin(&ctx.core.engine, client, options))),
+        }
+        if is_of_gateway {
+            ctx.core.pubsub.relayed.announce_change();
+            ctx.session.has_subscribed = true;
         }
     } else {
         return Err(Error::Syntax);

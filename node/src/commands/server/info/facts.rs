@@ -7,6 +7,7 @@ use crate::metrics::process::Process;
 use capstan_node_engine::config::{Key, Mode};
 use capstan_node_engine::replication::facts::ReplicationFacts;
 use capstan_node_engine::view::render::lease::LeaseFacts;
+use capstan_node_engine::view::role::Role;
 use capstan_node_store::lane::{DatabaseCount, LaneStats};
 use capstan_proto::pairing::PairRole;
 use capstan_proto::refusal::Refusals;
@@ -127,6 +128,10 @@ pub(crate) struct Facts {
     pub config_file: String,
     pub clustered: bool,
     pub is_plain: bool,
+    /// Whether the client has asked through the gateway.
+    pub is_behind_gateway: bool,
+    /// `None` on a standalone node.
+    pub gateway: Option<crate::gateway::GatewayFacts>,
     /// `None` on a standalone node.
     pub lease: Option<LeaseFacts>,
     pub refusals: Refusals,
@@ -189,6 +194,8 @@ impl Facts {
                 .is_in_plain_group()
                 .then(|| core.engine.view().shard().map_or(0, |shard| shard.epoch.0)),
             is_plain: core.config().is_plain(),
+            is_behind_gateway: false,
+            gateway: (core.engine.mode == Mode::Cluster).then(|| core.gateway.facts(&core.clients)),
             lease: (core.engine.mode == Mode::Cluster).then(|| {
                 let engine = &core.engine;
                 LeaseFacts::collect(&engine.serving, engine.log.replica_lag(), &engine.view(), core.now())
@@ -226,6 +233,12 @@ impl Facts {
             scripts: crate::commands::server::script::info::ScriptFacts::collect(core),
             pause: core.pause.current(core.now()),
         }
+    }
+
+    /// Describes a standalone primary without replicas, for a client of the gateway.
+    pub(crate) fn pose_as_standalone(&mut self, gateway_port: Option<u16>) {
+        (self.is_behind_gateway, self.is_plain, self.port) = (true, true, gateway_port.unwrap_or(self.port));
+        (self.replication.role, self.replication.followers) = (Role::Primary, Vec::new());
     }
 }
 

@@ -90,6 +90,7 @@ fn server(text: &mut Text, facts: &Facts) {
     text.field("config_file", &facts.config_file);
     text.field("io_threads_active", u8::from(facts.worker_threads > 1));
     text.field("availability_zone", &facts.zone);
+    text.field("capstan_gateway", u8::from(facts.is_behind_gateway));
     text.field("capstan_feature_level", facts.feature_level);
     text.field("capstan_worker_threads", facts.worker_threads);
 }
@@ -111,6 +112,13 @@ fn clients(text: &mut Text, facts: &Facts) {
         ("total_blocking_keys", clients.waits.keys),
         ("total_blocking_keys_on_nokey", clients.waits.keys_on_nokey),
     ]);
+    if let Some(gateway) = &facts.gateway {
+        text.fields(&[
+            ("gateway_clients", gateway.clients),
+            ("gateway_links", gateway.links),
+            ("gateway_incoming_links", gateway.incoming_links),
+        ]);
+    }
     text.fields(&crate::commands::server::client::pause::info_fields(facts.pause));
 }
 
@@ -207,6 +215,16 @@ fn stats(text: &mut Text, facts: &Facts) {
         ("client_output_buffer_limit_disconnections", totals.output_limit_disconnects),
     ]);
     text.fields(&facts.compaction);
+    if let Some(gateway) = &facts.gateway {
+        text.fields(&[
+            ("gateway_commands", gateway.commands),
+            ("gateway_retries", gateway.retries),
+            ("gateway_timeouts", gateway.timeouts),
+            ("gateway_unknown_outcomes", gateway.unknown_outcomes),
+            ("gateway_partial_writes", gateway.partial_writes),
+            ("gateway_refusals", gateway.refusals),
+        ]);
+    }
 }
 
 fn cpu(text: &mut Text, facts: &Facts) {

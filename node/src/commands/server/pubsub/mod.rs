@@ -50,7 +50,7 @@ fn spublish(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
         pubsub::check(ctx.core, ctx.session, args.from(1).take(1))?;
     }
     let count = ctx.core.pubsub.publish_to_shard(args.at(1), args.at(2), open_transaction(ctx));
-    ctx.out.count(count);
+    ctx.out.count(count + ctx.core.link_channels.publish_to_shard_local(args.at(1), args.at(2)));
     Ok(())
 }
 

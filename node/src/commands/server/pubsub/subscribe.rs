@@ -3,7 +3,7 @@
 //! Their confirmations are pushes, sent while the registry of subscriptions is locked. A message therefore
 //! never precedes the confirmation of its subscription, or follows the confirmation of the unsubscription.
 
-use crate::clients::Client;
+use crate::clients::{Client, ClientKind};
 use crate::commands::framework::invoke::call::Within;
 use crate::commands::{Args, Ctx, Outcome};
 use crate::pubsub::{self, Kind};
@@ -43,7 +43,7 @@ pub(super) fn subscribe(ctx: &mut Ctx<'_>, args: Args<'_>, kind: Kind) -> Outcom
     let (core, client) = (ctx.core, own_client(ctx)?);
     let channels = ctx.session.channels(core);
     let size = channels.size_with(&client, kind, args.from(1));
-    if size as u64 > core.config().size(Key::ClientQueryBufferLimit) {
+    if size as u64 > core.config().size(Key::ClientQueryBufferLimit) && client.kind != ClientKind::Link {
         return Err(Error::err("subscriptions exceed client-query-buffer-limit"));
     }
     if ctx.session.is_sentinel && size > SENTINEL_SUBSCRIPTIONS_BYTES_MAX {
@@ -55,8 +55,10 @@ pub(super) fn subscribe(ctx: &mut Ctx<'_>, args: Args<'_>, kind: Kind) -> Outcom
         });
     }
     crate::commands::framework::acl_check::after_subscribing(ctx, &client);
-    ctx.session.has_subscribed = core.engine.mode == Mode::Cluster && !ctx.session.is_sentinel;
+    ctx.session.has_subscribed =
+        core.engine.mode == Mode::Cluster && !ctx.session.is_sentinel && client.kind != ClientKind::Link;
     if kind == Kind::Shard
+        && client.kind == ClientKind::Direct
         && crate::commands::framework::invoke::pubsub::check(core, ctx.session, args.from(1)).is_err()
     {
         // The channel's slot has moved to another shard since the command's routing was checked, so end the

@@ -54,7 +54,7 @@ pub(super) struct Slots<'r, 'c> {
     /// function.
     pub(super) script: Option<&'r Script>,
     /// The slot of the declared keys or, if there are none, of the first key that the script accessed.
-    first: Option<Slot>,
+    pub(super) first: Option<Slot>,
     /// The other slots accessed. `None` if the script may use only one slot: it has a `#!` line without
     /// `allow-cross-slot-keys`.
     others: Option<BTreeSet<Slot>>,
@@ -67,10 +67,10 @@ pub(super) struct Slots<'r, 'c> {
 }
 
 impl Slots<'_, '_> {
-    pub(super) fn new(args: Args<'_>, may_cross: bool) -> Self {
+    pub(super) fn new(args: Args<'_>, home: Option<Slot>, may_cross: bool) -> Self {
         Self {
             script: None,
-            first: args.keys().next().map(|key| key.slot),
+            first: args.keys().next().map(|key| key.slot).or(home),
             others: may_cross.then(BTreeSet::new),
             forced_to_serve: Vec::new(),
             gate: None,
@@ -184,7 +184,7 @@ impl<'c> Run<'_, 'c> {
 
     /// Locks the lane of `key` on a node with a meta group, and checks that the command may access its slot.
     #[inline]
-    fn take_key(&mut self, spec: &'static Spec, args: Args<'_>, key: &KeyAt) -> Result<(), Error> {
+    pub(super) fn take_key(&mut self, spec: &'static Spec, args: Args<'_>, key: &KeyAt) -> Result<(), Error> {
         if self.slots.first != Some(key.slot) {
             self.add_slot(spec, key)?;
         }
@@ -205,7 +205,7 @@ impl<'c> Run<'_, 'c> {
     }
 
     /// Checks the routing of SPUBLISH, which has a slot but no key.
-    fn route_channel(&self, spec: &Spec, args: Args<'_>) -> Result<(), Error> {
+    pub(super) fn route_channel(&self, spec: &Spec, args: Args<'_>) -> Result<(), Error> {
         let routed =
             (spec.name == "spublish").then(|| pubsub::admit(self.ctx.core, self.ctx.session, spec, args));
         if matches!(routed, Some(Err(Error::Moved { .. } | Error::Ask { .. }))) {

@@ -6,6 +6,7 @@
 //! node-wide lock) before they start.
 
 mod admin;
+mod confined;
 mod find;
 pub(crate) mod info;
 mod lanes;
@@ -80,7 +81,10 @@ fn run_script(
     run.progress.sha = Some(code.sha());
     run.slots.script = Some(cached.as_ref());
     let outcome = run.execute(|run, out| Ok(capstan_node_lua::eval(code, args, keys, run, out)));
-    cached.record_reach(Reach::OneSlot);
+    // A confined run tells nothing of the slots that the script uses elsewhere.
+    if ctx.session.link.is_none() {
+        cached.record_reach(Reach::OneSlot);
+    }
     outcome
 }
 

@@ -18,7 +18,6 @@ use capstan_node_engine::view::role::Role;
 use capstan_node_lua::{Host, Tick};
 use capstan_node_resp::key::{KeyAt, same};
 use capstan_node_resp::{Error, Reply};
-use capstan_proto::slot::Slot;
 use std::cell::Cell;
 use std::sync::atomic::Ordering;
 
@@ -100,7 +99,7 @@ impl<'r, 'c> Run<'r, 'c> {
             || flags.contains(capstan_node_lua::Flags::ALLOW_CROSS_SLOT_KEYS);
         let now = core.now();
         Ok(Self {
-            slots: Slots::new(args, may_cross),
+            slots: Slots::new(args, core.lanes().home(ctx.session.db), may_cross),
             progress: Progress::new(kind, now),
             account: Account::of_each(core, now),
             key_buffers: KEY_BUFFERS.take(),
@@ -162,7 +161,11 @@ impl<'r, 'c> Run<'r, 'c> {
     fn attempt(&mut self, command: Command, args: Args<'_>, keys: &[KeyAt]) -> Result<(), Error> {
         let (core, spec) = (self.ctx.core, command.spec);
         self.admit(command, args, keys)?;
-        self.take_lanes(spec, args, keys)?;
+        if self.ctx.session.link.is_some() && core.engine.is_sharded {
+            self.check_confined(spec, args, keys)?;
+        } else {
+            self.take_lanes(spec, args, keys)?;
+        }
         if work::may_be_long(spec, args) {
             let locked = self.ctx.data.locked();
             let lane = |slot| Some(&**locked.lane(core.lanes().of(slot))?);
@@ -283,7 +286,11 @@ impl KeyBuffers {
             let key = args.at(arg as usize);
             match script_args.keys().take(COMPARED_KEYS_MAX).find(|declared| same(declared.bytes, key)) {
                 Some(declared) => KeyAt { arg, slot: declared.slot, hash: declared.hash },
-                None => KeyAt { arg, slot: Slot::of_key(key), hash: ctx.core.lanes().hash(key) },
+                None => KeyAt {
+                    arg,
+                    slot: ctx.core.lanes().slot_of(ctx.session.db, key),
+                    hash: ctx.core.lanes().hash(key),
+                },
             }
         }));
     }
