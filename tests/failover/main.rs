@@ -60,6 +60,7 @@ mod disk_faults;
 mod disks;
 mod eviction;
 mod faults;
+mod gateway;
 mod hash_fields;
 mod holders;
 mod key_moves;

@@ -234,3 +234,21 @@ fn check_reports_changed_tls_files_that_a_node_cannot_load() {
     servers.certs.copy_to(&own, &["server.crt"]);
     until("the finding ends", || !is_reported());
 }
+
+#[test]
+#[ignore = "slow"]
+fn gateway_forwards_between_nodes_that_require_tls() {
+    let mut servers = Servers::new(&[]);
+    let (ports, gateway) = ([servers.base, servers.base + 1], servers.base + 2);
+    servers.meta("yes");
+    servers.node(ports[0], "yes", &format!(" --gateway-port={gateway}"));
+    servers.node(ports[1], "yes", "");
+    servers.until_registered(&ports);
+    let (code, said) =
+        servers.verb(&format!("create {} {} --replicas 0 --yes", local(ports[0]), local(ports[1])));
+    assert_eq!(code, 0, "{said}");
+    let (first, last) = (key_in(0), key_in(16383));
+    until("both shards serve", || ask(gateway, &format!("MSET {first} 1 {last} 2")) == "+OK");
+    assert_eq!(ask(gateway, &format!("MGET {first} {last}")), "*2 1 2");
+    assert_eq!(ports.map(|port| ask(port, "DBSIZE")), [":1"; 2]);
+}

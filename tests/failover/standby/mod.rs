@@ -8,7 +8,7 @@ mod interruptions;
 mod losses;
 mod lost_writes;
 mod other_features;
-mod pair;
+pub(crate) mod pair;
 mod plain;
 mod pushes;
 mod refusals;

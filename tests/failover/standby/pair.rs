@@ -21,6 +21,8 @@ use std::sync::Arc;
 
 /// The distance from a node's client port to its TLS port, which it opens if it has a certificate.
 pub(super) const TLS_OFFSET: u16 = 1;
+/// The distance from a node's client port to its gateway port.
+pub(crate) const GATEWAY_OFFSET: u16 = 2;
 /// What a source logs when it cannot continue from a standby's bookmark.
 pub(super) const NEW_COPY: &str = "a standby needs a new copy";
 /// The number under which the proxy knows every server, so that one cut separates the clusters.
@@ -30,31 +32,39 @@ const SHOWN_LINES: usize = 40;
 
 /// The number of shards of a cluster, and of replicas in each.
 #[derive(Clone, Copy)]
-pub(super) struct Size {
-    pub(super) shards: usize,
-    pub(super) replicas: usize,
+pub(crate) struct Size {
+    pub(crate) shards: usize,
+    pub(crate) replicas: usize,
 }
 
 impl Size {
-    pub(super) const fn without_replicas(shards: usize) -> Self {
+    pub(crate) const fn without_replicas(shards: usize) -> Self {
         Self { shards, replicas: 0 }
     }
 
     fn free_ports(self) -> Vec<u16> {
         let nodes = 0..self.shards * (1 + self.replicas);
-        nodes.map(|_| free_ports(&[0, TLS_OFFSET]).expect("free ports")).collect()
+        nodes.map(|_| free_ports(&[0, TLS_OFFSET, GATEWAY_OFFSET]).expect("free ports")).collect()
     }
 }
 
 /// One cluster of a pair.
-pub(super) struct Side {
-    pub(super) fleet: Fleet,
+pub(crate) struct Side {
+    pub(crate) fleet: Fleet,
     /// The client ports of the data nodes. The first ones begin as the primaries of shard 1, 2 and so on.
-    pub(super) ports: Vec<u16>,
+    pub(crate) ports: Vec<u16>,
     flags: Vec<String>,
 }
 
 impl Side {
+    /// Starts a cluster that is in no pair. All data nodes get `flags`.
+    pub(crate) fn start(size: Size, flags: &[&str]) -> Self {
+        let flags = Vec::from_iter(flags.iter().map(|flag| (*flag).to_owned()));
+        let side = Self::spawn(Fleet::with_secret(), &size.free_ports(), flags);
+        side.form(size.shards);
+        side
+    }
+
     fn spawn(mut fleet: Fleet, ports: &[u16], flags: Vec<String>) -> Self {
         fleet.start_meta_group(&[free_port().expect("a free port")]);
         let mut side = Self { fleet, ports: ports.to_vec(), flags };
@@ -63,10 +73,12 @@ impl Side {
     }
 
     /// Starts a data node, in the directory that it had before, if any.
-    pub(super) fn start_node(&mut self, port: u16) {
+    pub(crate) fn start_node(&mut self, port: u16) {
         let has_certificate = self.flags.iter().any(|flag| flag.starts_with("--tls-cert-file"));
         let tls_port = has_certificate.then(|| format!("--tls-port={}", port + TLS_OFFSET));
-        let flags = Vec::from_iter(self.flags.iter().chain(&tls_port).map(String::as_str));
+        let gateway_port = format!("--gateway-port={}", port + GATEWAY_OFFSET);
+        let flags = self.flags.iter().chain(&tls_port).chain([&gateway_port]);
+        let flags = Vec::from_iter(flags.map(String::as_str));
         self.fleet.start_cluster_node(port, &flags);
     }
 
@@ -97,7 +109,7 @@ impl Side {
     }
 
     /// Waits until every shard is served, and every replica could take over.
-    pub(super) fn wait_until_ready(&self) {
+    pub(crate) fn wait_until_ready(&self) {
         self.wait_until_whole();
         for port in &self.ports {
             let serves =
@@ -115,7 +127,7 @@ impl Side {
 
     /// Runs a subcommand that must succeed, and returns all its output.
     #[track_caller]
-    pub(super) fn run(&self, line: &str) -> String {
+    pub(crate) fn run(&self, line: &str) -> String {
         let (code, said) = self.attempt(line);
         assert_eq!(code, 0, "capstan {line}: {said}");
         said
@@ -131,7 +143,7 @@ impl Side {
 
     /// Repeats a subcommand until it succeeds.
     #[track_caller]
-    pub(super) fn retry(&self, line: &str) {
+    pub(crate) fn retry(&self, line: &str) {
         let (admin, args) = (self.fleet.meta_admin(), Vec::from_iter(line.split(' ')));
         try_until(LIMIT, "no success", || admin.try_run(&args)).unwrap_or_else(|why| panic!("{why}"));
     }
@@ -165,7 +177,7 @@ impl Side {
     }
 
     /// Returns the process that serves on `port`.
-    pub(super) fn worker(&self, port: u16) -> u32 {
+    pub(crate) fn worker(&self, port: u16) -> u32 {
         let supervisor = self.fleet.running[&node_name(port)].pid();
         eventually("the node has a worker", || children(supervisor).first().copied())
     }
@@ -204,9 +216,9 @@ impl ClusterAdmin for Side {
 }
 
 /// Two clusters. They are unpaired until [`Pair::follow`].
-pub(super) struct Pair {
-    pub(super) source: Side,
-    pub(super) standby: Side,
+pub(crate) struct Pair {
+    pub(crate) source: Side,
+    pub(crate) standby: Side,
     pub(super) cuts: Arc<Cuts>,
     /// The slots that each node had copied when the last `follow` ended, by port.
     copied: BTreeMap<u16, u64>,
@@ -214,7 +226,7 @@ pub(super) struct Pair {
 
 impl Pair {
     /// Starts two clusters that share no secret. All data nodes get `flags`.
-    pub(super) fn start(source: Size, standby: Size, links: Links, flags: &[&str]) -> Self {
+    pub(crate) fn start(source: Size, standby: Size, links: Links, flags: &[&str]) -> Self {
         let cuts = Arc::<Cuts>::default();
         let flags_for_dialling = |ports: &[u16]| {
             let relayed = |port: &u16| {
@@ -241,7 +253,7 @@ impl Pair {
 
     /// Makes the standby follow the source, waits until it has caught up, and returns what `follow` printed.
     #[track_caller]
-    pub(super) fn follow(&mut self) -> String {
+    pub(crate) fn follow(&mut self) -> String {
         let said = self.standby.run(&follow_command(self.source.ports[0]));
         self.catch_up();
         self.copied = self.copied_slots();
@@ -250,7 +262,7 @@ impl Pair {
 
     /// Waits until the standby reports that it has every write that was acknowledged before this call.
     #[track_caller]
-    pub(super) fn catch_up(&self) {
+    pub(crate) fn catch_up(&self) {
         let now_ms = RealClock.wall().0;
         until("the standby has caught up", || {
             self.standby.status()["complete_before_ms"].as_u64().is_some_and(|before_ms| before_ms > now_ms)
@@ -259,7 +271,7 @@ impl Pair {
 
     /// Switches over, and exchanges `source` and `standby`.
     #[track_caller]
-    pub(super) fn switch_over(&mut self) {
+    pub(crate) fn switch_over(&mut self) {
         assert_contains(&self.standby.run("standby switchover --yes --timeout 60"), "is now the source");
         self.exchange_sides();
         assert_eq!(self.source.status()["role"], "active");
