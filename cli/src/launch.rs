@@ -14,7 +14,7 @@ use std::ffi::OsString;
 /// The variable in which a node gets its [`Launch`], as JSON. A command line can hold a password, so it is no flag.
 const VARIABLE: &str = "CAPSTAN_KEEPER_LAUNCH";
 /// The ports that the machine's first node gets as they are, and each further node one higher.
-const CONSECUTIVE_PORTS: [Key; 3] = [Key::MetricsPort, Key::AdminPort, Key::TlsPort];
+const CONSECUTIVE_PORTS: [Key; 4] = [Key::MetricsPort, Key::AdminPort, Key::TlsPort, Key::GatewayPort];
 
 /// How `capstan machine` was started, and what it has read from its file.
 #[derive(Clone, Serialize, Deserialize)]

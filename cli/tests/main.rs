@@ -5,6 +5,7 @@ mod command_line;
 mod config_files;
 mod dev;
 mod first_run;
+mod gateway;
 mod hosts;
 mod joining;
 mod lifecycle;

@@ -33,6 +33,7 @@ pub(super) static DEV_MANAGED_SETTINGS: LazyLock<Vec<&str>> = LazyLock::new(|| {
         "tls-",
         "metrics-",
         "admin-",
+        "gateway-port",
         "sentinel-port",
         "sentinel-announce-",
         "cluster-enabled",
@@ -64,6 +65,10 @@ pub(crate) struct DevArgs {
     /// Number of meta servers (1-9) [default: 3]
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=9))]
     pub(crate) meta: Option<u16>,
+    /// First gateway port, for clients without cluster support, laid out like --port; 0 disables the gateway
+    /// [default: 22000 above --port]
+    #[arg(long, env = "CAPSTAN_GATEWAY_PORT", value_name = "PORT", value_parser = super::servers::optional_port)]
+    pub(crate) gateway_port: Option<u16>,
     /// First metrics port, laid out like --port; 0 disables metrics [default: 20000 above --port]
     #[arg(long, env = "CAPSTAN_METRICS_PORT", value_name = "PORT", value_parser = super::servers::optional_port)]
     pub(crate) metrics_port: Option<u16>,
@@ -90,7 +95,8 @@ pub(crate) struct MachineArgs {
     /// Which HOST this machine is, or the IP address to listen on [default: found by host name or address]
     #[arg(long, value_name = "HOST")]
     pub(crate) bind: Option<Host>,
-    /// The data nodes listen on this port and the next, the meta server 50 above; the same on each machine
+    /// The data nodes listen on this port and the next, the meta server 50 above, and the gateways by default 22000
+    /// above; the same on each machine
     #[arg(long, default_value = "7000", value_parser = clap::value_parser!(u16).range(1..=55_534))]
     pub(crate) port: u16,
     /// Data directory of this machine's servers

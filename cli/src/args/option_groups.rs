@@ -68,8 +68,8 @@ fn common_options(subcommand: &str) -> Option<&'static str> {
              metrics-port console-port",
         ),
         "dev" => Some(
-            "port dir plain shards replicas meta metrics-port console-port tls in-container maxmemory \
-             maxmemory-policy",
+            "port dir plain shards replicas meta gateway-port metrics-port console-port tls in-container \
+             maxmemory maxmemory-policy",
         ),
         "meta" => {
             Some("config dir port bind announce id peers join zone secret-file metrics-port console-port")

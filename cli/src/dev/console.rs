@@ -57,6 +57,10 @@ impl Consoles {
         Ok(Self { address, ports, token_file, token })
     }
 
+    pub(super) fn ports(&self) -> &[u16] {
+        &self.ports
+    }
+
     /// Returns the environment of the meta server at `index`. That server also starts if its console cannot.
     pub(super) fn variables(&self, index: usize) -> Vec<(String, String)> {
         let args = ConsoleArgs {

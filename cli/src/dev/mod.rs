@@ -16,11 +16,11 @@ mod primaries;
 use crate::admin::client::Client;
 use crate::admin::names;
 use crate::admin::view::View;
-use crate::args::{DevArgs, Settings, TlsArgs};
-use crate::keeper::{self, Extent, Keeper, Kind, MetricsPorts, Server, ready};
+use crate::args::{DevArgs, Host, Settings, TlsArgs};
+use crate::keeper::{self, Extent, GatewayPorts, Keeper, Kind, MetricsPorts, Server, has_password, ready};
 use crate::output::{self, Ended};
 use crate::{certs, secret};
-use capstan_node::config::{Key, load};
+use capstan_node::config::load;
 use capstan_proto::env::{BootInstant, Env};
 use capstan_proto::event::{self, Facts};
 use capstan_proto::rpc::v1;
@@ -76,6 +76,7 @@ struct Cluster {
     keeper: Keeper,
     layout: Layout,
     metrics: MetricsPorts,
+    gateway: GatewayPorts,
     consoles: Consoles,
     /// The address on which the data nodes, the consoles and the metrics ports listen.
     bind: IpAddr,
@@ -118,7 +119,8 @@ impl Cluster {
             tls = TlsArgs::in_directory(&dir, "yes");
             keeper.env = crate::tls::with_flags(env.clone(), &tls)?;
         }
-        let cluster = Self {
+        let mut cluster = Self {
+            gateway: GatewayPorts::starting_at(layout.port, 0),
             keeper,
             layout,
             metrics,
@@ -128,9 +130,13 @@ impl Cluster {
             settings,
             trace_serving: args.trace_serving,
         };
+        let servers = cluster.servers();
+        let mut reserved = cluster.consoles.ports().to_vec();
+        reserved.extend(servers.iter().map(|server| cluster.metrics.of(server.port)));
+        cluster.gateway = GatewayPorts::choose(&servers, &reserved, bind, args.gateway_port)?;
         if known.is_none() {
             // Check the ports before saving the layout, so that the directory is not tied to unusable ports.
-            keeper::check_ports_free(HOST, &cluster.servers())?;
+            keeper::check_ports_free(HOST, &servers)?;
             cluster.layout.save(&env, &cluster.keeper.dir).map_err(failed)?;
         }
         secret::make(&env, &cluster.keeper.dir.join("secret")).map_err(failed)?;
@@ -169,7 +175,7 @@ impl Cluster {
             }
             node.with_settings(&self.settings)
         });
-        metas.chain(nodes).map(|server| self.metrics.assign(server)).collect()
+        metas.chain(nodes).map(|server| self.gateway.assign(self.metrics.assign(server))).collect()
     }
 
     fn client(&self, timeout: Duration) -> Result<Client, Ended> {
@@ -282,6 +288,8 @@ impl Cluster {
             let addresses = Vec::from_iter(sentinel_ports.iter().map(|port| format!("{HOST}:{port}")));
             output::verbatim(format!("  sentinels: {}", addresses.join(",")));
         }
+        let scheme = if self.tls.tls_cluster.is_some() { "rediss" } else { "redis" };
+        output::verbatim(self.gateway.line(scheme, &Host::Ip(HOST), &self.settings));
         ready::print_ready(self.keeper.env.clock.boot().since(begin));
         let tls = self
             .tls
@@ -290,6 +298,9 @@ impl Cluster {
             .map(|ca| format!(" --tls --cacert {}", capstan_proto::shell::word(ca.display())));
         let client_flags =
             tls.unwrap_or_default() + if has_password(&self.settings) { " --askpass" } else { "" };
+        if let Some(port) = self.gateway.first() {
+            output::verbatim(format!("  try:   redis-cli{client_flags} -p {port} mset a 1 b 2"));
+        }
         output::verbatim(match sentinel_ports.first() {
             Some(port) => format!("  try:   redis-cli{client_flags} -p {port} sentinel masters"),
             None => format!("  try:   redis-cli{client_flags} -c -p {} set hello world", self.layout.port),
@@ -325,13 +336,6 @@ fn bind_address(args: &DevArgs, settings: &[(String, String)]) -> Result<IpAddr,
              CAPSTAN_REQUIREPASS, as in `docker run -e CAPSTAN_REQUIREPASS=change-me`",
         )),
     }
-}
-
-/// Returns whether the data nodes get a password, from `settings` or from this process's environment.
-fn has_password(settings: &[(String, String)]) -> bool {
-    let row = Key::Requirepass.row();
-    let flag = settings.iter().rfind(|(name, _)| name == row.name).map(|(_, value)| value.clone());
-    flag.or_else(|| keeper::inherited_variable(&row.variable())).is_some_and(|value| !value.is_empty())
 }
 
 /// Returns the name or path by which this program was started, for the commands that it suggests. Under

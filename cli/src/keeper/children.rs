@@ -100,6 +100,15 @@ pub(crate) struct Server {
     pub(crate) has_data: bool,
 }
 
+/// Name of the file that lists the data nodes' supervisors.
+const SUPERVISORS_FILE: &str = "supervisors";
+
+/// Returns whether `dir` lists a supervisor that is a child of this process, as it does after a re-execution.
+pub(super) fn has_running_nodes(dir: &Path) -> bool {
+    let text = std::fs::read_to_string(dir.join(SUPERVISORS_FILE)).unwrap_or_default();
+    text.lines().filter_map(|line| process::parse_pid(line.split_once(' ')?.1)).any(process::is_child)
+}
+
 /// State shared by the tasks that run the children. `DIR/pids` lists workers and meta servers, and
 /// `DIR/supervisors` lists the data nodes' supervisors.
 pub(super) struct ChildProcesses {
@@ -120,7 +129,7 @@ pub(super) struct ChildProcesses {
 
 impl ChildProcesses {
     pub(super) fn new(env: &Env, dir: &Path, group_size: Option<usize>) -> Rc<Self> {
-        let [serving, supervisors] = ["pids", "supervisors"].map(|name| PidFile::new(env, dir.join(name)));
+        let [serving, supervisors] = ["pids", SUPERVISORS_FILE].map(|name| PidFile::new(env, dir.join(name)));
         Rc::new(Self {
             env: env.clone(),
             serving,

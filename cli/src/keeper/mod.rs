@@ -12,14 +12,16 @@
 //! spare.
 
 mod children;
+mod gateway;
 mod metrics;
 mod process;
 pub(crate) mod ready;
 mod settings;
 
 pub(crate) use children::{Kind, Server, inherited_variable};
+pub(crate) use gateway::GatewayPorts;
 pub(crate) use metrics::MetricsPorts;
-pub(crate) use settings::add_inherited_entries;
+pub(crate) use settings::{add_inherited_entries, has_password};
 
 use crate::notify;
 use crate::output::{self, Ended};
@@ -101,6 +103,11 @@ impl Keeper {
         let has_data = traces.iter().any(|trace| Path::new(&dir).join(trace).exists());
         let log = self.dir.join("logs").join(format!("{name}.log"));
         Server { kind, name, port, metrics_port: None, args, variables: Vec::new(), log, has_data }
+    }
+
+    /// Returns whether this process has re-executed, and inherits running data nodes.
+    pub(crate) fn has_running_nodes(&self) -> bool {
+        children::has_running_nodes(&self.dir)
     }
 
     /// Runs `servers`, which listen on `host`, until a signal arrives, `form` fails or a server fails

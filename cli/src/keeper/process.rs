@@ -35,7 +35,7 @@ impl Process {
     /// keeper's end of its stdout pipe was closed on exec, so the pipe is reopened through `/proc`.
     pub(super) fn inherit(pid: Pid) -> Option<Self> {
         let said = || pipe::OpenOptions::new().open_receiver(format!("/proc/{pid}/fd/1")).ok();
-        (parent_of(pid) == Some(getpid())).then(|| {
+        is_child(pid).then(|| {
             MANAGED_PIDS.lock().push(pid);
             Self { pid, stdout: said() }
         })
@@ -63,6 +63,11 @@ impl Process {
             some_child.recv().await;
         }
     }
+}
+
+/// Returns whether the process `pid` is a child of this process.
+pub(super) fn is_child(pid: Pid) -> bool {
+    parent_of(pid) == Some(getpid())
 }
 
 /// Reaps orphans when running as PID 1. In a container, no other process would reap the worker of a killed

@@ -1,8 +1,8 @@
 //! Passes the settings that a keeper was given as flags on to its data nodes.
 
-use super::Server;
+use super::{Server, inherited_variable};
 use crate::args::Settings;
-use capstan_node::config::{Config, Kind, rows};
+use capstan_node::config::{Config, Key, Kind, rows};
 
 /// For each setting whose entries add up over several sources, replaces the flag's value with the combined
 /// value in `config`. The nodes get that value in an environment variable, which overwrites the inherited
@@ -13,6 +13,13 @@ pub(crate) fn add_inherited_entries(settings: &mut Settings, config: &Config) {
             *value = config.shown(row.key);
         }
     }
+}
+
+/// Returns whether the data nodes get a password, from `settings` or from this process's environment.
+pub(crate) fn has_password(settings: &[(String, String)]) -> bool {
+    let row = Key::Requirepass.row();
+    let flag = settings.iter().rfind(|(name, _)| name == row.name).map(|(_, value)| value.clone());
+    flag.or_else(|| inherited_variable(&row.variable())).is_some_and(|value| !value.is_empty())
 }
 
 impl Server {

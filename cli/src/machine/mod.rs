@@ -14,6 +14,7 @@
 //!
 //! Revisit the list of machines if they need different layouts; a file would then describe them better.
 
+mod gateway;
 mod layout;
 mod local_address;
 pub(crate) mod readiness;
@@ -25,7 +26,7 @@ use crate::admin::view::View;
 use crate::args::keepers::SENTINEL_OFFSET;
 use crate::args::{Host, MachineArgs, Settings, TlsArgs};
 use crate::keeper::{
-    Extent, Keeper, Kind, MetricsPorts, Server, add_inherited_entries, inherited_variable, ready,
+    Extent, GatewayPorts, Keeper, Kind, MetricsPorts, Server, add_inherited_entries, inherited_variable, ready,
 };
 use crate::launch::Launch;
 use crate::output::{self, Ended};
@@ -114,6 +115,7 @@ struct Machine {
     /// The zone and physical host among those settings, which the meta server shares.
     location: Location,
     metrics: MetricsPorts,
+    gateway: GatewayPorts,
     /// The admin port of the first data node. The second node uses the next port.
     admin_port: Option<u16>,
     /// The Sentinel port in a plain group.
@@ -175,10 +177,12 @@ impl Machine {
             ));
         }
         settings.retain(|(name, _)| name != Key::AdminPort.row().name);
+        let gateway_port = gateway::take_setting(&mut settings, &config);
         let env = crate::tls::with_settings(Env::real(), &config)?;
         let keeper = Keeper::open(env, &args.dir, Extent::Machine)?;
         let location = Location { zone: config.shown(Key::Zone), host: config.shown(Key::PhysicalHost) };
-        let machine = Self {
+        let mut machine = Self {
+            gateway: GatewayPorts::starting_at(layout.port, 0),
             keeper,
             layout,
             listen,
@@ -194,6 +198,7 @@ impl Machine {
             tls_port,
         };
         machine.record_address().map_err(Ended::refused)?;
+        machine.gateway = gateway::choose(&machine, gateway_port)?;
         Ok(machine)
     }
 
@@ -247,7 +252,7 @@ impl Machine {
                 .extend(self.launch.as_ref().and_then(|launch| launch.for_node(port - layout.port)));
             node.with_settings(&self.settings)
         });
-        let nodes = nodes.map(|node| self.with_tls_port(node));
+        let nodes = nodes.map(|node| self.gateway.assign(self.with_tls_port(node)));
         [meta].into_iter().chain(nodes).map(|server| self.metrics.assign(server)).collect()
     }
 
@@ -332,6 +337,8 @@ impl Machine {
             let addresses = Vec::from_iter(layout.machines.iter().map(|host| host.at(port)));
             output::verbatim(format!("  sentinels: {}", addresses.join(",")));
         }
+        let scheme = if self.tls_port == Some(layout.port) { "rediss" } else { "redis" };
+        output::verbatim(self.gateway.line(scheme, &layout.own, &self.settings));
         ready::print_ready(env.clock.boot().since(begin));
         output::verbatim(format!("  look:  capstan status --meta={}{secret}", shell::word(meta.join(","))));
         if let Some(url) = self.console_url() {
