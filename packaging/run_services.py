@@ -200,7 +200,8 @@ def compose(work: Path) -> None:
 
 
 def statefulset(work: Path) -> None:
-    objects = {it["kind"]: it for it in yaml.safe_load_all((HERE / "kubernetes/statefulset.yaml").read_text())}
+    documents = yaml.safe_load_all((HERE / "kubernetes/statefulset.yaml").read_text())
+    objects = {it["kind"]: it for it in documents if it["metadata"]["name"] == "capstan"}
     name, spec = objects["StatefulSet"]["metadata"]["name"], objects["StatefulSet"]["spec"]
     assert spec["serviceName"] == objects["Service"]["metadata"]["name"]
     pod = spec["template"]["spec"]

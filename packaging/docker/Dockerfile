@@ -32,7 +32,8 @@ COPY --from=build --chown=10001:10001 /out/data /data
 USER 10001:10001
 WORKDIR /data
 VOLUME /data
-# 6379 is for a standalone node. `capstan machine` has clients on 7000-7001, its meta server on 7050, and peers on 17000-17001.
-EXPOSE 6379 7000 7001 7050 17000 17001
+# 6379 is for a standalone node. `capstan machine` has cluster clients on 7000-7001, its meta server on 7050, peers on 17000-17001,
+# and the gateway for any client on 29000-29001.
+EXPOSE 6379 7000 7001 7050 17000 17001 29000 29001
 ENTRYPOINT ["capstan"]
 CMD ["node", "--bind", "0.0.0.0", "--dir", "/data", "--appendonly", "yes"]

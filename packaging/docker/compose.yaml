@@ -2,7 +2,8 @@
 #   (umask 077; printf 'CLUSTER_SECRET=%s\nPASSWORD=%s\n' "$(openssl rand -hex 32)" "$(openssl rand -hex 16)" >.env)
 #   docker compose up --build --wait
 #   docker compose exec one capstan status
-# Clients are redirected to the containers' addresses, so they join the network capstan_default and connect to one:7000.
+# Any client in the network capstan_default connects to the gateway at redis://capstan:29000. For others, publish that port.
+# Cluster clients are redirected to the containers' addresses, so they join that network and connect to one:7000.
 name: capstan
 
 x-machine: &machine
@@ -15,6 +16,10 @@ x-machine: &machine
     CAPSTAN_SECRET_FILE: /run/secrets/cluster
     # For the subcommands that are run in the container.
     CAPSTAN_META: one:7050,two:7050,three:7050
+  networks:
+    default:
+      # One name for all three containers.
+      aliases: [capstan]
   secrets:
     - source: cluster
       uid: "10001"

@@ -2,7 +2,7 @@
 #   kubectl create secret generic capstan --from-literal=secret="$(openssl rand -hex 32)" --from-literal=password=change-me
 #   kubectl apply -f statefulset.yaml
 #   kubectl exec capstan-0 -- capstan status
-# Clients run in the Kubernetes cluster and connect to capstan:7000. Do not scale it: the list of machines is fixed.
+# Any client connects to capstan-gateway:6379, and a cluster client to capstan:7000. Do not scale it: the list of machines is fixed.
 apiVersion: v1
 kind: Service
 metadata:
@@ -18,6 +18,18 @@ spec:
       port: 7000
     - name: meta
       port: 7050
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: capstan-gateway
+spec:
+  selector:
+    app.kubernetes.io/name: capstan
+  ports:
+    - name: gateway
+      port: 6379
+      targetPort: gateway
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
@@ -45,8 +57,8 @@ spec:
       labels:
         app.kubernetes.io/name: capstan
     spec:
-      # SIGTERM hands primaries over, which can take 80 s. No preStop hook is needed.
-      terminationGracePeriodSeconds: 120
+      # SIGTERM hands primaries over, which can take 80 s. The time of the preStop hook counts too.
+      terminationGracePeriodSeconds: 125
       enableServiceLinks: false
       automountServiceAccountToken: false
       securityContext:
@@ -93,12 +105,19 @@ spec:
               containerPort: 7000
             - name: meta
               containerPort: 7050
+            - name: gateway
+              containerPort: 29000
             - name: metrics-1
               containerPort: 9300
             - name: metrics-2
               containerPort: 9301
             - name: metrics-meta
               containerPort: 9350
+          # New clients of the gateway arrive until every proxy has learned that the pod has left the Service.
+          lifecycle:
+            preStop:
+              exec:
+                command: [sleep, "5"]
           # A rolling update goes on to the next pod only when the whole cluster is healthy. As a readiness probe this would
           # make every pod unready whenever one is down. Full nodes do not stop it, since it may be what raises their limits.
           startupProbe:

@@ -34,6 +34,13 @@ EVERYTHING: dict[str, Any] = {
     "tolerations": [{"key": "stores", "operator": "Exists"}],
     "tls": {"enabled": True},
     "external": {"domain": "cache.example", "loadBalancerSourceRanges": ["192.0.2.0/24"]},
+    "gateway": {
+        "enabled": True,
+        "type": "LoadBalancer",
+        "annotations": {"scheme": "internal"},
+        "loadBalancerSourceRanges": ["198.51.100.0/24"],
+        "hosts": ["redis.example"],
+    },
     "serviceMonitor": {"enabled": True, "labels": {"release": "prometheus"}},
     "backup": {"enabled": True, "url": "s3://bucket/cache", "existingSecret": "s3", "env": {"AWS_REGION": "eu-west-1"}},
 }
@@ -41,6 +48,7 @@ SMALLEST: dict[str, Any] = {
     "shards": 1,
     "replicas": 0,
     "meta": {"servers": 1},
+    "gateway": {"enabled": False},
     "auth": {"existingSecret": "own-auth"},
     "tls": {"enabled": True, "existingSecret": "own-tls"},
 }
@@ -158,6 +166,27 @@ class Chart(unittest.TestCase):
             self.assertEqual(everything.selected(service["selector"]), [pods])
             self.assertEqual(service.get("publishNotReadyAddresses", False), publishes)
 
+    def test_gateway_service_leads_to_the_ready_data_pods(self) -> None:
+        for release in (default, plain):
+            service, node = release.one("Service", "gateway")["spec"], release.container("node")
+            self.assertEqual((release.selected(service["selector"]), service["type"]), (["data"], "ClusterIP"))
+            self.assertNotIn("publishNotReadyAddresses", service)
+            self.assertEqual(service["ports"], [{"name": "gateway", "port": 6379, "targetPort": "gateway"}])
+            self.assertIn({"name": "gateway", "containerPort": int(variables(node)["CAPSTAN_GATEWAY_PORT"])}, node["ports"])
+            # An image without a gateway would refuse a flag.
+            self.assertNotIn("gateway", " ".join(node["args"]))
+        outside = everything.one("Service", "gateway")
+        self.assertEqual((outside["spec"]["type"], outside["spec"]["loadBalancerSourceRanges"]), ("LoadBalancer", ["198.51.100.0/24"]))
+        self.assertEqual(outside["metadata"]["annotations"], {"scheme": "internal"})
+
+    def test_stopping_pod_serves_five_more_seconds(self) -> None:
+        self.assertEqual(default.container("node")["lifecycle"], {"preStop": {"exec": {"command": ["sleep", "5"]}}})
+        self.assertEqual(*(it.pod("data")["terminationGracePeriodSeconds"] - delay for it, delay in [(default, 5), (smallest, 0)]))
+
+    def test_gateway_can_be_turned_off(self) -> None:
+        release = Release({"gateway": {"enabled": False}, "networkPolicy": {"enabled": True}})
+        self.assertNotRegex(json.dumps(release.objects), r"(?i)gateway|preStop|\b6380\b")
+
     def test_plain_group_is_reached_through_sentinel(self) -> None:
         self.assertLessEqual({"--plain", "--sentinel-port=26379"}, set(plain.container("node")["args"]))
         self.assertEqual(plain.one("Service", "client")["spec"]["ports"], [{"name": "sentinel", "port": 26379}])
@@ -203,7 +232,8 @@ class Chart(unittest.TestCase):
         with tempfile.NamedTemporaryFile("w") as ca:
             ca.write(data["ca.crt"])
             ca.flush()
-            for host in ["cache-capstan", f"cache-capstan.{DOMAIN}", "cache-capstan-data-14.cache.example", "other.example"]:
+            gateway = ["cache-capstan-gateway", f"cache-capstan-gateway.{DOMAIN}", "redis.example"]
+            for host in [*gateway, "cache-capstan", f"cache-capstan.{DOMAIN}", "cache-capstan-data-14.cache.example", "other.example"]:
                 done = run("openssl", "verify", "-CAfile", ca.name, "-verify_hostname", host, stdin=data["tls.crt"])
                 self.assertEqual(done.returncode == 0, host != "other.example", host)
         self.assertIn("--port=0", everything.container("node")["args"])
@@ -261,6 +291,7 @@ class Chart(unittest.TestCase):
             ({"writeSafety": "strict", "replicas": 0}, "min-in-sync"),
             ({"backup": {"enabled": True}}, "backup.url"),
             ({"nodeSettings": {"port": 7000}}, "sets port itself"),
+            ({"nodeSettings": {"gateway-port": 7000}}, "sets gateway-port itself"),
             ({"nodeSettings": {"availability-zone": "a"}}, "sets availability-zone itself"),
             ({"nodeSettings": {"maxmemory": "1Gi"}}, "1gb"),
             ({"nodeSettings": {"requirepass": "visible"}}, "auth.existingSecret"),
@@ -363,6 +394,9 @@ class Upgrades(unittest.TestCase):
             defaults = Path(chart, "values.yaml")
             defaults.write_text(json.dumps(required(yaml.safe_load(defaults.read_text()), schema)))
             reused = Release(EVERYTHING, everything.objects, chart=chart)
+            self.assertEqual(Release({}, chart=chart).all("Service", "gateway"), [])
+            turned_on = Release({"gateway": {"enabled": True}, "tls": {"enabled": True}}, chart=chart)
+            self.assertEqual(turned_on.one("Service", "gateway")["spec"], default.one("Service", "gateway")["spec"])
         current = Release(EVERYTHING | {"ipv6": False}, everything.objects)
         self.assertEqual(*([found for found in it.objects if "-shape-" not in found["metadata"]["name"]] for it in (reused, current)))
 
@@ -523,8 +557,8 @@ class Adaptations(unittest.TestCase):
         self.assertEqual(own, {"from": [{"podSelector": policy["podSelector"]}]})
         self.assertEqual(adapted.selected(policy["podSelector"]["matchLabels"]), adapted.selected({}))
         admitted = {port["port"]: rule["from"] for rule in others for port in rule["ports"]}
-        self.assertEqual(admitted, {6379: PEERS["clients"], 9300: PEERS["metrics"], 7080: PEERS["console"]})
-        self.assertIn({"ports": [{"port": 6379}, {"port": 26379}], "from": []}, plain.one("NetworkPolicy")["spec"]["ingress"])
+        self.assertEqual(admitted, {6379: PEERS["clients"], 6380: PEERS["clients"], 9300: PEERS["metrics"], 7080: PEERS["console"]})
+        self.assertIn({"ports": [{"port": 6379}, {"port": 26379}, {"port": 6380}], "from": []}, plain.one("NetworkPolicy")["spec"]["ingress"])
 
 
 if __name__ == "__main__":

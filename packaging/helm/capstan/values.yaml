@@ -149,14 +149,25 @@ standby:
   # Where to reach the addresses that the other cluster announces, as FROM: TO. Each is HOST or HOST:PORT.
   addressMap: {}
 
-# The Service at which clients start.
+# The Service NAME-gateway, at which the cluster looks like one standalone Redis (docs/operate/gateway.md).
+gateway:
+  # A change restarts the data pods. Turn it off for an image without a gateway, or the Service leads nowhere.
+  enabled: true
+  # With LoadBalancer, it serves clients outside of Kubernetes, which then need no external.domain.
+  type: ClusterIP
+  annotations: {}
+  loadBalancerSourceRanges: []
+  # Further host names for the generated certificate, such as that of the load balancer.
+  hosts: []
+
+# The Service at which cluster clients and Sentinel clients start.
 service:
   type: ClusterIP
   # None makes it headless.
   clusterIP: ""
   annotations: {}
 
-# For clients outside of Kubernetes. All clients are then redirected to POD.DOMAIN, and each data pod gets a load balancer.
+# For cluster clients outside of Kubernetes. All cluster clients are then redirected to POD.DOMAIN, and each data pod gets a load balancer.
 external:
   domain: ""
   annotations: {}

@@ -1,7 +1,7 @@
 {{- /* Refuses values that the schema cannot judge. This file renders nothing. */ -}}
 {{- $owned := list "port" "tls-port" "bind" "dir" "meta" "secret-file" "metrics-port" "metrics-tls" "physical-host" "zone" "availability-zone"
   "tls-cluster" "tls-cert-file" "tls-key-file" "tls-ca-cert-file" "tls-auth-clients"
-  "cluster-announce-hostname" "cluster-preferred-endpoint-type" "write-safety" "cluster-enabled" "sentinel-port" -}}
+  "cluster-announce-hostname" "cluster-preferred-endpoint-type" "write-safety" "cluster-enabled" "sentinel-port" "gateway-port" -}}
 {{- range $name := concat (keys .Values.nodeSettings) (keys .Values.clusterSettings) -}}
   {{- if has $name $owned -}}
     {{- fail (printf "the chart sets %s itself: remove it from nodeSettings and clusterSettings" $name) -}}

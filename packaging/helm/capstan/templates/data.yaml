@@ -1,5 +1,6 @@
 {{- $name := include "capstan.name" . }}
 {{- $selector := include "capstan.selector" (list . "data") | fromYaml | toJson }}
+{{- $hasGateway := (.Values.gateway).enabled }}
 {{- $standby := .Values.standby | default dict }}
 apiVersion: apps/v1
 kind: StatefulSet
@@ -68,8 +69,8 @@ spec:
       {{- with .Values.affinity }}
       affinity: {{ toJson . }}
       {{- end }}
-      # On SIGTERM a primary hands over, which can take 80 s.
-      terminationGracePeriodSeconds: 120
+      # On SIGTERM a primary hands over, which can take 80 s. The time of the preStop hook counts too.
+      terminationGracePeriodSeconds: {{ if $hasGateway }}125{{ else }}120{{ end }}
       {{- with .Values.topologySpreadConstraints }}
       topologySpreadConstraints: {{ toJson . }}
       {{- else }}
@@ -147,6 +148,10 @@ spec:
               valueFrom:
                 fieldRef: {fieldPath: metadata.name}
             {{- include "capstan.serverEnv" . | nindent 12 }}
+            {{- if $hasGateway }}
+            # A release without a gateway ignores the variable, but would refuse a flag.
+            - {name: CAPSTAN_GATEWAY_PORT, value: "6380"}
+            {{- end }}
             {{- range $setting, $value := .Values.nodeSettings }}
             - name: CAPSTAN_{{ $setting | upper | replace "-" "_" }}
               value: {{ include "capstan.settingValue" $value }}
@@ -158,6 +163,14 @@ spec:
             - {name: metrics, containerPort: 9300}
             {{- if .Values.plain }}
             - {name: sentinel, containerPort: 26379}
+            {{- end }}
+            {{- if $hasGateway }}
+            - {name: gateway, containerPort: 6380}
+          # Kubernetes takes a stopping pod out of the Service, but new clients arrive until every proxy has learned of that.
+          # The hook `sleep` would need Kubernetes 1.30.
+          lifecycle:
+            preStop:
+              exec: {command: [sleep, "5"]}
             {{- end }}
           {{- include "capstan.probes" (list . .Values) | nindent 10 }}
           resources: {{ toJson .Values.resources }}

@@ -16,7 +16,7 @@ spec:
     - from:
         - podSelector:
             matchLabels: {{ $release }}
-    - ports: [{port: 6379}{{ if .Values.plain }}, {port: 26379}{{ end }}]
+    - ports: [{port: 6379}{{ if .Values.plain }}, {port: 26379}{{ end }}{{ if (.Values.gateway).enabled }}, {port: 6380}{{ end }}]
       from: {{ $policy.clients | default list | toJson }}
     - ports: [{port: 9300}]
       from: {{ $policy.metrics | default list | toJson }}

@@ -48,6 +48,10 @@ data:
 {{- if (.Values.console).enabled }}
   {{- $hosts = concat $hosts (include "capstan.consoleHosts" . | splitList ",") | uniq }}
 {{- end }}
+{{- if (.Values.gateway).enabled }}
+  {{- $gateway := include "capstan.serviceHosts" (list . (printf "%s-gateway" $name)) | splitList "," }}
+  {{- $hosts = concat $hosts $gateway (.Values.gateway.hosts | default list) | uniq }}
+{{- end }}
 {{- $request := printf "%d days for %s" (int .Values.tls.days) (join " " $hosts) }}
 {{- $data := $stored.data }}
 {{- if ne $request (dig "metadata" "annotations" "capstan/issued" "" $stored) }}

@@ -20,6 +20,27 @@ spec:
   ports:
     {{- /* In a plain group the client port would lead to replicas too. */}}
     - {{ ternary "{name: sentinel, port: 26379}" "{name: client, port: 6379}" .Values.plain }}
+{{- if (.Values.gateway).enabled }}
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ $name }}-gateway
+  namespace: {{ quote $.Release.Namespace }}
+  labels:
+    {{- include "capstan.labels" (list . "gateway") | nindent 4 }}
+  annotations: {{ .Values.gateway.annotations | default dict | toJson }}
+spec:
+  type: {{ .Values.gateway.type | default "ClusterIP" }}
+  {{- if and (eq (toString .Values.gateway.type) "LoadBalancer") .Values.gateway.loadBalancerSourceRanges }}
+  loadBalancerSourceRanges: {{ toJson .Values.gateway.loadBalancerSourceRanges }}
+  {{- end }}
+  selector:
+    {{- include "capstan.selector" (list . "data") | nindent 4 }}
+  ports:
+    # The target is a name, so that a rolling update sends no client to a pod that does not have the port yet.
+    - {name: gateway, port: 6379, targetPort: gateway}
+{{- end }}
 {{- range $component := list "meta" "data" }}
 ---
 apiVersion: v1
