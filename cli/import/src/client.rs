@@ -2,6 +2,7 @@
 //! retries.
 
 use crate::connection::Connection;
+use crate::gateway::{self, Port};
 use crate::layout::{self, Layout, PLAIN_GROUP_EPOCH, Route};
 use crate::resp::{self, Reply};
 use crate::{Endpoint, Error, Result, now};
@@ -13,6 +14,8 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 
 const BACKOFF_MAX: Duration = Duration::from_millis(200);
+/// A gateway refuses CLIENT KILL, so the commands of a broken connection get this long to end before newer ones.
+const GATEWAY_DRAIN_TIME: Duration = Duration::from_secs(1);
 const ASKING: &[u8] = b"*1\r\n$6\r\nASKING\r\n";
 
 /// A command on one key.
@@ -72,6 +75,7 @@ struct DbConnection {
     identity: Option<Identity>,
     /// The run id of the server that the latest connection reached.
     run_id: String,
+    port: Port,
 }
 
 impl DbConnection {
@@ -91,10 +95,16 @@ impl DbConnection {
         let info = connection.call(&["INFO", "server"]).await?;
         let info = check_reply(info, "INFO", &connection.reader.label)?.text();
         let run_id = resp::field(&info, "run_id").unwrap_or_default().to_owned();
+        self.port = Port::of(&info);
         // Commands of the previous connection may still be in flight. Kill it, so that they cannot run after
         // newer ones.
-        if let Some((_, id)) = self.identity.as_ref().filter(|(old, _)| *old == run_id && !old.is_empty()) {
+        if self.port == Port::Gateway && !self.run_id.is_empty() {
+            tokio::time::sleep(GATEWAY_DRAIN_TIME).await;
+        } else if let Some((_, id)) = self.identity.as_ref().filter(|(old, _)| *old == run_id && !old.is_empty()) {
             optional(&mut connection, &["CLIENT", "KILL", "ID", &id.to_string()]).await?;
+        }
+        if *db != 0 && self.port == Port::Sharded {
+            return Err(gateway::refuse_pinned(&mut connection, endpoint, *db).await);
         }
         if *db != 0 {
             let reply = connection.call(&["SELECT", &db.to_string()]).await?;
@@ -146,6 +156,11 @@ pub(crate) struct Client {
     pub(crate) is_cluster: bool,
     /// Whether the endpoint is a plain group, whose primary is followed through failovers.
     pub(crate) is_plain_group: bool,
+    pub(crate) port: Port,
+    /// The client of the nodes behind a gateway, if they have been reached.
+    pub(crate) behind_gateway: Option<Box<Client>>,
+    /// Whether key counts and walks leave out the pinned databases, which a [`Port::Sharded`] cannot read.
+    pub(crate) skips_pinned: bool,
     /// The node whose CLUSTER NODES gave the current `layout`. It is asked first at the next refresh.
     layout_source: String,
     /// Whether the cluster sends its clients to host names (`cluster-preferred-endpoint-type`).
@@ -163,6 +178,9 @@ impl Client {
             layout: Layout::single(seed),
             is_cluster: false,
             is_plain_group: false,
+            port: Port::Other,
+            behind_gateway: None,
+            skips_pinned: false,
             layout_source: seed.clone(),
             prefers_host_names: false,
             connections: HashMap::new(),
@@ -186,7 +204,8 @@ impl Client {
             self.refuse_sentinel(&seed).await?;
         }
         self.is_cluster = resp::field(&info, "cluster_enabled") == Some("1");
-        self.is_plain_group = resp::field(&info, PLAIN_GROUP_EPOCH).is_some();
+        self.port = self.connections.get(&(seed.clone(), 0)).map_or(Port::Other, |line| line.port);
+        self.is_plain_group = !self.is_gateway() && resp::field(&info, PLAIN_GROUP_EPOCH).is_some();
         self.refresh().await?;
         if !self.layout.host_names.is_empty() {
             let reply = self.call(&seed, 0, &resp::encode(&["CLUSTER", "SLOTS"])).await?;

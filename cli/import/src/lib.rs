@@ -10,6 +10,7 @@ mod client;
 pub mod compare;
 mod connection;
 mod endpoint;
+mod gateway;
 mod id;
 pub mod import;
 mod layout;

@@ -45,6 +45,7 @@ pub(crate) async fn key_counts(client: &mut Client, selection: &Selection) -> Re
         };
         for (db, keys) in resp::databases(&info) {
             match u8::try_from(db) {
+                Ok(1..) if client.skips_pinned => {}
                 Ok(db) => found.extend(selection.has_db(db).then(|| (node.clone(), db, keys))),
                 Err(_) if selection.database.is_some() => {}
                 Err(_) => {

@@ -2,6 +2,7 @@
 
 mod cluster;
 mod comparison;
+mod gateway;
 mod identity;
 mod indexes;
 mod losses;

@@ -152,6 +152,10 @@ async fn compare(options: &Options, progress: &mut dyn FnMut(u64, u64)) -> Resul
 }
 
 fn share_a_primary(a: &Client, b: &Client) -> bool {
+    // A load balancer before gateways leads each connection to another node.
+    if a.endpoint.address == b.endpoint.address {
+        return true;
+    }
     let mut ids = a.layout.primaries.iter().map(|node| a.run_id(node, 0)).filter(|id| !id.is_empty());
     ids.any(|id| b.layout.primaries.iter().any(|node| b.run_id(node, 0) == id))
 }

@@ -59,6 +59,11 @@ pub(super) struct Sample(Vec<Primary>);
 
 impl Sample {
     async fn read(client: &mut Client) -> Result<Self> {
+        if let Some(nodes) = &mut client.behind_gateway {
+            // A retry refreshes only the gateway's client.
+            nodes.refresh().await?;
+        }
+        let client = client.direct();
         let (nodes, mut primaries) = (client.layout.serving(), Vec::new());
         let replies = client.call_each(&nodes, 0, &resp::encode(&["INFO"])).await;
         for (node, reply) in nodes.iter().zip(replies) {

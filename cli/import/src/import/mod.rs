@@ -24,6 +24,7 @@ mod changes;
 mod copier;
 mod follow;
 mod functions;
+mod gateways;
 mod indexes;
 mod large;
 mod link;
@@ -44,6 +45,7 @@ mod users;
 mod watch;
 
 use crate::client::Client;
+use crate::gateway::Port;
 use crate::values::Fetcher;
 use crate::{Endpoint, Error, Result, Selection, Work, resp, walk};
 use backlog::Backlog;
@@ -286,9 +288,12 @@ pub struct Import {
 
 impl Import {
     /// Connects to both sides, and checks that the import can work.
-    pub async fn prepare(options: Options) -> Result<Self> {
+    pub async fn prepare(mut options: Options) -> Result<Self> {
         let (mut source, mut target) =
             (Client::connect(&options.source).await?, Client::connect(&options.target).await?);
+        gateways::prepare(&mut options, &mut source, &mut target).await?;
+        // The import cannot write to those databases, so their keys belong to others.
+        target.skips_pinned = target.port == Port::Sharded;
         if let Some(node) = target.layout.serving().first() {
             let info =
                 target.retry(async |target| target.ask(node, 0, &["INFO", "replication"]).await).await?;
@@ -299,20 +304,24 @@ impl Import {
         let backward = options.selection.reversed();
         let present = target.retry(async |target| walk::key_counts(target, &backward).await).await?;
         let survey = Survey {
-            source_primaries: source.layout.serving(),
+            source_primaries: source.direct().layout.serving(),
             source_keys: databases.iter().map(|(_, _, keys)| keys).sum(),
-            target_primaries: target.layout.serving(),
+            target_primaries: target.direct().layout.serving(),
             target_keys: present.iter().map(|(_, _, keys)| keys).sum(),
         };
-        let (ours, theirs) = (&survey.source_primaries[0], &survey.target_primaries[0]);
-        for (_, db, _) in &databases {
+        let (ours, theirs) = (&survey.source_primaries[0], &target.layout.serving()[0]);
+        for (node, db, _) in &databases {
+            if source.port == Port::Sharded {
+                // This fails for a pinned database, before any key is written.
+                source.retry(async |source| source.ask(node, *db, &["INFO", "server"]).await).await?;
+            }
             let db = options.selection.target_db(*db);
             target.retry(async |target| target.ask(theirs, db, &["INFO", "server"]).await).await?;
         }
-        let info = source.retry(async |source| source.ask(ours, 0, &["INFO"]).await).await?.text();
+        let info = source.direct().retry(async |source| source.ask(ours, 0, &["INFO"]).await).await?.text();
         for node in &survey.target_primaries {
             let other =
-                target.retry(async |target| target.ask(node, 0, &["INFO", "server"]).await).await?.text();
+                target.direct().retry(async |target| target.ask(node, 0, &["INFO", "server"]).await).await?.text();
             if resp::field(&info, "run_id").is_some_and(|id| resp::field(&other, "run_id") == Some(id)) {
                 return Err(Error::Refused(
                     "the source and the target are the same server or cluster".into(),
@@ -341,7 +350,7 @@ impl Import {
                 infos.iter().any(|info| saved.positions.keys().any(|id| info.text().contains(id)));
         }
         let is_same_target = saved.target == target.address
-            || saved.target_runs.keys().any(|node| self.target.layout.nodes.contains(node));
+            || saved.target_runs.keys().any(|node| self.target.direct().layout.nodes.contains(node));
         if is_same_source && is_same_target && saved.selection == *selection {
             return Ok(());
         }

@@ -44,6 +44,9 @@ impl Target {
         if !write_commands.are_known() {
             shared.notice("the target refuses ACL CAT, so the import cannot notice that clients switch to it; end it when they do".into());
         }
+        if client.direct().is_gateway() {
+            shared.notice(super::gateways::UNWATCHED_WARNING.into());
+        }
         shared.progress.lock().skipped = state.skipped.keys().len() as u64;
         Ok(Self {
             client,
@@ -215,23 +218,24 @@ impl Target {
 
     /// Returns each primary's current [`Run`] (run id, epoch, slot count and command counts), and whether
     /// writes may have been lost: a primary in `known` has restarted, been flushed, failed over or stopped
-    /// serving.
+    /// serving. A gateway whose nodes are out of reach has no known primaries.
     pub(super) async fn runs(&mut self, known: &Runs) -> Result<(Runs, bool)> {
-        self.client.refresh().await?;
-        let nodes = self.client.layout.serving();
+        let client = self.client.direct();
+        client.refresh().await?;
+        let nodes = if client.is_gateway() { Vec::new() } else { client.layout.serving() };
         let commands = [resp::encode(&["INFO", "server"]), resp::encode(&["INFO", "commandstats"])].concat();
         let to =
             |node: &String| Pipeline { address: node.clone(), db: 0, commands: commands.clone(), count: 2 };
-        let results = self.client.exchange(nodes.iter().map(to).collect()).await;
+        let results = client.exchange(nodes.iter().map(to).collect()).await;
         let mut runs = Runs::new();
         for (node, replies) in nodes.into_iter().zip(results) {
             let mut info = String::new();
             for reply in replies? {
-                info += &check_reply(reply, "INFO", &self.client.label(&node))?.text();
+                info += &check_reply(reply, "INFO", &client.label(&node))?.text();
             }
             let id = resp::field(&info, "run_id").unwrap_or_default().to_owned();
             let flushes = FLUSHES.iter().map(|command| calls(&info, command)).collect();
-            let (epoch, slots) = self.client.layout.epoch_and_slot_count(&node);
+            let (epoch, slots) = client.layout.epoch_and_slot_count(&node);
             runs.insert(node, Run { id, flushes, epoch, slots, writes: self.write_commands.calls(&info) });
         }
         let has_lost = known.iter().any(|(node, old)| !runs.get(node).is_some_and(|run| run.continues(old)));

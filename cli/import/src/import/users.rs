@@ -199,8 +199,8 @@ impl Writer<'_> {
         if copied > 0 {
             let keep =
                 "; a standalone server keeps them over a restart only after ACL SAVE or CONFIG REWRITE";
-            let keep =
-                if self.target.client.is_cluster || self.target.client.is_plain_group { "" } else { keep };
+            let client = &self.target.client;
+            let keep = if client.is_cluster || client.is_plain_group || client.is_gateway() { "" } else { keep };
             self.shared.notice(format!("ACL users copied: {copied}{keep}"));
         }
         Ok(())
