@@ -1,16 +1,20 @@
-//! The cluster client, the Sentinel client and the naive client. None resends a request, except that the cluster
-//! client follows redirects. All distinguish a request that had no effect from one that may have had one.
+//! The cluster client, the Sentinel client, the gateway client and the naive client. None resends a request, except
+//! that the cluster client follows redirects. All distinguish a request that had no effect from one that may have
+//! had one.
 
 use super::cluster::Cluster;
 use super::sentinel;
-use super::workload::words;
+use super::workload::{PINNED_DATABASE, words};
 use capstan_jepsen::cluster::ClusterClient;
 use capstan_jepsen::connection::{CallError, Connection, Options};
 use capstan_jepsen::resp::Value;
 use capstan_jepsen::slots::is_refusal;
+use rand::rngs::SmallRng;
+use rand::seq::SliceRandom;
+use rand::SeedableRng;
 use tokio::time::timeout;
 
-/// The naive client keeps its connection until this many consecutive requests have timed out. A node that
+/// A naive or gateway client keeps its connection until this many consecutive requests have timed out. A node that
 /// resumes after being stopped therefore finds new requests on an old connection.
 const TIMEOUTS_MAX: usize = 12;
 
@@ -20,13 +24,15 @@ pub(super) enum Request {
     One(Vec<String>),
     /// Commands between MULTI and EXEC.
     Transaction(Vec<Vec<String>>),
+    /// A transaction in [`PINNED_DATABASE`]. Only the gateway client can send it.
+    PinnedTransaction(Vec<Vec<String>>),
 }
 
 impl Request {
     fn commands(&self) -> Vec<Vec<String>> {
         match self {
             Self::One(command) => vec![command.clone()],
-            Self::Transaction(commands) => {
+            Self::Transaction(commands) | Self::PinnedTransaction(commands) => {
                 [&[words(&["MULTI"])], &commands[..], &[words(&["EXEC"])]].concat()
             }
         }
@@ -79,11 +85,23 @@ enum Kind {
     Sentinel { sentinels: Vec<String>, node: String, link: Option<Connection> },
     /// A client that stays with `node`. If replicas serve reads, it connects only while `node` is a primary.
     Naive { node: String, link: Option<Connection>, checks_role: bool },
+    /// A client that picks a gateway at random whenever it connects, as a load balancer would.
+    Gateway {
+        gateways: Vec<String>,
+        rng: SmallRng,
+        node: String,
+        link: Option<Connection>,
+        /// The database that `link` has selected.
+        db: u8,
+    },
 }
 
 impl Client {
     /// Returns a client that finds the primaries of `cluster` as an application's client does.
     pub(super) fn following(cluster: &Cluster, options: Options) -> Self {
+        if !cluster.gateways.is_empty() {
+            return Self::of_gateways(cluster.gateways.clone(), 0, options);
+        }
         let kind = match cluster.is_plain() {
             true => Kind::Sentinel { sentinels: cluster.sentinels.clone(), node: String::new(), link: None },
             false => Kind::Cluster { seeds: cluster.nodes.clone(), client: None, is_stale: false },
@@ -95,6 +113,16 @@ impl Client {
         Self { options, kind: Kind::Naive { node, link: None, checks_role } }
     }
 
+    pub(super) fn of_gateways(gateways: Vec<String>, seed: u64, options: Options) -> Self {
+        let rng = SmallRng::seed_from_u64(seed);
+        Self { options, kind: Kind::Gateway { gateways, rng, node: String::new(), link: None, db: 0 } }
+    }
+
+    /// Whether `error` is a redirect, and this client was promised never to see one.
+    pub(super) fn is_forbidden_redirect(&self, error: &str) -> bool {
+        matches!(self.kind, Kind::Gateway { .. }) && matches!(error.split(' ').next(), Some("MOVED" | "ASK"))
+    }
+
     /// Whether this client only waits while it cannot connect, because its node is usually a replica.
     pub(super) fn waits_for_promotion(&self) -> bool {
         matches!(self.kind, Kind::Naive { checks_role: true, .. })
@@ -103,7 +131,7 @@ impl Client {
     pub(super) fn node(&self) -> Option<&str> {
         match &self.kind {
             Kind::Cluster { .. } => None,
-            Kind::Sentinel { node, .. } | Kind::Naive { node, .. } => Some(node),
+            Kind::Sentinel { node, .. } | Kind::Naive { node, .. } | Kind::Gateway { node, .. } => Some(node),
         }
     }
 
@@ -131,7 +159,11 @@ impl Client {
                     *link = Some(open_to_primary(node, options).await?);
                 }
                 Kind::Naive { node, link: link @ None, .. } => *link = Some(open(node, options).await?),
-                Kind::Cluster { .. } | Kind::Sentinel { .. } | Kind::Naive { .. } => {}
+                Kind::Gateway { gateways, rng, node, link: link @ None, db } => {
+                    (*node, *db) = (gateways.choose(rng).cloned().unwrap_or_default(), 0);
+                    *link = Some(open(node, options).await?);
+                }
+                Kind::Cluster { .. } | Kind::Sentinel { .. } | Kind::Naive { .. } | Kind::Gateway { .. } => {}
             }
             Ok(())
         };
@@ -142,11 +174,17 @@ impl Client {
 
     pub(super) async fn call(&mut self, key: &str, request: &Request) -> Result<Value, Failure> {
         self.connect().await.map_err(Failure::NoEffect)?;
-        let (commands, closed) = (request.commands(), || Failure::NoEffect("no connection".to_owned()));
+        let (mut commands, closed) = (request.commands(), || Failure::NoEffect("no connection".to_owned()));
         let failed_or_refused = |reply: &Result<Value, CallError>, code: &str| match reply {
             Ok(reply) => reply.error().is_some_and(|error| error.contains(code)),
             Err(_) => true,
         };
+        if let Kind::Gateway { db, .. } = &mut self.kind {
+            let wanted = if matches!(request, Request::PinnedTransaction(_)) { PINNED_DATABASE } else { 0 };
+            if std::mem::replace(db, wanted) != wanted {
+                commands.insert(0, words(&["SELECT", &wanted.to_string()]));
+            }
+        }
         let reply = match &mut self.kind {
             Kind::Cluster { client, is_stale, .. } => {
                 let reply = client.as_mut().ok_or_else(closed)?.request(key.as_bytes(), &commands).await;
@@ -158,7 +196,7 @@ impl Client {
                 link.take_if(|_| failed_or_refused(&reply, "READONLY"));
                 reply
             }
-            Kind::Naive { link, .. } => {
+            Kind::Naive { link, .. } | Kind::Gateway { link, .. } => {
                 let reply = link.as_mut().ok_or_else(closed)?.request(&commands).await;
                 link.take_if(|link| {
                     reply.is_err() && (link.timeouts() == 0 || link.timeouts() >= TIMEOUTS_MAX)
@@ -204,6 +242,14 @@ mod tests {
             !has_no_effect("ERR anything")
                 && !has_no_effect("OOM not allowed script: 12ab, on @user_script:1.")
         );
+    }
+
+    #[test]
+    fn redirect_is_a_violation_only_at_a_gateway() {
+        let gateway = Client::of_gateways(Vec::new(), 0, Options::default());
+        assert!(gateway.is_forbidden_redirect("MOVED 1 a:1") && gateway.is_forbidden_redirect("ASK 1 a:1"));
+        assert!(!gateway.is_forbidden_redirect("TRYAGAIN later"));
+        assert!(!Client::naive(String::new(), false, Options::default()).is_forbidden_redirect("MOVED 1 a:1"));
     }
 
     #[tokio::test]

@@ -104,6 +104,8 @@ pub(super) struct Cluster {
     pub(super) nodes: Vec<String>,
     /// The addresses of the Sentinels. Empty unless the nodes have no cluster support.
     pub(super) sentinels: Vec<String>,
+    /// The gateway addresses of the data nodes. Empty unless the clients use them.
+    pub(super) gateways: Vec<String>,
     pub(super) options: Options,
     /// Set only for a Capstan cluster that this run started.
     pub(super) admin: Option<Admin>,

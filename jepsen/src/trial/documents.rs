@@ -22,7 +22,7 @@ pub(super) const WRITERS: u32 = 3;
 pub(super) const SEARCH_TIMEOUT: Duration = Duration::from_secs(11);
 const EXTRA_SLOTS_MAX: usize = 24;
 /// A serving trace tells two slots apart if they differ modulo this number.
-const LANES: u16 = 64;
+pub(super) const LANES: u16 = 64;
 const ROWS_MAX: usize = 10_000;
 
 /// Returns the hash tags of the documents with their slots: those that faults are aimed at, and then more.

@@ -1,6 +1,6 @@
 //! The options of `run` and `soak`.
 
-use super::faults::Choice;
+use super::faults::{Choice, Kind};
 use super::workload::Workload;
 use crate::history::{Promise, name_of};
 use clap::{ValueEnum, value_parser};
@@ -47,6 +47,9 @@ pub(crate) struct Flags {
     /// Valkey with three Sentinels
     #[arg(long, conflicts_with_all = ["nodes", "shards"])]
     pub(crate) plain: bool,
+    /// Connect the clients to the gateway ports of random nodes, as clients without cluster support
+    #[arg(long, conflicts_with_all = ["nodes", "client"])]
+    pub(crate) gateway: bool,
     /// The server program [default: capstan beside this program, else capstan, redis-server or valkey-server
     /// on the PATH]
     #[arg(long, value_name = "FILE")]
@@ -79,7 +82,7 @@ pub(crate) struct Flags {
     /// Where the servers run
     #[arg(long, value_enum, default_value_t = Hosts::Auto)]
     pub(crate) hosts: Hosts,
-    /// On loopback, the first of two ports per server, or three with --plain; ports 10000 higher are used too [default: free ones]
+    /// On loopback, the first of two ports per server, and one more each with --plain and --gateway; ports 10000 higher are used too [default: free ones]
     #[arg(long, value_parser = value_parser!(u16).range(1024..55_000))]
     pub(crate) port: Option<u16>,
     /// Number of shards
@@ -159,6 +162,12 @@ impl Flags {
         if self.target != Product::Capstan && !self.plain && self.shards < 3 {
             return Err("a Redis Cluster needs three shards to fail over; raise --shards".to_owned());
         }
+        if self.gateway && self.target != Product::Capstan {
+            return Err("only Capstan has a gateway; leave out --gateway or --target".to_owned());
+        }
+        if self.names(Workload::AppendPinned) && !self.has_pinned_database() {
+            return Err("the workload append-pinned needs --gateway, without --plain and the fault move-keys".to_owned());
+        }
         match self.workloads.iter().find(|workload| workload.needs_databases() && !self.plain) {
             Some(workload) => {
                 Err(format!("the workload {} uses several databases; add --plain", name_of(workload)))
@@ -174,7 +183,16 @@ impl Flags {
     /// The chosen workloads, or all that the target can run.
     pub(crate) fn workloads(&self) -> Vec<Workload> {
         let chosen = if self.workloads.is_empty() { Workload::value_variants() } else { &self.workloads };
-        chosen.iter().copied().filter(|workload| self.plain || !workload.needs_databases()).collect()
+        let can_run = |workload: &Workload| match *workload == Workload::AppendPinned {
+            true => self.has_pinned_database(),
+            false => self.plain || !workload.needs_databases(),
+        };
+        chosen.iter().copied().filter(can_run).collect()
+    }
+
+    /// Whether the run can use a pinned database, whose home MIGRATE cannot move.
+    pub(crate) fn has_pinned_database(&self) -> bool {
+        self.gateway && !self.plain && !self.faults.contains(&Choice::One(Kind::MoveKeys))
     }
 
     /// Whether `--workloads` names this workload.

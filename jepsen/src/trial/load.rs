@@ -115,6 +115,7 @@ impl Load {
             let is_naive =
                 flags.client == Clients::Naive || flags.client == Clients::Both && !process.is_multiple_of(3);
             let client = match is_naive.then(|| nodes.next()).flatten() {
+                _ if flags.gateway => Client::of_gateways(cluster.gateways.clone(), rng.r#gen(), options.clone()),
                 Some(node) => Client::naive(node.clone(), cluster.is_plain(), options.clone()),
                 None => Client::following(cluster, options.clone()),
             };
@@ -139,9 +140,14 @@ impl Load {
         rng: &mut SmallRng,
     ) {
         let patient = Options { reply_timeout: documents::SEARCH_TIMEOUT, ..options.clone() };
-        let nodes = (0..documents::WRITERS).map(|_| None).chain(cluster.nodes.iter().map(Some));
+        let uses_gateways = !cluster.gateways.is_empty();
+        let addresses = if uses_gateways { &cluster.gateways } else { &cluster.nodes };
+        let nodes = (0..documents::WRITERS).map(|_| None).chain(addresses.iter().map(Some));
         for (process, node) in (first_process..).zip(nodes) {
             let (client, peers) = match node {
+                Some(node) if uses_gateways => {
+                    (Client::of_gateways(vec![node.clone()], 0, patient.clone()), addresses.len() as u64)
+                }
                 Some(node) => (
                     Client::naive(node.clone(), cluster.is_plain(), patient.clone()),
                     cluster.nodes.len() as u64,
@@ -200,6 +206,8 @@ async fn work(mut client: Client, process: u32, mut rng: SmallRng, shared: Arc<S
             continue;
         };
         let workload = shared.workloads[rng.gen_range(0..shared.workloads.len())];
+        // The last tag is that of the pinned database's home.
+        let tag = if workload == Workload::AppendPinned { shared.tags.len() - 1 } else { tag };
         let key = format!(
             "{}{}:{}:{}",
             shared.prefix,
@@ -283,6 +291,7 @@ pub(super) async fn perform(
             }
         },
     };
+    op.malformed |= op.error.as_deref().is_some_and(|error| client.is_forbidden_redirect(error));
     (op, entry)
 }
 

@@ -142,6 +142,9 @@ async fn with_own_cluster(
     let shape =
         if flags.plain { "a group with Sentinel".to_owned() } else { format!("{} shards", cluster.shards) };
     history.run.hosts = format!("{shape} on {} data nodes, {place}", cluster.nodes.len());
+    if flags.gateway {
+        history.run.hosts += ", through gateways";
+    }
     history.run.unavailable = unavailable;
     let names = interrupt.or(Names::create(flags, &cluster, &mut history.run)).await?;
     let first_event = match &cluster.admin {

@@ -54,6 +54,7 @@ pub(crate) async fn run(flags: Flags) -> io::Result<()> {
     let cluster = Cluster {
         nodes: site.hosts.iter().map(Host::address).collect(),
         sentinels: Vec::new(),
+        gateways: Vec::new(),
         options: Options::default(),
         admin: None,
         shards: usize::from(flags.shards),

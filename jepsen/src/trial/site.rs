@@ -30,6 +30,8 @@ pub(super) struct Host {
     pub(super) port: u16,
     /// The Sentinel port of a node of Capstan, or 0 if it has none. Only clients use it, so it has no proxy.
     pub(super) sentinel_port: u16,
+    /// The gateway port, or 0. It has no proxy either.
+    pub(super) gateway_port: u16,
     /// The directory with the host's log, its serving trace and its `data` directory.
     pub(super) dir: PathBuf,
     pub(super) arguments: Vec<String>,
@@ -47,6 +49,7 @@ impl Host {
             listen_port: listens,
             port,
             sentinel_port: 0,
+            gateway_port: 0,
             dir,
             arguments: Vec::new(),
             env: Vec::new(),
@@ -112,13 +115,14 @@ fn free_ports(wanted: Option<u16>, count: u16) -> io::Result<u16> {
 
 impl Site {
     /// Hosts with these names, none of them running. They are namespaces if this process is inside a bed. The
-    /// first `sentinel_ports` of them get a Sentinel port.
+    /// first `sentinel_ports` of them get a Sentinel port, and the first `gateway_ports` a gateway port.
     pub(super) fn new(
         names: Vec<String>,
         program: PathBuf,
         dir: &Path,
         port: Option<u16>,
         sentinel_ports: usize,
+        gateway_ports: usize,
     ) -> io::Result<Self> {
         if !Path::new("/proc/thread-self/children").exists() {
             return Err(io::Error::other(
@@ -131,8 +135,9 @@ impl Site {
             Some(proxy) => Network::Loopback(Arc::clone(proxy)),
         };
         let main_ports = 2 * names.len() as u16;
+        let gateway_offset = main_ports + sentinel_ports as u16;
         let first =
-            if hosts::is_isolated() { 7000 } else { free_ports(port, main_ports + sentinel_ports as u16)? };
+            if hosts::is_isolated() { 7000 } else { free_ports(port, gateway_offset + gateway_ports as u16)? };
         let mut all = Vec::new();
         for (at, name) in names.into_iter().enumerate() {
             let host = match &proxy {
@@ -147,7 +152,8 @@ impl Site {
             };
             fs::create_dir_all(host.data())?;
             let sentinel_port = if at < sentinel_ports { first + main_ports + at as u16 } else { 0 };
-            all.push(Host { sentinel_port, ..host });
+            let gateway_port = if at < gateway_ports { first + gateway_offset + at as u16 } else { 0 };
+            all.push(Host { sentinel_port, gateway_port, ..host });
         }
         Ok(Self { hosts: all, program, network, cuts: Vec::new(), shaped: None })
     }

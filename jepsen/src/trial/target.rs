@@ -6,7 +6,7 @@ use super::flags::{Flags, Product};
 use super::sentinel::{self, SENTINELS};
 use super::site::{Host, Site};
 use super::timing::Timing;
-use super::workload::{tags, words};
+use super::workload::{add_home_tag, tags, words};
 use capstan_io::tls::{ClientOptions, Connector};
 use capstan_jepsen::connection::Options;
 use capstan_jepsen::hosts;
@@ -97,6 +97,7 @@ pub(super) async fn find(flags: &Flags) -> Result<Cluster, String> {
     let mut cluster = Cluster {
         nodes: Vec::new(),
         sentinels: Vec::new(),
+        gateways: Vec::new(),
         options: Options { auth, tls, ..Options::default() },
         admin: None,
         shards: 0,
@@ -175,8 +176,8 @@ pub(super) fn start(
     dir: &Path,
 ) -> io::Result<(Site, Cluster)> {
     let program = program(flags).map_err(io::Error::other)?;
-    let mut site =
-        Site::new(host_names(flags, means), program, dir, flags.port, sentinel_port_count(flags, means))?;
+    let (sentinels, gateways) = (sentinel_port_count(flags, means), if flags.gateway { node_count(flags) } else { 0 });
+    let mut site = Site::new(host_names(flags, means), program, dir, flags.port, sentinels, gateways)?;
     let hosts = 0..site.hosts.len();
     let cluster = start_on(flags, means, kinds, &mut site, hosts, dir)?;
     Ok((site, cluster))
@@ -201,11 +202,19 @@ pub(super) fn start_on(
             .iter()
             .map(|node| format!("{}:{}", node.ip, node.sentinel_port))
             .collect(),
+        gateways: nodes
+            .iter()
+            .filter(|_| flags.gateway)
+            .map(|node| format!("{}:{}", node.ip, node.gateway_port))
+            .collect(),
         options: Options::default(),
         admin: None,
         shards,
         tags: tags(2 * shards),
     };
+    if flags.has_pinned_database() {
+        add_home_tag(&mut cluster.tags);
+    }
     let mut shared = Vec::new();
     if means.is_capstan {
         shared = prepare_meta_group(others, dir)?;
@@ -297,6 +306,7 @@ fn node_arguments(flags: &Flags, node: &Host, shared: &[String]) -> Vec<String> 
     if flags.target == Product::Capstan {
         arguments = [&["node".to_owned()], shared].concat();
         settings.push(("trace-serving", node.dir.join(TRACE_FILE).display().to_string()));
+        settings.extend(flags.gateway.then(|| ("gateway-port", node.gateway_port.to_string())));
         if flags.plain {
             arguments.push("--plain".to_owned());
             settings.push(("sentinel-port", node.sentinel_port.to_string()));

@@ -9,6 +9,8 @@ use std::collections::HashMap;
 
 const GROUP: &str = "group";
 const LISTS: u32 = 3;
+/// The database of the workload `append-pinned`.
+pub(super) const PINNED_DATABASE: u8 = 1;
 const COMPARE_AND_SET: &str = "local held = redis.call('GET', KEYS[1]) if (held or '') == ARGV[1] then redis.call('SET', KEYS[1], ARGV[2]) end return held";
 /// A script that acknowledges an entry only if its value matches, because the id of a lost entry can be
 /// reused for another.
@@ -39,13 +41,15 @@ pub(crate) enum Workload {
     ListMove,
     /// HSET and DEL of indexed hashes, with FT.SEARCH and FT.AGGREGATE on every node; needs Capstan
     Search,
+    /// Like append-multi, in a pinned database and without a hash tag; needs --gateway
+    AppendPinned,
 }
 
 impl Workload {
     pub(super) fn model(self) -> Model {
         match self {
             Self::Register => Model::Register,
-            Self::AppendMulti | Self::AppendScript | Self::AppendDatabases => Model::Append,
+            Self::AppendMulti | Self::AppendScript | Self::AppendDatabases | Self::AppendPinned => Model::Append,
             Self::Set => Model::Set,
             Self::Counter => Model::Counter,
             Self::Queue | Self::ListMove => Model::Queue,
@@ -74,6 +78,15 @@ pub(super) fn tags(count: usize) -> Vec<(String, u16)> {
     };
     let in_range = |range| all().find(|(slot, _)| usize::from(*slot) * count / usize::from(SLOTS) == range);
     (0..count).filter_map(in_range).map(|(slot, tag)| (tag, slot)).collect()
+}
+
+/// Appends a hash tag in the home of [`PINNED_DATABASE`]. Faults then aim at that slot too, and the checkers find
+/// it in the keys of the history. Tags that a serving trace could not tell from it are removed.
+pub(super) fn add_home_tag(tags: &mut Vec<(String, u16)>) {
+    let Some(home) = Slot::home_of(PINNED_DATABASE) else { return };
+    let tag = (0..u32::MAX).map(|number| number.to_string()).find(|tag| Slot::of_key(tag.as_bytes()) == home);
+    tags.retain(|(_, slot)| slot % documents::LANES != home.number() % documents::LANES);
+    tags.extend(tag.map(|tag| (tag, home.number())));
 }
 
 pub(super) fn words(words: &[&str]) -> Vec<String> {
@@ -126,6 +139,7 @@ fn transaction(workload: Workload, key: &str, steps: &[Step]) -> Request {
         Step::Append(list, value) => (*list, value.to_string()),
         Step::Read(list, _) => (*list, String::new()),
     });
+    let key = if workload == Workload::AppendPinned { key.replace(['{', '}'], "") } else { key.to_owned() };
     let name = |list: u32| format!("{key}:{list}");
     let command = |(list, value): (u32, String)| match value.is_empty() {
         true => words(&["LRANGE", &name(list), "0", "-1"]),
@@ -139,6 +153,8 @@ fn transaction(workload: Workload, key: &str, steps: &[Step]) -> Request {
         Request::Transaction(
             steps.flat_map(|step| [select(step.0), command(step)]).chain([select(0)]).collect(),
         )
+    } else if workload == Workload::AppendPinned {
+        Request::PinnedTransaction(steps.map(command).collect())
     } else {
         Request::Transaction(steps.map(command).collect())
     }

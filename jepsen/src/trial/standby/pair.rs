@@ -72,7 +72,7 @@ impl Pair {
             hosts.push(names.len()..names.len() + own.len());
             names.extend(own.iter().map(|name| format!("{}/{name}", side.name())));
         }
-        let (mut site, mut clusters) = (Site::new(names, program, dir, None, 0)?, Vec::new());
+        let (mut site, mut clusters) = (Site::new(names, program, dir, None, 0, 0)?, Vec::new());
         for (at, side) in Side::BOTH.into_iter().enumerate() {
             let dir = dir.join(side.name());
             clusters.push(target::start_on(&flags[at], means[at], &[], &mut site, hosts[at].clone(), &dir)?);
