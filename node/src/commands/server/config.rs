@@ -4,6 +4,7 @@
 //! and no lane is locked in the meantime. On a standalone node such settings are local. REWRITE may block on
 //! disk I/O, so it runs outside the worker threads.
 
+use super::gateway_config::{self, Action};
 use crate::clients::deferred_reply::{Answer, DeferredReply, OnDisconnect};
 use crate::commands::framework::help;
 use crate::commands::{Arg, Args, Ctx, Flags, Group, Handler, Outcome, Spec};
@@ -88,7 +89,10 @@ static SUBCOMMANDS: &[Spec] = &[
 
 fn get(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let patterns: Vec<&[u8]> = args.from(2).collect();
-    let found = ctx.core.config().matching(patterns.into_iter());
+    let mut found = ctx.core.config().matching(patterns.into_iter());
+    if ctx.session.is_behind_gateway() {
+        gateway_config::pose_as_standalone(ctx.core.config(), &mut found);
+    }
     ctx.out.map(found.len());
     for (name, value) in found {
         ctx.out.bulk(name.as_bytes());
@@ -111,6 +115,14 @@ pub(crate) fn set_all(ctx: &mut Ctx<'_>, pairs: &[(&[u8], &[u8])]) -> Outcome {
     let refused = |error: SetError| Error::Custom(error.to_string().into());
     let changes = plan_for_client(ctx.core, pairs).map_err(refused)?;
     match changes.as_slice() {
+        _ if ctx.session.is_behind_gateway() => {
+            let topology = ctx.core.engine.topology_snapshot();
+            match gateway_config::decide(ctx.core.config(), &topology, changes).map_err(refused)? {
+                Action::Keep => ctx.out.ok(),
+                Action::Propose(change) => propose(ctx, &change)?,
+                Action::WantEvents(value) => gateway_config::want_events(ctx, value)?,
+            }
+        }
         [one] if ctx.core.engine.mode == Mode::Cluster && one.key.row().scope == Scope::Cluster => {
             propose(ctx, one)?
         }

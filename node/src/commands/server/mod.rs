@@ -10,6 +10,7 @@ pub(crate) mod config;
 pub(crate) mod connection;
 pub(crate) mod debug;
 pub(crate) mod function;
+mod gateway_config;
 pub(crate) mod hotkeys;
 pub(crate) mod info;
 pub(crate) mod memory;
