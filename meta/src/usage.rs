@@ -106,6 +106,7 @@ impl UsageStore {
                 samples: report.samples[report.samples.len().saturating_sub(RECENT_SAMPLES)..].to_vec(),
                 ranges: report.ranges.clone(),
                 hot: report.hot.clone(),
+                homes: report.homes.clone(),
                 indexes: report.indexes.clone(),
                 settings: report.settings.clone(),
                 slow: Vec::new(),
@@ -134,6 +135,7 @@ fn is_within_limits(report: &v1::NodeUsage) -> bool {
         && report.settings.len() <= REPORTED_SETTINGS_MAX
         && report.settings.iter().all(|value| value.len() <= SETTING_BYTES_MAX)
         && report.hot.len() <= HOT_SLOTS_MAX
+        && report.homes.len() <= usize::from(capstan_proto::slot::PINNED_DATABASE_MAX)
         && report.slow.len() <= SLOW_COMMANDS_MAX
         && report.slow.iter().all(is_short)
 }

@@ -29,3 +29,5 @@ pub const SETTING_BYTES_MAX: usize = 256;
 pub const DETAILED_NODES_MAX: usize = 64;
 /// The maximum number of search indexes in a report.
 pub const REPORTED_INDEXES_MAX: usize = 32;
+/// The time for which a timeout or an unknown outcome of the gateway counts as recent.
+pub const RECENT_FAILURES_WINDOW: Duration = Duration::from_secs(300);

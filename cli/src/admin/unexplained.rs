@@ -41,8 +41,12 @@ impl<'v> Unexplained<'v> {
             "clients do not find some keys: shard {} holds {keys} in {slots} of other shards",
             self.shard.number
         );
+        // The report does not say in which databases the keys are.
+        let has_home = self.within.iter().flat_map(SlotRange::slots).any(|it| it.pinned_database().is_some());
+        let exception =
+            if has_home { ", except keys of a pinned database, for which it prints the steps" } else { "" };
         Finding::new(Kind::UnexplainedKeys, Subject::Shard(self.shard.number), what)
-            .advise("`capstan repair` moves them to their owners")
+            .advise(format!("`capstan repair` moves them to their owners{exception}"))
     }
 }
 

@@ -5,7 +5,9 @@ use super::sampled::BucketCounts;
 use super::slow::Entry;
 use capstan_proto::env::{BootInstant, UnixMs};
 use capstan_proto::rpc::v1;
-use capstan_proto::usage::{SAMPLE_INTERVAL, SAMPLES_MAX, SLOW_ARGS_MAX, SLOW_TEXT_BYTES_MAX};
+use capstan_proto::usage::{
+    RECENT_FAILURES_WINDOW, SAMPLE_INTERVAL, SAMPLES_MAX, SLOW_ARGS_MAX, SLOW_TEXT_BYTES_MAX,
+};
 use std::collections::VecDeque;
 use std::time::Duration;
 
@@ -112,6 +114,25 @@ impl UsageLog {
     }
 }
 
+/// Counts the events of a growing counter within [`RECENT_FAILURES_WINDOW`].
+#[derive(Debug, Default)]
+pub(crate) struct RecentCount {
+    total: u64,
+    /// The time of each reading within the window at which the counter had grown, and the total before it.
+    increases: VecDeque<(BootInstant, u64)>,
+}
+
+impl RecentCount {
+    /// Records a reading of the counter, and returns its increase within the window.
+    pub(crate) fn update(&mut self, total: u64, now: BootInstant) -> u64 {
+        if total > self.total {
+            self.increases.push_back((now, std::mem::replace(&mut self.total, total)));
+        }
+        self.increases.retain(|(at, _)| now.since(*at) < RECENT_FAILURES_WINDOW);
+        self.increases.front().map_or(0, |(_, before)| self.total - before)
+    }
+}
+
 /// Returns the number of events between two readings of a counter. If the counter fell, CONFIG RESETSTAT has
 /// set it to 0, and only the events since then are known.
 fn increase(earlier: u64, later: u64) -> u64 {
@@ -207,6 +228,14 @@ mod tests {
         (21..=25).for_each(|second| log.add(Reading { wall: UnixMs(12_000), ..reading(second) }));
         let samples = log.report(20_000).expect("measured").samples;
         assert_eq!(Vec::from_iter(samples.iter().map(|sample| sample.time_ms)), [5000, 10_000, 12_000]);
+    }
+
+    #[test]
+    fn recent_count_forgets_events_after_the_window() {
+        let mut count = RecentCount::default();
+        let readings = [(0, 0), (10, 2), (100, 3), (309, 3), (310, 3), (400, 3)];
+        let recent = readings.map(|(second, total)| count.update(total, reading(second).at));
+        assert_eq!(recent, [0, 2, 3, 3, 1, 0]);
     }
 
     #[test]

@@ -6,12 +6,12 @@
 use crate::core::NodeCore;
 use crate::metrics::gauges::TICK;
 use crate::metrics::slow::LogKind;
-use crate::metrics::usage::{Reading, slow_command};
+use crate::metrics::usage::{Reading, RecentCount, slow_command};
 use capstan_node_engine::config::Key;
 use capstan_node_engine::view::role::Role;
 use capstan_proto::env::BootInstant;
 use capstan_proto::rpc::v1;
-use capstan_proto::slot::Slot;
+use capstan_proto::slot::{PINNED_DATABASE_MAX, Slot};
 use capstan_proto::usage::{HOT_SLOTS_MAX, RANGE_SLOTS, SLOT_RANGES, SLOW_COMMANDS_MAX};
 use std::cmp::Reverse;
 use std::sync::atomic::Ordering::Relaxed;
@@ -34,6 +34,8 @@ pub(super) struct Meter {
     /// The result of the last complete count.
     last_sizes: Vec<(u64, u64)>,
     calls_taken_at: BootInstant,
+    gateway_timeouts: RecentCount,
+    gateway_unknown_outcomes: RecentCount,
 }
 
 impl Meter {
@@ -46,6 +48,8 @@ impl Meter {
             next_lane: 0,
             last_sizes: ranges,
             calls_taken_at: now,
+            gateway_timeouts: RecentCount::default(),
+            gateway_unknown_outcomes: RecentCount::default(),
         }
     }
 
@@ -57,6 +61,7 @@ impl Meter {
         self.count_some_lanes(core);
         if self.ticks.is_multiple_of(COUNT_TICKS) {
             self.publish_slots(core);
+            publish_homes(core);
             reset_departed_slots(core);
         }
         if self.ticks.is_multiple_of(READING_TICKS) {
@@ -140,7 +145,9 @@ impl Meter {
         let serving = core.engine.serving.covers(reading.at);
         let (refusals, indexes) = (core.control.refusals(), core.engine.indexes.usage_report());
         let settings = core.config().failover_values();
+        let gateway = self.gateway_usage(core);
         let mut usage = core.control.usage.lock();
+        usage.latest.gateway = gateway;
         usage.latest.settings = settings;
         usage.latest.refusals = Some(refusals.to_wire());
         usage.latest.indexes = indexes;
@@ -148,6 +155,38 @@ impl Meter {
         let latest = &mut usage.latest;
         (latest.slow, latest.memory_max_bytes, latest.serving) = (slow, memory_max_bytes, serving);
     }
+
+    fn gateway_usage(&mut self, core: &NodeCore) -> Option<v1::GatewayUsage> {
+        let port = core.config().gateway_port()?.into();
+        let (facts, now) = (core.gateway.facts(&core.clients), core.now());
+        Some(v1::GatewayUsage {
+            port,
+            clients: facts.clients,
+            commands: facts.commands,
+            retries: facts.retries,
+            timeouts: facts.timeouts,
+            unknown_outcomes: facts.unknown_outcomes,
+            partial_writes: facts.partial_writes,
+            refusals: facts.refusals,
+            recent_timeouts: self.gateway_timeouts.update(facts.timeouts, now),
+            recent_unknown_outcomes: self.gateway_unknown_outcomes.update(facts.unknown_outcomes, now),
+        })
+    }
+}
+
+/// Reports the sizes of this primary's occupied homes. A home whose lane is in use keeps its last size.
+fn publish_homes(core: &NodeCore) {
+    let (lanes, is_own) = (core.lanes(), own_slots(core));
+    let before = core.control.usage.lock().latest.homes.clone();
+    let measure = |home: Slot| {
+        let first = u32::from(home.number());
+        let last_size = || before.iter().find(|it| it.first == first).map(|it| (it.keys, it.bytes));
+        let (keys, bytes) = size_of_slot(core, home).or_else(last_size).unwrap_or_default();
+        v1::SlotUsage { first, keys, bytes, commands: 0 }
+    };
+    let homes = (1..=PINNED_DATABASE_MAX).filter_map(|db| lanes.home(db));
+    let homes = homes.filter(|home| is_own(*home) && lanes.occupant(*home).is_some()).map(measure).collect();
+    core.control.usage.lock().latest.homes = homes;
 }
 
 /// Forgets the load of the slots that this node's shard does not own, in case one of them returns.

@@ -218,6 +218,17 @@ kinds! {
         Busy = "busy", Warning, "A node has been executing one command for a second or more.";
         HotSlot = "hot-slot", LiveWarning, "One slot gets a large share of its node's commands.";
     }
+    "gateway-errors" {
+        GatewayTimeouts = "gateway-timeouts", Warning,
+            "The gateway has recently answered TRYAGAIN, because no node could run a command in time.";
+        GatewayUnknownOutcomes = "gateway-unknown-outcomes", Warning,
+            "The gateway has recently disconnected clients whose writes may or may not have run.";
+    }
+    "pinned-database-at-risk" {
+        PinnedEvictable = "pinned-evictable", Warning,
+            "A full shard would evict keys without an expiry from a pinned database.";
+        DominantHome = "dominant-home", Warning, "One pinned database has most of its shard's data.";
+    }
     "unfinished-upgrade" {
         Versions = "versions", Warning, "The servers run different software versions.";
         Level = "level", Warning, "A server keeps the feature level from rising.";

@@ -142,6 +142,7 @@ impl Picture {
         errors.extend(pair.findings(&picture.view, Severity::Error));
         warnings.extend(pair.findings(&picture.view, Severity::Warning));
         warnings.extend(check::differences::findings(&picture.view, &picture.usage));
+        warnings.extend(check::gateway::findings(&picture.view, &picture.usage));
         let errors =
             notices::lost_hosts(&picture).into_iter().chain(errors).map(|finding| (Health::Bad, finding));
         let notices = notices::last_copies(&picture).into_iter().chain(notices::of_usage(&picture));

@@ -1,6 +1,7 @@
 //! Subcommands that only read the cluster state.
 
 pub(super) mod check;
+pub(super) mod gateways;
 pub(super) mod history;
 mod keys;
 mod loss;

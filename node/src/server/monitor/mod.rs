@@ -44,6 +44,7 @@ impl Source for Monitor {
         cluster::link(page, &facts.replication);
         usage::commands(page, core, &facts);
         usage::clients(page, &facts);
+        usage::gateway(page, &facts);
         usage::memory(page, &facts);
         usage::keys(page, &facts);
         usage::disk(page, &facts);

@@ -77,6 +77,28 @@ pub(super) fn clients(page: &mut Page, facts: &Facts) {
     page.counter("capstan_pubsub_dropped_total", help, pubsub.dropped);
 }
 
+pub(super) fn gateway(page: &mut Page, facts: &Facts) {
+    let Some(gateway) = &facts.gateway else { return };
+    let help = "Open connections to the gateway port";
+    page.gauge("capstan_gateway_clients", help, gateway.clients);
+    let help = "Open links from this node's gateway to the nodes that run its commands";
+    page.gauge("capstan_gateway_links", help, gateway.links);
+    let help = "Open links from gateways to this node";
+    page.gauge("capstan_gateway_incoming_links", help, gateway.incoming_links);
+    let help = "Commands of gateway clients that were not run locally";
+    page.counter("capstan_gateway_commands_total", help, gateway.commands);
+    let help = "Requests that the gateway sent again, because their node could not run them";
+    page.counter("capstan_gateway_retries_total", help, gateway.retries);
+    let help = "Commands that got TRYAGAIN after gateway-timeout";
+    page.counter("capstan_gateway_timeouts_total", help, gateway.timeouts);
+    let help = "Gateway clients that were disconnected, because the outcome of a write was unknown";
+    page.counter("capstan_gateway_unknown_outcomes_total", help, gateway.unknown_outcomes);
+    let help = "Writes on several slots that got PARTIAL";
+    page.counter("capstan_gateway_partial_writes_total", help, gateway.partial_writes);
+    let help = "Commands that the gateway cannot offer, as with CROSSSLOT";
+    page.counter("capstan_gateway_refusals_total", help, gateway.refusals);
+}
+
 pub(super) fn memory(page: &mut Page, facts: &Facts) {
     let memory = &facts.memory;
     page.gauge("capstan_memory_used_bytes", "The field used_memory of INFO", memory.used);

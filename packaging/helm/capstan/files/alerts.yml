@@ -245,6 +245,18 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has reached maxclients"
           description: "Look for leaked connections, or raise maxclients."
+      - alert: CapstanGatewayTimeouts
+        expr: increase(capstan_gateway_timeouts_total[5m]) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "The gateway of {{ $labels.instance }} has answered TRYAGAIN after gateway-timeout"
+          description: "A shard was not served, or this node cannot reach its peer port. Run `capstan check`."
+      - alert: CapstanGatewayUnknownOutcomes
+        expr: increase(capstan_gateway_unknown_outcomes_total[5m]) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "The gateway of {{ $labels.instance }} has disconnected clients whose writes may or may not have run"
+          description: "A primary failed, or a link between nodes broke. Run `capstan history`."
   - name: capstan-standby
     rules:
       - alert: CapstanStandbyLags

@@ -9,6 +9,7 @@ use crate::admin::live::nodes::{self, NodeLine, Renamer, Sentinels, Totals};
 use crate::admin::live::slots::Measure;
 use crate::admin::live::{Health, Picture, figures};
 use crate::admin::monitoring::check::backups::BackupReport;
+use crate::admin::monitoring::gateways::Gateways;
 use crate::admin::scaling::autopilot::report::Report;
 use crate::admin::view::{DISK_STALL_MS, Role};
 use crate::args::monitoring::NodeColumn;
@@ -50,6 +51,7 @@ pub(in crate::admin::console) fn page(
             Some(sentinels) => plain_group(context, &sentinels),
             None => slots(context, query.by),
         },
+        gateway(picture),
         usage_charts::of_cluster(picture, samples),
         hosts(context),
         indexes::card(picture),
@@ -172,6 +174,26 @@ fn plain_group(context: Context<'_>, sentinels: &Sentinels) -> Markup {
         }
     };
     parts::card("How clients find the primary", &tools, &rows)
+}
+
+/// Returns the card of the gateway, or nothing if no node has a gateway port.
+fn gateway(picture: &Picture) -> Markup {
+    let Some(all) = Gateways::of(&picture.view, &picture.usage) else { return html! {} };
+    let tools = html! { button.quiet type="button" data-copy=(all.addresses.join(",")) { "Copy the addresses" } };
+    let rows = html! {
+        dl.rows {
+            dt { "Addresses" }
+            dd {
+                @for address in all.addresses.iter().take(NODE_ROWS_MAX) { code { (address) } " " }
+                @if all.addresses.len() > NODE_ROWS_MAX { "and " (all.addresses.len() - NODE_ROWS_MAX) " more" }
+            }
+            dt { "Clients" } dd { (figures::exact(all.clients)) }
+            dt { "Commands" } dd { (figures::exact(all.commands)) " since the nodes started" }
+            dt { "Retries" } dd { (figures::exact(all.retries)) }
+            dt { "Errors" } dd { (all.errors()) }
+        }
+    };
+    parts::card("Gateway", &tools, &rows)
 }
 
 fn hosts(context: Context<'_>) -> Markup {

@@ -19,7 +19,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// An older report says nothing about a node's settings.
 const REPORT_AGE_MS_MAX: u64 = 30_000;
 
-type Reports = BTreeMap<NodeId, v1::NodeUsage>;
+pub(in crate::admin) type Reports = BTreeMap<NodeId, v1::NodeUsage>;
 
 /// A replica that differs from its primary in one setting.
 struct Difference<'a> {
@@ -29,12 +29,16 @@ struct Difference<'a> {
     replica_value: &'a str,
 }
 
-/// Fetches the usage reports, and returns the findings that the nodes confirm or cannot be asked about.
-pub(super) async fn fetch(client: &mut Client, view: &View, group: &v1::MembersReply) -> Vec<Finding> {
+/// Returns the findings in `reports` that the nodes confirm or cannot be asked about.
+pub(super) async fn confirm(
+    client: &mut Client,
+    view: &View,
+    group: &v1::MembersReply,
+    mut reports: Reports,
+) -> Vec<Finding> {
     if view.topology.shards.values().all(|shard| shard.replicas.is_empty()) {
         return Vec::new();
     }
-    let mut reports = client.usage(group, &[]).await;
     let all = FAILOVER_SETTINGS.iter().flat_map(|setting| differences(view, &reports, setting));
     let mut suspects = BTreeSet::from_iter(all.flat_map(|found| [found.shard.primary, found.replica]));
     suspects.retain(|node| view.stale.is_some() || view.unreachable_for(*node).is_none());
@@ -84,10 +88,7 @@ fn finding(view: &View, reports: &Reports, setting: &FailoverSetting) -> Option<
 }
 
 fn differences<'a>(view: &'a View, reports: &'a Reports, setting: &FailoverSetting) -> Vec<Difference<'a>> {
-    let report_of = |node: NodeId| {
-        let is_alive = view.topology.nodes.get(&node).is_some_and(|row| !row.dead);
-        reports.get(&node).filter(|report| is_alive && report.age_ms < REPORT_AGE_MS_MAX)
-    };
+    let report_of = |node: NodeId| current_report(view, reports, node);
     // `wanted.rs` names the node that differs from a wanted value, which may be the primary.
     let is_wanted = |shard: &ShardRow| {
         [None, Some(shard.id)]
@@ -123,8 +124,18 @@ fn differences<'a>(view: &'a View, reports: &'a Reports, setting: &FailoverSetti
     all
 }
 
+/// Returns the report of `node`, unless the node has exited or the report is old.
+pub(in crate::admin) fn current_report<'a>(
+    view: &View,
+    reports: &'a Reports,
+    node: NodeId,
+) -> Option<&'a v1::NodeUsage> {
+    let is_alive = view.topology.nodes.get(&node).is_some_and(|row| !row.dead);
+    reports.get(&node).filter(|report| is_alive && report.age_ms < REPORT_AGE_MS_MAX)
+}
+
 /// Returns the value of a setting in `report`, or `None` if the node's release does not report it.
-fn value(report: &v1::NodeUsage, key: Key) -> Option<&str> {
+pub(super) fn value(report: &v1::NodeUsage, key: Key) -> Option<&str> {
     let index = FAILOVER_SETTINGS.iter().position(|setting| setting.key == key)?;
     report.settings.get(index).map(String::as_str)
 }

@@ -7,6 +7,7 @@ mod aside;
 pub(in crate::admin) mod backups;
 mod certificates;
 pub(in crate::admin) mod differences;
+pub(in crate::admin) mod gateway;
 mod migrations;
 mod passwords;
 pub(in crate::admin) mod placement;
@@ -54,7 +55,9 @@ pub(super) async fn run(args: CheckArgs) -> Result<Ended, Ended> {
     let primaries = primaries::ask(&client, &args.data_nodes, &mut view).await;
     let now = Env::real().clock.wall();
     let (mut wrong, mut soon) = findings(&view, &members, now);
-    soon.extend(differences::fetch(&mut client, &view, &members).await);
+    let usage = client.usage(&members, &[]).await;
+    soon.extend(gateway::findings(&view, &usage));
+    soon.extend(differences::confirm(&mut client, &view, &members, usage).await);
     let nodes = view.topology.nodes.values().map(|row| row.id).collect();
     let forecast = Forecast::ask(&client.inspector_of(&members), &view, nodes).await;
     soon.extend([forecast.hazards(&view), forecast.changes(&view)].concat());
@@ -85,8 +88,8 @@ pub(super) async fn run(args: CheckArgs) -> Result<Ended, Ended> {
     }
 }
 
-/// Returns the errors and the warnings, except those of [`differences`], of a restart and of a pair, which need more than
-/// the view.
+/// Returns the errors and the warnings, except those of [`differences`], of [`gateway`], of a restart and of a pair,
+/// which need more than the view.
 pub(in crate::admin) fn findings(
     view: &View,
     members: &v1::MembersReply,

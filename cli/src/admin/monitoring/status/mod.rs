@@ -3,6 +3,7 @@
 //! [`health`] finds the problems. This module adds the counts and formats the report.
 
 use super::check::backups::BackupReport;
+use super::gateways::Gateways;
 use super::primaries::{self, NoReport, PrimaryLease};
 use super::sentinels::PlainGroup;
 use crate::admin::client::{AskError, Client};
@@ -20,6 +21,7 @@ use capstan_meta::maintenance::outages::OUTAGE_AFTER;
 use capstan_meta::monitor::service::{Lease, Service, ShardService};
 use capstan_proto::autopilot::Mode;
 use capstan_proto::env::{Env, UnixMs};
+use capstan_proto::level::Level;
 use capstan_proto::refusal::Refusal;
 use capstan_proto::rpc::v1;
 use capstan_proto::slot::SLOTS;
@@ -160,6 +162,8 @@ pub(super) struct StatusReport {
     #[serde(skip_serializing_if = "Option::is_none")]
     plain_group: Option<PlainGroup>,
     #[serde(skip_serializing_if = "Option::is_none")]
+    gateway: Option<Gateways>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     standby: Option<Side>,
     /// The answers of the primaries that may be serving on promises.
     primaries: Vec<PrimaryLease>,
@@ -270,6 +274,10 @@ pub(super) async fn fetch(
     let primaries = primaries::ask(client, data_nodes, &mut view).await;
     let mut report = StatusReport { primaries, ..build_report(&view, &members, Env::real().clock.wall()) };
     report.add_problems(Observation::fetch(client, &view, &members).await.findings(&view, Severity::Error));
+    // `--check` runs as a frequent probe, and a read of the usage reports makes all nodes report more often.
+    if patience == Patience::None && view.topology.level >= Level::GATEWAY {
+        report.gateway = Gateways::of(&view, &client.usage(&members, &[]).await);
+    }
     Ok(report)
 }
 
@@ -320,6 +328,7 @@ fn build_report(view: &View, members: &v1::MembersReply, now: UnixMs) -> StatusR
         safety: in_sync::summary(view),
         shards_without_witnesses: witnesses::shards_without(view),
         plain_group: PlainGroup::of(&view.topology),
+        gateway: None,
         standby: Side::of(view),
         primaries: Vec::new(),
         problems,
@@ -361,6 +370,7 @@ impl StatusReport {
             ("backup", self.backup.summary()),
         ];
         rows.extend(self.plain_group.iter().map(|group| ("kind", group.line())));
+        rows.extend(self.gateway.iter().map(|gateway| ("gateway", gateway.line())));
         rows.extend(self.standby.iter().map(|side| ("pair", side.line())));
         rows.extend((self.autopilot != Mode::Off.name()).then(|| ("autopilot", self.autopilot.to_owned())));
         rows.extend(self.safety.clone().map(|line| ("writes", line)));
