@@ -1,7 +1,7 @@
 //! The command line: the scenarios and their options.
 
 use crate::scenarios::{
-    big_keys, control, disk, import, large_shard, memory, moves, one_slot, standby, thousand, types,
+    big_keys, control, disk, gateway, import, large_shard, memory, moves, one_slot, standby, thousand, types,
 };
 use clap::{Parser, Subcommand};
 use std::path::PathBuf;
@@ -40,8 +40,8 @@ pub(crate) struct Args {
     /// Scale factor for the number of operations in each run.
     #[arg(long, global = true, default_value_t = 1.0)]
     pub(crate) scale: f64,
-    /// For `redis-benchmark`, `memory`, `failovers`, `types`, `modules`, `search`, `applications` and
-    /// `security`: measure only the figures whose name contains this text.
+    /// For `redis-benchmark`, `memory`, `failovers`, `types`, `modules`, `search`, `applications`,
+    /// `security` and `gateway`: measure only the figures whose name contains this text.
     #[arg(long, global = true, default_value = "")]
     pub(crate) only: String,
     /// Directory for NAME.json, which has every run with the versions and the hardware, and for NAME.svg.
@@ -180,6 +180,9 @@ pub(crate) enum Scenario {
     /// A standby at a round trip of 80 ms (Capstan only). `--only` takes `lag` or `bytes` (one run gives both),
     /// `cpu`, `switchover` or `copy`.
     Standby(standby::Plan),
+    /// The gateway port: CPU of all servers per SET and GET, compared with twemproxy in front of three Redis, and
+    /// a client's wait when a primary crashes. `--only` takes `cpu`, `crash`, or a part of a CPU row's name.
+    Gateway(gateway::Options),
     /// The control plane: a committed change, a key-by-key reshard, an atomic slot migration, and a lost host.
     Control { part: control::Part },
     /// Writes Markdown tables and SVG charts into `--out`, from the JSON files of earlier runs.

@@ -76,7 +76,7 @@ pub(crate) struct Conn {
     pub(crate) owed: usize,
 }
 
-/// Connections to one server.
+/// Connections to one server, or to several that have the same keys.
 pub(crate) struct Engine {
     epoll: OwnedFd,
     pub(crate) conns: Vec<Conn>,
@@ -139,10 +139,23 @@ impl Engine {
         connections: usize,
         tls: Option<&Arc<ClientConfig>>,
     ) -> io::Result<Self> {
+        Self::open(&[to], connections, tls)
+    }
+
+    /// Opens `connections` connections in total, to each of `addresses` in turn.
+    pub(crate) fn connect_spread(addresses: &[SocketAddr], connections: usize) -> io::Result<Self> {
+        Self::open(addresses, connections, None)
+    }
+
+    fn open(
+        addresses: &[SocketAddr],
+        connections: usize,
+        tls: Option<&Arc<ClientConfig>>,
+    ) -> io::Result<Self> {
         let epoll = epoll::create(epoll::CreateFlags::CLOEXEC)?;
         let mut conns = Vec::with_capacity(connections);
-        for at in 0..connections {
-            let link = Link::connect(to, tls)?;
+        for (at, to) in addresses.iter().cycle().take(connections).enumerate() {
+            let link = Link::connect(*to, tls)?;
             epoll::add(&epoll, &link.socket, EventData::new_u64(at as u64), EventFlags::IN)?;
             conns.push(Conn {
                 link,

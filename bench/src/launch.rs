@@ -5,9 +5,9 @@ use crate::pairs::Pair;
 use crate::report::{Report, Row};
 use crate::scenarios::tails::Phase;
 use crate::scenarios::{
-    applications, big_keys, collections, control, disk, failovers, held, import, kills, large_shard, memory,
-    modules, moves, one_slot, ratios, replica, resync, search, security, standalone, standby, strict, tails,
-    thousand, types, unpipelined, vectors,
+    applications, big_keys, collections, control, disk, failovers, gateway, held, import, kills, large_shard,
+    memory, modules, moves, one_slot, ratios, replica, resync, search, security, standalone, standby, strict,
+    tails, thousand, types, unpipelined, vectors,
 };
 use crate::servers::{Configuration, Kind};
 use crate::{floor, page, servers, smoke};
@@ -48,6 +48,7 @@ pub(crate) fn run(args: &Args) -> io::Result<bool> {
         Scenario::Console => return open_console(args),
         Scenario::Standby(plan) => return distant_standby(args, plan),
         Scenario::Failovers => return failover_times(args),
+        Scenario::Gateway(ref options) => return gateway::run(args, options),
         _ => {}
     }
     let redis = match &args.beside {
@@ -162,6 +163,7 @@ fn measure(args: &Args, kinds: [&Kind; 2], scenario: Scenario) -> io::Result<boo
         Scenario::Failovers => failover_times(args),
         Scenario::Standby(plan) => distant_standby(args, plan),
         Scenario::Control { part } => control::run(args, part),
+        Scenario::Gateway(options) => gateway::run(args, &options),
         Scenario::Disk(plan) => on_disk(args, kinds, plan),
         Scenario::Thousand(plan) => many_nodes(args, plan),
         Scenario::StandIns(plan) => stand_ins(args, plan),

@@ -97,7 +97,7 @@ fn ratio(row: &Row) -> Option<f64> {
 
 /// Returns a server's name as it is spelled in prose.
 pub(crate) fn server_name(name: &str) -> String {
-    if name == "etcd" { name.to_owned() } else { capitalized(name) }
+    if matches!(name, "etcd" | "twemproxy") { name.to_owned() } else { capitalized(name) }
 }
 
 fn capitalized(text: &str) -> String {

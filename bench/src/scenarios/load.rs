@@ -6,9 +6,30 @@ use crate::engine::Engine;
 use crate::proc::Cpu;
 use crate::servers::Server;
 use std::io;
+use std::net::SocketAddr;
 
 /// Number of times that the servers alternate within a run.
 const SLICES: u64 = 4;
+
+/// Where a load is sent, and which processes work for it.
+pub(super) struct Target<'a> {
+    /// The server that errors name.
+    pub(super) server: &'a Server,
+    /// The addresses over which the connections are spread.
+    pub(super) addresses: Vec<SocketAddr>,
+    /// The processes whose CPU time is added up.
+    pub(super) pids: Vec<u32>,
+}
+
+impl<'a> Target<'a> {
+    fn single(server: &'a Server) -> Self {
+        Self { server, addresses: vec![server.address], pids: vec![server.pid] }
+    }
+
+    fn cpu(&self) -> io::Result<Vec<Cpu>> {
+        self.pids.iter().map(|pid| Cpu::of(*pid)).collect()
+    }
+}
 
 /// The size of one run.
 #[derive(Debug, Clone, Copy)]
@@ -28,23 +49,36 @@ impl Load {
         name: &str,
         commands: impl Fn() -> Commands,
     ) -> io::Result<Vec<(f64, f64)>> {
+        let targets = Vec::from_iter(servers.iter().map(|server| Target::single(server)));
+        self.alternate_targets(&targets, name, commands)
+    }
+
+    /// Like [`Self::alternate`], for targets that can consist of several processes.
+    pub(super) fn alternate_targets(
+        self,
+        targets: &[Target<'_>],
+        name: &str,
+        commands: impl Fn() -> Commands,
+    ) -> io::Result<Vec<(f64, f64)>> {
         let slice = self.ops.div_ceil(SLICES);
         let mut runs = Vec::new();
-        for server in servers {
-            let engine = Engine::connect(server.address, self.connections)?;
-            runs.push((server, engine, commands(), Cpu::of(server.pid)?));
+        for target in targets {
+            let engine = Engine::connect_spread(&target.addresses, self.connections)?;
+            runs.push((target, engine, commands(), target.cpu()?));
         }
-        let mut seconds = vec![0.0; servers.len()];
+        let mut seconds = vec![0.0; targets.len()];
         for _ in 0..SLICES {
-            for ((server, engine, commands, _), seconds) in runs.iter_mut().zip(&mut seconds) {
+            for ((target, engine, commands, _), seconds) in runs.iter_mut().zip(&mut seconds) {
                 let closed = engine.closed(commands, self.pipeline, slice)?;
-                answered(server, name, &closed.tally)?;
+                answered(target.server, name, &closed.tally)?;
                 *seconds += closed.took.as_secs_f64();
             }
         }
         let sent = (slice * SLICES) as f64;
-        let figures = runs.iter().zip(seconds).map(|((server, .., before), seconds)| {
-            Ok((Cpu::of(server.pid)?.since(before) as f64 / 1e3 / sent, sent / seconds))
+        let figures = runs.iter().zip(seconds).map(|((target, .., before), seconds)| {
+            let nanos: u64 =
+                target.cpu()?.iter().zip(before).map(|(after, before)| after.since(before)).sum();
+            Ok((nanos as f64 / 1e3 / sent, sent / seconds))
         });
         figures.collect()
     }

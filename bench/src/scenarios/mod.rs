@@ -7,6 +7,7 @@ pub(crate) mod console;
 pub(crate) mod control;
 pub(crate) mod disk;
 pub(crate) mod failovers;
+pub(crate) mod gateway;
 pub(crate) mod held;
 pub(crate) mod import;
 pub(crate) mod kills;

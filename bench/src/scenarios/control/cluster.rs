@@ -13,13 +13,13 @@ use std::ops::RangeInclusive;
 use std::path::Path;
 use std::process::Command;
 
-const SHARDS: u16 = 3;
+pub(crate) const SHARDS: u16 = 3;
 
 /// A primary and the one range of slots that it has in a new cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Primary {
+pub(crate) struct Primary {
     pub(super) id: String,
-    pub(super) address: SocketAddr,
+    pub(crate) address: SocketAddr,
     pub(super) slots: RangeInclusive<i64>,
 }
 
@@ -45,12 +45,17 @@ impl Primary {
     pub(super) fn owns(&self, key: &str) -> bool {
         self.slots.contains(&Slot::of_key(key.as_bytes()).number().into())
     }
+
+    /// Returns a key that this primary owns.
+    pub(crate) fn own_key(&self) -> String {
+        (0..u32::MAX).map(|number| format!("key:{number}")).find(|key| self.owns(key)).unwrap_or_default()
+    }
 }
 
 /// A running cluster in which every replica follows its primary.
-pub(super) struct Cluster {
-    pub(super) primaries: Vec<Primary>,
-    pub(super) configuration: Configuration,
+pub(crate) struct Cluster {
+    pub(crate) primaries: Vec<Primary>,
+    pub(crate) configuration: Configuration,
     pub(super) nodes: Vec<SocketAddr>,
     pub(super) capstan: Option<DevCluster>,
     _redis: Vec<Running>,
@@ -59,11 +64,16 @@ pub(super) struct Cluster {
 impl Cluster {
     /// Starts Capstan with its default settings, or Redis or Valkey without persistence.
     pub(super) fn start(kind: &Kind) -> io::Result<Self> {
+        Self::start_with(kind, &[])
+    }
+
+    /// Like [`Self::start`], with additional flags for `capstan dev`.
+    pub(crate) fn start_with(kind: &Kind, dev_flags: &[&str]) -> io::Result<Self> {
         let (mut capstan, mut redis) = (None, Vec::new());
         let (nodes, command) = match kind {
             Kind::CapstanCluster { binary, meta } => {
                 let shape = Shape { shards: SHARDS, replicas: 1, meta: *meta };
-                let cluster = capstan.insert(DevCluster::start_program(binary.clone(), shape, &[])?);
+                let cluster = capstan.insert(DevCluster::start_program(binary.clone(), shape, dev_flags)?);
                 (cluster.nodes(), format!("{} dev --meta {meta}", binary.display()))
             }
             Kind::Redis { .. } => {

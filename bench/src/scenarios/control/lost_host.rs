@@ -163,8 +163,7 @@ fn connect(node: SocketAddr, timeout: Duration) -> io::Result<Admin> {
 /// Increments a key of `primary`'s shard until `stop` is set, following redirects and trying other nodes
 /// after a failure. Returns the longest time without an acknowledgement, in nanoseconds.
 fn write(primary: &Primary, stop: &AtomicBool) -> u64 {
-    let key =
-        (0..u32::MAX).map(|number| format!("key:{number}")).find(|key| primary.owns(key)).unwrap_or_default();
+    let key = primary.own_key();
     let (mut node, mut others, mut link) = (primary.address, nodes().into_iter().cycle(), None);
     let (mut acknowledged, mut longest) = (now(), 0);
     while !stop.load(Relaxed) {

@@ -1,7 +1,7 @@
 //! The control plane: how long a committed change, a slot migration and the replacement of a lost host take.
 
 mod atomic_move;
-mod cluster;
+pub(super) mod cluster;
 mod commits;
 mod etcd;
 mod lost_host;
