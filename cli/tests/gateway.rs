@@ -26,7 +26,10 @@ fn dev_refuses_a_taken_gateway_port_that_was_asked_for() {
     let mut command = capstan(&["dev", "--shards=1", "--replicas=0", "--meta=1"]);
     command.args([format!("--port={base}"), format!("--gateway-port={port}")]).arg("--dir").arg(dir.path());
     let (code, _, said) = run(&mut command);
-    assert!(code == 1 && said.contains(&format!("port {port} ")) && said.contains("--gateway-port"), "{said}");
+    assert!(
+        code == 1 && said.contains(&format!("port {port} ")) && said.contains("--gateway-port"),
+        "{said}"
+    );
     assert!(!dir.path().join("dev.json").exists());
 }
 

@@ -100,7 +100,9 @@ impl DbConnection {
         // newer ones.
         if self.port == Port::Gateway && !self.run_id.is_empty() {
             tokio::time::sleep(GATEWAY_DRAIN_TIME).await;
-        } else if let Some((_, id)) = self.identity.as_ref().filter(|(old, _)| *old == run_id && !old.is_empty()) {
+        } else if let Some((_, id)) =
+            self.identity.as_ref().filter(|(old, _)| *old == run_id && !old.is_empty())
+        {
             optional(&mut connection, &["CLIENT", "KILL", "ID", &id.to_string()]).await?;
         }
         if *db != 0 && self.port == Port::Sharded {

@@ -44,7 +44,9 @@ pub(crate) async fn refuse_pinned(connection: &mut Connection, endpoint: &Endpoi
         None => "a gateway port, which a node opens with --gateway-port".to_owned(),
     };
     let remedy = match endpoint.name {
-        "source" => "The import copies from there with --once, but cannot follow writes. --db 0 covers only database 0",
+        "source" => {
+            "The import copies from there with --once, but cannot follow writes. --db 0 covers only database 0"
+        }
         _ => "Or choose one database with --db and --target-db",
     };
     Error::Refused(format!(
@@ -59,7 +61,8 @@ fn client_addresses(settings: &Reply, info: &str, asked: &str, uses_tls: bool) -
     let get = |name: &str| setting(settings, name);
     let host_of = |address: &str| Some(address.rsplit_once(':')?.0.to_owned());
     // A gateway reports its own port as the setting `port`.
-    let port = if uses_tls { get("tls-port") } else { resp::field(info, "capstan_client_port").map(str::to_owned) };
+    let port =
+        if uses_tls { get("tls-port") } else { resp::field(info, "capstan_client_port").map(str::to_owned) };
     let announced = uses_tls.then(|| get("cluster-announce-tls-port")).flatten();
     let announced = announced.or_else(|| get("cluster-announce-port")).or_else(|| port.clone());
     let local = info.split(' ').find_map(|field| field.strip_prefix("laddr="));
@@ -116,7 +119,8 @@ impl Client {
     async fn locate_node(&mut self) -> Result<(String, Vec<String>)> {
         let asked = self.endpoint.address.clone();
         let settings = resp::encode(&["CONFIG", "GET", "tls-port", "cluster-announce-*"]);
-        let commands = [settings, resp::encode(&["CLIENT", "INFO"]), resp::encode(&["INFO", "server"])].concat();
+        let commands =
+            [settings, resp::encode(&["CLIENT", "INFO"]), resp::encode(&["INFO", "server"])].concat();
         let pipeline = Pipeline { address: asked.clone(), db: 0, commands, count: 3 };
         let replies = self.exchange(vec![pipeline]).await.pop().unwrap_or(Ok(Vec::new()))?;
         let (mut replies, label) = (replies.into_iter(), self.label(&asked));

@@ -177,7 +177,11 @@ mod tests {
     #[test]
     fn url_has_a_placeholder_for_the_password() {
         let settings = [("requirepass".to_owned(), "hunter2".to_owned())];
-        let line = GatewayPorts::starting_at(7000, 29_000).line("rediss", &"::1".parse().expect("a host"), &settings);
+        let line = GatewayPorts::starting_at(7000, 29_000).line(
+            "rediss",
+            &"::1".parse().expect("a host"),
+            &settings,
+        );
         assert_eq!(line, "  gateway: rediss://default:PASSWORD@[::1]:29000");
     }
 }

@@ -26,7 +26,8 @@ use crate::admin::view::View;
 use crate::args::keepers::SENTINEL_OFFSET;
 use crate::args::{Host, MachineArgs, Settings, TlsArgs};
 use crate::keeper::{
-    Extent, GatewayPorts, Keeper, Kind, MetricsPorts, Server, add_inherited_entries, inherited_variable, ready,
+    Extent, GatewayPorts, Keeper, Kind, MetricsPorts, Server, add_inherited_entries, inherited_variable,
+    ready,
 };
 use crate::launch::Launch;
 use crate::output::{self, Ended};

@@ -9,9 +9,9 @@ use capstan_jepsen::cluster::ClusterClient;
 use capstan_jepsen::connection::{CallError, Connection, Options};
 use capstan_jepsen::resp::Value;
 use capstan_jepsen::slots::is_refusal;
+use rand::SeedableRng;
 use rand::rngs::SmallRng;
 use rand::seq::SliceRandom;
-use rand::SeedableRng;
 use tokio::time::timeout;
 
 /// A naive or gateway client keeps its connection until this many consecutive requests have timed out. A node that
@@ -249,7 +249,9 @@ mod tests {
         let gateway = Client::of_gateways(Vec::new(), 0, Options::default());
         assert!(gateway.is_forbidden_redirect("MOVED 1 a:1") && gateway.is_forbidden_redirect("ASK 1 a:1"));
         assert!(!gateway.is_forbidden_redirect("TRYAGAIN later"));
-        assert!(!Client::naive(String::new(), false, Options::default()).is_forbidden_redirect("MOVED 1 a:1"));
+        assert!(
+            !Client::naive(String::new(), false, Options::default()).is_forbidden_redirect("MOVED 1 a:1")
+        );
     }
 
     #[tokio::test]

@@ -166,7 +166,10 @@ impl Flags {
             return Err("only Capstan has a gateway; leave out --gateway or --target".to_owned());
         }
         if self.names(Workload::AppendPinned) && !self.has_pinned_database() {
-            return Err("the workload append-pinned needs --gateway, without --plain and the fault move-keys".to_owned());
+            return Err(
+                "the workload append-pinned needs --gateway, without --plain and the fault move-keys"
+                    .to_owned(),
+            );
         }
         match self.workloads.iter().find(|workload| workload.needs_databases() && !self.plain) {
             Some(workload) => {

@@ -115,7 +115,9 @@ impl Load {
             let is_naive =
                 flags.client == Clients::Naive || flags.client == Clients::Both && !process.is_multiple_of(3);
             let client = match is_naive.then(|| nodes.next()).flatten() {
-                _ if flags.gateway => Client::of_gateways(cluster.gateways.clone(), rng.r#gen(), options.clone()),
+                _ if flags.gateway => {
+                    Client::of_gateways(cluster.gateways.clone(), rng.r#gen(), options.clone())
+                }
                 Some(node) => Client::naive(node.clone(), cluster.is_plain(), options.clone()),
                 None => Client::following(cluster, options.clone()),
             };

@@ -136,8 +136,11 @@ impl Site {
         };
         let main_ports = 2 * names.len() as u16;
         let gateway_offset = main_ports + sentinel_ports as u16;
-        let first =
-            if hosts::is_isolated() { 7000 } else { free_ports(port, gateway_offset + gateway_ports as u16)? };
+        let first = if hosts::is_isolated() {
+            7000
+        } else {
+            free_ports(port, gateway_offset + gateway_ports as u16)?
+        };
         let mut all = Vec::new();
         for (at, name) in names.into_iter().enumerate() {
             let host = match &proxy {

@@ -176,7 +176,8 @@ pub(super) fn start(
     dir: &Path,
 ) -> io::Result<(Site, Cluster)> {
     let program = program(flags).map_err(io::Error::other)?;
-    let (sentinels, gateways) = (sentinel_port_count(flags, means), if flags.gateway { node_count(flags) } else { 0 });
+    let (sentinels, gateways) =
+        (sentinel_port_count(flags, means), if flags.gateway { node_count(flags) } else { 0 });
     let mut site = Site::new(host_names(flags, means), program, dir, flags.port, sentinels, gateways)?;
     let hosts = 0..site.hosts.len();
     let cluster = start_on(flags, means, kinds, &mut site, hosts, dir)?;

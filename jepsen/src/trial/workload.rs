@@ -49,7 +49,9 @@ impl Workload {
     pub(super) fn model(self) -> Model {
         match self {
             Self::Register => Model::Register,
-            Self::AppendMulti | Self::AppendScript | Self::AppendDatabases | Self::AppendPinned => Model::Append,
+            Self::AppendMulti | Self::AppendScript | Self::AppendDatabases | Self::AppendPinned => {
+                Model::Append
+            }
             Self::Set => Model::Set,
             Self::Counter => Model::Counter,
             Self::Queue | Self::ListMove => Model::Queue,

@@ -139,6 +139,12 @@ impl Clients {
         self.counts_by_kind[kind as usize].load(Relaxed)
     }
 
+    /// Returns whether only a fortieth of `max_clients` is left. Exclusive links leave that to direct clients and to
+    /// shared links.
+    pub(crate) fn is_crowded(&self, max_clients: u64) -> bool {
+        u64::from(self.count()) > max_clients - max_clients / 40
+    }
+
     /// Returns whether another connection would be refused at this value of `maxclients`.
     pub(crate) fn is_full(&self, max_clients: u64) -> bool {
         u64::from(self.count()) >= max_clients

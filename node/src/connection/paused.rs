@@ -73,6 +73,7 @@ impl Connection {
     #[inline]
     pub(super) fn note_fresh_input(&mut self) {
         self.connected_in_tenure = tenure_of_fresh_input(&self.core, self.connected_in_tenure);
+        self.forwarding.was_slow = false;
     }
 
     /// Reads the socket until `wait` completes. Fails as soon as the client disconnects.

@@ -14,6 +14,7 @@ use crate::commands::framework::session::Session;
 use crate::commands::framework::session::link::LinkRequest;
 use crate::core::NodeCore;
 use crate::gateway::wire::{Caller, Control, Marker, Stop};
+use capstan_node_engine::config::Key;
 use capstan_node_lua::Sha;
 use capstan_node_resp::{Error, Reply, Resp};
 use capstan_proto::ids::{BatchNumber, Position};
@@ -57,7 +58,7 @@ fn obey(core: &NodeCore, session: &mut Session, out: &mut Reply, control: Contro
                 session.multi = Some(Box::default());
             }
         }
-        Control::ScriptIsUnknown => request.is_script_unknown = true,
+        Control::ScriptIsUnknown(is_unknown) => request.is_script_unknown = is_unknown,
         Control::Waited(waited) => request.waited = waited,
         Control::Written(position) => session.written = position,
         Control::Scope(scope) => request.scope = Some(scope),
@@ -82,6 +83,11 @@ fn begin(core: &NodeCore, session: &mut Session, out: &mut Reply, caller: &Calle
         core.lanes().unwatch(&mut session.watched);
     }
     session.client.iter().for_each(|client| client.set_forwarded_for(caller.address));
+    let may_close = caller.may_wait && !caller.keeps_watch && !caller.on_any_node;
+    if may_close && core.clients.is_crowded(core.config().size(Key::Maxclients)) {
+        (session.db, session.login) = (0, Login::default());
+        return stop(session, Stop::Crowded);
+    }
     let cause = match &caller.user {
         _ if usize::from(caller.db) >= core.lanes().databases() => "its primary has no such database",
         Some(user) if !login::act_as(core, session, user, runner.now.boot) => {

@@ -118,7 +118,7 @@ impl Question for DatabaseCommand {
         Control::Scope(Scope { slots: share.slots, role }).encode(&mut commands);
         commands.extend_from_slice(&self.encoded);
         let mut response = self.core.gateway.links.call(node, self.caller.clone(), &commands).await;
-        let is_flush = self.spec.flags.contains(Flags::WRITE);
+        let is_flush = self.changes_data();
         let (marker, reply) = match (response.ending, response.replies.pop()) {
             (Ending::Marker(Marker { stop: Some(stop), .. }), _) => {
                 return Err(Failure::Unavailable(stop.cause().into()));
@@ -137,6 +137,10 @@ impl Question for DatabaseCommand {
         let slots = marker.covered.filter(|slots| !slots.is_empty()).ok_or(Failure::SlotsMoving)?;
         self.written.lock().extend(marker.written.filter(|_| is_flush));
         Ok(ShardReply { slots, reply, is_open: role != ScopeRole::Owner })
+    }
+
+    fn changes_data(&self) -> bool {
+        self.spec.flags.contains(Flags::WRITE)
     }
 
     /// Fails if the client has left (rule `retry-needs-client`).

@@ -33,7 +33,7 @@ pub(crate) enum Merge {
 
 impl Merge {
     /// Writes the reply that `replies`, which must not be empty, amount to. Returns whether it is PARTIAL.
-    pub(super) fn write(&self, replies: &[&[u8]], out: &mut Reply) -> bool {
+    pub(crate) fn write(&self, replies: &[&[u8]], out: &mut Reply) -> bool {
         let (first, error) = (replies[0], replies.iter().find(|reply| frames::is_error(reply)));
         let success = replies.iter().find(|reply| !frames::is_error(reply));
         match (self, error) {

@@ -62,7 +62,7 @@ pub(crate) fn caller_of(session: &Session) -> Caller {
 
 /// Returns the slot whose primary runs a client's commands that have no keys. In database 0 it depends on the
 /// client, which spreads searches over the shards.
-fn default_slot(core: &NodeCore, session: &Session) -> Slot {
+pub(crate) fn default_slot(core: &NodeCore, session: &Session) -> Slot {
     /// Odd, and about `SLOTS` divided by the golden ratio, so that consecutive ids lie far apart.
     const STRIDE: u16 = 10_125;
     let of_client = || Slot::new((session.client.as_ref()?.id as u16).wrapping_mul(STRIDE) % SLOTS);

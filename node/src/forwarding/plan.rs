@@ -21,7 +21,7 @@ use crate::dispatch::chunk::{CHUNK_COMMANDS_MAX, End};
 use crate::dispatch::input::Input;
 use crate::dispatch::{self, Scratch};
 use crate::gateway::pool::is_given_up;
-use crate::gateway::wire::{self, Control};
+use crate::gateway::wire;
 use bytes::Bytes;
 use capstan_node_engine::config::Key;
 use capstan_node_resp::Error;
@@ -66,6 +66,8 @@ pub(crate) enum Step {
 pub(crate) enum Task {
     Database,
     Algebra,
+    /// WAIT or WAITAOF.
+    Wait,
     /// A blocking XREAD from the end of streams in this slot.
     ReadNewEntries(Slot),
     Watch(Slot),
@@ -269,6 +271,7 @@ impl Planner<'_> {
             Route::Refused(error) => return Err(self.counted(error).into()),
             Route::Database => return Ok(Some(Task::Database)),
             Route::Algebra => return Ok(Some(Task::Algebra)),
+            Route::Wait => return Ok(Some(Task::Wait)),
             Route::Slot(slot) if reads_new_entries(spec, args) => {
                 return Ok(Some(Task::ReadNewEntries(slot)));
             }
@@ -295,10 +298,6 @@ impl Planner<'_> {
                     .chain([view.me()])
                     .for_each(|node| batch.add(PartKind::query(Target::Node(node)), encode));
                 merge
-            }
-            Route::Wait => {
-                self.add_wait(batch, encode);
-                Merge::Minimum
             }
             Route::AnyPrimary | Route::Local | Route::Anywhere | Route::Info => {
                 batch.add(part_for(Target::Slot(default_slot(self.core, self.session)), true), encode);
@@ -329,21 +328,6 @@ impl Planner<'_> {
         shards.for_each(|shard| batch.add(PartKind::query(Target::Shard(*shard)), encode));
         if batch.len() == 0 {
             batch.add(PartKind::query(Target::Slot(Slot::FIRST)), encode);
-        }
-    }
-
-    fn add_wait(&mut self, batch: &mut Batch, encode: impl Fn(&mut Vec<u8>) + Copy) {
-        let topology = self.core.engine.topology();
-        batch.may_block = true;
-        for (shard, position) in self.state.written.for_wait(|shard| Some(topology.shards.get(&shard)?.epoch))
-        {
-            batch.add(PartKind::query(Target::Shard(shard)), |out| {
-                Control::Written(position).encode(out);
-                encode(out);
-            });
-        }
-        if batch.len() == 0 {
-            batch.add(PartKind::query(Target::Slot(default_slot(self.core, self.session))), encode);
         }
     }
 

@@ -1,61 +1,82 @@
 //! Where a gateway client's writes are in the logs of their shards, for WAIT and WAITAOF. It does no I/O.
 
-use capstan_proto::ids::{Position, ShardEpoch, ShardId};
+use capstan_proto::ids::{BatchNumber, Position, ShardEpoch, ShardId};
 
+/// Maximum number of epochs of one shard whose writes are remembered.
+const EPOCHS_MAX: usize = 16;
+
+/// The newest write in each epoch of each shard, oldest epoch first. A write in a later epoch says nothing about an
+/// earlier one, which the failover between them may have lost.
 #[derive(Debug, Default)]
-pub(crate) struct WrittenPositions(Vec<ShardWrites>);
+pub(crate) struct WrittenPositions(Vec<EpochWrites>);
 
 #[derive(Debug)]
-struct ShardWrites {
+struct EpochWrites {
     shard: ShardId,
     newest: Position,
-    /// Whether a wait has reported on these writes since their shard failed over.
+    /// Whether a wait has reported on these writes since their epoch ended.
     is_reported: bool,
 }
 
 impl WrittenPositions {
     /// Records a write. This forgets the reported writes of earlier epochs. If a failover has lost them, every later
-    /// wait would otherwise answer 0, unless the client happened to write to the same shard again.
+    /// wait would otherwise answer 0.
     pub(crate) fn record(&mut self, shard: ShardId, position: Position) {
         self.0.retain(|writes| !writes.is_reported);
-        match self.0.iter_mut().find(|writes| writes.shard == shard) {
-            Some(writes) => writes.newest = writes.newest.max(position),
-            None => self.0.push(ShardWrites { shard, newest: position, is_reported: false }),
+        let is_same_epoch = |it: &&mut EpochWrites| it.shard == shard && it.newest.epoch == position.epoch;
+        if let Some(writes) = self.0.iter_mut().find(is_same_epoch) {
+            return writes.newest = writes.newest.max(position);
         }
+        let of_shard = Vec::from_iter((0..self.0.len()).filter(|at| self.0[*at].shard == shard));
+        if of_shard.len() >= EPOCHS_MAX {
+            // No log has this batch, so the forgotten writes count as lost.
+            self.0[of_shard[1]].newest.batch = BatchNumber(u64::MAX);
+            self.0.remove(of_shard[0]);
+        }
+        self.0.push(EpochWrites { shard, newest: position, is_reported: false });
     }
 
-    /// Returns the positions to wait for. `epoch_of` returns `None` for a shard that has been removed, after its
-    /// keys have reached the replicas of other shards.
-    pub(super) fn for_wait(
-        &mut self,
-        epoch_of: impl Fn(ShardId) -> Option<ShardEpoch>,
-    ) -> Vec<(ShardId, Position)> {
-        self.0.retain_mut(|writes| {
-            let epoch = epoch_of(writes.shard);
-            writes.is_reported = epoch > Some(writes.newest.epoch);
-            epoch.is_some()
-        });
+    /// Returns the positions to wait for. A shard that no longer `exists` was removed only after its keys had reached
+    /// the replicas of other shards.
+    pub(crate) fn for_wait(&mut self, exists: impl Fn(ShardId) -> bool) -> Vec<(ShardId, Position)> {
+        self.0.retain(|writes| exists(writes.shard));
         self.0.iter().map(|writes| (writes.shard, writes.newest)).collect()
+    }
+
+    /// Records that a wait has answered with a count. `epoch_of` returns a shard's epoch from before that wait.
+    pub(crate) fn note_reported(&mut self, epoch_of: impl Fn(ShardId) -> Option<ShardEpoch>) {
+        self.0.iter_mut().for_each(|it| it.is_reported = epoch_of(it.shard) > Some(it.newest.epoch));
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use capstan_proto::ids::BatchNumber;
+
+    const SHARD: ShardId = ShardId([1; 20]);
+
+    const fn in_epoch(epoch: u64) -> Position {
+        Position { epoch: ShardEpoch(epoch), batch: BatchNumber(7) }
+    }
 
     #[test]
     fn write_before_a_failover_is_awaited_until_it_was_reported_and_the_client_writes_again() {
-        let (failed_over, other) = (ShardId([1; 20]), ShardId([2; 20]));
-        let position = Position { epoch: ShardEpoch(1), batch: BatchNumber(7) };
-        let epoch_of = |shard| Some(ShardEpoch(if shard == failed_over { 2 } else { 1 }));
         let mut written = WrittenPositions::default();
-        written.record(failed_over, position);
-        written.record(other, position);
-        for _ in 0..2 {
-            assert_eq!(written.for_wait(epoch_of), [(failed_over, position), (other, position)]);
+        for epoch in [1, 2, 2] {
+            written.record(SHARD, in_epoch(epoch));
+            assert_eq!(written.for_wait(|_| true)[0], (SHARD, in_epoch(1)));
         }
-        written.record(other, position);
-        assert_eq!(written.for_wait(epoch_of), [(other, position)]);
+        written.note_reported(|_| Some(ShardEpoch(2)));
+        assert_eq!(written.for_wait(|_| true), [(SHARD, in_epoch(1)), (SHARD, in_epoch(2))]);
+        written.record(SHARD, in_epoch(2));
+        assert_eq!(written.for_wait(|_| true), [(SHARD, in_epoch(2))]);
+    }
+
+    #[test]
+    fn writes_of_too_many_epochs_count_as_lost() {
+        let mut written = WrittenPositions::default();
+        (1..100).for_each(|epoch| written.record(SHARD, in_epoch(epoch)));
+        let positions = written.for_wait(|_| true);
+        assert_eq!((positions.len(), positions[0].1.batch), (EPOCHS_MAX, BatchNumber(u64::MAX)));
     }
 }

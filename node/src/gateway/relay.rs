@@ -67,6 +67,8 @@ impl Relay {
     pub(crate) async fn run(self) {
         let (mut tasks, mut followed) = (JoinSet::new(), BTreeMap::<NodeId, AbortHandle>::new());
         let mut changes = self.pubsub.relayed.watch_changes();
+        // Since when a primary's changes have gone unreported, without an invalidation of all caches.
+        let mut unreported_since = None;
         loop {
             let view = self.engine().view_snapshot();
             let members = view.nodes().filter(|row| row.shard.is_some()).map(|row| row.id);
@@ -82,10 +84,16 @@ impl Relay {
             }
             while tasks.try_join_next().is_some() {}
             // A timeout only means that no subscription has changed.
-            if tokio::time::timeout(pool::TICK, changes.changed()).await.is_err()
-                && (!self.has_trackers() || !self.have_primaries_reached(0))
-            {
-                // A primary's changes go unreported, or no client is left to tell.
+            let _ = tokio::time::timeout(pool::TICK, changes.changed()).await;
+            let now = self.engine().now();
+            if !self.has_trackers() {
+                // No client is told, but the table of tracked keys is freed.
+                unreported_since = None;
+                self.gateway.invalidate_all(self.engine());
+            } else if self.have_primaries_reached(0) {
+                unreported_since = None;
+            } else if now.since(*unreported_since.get_or_insert(now)) >= pool::TICK {
+                unreported_since = Some(now);
                 self.gateway.invalidate_all(self.engine());
             }
         }

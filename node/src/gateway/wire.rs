@@ -33,8 +33,8 @@ pub(crate) enum Control {
     Asking,
     /// Like MULTI. If that command failed, the transaction's commands would run one by one.
     Multi,
-    /// No other shard has the next command's script, so it gets NOSCRIPT instead of [`Stop::NoScript`].
-    ScriptIsUnknown,
+    /// Whether the next commands get NOSCRIPT instead of [`Stop::NoScript`], because no shard has their script.
+    ScriptIsUnknown(bool),
     /// The part of its timeout that the next command has used up.
     Waited(Duration),
     /// The client's newest write in this shard, for WAIT and WAITAOF.
@@ -117,6 +117,8 @@ pub(crate) enum Stop {
     NoScript([u8; 20]),
     /// The request may have waited through a gap in the lease. The link runs no more commands.
     Retired,
+    /// The node has too many connections to keep an exclusive link. The gateway closes the link.
+    Crowded,
 }
 
 impl Stop {
@@ -127,6 +129,7 @@ impl Stop {
             Self::Moved(_) | Self::Ask(_) | Self::Unblocked => {
                 "the nodes did not agree on the slot's primary"
             }
+            Self::Crowded => "its primary has too many clients: raise maxclients",
             Self::WouldWait | Self::Full | Self::NoScript(_) | Self::Retired => {
                 "its primary kept putting it off"
             }

@@ -31,6 +31,11 @@ pub(crate) trait Question: Send + Sync + 'static {
 
     /// Fails if the question must not be asked again. Runs before each round except the first.
     fn check_may_repeat(&self) -> Result<(), Failure>;
+
+    /// Returns whether asking changes data, so that no request may be left under way.
+    fn changes_data(&self) -> bool {
+        false
+    }
 }
 
 /// One node's answer to a [`Question`].

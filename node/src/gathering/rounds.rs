@@ -34,7 +34,10 @@ pub(crate) async fn gather<Q: Question>(
                     coverage.record_answer(&covered)?;
                     answers.into_iter().try_for_each(&mut collect)?;
                 }
-                Err(failure) => coverage.record_failure(failure)?,
+                Err(failure) => match coverage.record_failure(failure) {
+                    Err(failure) if question.changes_data() => return Err(finish_round(round, failure).await),
+                    recorded => recorded?,
+                },
             }
         }
         match coverage.end_round(engine.now()) {
@@ -44,6 +47,17 @@ pub(crate) async fn gather<Q: Question>(
         }
         question.check_may_repeat()?;
     }
+}
+
+/// Waits for the rest of a round that has met `failure`, so that nothing changes after the gathering has ended.
+/// Returns `failure`, unless the outcome of another share is unknown.
+async fn finish_round<T: 'static>(mut round: JoinSet<Result<T, Failure>>, mut failure: Failure) -> Failure {
+    while let Some(joined) = round.join_next().await {
+        if matches!(joined, Err(_) | Ok(Err(Failure::Stopped))) {
+            failure = Failure::Stopped;
+        }
+    }
+    failure
 }
 
 /// Returns some of the slots of `share`, and the answers of all nodes that hold their keys.

@@ -10,7 +10,6 @@ use capstan_node_engine::engine::{Engine, flush};
 use capstan_node_engine::view::serving::{ReplyAction, Tenure};
 use capstan_node_store::events::Class;
 use capstan_node_store::observe::Event;
-use capstan_proto::slot::Slot;
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
@@ -97,7 +96,7 @@ pub(crate) async fn run(core: &Engine, held: &HeldEvents, publish: impl Fn(Event
         held.added.notified().await;
         let events = std::mem::take(&mut *held.queue.lock());
         let lanes: BTreeSet<usize> =
-            events.iter().map(|event| core.lanes.of(Slot::of_key(&event.key))).collect();
+            events.iter().map(|event| core.lanes.of(core.lanes.slot_of(event.db, &event.key))).collect();
         for lane in lanes {
             with_lane(&core.lanes, lane, |_| ()).await;
         }

@@ -115,8 +115,18 @@ pub fn is_loopback(address: &str) -> bool {
 
 /// Opens an authenticated connection, within [`DIAL_LIMIT`].
 pub async fn dial(env: &Env, service: Service, secret: &Secret, address: &str) -> io::Result<Stream> {
+    dial_with(env, service, secret, env.net.connect(address)).await
+}
+
+/// Like [`dial`], on the connection that `connecting` opens.
+pub async fn dial_with(
+    env: &Env,
+    service: Service,
+    secret: &Secret,
+    connecting: impl Future<Output = io::Result<Stream>>,
+) -> io::Result<Stream> {
     let opening = async {
-        let mut stream = env.net.connect(address).await?;
+        let mut stream = connecting.await?;
         handshake(&mut stream, Side::Dialer, service, secret, &*env.random).await?;
         Ok(stream)
     };

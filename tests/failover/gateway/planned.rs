@@ -1,8 +1,8 @@
 //! A planned failover or a migration only delays the commands of a gateway's clients.
 
 use super::{
-    TAGS, WITH_REPLICAS, await_blocked, connect, connect_to_database, expect, expect_pipelined, fail_over, home,
-    move_slot, start,
+    TAGS, WITH_REPLICAS, await_blocked, connect, connect_to_database, expect, expect_pipelined, fail_over,
+    home, move_slot, start,
 };
 use crate::cluster::ClusterAdmin;
 use crate::talk::Talk;

@@ -9,7 +9,10 @@ pub(super) const UNWATCHED_WARNING: &str = "warning: the import cannot reach the
 
 /// Returns whether the import may read a gateway, which has no PSYNC and so allows only one pass of SCAN.
 fn needs_one_pass(method: Method, until: Until) -> bool {
-    matches!((method, until), (Method::Auto | Method::Scan, Until::CaughtUp) | (Method::Scan, Until::Interrupted))
+    matches!(
+        (method, until),
+        (Method::Auto | Method::Scan, Until::CaughtUp) | (Method::Scan, Until::Interrupted)
+    )
 }
 
 /// Connects to the nodes behind each side that is a gateway. Fails if the `options` ask for more than the

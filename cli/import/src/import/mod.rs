@@ -320,8 +320,11 @@ impl Import {
         }
         let info = source.direct().retry(async |source| source.ask(ours, 0, &["INFO"]).await).await?.text();
         for node in &survey.target_primaries {
-            let other =
-                target.direct().retry(async |target| target.ask(node, 0, &["INFO", "server"]).await).await?.text();
+            let other = target
+                .direct()
+                .retry(async |target| target.ask(node, 0, &["INFO", "server"]).await)
+                .await?
+                .text();
             if resp::field(&info, "run_id").is_some_and(|id| resp::field(&other, "run_id") == Some(id)) {
                 return Err(Error::Refused(
                     "the source and the target are the same server or cluster".into(),

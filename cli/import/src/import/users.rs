@@ -200,7 +200,8 @@ impl Writer<'_> {
             let keep =
                 "; a standalone server keeps them over a restart only after ACL SAVE or CONFIG REWRITE";
             let client = &self.target.client;
-            let keep = if client.is_cluster || client.is_plain_group || client.is_gateway() { "" } else { keep };
+            let keep =
+                if client.is_cluster || client.is_plain_group || client.is_gateway() { "" } else { keep };
             self.shared.notice(format!("ACL users copied: {copied}{keep}"));
         }
         Ok(())

@@ -29,7 +29,9 @@ impl Gateways {
     pub(in crate::admin) fn of(view: &View, reports: &Reports) -> Option<Self> {
         let mut all = Self::default();
         for node in view.topology.nodes.values() {
-            let Some(usage) = current_report(view, reports, node.id).and_then(|it| it.gateway) else { continue };
+            let Some(usage) = current_report(view, reports, node.id).and_then(|it| it.gateway) else {
+                continue;
+            };
             let Ok(port) = u16::try_from(usage.port) else { continue };
             // A pod's host name lasts, unlike its IP address.
             let ip = names::client_hostname(node).unwrap_or(node.machine()).to_owned();

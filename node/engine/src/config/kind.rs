@@ -55,7 +55,7 @@ const HOSTNAME_MAX: usize = 256;
 
 impl Kind {
     /// Returns whether a value of this kind must be hidden from logs.
-    pub(super) const fn is_secret(self) -> bool {
+    pub const fn is_secret(self) -> bool {
         match self {
             Self::Secret => true,
             Self::YesNo

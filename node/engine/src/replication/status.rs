@@ -148,7 +148,11 @@ impl Replication {
     pub(crate) async fn dial(&self, node: NodeId, kind: super::wire::LinkKind) -> io::Result<Stream> {
         let address = super::receiver::address(self, node)
             .ok_or_else(|| io::Error::other("the node is not in the cluster state"))?;
-        let mut stream = transport::dial(&self.engine.env, Service::Peer, &self.secret(), &address).await?;
+        let env = &self.engine.env;
+        let is_gateway = kind == super::wire::LinkKind::Gateway;
+        let connecting =
+            if is_gateway { env.net.connect_watched(&address) } else { env.net.connect(&address) };
+        let mut stream = transport::dial_with(env, Service::Peer, &self.secret(), connecting).await?;
         stream.write_all(&kind.opening()).await?;
         Ok(stream)
     }

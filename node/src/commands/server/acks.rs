@@ -53,12 +53,14 @@ pub(crate) static ROWS: &[Spec] = &[
     },
 ];
 
-/// Parses argument `at` as a timeout in milliseconds. Returns `None` for 0, which means no limit.
-fn timeout(args: Args<'_>, at: usize) -> Result<Option<Duration>, Error> {
+/// Parses argument `at` as a timeout in milliseconds, and returns what is left of it. Returns `None` for 0, which
+/// means no limit.
+fn timeout(ctx: &Ctx<'_>, args: Args<'_>, at: usize) -> Result<Option<Duration>, Error> {
+    let waited = ctx.session.link_request().map_or(Duration::ZERO, |request| request.waited);
     let ms = args.int(at).map_err(|_| Error::err("timeout is not an integer or out of range"))?;
     match u64::try_from(ms) {
         Ok(0) => Ok(None),
-        Ok(ms) => Ok(Some(Duration::from_millis(ms))),
+        Ok(ms) => Ok(Some(Duration::from_millis(ms).saturating_sub(waited))),
         Err(_) => Err(Error::err("timeout is negative")),
     }
 }
@@ -99,8 +101,17 @@ fn last_written(ctx: &Ctx<'_>) -> Option<u64> {
     }
 }
 
+/// Fails within a transaction or script of a gateway client, whose earlier writes only the gateway knows.
+fn check_writes_are_known(ctx: &Ctx<'_>) -> Outcome {
+    match ctx.session.link.is_some() && !ctx.within.may_wait() {
+        true => Err(Error::err("through the gateway, send WAIT and WAITAOF after the transaction or script")),
+        false => Ok(()),
+    }
+}
+
 /// `WAIT numreplicas timeout`
 fn wait(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+    check_writes_are_known(ctx)?;
     if ctx.core.engine.role() != Role::Primary {
         return Err(Error::err(
             "WAIT cannot be used with replica instances. Please also note that since Redis 4.0 if a replica is \
@@ -109,7 +120,7 @@ fn wait(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
         ));
     }
     let replicas = args.int(1)?;
-    let limit = timeout(args, 2)?;
+    let limit = timeout(ctx, args, 2)?;
     // A negative number of replicas is satisfied at once.
     let replicas = usize::try_from(replicas.max(0)).unwrap_or(usize::MAX);
     let epoch = ctx.core.engine.log.primary_epoch();
@@ -134,6 +145,7 @@ fn wait(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 /// `WAITAOF numlocal numreplicas timeout`. The nodes that the command waits for are asked to fsync now,
 /// regardless of their fsync policy.
 fn waitaof(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+    check_writes_are_known(ctx)?;
     let local = args.int(1)?;
     if !(0..=1).contains(&local) {
         return Err(Error::err("value is out of range, value must between 0 and 1"));
@@ -142,7 +154,7 @@ fn waitaof(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     if replicas < 0 {
         return Err(Error::OutOfRangePositive);
     }
-    let limit = timeout(args, 3)?;
+    let limit = timeout(ctx, args, 3)?;
     if ctx.core.engine.role() != Role::Primary {
         return Err(Error::err(
             "WAITAOF cannot be used with replica instances. Please also note that writes to replicas are just local \

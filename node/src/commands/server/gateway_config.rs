@@ -55,7 +55,8 @@ pub(super) fn decide(config: &Config, topology: &Topology, changes: Vec<Change>)
         let row = change.key.row();
         let value = row.kind.show(&change.value);
         // Setting a TLS file to its present name asks for a reload, which would reach only this node.
-        let is_kept = value == config.shown(row.key) && !row.kind.is_secret() && !row.name.starts_with("tls-");
+        let is_kept =
+            value == config.shown(row.key) && !row.kind.is_secret() && !row.name.starts_with("tls-");
         if row.scope == Scope::Cluster {
             action = Action::Propose(change);
         } else if row.key == EVENTS {
@@ -94,7 +95,9 @@ fn remedy(row: &Row) -> String {
 fn check_not_overridden(config: &Config, topology: &Topology, value: &str) -> Result<(), String> {
     let row = EVENTS.row();
     if let Some(place) = config.overriding_place(EVENTS, value).filter(|_| config.shown(EVENTS) != value) {
-        return Err(format!("{place} overrides it on this node: change or remove that, and restart the node"));
+        return Err(format!(
+            "{place} overrides it on this node: change or remove that, and restart the node"
+        ));
     }
     let differs = |own: &String| config.try_canonical(row, own).as_deref() != Ok(value);
     let mut shards = topology.shards.values();
@@ -201,7 +204,9 @@ mod tests {
     #[test]
     fn get_describes_a_standalone_redis_at_the_gateway_port() {
         let config = node(&[]);
-        for (name, posed) in [("databases", "16"), ("cluster-enabled", "no"), ("port", "6380"), ("timeout", "0")] {
+        for (name, posed) in
+            [("databases", "16"), ("cluster-enabled", "no"), ("port", "6380"), ("timeout", "0")]
+        {
             let mut found = config.matching([name.as_bytes()].into_iter());
             pose_as_standalone(&config, &mut found);
             assert_eq!(found, [(name, posed.to_owned())]);

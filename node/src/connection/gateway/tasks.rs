@@ -5,10 +5,11 @@ use super::rounds::LinkUse;
 use crate::commands::Spec;
 use crate::forwarding::batch::{Batch, PartKind, Target};
 use crate::forwarding::database::{self, DatabaseCommand};
+use crate::forwarding::merge::Merge;
 use crate::forwarding::plan::{self, Task};
-use crate::forwarding::{algebra, encoded, error_reply};
+use crate::forwarding::{algebra, default_slot, encoded, error_reply};
 use crate::gateway::frames;
-use crate::gateway::wire::{self, Caller};
+use crate::gateway::wire::{self, Caller, Control};
 use bytes::Bytes;
 use capstan_node_resp::args::{Args, OwnedArgs};
 use capstan_node_resp::{Error, Reply};
@@ -43,6 +44,7 @@ impl Connection {
                 self.core.note_error(&error);
                 error_reply(&error)
             })),
+            Task::Wait => self.wait_for_writes(args.args()).await,
             Task::ReadNewEntries(slot) => self.read_new_entries(slot, args.args()).await,
             Task::Watch(slot) => self.watch(slot, args.args()).await,
             Task::WatchedExec(kind, transaction) => self.exec_watched(kind, &transaction).await,
@@ -98,6 +100,31 @@ impl Connection {
         let dumps = self.ask_about_keys(&[b"DUMP"], args.args(), &[]).await?;
         let ran = tokio::task::spawn_blocking(move || algebra::run(&core, spec, &args, &dumps, resp)).await;
         ran.map_err(|_| End::Closed)
+    }
+
+    /// Runs WAIT or WAITAOF on each shard to which the client has written, and returns the lowest counts.
+    async fn wait_for_writes(&mut self, args: Args<'_>) -> Result<Bytes, End> {
+        let (mut batch, view) = (self.new_batch(), self.core.engine.view_snapshot());
+        let epoch_of = |shard| Some(view.topology().shards.get(&shard)?.epoch);
+        let encode = |out: &mut Vec<u8>| wire::encode_command(args.from(0), out);
+        let positions = self.forwarding.written.for_wait(|shard| epoch_of(shard).is_some());
+        if positions.is_empty() {
+            batch.add(PartKind::query(Target::Slot(default_slot(&self.core, &self.session))), encode);
+        }
+        for (shard, position) in positions {
+            batch.add(PartKind::query(Target::Shard(shard)), |out| {
+                Control::Written(position).encode(out);
+                encode(out);
+            });
+        }
+        batch.may_block = true;
+        let replies = self.run_batch(&mut batch, LinkUse::Any).await?;
+        let replies = Vec::from_iter(replies.iter().map(|reply| &reply[..]));
+        let reply = encoded(self.session.resp, |out| _ = Merge::Minimum.write(&replies, out));
+        if !frames::is_error(&reply) {
+            self.forwarding.written.note_reported(epoch_of);
+        }
+        Ok(reply)
     }
 
     /// Runs a blocking XREAD with the ids that `$` and `+` stand for now. A retry would otherwise miss the entries

@@ -137,7 +137,7 @@ pub(crate) struct Batch {
     script_part: usize,
     /// Since when no part has been answered, and the next pause.
     stall: Option<(BootInstant, Duration)>,
-    has_paused: bool,
+    was_refused: bool,
 }
 
 impl Batch {
@@ -162,7 +162,7 @@ impl Batch {
             round: Round::default(),
             script_part: 0,
             stall: None,
-            has_paused: false,
+            was_refused: false,
         }
     }
 
@@ -236,7 +236,7 @@ impl Batch {
 
     /// Returns whether parts may be sent only if their client is still connected (rule `retry-needs-client`).
     pub(crate) fn needs_client(&self, now: BootInstant) -> bool {
-        (self.has_paused || self.has_waited_long(now)) && self.rules.on(Rule::RetryNeedsClient)
+        (self.was_refused || self.has_waited_long(now)) && self.rules.on(Rule::RetryNeedsClient)
     }
 
     /// Begins a round. `locate` returns the node of a target by this node's view, or the cause for which there is none.
@@ -281,9 +281,11 @@ impl Batch {
             if self.may_block && request.may_wait {
                 Control::Waited(now.since(self.began)).encode(out);
             }
+            let mut is_script_unknown = false;
             for part in request.parts.iter().map(|index| &self.parts[*index]) {
-                if part.script_fetches >= SCRIPT_FETCHES_MAX {
-                    Control::ScriptIsUnknown.encode(out);
+                if is_script_unknown != (part.script_fetches >= SCRIPT_FETCHES_MAX) {
+                    is_script_unknown = !is_script_unknown;
+                    Control::ScriptIsUnknown(is_script_unknown).encode(out);
                 }
                 if part.asked.is_some() {
                     Control::Asking.encode(out);
@@ -315,7 +317,11 @@ impl Batch {
             Ending::NotSent(cause) => Some(Stop::Unavailable(cause)),
             // WAIT could not cover these writes, because their position is unknown.
             Ending::Broken if has_written => return self.round.is_outcome_unknown = true,
-            Ending::Broken => None,
+            Ending::Broken => {
+                // The time for which a command was blocked does not count towards the timeout.
+                self.round.has_progressed |= self.may_block;
+                None
+            }
         };
         let is_repeatable = |index: &usize| self.parts[*index].kind.is_repeatable;
         match stop {
@@ -351,7 +357,6 @@ impl Batch {
             }
             _ => self.redirects.retain(|(_, named)| *named != node),
         }
-        // The time for which a command was blocked does not count towards the timeout.
         self.round.has_progressed |= stop == Stop::Unblocked;
         unanswered.iter().for_each(|index| self.parts[*index].asked = None);
         self.round.refused.push((unanswered, stop.cause().to_owned()));
@@ -372,6 +377,7 @@ impl Batch {
         }
         let mut pause = Duration::ZERO;
         if !round.refused.is_empty() {
+            self.was_refused = true;
             let (since, next_pause) = self.stall.get_or_insert((now, Duration::ZERO));
             pause = *next_pause;
             *next_pause = (2 * pause).clamp(RETRY_PAUSE_MIN, RETRY_PAUSE_MAX);
@@ -384,7 +390,6 @@ impl Batch {
                 self.retries += round.refused.len() as u64;
             }
         }
-        self.has_paused |= !pause.is_zero();
         match round.missing_script {
             _ if self.first_unanswered == self.parts.len() => Next::Done,
             Some((node, sha)) => Next::FetchScript { node, sha },

@@ -5,15 +5,21 @@ use super::BoxFuture;
 use super::accepted::Accepted;
 use crate::auth::Secret;
 use crate::tls::Tls;
+use rustix::net::sockopt;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 /// The length of the accept queue. All nodes connect to a new meta leader at once, and a connection that the
 /// kernel drops is only retried after a second.
 const LISTEN_BACKLOG: i32 = 4096;
+/// The interval between the kernel's probes of an idle connection of [`Net::connect_watched`].
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
+/// Such a connection fails when its data or its probes have gone unacknowledged for this long.
+const SILENCE_MAX_MILLIS: u32 = 15_000;
 
 /// A connected byte stream.
 pub trait Io: AsyncRead + AsyncWrite + Send + Unpin + std::any::Any {}
@@ -37,6 +43,11 @@ pub enum Secured {
 pub trait Net: Send + Sync + 'static {
     /// Opens a connection. The caller must apply a timeout.
     fn connect<'a>(&'a self, to: &'a str) -> BoxFuture<'a, io::Result<Stream>>;
+    /// Like `connect`, for requests that must arrive soon or never. Closing the connection discards its unsent data,
+    /// and it fails once the other host has not responded for about 15 s, even while it is idle.
+    fn connect_watched<'a>(&'a self, to: &'a str) -> BoxFuture<'a, io::Result<Stream>> {
+        self.connect(to)
+    }
     /// Binds and listens.
     fn listen<'a>(&'a self, at: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>>;
     /// Resolves a `host:port`. The result is empty if the name is unknown. The caller must apply a timeout.
@@ -98,12 +109,26 @@ impl RealNet {
     }
 }
 
+async fn connect_socket(to: &str) -> io::Result<tokio::net::TcpStream> {
+    let socket = tokio::net::TcpStream::connect(to).await?;
+    socket.set_nodelay(true)?;
+    Ok(socket)
+}
+
 impl Net for RealNet {
     fn connect<'a>(&'a self, to: &'a str) -> BoxFuture<'a, io::Result<Stream>> {
+        Box::pin(async move { Ok(Box::new(connect_socket(to).await?) as Stream) })
+    }
+
+    fn connect_watched<'a>(&'a self, to: &'a str) -> BoxFuture<'a, io::Result<Stream>> {
         Box::pin(async move {
-            let stream = tokio::net::TcpStream::connect(to).await?;
-            stream.set_nodelay(true)?;
-            Ok(Box::new(stream) as Stream)
+            let socket = connect_socket(to).await?;
+            sockopt::set_socket_linger(&socket, Some(Duration::ZERO))?;
+            sockopt::set_socket_keepalive(&socket, true)?;
+            sockopt::set_tcp_keepidle(&socket, KEEPALIVE_INTERVAL)?;
+            sockopt::set_tcp_keepintvl(&socket, KEEPALIVE_INTERVAL)?;
+            sockopt::set_tcp_user_timeout(&socket, SILENCE_MAX_MILLIS)?;
+            Ok(Box::new(socket) as Stream)
         })
     }
 

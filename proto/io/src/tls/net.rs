@@ -56,8 +56,15 @@ impl TlsNet {
         Env { net: Arc::new(Self { plain: env.net.clone(), tls, mode }), ..env }
     }
 
-    async fn dial(&self, to: &str) -> io::Result<Stream> {
-        let stream = self.plain.connect(to).await?;
+    /// `connect` opens a connection to `to` without TLS.
+    async fn dial<F>(&self, to: &str, connect: impl Fn() -> F) -> io::Result<Stream>
+    where
+        F: Future<Output = io::Result<Stream>>,
+    {
+        let stream = connect().await?;
+        if self.mode == ClusterMode::No {
+            return Ok(stream);
+        }
         let secured = async {
             let mut stream = self.tls.connector().handshake(to, stream).await?;
             stream.until_greeted().await?;
@@ -69,7 +76,7 @@ impl TlsNet {
                 if error.kind() == io::ErrorKind::PermissionDenied {
                     tracing::warn!(target: LOG_TARGET, to, %error, "connecting in plain text instead: fix this before you set tls-cluster yes");
                 }
-                self.plain.connect(to).await
+                connect().await
             }
             Err(error) => Err(error),
         }
@@ -97,10 +104,11 @@ impl TlsNet {
 
 impl Net for TlsNet {
     fn connect<'a>(&'a self, to: &'a str) -> BoxFuture<'a, io::Result<Stream>> {
-        match self.mode {
-            ClusterMode::No => self.plain.connect(to),
-            ClusterMode::Optional | ClusterMode::Yes => Box::pin(self.dial(to)),
-        }
+        Box::pin(self.dial(to, move || self.plain.connect(to)))
+    }
+
+    fn connect_watched<'a>(&'a self, to: &'a str) -> BoxFuture<'a, io::Result<Stream>> {
+        Box::pin(self.dial(to, move || self.plain.connect_watched(to)))
     }
 
     fn listen<'a>(&'a self, at: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>> {

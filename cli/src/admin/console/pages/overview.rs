@@ -179,7 +179,8 @@ fn plain_group(context: Context<'_>, sentinels: &Sentinels) -> Markup {
 /// Returns the card of the gateway, or nothing if no node has a gateway port.
 fn gateway(picture: &Picture) -> Markup {
     let Some(all) = Gateways::of(&picture.view, &picture.usage) else { return html! {} };
-    let tools = html! { button.quiet type="button" data-copy=(all.addresses.join(",")) { "Copy the addresses" } };
+    let tools =
+        html! { button.quiet type="button" data-copy=(all.addresses.join(",")) { "Copy the addresses" } };
     let rows = html! {
         dl.rows {
             dt { "Addresses" }

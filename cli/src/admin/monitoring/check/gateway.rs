@@ -84,7 +84,8 @@ fn dominant(view: &View, shard: &ShardRow, report: &v1::NodeUsage) -> Option<Fin
     let limit = report.memory_max_bytes;
     let is_large = home.bytes >= LARGE_HOME_BYTES || limit > 0 && home.bytes >= limit / 2;
     // A shard that has only homes was set aside for them on purpose.
-    let is_shared = |slot: Slot| view.topology.owner(slot) == Some(shard.id) && slot.pinned_database().is_none();
+    let is_shared =
+        |slot: Slot| view.topology.owner(slot) == Some(shard.id) && slot.pinned_database().is_none();
     if !is_large || home.bytes <= total / 2 || !Slot::all().any(is_shared) {
         return None;
     }
@@ -96,7 +97,8 @@ fn dominant(view: &View, shard: &ShardRow, report: &v1::NodeUsage) -> Option<Fin
         shard.number,
         home.first
     );
-    let advice = "keep a cache in database 0, which is spread over all shards, or give the slot a shard of its own";
+    let advice =
+        "keep a cache in database 0, which is spread over all shards, or give the slot a shard of its own";
     Some(Finding::new(Kind::DominantHome, Subject::Shard(shard.number), what).advise(advice))
 }
 

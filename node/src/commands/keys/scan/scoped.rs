@@ -164,12 +164,19 @@ pub(in crate::commands::keys) fn flush(ctx: &mut Ctx<'_>, flush: NodeWide) -> bo
     if covered.len() == served {
         return false;
     }
+    let layout = ctx.core.lanes().layout();
     for slot in covered {
-        delete_keys(ctx.data.lane(slot), slot, flush);
+        let lane = ctx.data.lane(slot);
+        if lane.slot(slot).access() != Access::Mine {
+            delete_keys(lane, slot, flush);
+        } else if let Some(effect) = flush.on_slot(slot, layout).filter(|_| !lane.slot(slot).is_empty()) {
+            lane.apply(&effect);
+        }
     }
     true
 }
 
+/// Flushes an open slot key by key, because MIGRATE keeps track of single keys.
 fn delete_keys(lane: &mut Lane, slot: Slot, flush: NodeWide) {
     let entries = lane.slot(slot).entries().filter(|entry| flush == NodeWide::FlushAll || entry.db() == 0);
     let keys: Vec<(u8, Box<[u8]>)> = entries.map(|entry| (entry.db(), entry.key().into())).collect();

@@ -125,6 +125,8 @@ pub(crate) struct Facts {
     pub plain_group_epoch: Option<u64>,
     pub run_id: String,
     pub port: u16,
+    /// Unlike `port`, this is the client port for a client of the gateway too.
+    pub client_port: u16,
     pub config_file: String,
     pub clustered: bool,
     pub is_plain: bool,
@@ -187,6 +189,7 @@ impl Facts {
             zone: core.config().shown(Key::Zone),
             run_id: core.engine.run_id().to_owned(),
             port: core.engine.port().unwrap_or(0),
+            client_port: core.engine.port().unwrap_or(0),
             config_file: core.config().file().map(|path| path.display().to_string()).unwrap_or_default(),
             clustered: core.engine.mode == Mode::Cluster,
             plain_group_epoch: core

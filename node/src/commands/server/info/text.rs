@@ -91,6 +91,7 @@ fn server(text: &mut Text, facts: &Facts) {
     text.field("io_threads_active", u8::from(facts.worker_threads > 1));
     text.field("availability_zone", &facts.zone);
     text.field("capstan_gateway", u8::from(facts.is_behind_gateway));
+    text.field("capstan_client_port", facts.client_port);
     text.field("capstan_feature_level", facts.feature_level);
     text.field("capstan_worker_threads", facts.worker_threads);
 }
