@@ -3,6 +3,9 @@
 A program is started as `PROGRAM standalone|cluster PORT`, and keeps its connections and workers until its input ends. For each
 line of input it does one round of work, checks the outcome and prints `done`. A failed check ends it. The line is `calm` if the
 topology stays as it is during the round, and `changing` if it may not.
+
+gateway/run starts its programs as `PROGRAM gateway URL`. They then neither retry nor reconnect, as far as their libraries allow,
+and any error ends them. The line `alone` allows a program to empty its database.
 """
 
 import contextlib
@@ -14,10 +17,16 @@ import signal
 import subprocess
 import sys
 import threading
+import time
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 
 HERE = pathlib.Path(__file__).resolve().parent
 ROUND_LIMIT_S = 90
 INSTALL_LIMIT_S = 400
+# Keeps the quick programs from taking the processor from the servers.
+PAUSE_BETWEEN_ROUNDS_S = 0.05
+STARTED = time.monotonic()
 
 
 @dataclasses.dataclass(frozen=True)
@@ -64,6 +73,8 @@ def install(language: str, work: pathlib.Path) -> str | None:
     """Copies the programs below `work` and installs their packages, unless the same are there. Returns what went wrong."""
     folder = work / language
     shutil.copytree(HERE / language, folder, dirs_exist_ok=True)
+    if language == "ruby":
+        return None  # The gems are Debian's.
     lock, installs, builds = TOOLCHAINS[language]
     pins, installed = (folder / lock).read_text(), folder / "installed"
     is_installed = installed.exists() and installed.read_text() == pins
@@ -82,14 +93,14 @@ def install(language: str, work: pathlib.Path) -> str | None:
 class Program:
     """One application against one server or cluster. After its first failure it does nothing more."""
 
-    def __init__(self, application: Application, mode: str, port: int, work: pathlib.Path, logs: pathlib.Path) -> None:
+    def __init__(self, application: Application, mode: str, address: int | str, work: pathlib.Path, logs: pathlib.Path) -> None:
         self.name, self.mode = application.name, mode
         self.log = logs / f"{self.name}-{mode}.log"
         self.rounds = 0
         self.failure: str | None = None
         with open(self.log, "wb") as log:
             self.process = subprocess.Popen(
-                [*application.command, mode, str(port)],
+                [*application.command, mode, str(address)],
                 cwd=work / application.language,
                 stdin=subprocess.PIPE,
                 stdout=subprocess.PIPE,
@@ -126,3 +137,49 @@ class Program:
     def stop(self) -> None:
         self.kill()
         self.process.wait()
+
+
+def say(line: str) -> None:
+    print(f"{time.monotonic() - STARTED:5.1f} s  {line}\n", end="", flush=True)
+
+
+@contextlib.contextmanager
+def working(programs: list[Program], work: Callable[[Program], None]) -> Iterator[None]:
+    """Runs `work` for all programs at once, and waits for them at the end of the block."""
+    with ThreadPoolExecutor(len(programs) or 1) as pool:
+        results = pool.map(work, programs)
+        yield
+        list(results)
+
+
+def calm_round(programs: list[Program], when: str) -> None:
+    with working(programs, lambda program: program.round("calm", when)):
+        pass
+
+
+@contextlib.contextmanager
+def under_load(programs: list[Program], when: str) -> Iterator[None]:
+    """Has the programs do round after round during the block."""
+    ended = threading.Event()
+
+    def work(program: Program) -> None:
+        while not ended.is_set():
+            program.round("changing", when)
+            ended.wait(PAUSE_BETWEEN_ROUNDS_S)
+
+    with working(programs, work):
+        try:
+            yield
+        finally:
+            ended.set()
+
+
+def report(programs: list[Program]) -> int:
+    """Prints the outcome of each program, and returns how many passed."""
+    for program in programs:
+        if program.failure:
+            log = "".join(f"    {line}\n" for line in program.log.read_text(errors="replace").splitlines()[-25:])
+            print(f"FAIL: {program.name}, {program.mode}: {program.failure}\n{log}", end="", flush=True)
+        else:
+            say(f"{program.mode}: {program.name} passed {program.rounds} rounds")
+    return sum(not program.failure for program in programs)

@@ -1,7 +1,7 @@
 // BullMQ: plain jobs, retries, delays, a rate limit and flows. Every job runs as often as it should, and its event arrives.
 import assert from "node:assert/strict";
 import { FlowProducer, Queue, QueueEvents, Worker } from "bullmq";
-import { connect, logged, range, serve, until } from "./rounds.mjs";
+import { connect, logged, mode, range, serve, until } from "./rounds.mjs";
 
 const DELAY_MS = 300;
 const LIMITER = { max: 2, duration: 150 };
@@ -26,7 +26,7 @@ async function work(job) {
 }
 
 /**
- * A queue with a worker and a listener. In a cluster, BullMQ needs a hash tag in the name.
+ * A queue with a worker and a listener.
  * @param {string} name
  * @param {object} options of the worker
  * @returns {Queue}
@@ -40,8 +40,10 @@ function open(name, options) {
   return logged(new Queue(name, { connection }));
 }
 
-const queue = open("{bullmq-jobs}", {});
-const limited = open("{bullmq-limited}", { limiter: LIMITER });
+// In a cluster, BullMQ needs a hash tag in the name. In a pinned database it must work without one.
+const tagged = (name) => (mode === "gateway" ? name : `{${name}}`);
+const queue = open(tagged("bullmq-jobs"), {});
+const limited = open(tagged("bullmq-limited"), { limiter: LIMITER });
 const flows = logged(new FlowProducer({ connection }));
 
 /**

@@ -3,16 +3,19 @@ import { createInterface } from "node:readline";
 import { setTimeout as sleep } from "node:timers/promises";
 import { Cluster, Redis } from "ioredis";
 
-const [mode, port] = process.argv.slice(2);
+export const [mode, address] = process.argv.slice(2);
 
 /**
- * Logs the errors of a client. Libraries report lost connections this way, and then reconnect.
+ * Logs the errors of a client. Libraries report lost connections this way, and then reconnect. Behind a gateway, an error ends the process.
  * @template {import("node:events").EventEmitter} T
  * @param {T} emitter
  * @returns {T}
  */
 export function logged(emitter) {
-  return emitter.on("error", (error) => console.error(`${emitter.constructor.name}: ${error.message}`));
+  return emitter.on("error", (error) => {
+    console.error(`${emitter.constructor.name}: ${error.message}`);
+    if (mode === "gateway") process.exit(1);
+  });
 }
 
 /**
@@ -21,10 +24,11 @@ export function logged(emitter) {
  * @returns {Redis | Cluster}
  */
 export function connect({ standalone = {}, cluster = {} } = {}) {
-  const address = { host: "127.0.0.1", port: Number(port) };
-  if (mode !== "cluster") return logged(new Redis({ ...address, ...standalone }));
+  if (mode === "gateway") return logged(new Redis(address, { ...standalone, retryStrategy: null, autoResendUnfulfilledCommands: false }));
+  const node = { host: "127.0.0.1", port: Number(address) };
+  if (mode !== "cluster") return logged(new Redis({ ...node, ...standalone }));
   // The default of one second is too short for a busy machine.
-  return logged(new Cluster([address], { slotsRefreshTimeout: 60_000, ...cluster }));
+  return logged(new Cluster([node], { slotsRefreshTimeout: 60_000, ...cluster }));
 }
 
 /**

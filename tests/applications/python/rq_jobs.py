@@ -54,9 +54,14 @@ def run_round(queue: Queue, number: int) -> None:
 
 
 def main() -> None:
-    url = f"redis://127.0.0.1:{sys.argv[2]}"
+    mode, address = sys.argv[1:]
+    url = address if mode == "gateway" else f"redis://127.0.0.1:{address}"
     queue = Queue(connection=Redis.from_url(url, socket_timeout=120))
     command = [str(pathlib.Path(sys.executable).with_name("rq")), "worker", "--url", url, "--with-scheduler"]
+    if mode == "gateway":
+        # EXEC answers null if the slot has moved or failed over since WATCH. If that hits the transaction that enqueues a
+        # dependent job, RQ leaves the job to the worker's maintenance, so that runs after every job.
+        command += ["--maintenance-interval", "0"]
     # The runner ends the whole process group.
     subprocess.Popen(command, cwd=pathlib.Path(__file__).parent, stdin=subprocess.DEVNULL, stdout=sys.stderr)
     for number, _ in enumerate(sys.stdin, 1):
