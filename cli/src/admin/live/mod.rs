@@ -88,7 +88,7 @@ pub(super) struct Picture {
     /// A sentence on the age of the state, if it is not the current one.
     pub(super) staleness: Option<String>,
     pub(super) failure: Option<ReadFailure>,
-    usage: Arc<BTreeMap<NodeId, v1::NodeUsage>>,
+    pub(super) usage: Arc<BTreeMap<NodeId, v1::NodeUsage>>,
     service: Service,
 }
 
