@@ -24,8 +24,9 @@ pub(crate) struct Key {
 }
 
 impl Key {
+    /// Returns the key's slot in a sharded cluster.
     pub(crate) fn slot(&self) -> u16 {
-        Slot::of_key(self.name.as_bytes()).number()
+        Slot::home_of(self.database).unwrap_or_else(|| Slot::of_key(self.name.as_bytes())).number()
     }
 }
 

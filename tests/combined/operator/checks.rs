@@ -1,7 +1,9 @@
 //! Compares what each node holds with the model, and with what the meta group says about the node.
 
+use super::client::call_gateway;
 use super::cluster::{Cluster, Shard};
-use crate::model::{Command, Model, command};
+use super::keys::PINNED_DATABASES;
+use crate::model::{Command, Entry, Key, Model, command};
 use capstan_tests::ports::local;
 use capstan_tests::wait::{LIMIT, try_until};
 use capstan_tests::wire::{Value, Wire, info_field, tell};
@@ -64,10 +66,36 @@ fn compare_role(port: u16, shard: &Shard, is_plain: bool) -> io::Result<()> {
     })
 }
 
+fn entries_of<'m>(shard: &Shard, model: &'m Model, database: u8) -> Vec<(&'m Key, &'m Entry)> {
+    model.iter().filter(|(key, _)| key.database == database && shard.slots.contains(&key.slot())).collect()
+}
+
+/// Checks a node's number of keys in `database`, and a primary's values. `capstan verify` compares those of replicas.
+fn compare_pinned_keys(port: u16, shard: &Shard, model: &Model, database: u8) -> io::Result<()> {
+    let (entries, info) = (entries_of(shard, model, database), tell(local(port), "INFO keyspace")?);
+    let counts = info_field(&info, &format!("db{database}")).unwrap_or("keys=0,");
+    require(counts.starts_with(&format!("keys={},", entries.len())), || {
+        format!("has {counts} in database {database}, and not {} keys", entries.len())
+    })?;
+    if port != shard.primary {
+        return Ok(());
+    }
+    let reads = Vec::from_iter(entries.iter().flat_map(|(key, entry)| entry.reads(&key.name)));
+    let replies = call_gateway(port, database, &reads)?;
+    entries.iter().zip(replies.chunks(2)).try_for_each(|((key, entry), replies)| {
+        require(entry.matches(&replies[0], &replies[1]), || {
+            format!("{key:?} is {:.100}", format!("{replies:?}"))
+        })
+    })
+}
+
 fn compare_keys(port: u16, shard: &Shard, model: &Model) -> io::Result<()> {
+    for database in PINNED_DATABASES {
+        compare_pinned_keys(port, shard, model, database)?;
+    }
     let mut wire = Wire::connect(local(port))?;
     wire.call(&["READONLY"])?;
-    let entries = Vec::from_iter(model.iter().filter(|(key, _)| shard.slots.contains(&key.slot())));
+    let entries = entries_of(shard, model, 0);
     let expected = BTreeSet::from_iter(entries.iter().map(|(key, _)| key.name.clone()));
     let listed = wire.call(&command(&["KEYS", "*"]))?;
     let found = BTreeSet::from_iter(listed.items().unwrap_or_default().iter().filter_map(Value::text));

@@ -1,6 +1,7 @@
-//! A cluster client that follows MOVED and ASK, and always learns the outcome of its commands.
+//! A cluster client that follows MOVED and ASK, and always learns the outcome of its commands. It reaches other
+//! databases than 0 through a gateway.
 
-use super::cluster::Cluster;
+use super::cluster::{Cluster, GATEWAY_OFFSET};
 use crate::model::Command;
 use capstan_tests::ports::{local, port_of};
 use capstan_tests::wait::{LIMIT, try_until};
@@ -29,9 +30,14 @@ impl Client {
 
     /// Sends commands for one key, and returns their replies. After a lost connection or a transient error, it
     /// starts again with the first command, so the sequence must be idempotent.
-    pub(super) fn call(&mut self, commands: &[Command]) -> Vec<Value> {
+    pub(super) fn call(&mut self, database: u8, commands: &[Command]) -> Vec<Value> {
         let attempt = || {
-            let replies: io::Result<_> = commands.iter().map(|command| self.route(command)).collect();
+            let replies = match database {
+                0 => commands.iter().map(|command| self.route(command)).collect(),
+                _ => {
+                    call_gateway(self.ports[0], database, commands).inspect_err(|_| self.ports.rotate_left(1))
+                }
+            };
             replies.inspect_err(|_| self.connections.clear())
         };
         try_until(LIMIT, &format!("no reply to {:?}", &commands[0][..2]), attempt).expect("the key is served")
@@ -85,4 +91,19 @@ impl Client {
         );
         reply
     }
+}
+
+/// Sends `commands` in `database` to the gateway of the node at `port`. Fails at the first transient error.
+pub(super) fn call_gateway(port: u16, database: u8, commands: &[Command]) -> io::Result<Vec<Value>> {
+    let mut wire = Wire::connect(local(port + GATEWAY_OFFSET))?;
+    let select = vec!["SELECT".to_owned(), database.to_string()];
+    let mut call = |command: &Command| {
+        let reply = wire.call(command)?;
+        match reply.error().filter(|error| TRANSIENT_ERRORS.iter().any(|code| error.starts_with(code))) {
+            Some(error) => Err(io::Error::other(error)),
+            None => Ok(reply),
+        }
+    };
+    assert_eq!(call(&select)?.error(), None);
+    commands.iter().map(call).collect()
 }

@@ -1,7 +1,7 @@
 //! The servers of the operator's cluster: their processes, their directories and their roles.
 
 use capstan_tests::fleet::{Fleet, meta_name, node_name};
-use capstan_tests::ports::{free_port, local, port_of};
+use capstan_tests::ports::{free_port, free_ports, local, port_of};
 use capstan_tests::process::{Process, alive, children, pause, process_tree, signal, try_signal};
 use capstan_tests::wait::{LIMIT, try_until, until};
 use capstan_tests::wire::tell;
@@ -20,6 +20,8 @@ pub(super) const NODE_TIMEOUT: &str = "5s";
 pub(super) const SMALL_MAXMEMORY: usize = 12 << 20;
 /// Ports for the nodes that steps add.
 const SPARE_PORTS: usize = 2;
+/// The distance from a node's client port to its gateway port.
+pub(super) const GATEWAY_OFFSET: u16 = 1;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum WriteSafety {
@@ -110,7 +112,8 @@ impl Cluster {
     /// Forms shards with a replica each.
     pub(super) fn start(setup: Setup) -> Self {
         let (member_count, shape) = if setup.is_plain { (2, "--plain") } else { (4, "--replicas 1") };
-        let ports = Vec::from_iter((0..member_count + SPARE_PORTS).map(|_| free_port().expect("a port")));
+        let node_port = |_| free_ports(&[0, GATEWAY_OFFSET]).expect("free ports");
+        let ports = Vec::from_iter((0..member_count + SPARE_PORTS).map(node_port));
         let mut cluster = Self { fleet: Fleet::default(), ports, setup, paths: 0.into() };
         cluster.fleet.start_meta(META, free_port().expect("a port"), &[]);
         let members =
@@ -231,7 +234,8 @@ impl Cluster {
     /// Starts a node on its directory, and waits until it listens.
     pub(super) fn start_node(&mut self, port: u16) {
         println!("  start {port}");
-        let flags = self.setup.node_flags();
+        let mut flags = self.setup.node_flags();
+        flags.push(format!("--gateway-port={}", port + GATEWAY_OFFSET));
         self.fleet.start_cluster_node(port, &Vec::from_iter(flags.iter().map(String::as_str)));
         until("the node listens", || tell(local(port), "PING").is_ok());
     }

@@ -14,6 +14,10 @@ use std::collections::BTreeSet;
 const SPREAD_KEYS: usize = 300;
 /// The number of keys that [`Keys::crowd`] gives a slot.
 const CROWD_KEYS: usize = 30;
+/// The homes of these databases begin in different shards.
+pub(super) const PINNED_DATABASES: [u8; 2] = [1, 2];
+/// The number of keys in each of them. Database 0 has keys of the same names.
+const PINNED_KEYS: usize = 20;
 
 pub(super) struct Keys {
     pub(super) model: Model,
@@ -27,6 +31,9 @@ impl Keys {
     pub(super) fn filled(client: Client, random: SmallRng) -> Self {
         let mut keys = Self { model: Model::new(), known: BTreeSet::new(), client, random };
         (0..SPREAD_KEYS).for_each(|number| keys.write(&key(format!("key:{number}"))));
+        for database in PINNED_DATABASES {
+            (0..PINNED_KEYS).for_each(|number| keys.write(&Key { database, name: format!("key:{number}") }));
+        }
         keys
     }
 
@@ -58,13 +65,13 @@ impl Keys {
         if commands[1][0] == "SET" {
             commands.remove(0);
         }
-        let error = self.client.call(&commands).iter().find_map(Value::error);
+        let error = self.client.call(key.database, &commands).iter().find_map(Value::error);
         assert_eq!(error, None, "a write of {} (slot {}) fails", key.name, key.slot());
         self.model.insert(key.clone(), entry);
     }
 
     pub(super) fn delete(&mut self, key: &Key) {
-        let reply = self.client.call(&[command(&["DEL", &key.name])]);
+        let reply = self.client.call(key.database, &[command(&["DEL", &key.name])]);
         assert!(reply[0].integer().is_some(), "DEL {}: {reply:?}", key.name);
         self.model.remove(key);
     }
@@ -118,12 +125,12 @@ impl Keys {
 
     /// Reads a key, and describes how it differs from the model.
     fn difference(&mut self, key: &Key) -> Option<String> {
-        let name = format!("{} (slot {})", key.name, key.slot());
+        let name = format!("{} (database {}, slot {})", key.name, key.database, key.slot());
         let Some(entry) = self.model.get(key) else {
-            let exists = self.client.call(&[command(&["EXISTS", &key.name])]);
+            let exists = self.client.call(key.database, &[command(&["EXISTS", &key.name])]);
             return (exists[0].integer() != Some(0)).then(|| format!("{name} was deleted, but exists"));
         };
-        let replies = self.client.call(&entry.reads(&key.name));
+        let replies = self.client.call(key.database, &entry.reads(&key.name));
         (!entry.matches(&replies[0], &replies[1])).then(|| match replies[1].integer() {
             Some(-2) => format!("{name} is missing"),
             _ => format!(

@@ -46,6 +46,8 @@ pub(super) fn assert_refusals_name_a_remedy(node: u16) {
     expect(&mut client, &[("MULTI", "+OK"), ("SET a 1", "+QUEUED"), ("SET b 2", "+QUEUED")]);
     expect_error(&mut client, "EXEC", &cross_slot);
     expect(&mut client, &[("EXISTS a b", ":0")]);
+    expect(&mut client, &[("MULTI", "+OK"), ("WAIT 1 0", "+QUEUED")]);
+    assert!(client.ask("EXEC").contains("after the transaction"));
     expect_error(&mut client, "MONITOR", &["client port"]);
     expect_error(&mut client, "SWAPDB 0 1", &["DUMP"]);
 }

@@ -98,3 +98,28 @@ fn wait_counts_the_replicas_of_each_shard_that_the_client_wrote_to() {
     assert_eq!(replies, ["+OK", ":0"]);
     expect(&mut both_shards, &[("WAIT 1 0", ":1")]);
 }
+
+#[test]
+#[ignore = "slow"]
+fn flush_that_one_shard_refuses_is_partial_and_has_ended_on_the_other() {
+    let cluster = start(WITHOUT_REPLICAS, &[]);
+    let mut client = connect(cluster.ports[0]);
+    expect(&mut client, &[("MSET a 1 b 1", "+OK")]);
+    set_everywhere(&cluster, "gateway-timeout", "1000");
+    assert_eq!(ask(cluster.ports[0], "CLIENT PAUSE 600000 WRITE"), "+OK");
+    expect_error(&mut client, "FLUSHDB", &["-PARTIAL "]);
+    assert_eq!(ask(cluster.ports[0], "CLIENT UNPAUSE"), "+OK");
+    expect(&mut client, &[("MGET a b", "*2 $-1 1")]);
+}
+
+#[test]
+#[ignore = "slow"]
+fn configured_keyspace_events_reach_all_primaries_and_a_setting_of_one_node_is_refused() {
+    let cluster = start(WITH_REPLICAS, &[]);
+    let mut client = connect(cluster.shard(1).replicas[0]);
+    until("the setting is stored", || client.ask("CONFIG SET notify-keyspace-events Ex") == "+OK");
+    for port in &cluster.ports {
+        until("a node has the setting", || ask(*port, "CONFIG GET notify-keyspace-events").ends_with(" xE"));
+    }
+    expect_error(&mut client, "CONFIG SET maxmemory 1gb", &["capstan settings set"]);
+}

@@ -225,7 +225,7 @@ pub(super) fn source_fails_over_to_lagging_replica(run: &mut Run) {
     let source = &open.source;
     let ballast = key_in(*source.slots.last().expect("the shard has slots")) + "ballast";
     let frozen = run.cluster.freeze(source.replica());
-    run.keys.client.call(&vec![command(&["SET", &ballast, &"x".repeat(1 << 20)]); BALLAST_MIB]);
+    run.keys.client.call(0, &vec![command(&["SET", &ballast, &"x".repeat(1 << 20)]); BALLAST_MIB]);
     reply_of(open.start_migrate(open.unmoved(), 5 * IMPATIENT));
     // The failover may lose writes at the source, so only the keys that it has given away are changed.
     let is_moved = |key: &&Key| ask(source.primary, &format!("EXISTS {}", key.name)).starts_with("-ASK");
@@ -239,7 +239,7 @@ pub(super) fn source_fails_over_to_lagging_replica(run: &mut Run) {
         println!("  the replica is promoted: {}", wait_until(FAILOVER_WAIT, is_primary));
     }
     run.cluster.start_node(source.primary);
-    run.keys.client.call(&[command(&["DEL", &ballast])]);
+    run.keys.client.call(0, &[command(&["DEL", &ballast])]);
     write_and_close(run, &open.keys);
 }
 
