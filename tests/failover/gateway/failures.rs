@@ -109,7 +109,7 @@ fn flush_that_one_shard_refuses_is_partial_and_has_ended_on_the_other() {
     assert_eq!(ask(cluster.ports[0], "CLIENT PAUSE 600000 WRITE"), "+OK");
     expect_error(&mut client, "FLUSHDB", &["-PARTIAL "]);
     assert_eq!(ask(cluster.ports[0], "CLIENT UNPAUSE"), "+OK");
-    expect(&mut client, &[("MGET a b", "*2 $-1 1")]);
+    expect(&mut client, &[("EXISTS a", ":0"), ("GET b", "1")]);
 }
 
 #[test]
