@@ -20,6 +20,7 @@ mod exceptions;
 mod files;
 mod followers;
 mod functions;
+mod gateway;
 mod generated;
 mod hotkeys;
 mod import;
@@ -61,6 +62,9 @@ macro_rules! scripts {
         fn $test() {
             run_script($file, include_str!(concat!("scripts/", $file)));
         })*
+
+        /// The name and the text of each script.
+        const SCRIPTS: &[(&str, &str)] = &[$(($file, include_str!(concat!("scripts/", $file)))),*];
 
         /// Fails if a script file is missing from the list.
         #[test]

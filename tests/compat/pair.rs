@@ -1,6 +1,9 @@
 //! A Redis server and a Capstan node side by side, and connections that send every command to both.
 
+use crate::gateway;
+use capstan_tests::dev::{DevCluster, Shape};
 use capstan_tests::needs;
+use capstan_tests::ports::{free_ports, local};
 use capstan_tests::process::{Server, capstan_node, redis_server};
 use capstan_tests::wire::{Wire, encode};
 use std::net::SocketAddr;
@@ -17,7 +20,16 @@ pub(crate) enum Protocol {
 /// A Redis and a Capstan node.
 pub(crate) struct Pair {
     redis: Server,
-    capstan: Server,
+    capstan: Capstan,
+}
+
+enum Capstan {
+    Node(Server),
+    /// A sharded cluster, and the gateway of the primary that has database 1.
+    Gateway {
+        _cluster: Box<DevCluster>,
+        address: SocketAddr,
+    },
 }
 
 /// The raw replies of both servers to one command.
@@ -31,6 +43,7 @@ pub(crate) struct Replies {
 pub(crate) struct Both {
     redis: Wire,
     capstan: Wire,
+    is_through_gateway: bool,
 }
 
 impl Pair {
@@ -43,24 +56,39 @@ impl Pair {
     pub(crate) fn beside(program: &std::path::Path, redis_settings: &[&str]) -> Self {
         let redis = redis_server(program, redis_settings).expect("redis-server starts");
         let capstan = capstan_node(&[]).expect("a Capstan node starts");
-        Self { redis, capstan }
+        Self { redis, capstan: Capstan::Node(capstan) }
+    }
+
+    /// Starts a cluster beside the redis-server on the PATH. [`Self::connect`] selects database 1 on both.
+    pub(crate) fn with_gateway() -> Self {
+        let redis = redis_server(&needs::program("redis-server"), &[]).expect("redis-server starts");
+        let (shape, port) = (Shape { shards: 2, replicas: 0, meta: 1 }, free_ports(&[0, 1]).expect("ports"));
+        let cluster = DevCluster::start(shape, &["--gateway-port", &port.to_string()]).expect("a cluster");
+        // The scripts read the number of blocked clients from INFO, which describes the gateway's own node.
+        Self { redis, capstan: Capstan::Gateway { _cluster: Box::new(cluster), address: local(port + 1) } }
     }
 
     /// The same with DEBUG allowed on both.
     pub(crate) fn with_debug(program: &std::path::Path) -> Self {
         let settings = ["--enable-debug-command", "yes"];
         let redis = redis_server(program, &settings).expect("redis-server starts");
-        Self { redis, capstan: capstan_node(&settings).expect("a Capstan node starts") }
+        Self { redis, capstan: Capstan::Node(capstan_node(&settings).expect("a Capstan node starts")) }
     }
 
     /// A connection to each, to say different things to them: Redis first.
     pub(crate) fn apart(&self) -> (Wire, Wire) {
-        (self.redis.connect().expect("redis accepts"), self.capstan.connect().expect("capstan accepts"))
+        (
+            self.redis.connect().expect("redis accepts"),
+            Wire::connect(self.capstan_address()).expect("capstan accepts"),
+        )
     }
 
     /// Where the Capstan node is.
     pub(crate) fn capstan_address(&self) -> SocketAddr {
-        self.capstan.address()
+        match &self.capstan {
+            Capstan::Node(node) => node.address(),
+            Capstan::Gateway { address, .. } => *address,
+        }
     }
 
     /// Where Redis is.
@@ -70,10 +98,12 @@ impl Pair {
 
     /// A connection to each.
     pub(crate) fn connect(&self, protocol: Protocol) -> Both {
-        let mut both = Both {
-            redis: self.redis.connect().expect("redis accepts"),
-            capstan: self.capstan.connect().expect("capstan accepts"),
-        };
+        let (redis, capstan) = self.apart();
+        let mut both = Both { redis, capstan, is_through_gateway: false };
+        if matches!(self.capstan, Capstan::Gateway { .. }) {
+            assert_eq!(both.ask(&["SELECT", "1"]).capstan, b"+OK\r\n");
+            both.is_through_gateway = true;
+        }
         if protocol == Protocol::Resp3 {
             let hello = both.ask(&[b"HELLO".as_slice(), b"3"]);
             assert!(hello.redis.starts_with(b"%") && hello.capstan.starts_with(b"%"), "HELLO 3: {hello:?}");
@@ -91,7 +121,7 @@ impl Both {
 
     /// One command to both, whose replies are read later.
     pub(crate) fn write<A: AsRef<[u8]>>(&mut self, args: &[A]) {
-        self.send(&encode_or_ping_on_arm(args));
+        self.send(&self.encode(args));
     }
 
     /// The next reply of each.
@@ -101,9 +131,16 @@ impl Both {
 
     /// Many commands in one write to each, then all replies.
     pub(crate) fn pipeline(&mut self, commands: &[Vec<Vec<u8>>]) -> Vec<Replies> {
-        let bytes: Vec<u8> = commands.iter().flat_map(|c| encode_or_ping_on_arm(c)).collect();
+        let bytes: Vec<u8> = commands.iter().flat_map(|command| self.encode(command)).collect();
         self.send(&bytes);
         commands.iter().map(|command| self.reply(|| show(command))).collect()
+    }
+
+    fn encode<A: AsRef<[u8]>>(&self, args: &[A]) -> Vec<u8> {
+        match self.is_through_gateway && gateway::leaves_out(args) {
+            true => encode(&["PING"]),
+            false => encode_or_ping_on_arm(args),
+        }
     }
 
     fn send(&mut self, bytes: &[u8]) {

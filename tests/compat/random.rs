@@ -256,8 +256,7 @@ pub(crate) fn number(name: &str) -> Option<u64> {
     std::env::var(name).ok()?.parse().ok()
 }
 
-fn run(protocol: Protocol) {
-    let pair = Pair::start(&[]);
+pub(crate) fn run(pair: &Pair, protocol: Protocol) {
     let seed = number("COMPAT_SEED").unwrap_or_else(|| RealRandom.u64());
     let steps = number("COMPAT_STEPS").map_or(STEPS, |n| n as usize);
     let replay = format!(
@@ -291,11 +290,11 @@ fn run(protocol: Protocol) {
 #[test]
 #[ignore = "needs Redis"]
 fn random_sequences_answer_as_in_redis_over_resp2() {
-    run(Protocol::Resp2);
+    run(&Pair::start(&[]), Protocol::Resp2);
 }
 
 #[test]
 #[ignore = "needs Redis"]
 fn random_sequences_answer_as_in_redis_over_resp3() {
-    run(Protocol::Resp3);
+    run(&Pair::start(&[]), Protocol::Resp3);
 }
