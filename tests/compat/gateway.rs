@@ -3,16 +3,23 @@
 use crate::pair::{Pair, Protocol};
 use crate::{SCRIPTS, random, script};
 
-/// The scripts about several databases, or about the state of one node.
-const LEFT_OUT_SCRIPTS: [&str; 3] = ["databases.txt", "eviction.txt", "monitoring.txt"];
+/// The scripts about several databases, about the state of one node, and about function libraries, which the meta
+/// group stores.
+const LEFT_OUT_SCRIPTS: [&str; 4] = ["databases.txt", "eviction.txt", "monitoring.txt", "libraries.txt"];
 /// The commands that the gateway refuses, and those that leave the database.
-const LEFT_OUT_COMMANDS: [&str; 4] = ["MOVE", "SWAPDB", "SELECT", "RESET"];
+const LEFT_OUT_COMMANDS: [&str; 7] =
+    ["MOVE", "SWAPDB", "MIGRATE", "RESTORE-ASKING", "PFDEBUG", "SELECT", "RESET"];
 
-/// Returns whether the comparison through a gateway leaves a command out.
-pub(crate) fn leaves_out<A: AsRef<[u8]>>(args: &[A]) -> bool {
-    let words = Vec::from_iter(args.iter().map(|arg| String::from_utf8_lossy(arg.as_ref()).to_uppercase()));
-    let begins_with = |name: &&str| words.iter().take(name.split(' ').count()).eq(name.split(' '));
-    LEFT_OUT_COMMANDS.iter().any(begins_with) || begins_with(&"COPY") && words.iter().any(|word| word == "DB")
+/// Returns the command that both servers get instead of `args`, if the gateway does not offer that one.
+pub(crate) fn substitute<A: AsRef<[u8]>>(args: &[A]) -> Option<&'static str> {
+    let is = |arg: &A, word: &str| arg.as_ref().eq_ignore_ascii_case(word.as_bytes());
+    let name = args.first()?;
+    if is(name, "FLUSHALL") {
+        // It needs all shards, so a transaction cannot contain it.
+        return Some("FLUSHDB");
+    }
+    let copies_elsewhere = is(name, "COPY") && args.iter().any(|arg| is(arg, "DB"));
+    (copies_elsewhere || LEFT_OUT_COMMANDS.iter().any(|left_out| is(name, left_out))).then_some("PING")
 }
 
 #[test]

@@ -137,9 +137,9 @@ impl Both {
     }
 
     fn encode<A: AsRef<[u8]>>(&self, args: &[A]) -> Vec<u8> {
-        match self.is_through_gateway && gateway::leaves_out(args) {
-            true => encode(&["PING"]),
-            false => encode_or_ping_on_arm(args),
+        match gateway::substitute(args).filter(|_| self.is_through_gateway) {
+            Some(name) => encode(&[name]),
+            None => encode_or_ping_on_arm(args),
         }
     }
 
