@@ -6,9 +6,9 @@ use crate::{SCRIPTS, random, script};
 /// The scripts about several databases, about the state of one node, and about function libraries, which the meta
 /// group stores.
 const LEFT_OUT_SCRIPTS: [&str; 4] = ["databases.txt", "eviction.txt", "monitoring.txt", "libraries.txt"];
-/// The commands that the gateway refuses, and those that leave the database.
-const LEFT_OUT_COMMANDS: [&str; 7] =
-    ["MOVE", "SWAPDB", "MIGRATE", "RESTORE-ASKING", "PFDEBUG", "SELECT", "RESET"];
+/// The commands that the gateway refuses, always or in a transaction, and those that leave the database.
+const LEFT_OUT_COMMANDS: [&str; 8] =
+    ["MOVE", "SWAPDB", "MIGRATE", "RESTORE-ASKING", "PFDEBUG", "WAIT", "SELECT", "RESET"];
 
 /// Returns the command that both servers get instead of `args`, if the gateway does not offer that one.
 pub(crate) fn substitute<A: AsRef<[u8]>>(args: &[A]) -> Option<&'static str> {
