@@ -558,7 +558,8 @@ class Adaptations(unittest.TestCase):
         self.assertEqual(adapted.selected(policy["podSelector"]["matchLabels"]), adapted.selected({}))
         admitted = {port["port"]: rule["from"] for rule in others for port in rule["ports"]}
         self.assertEqual(admitted, {6379: PEERS["clients"], 6380: PEERS["clients"], 9300: PEERS["metrics"], 7080: PEERS["console"]})
-        self.assertIn({"ports": [{"port": 6379}, {"port": 26379}, {"port": 6380}], "from": []}, plain.one("NetworkPolicy")["spec"]["ingress"])
+        for_clients = {"ports": [{"port": 6379}, {"port": 26379}, {"port": 6380}], "from": []}
+        self.assertIn(for_clients, plain.one("NetworkPolicy")["spec"]["ingress"])
 
 
 if __name__ == "__main__":
