@@ -24,7 +24,7 @@ pub(crate) struct Pair {
 }
 
 enum Capstan {
-    Node(Server),
+    Node(Box<Server>),
     /// A sharded cluster, and the gateway of the primary that has database 1.
     Gateway {
         _cluster: Box<DevCluster>,
@@ -56,7 +56,7 @@ impl Pair {
     pub(crate) fn beside(program: &std::path::Path, redis_settings: &[&str]) -> Self {
         let redis = redis_server(program, redis_settings).expect("redis-server starts");
         let capstan = capstan_node(&[]).expect("a Capstan node starts");
-        Self { redis, capstan: Capstan::Node(capstan) }
+        Self { redis, capstan: Capstan::Node(Box::new(capstan)) }
     }
 
     /// Starts a cluster beside the redis-server on the PATH. [`Self::connect`] selects database 1 on both.
@@ -72,7 +72,10 @@ impl Pair {
     pub(crate) fn with_debug(program: &std::path::Path) -> Self {
         let settings = ["--enable-debug-command", "yes"];
         let redis = redis_server(program, &settings).expect("redis-server starts");
-        Self { redis, capstan: Capstan::Node(capstan_node(&settings).expect("a Capstan node starts")) }
+        Self {
+            redis,
+            capstan: Capstan::Node(Box::new(capstan_node(&settings).expect("a Capstan node starts"))),
+        }
     }
 
     /// A connection to each, to say different things to them: Redis first.

@@ -67,7 +67,8 @@ fn home_does_not_leave_without_its_pinned_keys() {
     let (mut scene, id) = scene(MigrationKind::Left);
     hear(&mut scene, PRIMARY).stopped_serving = vec![(id, 3)];
     assert!(matches!(end(&scene), Some(MigrationOutcome::Completed { .. })));
-    hear(&mut scene, PRIMARY).with_pinned_keys = vec![id];
+    let heartbeat = hear(&mut scene, PRIMARY);
+    (heartbeat.stopped_serving, heartbeat.with_pinned_keys) = (vec![(id, 3)], vec![id]);
     assert!(
         matches!(end(&scene), Some(MigrationOutcome::Aborted { why }) if why.contains("capstan move-slots"))
     );
