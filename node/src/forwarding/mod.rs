@@ -32,7 +32,7 @@ const GATHERED_BYTES_MAX: usize = 512 << 20;
 pub(crate) struct ClientState {
     pub(crate) written: WrittenPositions,
     pub(crate) watch: Option<Box<Watch>>,
-    /// Whether the last commands took so long that the client may have given up on its next ones.
+    /// Whether the last step was so slow that the client may have timed out, and disconnected with commands unanswered.
     pub(crate) was_slow: bool,
 }
 
