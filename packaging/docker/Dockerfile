@@ -12,7 +12,7 @@ ARG TARGETARCH
 COPY packaging/docker/bin/$TARGETARCH/capstan /out/bin/
 COPY packaging/docker/bin/$TARGETARCH/*LICENSE* /out/doc/
 
-FROM rust:1.95-bookworm AS source
+FROM rust:1.100-bookworm AS source
 # `release` builds in about half the time.
 ARG PROFILE=dist
 WORKDIR /src
