@@ -2,7 +2,7 @@
 //! divisions), so that one thread can keep a server busy.
 
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 /// A single-key command that the load generator can send.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -171,7 +171,7 @@ impl Keys {
 
     fn next(&mut self) -> u64 {
         match self {
-            Self::Random(count, rng) => rng.gen_range(0..*count),
+            Self::Random(count, rng) => rng.random_range(0..*count),
             Self::Sequence(next) => {
                 *next += 1;
                 *next - 1

@@ -361,7 +361,8 @@ impl Server {
         let settings = admin.call(&["CONFIG", "GET", "*"])?;
         let texts: Vec<String> =
             settings.items().unwrap_or_default().iter().filter_map(Value::text).collect();
-        let settings = texts.chunks_exact(2).map(|pair| (pair[0].clone(), pair[1].clone())).collect();
+        let settings =
+            texts.as_chunks::<2>().0.iter().map(|pair| (pair[0].clone(), pair[1].clone())).collect();
         Ok(Configuration {
             name: self.name.into(),
             version,

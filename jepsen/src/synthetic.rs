@@ -3,7 +3,7 @@
 use crate::history::{Action, History, Model, Op, Outcome, Step, Window};
 use crate::query::Search;
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 /// Maximum number of operations on its key that a defect reaches back.
 const DEPTH_MAX: usize = 12;
@@ -103,14 +103,14 @@ pub(crate) fn request(
     expected: Option<i64>,
     old: Option<i64>,
 ) -> Action {
-    let (dice, value) = (rng.gen_range(0..10), fresh);
+    let (dice, value) = (rng.random_range(0..10), fresh);
     match (model, old) {
         (Model::Register, _) if dice < 5 => Action::Read { value: None },
         (Model::Register, _) if dice < 7 => Action::Write { value },
         (Model::Register, _) => Action::Cas { from: expected, to: value, found: None },
         (Model::Append, _) => {
-            let count = rng.gen_range(1..=4);
-            let step = |at| match rng.gen_range(0..6) {
+            let count = rng.random_range(1..=4);
+            let step = |at| match rng.random_range(0..6) {
                 list @ 0..3 => Step::Append(list, fresh + at),
                 list => Step::Read(list - 3, Vec::new()),
             };
@@ -160,16 +160,16 @@ fn schedule(shape: &Shape, key: u32, rng: &mut SmallRng) -> Vec<(u64, Op)> {
     let mut ops = Vec::new();
     for at in 0..shape.operations.div_ceil(shape.keys) {
         let clock = &mut clocks[(at % shape.clients) as usize];
-        let start = *clock + rng.gen_range(1..1000);
-        *clock = start + rng.gen_range(0..2000);
-        let (outcome, latest) = match rng.gen_range(0..100) {
+        let start = *clock + rng.random_range(1..1000);
+        *clock = start + rng.random_range(0..2000);
+        let (outcome, latest) = match rng.random_range(0..100) {
             dice if dice < shape.unknown => (Outcome::Unknown, *clock + 10_000),
             99 => (Outcome::Failed, *clock),
             _ => (Outcome::Ok, *clock),
         };
         let process = key * shape.clients + at % shape.clients;
         let op = Op::new(process, (start, *clock), outcome, &format!("k{key}"), Action::Read { value: None });
-        ops.push((rng.gen_range(start..=latest), op));
+        ops.push((rng.random_range(start..=latest), op));
     }
     ops.sort_by_key(|(time, _)| *time);
     ops
@@ -178,12 +178,12 @@ fn schedule(shape: &Shape, key: u32, rng: &mut SmallRng) -> Vec<(u64, Op)> {
 fn simulate(shape: &Shape, key: u32, rng: &mut SmallRng, history: &mut History) {
     let ops = schedule(shape, key, rng);
     let (mut object, mut copy, mut used) = (Object::default(), (0, Object::default()), Vec::new());
-    let defect_at = rng.gen_range(0..ops.len());
-    let copy_at = defect_at.saturating_sub(rng.gen_range(1..=DEPTH_MAX));
+    let defect_at = rng.random_range(0..ops.len());
+    let copy_at = defect_at.saturating_sub(rng.random_range(1..=DEPTH_MAX));
     let end = ops.iter().map(|(time, op)| op.end.max(*time)).max().unwrap_or(0) + 1;
     for (at, (time, mut op)) in ops.into_iter().enumerate() {
-        let fresh = shape.values.map_or(4 * at as i64, |values| rng.gen_range(0..values));
-        let expected = if rng.gen_bool(0.7) { object.value } else { Some(fresh - 1) };
+        let fresh = shape.values.map_or(4 * at as i64, |values| rng.random_range(0..values));
+        let expected = if rng.random_bool(0.7) { object.value } else { Some(fresh - 1) };
         let candidates = if shape.model == Model::Set { &object.lists[0] } else { &object.pending };
         let old = candidates.iter().copied().find(|value| !used.contains(value));
         op.action = request(shape.model, rng, fresh, expected, old);
@@ -191,7 +191,7 @@ fn simulate(shape: &Shape, key: u32, rng: &mut SmallRng, history: &mut History) 
         if at == copy_at {
             copy = (time, object.clone());
         }
-        let takes_effect = op.is_ok() || !op.is_failed() && rng.gen_bool(0.5);
+        let takes_effect = op.is_ok() || !op.is_failed() && rng.random_bool(0.5);
         let defect = shape.defect.filter(|_| at == defect_at);
         if defect == Some(Defect::Rollback) {
             object = copy.1.clone();

@@ -6,7 +6,7 @@ use crate::wire::{Wire, tell};
 use capstan_proto::env::{BootInstant, Clock, RealClock};
 use capstan_proto::slot::Slot;
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::collections::HashMap;
 use std::io;
 use std::net::SocketAddr;
@@ -100,7 +100,7 @@ pub fn fill(primaries: &[SocketAddr], keys: u64) -> io::Result<()> {
     let knows = |name| tell(primaries[0], name).map(|reply| reply.contains("wrong number of arguments"));
     let (has_field_expiry, has_arrays) = (knows("HEXPIRE")?, knows("ARSET")?);
     let mut random = SmallRng::seed_from_u64(keys);
-    let large = (0..3000).flat_map(|_| LARGE).map(|grow| format!("{grow} {:x}", random.r#gen::<u128>()));
+    let large = (0..3000).flat_map(|_| LARGE).map(|grow| format!("{grow} {:x}", random.random::<u128>()));
     let mut scripts = (0..keys).map(|n| creation(n, has_field_expiry, has_arrays)).chain(large).peekable();
     let mut wires = primaries.iter().map(|it| Wire::connect(*it)).collect::<io::Result<Vec<_>>>()?;
     while scripts.peek().is_some() {
@@ -188,15 +188,15 @@ fn write(
     while !tally.is_stopped.load(Ordering::Relaxed) {
         due = due.after(interval);
         std::thread::park_timeout(due.since(RealClock.boot()));
-        let (n, draw) = (random.gen_range(0..keys), random.r#gen::<u64>());
-        let (key, line) = match LARGE.get(random.gen_range(0..30)) {
+        let (n, draw) = (random.random_range(0..keys), random.random::<u64>());
+        let (key, line) = match LARGE.get(random.random_range(0..30)) {
             Some(grow) => {
                 (grow.split(' ').nth(1).unwrap_or_default().to_owned(), format!("{grow} {}", draw % 1000))
             }
             None => (format!("k:{n}"), change(n, draw)),
         };
         let slot = Slot::of_key(key.as_bytes());
-        let mut node = owners.remove(&slot).unwrap_or(nodes[random.gen_range(0..nodes.len())]);
+        let mut node = owners.remove(&slot).unwrap_or(nodes[random.random_range(0..nodes.len())]);
         for _redirect in 0..3 {
             let wire = wires.remove(&node).map_or_else(|| Wire::with_timeout(node, WRITE_TIMEOUT), Ok);
             let Ok((reply, wire)) = wire.and_then(|mut wire| Ok((wire.tell(&line)?, wire))) else { break };

@@ -2,7 +2,7 @@
 
 use crate::model::{Command, command};
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 pub(crate) const HASH_DIMENSIONS: usize = 256;
 pub(crate) const JSON_DIMENSIONS: usize = 8;
@@ -53,7 +53,7 @@ pub(crate) fn text(version: u32) -> String {
 /// Returns a FLOAT32 vector with components between 0.5 and 1, all of whose bytes are ASCII.
 pub(crate) fn vector(version: u32, dimensions: usize) -> String {
     let mut random = SmallRng::seed_from_u64(version.into());
-    let bytes = (0..dimensions).flat_map(|_| [b'0', b'0', random.gen_range(b'0'..=b'z'), 0x3f]);
+    let bytes = (0..dimensions).flat_map(|_| [b'0', b'0', random.random_range(b'0'..=b'z'), 0x3f]);
     String::from_utf8(bytes.collect()).expect("ASCII")
 }
 

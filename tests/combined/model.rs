@@ -5,7 +5,7 @@ use crate::registered::{RECIPES, Recipe};
 use capstan_node_datatype::Samples;
 use capstan_proto::slot::Slot;
 use capstan_tests::wire::Value;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::SmallRng;
 use std::collections::BTreeMap;
 
@@ -55,8 +55,8 @@ pub(crate) fn command(words: &[&str]) -> Command {
 impl Entry {
     /// Draws a small value of any type.
     pub(crate) fn small(random: &mut SmallRng) -> Self {
-        let kind = match random.gen_range(0..20) {
-            0 => Kind::Registered(&RECIPES[random.gen_range(0..RECIPES.len())]),
+        let kind = match random.random_range(0..20) {
+            0 => Kind::Registered(&RECIPES[random.random_range(0..RECIPES.len())]),
             1 | 2 => Kind::Document(Format::Json),
             _ => return Self::built_in(random),
         };
@@ -66,18 +66,18 @@ impl Entry {
     /// Draws a small value that a Redis without modules can store.
     pub(crate) fn built_in(random: &mut SmallRng) -> Self {
         let plain = Self::plain(random);
-        if random.gen_bool(0.3) { Self { kind: Kind::Document(Format::Hash), ..plain } } else { plain }
+        if random.random_bool(0.3) { Self { kind: Kind::Document(Format::Hash), ..plain } } else { plain }
     }
 
     /// Draws a value of about a kilobyte that has no indexed field.
     fn plain(random: &mut SmallRng) -> Self {
-        let kind = [Kind::String, Kind::String, Kind::Hash, Kind::List][random.gen_range(0..4)];
-        Self { kind, version: random.r#gen(), bytes: 2 * ELEMENT_BYTES, expires: random.gen_bool(0.6) }
+        let kind = [Kind::String, Kind::String, Kind::Hash, Kind::List][random.random_range(0..4)];
+        Self { kind, version: random.random(), bytes: 2 * ELEMENT_BYTES, expires: random.random_bool(0.6) }
     }
 
     /// Draws a value that is large enough to be copied in parts and freed in the background.
     pub(crate) fn large(random: &mut SmallRng) -> Self {
-        Self { bytes: random.gen_range(300..900) * ELEMENT_BYTES, ..Self::plain(random) }
+        Self { bytes: random.random_range(300..900) * ELEMENT_BYTES, ..Self::plain(random) }
     }
 
     /// Returns an upper estimate of the memory that the key and its index entries take, in bytes.

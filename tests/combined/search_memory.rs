@@ -5,8 +5,8 @@ use capstan_proto::env::{Random, RealRandom};
 use capstan_tests::process::capstan_node;
 use capstan_tests::wire::{Wire, info_field};
 use rand::rngs::SmallRng;
-use rand::seq::SliceRandom;
-use rand::{Rng, SeedableRng};
+use rand::seq::{IndexedRandom, SliceRandom};
+use rand::{RngExt, SeedableRng};
 use std::time::Duration;
 
 const BUDGET_KIB: u64 = 64 << 10;
@@ -53,7 +53,7 @@ fn fill(wire: &mut Wire, rng: &mut SmallRng) {
 /// Returns queries with their options. None exceeds a limit by its size alone.
 fn queries(rng: &mut SmallRng) -> Vec<(String, &'static str)> {
     let mut letters =
-        |count, separator| joined(count, separator, |_| ["x", "y"][rng.gen_range(0..2)].to_owned());
+        |count, separator| joined(count, separator, |_| ["x", "y"][rng.random_range(0..2)].to_owned());
     let mut queries = vec![
         (letters(CLAUSES_MAX, " "), "NOCONTENT"),
         (letters(CLAUSES_MAX, "|"), "SUMMARIZE"),

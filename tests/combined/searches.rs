@@ -106,7 +106,7 @@ pub(crate) fn repeat(ports: &[u16], searches: &[Search], stop: &AtomicBool) {
 /// Returns a number of FT.INFO, which covers all primaries.
 pub(crate) fn index_figure(port: u16, index: &str, field: &str) -> f64 {
     let info = send(port, 0, &[command(&["FT.INFO", index])]).remove(0);
-    let mut pairs = info.items().unwrap_or_default().chunks_exact(2);
+    let mut pairs = info.items().unwrap_or_default().as_chunks::<2>().0.iter();
     let value = &pairs.find(|pair| pair[0].text().as_deref() == Some(field)).expect("a field of FT.INFO")[1];
     value.integer().map(|it| it as f64).or_else(|| value.text()?.parse().ok()).expect("a number")
 }

@@ -9,7 +9,7 @@ use capstan_tests::ports::local;
 use capstan_tests::process::{capstan, redis_server};
 use capstan_tests::wait::until;
 use capstan_tests::wire::Wire;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::SmallRng;
 use rand::seq::IteratorRandom;
 use std::collections::BTreeMap;
@@ -196,13 +196,13 @@ impl Run {
     fn fill(&mut self) {
         let (mut bytes, mut added) = (self.shard_bytes(), Model::new());
         while bytes.iter().any(|it| it + 2000 < FILL_BYTES) {
-            let database = self.random.gen_range(0..self.databases());
-            let name = match self.site.is_cluster() || self.random.gen_bool(0.5) {
-                true => format!("key:{}", self.random.r#gen::<u32>()),
-                false => self.random.gen_range(100..1000).to_string(),
+            let database = self.random.random_range(0..self.databases());
+            let name = match self.site.is_cluster() || self.random.random_bool(0.5) {
+                true => format!("key:{}", self.random.random::<u32>()),
+                false => self.random.random_range(100..1000).to_string(),
             };
             let key = Key { database, name };
-            let draw = if self.random.gen_bool(0.001) { Entry::large } else { Entry::small };
+            let draw = if self.random.random_bool(0.001) { Entry::large } else { Entry::small };
             let (entry, shard) = (draw(&mut self.random), self.shard_of(&key));
             let is_new = !self.model.contains_key(&key) && !added.contains_key(&key);
             if is_new && bytes[shard] + entry.memory_bytes() <= FILL_BYTES {
@@ -216,13 +216,13 @@ impl Run {
     /// Returns a random `share` of the keys outside the hot slots.
     fn sample(&mut self, share: f64) -> Model {
         let cold = self.model.iter().filter(|(key, _)| !key.name.starts_with('{'));
-        cold.filter(|_| self.random.gen_bool(share)).map(|(key, entry)| (key.clone(), *entry)).collect()
+        cold.filter(|_| self.random.random_bool(share)).map(|(key, entry)| (key.clone(), *entry)).collect()
     }
 
     fn churn(&mut self) {
         let deleted = self.sample(0.3);
         self.delete(deleted);
-        let keys: Vec<Key> = self.model.keys().cloned().choose_multiple(&mut self.random, 300);
+        let keys: Vec<Key> = self.model.keys().cloned().sample(&mut self.random, 300);
         let replaced = keys.into_iter().map(|key| (key, Entry::small(&mut self.random))).collect();
         self.write(replaced);
         for (shard, tag) in HOT_TAGS.iter().enumerate().take(self.site.shards.len()) {
@@ -287,7 +287,7 @@ impl Run {
         let freed = self.sample(0.35);
         self.delete(freed);
         let source = redis_server(&self.redis, &["--repl-diskless-sync-delay", "0"]).expect("Redis starts");
-        let database = self.random.gen_range(0..self.databases());
+        let database = self.random.random_range(0..self.databases());
         let (mut bytes, mut imported) = (self.shard_bytes(), Model::new());
         for number in 100..1000 {
             let (key, entry) =
@@ -301,7 +301,7 @@ impl Run {
         let writes: Vec<Command> = imported.iter().flat_map(|(key, entry)| entry.writes(&key.name)).collect();
         send(source.address().port(), database, &writes);
         let (from, to) = (source.address().to_string(), local(self.site.primary(0)).to_string());
-        let method = if self.random.gen_bool(0.5) { "scan" } else { "psync" };
+        let method = if self.random.random_bool(0.5) { "scan" } else { "psync" };
         let state = self.new_directory();
         let mut import = capstan(&["import", &from, &to, "--once", "--method", method, "--state", &state]);
         let (code, out, err) = admin::run(&mut import);
@@ -310,7 +310,7 @@ impl Run {
     }
 
     fn full_sync_and_failover(&mut self) {
-        let shard = self.random.gen_range(0..self.site.shards.len());
+        let shard = self.random.random_range(0..self.site.shards.len());
         let (primary, replica) = (self.site.primary(shard), self.site.shards[shard][1]);
         let resize_backlog =
             |size| send(primary, 0, &[command(&["CONFIG", "SET", "repl-backlog-size", size])]);
@@ -334,13 +334,13 @@ impl Run {
 
     /// Moves as many slots as the other shard has room for.
     fn migrate_slots(&mut self) {
-        let from = self.random.gen_range(0..2);
+        let from = self.random.random_range(0..2);
         let mut slot_bytes = BTreeMap::<u16, usize>::new();
         for (key, entry) in self.model.iter().filter(|(key, _)| self.shard_of(key) == from) {
             *slot_bytes.entry(key.slot()).or_default() += entry.memory_bytes();
         }
         let mut room = FITS_BYTES - self.shard_bytes()[1 - from];
-        let start = self.random.gen_range(0..slot_bytes.len() / 2);
+        let start = self.random.random_range(0..slot_bytes.len() / 2);
         let fitting = slot_bytes.into_iter().skip(start).filter(|(_, bytes)| *bytes < HOT_SLOT_BYTES / 2);
         let slots: Vec<String> = fitting
             .filter_map(|(slot, bytes)| {
@@ -354,7 +354,7 @@ impl Run {
     }
 
     fn swap_databases(&mut self) {
-        let other = self.random.gen_range(1..self.databases());
+        let other = self.random.random_range(1..self.databases());
         send(self.site.primary(0), 0, &[command(&["SWAPDB", "0", &other.to_string()])]);
         let swap = |database| {
             if database == 0 {

@@ -10,7 +10,7 @@ use capstan_tests::process::{Server, capstan_node};
 use capstan_tests::talk::Talk;
 use capstan_tests::wait::until;
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::os::unix::fs::PermissionsExt;
 
 const STEPS: u64 = 500;
@@ -33,11 +33,11 @@ const DRY: &str = "SELECT 0,SELECT 1,CONFIG GET x,CONFIG SET x y,CLIENT ID,CLIEN
 
 fn pick<'a>(rng: &mut SmallRng, all: &'a str, separator: char) -> &'a str {
     let all = Vec::from_iter(all.split(separator));
-    all[rng.gen_range(0..all.len())]
+    all[rng.random_range(0..all.len())]
 }
 
 fn rule(rng: &mut SmallRng) -> String {
-    match rng.gen_range(0..10) {
+    match rng.random_range(0..10) {
         0 | 1 => pick(rng, RULES, ' ').to_owned(),
         2 => format!("({})", [(); 3].map(|()| pick(rng, SELECTOR_RULES, ' ')).join(" ")),
         _ => pick(rng, SELECTOR_RULES, ' ').to_owned(),
@@ -73,7 +73,7 @@ fn run_seeded(pair: &Pair, is_exact: bool) {
     same(&mut client, &["AUTH", "u", "x"]);
     let steps = number("COMPAT_STEPS").unwrap_or(STEPS);
     for _ in 0..steps {
-        let rules = Vec::from_iter((0..rng.gen_range(1..4)).map(|_| rule(&mut rng)));
+        let rules = Vec::from_iter((0..rng.random_range(1..4)).map(|_| rule(&mut rng)));
         // Redis 7.0 forgets an open selector when another word opens one.
         if !is_exact && rules.iter().rev().skip(1).any(|rule| rule.starts_with('(') && !rule.ends_with(')')) {
             continue;

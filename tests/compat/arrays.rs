@@ -7,8 +7,8 @@ use capstan_proto::env::{Random, RealRandom};
 use capstan_tests::newer::Newer;
 use capstan_tests::process::{Server, capstan_node, capstan_node_in, redis_server};
 use rand::rngs::SmallRng;
-use rand::seq::SliceRandom;
-use rand::{Rng, SeedableRng};
+use rand::seq::IndexedRandom;
+use rand::{RngExt, SeedableRng};
 
 const DEBUGGING: [&str; 2] = ["--enable-debug-command", "yes"];
 const EVERYTHING: &str = "0 18446744073709551614";
@@ -52,16 +52,18 @@ fn fill(pattern: &str, rng: &mut SmallRng, words: &mut Vec<String>) {
         for word in chosen.split('_').filter(|word| !word.is_empty()) {
             match word {
                 "<key>" => fill("a;a;a;a;b;b;b;b;hash", rng, words),
-                "<index>" if rng.gen_ratio(1, 40) => fill("-1;x;+3;04;18446744073709551615x;900", rng, words),
-                "<index>" => words.push(rng.gen_range(0..24).to_string()),
+                "<index>" if rng.random_ratio(1, 40) => {
+                    fill("-1;x;+3;04;18446744073709551615x;900", rng, words)
+                }
+                "<index>" => words.push(rng.random_range(0..24).to_string()),
                 "<far>" => fill(
                     "0;65535;65536;9223372036854775807;9223372036854775808;18446744073709551614;18446744073709551615",
                     rng,
                     words,
                 ),
-                "<value>" if rng.gen_ratio(1, 200) => fill("inf;-inf;nan", rng, words),
+                "<value>" if rng.random_ratio(1, 200) => fill("inf;-inf;nan", rng, words),
                 "<value>" => fill(VALUES, rng, words),
-                "<long>" => words.push("long".repeat(rng.gen_range(2..1200))),
+                "<long>" => words.push("long".repeat(rng.random_range(2..1200))),
                 "<regex>" => fill(REGEXES, rng, words),
                 "<predicate>" => {
                     fill("EXACT_abc;EXACT_12;MATCH_bC;MATCH_1;GLOB_a*;GLOB_?.[0-5];RE_^[a1]", rng, words)

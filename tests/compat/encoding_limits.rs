@@ -8,7 +8,7 @@ use capstan_tests::needs;
 use capstan_tests::newer::Newer;
 use capstan_tests::wire::{Value, Wire};
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 /// The lengths at which the header or the back-length of a listpack's element, the length of an RDB string, or the kind of a
 /// list's node changes.
@@ -38,12 +38,12 @@ fn element_lists(rng: &mut SmallRng) -> Vec<Vec<String>> {
     let mut lists = Vec::new();
     for len in LENGTH_LIMITS.into_iter().flat_map(around) {
         // One letter makes a text that Redis compresses.
-        let last = if rng.gen_bool(0.5) { b'a' } else { b'z' };
-        let text = String::from_iter((0..len).map(|_| char::from(rng.gen_range(b'a'..=last))));
+        let last = if rng.random_bool(0.5) { b'a' } else { b'z' };
+        let text = String::from_iter((0..len).map(|_| char::from(rng.random_range(b'a'..=last))));
         lists.push(vec!["head".to_owned(), text, "tail".to_owned()]);
     }
     for count in COUNT_LIMITS.into_iter().flat_map(around) {
-        let prefix = if rng.gen_bool(0.5) { "" } else { "e" };
+        let prefix = if rng.random_bool(0.5) { "" } else { "e" };
         lists.push(Vec::from_iter((0..count).map(|number| format!("{prefix}{number}"))));
     }
     for limit in INTEGER_BITS.map(|bits| 1_i128 << bits) {

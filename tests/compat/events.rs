@@ -10,7 +10,7 @@ use capstan_proto::env::{Random, RealRandom};
 use capstan_tests::wait::until;
 use capstan_tests::wire::{Wire, encode};
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::collections::BTreeSet;
 
 /// Steps per run, unless `COMPAT_STEPS` is set.
@@ -111,10 +111,10 @@ fn random_commands_raise_the_events_and_invalidations_of_redis() {
     let [mut redis, mut capstan] = Side::both(&pair);
     let (mut events, mut invalidations) = (0, 0);
     for step in 0..steps {
-        let (actor, count) = (rng.gen_range(0..2), rng.gen_range(1..5));
+        let (actor, count) = (rng.random_range(0..2), rng.random_range(1..5));
         let generated = std::iter::repeat_with(|| crate::random::command(&mut rng));
         let mut commands: Vec<Command> = generated.filter(|it| excluded(it).is_none()).take(count).collect();
-        if rng.gen_bool(0.2) {
+        if rng.random_bool(0.2) {
             commands = [parse("MULTI"), commands, parse("EXEC")].concat();
         }
         let (wanted, got) = (redis.step(actor, &commands), capstan.step(actor, &commands));

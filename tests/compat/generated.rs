@@ -8,8 +8,8 @@ use crate::compare::{Check, same};
 use crate::pair::{Pair, Protocol, show};
 use capstan_tests::newer::Newer;
 use rand::rngs::SmallRng;
-use rand::seq::SliceRandom;
-use rand::{Rng, SeedableRng};
+use rand::seq::IndexedRandom;
+use rand::{RngExt, SeedableRng};
 
 /// Number of commands sent in one write.
 const PIPELINE: usize = 50;
@@ -67,13 +67,13 @@ pub(crate) const STRINGS: &[&str] = &[
 /// The text for a word of a pattern, which may be a pattern again.
 pub(crate) fn parameter(word: &str, rng: &mut SmallRng) -> Option<String> {
     Some(match word {
-        "<key>" => format!("k{}", rng.gen_range(0..6)),
-        "<member>" => format!("m{}", rng.gen_range(0..150)),
-        "<int>" => rng.gen_range(-3..12).to_string(),
-        "<float>" => (f64::from(rng.gen_range(-40..80)) / 8.0).to_string(),
+        "<key>" => format!("k{}", rng.random_range(0..6)),
+        "<member>" => format!("m{}", rng.random_range(0..150)),
+        "<int>" => rng.random_range(-3..12).to_string(),
+        "<float>" => (f64::from(rng.random_range(-40..80)) / 8.0).to_string(),
         "<elements>" => {
-            let count = 1 << rng.gen_range(0..9);
-            (0..count).map(|_| format!(" {}", rng.gen_range(0..100_000))).collect()
+            let count = 1 << rng.random_range(0..9);
+            (0..count).map(|_| format!(" {}", rng.random_range(0..100_000))).collect()
         }
         "<point>" => {
             // The world, a city, both sides of the date line, and the far north.
@@ -83,13 +83,13 @@ pub(crate) fn parameter(word: &str, rng: &mut SmallRng) -> Option<String> {
                 (179.5, -17.0, 1.0, 1.0),
                 (0.0, 82.0, 90.0, 3.0),
             ];
-            let (x, y, east, north): (f64, f64, f64, f64) = areas[rng.gen_range(0..areas.len())];
-            let (x, y) = (x + rng.gen_range(-east..east), y + rng.gen_range(-north..north));
+            let (x, y, east, north): (f64, f64, f64, f64) = areas[rng.random_range(0..areas.len())];
+            let (x, y) = (x + rng.random_range(-east..east), y + rng.random_range(-north..north));
             format!("{:.6} {y:.6}", if x > 180.0 { x - 360.0 } else { x })
         }
         // Valkey finds nothing in a polygon whose centroid is beyond 85 degrees.
-        "<corner>" => format!("{:.3} {:.3}", rng.gen_range(-80.0..80.0), rng.gen_range(-60.0..84.0)),
-        "<length>" => format!("{:.2}", 10f64.powf(rng.gen_range(-1.0..4.6))),
+        "<corner>" => format!("{:.3} {:.3}", rng.random_range(-80.0..80.0), rng.random_range(-60.0..84.0)),
+        "<length>" => format!("{:.2}", 10f64.powf(rng.random_range(-1.0..4.6))),
         "<order>" => "[ASC|DESC|] [COUNT 3|COUNT 4 ANY||]".into(),
         // Those of 1 and 2.
         "<digest>" => "[65cd25028f98f158|FB95A7322F5DA314]".into(),

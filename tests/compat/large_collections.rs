@@ -7,8 +7,8 @@ use crate::random;
 use capstan_proto::env::{Random, RealRandom};
 use capstan_tests::newer::Newer;
 use rand::rngs::SmallRng;
-use rand::seq::SliceRandom;
-use rand::{Rng, SeedableRng};
+use rand::seq::IndexedRandom;
+use rand::{RngExt, SeedableRng};
 
 /// The number of distinct members.
 const MEMBERS: usize = 3000;
@@ -58,7 +58,7 @@ const READING_ALL: &[&str] = &[
 
 /// Returns a member. One in ten is too long to be stored within a page, if `may_be_long`.
 fn member(rng: &mut SmallRng, may_be_long: bool) -> String {
-    let number = rng.gen_range(0..MEMBERS);
+    let number = rng.random_range(0..MEMBERS);
     format!("m{number:-<width$}", width = if may_be_long && number % 10 == 0 { 200 } else { number % 30 })
 }
 
@@ -69,11 +69,11 @@ fn command(pattern: &str, rng: &mut SmallRng, may_be_long: bool) -> Vec<Vec<u8>>
         "<member>" => member(rng, may_be_long),
         "<bound>" => format!("[{}", member(rng, may_be_long)),
         "<value>" => {
-            char::from(rng.gen_range(b'a'..=b'z')).to_string().repeat(*lengths.choose(rng).unwrap_or(&0))
+            char::from(rng.random_range(b'a'..=b'z')).to_string().repeat(*lengths.choose(rng).unwrap_or(&0))
         }
-        "<score>" => (f64::from(rng.gen_range(-600..600)) / 4.0).to_string(),
-        "<index>" => rng.gen_range(-1500..1500).to_string(),
-        "<deadline>" => (4_000_000_000_000 + rng.gen_range(0..1000u64)).to_string(),
+        "<score>" => (f64::from(rng.random_range(-600..600)) / 4.0).to_string(),
+        "<index>" => rng.random_range(-1500..1500).to_string(),
+        "<deadline>" => (4_000_000_000_000 + rng.random_range(0..1000u64)).to_string(),
         literal => literal.to_owned(),
     });
     words.map(String::into_bytes).collect()
@@ -103,7 +103,7 @@ fn large_collections_answer_as_in_redis_while_they_grow_and_shrink() {
     for (phase, changes) in [ADDING, REMOVING, ADDING, REMOVING].into_iter().enumerate() {
         for _ in 0..90 {
             let mut next = || {
-                let patterns = if rng.gen_bool(0.75) { changes } else { OTHERS };
+                let patterns = if rng.random_bool(0.75) { changes } else { OTHERS };
                 command(patterns.choose(rng).expect("a pattern"), rng, phase > 0)
             };
             compare(&mut both, &Vec::from_iter((0..PIPELINE).map(|_| next())));

@@ -7,8 +7,8 @@
 use crate::pair::{Both, Pair, Protocol, show};
 use capstan_proto::env::{Random, RealRandom};
 use rand::rngs::SmallRng;
-use rand::seq::SliceRandom;
-use rand::{Rng, SeedableRng};
+use rand::seq::IndexedRandom;
+use rand::{RngExt, SeedableRng};
 
 /// Commands with `|` between their arguments, one on each line; `\n` is a line break.
 const CASES: &str = include_str!("lua_cases.txt");
@@ -72,36 +72,36 @@ fn pick(rng: &mut SmallRng, words: &[&str]) -> String {
 }
 
 fn number(rng: &mut SmallRng) -> String {
-    match rng.gen_range(0..5) {
-        0 => rng.gen_range(-40..300).to_string(),
-        1 => (f64::from(rng.gen_range(-4000..4000)) / 16.0).to_string(),
-        2 => format!("({}2^{}+{})", pick(rng, &["", "-"]), rng.gen_range(5..46), rng.gen_range(-1..2)),
-        3 => rng.r#gen::<i32>().to_string(),
+    match rng.random_range(0..5) {
+        0 => rng.random_range(-40..300).to_string(),
+        1 => (f64::from(rng.random_range(-4000..4000)) / 16.0).to_string(),
+        2 => format!("({}2^{}+{})", pick(rng, &["", "-"]), rng.random_range(5..46), rng.random_range(-1..2)),
+        3 => rng.random::<i32>().to_string(),
         _ => pick(rng, &["0", "1", "42.75", "-0.5", "1e9", "255", "65536"]),
     }
 }
 
 fn string(rng: &mut SmallRng) -> String {
     let length = *[0, 1, 3, 8, 31, 32, 300].choose(rng).unwrap_or(&1);
-    let any = rng.gen_bool(0.3);
-    let byte = |rng: &mut SmallRng| if any { rng.r#gen::<u8>() } else { rng.gen_range(b' '..=b'z') };
+    let any = rng.random_bool(0.3);
+    let byte = |rng: &mut SmallRng| if any { rng.random::<u8>() } else { rng.random_range(b' '..=b'z') };
     format!("'{}'", (0..length).map(|_| format!("\\{:03}", byte(rng))).collect::<Vec<_>>().concat())
 }
 
 /// A Lua value. A table has at most one named field, since the order of several is not defined.
 fn value(rng: &mut SmallRng, depth: u32) -> String {
-    match rng.gen_range(0..if depth == 0 { 5 } else { 9 }) {
+    match rng.random_range(0..if depth == 0 { 5 } else { 9 }) {
         0 | 1 => number(rng),
         2 | 3 => string(rng),
         4 => pick(rng, &["true", "false", "nil", "{}"]),
         5..=7 => {
-            let items: Vec<_> = (0..rng.gen_range(0..5)).map(|_| value(rng, depth - 1)).collect();
+            let items: Vec<_> = (0..rng.random_range(0..5)).map(|_| value(rng, depth - 1)).collect();
             format!("{{{}}}", items.join(","))
         }
-        _ => match rng.gen_range(0..8) {
+        _ => match rng.random_range(0..8) {
             0 => "{ok='fine'}".into(),
             1 => "{err='CODE text'}".into(),
-            2 => format!("{{double={}}}", rng.gen_range(-400..400) as f32 / 4.0),
+            2 => format!("{{double={}}}", rng.random_range(-400..400) as f32 / 4.0),
             3 => format!("{{map={{field={}}}}}", value(rng, depth - 1)),
             4 => "{set={member=true}}".into(),
             5 => "{big_number='123456789012345678901234567890'}".into(),
@@ -163,7 +163,7 @@ fn fill(rng: &mut SmallRng, pattern: &str) -> String {
         "value" => value(rng, 3),
         "number" => number(rng),
         "string" => string(rng),
-        "small" => rng.gen_range(-8..9).to_string(),
+        "small" => rng.random_range(-8..9).to_string(),
         "resp" => pick(rng, &["2", "3"]),
         "bits" => pick(rng, &["band", "bor", "bxor", "lshift", "rshift", "arshift", "rol", "ror"]),
         "format" => {

@@ -7,7 +7,7 @@ use capstan_tests::process::{Server, capstan_node};
 use capstan_tests::wait::until;
 use capstan_tests::wire::{Wire, encode};
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 /// A token that no other reply contains.
 const BARRIER: &str = "end-of-step";
@@ -70,7 +70,7 @@ fn random_subscriptions_and_messages_match_redis() {
     let seed = given.unwrap_or_else(|| RealRandom.u64());
     println!("replay: COMPAT_SEED={seed} tests/second-tier suites pubsub::random");
     let mut rng = SmallRng::seed_from_u64(seed);
-    let mut draw = |below: usize| rng.gen_range(0..below);
+    let mut draw = |below: usize| rng.random_range(0..below);
     let mut publisher = pair.connect(Protocol::Resp2);
     let mut subscribers = [Protocol::Resp2, Protocol::Resp3, Protocol::Resp2].map(|it| pair.connect(it));
     for number in 0..600 {

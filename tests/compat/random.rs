@@ -10,8 +10,8 @@ use crate::pair::{Both, Pair, Protocol, show};
 use crate::random_collections as collections;
 use capstan_proto::env::{Random, RealRandom};
 use rand::rngs::SmallRng;
-use rand::seq::SliceRandom;
-use rand::{Rng, SeedableRng};
+use rand::seq::IndexedRandom;
+use rand::{RngExt, SeedableRng};
 
 /// Number of commands sent in one write.
 const PIPELINE: usize = 64;
@@ -21,48 +21,48 @@ const STEPS: usize = 40_000;
 /// A parameter of a pattern, filled in at random.
 pub(crate) fn argument(word: &str, rng: &mut SmallRng) -> Vec<u8> {
     match word {
-        "<key>" => format!("key:{}", rng.gen_range(0..12)).into_bytes(),
+        "<key>" => format!("key:{}", rng.random_range(0..12)).into_bytes(),
         // A BITFIELD that fails makes the string longer and tells no watcher, in Redis (see `exceptions.rs`).
-        "<unwatched>" => format!("unwatched:{}", rng.gen_range(0..3)).into_bytes(),
+        "<unwatched>" => format!("unwatched:{}", rng.random_range(0..3)).into_bytes(),
         "<value>" => value(rng),
         "<int>" => integer(rng).to_string().into_bytes(),
         // Redis' own sum overflows for the lowest numbers: SET i8 saturates to 127 there, and to -128 here.
         "<field>" => (integer(rng) / 4).to_string().into_bytes(),
-        "<small>" => rng.gen_range(-40i64..120).to_string().into_bytes(),
-        "<bit>" => rng.gen_range(0..2u8).to_string().into_bytes(),
+        "<small>" => rng.random_range(-40i64..120).to_string().into_bytes(),
+        "<bit>" => rng.random_range(0..2u8).to_string().into_bytes(),
         "<float>" => float(rng).into_bytes(),
         "<ttl>" => ttl(rng, 1).into_bytes(),
         "<ttlms>" => ttl(rng, 1000).into_bytes(),
         "<at>" => at(rng, 1).into_bytes(),
         "<atms>" => at(rng, 1000).into_bytes(),
-        "<hash>" => format!("hash:{}", rng.gen_range(0..3)).into_bytes(),
-        "<list>" => format!("list:{}", rng.gen_range(0..3)).into_bytes(),
-        "<set>" => format!("set:{}", rng.gen_range(0..4)).into_bytes(),
-        "<zset>" => format!("zset:{}", rng.gen_range(0..4)).into_bytes(),
+        "<hash>" => format!("hash:{}", rng.random_range(0..3)).into_bytes(),
+        "<list>" => format!("list:{}", rng.random_range(0..3)).into_bytes(),
+        "<set>" => format!("set:{}", rng.random_range(0..4)).into_bytes(),
+        "<zset>" => format!("zset:{}", rng.random_range(0..4)).into_bytes(),
         // Its members all have the same score.
-        "<flat>" => format!("flat:{}", rng.gen_range(0..2)).into_bytes(),
+        "<flat>" => format!("flat:{}", rng.random_range(0..2)).into_bytes(),
         "<any>" => {
             let family = *["key", "hash", "list", "set", "zset"].choose(rng).unwrap_or(&"key");
-            format!("{family}:{}", rng.gen_range(0..3)).into_bytes()
+            format!("{family}:{}", rng.random_range(0..3)).into_bytes()
         }
-        "<member>" => format!("m{}", rng.gen_range(0..40)).into_bytes(),
-        "<number>" => rng.gen_range(-20..20i64).to_string().into_bytes(),
-        "<count>" => rng.gen_range(-1..9i64).to_string().into_bytes(),
-        "<score>" => (f64::from(rng.gen_range(-40i32..40)) / 4.0).to_string().into_bytes(),
+        "<member>" => format!("m{}", rng.random_range(0..40)).into_bytes(),
+        "<number>" => rng.random_range(-20..20i64).to_string().into_bytes(),
+        "<count>" => rng.random_range(-1..9i64).to_string().into_bytes(),
+        "<score>" => (f64::from(rng.random_range(-40i32..40)) / 4.0).to_string().into_bytes(),
         "<bound>" => {
-            let score = f64::from(rng.gen_range(-50i32..50)) / 4.0;
+            let score = f64::from(rng.random_range(-50i32..50)) / 4.0;
             let shown = [format!("{score}"), format!("({score}"), "-inf".into(), "+inf".into()];
             shown.choose(rng).cloned().unwrap_or_default().into_bytes()
         }
         "<lex>" => {
-            let member = format!("m{}", rng.gen_range(0..40));
+            let member = format!("m{}", rng.random_range(0..40));
             let shown = [format!("[{member}"), format!("({member}"), "-".into(), "+".into()];
             shown.choose(rng).cloned().unwrap_or_default().into_bytes()
         }
-        "<db>" => rng.gen_range(0..3u8).to_string().into_bytes(),
+        "<db>" => rng.random_range(0..3u8).to_string().into_bytes(),
         "<type>" => pick(rng, &["u8", "i8", "i5", "u63", "i64", "u64", "i0", "x", "u16"]),
         literal => {
-            if rng.gen_bool(0.2) {
+            if rng.random_bool(0.2) {
                 literal.to_lowercase().into_bytes()
             } else {
                 literal.as_bytes().to_vec()
@@ -76,57 +76,57 @@ fn pick(rng: &mut SmallRng, words: &[&str]) -> Vec<u8> {
 }
 
 fn value(rng: &mut SmallRng) -> Vec<u8> {
-    match rng.gen_range(0..8) {
+    match rng.random_range(0..8) {
         0 => integer(rng).to_string().into_bytes(),
-        1 => rng.gen_range(-5..5i64).to_string().into_bytes(),
+        1 => rng.random_range(-5..5i64).to_string().into_bytes(),
         2 => float(rng).into_bytes(),
         3 => Vec::new(),
-        4 => (0..rng.gen_range(1..20)).map(|_| rng.r#gen()).collect(),
-        5 => vec![b'x'; rng.gen_range(30..60)],
-        6 => vec![b'y'; rng.gen_range(100..3000)],
+        4 => (0..rng.random_range(1..20)).map(|_| rng.random()).collect(),
+        5 => vec![b'x'; rng.random_range(30..60)],
+        6 => vec![b'y'; rng.random_range(100..3000)],
         _ => pick(rng, &["abc", "0", "-0", "+1", " 1", "1 ", "007", "nan", "1e3", "9223372036854775807"]),
     }
 }
 
 fn integer(rng: &mut SmallRng) -> i64 {
-    match rng.gen_range(0..10) {
+    match rng.random_range(0..10) {
         0 => i64::MAX,
         1 => i64::MIN,
-        2 => i64::MAX - rng.gen_range(0..100),
-        3 => rng.r#gen(),
-        4 => i64::from(rng.r#gen::<i32>()),
-        _ => rng.gen_range(-1000..1000),
+        2 => i64::MAX - rng.random_range(0..100),
+        3 => rng.random(),
+        4 => i64::from(rng.random::<i32>()),
+        _ => rng.random_range(-1000..1000),
     }
 }
 
 fn float(rng: &mut SmallRng) -> String {
-    match rng.gen_range(0..8) {
+    match rng.random_range(0..8) {
         0 => "1.5e2".into(),
         1 => "inf".into(),
-        2 => format!("{}", rng.gen_range(-1000..1000)),
+        2 => format!("{}", rng.random_range(-1000..1000)),
         3 => ".5".into(),
         4 => "3.".into(),
-        _ => format!("{:.*}", rng.gen_range(0..6), rng.gen_range(-1e6..1e6)),
+        _ => format!("{:.*}", rng.random_range(0..6), rng.random_range(-1e6..1e6)),
     }
 }
 
 fn ttl(rng: &mut SmallRng, unit: i64) -> String {
-    match rng.gen_range(0..12) {
+    match rng.random_range(0..12) {
         0 => "0".into(),
-        1 => (-rng.gen_range(1..1000i64)).to_string(),
+        1 => (-rng.random_range(1..1000i64)).to_string(),
         2 => i64::MAX.to_string(),
-        3 => (i64::MAX / 1000 + rng.gen_range(-1000..1000i64)).to_string(),
+        3 => (i64::MAX / 1000 + rng.random_range(-1000..1000i64)).to_string(),
         4 => "9223372036854775808".into(),
         5 => "soon".into(),
-        _ => (rng.gen_range(100_000..200_000i64) * unit).to_string(),
+        _ => (rng.random_range(100_000..200_000i64) * unit).to_string(),
     }
 }
 
 fn at(rng: &mut SmallRng, unit: i64) -> String {
-    match rng.gen_range(0..8) {
-        0 => rng.gen_range(-10..10i64).to_string(),
+    match rng.random_range(0..8) {
+        0 => rng.random_range(-10..10i64).to_string(),
         1 => (1_500_000_000 * unit).to_string(),
-        _ => ((4_000_000_000 + rng.gen_range(0..1000i64)) * unit).to_string(),
+        _ => ((4_000_000_000 + rng.random_range(0..1000i64)) * unit).to_string(),
     }
 }
 
@@ -199,7 +199,7 @@ pub(crate) const PATTERNS: &[&str] = &[
 
 /// Fills a pattern in.
 pub(crate) fn command(rng: &mut SmallRng) -> Vec<Vec<u8>> {
-    let pattern = match rng.gen_range(0..900) {
+    let pattern = match rng.random_range(0..900) {
         0 => "FLUSHDB",
         1 => "FLUSHALL",
         2 => "SWAPDB <db> <db>",
@@ -208,7 +208,7 @@ pub(crate) fn command(rng: &mut SmallRng) -> Vec<Vec<u8>> {
     };
     let text = crate::generated::choose(pattern, rng);
     let mut words: Vec<Vec<u8>> = text.split_whitespace().map(|word| argument(word, rng)).collect();
-    match rng.gen_range(0..60) {
+    match rng.random_range(0..60) {
         0 => drop(words.pop()),
         // Since 7.2 these take one more.
         1 if !words[0].to_ascii_uppercase().ends_with(b"RANK") => words.push(value(rng)),
@@ -268,7 +268,7 @@ pub(crate) fn run(pair: &Pair, protocol: Protocol) {
     let mut history: Vec<String> = Vec::new();
     for _ in 0..steps / PIPELINE {
         let commands: Vec<_> = (0..PIPELINE).map(|_| command(&mut rng)).collect();
-        let which = rng.gen_range(0..connections.len());
+        let which = rng.random_range(0..connections.len());
         let replies = connections[which].pipeline(&commands);
         for (command, replies) in commands.iter().zip(&replies) {
             history.push(format!("[{which}] {}", show(command)));

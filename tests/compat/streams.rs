@@ -10,8 +10,8 @@ use capstan_proto::env::{Random, RealRandom};
 use capstan_tests::process::{capstan_node, capstan_node_in, on_path, redis_server};
 use capstan_tests::wire::{Value, Wire};
 use rand::rngs::SmallRng;
-use rand::seq::SliceRandom;
-use rand::{Rng, SeedableRng};
+use rand::seq::IndexedRandom;
+use rand::{RngExt, SeedableRng};
 use std::net::SocketAddr;
 
 /// Command patterns. `a|b` is a random choice, and `_` joins words.
@@ -42,14 +42,14 @@ fn command(rng: &mut SmallRng, clock: &mut u64) -> Vec<Vec<u8>> {
         .collect();
     let words = chosen.iter().flat_map(|word| word.split('_')).filter(|word| !word.is_empty());
     let fill = |word: &str| {
-        let id = format!("{}-{}", clock.saturating_sub(rng.gen_range(0..300)), rng.gen_range(0..2));
+        let id = format!("{}-{}", clock.saturating_sub(rng.random_range(0..300)), rng.random_range(0..2));
         match word {
-            "<key>" => ["s", "t"][rng.gen_range(0..2)].to_owned(),
-            "<count>" => rng.gen_range(0..6).to_string(),
+            "<key>" => ["s", "t"][rng.random_range(0..2)].to_owned(),
+            "<count>" => rng.random_range(0..6).to_string(),
             "<id>" => id,
-            "<bound>" => [format!("({id}"), id, "-".into(), "+".into()][rng.gen_range(0..4)].clone(),
+            "<bound>" => [format!("({id}"), id, "-".into(), "+".into()][rng.random_range(0..4)].clone(),
             "<next>" => {
-                *clock += rng.gen_range(0..2);
+                *clock += rng.random_range(0..2);
                 format!("{clock}-*")
             }
             word => word.to_owned(),

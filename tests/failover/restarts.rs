@@ -14,7 +14,7 @@ use crate::wired::{Disks, Links, METAS, Wired};
 use capstan_proto::env::{Random, RealRandom};
 use rand::rngs::SmallRng;
 use rand::seq::SliceRandom;
-use rand::{Rng, RngCore, SeedableRng};
+use rand::{Rng, RngExt, SeedableRng};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::time::Duration;
@@ -54,7 +54,7 @@ fn asked(name: &str) -> Option<u64> {
 
 impl Run {
     fn pass(&mut self, ms_max: u64) {
-        let until = now() + self.rng.gen_range(0..ms_max) * 1_000_000;
+        let until = now() + self.rng.random_range(0..ms_max) * 1_000_000;
         self.cluster.wait("the instant has come", || now() >= until);
     }
 
@@ -64,7 +64,7 @@ impl Run {
         let load = Load::cold(&self.cluster.clients(), self.clients.clone(), PACE);
         load.wait_for(CLIENTS * KEYS_EACH / 2);
         self.pass(1000);
-        for node in self.cluster.clients().into_iter().filter(|_| self.rng.gen_bool(0.5)) {
+        for node in self.cluster.clients().into_iter().filter(|_| self.rng.random_bool(0.5)) {
             ask(node.port(), "BGREWRITEAOF");
         }
         self.pass(40);
@@ -124,8 +124,8 @@ impl Run {
         let load = self.load();
         let ports: Vec<u16> = self.cluster.clients().iter().map(|node| node.port()).collect();
         let (metas, mut blows) = (Vec::from_iter(1..=METAS), Vec::new());
-        for again in 0..self.rng.gen_range(1..=2) {
-            let span = [50, 1500][self.rng.gen_range(0..2_usize)];
+        for again in 0..self.rng.random_range(1..=2) {
+            let span = [50, 1500][self.rng.random_range(0..2_usize)];
             self.pass(1 + again * span);
             blows.push(self.strike(blow, &ports, &metas));
             let mut order = Vec::from_iter(0..ports.len() + metas.len());

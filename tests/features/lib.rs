@@ -7,3 +7,5 @@
 //!
 //! `cargo install` and `cargo build -p capstan` leave this crate out, so a release has none of those features.
 #![forbid(unsafe_code)]
+
+use {bolero as _, proptest as _, stateright as _, turmoil as _, vt100 as _};

@@ -6,7 +6,7 @@ use crate::victim::Victim;
 use capstan_jepsen::resp::encode_command;
 use capstan_proto::env::{Clock, RealClock, Stream};
 use rand::rngs::SmallRng;
-use rand::{Rng, RngCore, SeedableRng};
+use rand::{Rng, RngExt, SeedableRng};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::io;
 use std::time::Duration;
@@ -142,7 +142,7 @@ async fn random_bytes(port: &Port, seed: u64) -> io::Result<String> {
     let sensible = port.sensible_bytes();
     let (mut cut, mut total) = (0, 0);
     for round in 0..200 {
-        let mut bytes = vec![0; rng.gen_range(1..if round % 20 == 0 { 1 << 20 } else { 4096 })];
+        let mut bytes = vec![0; rng.random_range(1..if round % 20 == 0 { 1 << 20 } else { 4096 })];
         rng.fill_bytes(&mut bytes);
         match round % 4 {
             0 => {}
@@ -153,13 +153,13 @@ async fn random_bytes(port: &Port, seed: u64) -> io::Result<String> {
             // Sensible bytes with some of them changed.
             2 => {
                 bytes = sensible.repeat(3);
-                for _ in 0..rng.gen_range(1..6) {
-                    let at = rng.gen_range(0..bytes.len());
-                    bytes[at] = rng.r#gen();
+                for _ in 0..rng.random_range(1..6) {
+                    let at = rng.random_range(0..bytes.len());
+                    bytes[at] = rng.random();
                 }
             }
             // A sensible beginning.
-            _ => bytes = [&sensible[..rng.gen_range(0..sensible.len())], &bytes].concat(),
+            _ => bytes = [&sensible[..rng.random_range(0..sensible.len())], &bytes].concat(),
         }
         let mut stream = port.open().await?;
         total += bytes.len();

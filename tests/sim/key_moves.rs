@@ -20,7 +20,7 @@ use capstan_proto::rules::Rules;
 use capstan_proto::slot::{Slot, SlotRange};
 use capstan_proto::topology::Topology;
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -95,8 +95,8 @@ impl Run {
         })?;
         let mut rng = SmallRng::seed_from_u64(self.seed);
         // The first seeds strike at once, and later ones at any time until the commit has spread.
-        self.pass(if self.seed < FAULTS { 0 } else { rng.gen_range(0..4 * LATENCY_MS) })?;
-        let for_ms = rng.gen_range(10..3_000);
+        self.pass(if self.seed < FAULTS { 0 } else { rng.random_range(0..4 * LATENCY_MS) })?;
+        let for_ms = rng.random_range(10..3_000);
         let [source, target] = [source, target].map(NodeSelector::Node);
         let fault = match self.seed % FAULTS {
             0 => Fault::Kill(Kill::Leader { down_ms: for_ms }),

@@ -10,7 +10,7 @@ use crate::{histogram, run};
 use capstan_proto::rules::Rule;
 use capstan_proto::timing::{FAILURE_TIMEOUT_DEFAULT_MS as FAILURE_TIMEOUT_MS, LEASE_TTL_DEFAULT_MS};
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 const LAGS: Scenario = Scenario("lags::one_seed");
 
@@ -51,18 +51,18 @@ impl Story {
         let who = NodeSelector::Primary(shard);
         let (silence_at, silence_ms) = match self {
             Self::ShortSilence => {
-                (rng.gen_range(1_000..4_000), rng.gen_range(SILENCE_MIN_MS..FAILURE_TIMEOUT_MS))
+                (rng.random_range(1_000..4_000), rng.random_range(SILENCE_MIN_MS..FAILURE_TIMEOUT_MS))
             }
             Self::SuddenSilence => {
-                let at = if rng.gen_bool(0.4) { 0 } else { rng.gen_range(0..500) };
-                (at, rng.gen_range(SILENCE_MIN_MS..FAILURE_TIMEOUT_MS))
+                let at = if rng.random_bool(0.4) { 0 } else { rng.random_range(0..500) };
+                (at, rng.random_range(SILENCE_MIN_MS..FAILURE_TIMEOUT_MS))
             }
-            Self::Failure => (rng.gen_range(500..SILENCE_MAX_MS), SILENCE_MAX_MS),
-            Self::BorrowedWitness => (FAILURE_TIMEOUT_MS + rng.gen_range(3_000..4_000), SILENCE_MAX_MS),
+            Self::Failure => (rng.random_range(500..SILENCE_MAX_MS), SILENCE_MAX_MS),
+            Self::BorrowedWitness => (FAILURE_TIMEOUT_MS + rng.random_range(3_000..4_000), SILENCE_MAX_MS),
         };
-        let for_ms = silence_at + silence_ms + rng.gen_range(0..1_000);
+        let for_ms = silence_at + silence_ms + rng.random_range(0..1_000);
         if self == Self::BorrowedWitness {
-            let idle_ms = if rng.gen_bool(0.75) { silence_at } else { 0 };
+            let idle_ms = if rng.random_bool(0.75) { silence_at } else { 0 };
             let faults = vec![
                 (0, Fault::Idle { shard, for_ms: idle_ms }),
                 (200, Fault::Cut(Cut::Peers { shard, for_ms })),
@@ -71,12 +71,12 @@ impl Story {
             return (faults, 200 + for_ms);
         }
         // Over a slow link the replicas may still keep up, so that a short silence causes a failover.
-        let lag = match rng.gen_range(0..if self == Self::ShortSilence { 2 } else { 3 }) {
+        let lag = match rng.random_range(0..if self == Self::ShortSilence { 2 } else { 3 }) {
             0 => Cut::Lag { shard, how: Lag::FullSockets, for_ms },
             1 => Cut::Lag { shard, how: Lag::Undelivered, for_ms },
-            _ => Cut::SlowPeers { shard, latency_ms: rng.gen_range(100..3_000), for_ms },
+            _ => Cut::SlowPeers { shard, latency_ms: rng.random_range(100..3_000), for_ms },
         };
-        let silence = match self == Self::Failure && rng.gen_bool(0.3) {
+        let silence = match self == Self::Failure && rng.random_bool(0.3) {
             true => Fault::Kill(Kill::Worker { who, respawn_ms: 100, leader: false }),
             false => Fault::Cut(Cut::Silence { who, for_ms: silence_ms }),
         };
@@ -94,7 +94,8 @@ pub(crate) fn plan_of(story: Story, layout: Layout, rng: &mut SmallRng) -> Plan 
     let is_lossless = matches!(story, Story::ShortSilence | Story::BorrowedWitness);
     let setup = Setup { layout, step_ms: STEP_MS, is_busy: true, is_lossless, ..Setup::default() };
     // The first two shards have replicas in every layout.
-    let (begin_ms, shard) = (FIRST_MS + rng.gen_range(0..1_000), rng.gen_range(0..layout.shards().min(2)));
+    let (begin_ms, shard) =
+        (FIRST_MS + rng.random_range(0..1_000), rng.random_range(0..layout.shards().min(2)));
     let (mut faults, end_ms) = story.faults(shard, rng);
     faults.iter_mut().for_each(|(at_ms, _)| *at_ms += begin_ms);
     Plan { setup, heal_ms: begin_ms + end_ms + 100, faults, drifts_ppm: plan::drifts_ppm(rng) }

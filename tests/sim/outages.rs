@@ -10,7 +10,7 @@ use crate::{histogram, run};
 use capstan_proto::rules::Rule;
 use rand::rngs::SmallRng;
 use rand::seq::IteratorRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 const OUTAGES: Scenario = Scenario("outages::one_seed");
 
@@ -41,25 +41,25 @@ const BUDGET: usize = 40;
 fn plan(seed: u64) -> Plan {
     let rng = &mut SmallRng::seed_from_u64(!seed);
     let (setup, swarm) = (Setup { step_ms: STEP_MS, ..Setup::draw(rng) }, Swarm::new(rng));
-    let begin_ms = FIRST_MS + rng.gen_range(0..8_000);
+    let begin_ms = FIRST_MS + rng.random_range(0..8_000);
     let for_ms =
-        if seed.is_multiple_of(TEN_MINUTES_ONE_IN) { 600_000 } else { rng.gen_range(12_000..40_000) };
+        if seed.is_multiple_of(TEN_MINUTES_ONE_IN) { 600_000 } else { rng.random_range(12_000..40_000) };
     let end_ms = begin_ms + for_ms;
-    let heal_ms = end_ms + rng.gen_range(6_000..14_000);
+    let heal_ms = end_ms + rng.random_range(6_000..14_000);
 
     let mut faults = swarm.faults(FIRST_MS..begin_ms, rng);
     if seed.is_multiple_of(CALM_ONE_IN) {
         faults.clear();
     }
     faults.push((begin_ms, Fault::Outage { how: Outage::draw(rng), for_ms }));
-    let count = rng.gen_range(0..=FAULTS_IN_OUTAGE_MAX);
-    faults.extend(swarm.faults(begin_ms..end_ms, rng).into_iter().choose_multiple(rng, count));
+    let count = rng.random_range(0..=FAULTS_IN_OUTAGE_MAX);
+    faults.extend(swarm.faults(begin_ms..end_ms, rng).into_iter().sample(rng, count));
     // The meta group must be able to replace a primary again.
-    let (at_ms, shard) = (rng.gen_range(end_ms..heal_ms - 4_000), rng.gen_range(0..SHARDS));
+    let (at_ms, shard) = (rng.random_range(end_ms..heal_ms - 4_000), rng.random_range(0..SHARDS));
     let for_ms = heal_ms - at_ms;
-    let failure = match rng.gen_bool(0.5) {
+    let failure = match rng.random_bool(0.5) {
         true => Fault::Kill(Kill::Machine { who: NodeSelector::Primary(shard), down_ms: for_ms }),
-        false => Fault::Cut(Cut::BetweenWitnesses { shard, pick: rng.gen_range(0..2), for_ms }),
+        false => Fault::Cut(Cut::BetweenWitnesses { shard, pick: rng.random_range(0..2), for_ms }),
     };
     faults.push((at_ms, failure));
     faults.extend(swarm.faults(at_ms..heal_ms, rng));

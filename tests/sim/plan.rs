@@ -7,8 +7,8 @@
 use capstan_proto::in_sync::WriteSafety;
 use capstan_proto::timing::LEASE_TTL_FLOOR_MS;
 use rand::rngs::SmallRng;
-use rand::seq::SliceRandom;
-use rand::{Rng, SeedableRng};
+use rand::seq::{IndexedRandom, SliceRandom};
+use rand::{RngExt, SeedableRng};
 use std::ops::Range;
 
 /// Number of meta servers.
@@ -112,9 +112,9 @@ impl Default for Setup {
 impl Setup {
     /// Draws a layout and a lease.
     pub(crate) fn draw(rng: &mut SmallRng) -> Self {
-        let layout = if rng.gen_bool(0.6) { Layout::Uneven } else { Layout::Even };
+        let layout = if rng.random_bool(0.6) { Layout::Uneven } else { Layout::Even };
         let leases = [None, Some(LEASE_TTL_FLOOR_MS), Some(LEASE_TTL_FLOOR_MS), Some(3_000), Some(5_000)];
-        Self { layout, lease_ms: leases[rng.gen_range(0..leases.len())], ..Self::default() }
+        Self { layout, lease_ms: leases[rng.random_range(0..leases.len())], ..Self::default() }
     }
 
     /// Returns the maximum message latency on a link that is not slowed down.
@@ -209,8 +209,8 @@ pub(crate) enum Outage {
 impl Outage {
     /// Draws one of the ways at random.
     pub(crate) fn draw(rng: &mut SmallRng) -> Self {
-        let survivor = rng.gen_range(0..METAS);
-        [Self::AllDown, Self::NoQuorum { survivor }, Self::Unreachable][rng.gen_range(0..3)]
+        let survivor = rng.random_range(0..METAS);
+        [Self::AllDown, Self::NoQuorum { survivor }, Self::Unreachable][rng.random_range(0..3)]
     }
 }
 
@@ -288,13 +288,14 @@ pub(crate) struct Plan {
 pub(crate) fn plan(seed: u64) -> Plan {
     let mut rng = SmallRng::seed_from_u64(seed);
     let faults = Swarm::new(&mut rng).faults(FIRST_MS..HEAL_MS, &mut rng);
-    let setup = Setup { has_witnesses: rng.gen_bool(0.8), ..Setup::draw(&mut rng) };
+    let setup = Setup { has_witnesses: rng.random_bool(0.8), ..Setup::draw(&mut rng) };
     Plan { setup, heal_ms: HEAL_MS, faults, drifts_ppm: drifts_ppm(&mut rng) }
 }
 
 /// Draws the clock drift of every machine. Half of the clocks have the maximum drift, in either direction.
 pub(crate) fn drifts_ppm(rng: &mut SmallRng) -> Vec<i64> {
-    let draw = |_| rng.gen_range(-2 * DRIFT_MAX_PPM..=2 * DRIFT_MAX_PPM).clamp(-DRIFT_MAX_PPM, DRIFT_MAX_PPM);
+    let draw =
+        |_| rng.random_range(-2 * DRIFT_MAX_PPM..=2 * DRIFT_MAX_PPM).clamp(-DRIFT_MAX_PPM, DRIFT_MAX_PPM);
     (0..METAS + 2 * NODES).map(draw).collect()
 }
 
@@ -310,8 +311,8 @@ impl Swarm {
     pub(crate) fn new(rng: &mut SmallRng) -> Self {
         let mut kinds: Vec<u32> = (0..KINDS).collect();
         kinds.shuffle(rng);
-        kinds.truncate(rng.gen_range(4..=KINDS as usize));
-        Self { kinds, pause_ms: rng.gen_range(1_200..5_000), layout: Layout::Even }
+        kinds.truncate(rng.random_range(4..=KINDS as usize));
+        Self { kinds, pause_ms: rng.random_range(1_200..5_000), layout: Layout::Even }
     }
 
     /// Aims the faults at `layout`, in place of a cluster.
@@ -322,58 +323,61 @@ impl Swarm {
     /// Draws the faults that begin within `span_ms`, in order.
     pub(crate) fn faults(&self, span_ms: Range<u64>, rng: &mut SmallRng) -> Vec<(u64, Fault)> {
         let mut faults = Vec::new();
-        let mut at = span_ms.start + rng.gen_range(0..self.pause_ms);
+        let mut at = span_ms.start + rng.random_range(0..self.pause_ms);
         while at < span_ms.end {
-            let kind = self.kinds[rng.gen_range(0..self.kinds.len())];
+            let kind = self.kinds[rng.random_range(0..self.kinds.len())];
             faults.push((at, fault(kind, self.layout, rng)));
-            at += rng.gen_range(self.pause_ms / 4..self.pause_ms * 2);
+            at += rng.random_range(self.pause_ms / 4..self.pause_ms * 2);
         }
         faults
     }
 }
 
 fn fault(kind: u32, layout: Layout, rng: &mut SmallRng) -> Fault {
-    let (meta, node, shard) =
-        (rng.gen_range(0..METAS), rng.gen_range(0..layout.nodes()), rng.gen_range(0..layout.shards()));
-    let who = if rng.gen_bool(0.6) { NodeSelector::Primary(shard) } else { NodeSelector::Node(node) };
+    let (meta, node, shard) = (
+        rng.random_range(0..METAS),
+        rng.random_range(0..layout.nodes()),
+        rng.random_range(0..layout.shards()),
+    );
+    let who = if rng.random_bool(0.6) { NodeSelector::Primary(shard) } else { NodeSelector::Node(node) };
     let down_ms = *[50, 400, 1_500, 4_000, 8_000].choose(rng).unwrap_or(&400);
-    let for_ms = rng.gen_range(200..9_000);
-    let respawn_ms = rng.gen_range(10..400);
+    let for_ms = rng.random_range(200..9_000);
+    let respawn_ms = rng.random_range(10..400);
     match kind {
         0 => Fault::Kill(Kill::Meta { meta, down_ms }),
         1 => Fault::Kill(Kill::Leader { down_ms }),
         2 => Fault::Kill(Kill::AllMetas { down_ms }),
-        3 => Fault::Kill(Kill::Worker { who, respawn_ms, leader: rng.gen_bool(0.25) }),
+        3 => Fault::Kill(Kill::Worker { who, respawn_ms, leader: rng.random_bool(0.25) }),
         4 => Fault::Kill(Kill::WithSupervisor { who, down_ms }),
         5 => Fault::Kill(Kill::Machine { who, down_ms }),
         6 => Fault::Kill(Kill::Shard { shard, respawn_ms }),
         7 => Fault::Kill(Kill::Everything { down_ms }),
-        8 => Fault::Cut(Cut::FromMeta { who, but: rng.gen_bool(0.3).then_some(meta), for_ms }),
+        8 => Fault::Cut(Cut::FromMeta { who, but: rng.random_bool(0.3).then_some(meta), for_ms }),
         9 => Fault::Cut(Cut::Peers { shard, for_ms }),
         10 => Fault::Cut(Cut::Off { who, for_ms }),
         11 => Fault::Cut(Cut::Meta { meta, for_ms }),
-        12 => Fault::Cut(Cut::Slow { who, latency_ms: rng.gen_range(20..800), for_ms }),
-        13 => Fault::Cut(Cut::SlowPeers { shard, latency_ms: rng.gen_range(20..800), for_ms }),
-        14 => Fault::SetTtl { ms: rng.gen_range(0..7_000).max(LEASE_TTL_FLOOR_MS) },
-        15 => Fault::Failover { shard, forced: rng.gen_bool(0.3) },
+        12 => Fault::Cut(Cut::Slow { who, latency_ms: rng.random_range(20..800), for_ms }),
+        13 => Fault::Cut(Cut::SlowPeers { shard, latency_ms: rng.random_range(20..800), for_ms }),
+        14 => Fault::SetTtl { ms: rng.random_range(0..7_000).max(LEASE_TTL_FLOOR_MS) },
+        15 => Fault::Failover { shard, forced: rng.random_bool(0.3) },
         16 => Fault::HandOver { who, down_ms },
-        17 => Fault::KillInFailover { shard, after_ms: rng.gen_range(0..30) },
+        17 => Fault::KillInFailover { shard, after_ms: rng.random_range(0..30) },
         18 => Fault::Kill(Kill::WithWitnesses { shard, down_ms }),
         19 => Fault::Kill(Kill::Site { down_ms }),
         20 => Fault::Cut(Cut::Island { shard, for_ms: 2 * for_ms }),
         21 => Fault::Cut(Cut::BetweenWitnesses { shard, pick: node, for_ms }),
-        22 => Fault::Outage { how: Outage::draw(rng), for_ms: rng.gen_range(8_000..20_000) },
-        23 => Fault::Lost { who, for_ms: rng.gen_range(4_000..12_000) },
+        22 => Fault::Outage { how: Outage::draw(rng), for_ms: rng.random_range(8_000..20_000) },
+        23 => Fault::Lost { who, for_ms: rng.random_range(4_000..12_000) },
         24 => Fault::PoweredOff {
             shard,
-            with_witnesses: rng.gen_bool(0.6),
-            down_ms: rng.gen_range(4_000..14_000),
+            with_witnesses: rng.random_bool(0.6),
+            down_ms: rng.random_range(4_000..14_000),
         },
         _ => Fault::MoveNode {
             node,
-            start_ms: rng.gen_range(10..1_500),
-            kill_leader_ms: rng.gen_bool(0.6).then(|| rng.gen_range(0..1_500)),
-            for_ms: rng.gen_range(4_000..12_000),
+            start_ms: rng.random_range(10..1_500),
+            kill_leader_ms: rng.random_bool(0.6).then(|| rng.random_range(0..1_500)),
+            for_ms: rng.random_range(4_000..12_000),
         },
     }
 }

@@ -9,7 +9,7 @@ use capstan_proto::env::{
 use capstan_proto::rules::Rules;
 use parking_lot::Mutex;
 use rand::rngs::SmallRng;
-use rand::{RngCore, SeedableRng};
+use rand::{Rng, SeedableRng};
 use std::collections::BTreeSet;
 use std::io;
 use std::net::SocketAddr;

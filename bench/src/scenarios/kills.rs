@@ -12,7 +12,7 @@ use crate::report::{Better, Row};
 use crate::servers::{Kind, Server};
 use crate::stats::median;
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::collections::VecDeque;
 use std::io;
 use std::ops::Range;
@@ -48,7 +48,7 @@ pub(crate) fn run(kinds: &[Kind], plan: Plan, say: &mut dyn FnMut(String)) -> io
         let mut moments = SmallRng::seed_from_u64(plan.seed ^ pipeline as u64);
         let mut losses = vec![Vec::new(); kinds.len()];
         for trial in 0..plan.trials {
-            let after = Duration::from_millis(moments.gen_range(KILL_AFTER_MS));
+            let after = Duration::from_millis(moments.random_range(KILL_AFTER_MS));
             for (kind, losses) in kinds.iter().zip(&mut losses) {
                 let loss = one(kind, pipeline, after)?;
                 say(format!(

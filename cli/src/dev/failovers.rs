@@ -6,14 +6,13 @@ use crate::admin::view::View;
 use crate::{output, time};
 use capstan_proto::event::{Facts, Kind, Subject};
 use capstan_proto::rpc::v1;
-use std::convert::Infallible;
 use std::time::Duration;
 
 /// The delay between two requests for new events.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Prints each crash and each promotion that is recorded at `since_ms` (Unix time) or later.
-pub(super) async fn report(mut client: Client, since_ms: u64) -> Infallible {
+pub(super) async fn report(mut client: Client, since_ms: u64) -> ! {
     let mut request = v1::HistoryRequest::default();
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;

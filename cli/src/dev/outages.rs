@@ -3,13 +3,12 @@
 use crate::admin::client::{AskError, Client};
 use crate::{output, time};
 use capstan_proto::env::Clock;
-use std::convert::Infallible;
 use std::time::Duration;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Prints the start and the end of each outage. The client waits through an ordinary election.
-pub(super) async fn report(mut client: Client, clock: &dyn Clock) -> Infallible {
+pub(super) async fn report(mut client: Client, clock: &dyn Clock) -> ! {
     let (mut last_quorum, mut is_out) = (clock.boot(), false);
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;

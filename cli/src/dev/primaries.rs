@@ -5,14 +5,13 @@
 use crate::admin::client::Client;
 use crate::admin::view::View;
 use crate::keeper::Keeper;
-use std::convert::Infallible;
 use std::time::Duration;
 
 const FILE: &str = "primaries";
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Rewrites the file whenever a primary or its process has changed.
-pub(super) async fn list(mut client: Client, keeper: &Keeper) -> Infallible {
+pub(super) async fn list(mut client: Client, keeper: &Keeper) -> ! {
     let (path, mut view, mut written) = (keeper.dir.join(FILE), View::default(), String::new());
     loop {
         // No primary changes while no meta server answers.

@@ -28,7 +28,6 @@ use crate::output::{self, Ended};
 use crate::supervisor::{Signals, StopRequest};
 use capstan_proto::env::{DirLock, Env};
 use children::{ChildProcesses, Phase};
-use std::convert::Infallible;
 use std::io;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -117,7 +116,7 @@ impl Keeper {
         host: IpAddr,
         servers: Vec<Server>,
         form: impl Future<Output = Result<(), String>>,
-        report: impl Future<Output = Infallible>,
+        report: impl Future<Output = !>,
     ) -> Ended {
         // Use one thread. The children ask to be killed when their parent exits, and the kernel does that as
         // soon as the thread that started them exits.
@@ -135,7 +134,7 @@ impl Keeper {
         host: IpAddr,
         servers: Vec<Server>,
         form: impl Future<Output = Result<(), String>>,
-        report: impl Future<Output = Infallible>,
+        report: impl Future<Output = !>,
     ) -> Result<Ended, Ended> {
         let mut signals = Signals::new()
             .map_err(|why| Ended::refused(format!("signal handlers cannot be installed: {why}")))?;

@@ -39,7 +39,8 @@ impl Terminal {
     }
 
     fn screen(&self) -> vt100::Screen {
-        let mut terminal = vt100::Parser::new(ROWS, COLUMNS, 0);
+        let [rows, columns] = [ROWS, COLUMNS].map(|size| size.try_into().expect("not zero"));
+        let mut terminal = vt100::Parser::new(rows, columns, 0);
         terminal.process(&std::fs::read(&self.written).expect("the file is there"));
         terminal.screen().clone()
     }

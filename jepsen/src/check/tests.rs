@@ -9,7 +9,7 @@ use crate::verdict::{Verdict, judge};
 use Step::{Append, Read};
 use clap::ValueEnum;
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 fn shape(model: Model, defect: Option<Defect>) -> Shape {
     Shape { model, operations: 80, keys: 1, clients: 4, unknown: 5, values: None, defect }
@@ -114,17 +114,17 @@ fn the_search_agrees_with_trying_every_order() {
     let mut violations = 0;
     for seed in 0..4000 {
         let mut rng = SmallRng::seed_from_u64(seed);
-        let ops = (0..rng.gen_range(1..8)).map(|_| {
-            let [a, b] = [(); 2].map(|()| Some(rng.gen_range(0..4)).filter(|value| *value > 0));
-            let (start, to) = (rng.gen_range(0..12), rng.gen_range(1..4));
-            let action = match rng.gen_range(0..6) {
+        let ops = (0..rng.random_range(1..8)).map(|_| {
+            let [a, b] = [(); 2].map(|()| Some(rng.random_range(0..4)).filter(|value| *value > 0));
+            let (start, to) = (rng.random_range(0..12), rng.random_range(1..4));
+            let action = match rng.random_range(0..6) {
                 0 | 1 => Action::Write { value: to },
                 2 => Action::Read { value: a },
                 3 => Action::Cas { from: a, to, found: b },
                 _ => Action::Cas { from: a, to, found: a },
             };
-            let outcome = if rng.gen_bool(0.3) { Outcome::Unknown } else { Outcome::Ok };
-            Op { outcome, ..ok(start, start + rng.gen_range(0..8), action) }
+            let outcome = if rng.random_bool(0.3) { Outcome::Unknown } else { Outcome::Ok };
+            Op { outcome, ..ok(start, start + rng.random_range(0..8), action) }
         });
         let history = of(ops.collect());
         let is_linearizable = has_order(&Vec::from_iter(&history.ops), None);

@@ -12,7 +12,7 @@ use capstan_jepsen::slots::{Redirect, is_refusal};
 use capstan_proto::env::{BootInstant, Clock, Random, RealClock, RealRandom};
 use capstan_proto::slot::Slot;
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use serde::Serialize;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -207,7 +207,7 @@ impl Worker {
 
     async fn send(&mut self, client: &mut ClusterClient, count: usize) -> Next {
         let (names, shard) = (&self.shared.keys, &self.shared.shards[self.shard]);
-        let keys = Vec::from_iter((0..count).map(|_| shard.keys[self.rng.gen_range(0..shard.keys.len())]));
+        let keys = Vec::from_iter((0..count).map(|_| shard.keys[self.rng.random_range(0..shard.keys.len())]));
         let Some(node) = client.owner(Slot::of_key(names[keys[0]].as_bytes())).map(str::to_owned) else {
             return Next::WaitAndRefresh;
         };

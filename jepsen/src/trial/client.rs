@@ -11,7 +11,7 @@ use capstan_jepsen::resp::Value;
 use capstan_jepsen::slots::is_refusal;
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
-use rand::seq::SliceRandom;
+use rand::seq::IndexedRandom;
 use tokio::time::timeout;
 
 /// A naive or gateway client keeps its connection until this many consecutive requests have timed out. A node that

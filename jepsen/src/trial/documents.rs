@@ -11,7 +11,7 @@ use super::workload::{self, Workload, words};
 use crate::history::{Action, Op, Outcome, Run};
 use crate::query::{Query, Search};
 use capstan_jepsen::resp::Value;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::SmallRng;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -116,7 +116,7 @@ impl Worker {
         let request = workload::request(Workload::Search, key, &action, "");
         let op = Op::new(self.process, (0, 0), Outcome::Ok, key, action);
         let (op, _) = perform(&mut self.client, op, &request, shared.stopwatch).await;
-        let (outcome, due) = (op.outcome, op.start + self.rng.gen_range(0..=2 * self.interval));
+        let (outcome, due) = (op.outcome, op.start + self.rng.random_range(0..=2 * self.interval));
         self.ops.push(op);
         if outcome != Outcome::Ok {
             sleep(2 * RETRY_PAUSE).await;
@@ -137,9 +137,10 @@ impl Worker {
         while !shared.is_over.load(Relaxed) {
             let (at, deletes) = match unwritten.next() {
                 Some(at) => (at, false),
-                None => (self.rng.gen_range(0..tags.len()), self.rng.gen_bool(0.25)),
+                None => (self.rng.random_range(0..tags.len()), self.rng.random_bool(0.25)),
             };
-            let (document, value) = (documents[at], (!deletes).then(|| fresh() + self.rng.gen_range(0..2)));
+            let (document, value) =
+                (documents[at], (!deletes).then(|| fresh() + self.rng.random_range(0..2)));
             let key = format!("{index}{{{}}}:{document}", tags[at].0);
             if self.perform(&key, Action::Store { document, value }, shared).await == Outcome::Unknown {
                 // The write may take effect during any later search, so replace the document.
@@ -161,7 +162,7 @@ impl Worker {
                 sleep(RETRY_PAUSE).await;
                 continue;
             }
-            let query = [Query::All, Query::Odd, Query::Total, Query::Groups][self.rng.gen_range(0..4)];
+            let query = [Query::All, Query::Odd, Query::Total, Query::Groups][self.rng.random_range(0..4)];
             self.perform(index, Action::Search(Search { query, ..Search::default() }), shared).await;
         }
     }

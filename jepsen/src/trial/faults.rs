@@ -3,8 +3,8 @@
 use crate::history::name_of;
 use clap::ValueEnum;
 use rand::rngs::SmallRng;
-use rand::seq::SliceRandom;
-use rand::{Rng, SeedableRng};
+use rand::seq::{IndexedRandom, SliceRandom};
+use rand::{RngExt, SeedableRng};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Kind {
@@ -238,8 +238,8 @@ pub(crate) fn schedule(kinds: &[Kind], is_capstan: bool, seed: u64) -> impl Iter
             deck.shuffle(&mut rng);
         }
         let kind = deck.pop()?;
-        let beside = changes.choose(&mut rng).copied().filter(|_| rng.gen_bool(0.4) && !kind.is_planned());
-        Some(Round { kind, beside, seed: rng.r#gen() })
+        let beside = changes.choose(&mut rng).copied().filter(|_| rng.random_bool(0.4) && !kind.is_planned());
+        Some(Round { kind, beside, seed: rng.random() })
     })
 }
 

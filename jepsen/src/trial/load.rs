@@ -15,7 +15,7 @@ use capstan_jepsen::connection::Options;
 use capstan_proto::env::{Random, RealRandom};
 use rand::rngs::SmallRng;
 use rand::seq::IteratorRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering::Relaxed};
@@ -116,12 +116,12 @@ impl Load {
                 flags.client == Clients::Naive || flags.client == Clients::Both && !process.is_multiple_of(3);
             let client = match is_naive.then(|| nodes.next()).flatten() {
                 _ if flags.gateway => {
-                    Client::of_gateways(cluster.gateways.clone(), rng.r#gen(), options.clone())
+                    Client::of_gateways(cluster.gateways.clone(), rng.random(), options.clone())
                 }
                 Some(node) => Client::naive(node.clone(), cluster.is_plain(), options.clone()),
                 None => Client::following(cluster, options.clone()),
             };
-            clients.spawn(work(client, process, SmallRng::seed_from_u64(rng.r#gen()), Arc::clone(&shared)));
+            clients.spawn(work(client, process, SmallRng::seed_from_u64(rng.random()), Arc::clone(&shared)));
         }
         let mut load = Self { shared, clients };
         if let Some(index) = index {
@@ -156,7 +156,7 @@ impl Load {
                 ),
                 None => (Client::following(cluster, options.clone()), documents::WRITERS.into()),
             };
-            let rng = SmallRng::seed_from_u64(rng.r#gen());
+            let rng = SmallRng::seed_from_u64(rng.random());
             let mut worker = Worker { client, process, rng, interval: 2 * peers * interval, ops: Vec::new() };
             let (index, shared) = (index.to_owned(), Arc::clone(&self.shared));
             let tags = node.is_none().then(|| documents::tags(cluster));
@@ -195,7 +195,7 @@ async fn work(mut client: Client, process: u32, mut rng: SmallRng, shared: Arc<S
             sleep(Duration::from_nanos(due - now).min(RETRY_PAUSE)).await;
             continue;
         }
-        due = now + rng.gen_range(0..=2 * shared.interval);
+        due = now + rng.random_range(0..=2 * shared.interval);
         if client.connect().await.is_err() {
             sleep(RETRY_PAUSE).await;
             if client.waits_for_promotion() {
@@ -207,7 +207,7 @@ async fn work(mut client: Client, process: u32, mut rng: SmallRng, shared: Arc<S
         else {
             continue;
         };
-        let workload = shared.workloads[rng.gen_range(0..shared.workloads.len())];
+        let workload = shared.workloads[rng.random_range(0..shared.workloads.len())];
         // The last tag is that of the pinned database's home.
         let tag = if workload == Workload::AppendPinned { shared.tags.len() - 1 } else { tag };
         let key = format!(

@@ -6,7 +6,7 @@
 
 use super::client::Request;
 use super::workload::words;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::SmallRng;
 
 /// Scripts that get the inbox and the middle list as their keys.
@@ -42,7 +42,7 @@ pub(super) fn random_move(inbox: &str, rng: &mut SmallRng) -> Request {
     let one_element = words(&["LMOVE", inbox, &middle, "LEFT", "RIGHT"]);
     // MOVE does nothing unless the outbox is empty.
     let whole_list = words(&["MOVE", &middle, "1"]);
-    match rng.gen_range(0..6) {
+    match rng.random_range(0..6) {
         0 | 1 => Request::One(one_element),
         2 => Request::One(words(&["BLMOVE", inbox, &middle, "LEFT", "RIGHT", "0.2"])),
         3 => Request::One(whole_list),

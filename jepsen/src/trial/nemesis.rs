@@ -11,7 +11,7 @@ use crate::history::{Fault, NOT_COMPLETED, SECOND, name_of, seconds};
 use capstan_proto::env::{Clock, RealClock, cut_power};
 use rand::rngs::SmallRng;
 use rand::seq::SliceRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rustix::process::Signal;
 use std::fs;
 use std::io::{self, Read};
@@ -53,7 +53,7 @@ fn halve(site: &mut Site, victim: usize, mut far: Vec<usize>, rng: &mut SmallRng
 }
 
 fn cut_one_way(site: &mut Site, victim: usize, others: &[usize], rng: &mut SmallRng) -> io::Result<String> {
-    let is_mute: bool = rng.r#gen();
+    let is_mute: bool = rng.random();
     site.cut(others.iter().map(|other| if is_mute { (victim, *other) } else { (*other, victim) }).collect())?;
     Ok(if is_mute { "it cannot send to any server" } else { "it hears from no server" }.to_owned())
 }
@@ -122,7 +122,7 @@ impl Nemesis<'_> {
     async fn play(&mut self, round: Round, nodes: &[Node]) -> Result<(), String> {
         let (mut rng, cluster, stopwatch) =
             (SmallRng::seed_from_u64(round.seed), self.cluster, self.stopwatch);
-        let mut pick = || Cluster::owner(nodes, cluster.tags[rng.gen_range(0..cluster.tags.len())].1);
+        let mut pick = || Cluster::owner(nodes, cluster.tags[rng.random_range(0..cluster.tags.len())].1);
         let (mut owner, mut other) = (pick()?, pick()?);
         if matches!(round.kind, Kind::StaleReplica | Kind::SplitWitnesses) {
             // Only a shard with a second replica has witnesses to split, and goes on acknowledging writes in
@@ -133,10 +133,10 @@ impl Nemesis<'_> {
             }
         }
         // Every other change concerns the very slot whose primary the fault hits.
-        if rng.r#gen() {
+        if rng.random() {
             other = Cluster::owner(nodes, owner.slot)?;
         }
-        let dice = rng.gen_range(0..1000);
+        let dice = rng.random_range(0..1000);
         let begin = |kind: Kind| Fault {
             name: name_of(&kind),
             start: stopwatch.now(),
@@ -156,7 +156,7 @@ impl Nemesis<'_> {
         };
         let fault = async {
             // The change has just begun when the fault strikes.
-            sleep(Duration::from_millis(if round.beside.is_some() { rng.gen_range(0..200) } else { 0 }))
+            sleep(Duration::from_millis(if round.beside.is_some() { rng.random_range(0..200) } else { 0 }))
                 .await;
             let detail = self.inflict(round.kind, &owner, &mut rng).await;
             self.log[at].end = stopwatch.now();
@@ -181,9 +181,9 @@ impl Nemesis<'_> {
         let mut cut = |from: &[usize], text: &str| done(site.cut(both_ways(&[victim], from)), text);
         let (lasts, detail) = match kind {
             Kind::MoveSlot | Kind::Failover => {
-                return change(self.cluster, kind, owner, rng.gen_range(0..1000)).await;
+                return change(self.cluster, kind, owner, rng.random_range(0..1000)).await;
             }
-            Kind::MoveKeys => return self.cluster.move_keys(owner, rng.gen_range(0..1000)).await,
+            Kind::MoveKeys => return self.cluster.move_keys(owner, rng.random_range(0..1000)).await,
             Kind::Membership => return self.cluster.replace_replica(owner).await,
             Kind::RollingRestart => return self.rolling_restart().await,
             Kind::KillAll | Kind::PowerLoss => {
@@ -217,7 +217,7 @@ impl Nemesis<'_> {
             Kind::SplitWitnesses => (Duration::ZERO, self.split_witnesses(victim, &replicas, rng).await),
             Kind::CutShard => (Duration::ZERO, self.cut_shard(victim, &replicas, rng).await),
             Kind::BorrowedWitness => (Duration::ZERO, self.borrowed_witness(victim, &replicas, rng).await),
-            Kind::Delay => (time, site.delay(victim, Duration::from_millis(rng.gen_range(20..300)))),
+            Kind::Delay => (time, site.delay(victim, Duration::from_millis(rng.random_range(20..300)))),
             Kind::Loss => (time, done(site.lose_packets(victim), "one in eight of its packets is dropped")),
             Kind::Clock => (Duration::ZERO, self.step_clock(victim, rng).await),
             Kind::DiskFull | Kind::DiskSlow => (Duration::ZERO, self.impair_disk(kind, victim).await),
@@ -236,7 +236,7 @@ impl Nemesis<'_> {
         if kind == Kind::PowerLoss {
             self.site.hosts[..self.cluster.nodes.len()]
                 .iter()
-                .try_for_each(|host| cut_power(&host.data(), rng.gen_range(0..3)))?;
+                .try_for_each(|host| cut_power(&host.data(), rng.random_range(0..3)))?;
             text += ", and the data nodes' files lost what was not synced";
         }
         sleep(QUIET_PERIOD).await;
@@ -271,10 +271,10 @@ impl Nemesis<'_> {
             (self.stopwatch.now() + self.timing.fault_time(self.flags).as_nanos() as u64, 0);
         while self.stopwatch.now() < end {
             self.site.cut(pairs.clone())?;
-            sleep(Duration::from_millis(rng.gen_range(100..self.timing.lease.as_millis() as u64 * 5 / 4)))
+            sleep(Duration::from_millis(rng.random_range(100..self.timing.lease.as_millis() as u64 * 5 / 4)))
                 .await;
             self.site.cut(Vec::new())?;
-            sleep(Duration::from_millis(rng.gen_range(100..600))).await;
+            sleep(Duration::from_millis(rng.random_range(100..600))).await;
             count += 1;
         }
         Ok(format!("cut off from all servers {count} times"))
@@ -284,7 +284,7 @@ impl Nemesis<'_> {
     async fn step_clock(&self, victim: usize, rng: &mut SmallRng) -> io::Result<String> {
         // After a step back, a Redis node sends no pings for as long as the step, so larger steps would stall
         // the run.
-        let step: i64 = rng.gen_range(8..25) * if rng.r#gen() { 1 } else { -1 };
+        let step: i64 = rng.random_range(8..25) * if rng.random() { 1 } else { -1 };
         let (host, time) = (&self.site.hosts[victim], self.timing.fault_time(self.flags));
         let set = |offset: i64| {
             let draft = host.dir.join("clock.new");

@@ -6,7 +6,6 @@ use super::site::{Host, Site};
 use super::workload::words;
 use capstan_jepsen::connection::Options;
 use capstan_proto::env::{Clock, RealClock};
-use std::convert::Infallible;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -117,7 +116,7 @@ async fn form(cluster: &Cluster) -> Result<(), String> {
 }
 
 /// Restarts each server `--respawn-after` its exit, and keeps `DIR/pids` current.
-async fn supervise(flags: &Flags, site: &mut Site) -> Infallible {
+async fn supervise(flags: &Flags, site: &mut Site) -> ! {
     let mut restart_at = vec![None; site.hosts.len()];
     let mut has_changed = true;
     loop {

@@ -107,12 +107,12 @@ impl Cluster {
         }
         for row in &rows {
             let fields = Vec::from_iter(row.items().unwrap_or_default().iter().filter_map(Value::text));
-            let is_bad = |field: &&[String]| match field[0].as_str() {
+            let is_bad = |field: &&[String; 2]| match field[0].as_str() {
                 "flags" => field[1].split(',').any(|flag| UNHEALTHY_FLAGS.contains(&flag)),
                 "master-link-status" => field[1] != "ok",
                 _ => false,
             };
-            if let Some(field) = fields.chunks_exact(2).find(is_bad) {
+            if let Some(field) = fields.as_chunks::<2>().0.iter().find(is_bad) {
                 return Err(format!("the Sentinel {sentinel} shows {} for {}", field.join(" "), fields[1]));
             }
         }

@@ -11,7 +11,7 @@
 use super::cluster::{Owner, eventually};
 use super::nemesis::{Nemesis, both_ways};
 use crate::facts;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::SmallRng;
 use rand::seq::SliceRandom;
 use std::io;
@@ -93,7 +93,7 @@ impl Nemesis<'_> {
             sleep(self.timing.fault_time(self.flags)).await;
             self.site.heal()
         };
-        let (moved, healed) = tokio::join!(self.cluster.move_slot(owner, rng.gen_range(0..1000)), healing);
+        let (moved, healed) = tokio::join!(self.cluster.move_slot(owner, rng.random_range(0..1000)), healing);
         healed.map(|()| format!("cut off from the other shards; {}", moved.unwrap_or_else(|why| why)))
     }
 
@@ -108,7 +108,7 @@ impl Nemesis<'_> {
         if !self.is_replaced_within(2 * self.timing.past_lease(), replicas).await {
             return Ok("cut off from all servers, and not replaced".to_owned());
         }
-        sleep(Duration::from_millis(rng.gen_range(400..1000))).await;
+        sleep(Duration::from_millis(rng.random_range(400..1000))).await;
         self.site.cut(self.isolating(replicas))?;
         Ok("cut off from all servers until it was replaced; then reconnected, as the rest of its shard was cut off".to_owned())
     }

@@ -13,9 +13,9 @@ use super::cluster::eventually;
 use super::nemesis::{Nemesis, both_ways};
 use crate::facts;
 use capstan_jepsen::resp::info_field;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::SmallRng;
-use rand::seq::SliceRandom;
+use rand::seq::IndexedRandom;
 use rustix::process::Signal;
 use std::io;
 use std::time::Duration;
@@ -91,7 +91,7 @@ impl Nemesis<'_> {
         rng: &mut SmallRng,
     ) -> io::Result<String> {
         let (metas, time) = (self.metas(), self.timing.outage_time(self.flags));
-        let outage = match [Outage::Kill, Outage::PowerOff, Outage::Cut][rng.gen_range(0..3)] {
+        let outage = match [Outage::Kill, Outage::PowerOff, Outage::Cut][rng.random_range(0..3)] {
             Outage::Kill => {
                 self.site.kill(&metas);
                 "every meta server was killed"
@@ -105,8 +105,8 @@ impl Nemesis<'_> {
                 "the meta servers were cut off from all data nodes"
             }
         };
-        let second = SECOND_FAULTS.choose(rng).copied().filter(|_| rng.r#gen());
-        let first_part = if second.is_some() { time.mul_f64(rng.gen_range(0.2..0.6)) } else { time };
+        let second = SECOND_FAULTS.choose(rng).copied().filter(|_| rng.random());
+        let first_part = if second.is_some() { time.mul_f64(rng.random_range(0.2..0.6)) } else { time };
         sleep(first_part).await;
         let text = format!("{outage}, and {}", self.describe_lease(primary).await);
         let Some(second) = second else { return Ok(text) };
@@ -184,7 +184,7 @@ impl Nemesis<'_> {
         self.site.cut(cuts.clone())?;
         sleep(self.timing.past_failure_timeout()).await;
         let lease = self.describe_lease(primary).await;
-        let side = if rng.r#gen() {
+        let side = if rng.random() {
             cuts.retain(|(from, to)| *from != first && *to != first);
             "reached both sides"
         } else {
@@ -210,7 +210,7 @@ impl Nemesis<'_> {
         self.site.cut(both_ways(&[primary], replicas))?;
         sleep(self.timing.past_failure_timeout()).await;
         let mut first = "cut off from its replicas";
-        if rng.r#gen() {
+        if rng.random() {
             first = "cut off from its replicas, which returned for a moment";
             self.site.cut(Vec::new())?;
             let has_replica = eventually(async || {
@@ -219,7 +219,7 @@ impl Nemesis<'_> {
             });
             // The fault goes on even if no replica has returned in time.
             let _ = timeout(self.timing.past_lease(), has_replica).await;
-            sleep(Duration::from_millis(rng.gen_range(0..600))).await;
+            sleep(Duration::from_millis(rng.random_range(0..600))).await;
         }
         self.site.cut(both_ways(&[primary], &[replicas, &self.metas()].concat()))?;
         let lease = async {

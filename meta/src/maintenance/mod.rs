@@ -107,7 +107,7 @@ impl Census<'_> {
             let (reads, silence) = match heard.get(&row.id) {
                 // The level of an earlier incarnation does not apply to the current one.
                 Some((incarnation, reads, ago)) => {
-                    (Some(*reads).filter(|_| *incarnation == row.incarnation && !row.dead), *ago)
+                    ((*incarnation == row.incarnation && !row.dead).then_some(*reads), *ago)
                 }
                 None => (None, self.listening),
             };
@@ -458,8 +458,7 @@ mod tests {
         let mut topology = Topology::default();
         let alive: Vec<_> =
             (0..NODES_MAX - 1).map(|n| report(n, incarnation(2), 2, Duration::ZERO)).collect();
-        (0..NODES_MAX - 1)
-            .for_each(|n| topology.set(row(n, Some(ShardId([1; 20])).filter(|_| n < 9), n < 12)));
+        (0..NODES_MAX - 1).for_each(|n| topology.set(row(n, (n < 9).then_some(ShardId([1; 20])), n < 12)));
         let census = Census { topology: &topology, reports: &alive, listening: ABANDONED_AFTER };
         let evicted =
             |census: Census<'_>| census.evictable().into_iter().map(|(node, ..)| node).collect::<Vec<_>>();

@@ -43,7 +43,7 @@ struct Trace {
 pub(crate) async fn run(raft: MetaRaft) {
     let links = raft.links();
     let mut traces: BTreeMap<u64, Trace> = BTreeMap::new();
-    for pass in 0u64.. {
+    for pass in (0..PASSES_PER_INQUIRY).cycle() {
         tokio::time::sleep(PASS_INTERVAL).await;
         let origins = links.routes().take_origins();
         let members = raft.members();
@@ -52,8 +52,7 @@ pub(crate) async fn run(raft: MetaRaft) {
         };
         links.routes().learned.retain(|key, _| is_recorded(key));
         traces.retain(|id, _| members.iter().any(|row| row.id.0 == *id));
-        let hints =
-            if pass % PASSES_PER_INQUIRY == 0 { ask_others(&raft, &members).await } else { Detours::new() };
+        let hints = if pass == 0 { ask_others(&raft, &members).await } else { Detours::new() };
         let mut checks = JoinSet::new();
         for row in members {
             let origin = origins.get(&row.id.0).filter(|(sender, _)| sender.store == row.node.store);

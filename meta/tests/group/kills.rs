@@ -15,8 +15,8 @@ use crate::waits::{LIMIT, commit_on, eventually, until_ok};
 use capstan_proto::env::Env;
 use capstan_proto::rpc::v1::change_members_request::Change;
 use rand::rngs::SmallRng;
-use rand::seq::SliceRandom;
-use rand::{Rng, SeedableRng};
+use rand::seq::IndexedRandom;
+use rand::{RngExt, SeedableRng};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -55,7 +55,7 @@ impl Run {
     async fn choose_member(&mut self) -> u64 {
         let leader = TestClient::of(&self.members).leader().await;
         let any = self.members.choose(&mut self.random).expect("a member").config.id;
-        if self.random.gen_bool(0.4) { leader } else { any }
+        if self.random.random_bool(0.4) { leader } else { any }
     }
 
     /// Waits until the server's trap has sprung, and kills the server, with or without a power failure.
@@ -65,7 +65,7 @@ impl Run {
         // A server that has been removed meanwhile writes nothing more.
         eventually("the trap springs", async || trap.has_sprung() || Env::real().clock.boot() > deadline)
             .await;
-        match self.random.gen_bool(0.5) {
+        match self.random.random_bool(0.5) {
             true => self.member(id).kill(),
             false => self.member(id).kill_without_power_failure(),
         }
@@ -84,9 +84,9 @@ impl Run {
         let (mut client, first_attempt) = (TestClient::of(&self.members), change.clone());
         let changing = tokio::spawn(async move { client.change(first_attempt).await });
         // A change of the members begins with queries that write nothing.
-        tokio::time::sleep(Duration::from_millis(self.random.gen_range(0..30))).await;
+        tokio::time::sleep(Duration::from_millis(self.random.random_range(0..30))).await;
         for victim in &victims {
-            self.traps[victim].arm(Trigger::AfterCalls(self.random.gen_range(0..10)));
+            self.traps[victim].arm(Trigger::AfterCalls(self.random.random_range(0..10)));
         }
         for victim in &victims {
             self.kill_when_trapped(*victim).await;
@@ -129,7 +129,7 @@ impl Run {
         self.member(taker).start();
         filling.await.expect("no panic");
 
-        let triggers = [Trigger::Snapshot, Trigger::AfterCalls(self.random.gen_range(0..10))];
+        let triggers = [Trigger::Snapshot, Trigger::AfterCalls(self.random.random_range(0..10))];
         for trigger in triggers {
             self.traps[&behind].arm(trigger);
             self.member(behind).start();

@@ -95,8 +95,8 @@ fn split_kernel<const METRIC: u8, const IS_EXACT: bool>(
 ) -> f64 {
     dispatch!(level, simd => {
         let mut sums = [f32x16::splat(simd, 0.0); 3];
-        let blocks = left.chunks_exact(f32::BLOCK_BYTES).zip(split_blocks(split));
-        for ((left, (upper, lower)), upcoming) in blocks.zip(upcoming.chunks_exact(REGISTER_BYTES)) {
+        let blocks = left.as_chunks::<{ f32::BLOCK_BYTES }>().0.iter().zip(split_blocks(split));
+        for ((left, (upper, lower)), upcoming) in blocks.zip(upcoming.as_chunks::<REGISTER_BYTES>().0) {
             if !IS_EXACT {
                 crate::prefetch_into::<{ crate::FIRST_LEVEL_CACHE }, _>(upcoming);
             }
@@ -111,9 +111,9 @@ fn split_kernel<const METRIC: u8, const IS_EXACT: bool>(
 
 /// Returns the upper and the lower bits of each block.
 #[inline(always)]
-fn split_blocks(split: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
+fn split_blocks(split: &[u8]) -> impl Iterator<Item = (&[u8; REGISTER_BYTES], &[u8; REGISTER_BYTES])> {
     let (upper, lower) = split.split_at(split.len() / 2);
-    upper.chunks_exact(REGISTER_BYTES).zip(lower.chunks_exact(REGISTER_BYTES))
+    upper.as_chunks::<REGISTER_BYTES>().0.iter().zip(lower.as_chunks::<REGISTER_BYTES>().0)
 }
 
 #[inline(always)]
@@ -124,8 +124,9 @@ fn join_block<S: Simd>(upper: u32x16<S>, lower: u32x16<S>) -> [u32x16<S>; 2] {
 pub(crate) fn split(level: Level, vector: &[u8]) -> Vec<u8> {
     let mut split = vec![0; vector.len()];
     let (upper, lower) = split.split_at_mut(vector.len() / 2);
-    let halves = upper.chunks_exact_mut(REGISTER_BYTES).zip(lower.chunks_exact_mut(REGISTER_BYTES));
-    dispatch!(level, simd => for (block, (upper, lower)) in vector.chunks_exact(f32::BLOCK_BYTES).zip(halves) {
+    let halves =
+        upper.as_chunks_mut::<REGISTER_BYTES>().0.iter_mut().zip(lower.as_chunks_mut::<REGISTER_BYTES>().0);
+    dispatch!(level, simd => for (block, (upper, lower)) in vector.as_chunks::<{ f32::BLOCK_BYTES }>().0.iter().zip(halves) {
         let [first, second]: [u32x16<_>; 2] = [load(simd, block), load(simd, &block[REGISTER_BYTES..])];
         ((first & 0xffff_0000) | (second >> 16)).to_bytes().store_slice(upper);
         ((first & 0xffff) | (second << 16)).to_bytes().store_slice(lower);

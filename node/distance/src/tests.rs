@@ -5,7 +5,7 @@ use crate::Metric::{self, Cosine, InnerProduct, L2};
 use crate::{DIMENSIONS_MAX, Expected, Kernel, Space, SplitKernel};
 use fearless_simd::Level;
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 const TYPES: [ElementType; 6] = [Float32, Float64, Float16, BFloat16, Int8, UInt8];
 
@@ -49,7 +49,7 @@ fn kernels_agree_with_plain_loops_at_every_length() {
     for (dimensions, element_type) in (1..=130).chain([1536]).flat_map(|len| TYPES.map(|kind| (len, kind))) {
         let range = if element_type == UInt8 { 1.0..256.0 } else { -129.0..128.0 };
         let [left, right] = [(); 2].map(|()| {
-            let components = Vec::from_iter((0..dimensions).map(|_| rng.gen_range(range.clone())));
+            let components = Vec::from_iter((0..dimensions).map(|_| rng.random_range(range.clone())));
             element_type.decode(&element_type.encode(&components))
         });
         let sum = |term: fn(f64, f64) -> f64| left.iter().zip(&right).map(|(x, y)| term(*x, *y)).sum::<f64>();

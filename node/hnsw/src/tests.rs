@@ -4,7 +4,7 @@ use crate::vertices::State;
 use crate::{Graph, Neighbour, Parameters, Query, Stopped, VertexId};
 use capstan_distance::{ElementType, Metric, Space};
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 const SPACE: Space = Space { element_type: ElementType::Float32, dimensions: 8, metric: Metric::L2 };
 
@@ -15,7 +15,7 @@ struct Fixture {
 }
 
 fn random_vector(rng: &mut SmallRng) -> Vec<u8> {
-    (0..SPACE.dimensions).flat_map(|_| rng.r#gen::<f32>().to_le_bytes()).collect()
+    (0..SPACE.dimensions).flat_map(|_| rng.random::<f32>().to_le_bytes()).collect()
 }
 
 impl Fixture {
@@ -165,7 +165,7 @@ fn estimates_from_split_vectors_change_no_link() {
             for _ in 0..200 {
                 graph.insert(
                     &space
-                        .prepare_components(&[(); 128].map(|()| offset + rng.gen_range(-1.0..1.0)))
+                        .prepare_components(&[(); 128].map(|()| offset + rng.random_range(-1.0..1.0)))
                         .unwrap(),
                 );
                 graph.build_step(&mut |_| Ok(())).unwrap();
@@ -184,12 +184,14 @@ fn graph_stays_valid_under_random_writes_and_stopped_steps() {
             let Fixture { graph, live, rng } = &mut fixture;
             // The graph fills and drains in turn.
             let removals = if step / 250 % 2 == 1 { 5 } else { 1 };
-            match rng.gen_range(0..10) {
+            match rng.random_range(0..10) {
                 choice if choice < removals && !live.is_empty() => {
-                    graph.remove(live.swap_remove(rng.gen_range(0..live.len())))
+                    graph.remove(live.swap_remove(rng.random_range(0..live.len())))
                 }
                 0..6 => fixture.insert(),
-                _ => _ = graph.build_step(&mut |_| if rng.gen_bool(0.003) { Err(Stopped) } else { Ok(()) }),
+                _ => {
+                    _ = graph.build_step(&mut |_| if rng.random_bool(0.003) { Err(Stopped) } else { Ok(()) })
+                }
             }
             fixture.check_links();
             assert!(step % 20 > 0 || fixture.live.is_empty() || fixture.recall(50, 2) >= 0.9, "step {step}");
@@ -205,10 +207,10 @@ fn near_duplicates_hide_no_more_vectors_under_the_cosine_than_under_l2() {
     println!("seed 6");
     let (rng, unit) =
         (&mut SmallRng::seed_from_u64(6), Space { dimensions: 32, metric: Metric::Cosine, ..SPACE });
-    let centres = [(); 3].map(|()| [(); 32].map(|()| rng.gen_range(-1.0..1.0)));
+    let centres = [(); 3].map(|()| [(); 32].map(|()| rng.random_range(-1.0..1.0)));
     let vectors = Vec::from_iter((0..1200).map(|number| {
         let (centre, spread) = if number % 2 == 0 { ([0.0; 32], 1.0) } else { (centres[number % 3], 1e-5) };
-        unit.prepare_components(&centre.map(|mean| mean + rng.gen_range(-spread..spread))).unwrap()
+        unit.prepare_components(&centre.map(|mean| mean + rng.random_range(-spread..spread))).unwrap()
     }));
     let [cosine, l2] = [Metric::Cosine, Metric::L2].map(|metric| {
         let mut graph = Graph::new(Space { metric, ..unit }, Some(Parameters { m: 8, ef_construction: 40 }));

@@ -31,7 +31,7 @@ impl Sha {
         };
         let hex: &[u8; 40] = hex.try_into().ok()?;
         let (mut digest, mut seen) = ([0; 20], 0);
-        for (byte, pair) in digest.iter_mut().zip(hex.chunks_exact(2)) {
+        for (byte, pair) in digest.iter_mut().zip(hex.as_chunks::<2>().0) {
             let (high, low) = (DIGITS[usize::from(pair[0])], DIGITS[usize::from(pair[1])]);
             seen |= high | low;
             *byte = (high << 4) | low;

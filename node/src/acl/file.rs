@@ -38,7 +38,7 @@ pub fn read(name: &str, text: &[u8], reader: &RuleParser<'_>) -> Result<UserMap,
 /// Returns the contents of an ACL file for `users`.
 #[must_use]
 pub fn write(users: &UserMap) -> Vec<u8> {
-    users.values().flat_map(|user| user.line(RuleFormat::Stored).into_iter().chain([b'\n'])).collect()
+    users.values().flat_map(|user| user.line(RuleFormat::Stored).into_iter().chain(*b"\n")).collect()
 }
 
 /// Parses the `user` setting: one line per user, with Redis' quoting.

@@ -30,7 +30,6 @@ use capstan_proto::users::{Stage, Users};
 use catalog::Catalog;
 use lease::Lease;
 use parking_lot::Mutex;
-use std::convert::Infallible;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use std::sync::atomic::{AtomicU32, AtomicU64};
 use std::sync::{Arc, OnceLock};
@@ -204,7 +203,7 @@ impl Acl {
     }
 
     fn change(&self, next: impl FnOnce(&Table) -> Table) {
-        let Ok(()) = self.try_change(|table| Ok::<_, Infallible>((next(table), ())));
+        let Ok(()) = self.try_change(|table| Ok::<_, !>((next(table), ())));
     }
 
     /// Replaces the table of ACL users with the one that `next` returns, and disconnects the clients that the

@@ -67,7 +67,7 @@ impl Pause {
             false => Some(until | all),
         };
         // This cannot fail, because the closure always returns `Some`.
-        let _ = self.word.fetch_update(Relaxed, Relaxed, merged);
+        let _ = self.word.try_update(Relaxed, Relaxed, merged);
     }
 
     /// Ends the pause and wakes the clients that wait.

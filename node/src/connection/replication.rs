@@ -7,7 +7,6 @@ use capstan_node_engine::persistence::completeness::CopyError;
 use capstan_node_engine::replication::feed::{self, Feed, FeedError, RdbFile};
 use capstan_node_resp::{Error, Reply};
 use capstan_node_store::command_stream::Follower;
-use std::convert::Infallible;
 use std::time::Duration;
 
 /// A feed ends if its client reads nothing, or sends nothing, for this long. A Redis replica sends a newline
@@ -123,7 +122,7 @@ impl Connection {
         Err(End::Killed)
     }
 
-    async fn run_feed(&mut self, request: &FeedRequest) -> Result<Infallible, FeedEnd> {
+    async fn run_feed(&mut self, request: &FeedRequest) -> Result<!, FeedEnd> {
         let core = self.core.clone();
         let permit = core.multi_lane_permits.acquire().await;
         let begun = Feed::begin(&core.replication, request.dialect).await;
@@ -202,7 +201,7 @@ impl Connection {
         mut feed: Feed,
         mut offset: u64,
         request: &FeedRequest,
-    ) -> Result<Infallible, FeedEnd> {
+    ) -> Result<!, FeedEnd> {
         let first_offset = offset;
         let (mut acknowledged, mut last_heard) = (Acknowledgements::default(), self.core.now());
         loop {

@@ -21,7 +21,6 @@ use capstan_node_store::slot_set::SlotSet;
 use capstan_proto::pairing::read_slots;
 use capstan_proto::rpc::v1;
 use prost::Message;
-use std::convert::Infallible;
 use std::future::poll_fn;
 use std::io;
 use std::sync::Arc;
@@ -45,7 +44,7 @@ struct ClockReader {
 
 impl ClockReader {
     /// Stores the standby's readings in `clock_ms`, and its lag in `record`, until the connection must end.
-    async fn run(&self, clock_ms: &AtomicU64, record: &SharedRecord) -> Result<Infallible, End> {
+    async fn run(&self, clock_ms: &AtomicU64, record: &SharedRecord) -> Result<!, End> {
         let (mut input, mut buffer) = (Vec::new(), [0; 1024]);
         loop {
             let read = awake::timeout(SILENCE_TIMEOUT, self.read(&mut buffer)).await;
@@ -125,7 +124,7 @@ impl Connection {
         request: &v1::LinkRequest,
         clock_ms: &AtomicU64,
         record: &SharedRecord,
-    ) -> Result<Infallible, End> {
+    ) -> Result<!, End> {
         self.send_now(|out| out.bulk(b"")).await?;
         let standby = Arc::clone(&self.core.control.services.standby);
         let (sender, mut updates) = mpsc::channel::<v1::LinkUpdate>(QUEUED_UPDATES_MAX);

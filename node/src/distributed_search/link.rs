@@ -16,7 +16,6 @@ use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -216,7 +215,7 @@ impl Search {
         Ok(self.work(deadline, Box::new(decode)).await)
     }
 
-    async fn serve_link(self: Arc<Self>, mut link: Link) -> io::Result<Infallible> {
+    async fn serve_link(self: Arc<Self>, mut link: Link) -> io::Result<!> {
         loop {
             let message = timeout(SILENCE_MAX, link.receive()).await??;
             let response = tokio::select! {

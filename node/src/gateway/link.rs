@@ -9,7 +9,6 @@ use bytes::{Bytes, BytesMut};
 use capstan_proto::env::Stream;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
-use std::convert::Infallible;
 use std::future::poll_fn;
 use std::io;
 use std::sync::Arc;
@@ -175,7 +174,7 @@ impl Shared {
         self.ended.notify_one();
     }
 
-    async fn write(&self, mut writer: WriteHalf<Stream>) -> io::Result<Infallible> {
+    async fn write(&self, mut writer: WriteHalf<Stream>) -> io::Result<!> {
         let mut bytes = Vec::new();
         loop {
             self.has_output.notified().await;
@@ -200,7 +199,7 @@ impl Shared {
         mut reader: ReadHalf<Stream>,
         replies: &mut Vec<Bytes>,
         on_push: Option<PushHandler>,
-    ) -> io::Result<Infallible> {
+    ) -> io::Result<!> {
         let (mut received, mut splitter) = (BytesMut::new(), Splitter::default());
         loop {
             if received.capacity() - received.len() < READ_BYTES / 4 {

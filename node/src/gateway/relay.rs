@@ -17,7 +17,6 @@ use crate::pubsub::{Kind, PubSub};
 use capstan_node_engine::engine::{Engine, awake};
 use capstan_proto::ids::NodeId;
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::{AbortHandle, JoinSet};
@@ -113,7 +112,7 @@ impl Relay {
     }
 
     /// Keeps the subscriptions of `link` equal to the wanted ones, until the link fails.
-    async fn subscribe_on(&self, link: &Borrowed) -> Result<Infallible, &'static str> {
+    async fn subscribe_on(&self, link: &Borrowed) -> Result<!, &'static str> {
         let (relayed, mut is_tracking) = (&self.pubsub.relayed, false);
         let (follower, mut changes) = (relayed.follow(link.node), relayed.watch_changes());
         loop {

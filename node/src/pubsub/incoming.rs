@@ -16,7 +16,6 @@ use capstan_proto::env::{BootInstant, BoxFuture, Clock, Stream};
 use capstan_proto::ids::{NodeId, Position};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -145,7 +144,7 @@ impl Subscribers for PubSub {
     }
 }
 
-async fn serve(pubsub: &PubSub, stream: Stream, mut records: Records) -> io::Result<Infallible> {
+async fn serve(pubsub: &PubSub, stream: Stream, mut records: Records) -> io::Result<!> {
     let (mut read, write) = tokio::io::split(stream);
     let (from, scope) = loop {
         match records.pop()? {
@@ -212,7 +211,7 @@ impl<'p> RegisteredLink<'p> {
         peer.map(change).ok_or_else(replaced)
     }
 
-    async fn write(&self, mut write: WriteHalf<Stream>, mut bytes: Vec<u8>) -> io::Result<Infallible> {
+    async fn write(&self, mut write: WriteHalf<Stream>, mut bytes: Vec<u8>) -> io::Result<!> {
         loop {
             super::write_with_timeout(&mut write, &std::mem::take(&mut bytes)).await?;
             self.link.has_output.notified().await;
@@ -223,7 +222,7 @@ impl<'p> RegisteredLink<'p> {
         }
     }
 
-    async fn listen(&self, mut read: ReadHalf<Stream>, mut records: Records) -> io::Result<Infallible> {
+    async fn listen(&self, mut read: ReadHalf<Stream>, mut records: Records) -> io::Result<!> {
         let (gate, clock) = (&self.pubsub.gate, &*self.pubsub.core.engine.env.clock);
         let mut awaited = None;
         loop {

@@ -116,7 +116,7 @@ impl Observers {
 
     fn replace(&self, mask: u32, bits: u32) {
         // The closure always returns `Some`, so this cannot fail.
-        let _ = self.wanted.fetch_update(SeqCst, SeqCst, |wanted| Some((wanted & !mask) | bits));
+        let _ = self.wanted.try_update(SeqCst, SeqCst, |wanted| Some((wanted & !mask) | bits));
     }
 
     /// Returns the number of tracked keys.

@@ -172,8 +172,8 @@ static TABLES: LazyLock<[[u16; 256]; 8]> = LazyLock::new(|| {
 fn crc16(bytes: &[u8]) -> u16 {
     let t = &*TABLES;
     let mut crc = 0u16;
-    let mut chunks = bytes.chunks_exact(8);
-    for c in &mut chunks {
+    let (chunks, remainder) = bytes.as_chunks::<8>();
+    for c in chunks {
         let [hi, lo] = crc.to_be_bytes();
         crc = t[7][usize::from(c[0] ^ hi)]
             ^ t[6][usize::from(c[1] ^ lo)]
@@ -184,7 +184,7 @@ fn crc16(bytes: &[u8]) -> u16 {
             ^ t[1][usize::from(c[6])]
             ^ t[0][usize::from(c[7])];
     }
-    for &byte in chunks.remainder() {
+    for &byte in remainder {
         crc = (crc << 8) ^ t[0][usize::from((crc >> 8) as u8 ^ byte)];
     }
     crc

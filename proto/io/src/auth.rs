@@ -16,7 +16,7 @@
 
 use crate::admission;
 use crate::env::{Random, Stream};
-use hmac::{Hmac, Mac};
+use hmac::{Hmac, KeyInit, Mac};
 use sha2::Sha256;
 use std::fmt;
 use std::io;
@@ -97,8 +97,8 @@ impl Secret {
     fn prove(&self, label: [&[u8]; 2], nonces: [&[u8; NONCE_BYTES]; 2]) -> Hmac<Sha256> {
         let key: &[u8] = self.0.as_deref().unwrap_or_default();
         // HMAC takes keys of any length; the error type exists for other MACs.
-        let mut mac = <Hmac<Sha256> as Mac>::new_from_slice(key)
-            .unwrap_or_else(|_| <Hmac<Sha256> as Mac>::new(&Default::default()));
+        let mut mac =
+            Hmac::<Sha256>::new_from_slice(key).unwrap_or_else(|_| Hmac::<Sha256>::new(&Default::default()));
         label.into_iter().for_each(|part| mac.update(part));
         nonces.into_iter().for_each(|nonce| mac.update(nonce));
         mac

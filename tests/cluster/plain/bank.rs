@@ -6,7 +6,7 @@ use capstan_node_store::rdb::file::{self, RdbItem};
 use capstan_tests::ports::local;
 use capstan_tests::talk::Talk;
 use capstan_tests::wire::Wire;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::SmallRng;
 use std::collections::BTreeMap;
 
@@ -42,10 +42,10 @@ pub(super) fn open(primary: u16) {
 
 /// Returns the commands of a random step that keeps the sum.
 fn step(random: &mut SmallRng) -> Vec<String> {
-    let [db, other_db] = [(); 2].map(|()| random.gen_range(0..DATABASES));
-    let [from, to] = [(); 2].map(|()| random.gen_range(0..HOLDERS));
-    let amount = random.gen_range(1..50);
-    let commands = match random.gen_range(0..20) {
+    let [db, other_db] = [(); 2].map(|()| random.random_range(0..DATABASES));
+    let [from, to] = [(); 2].map(|()| random.random_range(0..HOLDERS));
+    let amount = random.random_range(1..50);
+    let commands = match random.random_range(0..20) {
         0 => format!("SWAPDB {db} {other_db}"),
         1 => format!("SELECT {CACHE}; SET cached-{from} 1; FLUSHDB"),
         2..6 => format!(
@@ -71,7 +71,7 @@ pub(super) struct Teller {
 impl Teller {
     /// Runs one step, and returns whether it succeeded. After a failure, the next step tries one of `nodes`.
     pub(super) fn transfer(&mut self, nodes: &[u16]) -> bool {
-        let port = nodes[self.random.gen_range(0..nodes.len())];
+        let port = nodes[self.random.random_range(0..nodes.len())];
         let Some(mut wire) = self.wire.take().or_else(|| Wire::connect(local(port)).ok()) else {
             return false;
         };

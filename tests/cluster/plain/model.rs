@@ -2,7 +2,7 @@
 
 use capstan_tests::talk::Talk;
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::collections::BTreeMap;
 
 const DATABASES: [u8; 4] = [0, 1, 7, 15];
@@ -28,8 +28,8 @@ impl Model {
     }
 
     fn place(&mut self) -> (u8, String) {
-        let db = DATABASES[self.random.gen_range(0..DATABASES.len())];
-        (db, format!("list-{}", self.random.gen_range(0..KEY_COUNT)))
+        let db = DATABASES[self.random.random_range(0..DATABASES.len())];
+        (db, format!("list-{}", self.random.random_range(0..KEY_COUNT)))
     }
 
     /// Runs `count` random commands on `primary` and on the model.
@@ -48,7 +48,7 @@ impl Model {
         self.count += 1;
         let (db, key) = source.clone();
         let exists = self.lists.contains_key(&source);
-        match self.random.gen_range(0..100) {
+        match self.random.random_range(0..100) {
             0 => {
                 self.lists.retain(|place, _| place.0 != db);
                 "FLUSHDB".to_owned()

@@ -5,7 +5,7 @@ use super::cluster::Shard;
 use crate::model::{Entry, Key, Model, command};
 use capstan_tests::talk::key_in;
 use capstan_tests::wire::Value;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::SmallRng;
 use rand::seq::IteratorRandom;
 use std::collections::BTreeSet;
@@ -80,7 +80,7 @@ impl Keys {
     pub(super) fn change(&mut self, keys: &[Key]) {
         for key in keys {
             self.assert_served(std::slice::from_ref(key), "before a write");
-            match self.random.gen_range(0..5) {
+            match self.random.random_range(0..5) {
                 0 | 1 => self.write(key),
                 2 => self.delete(key),
                 _ => {}
@@ -90,7 +90,7 @@ impl Keys {
 
     /// Calls [`Self::change`] for `count` random keys.
     pub(super) fn churn(&mut self, count: usize) {
-        let keys = self.known.iter().cloned().choose_multiple(&mut self.random, count);
+        let keys = self.known.iter().cloned().sample(&mut self.random, count);
         self.change(&keys);
     }
 

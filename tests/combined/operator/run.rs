@@ -13,8 +13,8 @@ use capstan_tests::ports::local;
 use capstan_tests::talk::{Talk, key_in};
 use capstan_tests::wire::{info_field, tell};
 use rand::rngs::SmallRng;
-use rand::seq::SliceRandom;
-use rand::{Rng, SeedableRng};
+use rand::seq::{IndexedRandom, SliceRandom};
+use rand::{RngExt, SeedableRng};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -45,7 +45,7 @@ impl Run {
     pub(super) fn start(seed: u64, setup: Setup) -> Self {
         let (cluster, mut random) = (Cluster::start(setup), SmallRng::seed_from_u64(seed));
         send(cluster.shards()[0].primary, 0, &Format::ALL.map(Format::create_index));
-        let mut keys = Keys::filled(Client::new(&cluster), SmallRng::seed_from_u64(random.r#gen()));
+        let mut keys = Keys::filled(Client::new(&cluster), SmallRng::seed_from_u64(random.random()));
         for shard in cluster.shards().iter().filter(|_| setup.is_nearly_full) {
             let mut slots = shard.slots.iter().step_by(100).cycle();
             while used_bytes(shard.primary) < SMALL_MAXMEMORY / 100 * FILLED_PERCENT {

@@ -9,7 +9,7 @@ use capstan_tests::process::{Server, capstan, capstan_node, redis_server};
 use capstan_tests::wait::until;
 use capstan_tests::wire::{Wire, tell};
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 /// Commands about databases, which the generator leaves out.
 const DATABASES: Group =
@@ -52,8 +52,8 @@ fn write(
         if is_known(&command) {
             primary.ask(&command).expect("a reply");
         }
-        if generator.rng.gen_ratio(1, 300) {
-            primary.tell(&format!("SELECT {}", generator.rng.gen_range(0..3))).expect("a reply");
+        if generator.rng.random_ratio(1, 300) {
+            primary.tell(&format!("SELECT {}", generator.rng.random_range(0..3))).expect("a reply");
         }
     }
 }

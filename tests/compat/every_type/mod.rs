@@ -15,8 +15,8 @@ use capstan_proto::env::{Clock, RealClock};
 use capstan_tests::newer::Newer;
 use patterns::{FAMILIES, Group};
 use rand::rngs::SmallRng;
-use rand::seq::SliceRandom;
-use rand::{Rng, SeedableRng};
+use rand::seq::{IndexedMutRandom, IndexedRandom};
+use rand::{RngExt, SeedableRng};
 use std::collections::BTreeMap;
 
 type Command = Vec<Vec<u8>>;
@@ -49,7 +49,7 @@ impl Generator {
                 let mut words = Vec::new();
                 self.fill(pattern, family, &mut words);
                 // Sometimes an argument is missing.
-                words.truncate((words.len() - usize::from(self.rng.gen_ratio(1, 80))).max(1));
+                words.truncate((words.len() - usize::from(self.rng.random_ratio(1, 80))).max(1));
                 return words;
             }
         }
@@ -71,19 +71,22 @@ impl Generator {
             "<key>" => self.key(family),
             "<hash>" | "<list>" | "<set>" | "<zset>" => self.key(word.trim_matches(['<', '>'])),
             "<any>" => self.any_key(),
-            "<member>" => format!("m{}", rng.gen_range(0..24)),
+            "<member>" => format!("m{}", rng.random_range(0..24)),
             "<fields>" => "FIELDS [1|2 <member>|3 <member> <member>|2] <member>".into(),
             "<deadline>" | "<deadline>000" => {
-                let seconds = if rng.gen_ratio(1, 12) { 1 } else { 4_000_000_000u64 + rng.gen_range(0..9) };
+                let seconds =
+                    if rng.random_ratio(1, 12) { 1 } else { 4_000_000_000u64 + rng.random_range(0..9) };
                 word.replace("<deadline>", &seconds.to_string())
             }
             "<group>" => "[g|g|h]".into(),
             "<consumer>" => "[c|d|e]".into(),
             "<references>" => "[KEEPREF|DELREF|ACKED|]".into(),
-            "<id>" => format!("{}-{}", self.clock.saturating_sub(rng.gen_range(0..20)), rng.gen_range(0..2)),
+            "<id>" => {
+                format!("{}-{}", self.clock.saturating_sub(rng.random_range(0..20)), rng.random_range(0..2))
+            }
             "<edge>" => "[-|+|<id>|<id>]".into(),
             "<next>" => {
-                self.clock += u64::from(rng.gen_ratio(1, 4));
+                self.clock += u64::from(rng.random_ratio(1, 4));
                 format!("{}-*", self.clock)
             }
             _ => return None,
@@ -91,16 +94,16 @@ impl Generator {
     }
 
     fn key(&mut self, family: &str) -> String {
-        if self.rng.gen_ratio(1, 40) {
+        if self.rng.random_ratio(1, 40) {
             return self.any_key();
         }
-        format!("{family}:{}", self.rng.gen_range(0..KEYS))
+        format!("{family}:{}", self.rng.random_range(0..KEYS))
     }
 
     /// Not a `flat` key: ranges by name have no defined result unless all scores are equal.
     fn any_key(&mut self) -> String {
         let others: Vec<_> = FAMILIES.iter().filter(|family| **family != "flat").collect();
-        format!("{}:{}", others.choose(&mut self.rng).expect("a family"), self.rng.gen_range(0..KEYS))
+        format!("{}:{}", others.choose(&mut self.rng).expect("a family"), self.rng.random_range(0..KEYS))
     }
 }
 

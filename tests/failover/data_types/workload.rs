@@ -12,8 +12,8 @@ use capstan_node_datatype::Samples;
 use capstan_proto::env::{Random, RealRandom};
 use capstan_tests::wire::Wire;
 use rand::rngs::SmallRng;
-use rand::seq::SliceRandom;
-use rand::{Rng, RngCore, SeedableRng};
+use rand::seq::IndexedRandom;
+use rand::{Rng, RngExt, SeedableRng};
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 
@@ -102,7 +102,7 @@ impl Workload {
             let states = &mut states;
             scope.spawn(move || {
                 while stopped.recv_timeout(WRITE_PAUSE) == Err(RecvTimeoutError::Timeout) {
-                    let index = self.rng.gen_range(0..self.subjects.len());
+                    let index = self.rng.random_range(0..self.subjects.len());
                     if self.write(&mut wire, index).is_ok() {
                         states.push(self.expected.clone());
                     }
@@ -118,7 +118,7 @@ impl Workload {
     fn write(&mut self, wire: &mut Wire, index: usize) -> Result<(), String> {
         let Subject { key, lines, .. } = &self.subjects[index];
         let line = lines.choose(&mut self.rng).expect("the type has a write");
-        let command = Samples::words(line, key, self.rng.gen_range(NUMBERS));
+        let command = Samples::words(line, key, self.rng.random_range(NUMBERS));
         let keys = keys_in(&command, key);
         let transaction =
             [vec![words("MULTI"), command], snapshot::queries(&keys), vec![words("EXEC")]].concat();

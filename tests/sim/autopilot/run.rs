@@ -13,8 +13,8 @@ use capstan_proto::rules::Rules;
 use capstan_proto::settings::WRITE_SAFETY;
 use capstan_proto::topology::ShardRow;
 use rand::rngs::SmallRng;
-use rand::seq::{IteratorRandom, SliceRandom};
-use rand::{Rng, SeedableRng};
+use rand::seq::{IndexedRandom, IteratorRandom};
+use rand::{RngExt, SeedableRng};
 use std::rc::Rc;
 
 /// The numbers of shards and of replicas that the nodes are enough for.
@@ -62,8 +62,8 @@ impl Run {
         if !self.run_until(60_000, |run| !run.sight().topology.owned().is_empty()) {
             return Err(format!("liveness: the cluster is not formed: {:?}", self.sight().status));
         }
-        for _ in 0..self.rng.gen_range(3..=8) {
-            let pause_ms = self.rng.gen_range(PAUSE_MS);
+        for _ in 0..self.rng.random_range(3..=8) {
+            let pause_ms = self.rng.random_range(PAUSE_MS);
             self.run_until(pause_ms, |_| false);
             self.inject_fault();
         }
@@ -100,14 +100,13 @@ impl Run {
     fn change_shape(&mut self) {
         let (shards, replicas) = *SHAPES.choose(&mut self.rng).expect("a shape");
         let unneeded = NODES - (shards * (replicas + 1)) as usize;
-        let count = self.rng.gen_range(0..=unneeded) * usize::from(self.rng.gen_bool(0.5));
+        let count = self.rng.random_range(0..=unneeded) * usize::from(self.rng.random_bool(0.5));
         let running = (METAS..METAS + NODES)
             .filter_map(|host| self.world.stage.incarnation(&self.world.hosts[host].name));
         let sight = self.sight();
         let known = running.map(|(node, _)| node).filter(|node| sight.topology.nodes.contains_key(node));
-        let nodes =
-            known.choose_multiple(&mut self.rng, count).iter().map(|node| node.0.to_vec().into()).collect();
-        let meta_servers = self.rng.gen_range(3..=METAS as u32);
+        let nodes = known.sample(&mut self.rng, count).iter().map(|node| node.0.to_vec().into()).collect();
+        let meta_servers = self.rng.random_range(3..=METAS as u32);
         self.note("change of the shape", (shards, replicas, meta_servers, count));
         self.world.request(Verb::Autopilot(v1::AutopilotChange {
             switch: Switch::TurnOn.into(),
@@ -122,14 +121,14 @@ impl Run {
 
     fn inject_fault(&mut self) {
         let until = self.world.ms + FAULT_MS.choose(&mut self.rng).expect("a duration");
-        let (meta, node) = (self.rng.gen_range(0..METAS), METAS + self.rng.gen_range(0..NODES));
-        let victims = match self.rng.gen_range(0..10) {
+        let (meta, node) = (self.rng.random_range(0..METAS), METAS + self.rng.random_range(0..NODES));
+        let victims = match self.rng.random_range(0..10) {
             0..2 => vec![meta],
             2..6 => vec![node],
             6..9 => Vec::from_iter((0..METAS + NODES).filter(|host| host % ZONES == meta)),
-            _ => (0..METAS + NODES).choose_multiple(&mut self.rng, 7),
+            _ => (0..METAS + NODES).sample(&mut self.rng, 7),
         };
-        match self.rng.gen_range(0..12) {
+        match self.rng.random_range(0..12) {
             0..3 => self.change_shape(),
             3..6 => self.wipe_node(node, until),
             6 => self.wipe_meta(meta, until),

@@ -5,8 +5,8 @@
 
 use capstan_proto::timing::{FAILURE_TIMEOUT_FLOOR_MS, LEASE_TTL_FLOOR_MS, failure_timeout_ms};
 use rand::rngs::SmallRng;
-use rand::seq::SliceRandom;
-use rand::{Rng, SeedableRng};
+use rand::seq::IndexedRandom;
+use rand::{RngExt, SeedableRng};
 
 /// A node's `appendonly` and `appendfsync`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -154,9 +154,9 @@ impl Plan {
         let rng = &mut SmallRng::seed_from_u64(seed);
         let policies = [(4, Log::Always), (3, Log::EverySecond), (1, Log::NoSync)];
         let (members, common, mixed) =
-            (one_of(rng, &[(3, 2), (1, 3)]), one_of(rng, &policies), rng.gen_bool(0.3));
+            (one_of(rng, &[(3, 2), (1, 3)]), one_of(rng, &policies), rng.random_bool(0.3));
         let mut log = || match mixed {
-            true if rng.gen_bool(0.4) => Log::Off,
+            true if rng.random_bool(0.4) => Log::Off,
             true => one_of(rng, &policies),
             false => common,
         };
@@ -173,15 +173,15 @@ impl Plan {
             lease_ms: if seed.is_multiple_of(3) { LEASE_TTL_FLOOR_MS } else { FAILURE_TIMEOUT_FLOOR_MS },
             restart_wait_ms: one_of(rng, &[(6, 300), (3, 1_500), (1, 10_000)]),
             checkpoint_size: one_of(rng, &[(1, "1kb"), (3, "64mb")]),
-            steps: rng.gen_range(6..=16),
+            steps: rng.random_range(6..=16),
             finale: None,
             absence: None,
             records_stops: true,
             confirms_stops: false,
             stops: (0..4).map(|_| one_of(rng, &stops)).collect(),
-            meta_restarts: rng.gen_bool(0.5),
-            cuts: rng.gen_bool(0.3),
-            operator: rng.gen_bool(0.5),
+            meta_restarts: rng.random_bool(0.5),
+            cuts: rng.random_bool(0.3),
+            operator: rng.random_bool(0.5),
         };
         Self { setup, rng: rng.clone() }
     }
@@ -198,7 +198,7 @@ impl Plan {
             false => (vec![Stop::Sigterm, Stop::Unreported], Stop::Unreported),
         };
         let finale = Some((last_stop, one_of(&mut rng, &Return::ELSEWHERE.map(|how| (1, how)))));
-        let steps = rng.gen_range(4..=12);
+        let steps = rng.random_range(4..=12);
         Self {
             setup: Setup { steps, finale, confirms_stops: has_crashes, stops, operator: false, ..setup },
             rng,
@@ -228,20 +228,20 @@ impl Plan {
     /// the shard is not served.
     pub(super) fn next(&mut self, running: usize, down: usize, is_served: bool) -> Step {
         // A generator of its own: what one step draws does not shift the next.
-        let (setup, rng) = (&self.setup, &mut SmallRng::seed_from_u64(self.rng.r#gen()));
+        let (setup, rng) = (&self.setup, &mut SmallRng::seed_from_u64(self.rng.random()));
         let long_ms = failure_timeout_ms(setup.lease_ms) + setup.restart_wait_ms + 1_500;
         let time = |rng: &mut SmallRng| {
             let most = one_of(rng, &[(2, 0), (2, 150), (4, 1_000), (1, setup.lease_ms), (3, long_ms)]);
-            rng.gen_range(most * 3 / 4..=most)
+            rng.random_range(most * 3 / 4..=most)
         };
-        let how = setup.stops[rng.gen_range(0..setup.stops.len())];
+        let how = setup.stops[rng.random_range(0..setup.stops.len())];
         let (any_runs, any_down) = (u32::from(running > 0), u32::from(down > 0));
         let (operator, cuts) = (u32::from(setup.operator), u32::from(setup.cuts) * any_runs);
         let events = [
             (12 * any_runs, Event::Stop(how)),
             (4 * u32::from(running > 1 && how != Stop::DiskLost), Event::StopAll(how)),
             (8 * any_down, Event::Start),
-            (3 * any_down, Event::StartBriefly { for_ms: rng.gen_range(20..400), then: how }),
+            (3 * any_down, Event::StartBriefly { for_ms: rng.random_range(20..400), then: how }),
             (3 * u32::from(setup.meta_restarts), Event::RestartMeta { down_ms: time(rng) }),
             (2 * cuts, Event::CutFromPeers { for_ms: 500 + time(rng) }),
             (2 * cuts, Event::CutOff { for_ms: 500 + time(rng) }),
@@ -252,6 +252,6 @@ impl Plan {
             (operator * (1 + any_down), Event::Forget),
             (4 * u32::from(setup.confirms_stops && !is_served), Event::ConfirmStopped),
         ];
-        Step { event: one_of(rng, &events), pick: rng.gen_range(0..60), pause_ms: time(rng) }
+        Step { event: one_of(rng, &events), pick: rng.random_range(0..60), pause_ms: time(rng) }
     }
 }

@@ -23,7 +23,7 @@ use capstan_proto::slot::{Slot, SlotRange};
 use capstan_proto::topology::Topology;
 use capstan_tests::matrix::{CELLS, Cell, Hit, MigrationFault, Phase, Side};
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -59,10 +59,10 @@ enum Slow {
 impl Slow {
     fn of(seed: u64) -> Self {
         let mut rng = SmallRng::seed_from_u64(!seed);
-        let side = if rng.gen_bool(0.5) { Side::Source } else { Side::Target };
+        let side = if rng.random_bool(0.5) { Side::Source } else { Side::Target };
         let all =
             [Self::Nothing, Self::ToReplica(side), Self::PrimaryToMeta(side), Self::ReplicaToMeta(side)];
-        all[rng.gen_range(0..all.len())]
+        all[rng.random_range(0..all.len())]
     }
 }
 
@@ -199,7 +199,7 @@ impl Run {
         for misses in 0..MISSES_MAX {
             self.begin()?;
             self.step_until("the move gets on", |run| run.phase().is_none_or(|phase| phase >= wanted))?;
-            while misses == 0 && self.phase() == Some(wanted) && self.rng.gen_bool(0.5) {
+            while misses == 0 && self.phase() == Some(wanted) && self.rng.random_bool(0.5) {
                 self.world.step();
             }
             if self.phase() == Some(wanted) {
@@ -248,7 +248,8 @@ impl Run {
         let (now, force) = (self.world.ms, Severity::of(self.seed));
         // Every other cut of each kind outlasts a grant, the failure timeout and a promise.
         let is_long = matches!(blow, MigrationFault::Cut(_)) && (self.seed / CELLS) % 2 == 1;
-        let for_ms = if is_long { self.rng.gen_range(7_200..8_000) } else { self.rng.gen_range(10..800) };
+        let for_ms =
+            if is_long { self.rng.random_range(7_200..8_000) } else { self.rng.random_range(10..800) };
         let kill = |node| match (force, NodeSelector::Node(node)) {
             (Severity::Light, who) => Kill::Worker { who, respawn_ms: for_ms, leader: false },
             (Severity::Middle, who) => Kill::WithSupervisor { who, down_ms: for_ms },

@@ -7,7 +7,7 @@
 use crate::clients::{Command, CommandKind, words};
 use crate::contents::Key;
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::collections::BTreeMap;
 
 /// The last request of every kind of command.
@@ -33,7 +33,7 @@ const WRITE_PAIR: &str = "redis.call('SET', KEYS[1], ARGV[1]) redis.call('SELECT
 pub(crate) fn draw(chance: u64, serial: u64) -> Command {
     let rng = &mut SmallRng::seed_from_u64(chance);
     let number = key_number(rng);
-    match rng.gen_range(0..10) {
+    match rng.random_range(0..10) {
         0 | 1 => on_single(number, CommandKind::Write(serial)),
         2 => on_single(number, CommandKind::Read),
         3..6 => write_pair(number, serial, rng),
@@ -57,8 +57,8 @@ pub(crate) fn split_pair(contents: &BTreeMap<String, u64>) -> Option<String> {
 }
 
 fn key_number(rng: &mut SmallRng) -> usize {
-    let count = if rng.gen_bool(0.5) { HOT_KEYS } else { KEYS };
-    rng.gen_range(0..count)
+    let count = if rng.random_bool(0.5) { HOT_KEYS } else { KEYS };
+    rng.random_range(0..count)
 }
 
 fn tracked_database(index: usize) -> u8 {
@@ -100,7 +100,7 @@ fn on_single(number: usize, about: CommandKind) -> Command {
 fn write_pair(number: usize, serial: u64, rng: &mut SmallRng) -> Command {
     let (keys, about) = (pair(number), CommandKind::Write(serial));
     let [left, right] = &keys;
-    match rng.gen_range(0..3) {
+    match rng.random_range(0..3) {
         0 if left.db == right.db => {
             command(&keys, about, [format!("MSET {} {serial} {} {serial}", left.name, right.name)])
         }
@@ -126,10 +126,10 @@ fn read_pair(number: usize) -> Command {
 }
 
 fn on_lists(serial: u64, rng: &mut SmallRng) -> Command {
-    let [name, other] = [(); 2].map(|()| format!("l:{}", rng.gen_range(0..LISTS)));
-    let index = rng.gen_range(0..OTHER_DATABASES.len());
+    let [name, other] = [(); 2].map(|()| format!("l:{}", rng.random_range(0..LISTS)));
+    let index = rng.random_range(0..OTHER_DATABASES.len());
     let [db, other_db] = [index, index + 1].map(|index| OTHER_DATABASES[index % OTHER_DATABASES.len()]);
-    let request = match rng.gen_range(0..50) {
+    let request = match rng.random_range(0..50) {
         0 => "FLUSHDB".to_owned(),
         1 | 2 => format!("SWAPDB {db} {other_db}"),
         3..5 => format!("DEL {name} {other}"),

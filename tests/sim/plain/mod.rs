@@ -23,7 +23,7 @@ use crate::{histogram, run};
 use capstan_proto::in_sync::WriteSafety;
 use capstan_proto::rules::Rule;
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 const PLAIN: Scenario = Scenario("plain::one_seed");
 
@@ -58,19 +58,22 @@ const BUDGET: usize = 30;
 fn plan(seed: u64) -> Plan {
     let rng = &mut SmallRng::seed_from_u64(seed);
     let safety = if seed.is_multiple_of(2) { WriteSafety::Async } else { WriteSafety::Strict };
-    let layout = Layout::Plain { nodes: if rng.gen_bool(0.7) { 3 } else { 2 }, safety };
+    let layout = Layout::Plain { nodes: if rng.random_bool(0.7) { 3 } else { 2 }, safety };
     if seed.is_multiple_of(STORY_ONE_IN) {
         // A plain group has no other shard to borrow a witness from.
         let stories = [Story::ShortSilence, Story::SuddenSilence, Story::Failure];
-        return lags::plan_of(stories[rng.gen_range(0..stories.len())], layout, rng);
+        return lags::plan_of(stories[rng.random_range(0..stories.len())], layout, rng);
     }
     let faults = match seed.is_multiple_of(OUTAGE_ONE_IN) {
         true => {
-            vec![(FIRST_MS, Fault::Outage { how: Outage::draw(rng), for_ms: rng.gen_range(12_000..30_000) })]
+            vec![(
+                FIRST_MS,
+                Fault::Outage { how: Outage::draw(rng), for_ms: rng.random_range(12_000..30_000) },
+            )]
         }
         false => Swarm::new(rng).aimed_at(layout).faults(FIRST_MS..HEAL_MS, rng),
     };
-    let has_witnesses = rng.gen_bool(0.8);
+    let has_witnesses = rng.random_bool(0.8);
     let setup = Setup { layout, step_ms: STEP_MS, has_witnesses, is_busy: true, ..Setup::draw(rng) };
     Plan { setup, heal_ms: HEAL_MS, faults, drifts_ppm: plan::drifts_ppm(rng) }
 }

@@ -3,7 +3,7 @@
 use super::world::{LAYOUT, METAS};
 use rand::rngs::SmallRng;
 use rand::seq::SliceRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Kind {
@@ -61,9 +61,9 @@ pub(super) struct Plan {
 
 pub(super) fn plan(seed: u64) -> Plan {
     let rng = &mut SmallRng::seed_from_u64(seed);
-    let side = rng.gen_range(0..2);
-    let also_moves = rng.gen_bool(0.5).then_some(1 - side);
-    let changes = [(None, false), (None, true), (Some(side), false), (also_moves, rng.gen_bool(0.5))];
+    let side = rng.random_range(0..2);
+    let also_moves = rng.random_bool(0.5).then_some(1 - side);
+    let changes = [(None, false), (None, true), (Some(side), false), (also_moves, rng.random_bool(0.5))];
     let mut episodes =
         Vec::from(changes.map(|(moves, switches)| Episode::Change { moves, switches, faults: faults(rng) }));
     episodes.push(RARE_EPISODES[seed as usize % RARE_EPISODES.len()].clone());
@@ -76,11 +76,12 @@ fn faults(rng: &mut SmallRng) -> Vec<Fault> {
     let kinds = [Kind::Kill, Kind::Kill, Kind::Isolate, Kind::Strand, Kind::Failover, Kind::KillMeta];
     let mut faults = Vec::new();
     for place in 0..3 {
-        let kind = if place == 2 { Kind::Separate } else { kinds[rng.gen_range(0..kinds.len())] };
-        let index = rng.gen_range(0..if kind == Kind::KillMeta { METAS } else { LAYOUT.nodes() });
-        let for_ms = if rng.gen_bool(0.3) { rng.gen_range(6_000..12_000) } else { rng.gen_range(50..2_000) };
-        let (at_ms, drops) = (rng.gen_range(0..1_500), rng.gen_bool(0.5));
-        if rng.gen_bool(if place == 2 { 0.3 } else { 0.55 }) {
+        let kind = if place == 2 { Kind::Separate } else { kinds[rng.random_range(0..kinds.len())] };
+        let index = rng.random_range(0..if kind == Kind::KillMeta { METAS } else { LAYOUT.nodes() });
+        let for_ms =
+            if rng.random_bool(0.3) { rng.random_range(6_000..12_000) } else { rng.random_range(50..2_000) };
+        let (at_ms, drops) = (rng.random_range(0..1_500), rng.random_bool(0.5));
+        if rng.random_bool(if place == 2 { 0.3 } else { 0.55 }) {
             faults.push(Fault { kind, side: place % 2, index, at_ms, for_ms, drops });
         }
     }

@@ -11,7 +11,7 @@ use crate::servers::Server;
 use crate::stats::median;
 use capstan_testkit::wire::{Value, info_field};
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::io;
 
 const MIB: u64 = 1 << 20;
@@ -93,7 +93,7 @@ fn hit_rate(server: &Server, reads: u64, rng: &mut SmallRng) -> io::Result<f64> 
     let (mut admin, value) = (server.admin()?, "v".repeat(ZIPF_VALUE_BYTES));
     let (mut asked, mut missed) = (0, 0);
     while asked < reads {
-        let key = |_| format!("key:{}", (ZIPF_KEYS as f64).powf(rng.gen_range(0.0..1.0)) as u64);
+        let key = |_| format!("key:{}", (ZIPF_KEYS as f64).powf(rng.random_range(0.0..1.0)) as u64);
         let keys: Vec<String> = (0..CHUNK).map(key).collect();
         let gets: Vec<[&str; 2]> = keys.iter().map(|key| ["GET", key]).collect();
         let replies = admin.pipeline(&gets)?;

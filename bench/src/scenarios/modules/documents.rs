@@ -3,8 +3,8 @@
 //! The documents differ from each other, because Redis stores equal strings only once.
 
 use rand::rngs::SmallRng;
-use rand::seq::SliceRandom;
-use rand::{Rng, SeedableRng};
+use rand::seq::IndexedRandom;
+use rand::{RngExt, SeedableRng};
 use serde::Serialize;
 
 const WORDS: [&str; 24] = [
@@ -55,19 +55,19 @@ fn word(rng: &mut SmallRng) -> &'static str {
 }
 
 fn price(rng: &mut SmallRng) -> f64 {
-    f64::from(rng.gen_range(100..100_000)) / 100.0
+    f64::from(rng.random_range(100..100_000)) / 100.0
 }
 
 fn item(rng: &mut SmallRng) -> Item {
-    let position = [(); 2].map(|()| f64::from(rng.gen_range(-900_000..900_000)) / 1e4);
+    let position = [(); 2].map(|()| f64::from(rng.random_range(-900_000..900_000)) / 1e4);
     Item {
-        sku: format!("SKU-{:08}", rng.gen_range(0..100_000_000)),
+        sku: format!("SKU-{:08}", rng.random_range(0..100_000_000)),
         title: [(); 7].map(|()| word(rng)).join(" "),
-        quantity: rng.gen_range(1..10),
+        quantity: rng.random_range(1..10),
         price: price(rng),
         tags: [word(rng), word(rng)],
-        warehouse: Warehouse { id: rng.gen_range(1..500), position },
-        gift: rng.gen_bool(0.1),
+        warehouse: Warehouse { id: rng.random_range(1..500), position },
+        gift: rng.random_bool(0.1),
     }
 }
 
@@ -76,14 +76,14 @@ pub(super) fn order(seed: u64, items: usize) -> String {
     let rng = &mut SmallRng::seed_from_u64(seed);
     let name = format!("{} {}", word(rng), word(rng));
     let order = Order {
-        id: format!("{:016x}", rng.r#gen::<u64>()),
-        status: ["open", "paid", "shipped"][rng.gen_range(0..3)],
-        created: rng.gen_range(1_700_000_000..1_800_000_000),
+        id: format!("{:016x}", rng.random::<u64>()),
+        status: ["open", "paid", "shipped"][rng.random_range(0..3)],
+        created: rng.random_range(1_700_000_000..1_800_000_000),
         customer: Customer {
             name,
-            email: format!("user{:07}@example.com", rng.gen_range(0..10_000_000)),
-            visits: rng.gen_range(1..300),
-            verified: rng.gen_bool(0.8),
+            email: format!("user{:07}@example.com", rng.random_range(0..10_000_000)),
+            visits: rng.random_range(1..300),
+            verified: rng.random_bool(0.8),
         },
         items: (0..items).map(|_| item(rng)).collect(),
         total: price(rng),

@@ -85,7 +85,7 @@ fn store(server: &Server, hash_tag: &str, count: u64, padding: &str) -> io::Resu
 /// Returns the number of tags that the nodes have indexed, including those of keys that are still migrating.
 fn indexed_terms(server: &Server) -> io::Result<i64> {
     let info = server.admin()?.call(&["FT.INFO", "idx"])?;
-    let mut pairs = info.items().unwrap_or_default().chunks_exact(2);
+    let mut pairs = info.items().unwrap_or_default().as_chunks::<2>().0.iter();
     let terms = pairs.find(|pair| pair[0].text().as_deref() == Some("num_terms"));
     terms.and_then(|pair| pair[1].integer()).ok_or_else(|| io::Error::other(format!("FT.INFO says {info:?}")))
 }

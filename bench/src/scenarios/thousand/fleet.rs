@@ -10,7 +10,6 @@ use capstan_proto::env::{Clock, Env, RealClock};
 use capstan_proto::ids::NodeId;
 use capstan_proto::topology::Topology;
 use capstan_testkit::wait::try_until;
-use std::convert::Infallible;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,7 +21,7 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(120);
 pub(super) struct Fleet {
     pub(super) shared: Arc<Shared>,
     pub(super) ids: Vec<NodeId>,
-    tasks: Vec<JoinHandle<Infallible>>,
+    tasks: Vec<JoinHandle<!>>,
     _runtime: tokio::runtime::Runtime,
 }
 

@@ -21,7 +21,6 @@ use capstan_proto::topology::{NodeRow, ShardRow, Topology};
 use capstan_proto::usage::RANGE_SLOTS;
 use capstan_proto::witness::FenceStage;
 use std::collections::BTreeSet;
-use std::convert::Infallible;
 use std::io;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
@@ -81,7 +80,7 @@ pub(super) struct StandIn {
 async fn retry<F: Future<Output = Result<(), Status>>>(
     group: &MetaGroup,
     attempt: impl Fn(Channel) -> F,
-) -> Infallible {
+) -> ! {
     loop {
         if let Ok((address, channel)) = group.pick() {
             group.keep_only(&address);
@@ -104,7 +103,7 @@ async fn open_watch(
 }
 
 /// Keeps the shared copy of the cluster state up to date.
-pub(super) async fn follow_state(metas: MetaGroup, group: GroupId, shared: Arc<Shared>) -> Infallible {
+pub(super) async fn follow_state(metas: MetaGroup, group: GroupId, shared: Arc<Shared>) -> ! {
     let follow = async |channel| {
         let mut events = open_watch(channel, NodeId([0; 20]), None).await?;
         while let Some(event) = events.message().await? {
@@ -131,7 +130,7 @@ impl StandIn {
     }
 
     /// Registers, and then acts as a node until the future is dropped.
-    pub(super) async fn run(self) -> Infallible {
+    pub(super) async fn run(self) -> ! {
         let beating = retry(&self.leader, |channel| self.register_and_beat(channel));
         let watching = retry(&self.watched, |channel| self.watch_and_report(channel));
         tokio::select! { biased; never = beating => never, never = watching => never }

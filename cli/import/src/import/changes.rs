@@ -83,7 +83,7 @@ pub(super) fn of<'a>(words: &[&'a [u8]], db: u8) -> Change<'a> {
         }
         b"SELECT" => Change::Select(args.first().and_then(|text| number(text))),
         b"FLUSHALL" | b"FLUSHDB" => Change::Flush,
-        b"SWAPDB" => Change::Slots(vec![0..=SLOTS - 1]),
+        b"SWAPDB" => Change::Slots(vec![RangeInclusive::new(0, SLOTS - 1)]),
         // TRIMSLOTS deletes the keys of slots that an atomic slot migration has moved away from this primary.
         b"TRIMSLOTS" => slots(args.get(2..).unwrap_or_default()),
         b"SFLUSH" => slots(args),
@@ -199,7 +199,7 @@ mod tests {
         assert_eq!(change("XGROUP CREATE s g 0"), Change::Replayable(b"s"));
         assert_eq!(change("XTRIM s MAXLEN = 5 DELREF"), Change::Replayable(b"s"));
         assert_eq!(change("TRIMSLOTS RANGES 2 0 1 7 9"), Change::Slots(vec![0..=1, 7..=9]));
-        assert_eq!(change("CLUSTER FLUSHSLOT 5 ASYNC"), Change::Slots(vec![5..=5]));
+        assert_eq!(change("CLUSTER FLUSHSLOT 5 ASYNC"), Change::Slots(vec![RangeInclusive::new(5, 5)]));
         assert_eq!([change("wipe"), change("EVAL script 0 a")], [Change::Unknown, Change::Unknown]);
         assert_eq!(change("FT.SUGADD key a 1"), Change::Replayable(b"key"));
         assert_eq!(change("FT.SUGADD key 😀 1"), Change::Keys(vec![(1, &b"key"[..])]));

@@ -11,7 +11,6 @@ use crate::layout::Route;
 use crate::resp::{self, Reply};
 use crate::{Error, Result, now};
 use capstan_node_store::rdb::file::aux_field;
-use std::convert::Infallible;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -58,11 +57,7 @@ impl From<Error> for LinkError {
 }
 
 /// Replicates from a primary until an error occurs.
-pub(super) async fn run(
-    shared: &Shared,
-    address: &str,
-    route: &Route,
-) -> std::result::Result<Infallible, LinkError> {
+pub(super) async fn run(shared: &Shared, address: &str, route: &Route) -> std::result::Result<!, LinkError> {
     let mut connection = shared.options.source.connect(route).await?;
     connection.reader.timeout = connection.reader.timeout.max(READ_TIMEOUT_MIN);
     let label = connection.reader.label.clone();
@@ -72,8 +67,8 @@ pub(super) async fn run(
     shared.received.notify_one();
     let Connection { reader, writer } = &mut connection;
     tokio::select! {
-        ended = receive(shared, reader, route, &stream, is_capstan(&info), offset) => Ok(ended?),
-        ended = acknowledge(writer) => Ok(ended?),
+        Err(error) = receive(shared, reader, route, &stream, is_capstan(&info), offset) => Err(error.into()),
+        Err(error) = acknowledge(writer) => Err(error.into()),
     }
 }
 
@@ -221,7 +216,7 @@ async fn receive(
     stream: &Arc<str>,
     counts_batches: bool,
     mut offset: u64,
-) -> Result<Infallible> {
+) -> Result<!> {
     let mut resolver = CommandResolver::new(&shared.options, route);
     loop {
         let start = reader.consumed();
@@ -248,7 +243,7 @@ async fn receive(
 
 /// Sends REPLCONF ACK periodically, to keep the link alive. The offset is always 0, so WAIT never counts this
 /// replica, and FAILOVER never chooses it.
-async fn acknowledge(writer: &mut Writer) -> Result<Infallible> {
+async fn acknowledge(writer: &mut Writer) -> Result<!> {
     let ack = resp::encode(&["REPLCONF", "ACK", "0"]);
     loop {
         writer.send(&ack).await?;

@@ -6,7 +6,6 @@ use crate::client::Client;
 use crate::{Error, now};
 use capstan_proto::env::BootInstant;
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinHandle;
@@ -25,7 +24,7 @@ impl<T> Drop for Task<T> {
 /// Keeps a replication link to every primary of the source. Returns when one refuses replication or fails
 /// permanently, or has been unavailable for the timeout.
 pub(super) async fn run(shared: Arc<Shared>, mut source: Client) -> LinkError {
-    let mut links: BTreeMap<String, Task<Result<Infallible, LinkError>>> = BTreeMap::new();
+    let mut links: BTreeMap<String, Task<Result<!, LinkError>>> = BTreeMap::new();
     let mut failing: BTreeMap<String, BootInstant> = BTreeMap::new();
     loop {
         let primaries = source.layout.primaries.clone();

@@ -9,7 +9,6 @@ use futures_util::TryFutureExt;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use std::convert::Infallible;
 use std::io;
 use std::pin::pin;
 use std::sync::Arc;
@@ -31,7 +30,7 @@ const CONNECTION_TIMEOUT: Duration = updates::STREAM_LIFETIME.saturating_add(Dur
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// Serves each connection in a task on this thread.
-pub(super) async fn accept(listener: TcpListener, console: Arc<Console>) -> Infallible {
+pub(super) async fn accept(listener: TcpListener, console: Arc<Console>) -> ! {
     let (places, router) = (Places::new(CONNECTIONS_MAX), routes::router(Arc::clone(&console)));
     loop {
         let Ok((socket, from)) = listener.accept().await else {

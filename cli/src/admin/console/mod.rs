@@ -40,7 +40,6 @@ use capstan_proto::rpc::transport::is_loopback;
 use capstan_proto::usage::DETAILED_NODES_MAX;
 use parking_lot::Mutex;
 use session::{Sessions, User};
-use std::convert::Infallible;
 use std::net::TcpListener;
 use std::sync::Arc;
 use std::time::Duration;
@@ -218,7 +217,7 @@ impl Console {
     }
 
     /// Publishes pictures for as long as pages ask for them. A console without users costs nothing.
-    async fn follow_while_wanted(&self) -> Infallible {
+    async fn follow_while_wanted(&self) -> ! {
         loop {
             self.wanted.notified().await;
             let (changed, client) = (Notify::new(), self.reader.lock().clone());
@@ -235,7 +234,7 @@ impl Console {
     }
 
     /// Adds each picture to the trend, after fetching the histories that the trend lacks.
-    async fn follow_trend(&self) -> Infallible {
+    async fn follow_trend(&self) -> ! {
         let (mut pictures, mut client) = (self.pictures.subscribe(), self.reader.lock().clone());
         loop {
             let newest = pictures.borrow_and_update().clone();

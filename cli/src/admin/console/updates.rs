@@ -16,7 +16,6 @@ use axum::response::{IntoResponse, Response};
 use capstan_proto::env::BootInstant;
 use serde::Deserialize;
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, watch};
@@ -96,7 +95,7 @@ pub(super) async fn open(
     let (pictures, ends) = (console.pictures.subscribe(), console.env.clock.boot().after(STREAM_LIFETIME));
     let updates = Updates { console, page_url, headers, pictures, sent: Vec::new(), ends, _permit };
     let events = futures_util::stream::unfold(updates, |mut updates| async move {
-        Some((Ok::<_, Infallible>(updates.next().await?), updates))
+        Some((Ok::<_, !>(updates.next().await?), updates))
     });
     Sse::new(events).into_response()
 }
@@ -118,7 +117,7 @@ impl Updates {
 
 /// Returns the JSON that turns the sections `sent` into those of `page`, and records the latter in `sent`.
 fn update(page: Page, sent: &mut Vec<String>) -> String {
-    let sections = Vec::from_iter(page.sections.into_iter().map(maud::Markup::into_string));
+    let sections = Vec::from_iter(page.sections.into_iter().map(maud::Html::into_string));
     let changed = sections.iter().enumerate().filter(|(at, html)| sent.get(*at) != Some(*html));
     let update = serde_json::json!({ "count": sections.len(), "sections": BTreeMap::from_iter(changed) });
     *sent = sections;

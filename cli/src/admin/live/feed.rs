@@ -12,7 +12,6 @@ use crate::admin::view::View;
 use capstan_proto::env::{Clock, RealClock};
 use capstan_proto::rpc::v1;
 use std::cell::RefCell;
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Notify;
@@ -42,7 +41,7 @@ pub(in crate::admin) struct Feed<'a> {
 
 impl Feed<'_> {
     /// Passes a new picture to `publish` about every second, and soon after each change. Never returns.
-    pub(in crate::admin) async fn run(&self, publish: impl Fn(Picture)) -> Infallible {
+    pub(in crate::admin) async fn run(&self, publish: impl Fn(Picture)) -> ! {
         let replies = RefCell::new(MetaReplies::default());
         let mut members_client = self.client.clone().with_patience(Patience::RestOfElection);
         let mut usage_client = self.client.clone();
@@ -82,7 +81,7 @@ impl Feed<'_> {
         }
     }
 
-    async fn follow_state(&self, replies: &RefCell<MetaReplies>, publish: impl Fn(Picture)) -> Infallible {
+    async fn follow_state(&self, replies: &RefCell<MetaReplies>, publish: impl Fn(Picture)) -> ! {
         let (mut client, mut read_at) = (self.client.clone(), RealClock.boot());
         let mut is_first = true;
         loop {

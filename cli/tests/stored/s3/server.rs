@@ -152,7 +152,7 @@ fn forward(mut client: TcpStream, server: u16, faults: &Faults) -> io::Result<()
         let head = String::from_utf8_lossy(&buffer[..length.min(1024)]);
         let is_transfer = head.contains("partNumber=") || head.contains("range: bytes=");
         let fails =
-            is_transfer && faults.failures.fetch_update(SeqCst, SeqCst, |left| left.checked_sub(1)).is_ok();
+            is_transfer && faults.failures.try_update(SeqCst, SeqCst, |left| left.checked_sub(1)).is_ok();
         if fails {
             client.write_all(b"HTTP/1.1 503 Slow Down\r\nConnection: close\r\nContent-Length: 0\r\n\r\n")?;
         }

@@ -18,7 +18,7 @@ use load::Load;
 use pair::{Fault, Pair, Status};
 use rand::rngs::SmallRng;
 use rand::seq::SliceRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::path::PathBuf;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
@@ -196,10 +196,10 @@ impl Run {
             let start = stopwatch.now();
             return Ok((start, command().await?));
         };
-        let delay = within.mul_f64(self.rng.gen_range(0.0..1.0));
-        let short = Duration::from_millis(self.rng.gen_range(0..SHORT_FAULT_MS_MAX));
-        let length = if self.rng.gen_ratio(1, 5) { LONG_FAULT } else { short };
-        let victims = self.pair.victims(fault, self.rng.r#gen()).await?;
+        let delay = within.mul_f64(self.rng.random_range(0.0..1.0));
+        let short = Duration::from_millis(self.rng.random_range(0..SHORT_FAULT_MS_MAX));
+        let length = if self.rng.random_ratio(1, 5) { LONG_FAULT } else { short };
+        let victims = self.pair.victims(fault, self.rng.random()).await?;
         let start = stopwatch.now();
         if fault == Fault::KillCommand {
             say(stopwatch, &format!("{fault:?} after {delay:.0?}"));
@@ -221,10 +221,10 @@ impl Run {
     /// Cuts the clusters apart, promotes the standby, and lets the old source rejoin once it is fenced.
     async fn promotion(&mut self, load: &Load) -> Result<Change, String> {
         let (old, admin) = (self.source, self.pair.admin(self.source.other())?);
-        sleep(Duration::from_millis(self.rng.gen_range(0..SHORT_FAULT_MS_MAX))).await;
+        sleep(Duration::from_millis(self.rng.random_range(0..SHORT_FAULT_MS_MAX))).await;
         self.pair.inflict(Fault::Cut, &[])?;
         say(self.stopwatch, "the clusters are cut apart");
-        sleep(Duration::from_millis(self.rng.gen_range(0..SHORT_FAULT_MS_MAX))).await;
+        sleep(Duration::from_millis(self.rng.random_range(0..SHORT_FAULT_MS_MAX))).await;
 
         let start = self.stopwatch.now();
         let status: Status = admin.json(&["standby", "promote", "--force", "--yes"]).await?;

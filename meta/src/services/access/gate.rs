@@ -16,7 +16,6 @@ use capstan_proto::rpc::redirect;
 use capstan_proto::rpc::transport::{MESSAGE_MAX, Origin};
 use http_body_util::BodyExt;
 use parking_lot::Mutex;
-use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -234,11 +233,11 @@ impl Gate {
 
 impl Service<Request<Body>> for Gate {
     type Response = Response<Body>;
-    type Error = Infallible;
-    type Future = BoxFuture<Response<Body>, Infallible>;
+    type Error = !;
+    type Future = BoxFuture<Response<Body>, !>;
 
     /// Routes are always ready.
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), !>> {
         Poll::Ready(Ok(()))
     }
 

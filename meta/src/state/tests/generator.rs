@@ -17,8 +17,8 @@ use capstan_proto::settings::WRITE_SAFETY;
 use capstan_proto::slot::{SLOTS, Slot, SlotRange};
 use capstan_proto::topology::ShardPhase;
 use rand::rngs::SmallRng;
-use rand::seq::SliceRandom;
-use rand::{Rng, SeedableRng};
+use rand::seq::IndexedRandom;
+use rand::{RngExt, SeedableRng};
 
 const NODES: u8 = 8;
 const SHARDS: u8 = 4;
@@ -38,9 +38,9 @@ impl Generator {
 
     /// Returns a command with a fresh request id, from a proposer that saw the state `seen`.
     pub(super) fn command(&mut self, seen: &State) -> Command {
-        let operation = match self.rng.gen_range(0..12) {
+        let operation = match self.rng.random_range(0..12) {
             0 => {
-                let many = self.rng.gen_range(1..5);
+                let many = self.rng.random_range(1..5);
                 Operation::Batch((0..many).map(|_| self.single(seen)).collect())
             }
             1 if seen.topology().level >= Level::EIGHTH => match self.announced(seen) {
@@ -53,17 +53,17 @@ impl Generator {
     }
 
     fn single(&mut self, seen: &State) -> Command {
-        if seen.topology().level >= Level::SIXTH && self.rng.gen_ratio(1, 6) {
+        if seen.topology().level >= Level::SIXTH && self.rng.random_ratio(1, 6) {
             let operation = self.strict(seen);
             return self.wrap(operation).for_log(Level::NEWEST).expect("a form");
         }
         if seen.topology().level >= Level::SEVENTH
-            && self.rng.gen_ratio(1, 10)
+            && self.rng.random_ratio(1, 10)
             && let Some(operation) = self.witnesses(seen)
         {
             return self.wrap(operation).for_log(Level::NEWEST).expect("a form");
         }
-        let moves = seen.topology().level >= Level::THIRD && self.rng.gen_ratio(1, 4);
+        let moves = seen.topology().level >= Level::THIRD && self.rng.random_ratio(1, 4);
         let operation = if moves { self.moving(seen) } else { self.operation(seen) };
         let command = self.wrap(operation);
         // Commands that move slots exist only in their Raft log form.
@@ -90,7 +90,7 @@ impl Generator {
             node: target.primary,
             ask: ClusterRequest::Own { slot, owner: target.primary },
         };
-        let operations = match self.rng.gen_ratio(1, 4) {
+        let operations = match self.rng.random_ratio(1, 4) {
             true => vec![Operation::EndAnnouncement(AnnouncementEnd::Withdraw(id))],
             false => vec![own, Operation::EndAnnouncement(complete)],
         };
@@ -106,13 +106,13 @@ impl Generator {
     fn moving(&mut self, seen: &State) -> Operation {
         let topology = seen.topology();
         let migrations: Vec<&Migration> = topology.migrations.values().collect();
-        match (migrations.choose(&mut self.rng), self.rng.gen_range(0..10)) {
+        match (migrations.choose(&mut self.rng), self.rng.random_range(0..10)) {
             (Some(migration), 0..=5) => {
                 let epoch =
                     |shard: ShardId| topology.shards.get(&shard).map_or(ShardEpoch(1), |row| row.epoch);
                 let (source, target) = (epoch(migration.id.source), migration.target.map(epoch));
                 let floor = Some(Position { epoch: ShardEpoch(1), batch: BatchNumber(3) });
-                let end = match self.rng.gen_ratio(1, 4) {
+                let end = match self.rng.random_ratio(1, 4) {
                     true => MigrationOutcome::Aborted { why: "too slow".into() },
                     false => MigrationOutcome::Completed {
                         source,
@@ -151,13 +151,13 @@ impl Generator {
     }
 
     fn ask(&mut self) -> ClusterRequest {
-        let at = self.rng.gen_range(0..SLOTS);
+        let at = self.rng.random_range(0..SLOTS);
         let slot = Slot::new(at).expect("below 16384");
         let ranges = vec![SlotRange { first: slot, last: slot }];
-        match self.rng.gen_range(0..11) {
+        match self.rng.random_range(0..11) {
             0 => ClusterRequest::AddSlots { ranges, new_shard: self.shard() },
             1 => ClusterRequest::DelSlots { ranges },
-            2 => ClusterRequest::SetConfigEpoch { epoch: ConfigEpoch(self.rng.gen_range(1..9)) },
+            2 => ClusterRequest::SetConfigEpoch { epoch: ConfigEpoch(self.rng.random_range(1..9)) },
             3 => ClusterRequest::BumpEpoch,
             4 | 5 => ClusterRequest::Meet { peer: self.node(), new_shards: [self.shard(), self.shard()] },
             6 => ClusterRequest::Forget { node: self.node() },
@@ -171,16 +171,16 @@ impl Generator {
     fn wrap(&mut self, operation: Operation) -> Command {
         self.requests += 1;
         // Leaders' clocks differ: time mostly advances, but sometimes jumps back.
-        self.now += self.rng.gen_range(0..500);
-        let back = if self.rng.gen_ratio(1, 20) { 60_000 } else { 0 };
-        let leader = match self.rng.gen_range(0..20) {
+        self.now += self.rng.random_range(0..500);
+        let back = if self.rng.random_ratio(1, 20) { 60_000 } else { 0 };
+        let leader = match self.rng.random_range(0..20) {
             0 => Some(OTHER),
             1..=4 if !matches!(operation, Operation::Promote(_)) => None,
             _ => Some(LEADER),
         };
         Command {
             request: request(self.requests),
-            author: format!("author-{}", self.rng.gen_range(0..3)),
+            author: format!("author-{}", self.rng.random_range(0..3)),
             at: UnixMs(self.now - back),
             leader,
             operation,
@@ -188,8 +188,8 @@ impl Generator {
     }
 
     pub(super) fn operation(&mut self, seen: &State) -> Operation {
-        match self.rng.gen_range(0..100) {
-            0 => Operation::Found { group: GroupId([self.rng.gen_range(1..3); 16]) },
+        match self.rng.random_range(0..100) {
+            0 => Operation::Found { group: GroupId([self.rng.random_range(1..3); 16]) },
             1..=21 => self.register(seen),
             22..=24 => self.dead(seen),
             25..=37 => self.update(seen),
@@ -206,25 +206,25 @@ impl Generator {
     }
 
     fn node(&mut self) -> NodeId {
-        node(self.rng.gen_range(1..=NODES))
+        node(self.rng.random_range(1..=NODES))
     }
 
     fn shard(&mut self) -> ShardId {
-        shard(self.rng.gen_range(1..=SHARDS))
+        shard(self.rng.random_range(1..=SHARDS))
     }
 
     fn register(&mut self, seen: &State) -> Operation {
-        let n = self.rng.gen_range(1..=NODES);
+        let n = self.rng.random_range(1..=NODES);
         self.tokens += 1;
         let row = seen.topology().nodes.get(&node(n));
         let last = row.map(|row| row.incarnation);
-        let fresh = match (row, self.rng.gen_ratio(1, 8)) {
+        let fresh = match (row, self.rng.random_ratio(1, 8)) {
             (Some(row), true) => row.incarnation.token,
             _ => token(self.tokens),
         };
-        let machine = if self.rng.gen_ratio(3, 4) { n } else { n + 100 };
+        let machine = if self.rng.random_ratio(3, 4) { n } else { n + 100 };
         let lease_over = last
-            .filter(|_| self.rng.gen_ratio(1, 3))
+            .filter(|_| self.rng.random_ratio(1, 3))
             .map(|incarnation| LeaseOver { incarnation, evidence: "silent for 6 s".into() });
         Operation::Register(Register {
             node: node(n),
@@ -250,10 +250,10 @@ impl Generator {
         let topology = seen.topology();
         let strict: Vec<_> = topology.shards.values().filter(|row| topology.is_strict(row)).collect();
         let row = *strict.choose(&mut self.rng)?;
-        let is_wild = self.rng.gen_ratio(1, 5);
+        let is_wild = self.rng.random_ratio(1, 5);
         let fit =
             topology.nodes.values().filter(|node| is_wild || node.whole && row.replicas.contains(&node.id));
-        let drawn = fit.filter(|_| self.rng.gen_ratio(3, 4));
+        let drawn = fit.filter(|_| self.rng.random_ratio(3, 4));
         let members = drawn.map(|node| Member { node: node.id, incarnation: node.incarnation }).collect();
         let set = InSyncSet { revision: row.safety.in_sync.revision, members };
         let what = NodeUpdate::InSync { shard: row.id, epoch: row.epoch, set };
@@ -263,7 +263,7 @@ impl Generator {
     /// Returns a change of some shard's witness set: arbitrary nodes as witnesses, or any step of a fence.
     fn witnesses(&mut self, seen: &State) -> Option<Operation> {
         let row = seen.topology().shards.get(&self.shard())?;
-        let drawn = seen.topology().nodes.values().filter(|_| self.rng.gen_ratio(1, 4));
+        let drawn = seen.topology().nodes.values().filter(|_| self.rng.random_ratio(1, 4));
         let members = drawn.map(|node| Member { node: node.id, incarnation: node.incarnation }).collect();
         let steps = [
             WitnessStep::Replace(Some(members)),
@@ -281,10 +281,10 @@ impl Generator {
 
     /// Returns a command for strict mode: a proposal, or a change of mode for one shard or for all.
     fn strict(&mut self, seen: &State) -> Operation {
-        self.in_sync(seen).filter(|_| self.rng.gen_ratio(3, 4)).unwrap_or_else(|| {
+        self.in_sync(seen).filter(|_| self.rng.random_ratio(3, 4)).unwrap_or_else(|| {
             let of_shard = WriteSafety::setting_of(self.shard());
-            let name = if self.rng.gen_ratio(1, 2) { of_shard } else { WRITE_SAFETY.to_owned() };
-            let value = ["strict", "strict", "async", ""][self.rng.gen_range(0..4_usize)].to_owned();
+            let name = if self.rng.random_ratio(1, 2) { of_shard } else { WRITE_SAFETY.to_owned() };
+            let value = ["strict", "strict", "async", ""][self.rng.random_range(0..4_usize)].to_owned();
             Operation::SetSetting { name, value }
         })
     }
@@ -294,12 +294,12 @@ impl Generator {
         let Some(row) = rows.choose(&mut self.rng) else {
             return Operation::Dead { node: self.node(), token: token(0) };
         };
-        let what = match (row.shard, self.rng.gen_ratio(2, 3)) {
+        let what = match (row.shard, self.rng.random_ratio(2, 3)) {
             (Some(shard), true) => {
                 let epoch = seen.topology().shards.get(&shard).map_or(ShardEpoch(1), |shard| shard.epoch);
                 NodeUpdate::Whole { shard, epoch }
             }
-            _ => NodeUpdate::Addresses(addresses(self.rng.gen_range(0..20_000))),
+            _ => NodeUpdate::Addresses(addresses(self.rng.random_range(0..20_000))),
         };
         Operation::Update { node: row.id, incarnation: row.incarnation, what }
     }
@@ -308,7 +308,7 @@ impl Generator {
         let free: Vec<_> = seen.topology().nodes.values().filter(|row| row.shard.is_none()).collect();
         let drawn = free.choose(&mut self.rng).map(|row| row.id);
         let node = drawn.unwrap_or_else(|| self.node());
-        let role = match self.rng.gen_ratio(1, 2) {
+        let role = match self.rng.random_ratio(1, 2) {
             true => JoinRole::Primary { new_shard: self.shard() },
             false => JoinRole::Replica { shard: self.shard() },
         };
@@ -316,16 +316,16 @@ impl Generator {
     }
 
     fn add_slots(&mut self, seen: &State) -> Operation {
-        let ranges = (0..self.rng.gen_range(1..4)).map(|_| {
-            let from = self.rng.gen_range(0..SLOTS);
+        let ranges = (0..self.rng.random_range(1..4)).map(|_| {
+            let from = self.rng.random_range(0..SLOTS);
             // Usually pick the next unowned range, but sometimes any slots.
             let free =
                 (from..SLOTS).filter_map(Slot::new).find(|slot| seen.topology().owner(*slot).is_none());
-            let first = match (free, self.rng.gen_ratio(4, 5)) {
+            let first = match (free, self.rng.random_ratio(4, 5)) {
                 (Some(slot), true) => slot.number(),
                 _ => from,
             };
-            let last = (first + self.rng.gen_range(0..40)).min(SLOTS - 1);
+            let last = (first + self.rng.random_range(0..40)).min(SLOTS - 1);
             let at = |n| Slot::new(n).expect("below 16384");
             SlotRange { first: at(first), last: at(last) }
         });
@@ -339,7 +339,7 @@ impl Generator {
             return Operation::Replicate { node: self.node(), shard: self.shard() };
         };
         let members: Vec<NodeId> = row.replicas.iter().copied().chain([row.primary]).collect();
-        let planned = row.phase.planned().filter(|_| self.rng.gen_ratio(2, 3));
+        let planned = row.phase.planned().filter(|_| self.rng.random_ratio(2, 3));
         let drawn = members.choose(&mut self.rng).copied().unwrap_or(row.primary);
         let candidate = planned.map_or(drawn, |(_, candidate)| candidate);
         let incarnation = seen.topology().nodes.get(&candidate).map(|row| row.incarnation);
@@ -348,12 +348,12 @@ impl Generator {
             candidate,
             incarnation: incarnation.unwrap_or(row.incarnation),
             expected_epoch: row.epoch,
-            position: Position { epoch: row.epoch, batch: BatchNumber(self.rng.gen_range(0..9)) },
+            position: Position { epoch: row.epoch, batch: BatchNumber(self.rng.random_range(0..9)) },
             fence: *[Fence::ProvenDead, Fence::LeaseOver, Fence::HandedOver]
                 .choose(&mut self.rng)
                 .unwrap_or(&Fence::LeaseOver),
             attempt: planned.map(|(attempt, _)| attempt),
-            consent: match self.rng.gen_range(0..4) {
+            consent: match self.rng.random_range(0..4) {
                 0 => Consent::None,
                 1 => Consent::NoCopyLeft,
                 _ => Consent::Operator { who: "operator".into() },
@@ -373,7 +373,7 @@ impl Generator {
         let candidate = drawn.unwrap_or(row.primary);
         let (shard, expected_epoch, last_attempt) = (row.id, row.epoch, row.last_attempt);
         let why = "asked for".to_owned();
-        match self.rng.gen_ratio(1, 3) {
+        match self.rng.random_ratio(1, 3) {
             true => {
                 let who = "operator".into();
                 Operation::BeginForced { shard, candidate, expected_epoch, last_attempt, who, why }
@@ -383,16 +383,16 @@ impl Generator {
     }
 
     fn drain(&mut self) -> Operation {
-        let what = if self.rng.gen_ratio(1, 2) { Draining::Begins } else { Draining::Ends };
+        let what = if self.rng.random_ratio(1, 2) { Draining::Begins } else { Draining::Ends };
         Operation::Drain { node: self.node(), what }
     }
 
     fn note(&mut self, seen: &State) -> Operation {
         let shard = self.shard();
         let row = seen.topology().shards.get(&shard);
-        let what = match self.rng.gen_ratio(1, 2) {
+        let what = match self.rng.random_ratio(1, 2) {
             true => NodeEvent::FirstServed { epoch: row.map_or(ShardEpoch(1), |row| row.epoch) },
-            false => NodeEvent::Held { attempt: AttemptId(1), hold_us: self.rng.gen_range(0..9) },
+            false => NodeEvent::Held { attempt: AttemptId(1), hold_us: self.rng.random_range(0..9) },
         };
         Operation::Note {
             shard,

@@ -8,7 +8,7 @@ use super::generator::Generator;
 use crate::state::{Applied, Command, Done, Operation, Outcome, Rejection, State, Switches, invariants};
 use capstan_proto::level::Level;
 use capstan_proto::topology::{Row, ShardRow, Topology};
-use rand::Rng;
+use rand::RngExt;
 use std::collections::{BTreeMap, VecDeque};
 
 const SEEDS: u64 = 60;
@@ -116,10 +116,10 @@ impl Run {
                 }
                 outcome => self.tally.count(outcome),
             }
-            if self.generator.rng.gen_ratio(1, 8) {
+            if self.generator.rng.random_ratio(1, 8) {
                 self.seen.push(self.state.clone());
             }
-            if self.generator.rng.gen_ratio(1, 60) {
+            if self.generator.rng.random_ratio(1, 60) {
                 let bytes = self.state.encode_with(self.switches).map_err(|e| e.to_string())?;
                 self.snapshots.push((self.log.len(), bytes));
             }
@@ -146,19 +146,19 @@ impl Run {
             return raise.for_log(Level::FIRST).unwrap_or_else(|why| panic!("{why}"));
         }
         let rng = &mut self.generator.rng;
-        match rng.gen_range(0..10) {
+        match rng.random_range(0..10) {
             0 => {
-                let lately = rng.gen_range(1..=RETRY_WINDOW.min(self.log.len()));
+                let lately = rng.random_range(1..=RETRY_WINDOW.min(self.log.len()));
                 self.log[self.log.len() - lately].1.clone()
             }
-            1 => self.log[rng.gen_range(0..self.log.len())].1.clone(),
+            1 => self.log[rng.random_range(0..self.log.len())].1.clone(),
             2 => {
-                let lately = rng.gen_range(1..=RETRY_WINDOW.min(self.log.len()));
+                let lately = rng.random_range(1..=RETRY_WINDOW.min(self.log.len()));
                 let request = self.log[self.log.len() - lately].1.request;
                 Command { request, ..self.generator.command(&self.state) }
             }
             3 | 4 => {
-                let old = rng.gen_range(0..self.seen.len());
+                let old = rng.random_range(0..self.seen.len());
                 self.generator.command(&self.seen[old])
             }
             _ => self.generator.command(&self.state),

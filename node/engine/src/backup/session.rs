@@ -12,7 +12,6 @@ use crate::persistence::retention;
 use capstan_node_store::slot_set::SlotSet;
 use capstan_proto::env::Stream;
 use capstan_proto::ids::{Position, ShardId};
-use std::convert::Infallible;
 use std::io;
 use std::sync::Arc;
 use tokio::io::{AsyncBufReadExt, BufStream};
@@ -54,7 +53,7 @@ fn epochs(core: &Backups, shard: ShardId) -> Result<Reply, Refusal> {
 }
 
 impl Session<'_> {
-    async fn run(&mut self, mut link: Link) -> io::Result<Infallible> {
+    async fn run(&mut self, mut link: Link) -> io::Result<!> {
         let greeting = greeting(self.core).map_err(|refusal| refusal.to_string());
         link.send(&greeting, &[]).await?;
         greeting.map_err(io::Error::other)?;

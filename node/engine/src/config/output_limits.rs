@@ -70,7 +70,7 @@ impl OutputLimits {
         if words.is_empty() || !words.len().is_multiple_of(4) {
             return Err("Wrong number of arguments in buffer limit configuration.");
         }
-        for four in words.chunks_exact(4) {
+        for four in words.as_chunks::<4>().0 {
             let class = match four[0].to_ascii_lowercase().as_str() {
                 "normal" => &mut self.normal,
                 "slave" | "replica" => &mut self.replica,

@@ -16,7 +16,6 @@ use capstan_proto::slot::Slot;
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use std::convert::Infallible;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -162,11 +161,7 @@ pub(super) async fn ask(moves: &KeyMoves, node: NodeId, request: &Request) -> io
 }
 
 /// Serves an authenticated connection until it fails. `received` holds the bytes after the first message.
-pub(crate) async fn serve(
-    moves: &Arc<KeyMoves>,
-    stream: Stream,
-    received: BytesMut,
-) -> io::Result<Infallible> {
+pub(crate) async fn serve(moves: &Arc<KeyMoves>, stream: Stream, received: BytesMut) -> io::Result<!> {
     let mut link = Link { stream, received };
     loop {
         let request = timeout(SILENCE_MAX, link.receive()).await??;

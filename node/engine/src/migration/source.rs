@@ -31,7 +31,6 @@ use capstan_proto::level::Level;
 use capstan_proto::migration::{Migration, MigrationId};
 use capstan_proto::settings::{MIGRATION_RATE, MIGRATIONS_PER_NODE};
 use std::collections::BTreeSet;
-use std::convert::Infallible;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
@@ -163,7 +162,7 @@ pub(crate) async fn refuse(out: &FollowerOut, refusal: Refusal) -> SourceError {
 }
 
 /// The result of a loop that ends only with an error.
-type Endless = Result<Infallible, SourceError>;
+type Endless = Result<!, SourceError>;
 
 struct Session<'a> {
     core: &'a Arc<Migrations>,

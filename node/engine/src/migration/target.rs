@@ -35,7 +35,6 @@ use capstan_proto::rpc::transport;
 use capstan_proto::settings::MIGRATIONS_PER_NODE;
 use capstan_proto::slot::Slot;
 use parking_lot::Mutex;
-use std::convert::Infallible;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -153,7 +152,7 @@ async fn acquire_permit<'c>(
 }
 
 /// The result of a loop that ends only with an error.
-type Endless = Result<Infallible, TargetError>;
+type Endless = Result<!, TargetError>;
 
 async fn import(
     core: &Arc<Migrations>,

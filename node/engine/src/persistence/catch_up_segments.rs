@@ -17,7 +17,6 @@ use capstan_proto::env::BootInstant;
 use capstan_proto::ids::NodeId;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -131,7 +130,7 @@ pub(super) fn review(disk: &Persistence, dir: &WalDir) -> io::Result<()> {
 }
 
 /// Reviews the kept segments regularly, also during a checkpoint, and at once when a write fails.
-pub(super) async fn review_periodically(disk: &Arc<Persistence>, dir: &WalDir) -> Infallible {
+pub(super) async fn review_periodically(disk: &Arc<Persistence>, dir: &WalDir) -> ! {
     let (wal, mut alarm) = (disk.engine.log.wal(), disk.engine.log.wal().alarm.subscribe());
     wal.until(|wal| wal.is_on().then_some(())).await;
     loop {

@@ -8,7 +8,6 @@ use crate::engine::Engine;
 use crate::log::wal::dir::WalDir;
 use crate::log::wal::format::{self, FileName, PADDED_BYTES};
 use capstan_proto::ids::{BatchNumber, Position, ShardId};
-use std::convert::Infallible;
 use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::time::Duration;
@@ -71,7 +70,7 @@ pub(super) async fn persist(core: &Engine, dir: &WalDir) -> io::Result<()> {
 
 /// Records the durable position whenever it has changed. Errors are ignored, because the WAL's own I/O
 /// detects a failed disk.
-pub(super) async fn run(core: &Engine, dir: &WalDir) -> Infallible {
+pub(super) async fn run(core: &Engine, dir: &WalDir) -> ! {
     let mut attested = None;
     loop {
         core.log.wal().until(|wal| wal.is_on().then_some(())).await;

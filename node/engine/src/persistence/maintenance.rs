@@ -17,7 +17,6 @@ use crate::log::wal::watermarks::{FsyncPolicy, StreamPhase, Watermarks};
 use crate::log::wal::{Job, State, file_check};
 use capstan_proto::env::BootInstant;
 use capstan_proto::ids::Position;
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -163,7 +162,7 @@ fn perform(core: &Persistence, job: Job) {
 
 /// Runs the WAL's disk jobs once the WAL is switched on: on two threads, or in this task if the disk is
 /// simulated and never blocks.
-async fn run_disk_jobs(core: &Arc<Persistence>) -> Infallible {
+async fn run_disk_jobs(core: &Arc<Persistence>) -> ! {
     let wal = core.engine.log.wal();
     wal.until(|wal| wal.is_on().then_some(())).await;
     while core.engine.env.disk.inline() {
@@ -250,7 +249,7 @@ fn check_for_stall(core: &Persistence, detector: &mut StallDetector, clock: &Awa
 }
 
 /// Switches the WAL on or off according to `appendonly`, and publishes the disk's health.
-async fn monitor_disk(core: &Arc<Persistence>) -> Infallible {
+async fn monitor_disk(core: &Arc<Persistence>) -> ! {
     let (wal, mut alarm) = (core.engine.log.wal(), core.engine.log.wal().alarm.subscribe());
     let mut clock = AwakeClock::new(3 * TICK, core.engine.now());
     let (mut detector, mut was_shut) = (StallDetector::default(), false);

@@ -5,7 +5,6 @@
 use super::Persistence;
 use crate::engine::stopping::SHUTDOWN_GRACE;
 use crate::log::wal::dir::WalDir;
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -24,7 +23,7 @@ pub(super) fn open(core: &Persistence, wal_dir: &WalDir) {
     }
 }
 
-pub(super) async fn store_regularly(core: &Persistence) -> Infallible {
+pub(super) async fn store_regularly(core: &Persistence) -> ! {
     let (mut wait, mut cleaned) = (WAIT_MIN, core.engine.now());
     while !core.engine.env.disk.inline() {
         tokio::time::sleep(wait).await;

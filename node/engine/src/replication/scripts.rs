@@ -15,7 +15,6 @@ use crate::log::FollowerOut;
 use crate::scripting::{Origin, Sha, Update};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use capstan_proto::level::Level;
-use std::convert::Infallible;
 use std::io;
 use std::time::Duration;
 
@@ -99,7 +98,7 @@ pub(crate) async fn send<E: From<io::Error>>(
     core: &Engine,
     out: &FollowerOut,
     to: Recipient,
-) -> Result<Infallible, E> {
+) -> Result<!, E> {
     let (mut cursor, mut burst, mut sent) = (core.scripts.cursor(), 0, 0_usize);
     loop {
         let update = match core.scripts.next_update(&mut cursor) {

@@ -21,7 +21,6 @@ use crate::view::lease::PrimaryRole;
 use capstan_proto::env::{BootInstant, Stream};
 use capstan_proto::ids::Position;
 use capstan_proto::in_sync::Member;
-use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -136,7 +135,7 @@ async fn admit(core: &Replication, hello: &Hello) -> (Arc<View>, Result<PrimaryR
 }
 
 /// The result of a loop that ends only with an error.
-type Endless = Result<Infallible, SessionError>;
+type Endless = Result<!, SessionError>;
 
 async fn refuse(out: &FollowerOut, refusal: Refusal) -> SessionError {
     match Message::Answer(Answer::Refused(refusal)).to_bytes() {

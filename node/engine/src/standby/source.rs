@@ -29,7 +29,6 @@ use capstan_proto::rpc::v1;
 use capstan_proto::rules::Rule;
 use capstan_proto::settings::FAILOVER_MAX_LOSS;
 use capstan_proto::slot::Slot;
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::time::Duration;
@@ -233,7 +232,7 @@ impl<'a> Session<'a> {
         Ok(session)
     }
 
-    async fn run(mut self, updates: &mpsc::Sender<v1::LinkUpdate>) -> Result<Infallible, SourceError> {
+    async fn run(mut self, updates: &mpsc::Sender<v1::LinkUpdate>) -> Result<!, SourceError> {
         let engine = &self.core.engine;
         let (mut last_commit, mut last_final_attempt) = (None, 0);
         loop {

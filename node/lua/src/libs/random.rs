@@ -25,7 +25,7 @@ fn step(state: u64) -> u64 {
 fn random(call: &Call<'_>) -> Result<Value> {
     let state = step(call.run.seed.get().unwrap_or_else(|| {
         let (Ok(state) | Err(state)) =
-            UNSEEDED.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |state| Some(step(state)));
+            UNSEEDED.try_update(Ordering::Relaxed, Ordering::Relaxed, |state| Some(step(state)));
         state
     }));
     call.run.seed.set(call.run.seed.get().map(|_| state));

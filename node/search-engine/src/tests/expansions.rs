@@ -4,7 +4,7 @@ use super::key_options::fill;
 use super::{Fixture, keys_of};
 use crate::text::sound_of;
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::sync::Arc;
 
 fn with_synonyms(mut fixture: Fixture, groups: &[&str]) -> Fixture {
@@ -73,8 +73,9 @@ fn any_word_has_a_short_sound_or_none() {
     let mut random = SmallRng::seed_from_u64(SEED);
     for _ in 0..20_000 {
         let letters = b"abcdeghijlmnoprstuwxyzchsg1\xc3\xa9";
-        let word =
-            Vec::from_iter((0..random.gen_range(0..7)).map(|_| letters[random.gen_range(0..letters.len())]));
+        let word = Vec::from_iter(
+            (0..random.random_range(0..7)).map(|_| letters[random.random_range(0..letters.len())]),
+        );
         assert!(sound_of(&word).is_none_or(|sound| (1..=4).contains(&sound.len())), "seed {SEED}: {word:?}");
     }
 }

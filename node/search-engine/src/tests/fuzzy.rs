@@ -3,7 +3,7 @@
 use super::{Fixture, keys_of, unrestricted};
 use crate::{Error, Scope, limits};
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::cell::Cell;
 use std::collections::BTreeSet;
 
@@ -53,8 +53,9 @@ fn skipping_terms_finds_what_testing_each_term_finds() {
 fn check_fuzzy_words_of(letters: &[char]) {
     let rng = &mut SmallRng::seed_from_u64(1);
     let escaped = |word: &str| word.replace('\0', "\\\0");
-    let mut random_word =
-        || String::from_iter((0..rng.gen_range(1..8)).map(|_| letters[rng.gen_range(0..letters.len())]));
+    let mut random_word = || {
+        String::from_iter((0..rng.random_range(1..8)).map(|_| letters[rng.random_range(0..letters.len())]))
+    };
     let words = BTreeSet::from_iter((0..1500).map(|_| random_word()));
     let mut fixture = Fixture::new("STOPWORDS 0 LANGUAGE_FIELD language SCHEMA text TEXT");
     for (word, language) in words.iter().zip(["english", "arabic", "turkish"].iter().cycle()) {

@@ -7,7 +7,7 @@ use capstan_base::slot::{Slot, SlotRange};
 use capstan_base::slot_set::SlotSet;
 use capstan_base::time::UnixMs;
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::collections::BTreeMap;
 
 /// Words with their stems.
@@ -51,14 +51,14 @@ type Predicate = Box<dyn Fn(&Row) -> bool>;
 
 /// Picks later words less often, so that terms disappear and return.
 fn random_word(rng: &mut SmallRng) -> (&'static str, &'static str) {
-    let last = rng.gen_range(0..WORDS.len());
-    WORDS[rng.gen_range(0..=last)]
+    let last = rng.random_range(0..WORDS.len());
+    WORDS[rng.random_range(0..=last)]
 }
 
 /// Returns two or three suffixes with a slop. The model tries every choice of their positions.
 fn random_proximity(rng: &mut SmallRng) -> (String, Predicate) {
-    let suffixes = Vec::from_iter((0..rng.gen_range(2..4)).map(|_| random_word(rng).0.to_lowercase()));
-    let (slop, is_ordered) = (rng.gen_range(0..2), rng.gen_bool(0.5));
+    let suffixes = Vec::from_iter((0..rng.random_range(2..4)).map(|_| random_word(rng).0.to_lowercase()));
+    let (slop, is_ordered) = (rng.random_range(0..2), rng.random_bool(0.5));
     let query = format!("((*{})=>{{$slop: {slop}; $inorder: {is_ordered}}})", suffixes.join(" *"));
     let is_match = move |row: &Row| {
         let mut choices = vec![Vec::new()];
@@ -77,7 +77,7 @@ fn random_proximity(rng: &mut SmallRng) -> (String, Predicate) {
 }
 
 fn random_expiry(rng: &mut SmallRng) -> Option<UnixMs> {
-    rng.gen_bool(0.3).then(|| UnixMs(rng.gen_range(0..4)))
+    rng.random_bool(0.3).then(|| UnixMs(rng.random_range(0..4)))
 }
 
 impl Schema {
@@ -92,15 +92,15 @@ impl Schema {
     }
 
     fn random_query(self, rng: &mut SmallRng, depth: usize) -> (String, Predicate) {
-        if depth == 0 || rng.gen_bool(0.3) {
+        if depth == 0 || rng.random_bool(0.3) {
             return self.random_clause(rng);
         }
-        if rng.gen_bool(0.3) {
+        if rng.random_bool(0.3) {
             let (inner, is_inner) = self.random_query(rng, depth - 1);
             return (format!("-{inner}"), Box::new(move |row| !is_inner(row)));
         }
         let [(left, is_left), (right, is_right)] = [(); 2].map(|()| self.random_query(rng, depth - 1));
-        if rng.gen_bool(0.5) {
+        if rng.random_bool(0.5) {
             (format!("({left} {right})"), Box::new(move |row| is_left(row) && is_right(row)))
         } else {
             (format!("({left}|{right})"), Box::new(move |row| is_left(row) || is_right(row)))
@@ -109,7 +109,7 @@ impl Schema {
 
     fn random_clause(self, rng: &mut SmallRng) -> (String, Predicate) {
         let ((word, stem), (other, _)) = (random_word(rng), random_word(rng));
-        let (min, max) = (rng.gen_range(-25..20), rng.gen_range(0..25));
+        let (min, max) = (rng.random_range(-25..20), rng.random_range(0..25));
         let fold = move |tag: &str| if self.is_case_sensitive { tag.to_owned() } else { tag.to_lowercase() };
         let is_tag = move |tag: &&str| fold(tag) == fold(word) || fold(tag).starts_with(&fold(other));
         let is_phrase = move |pair: &[(&str, &str)]| {
@@ -120,16 +120,16 @@ impl Schema {
                 row.text.iter().any(|(stored, _)| test(&stored.to_lowercase(), &word.to_lowercase()))
             })
         };
-        let stop_word = STOP_WORDS[rng.gen_range(0..STOP_WORDS.len())];
+        let stop_word = STOP_WORDS[rng.random_range(0..STOP_WORDS.len())];
         let has_stop_word = move |row: &Row| row.words().any(|(before, _)| before == Some(stop_word));
         let follows_stop_word = move |(before, stored): (Option<&str>, &str)| {
             before == Some(stop_word) && stored.eq_ignore_ascii_case(word)
         };
-        let edits = rng.gen_range(1..=3);
+        let edits = rng.random_range(1..=3);
         let is_similar = move |(stored, _): &(&str, &str)| {
             strsim::levenshtein(&stored.to_lowercase(), &word.to_lowercase()) <= edits
         };
-        match rng.gen_range(0..14) {
+        match rng.random_range(0..14) {
             12 | 13 => random_proximity(rng),
             11 => (
                 format!("{0}{word}{0}", "%".repeat(edits)),
@@ -161,11 +161,11 @@ impl Schema {
 impl Row {
     fn random(rng: &mut SmallRng) -> Self {
         Self {
-            tags: (0..rng.gen_range(0..3)).map(|_| random_word(rng).0).collect(),
-            text: (0..rng.gen_range(0..5)).map(|_| random_word(rng)).collect(),
-            stop_words: (0..5).map(|_| STOP_WORDS.get(rng.gen_range(0..4)).copied()).collect(),
-            numbers: (0..rng.gen_range(0..4)).map(|_| rng.gen_range(-20..20)).collect(),
-            point: rng.gen_bool(0.8).then(|| [(); 2].map(|()| rng.gen_range(-5..5))),
+            tags: (0..rng.random_range(0..3)).map(|_| random_word(rng).0).collect(),
+            text: (0..rng.random_range(0..5)).map(|_| random_word(rng)).collect(),
+            stop_words: (0..5).map(|_| STOP_WORDS.get(rng.random_range(0..4)).copied()).collect(),
+            numbers: (0..rng.random_range(0..4)).map(|_| rng.random_range(-20..20)).collect(),
+            point: rng.random_bool(0.8).then(|| [(); 2].map(|()| rng.random_range(-5..5))),
             expires: random_expiry(rng),
         }
     }
@@ -205,20 +205,20 @@ fn compare_search(
     parts: &[Fixture],
 ) -> usize {
     let (mut query, is_match) = schema.random_query(rng, 3);
-    let (now, first_slot) = (UnixMs(rng.gen_range(0..4)), rng.gen_range(0..4000));
+    let (now, first_slot) = (UnixMs(rng.random_range(0..4)), rng.random_range(0..4000));
     let slots =
         &SlotSet::of(&[SlotRange { first: Slot::new(first_slot).unwrap(), last: Slot::new(16383).unwrap() }]);
     let mut expected = Vec::from_iter(rows.iter().filter(|(key, row)| {
         is_match(row) && slots.has(Slot::of_key(key.as_bytes())) && row.expires.is_none_or(|at| at > now)
     }));
-    if rng.gen_bool(0.3) {
-        let k = rng.gen_range(0..12);
+    if rng.random_bool(0.3) {
+        let k = rng.random_range(0..12);
         query += &format!("=>[KNN {k} @point $origin]");
         expected.retain(|(_, row)| row.point.is_some());
         expected.sort_by_key(|(_, row)| row.distance());
         expected.truncate(k);
     }
-    let order = match rng.gen_range(0..3) {
+    let order = match rng.random_range(0..3) {
         0 => {
             expected.sort_by_key(|(key, row)| (row.tags.is_empty(), row.tags.first(), *key));
             "SORTBY tags"
@@ -229,7 +229,7 @@ fn compare_search(
         }
         _ => "SCORER DOCSCORE",
     };
-    let (offset, count) = (rng.gen_range(0..3), [0, 1, 5, 1000][rng.gen_range(0..4)]);
+    let (offset, count) = (rng.random_range(0..3), [0, 1, 5, 1000][rng.random_range(0..4)]);
     let options = format!("DIALECT 2 {PARAMETERS} {order} LIMIT {offset} {count}");
     let (request, mut merged) = (parts[0].request(&query, &options).unwrap(), Hits::default());
     for part in parts {
@@ -261,12 +261,12 @@ fn merged_indexes_answer_like_a_scan_of_every_key() {
         let mut parts = Vec::from_iter((0..part_count).map(|_| Fixture::new(&schema.definition())));
         let (mut rows, mut hits) = (BTreeMap::<String, Row>::new(), 0);
         for step in 0..900 {
-            let number = rng.gen_range(0..120);
+            let number = rng.random_range(0..120);
             let (key, part) = (number.to_string(), &mut parts[number % part_count]);
             // The indexes fill, drain and fill again.
-            if rng.gen_bool(if step / 300 == 1 { 0.9 } else { 0.1 }) {
+            if rng.random_bool(if step / 300 == 1 { 0.9 } else { 0.1 }) {
                 assert_eq!(part.index.remove(key.as_bytes()), rows.remove(&key).is_some());
-            } else if let Some(row) = rows.get_mut(&key).filter(|_| rng.gen_bool(0.2)) {
+            } else if let Some(row) = rows.get_mut(&key).filter(|_| rng.random_bool(0.2)) {
                 row.expires = random_expiry(rng);
                 row.store(&key, part);
             } else {

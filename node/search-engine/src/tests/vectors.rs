@@ -3,7 +3,7 @@
 use super::{Fixture, keys_of, unrestricted, vector};
 use crate::{Document, Error, JsonValue, Page, Request, Scope};
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::cell::Cell;
 
 const KEYS: usize = 3000;
@@ -47,7 +47,7 @@ fn compare(fixture: &Fixture, query: &str) -> (f64, f64) {
     let (rng, steps) = (&mut SmallRng::seed_from_u64(2), [Cell::new(0), Cell::new(0)]);
     let (mut found, mut expected) = (0, 0);
     for _ in 0..20 {
-        let point = &vector(&rng.r#gen::<Point>());
+        let point = &vector(&rng.random::<Point>());
         let [graph, flat] = [("@graph", &steps[0]), ("@flat", &steps[1])].map(|(field, steps)| {
             let should_stop = &|more| {
                 steps.update(|sum| sum + more);
@@ -66,7 +66,7 @@ fn compare(fixture: &Fixture, query: &str) -> (f64, f64) {
 
 #[test]
 fn graph_finds_nearly_all_matches_with_less_work() {
-    let fixture = fixture(|_, rng| vec![rng.r#gen()]);
+    let fixture = fixture(|_, rng| vec![rng.random()]);
     for query in [
         "*=>[KNN 10 @field $point]",
         "@number:[0 2000]=>[KNN 10 @field $point]",
@@ -86,7 +86,7 @@ fn graph_finds_nearly_all_matches_with_less_work() {
 
 #[test]
 fn selective_filters_negations_and_adhoc_bf_are_exact() {
-    let fixture = fixture(|_, rng| vec![rng.r#gen()]);
+    let fixture = fixture(|_, rng| vec![rng.random()]);
     for query in ["@number:[0 30]=>[KNN 10 @field $point]", "@number:[7 9]=>[KNN 10 @field $point]"] {
         assert_eq!(compare(&fixture, query).0, 1.0, "{query}");
     }
@@ -97,11 +97,11 @@ fn selective_filters_negations_and_adhoc_bf_are_exact() {
 
 #[test]
 fn knn_returns_k_keys_if_they_are_far_or_share_vectors_or_have_several() {
-    let far = fixture(|number, rng| vec![rng.r#gen::<Point>().map(|x| x + 9.0 * (number / 2000) as f32)]);
+    let far = fixture(|number, rng| vec![rng.random::<Point>().map(|x| x + 9.0 * (number / 2000) as f32)]);
     assert_eq!(compare(&far, "@number:[2000 +inf]=>[KNN 10 @field $point]").0, 1.0);
-    let shared = fixture(|number, _| vec![SmallRng::seed_from_u64(number as u64 % 30).r#gen()]);
+    let shared = fixture(|number, _| vec![SmallRng::seed_from_u64(number as u64 % 30).random()]);
     let several = fixture(|_, rng| {
-        let point: Point = rng.r#gen();
+        let point: Point = rng.random();
         [0.0, 0.0, 0.01, 0.02].map(|shift| point.map(|x| x + shift)).into()
     });
     for fixture in [shared, several] {
@@ -111,7 +111,7 @@ fn knn_returns_k_keys_if_they_are_far_or_share_vectors_or_have_several() {
 
 #[test]
 fn writes_are_visible_at_once_and_only_new_vectors_are_linked() {
-    let mut fixture = fixture(|_, rng| vec![rng.r#gen()]);
+    let mut fixture = fixture(|_, rng| vec![rng.random()]);
     let nearest = |fixture: &Fixture| {
         keys_of(&search(fixture, "*=>[KNN 1 @graph $point]", &vector(&[5.0; 6]), unrestricted()).unwrap())
     };
@@ -130,7 +130,7 @@ fn writes_are_visible_at_once_and_only_new_vectors_are_linked() {
 fn keys_stay_reachable_beside_a_zero_vector_and_at_equal_distances() {
     const DIMENSIONS: usize = 400;
     let rng = &mut SmallRng::seed_from_u64(3);
-    let random = Vec::from_iter((0..DIMENSIONS).map(|_| [(); DIMENSIONS].map(|()| rng.r#gen::<u8>())));
+    let random = Vec::from_iter((0..DIMENSIONS).map(|_| [(); DIMENSIONS].map(|()| rng.random::<u8>())));
     let one_hot =
         Vec::from_iter((0..DIMENSIONS).map(|hot| std::array::from_fn(|position| u8::from(position == hot))));
     for (vectors, m, ef, found_min) in [(random, 8, 10, 200), (one_hot, 2, 24, DIMENSIONS)] {

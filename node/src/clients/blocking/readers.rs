@@ -18,7 +18,6 @@ use capstan_node_store::object::Kind;
 use capstan_node_store::waiting::{self, Ready};
 use capstan_node_store::{Access, Data, Locked};
 use capstan_proto::env::BootInstant;
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -104,7 +103,7 @@ struct KeyPoller {
 }
 
 impl KeyPoller {
-    async fn run(self, every: Option<Duration>) -> Infallible {
+    async fn run(self, every: Option<Duration>) -> ! {
         loop {
             let nudged = self.waiter.nudged.notified();
             match every {

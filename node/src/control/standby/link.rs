@@ -18,7 +18,6 @@ use capstan_proto::lineage::{Ancestry, Descent, EARLIER_STATES_MAX};
 use capstan_proto::rpc::v1;
 use capstan_resp_connection::Writer;
 use prost::Message;
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -134,7 +133,7 @@ impl LinkTask {
         }
     }
 
-    async fn follow(&self, address: &str) -> Result<Infallible, LinkError> {
+    async fn follow(&self, address: &str) -> Result<!, LinkError> {
         lineage::check_not_stopped(&self.core.engine.topology())?;
         let (mut link, request) = Link::open(&self.follower, self.source).await?;
         self.record.lock().as_of_ms = link.as_of_ms();
@@ -148,20 +147,20 @@ impl LinkTask {
         }
     }
 
-    async fn send_clock(&self, mut writer: Writer) -> Infallible {
+    async fn send_clock(&self, mut writer: Writer) -> ! {
         loop {
             let clock_ms = self.core.engine.wall_time().0;
             let lag_ms = self.record.lock().lag_ms(clock_ms);
             let line = ClockLine { clock_ms, lag_ms }.encode();
             if writer.send(line.as_bytes()).await.is_err() {
                 // The receiving half fails too, and may first get the source's reason.
-                return std::future::pending().await;
+                std::future::pending::<()>().await;
             }
             tokio::time::sleep(CLOCK_INTERVAL).await;
         }
     }
 
-    async fn receive(&self, link: &mut Link, mut replies: Replies) -> Result<Infallible, LinkError> {
+    async fn receive(&self, link: &mut Link, mut replies: Replies) -> Result<!, LinkError> {
         let (mut source_state, mut digest) = (SourceState::Unknown, Bytes::new());
         loop {
             let message = replies.next(UPDATE_BYTES_MAX + COMMIT_BYTES_MAX).await?;
@@ -207,7 +206,7 @@ impl LinkTask {
     }
 
     /// Replaces the reason why the link is down, if it stays down although a message has arrived. Never returns.
-    async fn note_waiting(&self) -> Infallible {
+    async fn note_waiting(&self) -> ! {
         if !self.record.lock().status.is_up {
             tokio::time::sleep(WAITING_NOTICE_DELAY).await;
             self.record.lock().status.trouble =

@@ -17,7 +17,6 @@ use capstan_proto::ids::{ShardEpoch, ShardId};
 use capstan_proto::pairing::{PairGeneration, PairRole, Pairing, read_slots};
 use capstan_proto::rpc::v1::{self, pairing_change::Change};
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -251,10 +250,7 @@ impl<'a> Supervisor<'a> {
         }
     }
 
-    async fn delete_unused(
-        &self,
-        mut coverages: watch::Receiver<Arc<Coverage>>,
-    ) -> Result<Infallible, FollowError> {
+    async fn delete_unused(&self, mut coverages: watch::Receiver<Arc<Coverage>>) -> Result<!, FollowError> {
         loop {
             let coverage = next(&mut coverages).await?;
             self.follower.delete_unused(&coverage).await?;
@@ -263,10 +259,7 @@ impl<'a> Supervisor<'a> {
 
     /// Reports the followed slots that the pairing still lists as uncopied. A failed report is repeated with the
     /// next coverage.
-    async fn report_copies(
-        &self,
-        mut coverages: watch::Receiver<Arc<Coverage>>,
-    ) -> Result<Infallible, FollowError> {
+    async fn report_copies(&self, mut coverages: watch::Receiver<Arc<Coverage>>) -> Result<!, FollowError> {
         let (engine, mut last_report) = (&self.core.engine, None);
         loop {
             let followed = next(&mut coverages).await?.followed();

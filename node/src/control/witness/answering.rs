@@ -84,7 +84,7 @@ async fn serve(
     incarnation: &IncarnationContext,
     states: &States,
     AcceptedLink { mut stream, received }: AcceptedLink,
-) -> io::Result<std::convert::Infallible> {
+) -> io::Result<!> {
     let mut received = &received[..];
     loop {
         let exchange = async {

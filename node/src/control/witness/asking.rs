@@ -23,8 +23,8 @@ type Role = (GroupId, PrimaryRole);
 fn role(incarnation: &IncarnationContext, state: &Topology) -> Option<Role> {
     let primary_role =
         PrimaryRole::of(state, incarnation.node, incarnation.id).filter(|_| incarnation.obeys(state))?;
-    Some((state.group?, primary_role))
-        .filter(|_| incarnation.read_lease(|lease| lease.primary_role()) == Some(primary_role))
+    let is_current = incarnation.read_lease(|lease| lease.primary_role()) == Some(primary_role);
+    is_current.then_some((state.group?, primary_role))
 }
 
 /// Chooses and asks witnesses whenever this node is a primary. Runs until the incarnation ends.

@@ -311,7 +311,7 @@ impl Batch {
         let stop = match response.ending {
             Ending::Marker(marker) => {
                 self.written.extend(marker.written.filter(|_| has_written));
-                self.final_db = Some(marker.db).filter(|_| marker.stop.is_none());
+                self.final_db = marker.stop.is_none().then_some(marker.db);
                 marker.stop
             }
             Ending::NotSent(cause) => Some(Stop::Unavailable(cause)),

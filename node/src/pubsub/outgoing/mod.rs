@@ -22,7 +22,6 @@ use capstan_proto::topology::{NodeRow, Topology};
 use parking_lot::Mutex;
 use queue::{Message, Offered, Queue};
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -208,7 +207,7 @@ impl Link {
         }
     }
 
-    async fn connect(&self) -> io::Result<Infallible> {
+    async fn connect(&self) -> io::Result<!> {
         let deadline = self.now().after(FEATURE_LEVEL_WAIT);
         while self.core.engine.topology().level < Level::PUBSUB_LINKS {
             if self.now() >= deadline {
@@ -226,7 +225,7 @@ impl Link {
         }
     }
 
-    async fn listen(&self, mut read: ReadHalf<Stream>) -> io::Result<Infallible> {
+    async fn listen(&self, mut read: ReadHalf<Stream>) -> io::Result<!> {
         let mut records = Records::default();
         while read.read_buf(records.read_buffer()).await? > 0 {
             let mut queue = self.queue.lock();
@@ -240,7 +239,7 @@ impl Link {
         Err(io::ErrorKind::UnexpectedEof.into())
     }
 
-    async fn write(&self, mut write: WriteHalf<Stream>) -> io::Result<Infallible> {
+    async fn write(&self, mut write: WriteHalf<Stream>) -> io::Result<!> {
         let mut bytes = Vec::new();
         Record::Hello { from: self.from, to: self.to, scope: self.scope }.put(&mut bytes);
         loop {

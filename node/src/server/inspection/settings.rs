@@ -119,7 +119,7 @@ async fn await_wanted_value(
         Some(core.config().wanted_value(row.key))
     };
     match tokio::time::timeout(WANTED_TIMEOUT, applying).await {
-        Ok(Some(wanted)) if wanted.as_ref() != Some(&asked.value).filter(|_| !asked.to_own_value) => {
+        Ok(Some(wanted)) if wanted.as_ref() != (!asked.to_own_value).then_some(&asked.value) => {
             Err("a later change has replaced this one: see `capstan settings wanted`".to_owned())
         }
         Ok(_) | Err(_) => Ok(()),

@@ -70,13 +70,12 @@ unsafe impl GlobalAlloc for Heap {
 /// overflow when added to a clock.
 const A_DAY_MS: std::ffi::c_long = 24 * 60 * 60 * 1000;
 
+/// The size from which mimalloc returns a freed range at once, on the freeing thread. No range is this large.
+const A_TEBIBYTE_KIB: std::ffi::c_long = 1 << 30;
+
 /// The most pages of one size class that mimalloc lets a thread take ownership of when it frees blocks in
 /// them.
 const OWN_PAGES_MAX: std::ffi::c_long = 4;
-
-/// Options that the bindings do not export, identified by their position in mimalloc's list.
-const PURGE_DELAY: mi::mi_option_t = mi::mi_option_use_numa_nodes - 1;
-const PAGE_MAX_RECLAIM: mi::mi_option_t = mi::mi_option_use_numa_nodes + 25;
 
 /// Configures mimalloc to return memory to the system only on request, and limits how many pages a thread
 /// owns.
@@ -85,7 +84,11 @@ const PAGE_MAX_RECLAIM: mi::mi_option_t = mi::mi_option_use_numa_nodes + 25;
 /// blocks during a later allocation. That takes 30 ms after a million keys have been removed. And until it
 /// does, the page cannot be returned to the system, even if compaction has emptied it.
 pub(crate) fn tune_for_latency() {
-    for (option, value) in [(PURGE_DELAY, A_DAY_MS), (PAGE_MAX_RECLAIM, OWN_PAGES_MAX)] {
+    for (option, value) in [
+        (mi::mi_option_purge_delay, A_DAY_MS),
+        (mi::mi_option_arena_purge_immediate_size, A_TEBIBYTE_KIB),
+        (mi::mi_option_page_max_reclaim, OWN_PAGES_MAX),
+    ] {
         // SAFETY: sets an integer that mimalloc reads and writes atomically.
         unsafe { mi::mi_option_set(option, value) };
     }
@@ -97,7 +100,7 @@ impl Heap {
     pub fn is_global_allocator() -> bool {
         // SAFETY: only looks the address up in mimalloc's map of pages, which is allowed for any address once
         // mimalloc is initialised. It initialises itself when the program is loaded.
-        unsafe { mi::mi_is_in_heap_region(std::ptr::from_ref(&*std::hint::black_box(Box::new(0u8))).cast()) }
+        unsafe { mi::mi_any_heap_contains(std::ptr::from_ref(&*std::hint::black_box(Box::new(0u8))).cast()) }
     }
 
     /// Gives up the calling thread's pages that other threads have emptied, so that any thread can reuse or
@@ -141,31 +144,5 @@ mod tests {
                 }
             }
         }
-    }
-
-    /// mimalloc reads its options from the environment only once, so this test runs in a child process.
-    #[test]
-    fn option_numbers_match_those_of_mimalloc() {
-        const NAMED: [(&str, &str); 2] =
-            [("MIMALLOC_PURGE_DELAY", "4321"), ("MIMALLOC_PAGE_MAX_RECLAIM", "77")];
-        if std::env::var_os(NAMED[0].0).is_some() {
-            // SAFETY: reads integers that mimalloc reads and writes atomically.
-            let found = [PURGE_DELAY, PAGE_MAX_RECLAIM].map(|option| unsafe { mi::mi_option_get(option) });
-            assert_eq!(found, [4321, 77]);
-            return;
-        }
-        let test = "raw::heap::tests::option_numbers_match_those_of_mimalloc";
-        let program = std::env::current_exe().expect("this program");
-        let mut limited = std::process::Command::new("timeout");
-        let asked = limited
-            .env("PATH", "/usr/bin:/bin")
-            .arg("120")
-            .arg(program)
-            .args(["--exact", test])
-            .envs(NAMED)
-            .output();
-        let told = asked.expect("it can be started again");
-        let text = String::from_utf8_lossy(&told.stdout).into_owned();
-        assert!(told.status.success() && text.contains("1 passed"), "mimalloc's options have moved: {text}");
     }
 }

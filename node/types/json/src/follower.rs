@@ -48,7 +48,7 @@ fn bracket_path(location: Location<'_>) -> Result<Vec<u8>, NoCommand> {
             Step::Index(index) => path.extend_from_slice(itoa::Buffer::new().format(index).as_bytes()),
             Step::Name(name) if name.contains(&b'\\') => return Err(NoCommand),
             Step::Name(name) => {
-                let quote = [b'"', b'\''].into_iter().find(|quote| !name.contains(quote)).ok_or(NoCommand)?;
+                let quote = br#""'"#.iter().copied().find(|quote| !name.contains(quote)).ok_or(NoCommand)?;
                 path.push(quote);
                 path.extend_from_slice(name);
                 path.push(quote);

@@ -145,7 +145,7 @@ impl<const CELL: usize> Grid<CELL> {
 
     /// Returns the indexes and the contents in `writes`.
     pub(crate) fn split_writes(writes: &[u8]) -> impl Iterator<Item = (usize, [u8; CELL])> {
-        writes.chunks_exact(Self::WRITE_BYTES).filter_map(|write| {
+        writes.chunks(Self::WRITE_BYTES).filter_map(|write| {
             let (index, cell) = write.split_first_chunk()?;
             Some((u32::from_le_bytes(*index) as usize, *cell.first_chunk()?))
         })

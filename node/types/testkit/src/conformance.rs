@@ -6,8 +6,8 @@ use capstan_node_datatype::command::Flags;
 use capstan_node_datatype::erased::Holder;
 use capstan_node_datatype::memory::Relocator;
 use rand::rngs::SmallRng;
-use rand::seq::SliceRandom;
-use rand::{Rng, SeedableRng};
+use rand::seq::{IndexedMutRandom, IndexedRandom};
+use rand::{RngExt, SeedableRng};
 
 const KEY: &str = "key";
 /// The number of calls of the `grow` sample that make a large value.
@@ -54,7 +54,7 @@ fn change_randomly(sandbox: &mut Sandbox, data_type: &Descriptor, rng: &mut Smal
     lines.extend(std::iter::repeat_n(data_type.samples.grow, lines.len()));
     lines.extend(data_type.samples.create);
     let line = lines.choose(rng).expect("the type has a write");
-    sandbox.run_sample(line, KEY, rng.gen_range(0..2 * GROWTH_STEPS));
+    sandbox.run_sample(line, KEY, rng.random_range(0..2 * GROWTH_STEPS));
 }
 
 fn sandbox_with(data_type: &'static Descriptor, value: &OwnedValue) -> Sandbox {
@@ -100,7 +100,7 @@ fn use_fully(data_type: &'static Descriptor, value: OwnedValue) {
 
 fn damage(bytes: &mut [u8], rng: &mut SmallRng) {
     // Headers and lengths come first, so damage there is the most likely to be fatal.
-    let reach = if rng.gen_bool(0.5) { bytes.len().min(64) } else { bytes.len() };
+    let reach = if rng.random_bool(0.5) { bytes.len().min(64) } else { bytes.len() };
     if let Some(byte) = bytes[..reach].choose_mut(rng) {
         *byte = *[0, 1, 0xff, byte.wrapping_add(1), *byte ^ 0x10].choose(rng).expect("not empty");
     }
@@ -111,7 +111,7 @@ fn rdb_form_round_trips(data_type: &'static Descriptor, value: &OwnedValue, rng:
     let read_back = OwnedValue::from_rdb(data_type, &bytes).expect("the type reads what it wrote");
     assert_eq!(read_back.checksum(), value.checksum(), "the RDB form loses something");
     for _ in 0..20 {
-        assert!(OwnedValue::from_rdb(data_type, &bytes[..rng.gen_range(0..bytes.len())]).is_err());
+        assert!(OwnedValue::from_rdb(data_type, &bytes[..rng.random_range(0..bytes.len())]).is_err());
         let mut damaged = bytes.clone();
         damage(&mut damaged, rng);
         OwnedValue::from_rdb(data_type, &damaged).into_iter().for_each(|value| use_fully(data_type, value));
@@ -173,14 +173,14 @@ fn copy_in_parts_equals_the_changing_original(
     let mut sandbox = sandbox_with(data_type, value);
     sandbox.checks_replica = false;
     let (mut copy, end) = (Some(OwnedValue::blank(data_type)), value.borrowed().end());
-    let (mut from, part_bytes) = (Some(0), 1 + value.borrowed().memory() / rng.gen_range(1..12));
+    let (mut from, part_bytes) = (Some(0), 1 + value.borrowed().memory() / rng.random_range(1..12));
     while let (Some(start), Some(original)) = (from, sandbox.value(KEY.as_bytes())) {
         let mut receive = |change: &OwnedChange| _ = change.apply_to(&mut copy);
         from = original
             .borrowed()
             .describe(start..end, part_bytes, &mut |change| receive(&OwnedChange::checked(change)));
         assert!(from.is_none_or(|next| next > start), "the copy does not advance");
-        for _ in 0..rng.gen_range(0..4) {
+        for _ in 0..rng.random_range(0..4) {
             change_randomly(&mut sandbox, data_type, rng);
             for (_, change) in sandbox.log().iter().filter(|(key, _)| key == KEY.as_bytes()) {
                 match change {

@@ -10,7 +10,7 @@ use capstan_node_datatype::resp::key::{Key, KeyAt, Span};
 use capstan_node_datatype::resp::{Error, Reply, Resp, inline};
 use capstan_node_datatype::{Descriptor, Done, Level, Samples};
 use rand::rngs::SmallRng;
-use rand::{RngCore, SeedableRng};
+use rand::{Rng, SeedableRng};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A logged change to a key. `None` deletes the key.

@@ -8,7 +8,7 @@ use capstan_node_datatype::rdb::input::Input;
 use capstan_node_datatype::resp::Resp;
 use capstan_type_testkit::{OwnedChange, OwnedValue, Sandbox, conformance};
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 fn check_replies(sandbox: &mut Sandbox, script: &str) {
     for (command, reply) in script.lines().map(|line| line.trim().split_once(" => ").unwrap()) {
@@ -97,7 +97,7 @@ fn filter_stops_matching_after_too_much_work() {
 const ELEMENTS: usize = 600;
 
 fn random_vector(rng: &mut SmallRng) -> String {
-    (0..6).fold("VALUES 6".into(), |text, _| format!("{text} {}", rng.gen_range(-99..100)))
+    (0..6).fold("VALUES 6".into(), |text, _| format!("{text} {}", rng.random_range(-99..100)))
 }
 
 /// Every tenth element has the same vector.
@@ -156,7 +156,7 @@ fn copy_of_a_changing_set_has_its_elements_and_a_working_graph() {
         // The receiver restarts from a checkpoint.
         copy_part(&copy.take().unwrap(), 0, usize::MAX, &mut copy);
         for _ in 0..20 {
-            match (rng.gen_range(0..ELEMENTS), rng.gen_bool(0.3)) {
+            match (rng.random_range(0..ELEMENTS), rng.random_bool(0.3)) {
                 (number, true) => _ = sandbox.run_line(&format!("VREM k e{number}")),
                 (number, false) => add(&mut sandbox, number, &mut rng),
             }

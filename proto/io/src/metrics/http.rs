@@ -11,7 +11,6 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
-use std::convert::Infallible;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
@@ -158,7 +157,7 @@ async fn connection(stream: Stream, routes: Arc<Routes>) -> io::Result<()> {
     };
     let service = service_fn(move |request: Request<hyper::body::Incoming>| {
         let (routes, method, uri) = (Arc::clone(&routes), request.method().clone(), request.uri().clone());
-        async move { Ok::<_, Infallible>(routes.answer(&method, uri.path()).await) }
+        async move { Ok::<_, !>(routes.answer(&method, uri.path()).await) }
     });
     let served = http1::Builder::new()
         .keep_alive(false)

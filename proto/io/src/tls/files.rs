@@ -58,7 +58,7 @@ struct TrustSettings {
 
 /// Splits the content of a PEM block into the certificate and its trust settings.
 fn split_block(block: &[u8]) -> der::Result<(CertificateDer<'static>, TrustSettings)> {
-    fn elements<'a, T: Decode<'a>>(sequence: AnyRef<'a>) -> der::Result<Vec<T>> {
+    fn elements<'a, T: Decode<'a, Error = der::Error>>(sequence: AnyRef<'a>) -> der::Result<Vec<T>> {
         let mut reader = SliceReader::new(sequence.value())?;
         std::iter::from_fn(|| (!reader.is_finished()).then(|| reader.decode())).collect()
     }
@@ -68,9 +68,7 @@ fn split_block(block: &[u8]) -> der::Result<(CertificateDer<'static>, TrustSetti
         for field in elements::<AnyRef<'_>>(reader.decode()?)? {
             match field.tag() {
                 Tag::Sequence => settings.trusted = Some(elements(field)?),
-                Tag::ContextSpecific { number, .. } if number == TagNumber::N0 => {
-                    settings.rejected = elements(field)?
-                }
+                Tag::ContextSpecific { number: TagNumber(0), .. } => settings.rejected = elements(field)?,
                 _ => {}
             }
         }

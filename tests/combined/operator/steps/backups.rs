@@ -7,7 +7,7 @@ use crate::operator::faults::Fault;
 use crate::operator::run::Run;
 use capstan_tests::talk::ask;
 use capstan_tests::wait::{LIMIT, try_until, until};
-use rand::Rng;
+use rand::RngExt;
 use std::io;
 
 /// A backup, and the keys that it must have.
@@ -83,7 +83,7 @@ pub(super) fn interrupted_restore(run: &mut Run) {
     run.await_replicas();
     let shards = run.cluster.shards();
     let key_counts = || Vec::from_iter(shards.iter().map(|shard| ask(shard.primary, "DBSIZE")));
-    let (counts_before, strikes_early) = (key_counts(), run.random.gen_bool(0.3));
+    let (counts_before, strikes_early) = (key_counts(), run.random.random_bool(0.3));
     let outcome = Fault::draw(run, &shards).interrupt_without_clients(
         &mut run.cluster,
         |cluster| cluster.spawn(&backup.restore_line()),
@@ -113,7 +113,7 @@ pub(super) fn restore_until(run: &mut Run) {
     let backup = Backup::create(run);
     let mut shards = run.draw_shards();
     shards.sort_by_key(|shard| shard.slots.len());
-    let line = match run.random.gen_bool(0.5) {
+    let line = match run.random.random_bool(0.5) {
         true => format!("failover {}", shards[0].number),
         false => format!("move-slots {} {} --count 1000", shards[1].number, shards[0].number),
     };

@@ -7,13 +7,13 @@ use crate::operator::run::Run;
 use capstan_tests::ports::local;
 use capstan_tests::talk::ask;
 use capstan_tests::wait::until;
-use rand::Rng;
+use rand::RngExt;
 use rustix::process::Signal;
 
 /// Fails over with the subcommand, or with CLUSTER FAILOVER.
 pub(super) fn planned(run: &mut Run) {
     let shard = run.draw_shard();
-    if run.cluster.setup.is_plain || run.random.gen_bool(0.5) {
+    if run.cluster.setup.is_plain || run.random.random_bool(0.5) {
         let line = format!("failover {} --to {}", shard.number, local(shard.replica()));
         run.under_writes(|cluster| cluster.insist(&line));
         assert_eq!(run.cluster.shard(shard.number).primary, shard.replica());

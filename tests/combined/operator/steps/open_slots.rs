@@ -10,7 +10,7 @@ use capstan_tests::ports::local;
 use capstan_tests::talk::{ask, key_in};
 use capstan_tests::wait::{until, wait_until};
 use capstan_tests::wire::{Value, Wire, encode, tell};
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::SliceRandom;
 use std::time::Duration;
 
@@ -49,7 +49,7 @@ impl OpenSlot {
         }
         let open = Self { slot, source, target, keys, host: run.choose(&["127.0.0.1", "localhost"]) };
         // `redis-cli --cluster fix` decides by the numbers of keys, so either shard may get most of them.
-        let moved = &open.keys[..run.random.gen_range(1..open.keys.len() * 2 / 3)];
+        let moved = &open.keys[..run.random.random_range(1..open.keys.len() * 2 / 3)];
         let reply = reply_of(open.start_migrate(moved, PATIENT));
         assert!(reply.as_ref().is_some_and(Value::is_ok), "MIGRATE fails without a fault: {reply:?}");
         open
@@ -116,7 +116,7 @@ fn write_and_close(run: &mut Run, keys: &[Key]) {
     run.keys.assert_served(&keys, "after the interruption");
     run.keys.change(&keys);
     run.keys.assert_served(&keys, "after writes to the open slot");
-    let (port, uses_redis_cli) = (run.draw_shards()[0].primary, run.random.gen_bool(0.5));
+    let (port, uses_redis_cli) = (run.draw_shards()[0].primary, run.random.random_bool(0.5));
     let outcome =
         run.under_writes(
             |cluster| if uses_redis_cli { advice::fix(cluster, port) } else { advice::repair(cluster) },
@@ -145,7 +145,7 @@ pub(super) fn move_closed_by_hand(run: &mut Run) {
         println!("  close slot {} at {port}", open.slot);
         assert_eq!(ask(port, &format!("CLUSTER SETSLOT {} STABLE", open.slot)), "+OK");
     }
-    let uses_redis_cli = run.random.gen_bool(0.5);
+    let uses_redis_cli = run.random.random_bool(0.5);
     let outcome = std::thread::scope(|scope| {
         let client = scope.spawn(|| run.keys.change(&open.keys));
         wait_until(IMPATIENT, || client.is_finished());
@@ -206,7 +206,7 @@ pub(super) fn node_dies_during_migrate(run: &mut Run) {
     let victim = run.choose(&[open.source.primary, open.target.primary]);
     let frozen = run.cluster.freeze(open.target.replica());
     let wire = open.start_migrate_until_received();
-    if run.random.gen_bool(0.5) {
+    if run.random.random_bool(0.5) {
         run.cluster.crash_worker(victim);
         drop(frozen);
     } else {

@@ -9,7 +9,7 @@ use crate::site::send;
 use capstan_tests::ports::local;
 use capstan_tests::talk::ask;
 use capstan_tests::wait::until;
-use rand::Rng;
+use rand::RngExt;
 use rustix::process::Signal;
 
 const SWITCHOVER: &str = "standby switchover --yes";
@@ -30,7 +30,7 @@ pub(super) fn switchover(run: &mut Run) {
 pub(super) fn interrupted_switchover(run: &mut Run) {
     run.churn();
     run.confirm_writes();
-    let strikes_source = run.random.gen_bool(0.5);
+    let strikes_source = run.random.random_bool(0.5);
     let shards = if strikes_source { run.cluster.shards() } else { run.standby().shards() };
     let fault = Fault::draw(run, &shards);
     let (source, standby) = run.both_clusters();
@@ -75,7 +75,7 @@ pub(super) fn standby_fails_during_a_move(run: &mut Run) {
 /// Restarts a shard of the standby from dumps, which have no bookmarks, while the source takes writes.
 pub(super) fn standby_restarts_from_dumps(run: &mut Run) {
     let shards = run.standby().shards();
-    let nodes = shards[run.random.gen_range(0..shards.len())].nodes();
+    let nodes = shards[run.random.random_range(0..shards.len())].nodes();
     for port in &nodes {
         send(*port, 0, &[command(&["CONFIG", "SET", "appendonly", "no", "save", "3600 1"])]);
     }

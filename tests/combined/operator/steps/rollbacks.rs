@@ -8,7 +8,7 @@ use capstan_tests::ports::local;
 use capstan_tests::process::{self, utility};
 use capstan_tests::talk::ask;
 use capstan_tests::wait::{eventually, until};
-use rand::Rng;
+use rand::RngExt;
 use rustix::process::Signal;
 use std::path::{Path, PathBuf};
 
@@ -118,7 +118,7 @@ pub(super) fn meta_server(run: &mut Run) {
         newer
     });
     let advice = await_rollback_report(&run.cluster, &run.cluster.running_nodes());
-    if run.random.gen_bool(0.5) {
+    if run.random.random_bool(0.5) {
         while_stopped(run, &[], |_| newer.put_back());
     } else {
         let adopt = advice.split('`').find_map(|part| part.strip_prefix("capstan adopt "));

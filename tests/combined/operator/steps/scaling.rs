@@ -5,7 +5,7 @@ use crate::operator::cluster::{Cluster, Outcome, Shard, items};
 use crate::operator::faults::Fault;
 use crate::operator::run::Run;
 use capstan_tests::ports::local;
-use rand::Rng;
+use rand::RngExt;
 use rustix::process::Signal;
 use std::collections::BTreeSet;
 
@@ -27,7 +27,7 @@ pub(super) fn interrupted_move(run: &mut Run) {
     let mut shards = run.draw_shards();
     shards.sort_by_key(|shard| shard.slots.len());
     let [target, source] = &shards;
-    let count = run.random.gen_range(1000..4000);
+    let count = run.random.random_range(1000..4000);
     let slots = BTreeSet::from_iter(source.slots.iter().rev().copied().take(count));
     let line = format!("move-slots {} {} --count {count}", source.number, target.number);
     let outcome = interrupt_migration(run, &shards, &line);
@@ -77,7 +77,7 @@ pub(super) fn retire(cluster: &mut Cluster, ports: &[u16]) {
 pub(super) fn add_and_remove_shard(run: &mut Run) {
     add_shard(run);
     let shards = run.cluster.shards();
-    let leaving = shards[run.random.gen_range(0..shards.len())].nodes();
+    let leaving = shards[run.random.random_range(0..shards.len())].nodes();
     let line = format!("remove-node --yes {} {}", local(leaving[0]), local(leaving[1]));
     if !interrupt_migration(run, &shards, &line).is_success() {
         run.under_writes(|cluster| cluster.insist(&line));
@@ -90,7 +90,7 @@ pub(super) fn replace_node(run: &mut Run) {
     let [shard, _] = run.draw_shards();
     run.cluster.insist(&format!(
         "settings set slowlog-max-len {} --shard {}",
-        run.random.gen_range(5..60),
+        run.random.random_range(5..60),
         shard.number
     ));
     let (leaving, new) = (run.choose(&shard.nodes()), run.cluster.start_empty_node());

@@ -6,7 +6,7 @@ use crate::operator::run::Run;
 use capstan_tests::ports::local;
 use capstan_tests::wait::until;
 use capstan_tests::wire::tell;
-use rand::Rng;
+use rand::RngExt;
 
 /// Settings that take a number, and change neither the keys nor the timing of a run.
 const HARMLESS_SETTINGS: [&str; 3] = ["slowlog-max-len", "maxmemory-samples", "lfu-log-factor"];
@@ -14,10 +14,11 @@ const HARMLESS_SETTINGS: [&str; 3] = ["slowlog-max-len", "maxmemory-samples", "l
 /// Changes a setting for the cluster or for a shard, while a fault strikes or a replica is down.
 pub(super) fn interrupted_change(run: &mut Run) {
     let (shard, name, value) =
-        (run.draw_shard(), run.choose(&HARMLESS_SETTINGS), run.random.gen_range(5..60));
-    let scope = if run.random.gen_bool(0.5) { format!(" --shard {}", shard.number) } else { String::new() };
+        (run.draw_shard(), run.choose(&HARMLESS_SETTINGS), run.random.random_range(5..60));
+    let scope =
+        if run.random.random_bool(0.5) { format!(" --shard {}", shard.number) } else { String::new() };
     let line = format!("settings set {name} {value}{scope}");
-    if run.random.gen_bool(0.5) {
+    if run.random.random_bool(0.5) {
         run.cluster.kill_node(shard.replica());
         run.cluster.run(&line);
         run.cluster.start_node(shard.replica());

@@ -4,8 +4,8 @@ use super::fleet::{self, NODES_PER_MACHINE};
 use super::run::Run;
 use capstan_proto::ids::NodeId;
 use capstan_proto::rpc::v1::{self, verb::Verb};
-use rand::Rng;
-use rand::seq::SliceRandom;
+use rand::RngExt;
+use rand::seq::IndexedRandom;
 
 const MACHINES_MIN: usize = 3;
 /// The time for which a machine stays down: from less than a lease to several times `replace-after`.
@@ -24,7 +24,7 @@ enum Disks {
 
 impl Run {
     pub(super) fn do_random_job(&mut self) -> Result<(), String> {
-        match self.rng.gen_range(0..10) {
+        match self.rng.random_range(0..10) {
             0..3 if self.fleet.listed.len() > MACHINES_MIN => self.shrink(),
             3..5 => self.replace(),
             5..7 => self.cycle("job: restart", Disks::Kept),
@@ -33,22 +33,22 @@ impl Run {
     }
 
     fn choose_machines(&mut self, count: usize) -> Vec<usize> {
-        self.fleet.listed.choose_multiple(&mut self.rng, count).copied().collect()
+        self.fleet.listed.sample(&mut self.rng, count).copied().collect()
     }
 
     /// Stops and starts some machines, one after the other. Some start in another zone, or with another size.
     fn cycle(&mut self, job: &str, disks: Disks) -> Result<(), String> {
         self.note(job);
-        let count = self.rng.gen_range(2..=3);
+        let count = self.rng.random_range(2..=3);
         for machine in self.choose_machines(count) {
-            match self.rng.gen_bool(0.5) {
+            match self.rng.random_bool(0.5) {
                 true => self.stop(machine),
                 false => self.crash(machine),
             }
             if disks == Disks::Wiped {
                 self.fleet.wipe(machine);
             }
-            if self.rng.gen_bool(0.4) {
+            if self.rng.random_bool(0.4) {
                 self.fleet.machines[machine] = self.random_machine();
             }
             self.stay_down();
@@ -67,7 +67,7 @@ impl Run {
         self.fleet.unlist(old);
         self.fleet.add(vec![new]);
         self.await_machine(self.fleet.machines.len() - 1)?;
-        let returns_ms = self.now() + self.rng.gen_range(0..20_000);
+        let returns_ms = self.now() + self.rng.random_range(0..20_000);
         self.returning.push((old, returns_ms));
         Ok(())
     }
@@ -77,7 +77,7 @@ impl Run {
         self.note("job: shrink");
         // `--retire` names only the nodes that have registered.
         self.await_registration()?;
-        let count = self.rng.gen_range(1..=2).min(self.fleet.listed.len() - MACHINES_MIN);
+        let count = self.rng.random_range(1..=2).min(self.fleet.listed.len() - MACHINES_MIN);
         let (mut retiring, left) = (self.choose_machines(count), self.fleet.listed.len() - count);
         let shape = self.fleet.world.sight().topology.autopilot.shape;
         let nodes = retiring.iter().flat_map(|machine| self.fleet.nodes(*machine));

@@ -11,8 +11,8 @@ use capstan_proto::rpc::v1::{self, autopilot_change::Switch, verb::Verb};
 use capstan_proto::rules::Rules;
 use capstan_proto::settings::{AUTOPILOT_EXCHANGE, WRITE_SAFETY};
 use rand::rngs::SmallRng;
-use rand::seq::SliceRandom;
-use rand::{Rng, SeedableRng};
+use rand::seq::IndexedRandom;
+use rand::{RngExt, SeedableRng};
 
 pub(super) const REPLACE_AFTER_MS: u64 = 6_000;
 const WRITE_INTERVAL_MS: u64 = 100;
@@ -56,7 +56,7 @@ pub(super) fn run(seed: u64, rules: Rules, aloud: bool, patience: Patience) -> O
     let mut run = Run {
         fleet: Fleet::new(seed, rules, aloud),
         patience,
-        is_strict: rng.gen_bool(0.6),
+        is_strict: rng.random_bool(0.6),
         is_writing: false,
         returning: Vec::new(),
         crashed_replicas: Vec::new(),
@@ -81,9 +81,9 @@ impl Run {
     fn all(&mut self) -> Result<(), String> {
         self.form()?;
         self.is_writing = true;
-        let pause_ms = self.rng.gen_range(1_000..8_000);
+        let pause_ms = self.rng.random_range(1_000..8_000);
         self.pause(pause_ms);
-        for _ in 0..self.rng.gen_range(2..=3) {
+        for _ in 0..self.rng.random_range(2..=3) {
             self.do_random_job()?;
         }
         self.note("all faults end");
@@ -108,13 +108,13 @@ impl Run {
             let strict = v1::Setting { name: WRITE_SAFETY.to_owned(), value: "strict".to_owned() };
             self.fleet.world.request(Verb::SetSetting(strict));
         }
-        if self.rng.gen_bool(0.4) {
+        if self.rng.random_bool(0.4) {
             self.note("consent to all exchanges");
             let consent = v1::Setting { name: AUTOPILOT_EXCHANGE.to_owned(), value: "yes".to_owned() };
             self.fleet.world.request(Verb::SetSetting(consent));
         }
-        let replicas = if self.rng.gen_bool(0.8) { 1 } else { 2 };
-        let shards = nodes / (replicas + 1) - usize::from(self.rng.gen_bool(0.4));
+        let replicas = if self.rng.random_bool(0.8) { 1 } else { 2 };
+        let shards = nodes / (replicas + 1) - usize::from(self.rng.random_bool(0.4));
         let text = format!("{shards} shards with {replicas} replicas, strict: {}", self.is_strict);
         self.fleet.world.stage.event(&text);
         self.fleet.world.request(Verb::Autopilot(v1::AutopilotChange {
@@ -129,7 +129,7 @@ impl Run {
     }
 
     pub(super) fn random_machine(&mut self) -> Machine {
-        let zone = (self.zones > 0).then(|| format!("zone-{}", self.rng.gen_range(0..self.zones)));
+        let zone = (self.zones > 0).then(|| format!("zone-{}", self.rng.random_range(0..self.zones)));
         let maxmemory_bytes = *MAXMEMORY_BYTES.choose(&mut self.rng).expect("a size");
         Machine { zone: zone.unwrap_or_default(), maxmemory_bytes }
     }

@@ -6,8 +6,8 @@ use crate::disks::plan::{Absence, Stop};
 use capstan_node::core::NodeCore;
 use capstan_node::persistence;
 use capstan_proto::env::Files;
-use rand::Rng;
-use rand::seq::SliceRandom;
+use rand::RngExt;
+use rand::seq::IndexedRandom;
 use std::io::IoSlice;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -44,7 +44,7 @@ impl Run {
                 .1
                 .read(&segment)
                 .map_err(|error| error.to_string())?;
-            file.write_at(&mut [IoSlice::new(b"damage")], self.rng.gen_range(0..2000)).expect("memory");
+            file.write_at(&mut [IoSlice::new(b"damage")], self.rng.random_range(0..2000)).expect("memory");
         } else if absence == Absence::Failover {
             self.stop(primary, Stop::Worker);
             self.must("another member serves", Self::is_served)?;
@@ -94,7 +94,7 @@ impl Run {
         let (primary, _) = self.primary()?;
         let absent = match absence {
             Absence::Primary | Absence::PrimaryWithTail => primary,
-            _ => (primary + self.rng.gen_range(1..=2)) % 3,
+            _ => (primary + self.rng.random_range(1..=2)) % 3,
         };
         let mut how = *[Stop::Worker, Stop::Sigterm, Stop::PowerCut].choose(&mut self.rng).expect("three");
         if absence == Absence::PrimaryWithTail {
@@ -118,7 +118,7 @@ impl Run {
     fn interrupt(&mut self, absence: Absence, primary: usize, absent: usize) -> Result<(), String> {
         self.must("the primary sends", |run| run.cores().any(|core| core.replication.served().len() == 2))?;
         if absence == Absence::FailoverOnReturn {
-            let delay_ms = self.rng.gen_range(0..200);
+            let delay_ms = self.rng.random_range(0..200);
             self.within(delay_ms, |_| false)?;
             self.stop(primary, Stop::PowerCut);
             return self.must("another member serves", Self::is_served);

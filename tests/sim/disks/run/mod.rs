@@ -23,7 +23,7 @@ use capstan_proto::rules::Rules;
 use capstan_proto::slot::Slot;
 use rand::rngs::SmallRng;
 use rand::seq::IteratorRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::sync::Arc;
 
 /// The prefix of the violation that the shard stays down.
@@ -258,7 +258,7 @@ impl Run {
             if self.world.ms >= until {
                 return Ok(false);
             }
-            if !self.is_quiet && self.rng.gen_ratio(1, WRITE_ONE_IN) {
+            if !self.is_quiet && self.rng.random_ratio(1, WRITE_ONE_IN) {
                 self.write()?;
             }
             self.step()?;
@@ -305,7 +305,7 @@ impl Run {
         match how {
             Stop::Worker | Stop::Process | Stop::Sigterm | Stop::Unreported => self.world.kill(node),
             Stop::PowerCut | Stop::DiskLost => {
-                self.world.cut_power(node, self.rng.r#gen());
+                self.world.cut_power(node, self.rng.random());
                 self.world.shared.lock().powered_off.extend(id);
             }
         }
@@ -330,7 +330,7 @@ impl Run {
         let (serial, deleted) = {
             let history = &self.world.shared.lock().judge.history;
             let old = history.writes[history.head].keys.iter().copied().choose(&mut self.rng);
-            (history.writes.len(), old.filter(|_| self.rng.gen_ratio(3, 4)))
+            (history.writes.len(), old.filter(|_| self.rng.random_ratio(3, 4)))
         };
         let mut session = Session { authenticated: true, ..Session::default() };
         let mut send = |words: &[String]| execute(&core, &mut session, &bytes(words));

@@ -4,8 +4,8 @@ use super::Run;
 use crate::disks::copies::Directory;
 use crate::disks::history::Serial;
 use crate::disks::plan::Return;
-use rand::Rng;
-use rand::seq::SliceRandom;
+use rand::RngExt;
+use rand::seq::IndexedRandom;
 
 /// A node's directory at some time, and the state that the node must recover from it.
 pub(super) struct Backup {
@@ -31,7 +31,7 @@ impl Run {
         let older = self.backups[node].older.take();
         if self.backups[node].newest.is_none() {
             let present = self.backup(node);
-            match older.filter(|_| self.rng.gen_ratio(1, 3)) {
+            match older.filter(|_| self.rng.random_ratio(1, 3)) {
                 Some(older) => {
                     self.world.stage.event(&format!("n{} gets an older copy", node + 1));
                     self.backups[node].newest = Some(present);
@@ -40,7 +40,7 @@ impl Run {
                 None => self.backups[node].older = Some(present),
             }
         }
-        let how = Return::ELSEWHERE.choose(&mut self.rng).copied().filter(|_| self.rng.gen_ratio(2, 3));
+        let how = Return::ELSEWHERE.choose(&mut self.rng).copied().filter(|_| self.rng.random_ratio(2, 3));
         self.start_as(node, how.unwrap_or(Return::InPlace));
     }
 

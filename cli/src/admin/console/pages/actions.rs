@@ -8,7 +8,7 @@ use crate::admin::live::Health;
 use crate::admin::prompt::{DRY_RUN_END, NOTHING_TO_DO};
 use crate::output::{Code, Ended, printable};
 use axum::http::StatusCode;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 pub(in crate::admin::console) fn forbidden(user: &User) -> Page {
     let section = html! {
@@ -27,7 +27,7 @@ pub(in crate::admin::console) fn not_started(action: &Action, why: &str) -> Page
     Page::new("Nothing was done", [section])
 }
 
-fn banner(health: Health, message: &str) -> Markup {
+fn banner(health: Health, message: &str) -> Html {
     html! {
         div.banner.(parts::class(health)) role="status" {
             (parts::symbol(health))
@@ -36,11 +36,11 @@ fn banner(health: Health, message: &str) -> Markup {
     }
 }
 
-fn output<'a>(label: &str, lines: impl Iterator<Item = &'a String>) -> Markup {
+fn output<'a>(label: &str, lines: impl Iterator<Item = &'a String>) -> Html {
     html! { pre role="group" aria-label=(label) tabindex="0" { @for line in lines { (printable(line)) "\n" } } }
 }
 
-fn command(transcript: &Transcript) -> Markup {
+fn command(transcript: &Transcript) -> Html {
     let line = transcript.words.join(" ");
     let copy = html! { button.quiet type="button" data-copy=(line) { "Copy" } };
     parts::card("The same on the command line", &copy, &output("Command", [&line].into_iter()))

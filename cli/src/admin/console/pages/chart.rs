@@ -5,7 +5,7 @@
 
 use super::marks::Mark;
 use capstan_proto::usage::SAMPLE_INTERVAL;
-use maud::{Markup, html};
+use maud::{Html, html};
 use std::fmt::Write;
 
 /// The size of the drawing's coordinates. It is stretched to its box.
@@ -104,7 +104,7 @@ pub(super) struct Chart {
 }
 
 impl Chart {
-    pub(super) fn render(mut self, marks: &[Mark]) -> Markup {
+    pub(super) fn render(mut self, marks: &[Mark]) -> Html {
         for series in &mut self.series {
             series.points.retain(|(age_ms, _)| *age_ms <= self.span.ms);
         }
@@ -135,7 +135,7 @@ impl Chart {
 
     /// Returns the plot with its axes. For keyboards and screen readers, the plot is a slider that selects a
     /// time.
-    fn plot(&self, ticks: &[u64], marks: &[Mark]) -> Markup {
+    fn plot(&self, ticks: &[u64], marks: &[Mark]) -> Html {
         let y = |figure: u64| HEIGHT * (1.0 - self.scale.height(figure, ticks));
         let level = |figure: u64| format!("M0 {:.1}H{WIDTH}", y(figure));
         html! {
@@ -158,7 +158,7 @@ impl Chart {
     }
 
     /// Returns a vertical line for each of `marks`, below its letter.
-    fn marks(&self, marks: &[Mark]) -> Markup {
+    fn marks(&self, marks: &[Mark]) -> Html {
         html! {
             svg.marked aria-hidden="true" {
                 @for mark in marks {
@@ -176,7 +176,7 @@ impl Chart {
 
     /// Returns the hidden cursor and its box, which the script moves and fills from `data-points`. The script
     /// also shows the text of each mark that is near the cursor.
-    fn readout(&self, marks: &[Mark]) -> Markup {
+    fn readout(&self, marks: &[Mark]) -> Html {
         let points = |series: &Series| {
             let texts =
                 series.points.iter().map(|(age_ms, figure)| format!("{age_ms}={}", (self.format)(*figure)));
@@ -199,7 +199,7 @@ impl Chart {
     }
 
     /// Returns the legend: the name and the current figure of each line.
-    fn key(&self) -> Markup {
+    fn key(&self) -> Html {
         html! {
             ul.key {
                 @for (class, series) in self.lines() {
@@ -216,7 +216,7 @@ impl Chart {
 }
 
 /// Returns a short piece of the line with this class.
-fn swatch(class: &str) -> Markup {
+fn swatch(class: &str) -> Html {
     html! { svg.swatch aria-hidden="true" { path.line.(class) d="M1 5h20" {} } }
 }
 

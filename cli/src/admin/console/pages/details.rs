@@ -14,7 +14,7 @@ use crate::time;
 use capstan_proto::ids::NodeId;
 use capstan_proto::rpc::v1;
 use capstan_proto::usage::{HOT_SLOTS_MAX, SLOW_COMMANDS_MAX};
-use maud::{Markup, html};
+use maud::{Html, html};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
@@ -130,7 +130,7 @@ pub(in crate::admin::console) fn node(context: Context<'_>, id: NodeId, reports:
 }
 
 /// Returns the sections that are made from the usage reports of `lines`.
-fn measurements(context: Context<'_>, lines: &[NodeLine], reports: &Reports) -> [Markup; 2] {
+fn measurements(context: Context<'_>, lines: &[NodeLine], reports: &Reports) -> [Html; 2] {
     let measured = Vec::from_iter(lines.iter().filter_map(|line| Some((line, reports.get(&line.id)?))));
     if measured.is_empty() {
         let text = "No meta server has returned figures from the last 15 minutes.";
@@ -145,7 +145,7 @@ fn measurements(context: Context<'_>, lines: &[NodeLine], reports: &Reports) -> 
     [usage_charts::of_nodes(context.picture, lines, &measured), commands]
 }
 
-fn hot_slots(picture: &Picture, measured: &Measured<'_>) -> Markup {
+fn hot_slots(picture: &Picture, measured: &Measured<'_>) -> Html {
     let mut by_slot: BTreeMap<u32, v1::SlotUsage> = BTreeMap::new();
     for slot in
         measured.iter().filter(|(line, _)| picture.usage(line.id).is_some()).flat_map(|(_, usage)| &usage.hot)
@@ -175,7 +175,7 @@ fn hot_slots(picture: &Picture, measured: &Measured<'_>) -> Markup {
     )
 }
 
-fn slow_commands(context: Context<'_>, measured: &Measured<'_>) -> Markup {
+fn slow_commands(context: Context<'_>, measured: &Measured<'_>) -> Html {
     let mut commands = Vec::from_iter(
         measured.iter().flat_map(|(line, usage)| usage.slow.iter().map(move |it| (*line, it))),
     );
@@ -211,7 +211,7 @@ fn slow_commands(context: Context<'_>, measured: &Measured<'_>) -> Markup {
 }
 
 /// Returns the latest events about the shard or node with this id.
-fn events(picture: &Picture, id: &str) -> Markup {
+fn events(picture: &Picture, id: &str) -> Html {
     let own = picture.events.iter().rev().filter(|event| timeline::is_about(event, id)).take(EVENTS_SHOWN);
     let all = PageUrl::History(HistoryQuery { about: Some(id.to_owned()), ..HistoryQuery::default() });
     parts::card("Latest events", &html! { a href=(all) { "All its events" } }, &history::events(picture, own))

@@ -6,9 +6,9 @@ use crate::admin::console::session::User;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use capstan_proto::rpc::v1;
-use maud::{DOCTYPE, Markup, html};
+use maud::{DOCTYPE, Html, html};
 
-fn html_document(title: &str, body: &Markup) -> Markup {
+fn html_document(title: &str, body: &Html) -> Html {
     html! {
         (DOCTYPE)
         html lang="en" {
@@ -52,7 +52,7 @@ pub(in crate::admin::console) fn render(page: Page, user: &User, page_url: Optio
 }
 
 /// Returns the links to the main pages. `shards` is the name of the page of shards.
-fn navigation(page_url: Option<&PageUrl>, shards: &str) -> Markup {
+fn navigation(page_url: Option<&PageUrl>, shards: &str) -> Html {
     let current = page_url.and_then(|page_url| match page_url {
         PageUrl::Overview(_) => Some("/"),
         PageUrl::Shards(_) | PageUrl::Shard(_) => Some("/shards"),
@@ -85,7 +85,7 @@ fn navigation(page_url: Option<&PageUrl>, shards: &str) -> Markup {
     }
 }
 
-fn account(user: &User) -> Markup {
+fn account(user: &User) -> Html {
     html! {
         form.account method="post" action="/logout" {
             span {

@@ -12,7 +12,7 @@ use crate::output::{self, printable};
 use crate::time;
 use capstan_proto::event::{Facts, Loss, Subject};
 use capstan_proto::rpc::v1;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 const EVENTS_PER_PAGE: usize = 50;
 /// The number of shards that are listed below a past slot map.
@@ -21,7 +21,7 @@ const PAST_SHARDS_MAX: usize = 12;
 const FIRST_COMMAND_MS_MAX: u64 = 3000;
 
 /// Returns a timeline of `events`, which come newest first.
-pub(super) fn events<'a>(picture: &Picture, events: impl Iterator<Item = &'a v1::HistoryEvent>) -> Markup {
+pub(super) fn events<'a>(picture: &Picture, events: impl Iterator<Item = &'a v1::HistoryEvent>) -> Html {
     let dated =
         Vec::from_iter(events.map(|event| (time::day_and_clock(history_text::time_ms(event)), event)));
     let renamer = Renamer::of(picture);
@@ -57,7 +57,7 @@ fn author(view: &View, event: &v1::HistoryEvent) -> String {
 }
 
 /// Returns what a promotion means for acknowledged writes, or nothing for any other event.
-fn loss(event: &v1::HistoryEvent) -> Markup {
+fn loss(event: &v1::HistoryEvent) -> Html {
     let Some((loss, text)) = Facts::of(event).loss.zip(history_text::loss(event)) else { return html! {} };
     let health = match loss {
         Loss::None => Health::Good,
@@ -155,7 +155,7 @@ pub(in crate::admin::console) fn event(context: Context<'_>, index: u64, past: R
 }
 
 /// Draws the steps of a failover, each with a bar for the time since the step before.
-fn failover(promotion: &v1::HistoryEvent, steps: &[FailoverStep], renamer: &Renamer<'_>) -> Markup {
+fn failover(promotion: &v1::HistoryEvent, steps: &[FailoverStep], renamer: &Renamer<'_>) -> Html {
     let start_ms = steps.first().map_or(0, |step| step.time_ms);
     let has_bar = |step: &&FailoverStep| step.time_ms <= promotion.time_ms + FIRST_COMMAND_MS_MAX;
     let span_ms = steps.iter().rfind(has_bar).map_or(0, |step| step.time_ms - start_ms).max(1);
@@ -183,7 +183,7 @@ fn failover(promotion: &v1::HistoryEvent, steps: &[FailoverStep], renamer: &Rena
 }
 
 /// Returns the primary and the replicas of a plain group in the `past` state, or nothing if it had none.
-fn past_roles(past: Result<View, String>) -> Markup {
+fn past_roles(past: Result<View, String>) -> Html {
     let content = match &past {
         Ok(view) => {
             let Some(group) = view.topology.shards.values().next() else { return html! {} };
@@ -205,7 +205,7 @@ fn past_roles(past: Result<View, String>) -> Markup {
     parts::card("Roles after this event", &html! {}, &content)
 }
 
-fn slot_map(event: &v1::HistoryEvent, past: Result<View, String>) -> Markup {
+fn slot_map(event: &v1::HistoryEvent, past: Result<View, String>) -> Html {
     let view = match past {
         Ok(view) => view,
         Err(why) => {

@@ -6,7 +6,7 @@ use crate::admin::live::{Picture, figures};
 use crate::output::printable;
 use capstan_proto::rpc::v1;
 use capstan_proto::usage::REPORTED_INDEXES_MAX;
-use maud::{Markup, html};
+use maud::{Html, html};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
@@ -18,7 +18,7 @@ pub(in crate::admin::console) fn page(picture: &Picture) -> Page {
 }
 
 /// Returns nothing if the cluster has no index.
-pub(super) fn card(picture: &Picture) -> Markup {
+pub(super) fn card(picture: &Picture) -> Html {
     let topology = &picture.view.topology;
     let mut reports: BTreeMap<&str, Vec<&v1::IndexUsage>> = BTreeMap::new();
     for index in topology

@@ -10,7 +10,7 @@ use crate::admin::view::{self, Role};
 use crate::args::monitoring::NodeColumn;
 use crate::output::printable;
 use capstan_proto::topology::ShardRow;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 /// The number of rows on one page of a list.
 pub(super) const ROWS_PER_PAGE: usize = 50;
@@ -25,7 +25,7 @@ const FIGURES: [(NodeColumn, &str, bool); 5] = [
 ];
 
 /// Returns the header of a table of nodes. With a `query`, its cells are links that sort.
-pub(super) fn node_head(query: Option<&ListQuery>) -> Markup {
+pub(super) fn node_head(query: Option<&ListQuery>) -> Html {
     let cell = |column: NodeColumn, name: &str, (is_figure, is_hidden_when_narrow): (bool, bool)| {
         let is_sorted = query.is_some_and(|query| query.sort.unwrap_or_default() == column);
         let direction = if is_figure { "descending" } else { "ascending" };
@@ -48,7 +48,7 @@ pub(super) fn node_head(query: Option<&ListQuery>) -> Markup {
     }
 }
 
-pub(super) fn node_row(line: &NodeLine) -> Markup {
+pub(super) fn node_row(line: &NodeLine) -> Html {
     html! {
         tr {
             td { a href=(PageUrl::Node(line.id)) title=[(line.name != line.address).then_some(&line.address)] { (line.name) } }
@@ -67,12 +67,12 @@ pub(super) fn node_row(line: &NodeLine) -> Markup {
 }
 
 /// Returns what follows an amount of memory in a table: the use of its limit, if there is one.
-pub(super) fn use_of_limit(percent: Option<u64>) -> Markup {
+pub(super) fn use_of_limit(percent: Option<u64>) -> Html {
     html! { @if let Some(percent) = percent { " " span.of-limit title="Use of maxmemory" { (parts::gauge(percent)) } } }
 }
 
 /// Returns a node's role, with a link to its shard.
-pub(super) fn role(line: &NodeLine) -> Markup {
+pub(super) fn role(line: &NodeLine) -> Html {
     html! {
         span.primary[line.role == Role::Primary] { (line.role.name()) }
         @if let Some(number) = line.shard.filter(|_| !line.is_plain) {
@@ -202,7 +202,7 @@ pub(super) fn page_of<T>(rows: &[T], from: Option<usize>) -> impl Iterator<Item 
 
 /// Returns the links to the other pages of a list with `count` rows. `address` gives the page that
 /// begins with a row.
-pub(super) fn pager(count: usize, from: Option<usize>, address: impl Fn(usize) -> PageUrl) -> Markup {
+pub(super) fn pager(count: usize, from: Option<usize>, address: impl Fn(usize) -> PageUrl) -> Html {
     let first = first_row(count, from);
     let link = |from: usize, text: &str| html! { a.button href=(address(from)) { (text) } };
     html! {

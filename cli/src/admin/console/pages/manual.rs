@@ -6,7 +6,7 @@
 
 use super::{Page, parts};
 use crate::admin::console::page_url::PageUrl;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 const FINDINGS: &str = include_str!("../assets/findings.md");
 
@@ -41,7 +41,7 @@ pub(in crate::admin::console) fn page(anchor: &str) -> Page {
 }
 
 /// Renders a table, a list or a paragraph.
-fn block(text: &str) -> Markup {
+fn block(text: &str) -> Html {
     if text.starts_with('|') {
         let mut rows = text.lines().map(|line| line.trim_matches('|').split('|').map(inline));
         let head = html! { @for cell in rows.next().into_iter().flatten() { th { (cell) } } };
@@ -70,7 +70,7 @@ fn list_item(line: &str) -> Option<&str> {
 }
 
 /// Renders bold text, links and code.
-fn inline(text: &str) -> Markup {
+fn inline(text: &str) -> Html {
     html! {
         @for (number, part) in text.trim().split("**").enumerate() {
             @if number % 2 == 1 { strong { (with_links(part)) } } @else { (with_links(part)) }
@@ -78,7 +78,7 @@ fn inline(text: &str) -> Markup {
     }
 }
 
-fn with_links(text: &str) -> Markup {
+fn with_links(text: &str) -> Html {
     let link =
         text.split_once("](").and_then(|(left, right)| left.rsplit_once('[').zip(right.split_once(')')));
     let Some(((before, label), (target, after))) = link else { return parts::prose(text) };
@@ -102,7 +102,7 @@ mod tests {
         for (heading, _) in entries() {
             let page = page(&anchor_of(heading));
             assert!(page.status.is_success(), "{heading}");
-            let text = String::from_iter(page.sections.into_iter().map(Markup::into_string));
+            let text = String::from_iter(page.sections.into_iter().map(Html::into_string));
             for markdown in ["`", "](", "**", "---", "<p>#", "<p>|"] {
                 assert!(!text.contains(markdown), "{markdown} in {text}");
             }

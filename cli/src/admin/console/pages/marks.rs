@@ -10,7 +10,7 @@ use crate::output::counted;
 use crate::time;
 use capstan_proto::event::{Facts, Kind, Subject};
 use capstan_proto::rpc::v1;
-use maud::{Markup, html};
+use maud::{Html, html};
 use std::collections::BTreeMap;
 
 /// The number of periods in a chart's time. A chart has at most one more mark than this.
@@ -111,7 +111,7 @@ fn mark(events: &[Marked<'_>], now_ms: u64) -> Option<Mark> {
 }
 
 /// Returns the legend of `marks`, with a link to the events of each, or nothing if there are none.
-pub(super) fn legend(marks: &[Mark]) -> Markup {
+pub(super) fn legend(marks: &[Mark]) -> Html {
     html! {
         @if !marks.is_empty() {
             ul.marks aria-label="Marks in the charts" {

@@ -25,7 +25,7 @@ mod usage_charts;
 use super::session::User;
 use crate::admin::live::{Picture, nodes};
 use axum::http::StatusCode;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 /// What every page is made from.
 #[derive(Clone, Copy)]
@@ -51,13 +51,13 @@ impl Context<'_> {
 pub(super) struct Page {
     pub(super) status: StatusCode,
     pub(super) title: String,
-    pub(super) sections: Vec<Markup>,
+    pub(super) sections: Vec<Html>,
     /// Whether the navigation and the search box are those of a plain group.
     pub(super) is_plain: bool,
 }
 
 impl Page {
-    fn new(title: impl Into<String>, sections: impl Into<Vec<Markup>>) -> Self {
+    fn new(title: impl Into<String>, sections: impl Into<Vec<Html>>) -> Self {
         Self { status: StatusCode::OK, title: title.into(), sections: sections.into(), is_plain: false }
     }
 

@@ -16,7 +16,7 @@ use crate::args::monitoring::NodeColumn;
 use crate::output::{counted, printable};
 use capstan_proto::autopilot::Mode;
 use capstan_proto::rpc::v1;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 /// The number of nodes on the first screen. A larger cluster also gets a tile for each host.
 const NODE_ROWS_MAX: usize = 9;
@@ -61,7 +61,7 @@ pub(in crate::admin::console) fn page(
     Page::new("Overview", sections)
 }
 
-fn verdict(context: Context<'_>) -> Markup {
+fn verdict(context: Context<'_>) -> Html {
     let picture = context.picture;
     let (health, sentence) = &picture.verdict;
     let topology = &picture.view.topology;
@@ -83,7 +83,7 @@ fn verdict(context: Context<'_>) -> Markup {
     }
 }
 
-fn totals(picture: &Picture) -> Markup {
+fn totals(picture: &Picture) -> Html {
     let totals = Totals::of(&picture.nodes);
     let memory =
         if picture.view.topology.shards.len() == 1 { "Memory of the primary" } else { "Memory of primaries" };
@@ -97,7 +97,7 @@ fn totals(picture: &Picture) -> Markup {
     ])
 }
 
-fn backup_tile(backup: &BackupReport) -> Markup {
+fn backup_tile(backup: &BackupReport) -> Html {
     html! {
         div {
             dt { "Last backup" }
@@ -110,7 +110,7 @@ fn backup_tile(backup: &BackupReport) -> Markup {
 }
 
 /// Returns the card with the nodes that fit on the first screen. Those with problems come first.
-fn first_nodes(picture: &Picture) -> Markup {
+fn first_nodes(picture: &Picture) -> Html {
     let lines = nodes::sorted(picture, NodeColumn::State);
     let head = html! {
         th { "Node" } th { "State" } th { "Role" } th.figure.wide { "Commands/s" } th.figure.wide { "Memory" }
@@ -135,7 +135,7 @@ fn first_nodes(picture: &Picture) -> Markup {
     parts::card("Nodes", &tools, &parts::table("Nodes", &head, &rows))
 }
 
-fn slots(context: Context<'_>, chosen: Option<Measure>) -> Markup {
+fn slots(context: Context<'_>, chosen: Option<Measure>) -> Html {
     let tools = html! {
         nav.switch aria-label="What the strip shows" {
             @for by in [None].into_iter().chain(Measure::ALL.map(Some)) {
@@ -150,7 +150,7 @@ fn slots(context: Context<'_>, chosen: Option<Measure>) -> Markup {
 }
 
 /// Returns the card that says how clients find the primary of a plain group.
-fn plain_group(context: Context<'_>, sentinels: &Sentinels) -> Markup {
+fn plain_group(context: Context<'_>, sentinels: &Sentinels) -> Html {
     let primary = context.picture.nodes.iter().find(|line| line.role == Role::Primary);
     let can_fail_over = context.picture.nodes.iter().any(|line| line.role == Role::Replica);
     let tools = html! {
@@ -177,7 +177,7 @@ fn plain_group(context: Context<'_>, sentinels: &Sentinels) -> Markup {
 }
 
 /// Returns the card of the gateway, or nothing if no node has a gateway port.
-fn gateway(picture: &Picture) -> Markup {
+fn gateway(picture: &Picture) -> Html {
     let Some(all) = Gateways::of(&picture.view, &picture.usage) else { return html! {} };
     let tools =
         html! { button.quiet type="button" data-copy=(all.addresses.join(",")) { "Copy the addresses" } };
@@ -197,7 +197,7 @@ fn gateway(picture: &Picture) -> Markup {
     parts::card("Gateway", &tools, &rows)
 }
 
-fn hosts(context: Context<'_>) -> Markup {
+fn hosts(context: Context<'_>) -> Html {
     let mut hosts = nodes::by_host(context.picture);
     if context.picture.nodes.len() <= NODE_ROWS_MAX {
         return html! {};
@@ -225,11 +225,11 @@ fn hosts(context: Context<'_>) -> Markup {
     parts::card("Hosts", &html! {}, &tiles)
 }
 
-fn host_name(line: &NodeLine) -> Markup {
+fn host_name(line: &NodeLine) -> Html {
     html! { a href=(parts::host_page(&line.host)) { (line.host) @if !line.host_name.is_empty() { " (" (line.host_name) ")" } } @if !line.zone.is_empty() { " in zone " (line.zone) } }
 }
 
-fn autopilot(context: Context<'_>) -> Markup {
+fn autopilot(context: Context<'_>) -> Html {
     let view = &context.picture.view;
     let report = Report::of(view, &view.topology.autopilot, view.autopilot.as_ref());
     let (health, label, verb) = match view.topology.autopilot.mode {
@@ -245,7 +245,7 @@ fn autopilot(context: Context<'_>) -> Markup {
     parts::card("Autopilot", &parts::action(context, label, Action::new(verb)), &content)
 }
 
-fn meta_group(picture: &Picture) -> Markup {
+fn meta_group(picture: &Picture) -> Html {
     let group = &picture.group;
     let state = |member: &v1::Member| match member {
         v1::Member { reachable: false, .. } => (Health::Bad, "unreachable".to_owned()),

@@ -9,7 +9,7 @@ use crate::admin::live::{Health, Picture, figures};
 use crate::admin::view;
 use crate::output::{counted, printable};
 use capstan_proto::ids::NodeId;
-use maud::{Markup, html};
+use maud::{Html, html};
 use std::collections::BTreeMap;
 
 /// The number of findings of one kind that are shown before the rest is folded away.
@@ -30,7 +30,7 @@ pub(super) const fn class(health: Health) -> &'static str {
 }
 
 /// Returns the symbol for `health`. Each has its own shape.
-pub(super) fn symbol(health: Health) -> Markup {
+pub(super) fn symbol(health: Health) -> Html {
     let (outline, mark) = match health {
         Health::Bad => ("M5 1h6l4 4v6l-4 4H5l-4-4V5z", "M5.5 5.5l5 5m0-5l-5 5"),
         Health::Warning => ("M8 1l7.5 13.5H.5z", "M8 6v3.5M8 12v.1"),
@@ -41,12 +41,12 @@ pub(super) fn symbol(health: Health) -> Markup {
 }
 
 /// Returns a state in words, after the symbol for `health`.
-pub(super) fn state(health: Health, words: &str) -> Markup {
+pub(super) fn state(health: Health, words: &str) -> Html {
     html! { span.state.(class(health)) { (symbol(health)) (words) } }
 }
 
 /// Returns a message of the subcommands, with what it has in backticks as code.
-pub(super) fn prose(text: &str) -> Markup {
+pub(super) fn prose(text: &str) -> Html {
     html! {
         @for (number, part) in printable(text).split('`').enumerate() {
             @if number % 2 == 1 { code { (part) } } @else { (part) }
@@ -61,29 +61,29 @@ pub(super) fn capitalised(text: &str) -> String {
 }
 
 /// Returns a titled card. `tools` are links or notes beside the title.
-pub(super) fn card(title: &str, tools: &Markup, content: &Markup) -> Markup {
+pub(super) fn card(title: &str, tools: &Html, content: &Html) -> Html {
     html! { section.card { div.heading { h2 { (title) } div.tools { (tools) } } (content) } }
 }
 
 /// Returns a table that scrolls sideways on a narrow screen.
-pub(super) fn table(label: &str, head: &Markup, rows: &Markup) -> Markup {
+pub(super) fn table(label: &str, head: &Html, rows: &Html) -> Html {
     html! {
         div.scroll role="group" aria-label=(label) tabindex="0" { table { thead { tr { (head) } } tbody { (rows) } } }
     }
 }
 
 /// Returns a row of `tiles`.
-pub(super) fn tiles(tiles: &[Markup]) -> Markup {
+pub(super) fn tiles(tiles: &[Html]) -> Html {
     html! { dl.tiles { @for tile in tiles { (tile) } } }
 }
 
 /// Returns a large figure with its name.
-pub(super) fn tile(name: &str, figure: &str) -> Markup {
+pub(super) fn tile(name: &str, figure: &str) -> Html {
     html! { div { dt { (name) } dd { (figure) } } }
 }
 
 /// Returns a tile for an amount of memory. `percent` is the use of a limit, which `limit` names.
-pub(super) fn memory_tile(name: &str, bytes: Option<u64>, percent: Option<u64>, limit: &str) -> Markup {
+pub(super) fn memory_tile(name: &str, bytes: Option<u64>, percent: Option<u64>, limit: &str) -> Html {
     html! {
         div {
             dt { (name) }
@@ -95,7 +95,7 @@ pub(super) fn memory_tile(name: &str, bytes: Option<u64>, percent: Option<u64>, 
 
 /// Returns the use of a memory limit as a bar and a percentage. A full bar is not alarming, because a
 /// cache is meant to be full, but memory well above the limit is.
-pub(super) fn gauge(percent: u64) -> Markup {
+pub(super) fn gauge(percent: u64) -> Html {
     let text = figures::percent(percent);
     html! {
         svg.gauge aria-hidden="true" {
@@ -106,7 +106,7 @@ pub(super) fn gauge(percent: u64) -> Markup {
 }
 
 /// Returns a link to `node`, which has its name in `names`.
-pub(super) fn node_link(names: &BTreeMap<NodeId, String>, node: NodeId) -> Markup {
+pub(super) fn node_link(names: &BTreeMap<NodeId, String>, node: NodeId) -> Html {
     let name = names.get(&node).map_or_else(|| view::short(node), |name| printable(name));
     html! { a href=(PageUrl::Node(node)) { (name) } }
 }
@@ -116,12 +116,12 @@ pub(super) fn host_page(host: &str) -> PageUrl {
 }
 
 /// Returns the button that leads to the plan of `action`, or nothing for a viewer.
-pub(super) fn action(context: Context<'_>, label: &str, action: Action) -> Markup {
+pub(super) fn action(context: Context<'_>, label: &str, action: Action) -> Html {
     html! { @if context.user.may_act() { a.button href=(PageUrl::Plan(action)) { (label) "…" } } }
 }
 
 /// Returns the banner on the age of the state, or nothing if the state is current.
-pub(in crate::admin::console) fn staleness(picture: &Picture) -> Markup {
+pub(in crate::admin::console) fn staleness(picture: &Picture) -> Html {
     html! { @if let Some(text) = &picture.staleness { p.banner.warning { (symbol(Health::Warning)) span { (prose(text)) } } } }
 }
 
@@ -130,7 +130,7 @@ pub(super) fn findings<'a>(
     picture: &Picture,
     findings: impl Iterator<Item = &'a (Health, Finding)>,
     page: &PageUrl,
-) -> Markup {
+) -> Html {
     let mut kinds: Vec<Vec<&(Health, Finding)>> = Vec::new();
     for found in findings {
         match kinds.iter_mut().find(|kind| kind[0].1.kind == found.1.kind) {
@@ -182,7 +182,7 @@ fn cause_of(kind: Kind) -> Option<(PageUrl, &'static str)> {
     causes.into_iter().find(|(kinds, ..)| kinds.contains(&kind)).map(|(_, page, text)| (page, text))
 }
 
-fn finding(picture: &Picture, (health, finding): &(Health, Finding), page: &PageUrl) -> Markup {
+fn finding(picture: &Picture, (health, finding): &(Health, Finding), page: &PageUrl) -> Html {
     let about = printable(&finding.subject.to_string());
     let subject = match &finding.subject {
         Subject::Shard(number) => Some(PageUrl::Shard(*number)),

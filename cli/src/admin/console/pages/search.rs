@@ -8,7 +8,7 @@ use crate::admin::monitoring::why::{self, Subject};
 use crate::admin::names;
 use crate::output::printable;
 use capstan_proto::slot::Slot;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 /// What the text of a search stands for.
 #[derive(Debug, PartialEq, Eq)]
@@ -106,7 +106,7 @@ pub(in crate::admin::console) fn page(context: Context<'_>, query: &SearchQuery)
     Page::new("Search", [heading, answer])
 }
 
-fn nodes_on(picture: &Picture, host: &str) -> Markup {
+fn nodes_on(picture: &Picture, host: &str) -> Html {
     let rows = html! { @for line in picture.nodes.iter().filter(|line| line.host == host) { (lists::node_row(line)) } };
     let link = html! { a href=(parts::host_page(host)) { "Show the host" } };
     parts::card(
@@ -116,7 +116,7 @@ fn nodes_on(picture: &Picture, host: &str) -> Markup {
     )
 }
 
-fn answer(context: Context<'_>, subject: Subject) -> Markup {
+fn answer(context: Context<'_>, subject: Subject) -> Html {
     let view = &context.picture.view;
     // The primary of a plain group has all keys, so the answer need not mention slots.
     let subject = match (subject, view.topology.shards.values().next().filter(|_| context.is_plain())) {

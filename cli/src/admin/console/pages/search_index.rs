@@ -11,7 +11,7 @@ use capstan_node_live_indexes::Schema;
 use capstan_proto::ids::NodeId;
 use capstan_proto::rpc::v1;
 use capstan_proto::search_index::IndexRow;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 /// Returns the nodes to ask for the page: those that it lists, unless they are known to be down.
 pub(in crate::admin::console) fn nodes_to_ask(picture: &Picture, query: &IndexQuery) -> Vec<NodeId> {
@@ -54,7 +54,7 @@ pub(in crate::admin::console) fn page(
     Page::new(title, sections)
 }
 
-fn nodes(context: Context<'_>, query: &IndexQuery, reports: &IndexReports) -> Markup {
+fn nodes(context: Context<'_>, query: &IndexQuery, reports: &IndexReports) -> Html {
     let lines = members(context.picture, &query.name);
     let head = html! {
         th { "Node" } th { "Role" } th.figure { "Keys" } th.figure { "Memory" } th.figure { "Built" }
@@ -74,7 +74,7 @@ fn nodes(context: Context<'_>, query: &IndexQuery, reports: &IndexReports) -> Ma
     parts::card("On each node", &note, &content)
 }
 
-fn node_row(context: Context<'_>, line: &NodeLine, name: &str, reports: &IndexReports) -> Markup {
+fn node_row(context: Context<'_>, line: &NodeLine, name: &str, reports: &IndexReports) -> Html {
     let is_down = context.picture.is_down(line.id);
     let report = reports.get(&line.id).filter(|_| !is_down);
     let values = match report {
@@ -106,7 +106,7 @@ fn node_row(context: Context<'_>, line: &NodeLine, name: &str, reports: &IndexRe
     }
 }
 
-fn definition(context: Context<'_>, row: &IndexRow) -> Markup {
+fn definition(context: Context<'_>, row: &IndexRow) -> Html {
     let shows_prefixes = context.shows_user_data();
     let content = match Schema::parse(&row.name, &row.parts) {
         Ok(schema) => outline(context, &schema, row),
@@ -121,7 +121,7 @@ fn definition(context: Context<'_>, row: &IndexRow) -> Markup {
     parts::card("Definition", &html! {}, &content)
 }
 
-fn outline(context: Context<'_>, schema: &Schema, row: &IndexRow) -> Markup {
+fn outline(context: Context<'_>, schema: &Schema, row: &IndexRow) -> Html {
     let outline = schema.outline();
     let head = html! { th { "Field" } th { "Type" } th { "Read from" } };
     let fields = html! {
@@ -178,7 +178,7 @@ mod tests {
         };
         let (picture, user) = (picture(replies), User { identity: None, role, has_session: true });
         let page = page(Context { picture: &picture, user: &user }, query, &[(PRIMARY, Ok(answer))].into());
-        page.sections.into_iter().map(Markup::into_string).collect()
+        page.sections.into_iter().map(Html::into_string).collect()
     }
 
     #[test]

@@ -9,7 +9,7 @@ use crate::admin::view::{self, View};
 use capstan_proto::slot::{SLOTS, Slot};
 use capstan_proto::topology::{ShardRow, SlotRun};
 use capstan_proto::usage::{RANGE_SLOTS, SLOT_RANGES};
-use maud::{Markup, html};
+use maud::{Html, html};
 use std::collections::BTreeSet;
 
 /// The number of colours that the shards take in turn.
@@ -46,7 +46,7 @@ pub(super) fn owners(
     view: &View,
     status: impl Fn(&ShardRow) -> Health,
     is_dimmed: impl Fn(&ShardRow) -> bool,
-) -> Markup {
+) -> Html {
     let runs = runs(view);
     let has_links = runs.len() <= LINKED_RUNS_MAX;
     let shard_of = |run: &SlotRun| run.owner.and_then(|id| view.topology.shards.get(&id));
@@ -86,13 +86,13 @@ const fn trouble(status: Health) -> Option<(&'static str, &'static str)> {
     }
 }
 
-fn owner(run: &SlotRun, shard: Option<&ShardRow>) -> Markup {
+fn owner(run: &SlotRun, shard: Option<&ShardRow>) -> Html {
     let class =
         shard.map_or_else(|| "unowned".to_owned(), |shard| format!("shard-{}", shard.number % COLOURS));
     html! { rect class=(class) x=(percent(run.first.index())) width=(percent(view::count(std::slice::from_ref(run)))) height="100%" {} }
 }
 
-fn name(run: &SlotRun, shard: Option<&ShardRow>) -> Markup {
+fn name(run: &SlotRun, shard: Option<&ShardRow>) -> Html {
     let slots = view::count(std::slice::from_ref(run));
     html! {
         @if let Some(shard) = shard.filter(|_| slots >= NUMBER_LABEL_SLOTS_MIN) {
@@ -105,13 +105,13 @@ fn name(run: &SlotRun, shard: Option<&ShardRow>) -> Markup {
 }
 
 /// Returns a patterned mark over the slots from `first` to `last`.
-fn mark(class: &str, first: Slot, last: Slot) -> Markup {
+fn mark(class: &str, first: Slot, last: Slot) -> Html {
     let slots = (last.index() - first.index() + 1).max(MARK_SLOTS_MIN);
     let start = first.index().min(usize::from(SLOTS) - slots);
     html! { rect.mark.(class) x=(percent(start)) width=(percent(slots)) height="100%" {} }
 }
 
-fn patterns() -> Markup {
+fn patterns() -> Html {
     html! {
         defs {
             pattern #down width="8" height="8" patternUnits="userSpaceOnUse" {
@@ -128,7 +128,7 @@ fn patterns() -> Markup {
 }
 
 /// Returns the strip of bars for `measure`.
-fn bars(picture: &Picture, measure: Measure) -> Markup {
+fn bars(picture: &Picture, measure: Measure) -> Html {
     let ranges = measure.ranges(picture);
     let (highest, peak) =
         ranges.iter().copied().enumerate().max_by_key(|(_, amount)| *amount).unwrap_or_default();
@@ -157,7 +157,7 @@ fn bars(picture: &Picture, measure: Measure) -> Markup {
 }
 
 /// Returns the slot numbers below a strip.
-pub(super) fn axis() -> Markup {
+pub(super) fn axis() -> Html {
     html! { div.axis.ticks aria-hidden="true" { @for slot in [0, 4096, 8192, 12_288, SLOTS - 1] { span { (slot) } } } }
 }
 
@@ -166,7 +166,7 @@ pub(super) fn current(
     picture: &Picture,
     measure: Option<Measure>,
     is_dimmed: impl Fn(&ShardRow) -> bool,
-) -> Markup {
+) -> Html {
     let view = &picture.view;
     let status = |shard: &ShardRow| picture.serving_status(shard);
     let unowned = (view.unassigned_slots() > 0).then_some(Health::Bad);

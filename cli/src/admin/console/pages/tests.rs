@@ -38,7 +38,7 @@ fn hostile_pages(role: Role) -> Vec<String> {
 }
 
 fn text_of(page: Page) -> String {
-    page.sections.into_iter().map(Markup::into_string).collect()
+    page.sections.into_iter().map(Html::into_string).collect()
 }
 
 /// Returns `answers` with the promotion of the primary as their only event.

@@ -8,7 +8,7 @@ use crate::admin::live::{Picture, figures};
 use crate::admin::view::Role;
 use crate::output::counted;
 use capstan_proto::rpc::v1;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 /// Reads a figure from a sample, or returns `None` if it was not measured.
 type Figure = fn(&v1::UsageSample) -> Option<u64>;
@@ -190,7 +190,7 @@ impl Metric {
 }
 
 /// Returns the charts of `samples`, which are those of the whole cluster, or nothing if there are none.
-pub(super) fn of_cluster(picture: &Picture, samples: &[AgedSample]) -> Markup {
+pub(super) fn of_cluster(picture: &Picture, samples: &[AgedSample]) -> Html {
     let limits =
         picture.nodes.iter().filter(|line| line.sample.is_some()).map(|line| line.memory_limit_bytes);
     let sum = limits.reduce(|sum, limit| Some(sum?.saturating_add(limit?))).flatten();
@@ -212,7 +212,7 @@ pub(super) fn of_nodes(
     picture: &Picture,
     lines: &[NodeLine],
     measured: &[(&NodeLine, &v1::NodeUsage)],
-) -> Markup {
+) -> Html {
     let samples =
         Vec::from_iter(measured.iter().map(|(_, report)| Vec::from_iter(trend::aged_samples(report))));
     let sources = Vec::from_iter(

@@ -10,8 +10,8 @@ use capstan_proto::ids::NodeId;
 use capstan_proto::settings::AUTOPILOT_EXCHANGE;
 use capstan_proto::topology::{FailureDomain, Location, NodeRow, ShardRow};
 use rand::rngs::SmallRng;
-use rand::seq::{IteratorRandom, SliceRandom};
-use rand::{Rng, SeedableRng};
+use rand::seq::{IndexedRandom, IteratorRandom};
+use rand::{RngExt, SeedableRng};
 use std::collections::{BTreeMap, BTreeSet};
 
 const NODES: usize = 9;
@@ -69,14 +69,14 @@ impl Run {
         for seed in 0..seeds {
             let mut rng = SmallRng::seed_from_u64(seed);
             let mut cluster = Cluster(formed.choose(&mut rng).expect("a shape").0.clone());
-            let (hosts, zones) = (rng.gen_range(2..=5), rng.gen_range(0..=3));
+            let (hosts, zones) = (rng.random_range(2..=5), rng.random_range(0..=3));
             for id in Vec::from_iter(cluster.0.topology.nodes.keys().copied()) {
                 let row = cluster.0.topology.nodes.get_mut(&id).expect("a listed node");
-                let host: u32 = rng.gen_range(0..hosts);
+                let host: u32 = rng.random_range(0..hosts);
                 let zone = host.checked_rem(zones).map(|zone| format!("z{zone}")).unwrap_or_default();
                 row.addresses.location = Location { zone, host: format!("h{host}") };
             }
-            if rng.gen_bool(0.3) {
+            if rng.random_bool(0.3) {
                 cluster.set("write-safety", "strict");
             }
             test(&mut Self { seed, rng, cluster, history: Vec::new() });
@@ -111,8 +111,8 @@ impl Run {
     fn retire_some(&mut self) {
         let shape = self.cluster.aim().shape;
         let unneeded = NODES - (shape.shards * (shape.replicas + 1)) as usize;
-        let count = if self.rng.gen_bool(0.5) { unneeded } else { self.rng.gen_range(0..=unneeded) };
-        let retiring = self.cluster.0.facts.nodes.keys().copied().choose_multiple(&mut self.rng, count);
+        let count = if self.rng.random_bool(0.5) { unneeded } else { self.rng.random_range(0..=unneeded) };
+        let retiring = self.cluster.0.facts.nodes.keys().copied().sample(&mut self.rng, count);
         self.cluster.aim().retiring = retiring.into_iter().collect();
     }
 
@@ -144,7 +144,7 @@ impl Run {
             } else if changing.is_empty() {
                 return;
             }
-            for (node, is_member) in changing.extract_if(.., |_, _| self.rng.gen_bool(0.4)) {
+            for (node, is_member) in changing.extract_if(.., |_, _| self.rng.random_bool(0.4)) {
                 let facts = self.cluster.0.facts.nodes.get_mut(&node).expect("a node");
                 (facts.is_ready, facts.keys) = (is_member, Some(0));
             }
@@ -245,7 +245,7 @@ fn repairs_end_with_unequal_capacities_and_leave_no_better_swap() {
         for (id, facts) in &mut run.cluster.0.facts.nodes {
             let capacity_bytes = *[100, 200, 400].choose(&mut run.rng).expect("a capacity");
             facts.capacity_bytes = Some(capacity_bytes);
-            facts.memory_bytes = topology.led_by(*id).map_or(0, |_| run.rng.gen_range(0..capacity_bytes));
+            facts.memory_bytes = topology.led_by(*id).map_or(0, |_| run.rng.random_range(0..capacity_bytes));
         }
         for shard in topology.shards.values() {
             let (facts, primary) = (&mut run.cluster.0.facts.nodes, shard.primary);

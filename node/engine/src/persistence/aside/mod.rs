@@ -38,7 +38,6 @@ use capstan_proto::rpc::v1;
 use capstan_proto::rules::Rule;
 use entries::{Directory, Entry, Reason};
 use parking_lot::Mutex;
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::time::Duration;
@@ -284,7 +283,7 @@ fn review(core: &Persistence, directory: &Directory) {
 
 /// Keeps the list of set-aside files up to date, and deletes old failover tails, for as long as the node
 /// runs.
-pub(super) async fn review_periodically(core: &Arc<Persistence>) -> Infallible {
+pub(super) async fn review_periodically(core: &Arc<Persistence>) -> ! {
     while let Some(directory) = Directory::of(core) {
         let of = Arc::clone(core);
         Offload::of(&core.engine.env).run(move || review(&of, &directory)).await;

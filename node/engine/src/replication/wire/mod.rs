@@ -391,7 +391,7 @@ fn read_piece(mut body: Bytes) -> Result<Piece, WireError> {
         return Err(WireError::Length(KIND_PIECE));
     }
     let slots = body.split_to(2 * count);
-    let begins = slots.chunks_exact(2).map(|bytes| {
+    let begins = slots.as_chunks::<2>().0.iter().map(|bytes| {
         let number = u16::from_le_bytes([bytes[0], bytes[1]]);
         Slot::new(number).ok_or(WireError::Slot(number))
     });

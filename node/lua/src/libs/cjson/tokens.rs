@@ -123,7 +123,7 @@ impl<'a> Tokens<'a> {
 
 /// Decodes `\uXXXX`, or two such escapes that form a surrogate pair.
 fn unicode_escape(text: &[u8]) -> Option<char> {
-    let units = text.chunks_exact(6).map_while(|escape| {
+    let units = text.as_chunks::<6>().0.iter().map_while(|escape| {
         let digits = escape.strip_prefix(b"\\u")?;
         digits
             .iter()

@@ -111,7 +111,7 @@ fn renew_head(entry: &mut Entry, start: usize, count: usize) {
 /// Sets a field of a hash in this form. Returns `None` if the hash would become too large for it.
 #[inline]
 pub(super) fn set(entry: &mut Entry, field: &[u8], value: &[u8]) -> Option<Done> {
-    let pairs = Some(of(entry)).filter(|_| value.len() <= PACKED_TEXT_MAX)?;
+    let pairs = (value.len() <= PACKED_TEXT_MAX).then(|| of(entry))?;
     match pairs.find(field) {
         Ok((at, next)) => {
             entry.splice(pairs.start() + at, next - at, &[Head::of(value.len()).bytes(), value]);
@@ -126,7 +126,7 @@ pub(super) fn set(entry: &mut Entry, field: &[u8], value: &[u8]) -> Option<Done>
 #[inline]
 pub(super) fn append(entry: &mut Entry, count: usize, field: &[u8], value: &[u8]) -> Option<Done> {
     let fits = count < PACKED_FIELDS_MAX && field.len().max(value.len()) <= PACKED_TEXT_MAX;
-    let pairs = Some(of(entry)).filter(|_| fits)?;
+    let pairs = fits.then(|| of(entry))?;
     let (start, heads) = (pairs.start(), [Head::of(field.len()), Head::of(value.len())]);
     entry.splice(start + pairs.packed.size(), 0, &[heads[0].bytes(), field, heads[1].bytes(), value]);
     renew_head(entry, start, count + 1);

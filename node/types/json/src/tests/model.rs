@@ -4,8 +4,8 @@ use super::{assert_sound, root_of, sandbox_with, text_of};
 use crate::value::Json;
 use capstan_type_testkit::Sandbox;
 use rand::rngs::SmallRng;
-use rand::seq::SliceRandom;
-use rand::{Rng, SeedableRng};
+use rand::seq::{IndexedMutRandom, IndexedRandom};
+use rand::{RngExt, SeedableRng};
 
 #[derive(Debug, Clone)]
 enum Model {
@@ -17,7 +17,7 @@ enum Model {
 }
 
 fn random_name(rng: &mut SmallRng) -> String {
-    let number = rng.gen_range(0..12);
+    let number = rng.random_range(0..12);
     format!("n{number}{}", ["", "", "", "\n", &"e".repeat(100), "é"][number % 6])
 }
 
@@ -28,14 +28,14 @@ fn random_text(rng: &mut SmallRng) -> String {
 
 impl Model {
     fn random(rng: &mut SmallRng, depth: usize) -> Self {
-        match rng.gen_range(0..if depth == 0 { 5 } else { 9 }) {
+        match rng.random_range(0..if depth == 0 { 5 } else { 9 }) {
             0 => Self::Null,
-            1..4 => Self::Integer(rng.r#gen::<i64>() >> rng.gen_range(1..64)),
+            1..4 => Self::Integer(rng.random::<i64>() >> rng.random_range(1..64)),
             4 => Self::String(random_text(rng)),
-            5 | 6 => Self::Array((0..rng.gen_range(0..8)).map(|_| Self::random(rng, depth - 1)).collect()),
+            5 | 6 => Self::Array((0..rng.random_range(0..8)).map(|_| Self::random(rng, depth - 1)).collect()),
             _ => {
                 let mut members = Vec::new();
-                for _ in 0..rng.gen_range(0..6) {
+                for _ in 0..rng.random_range(0..6) {
                     put(&mut members, random_name(rng), Self::random(rng, depth - 1));
                 }
                 Self::Object(members)
@@ -80,12 +80,13 @@ impl Model {
     /// Changes a random value within this one, which is at `path`. Returns the command that does the same,
     /// without its key.
     fn change(&mut self, path: String, rng: &mut SmallRng) -> Vec<String> {
-        let (descends, choice, value) = (rng.gen_bool(0.55), rng.gen_range(0..10), Self::random(rng, 2));
+        let (descends, choice, value) =
+            (rng.random_bool(0.55), rng.random_range(0..10), Self::random(rng, 2));
         let command = |name: &str, args: &[String]| [&[format!("JSON.{name}"), path.clone()], args].concat();
         let text = [value.text()];
         match self {
             Self::Array(elements) if descends && !elements.is_empty() => {
-                let index = rng.gen_range(0..elements.len());
+                let index = rng.random_range(0..elements.len());
                 elements[index].change(format!("{path}[{index}]"), rng)
             }
             Self::Object(members) if descends && !members.is_empty() => {
@@ -93,7 +94,7 @@ impl Model {
                 member.change(format!("{path}['{name}']"), rng)
             }
             Self::Array(elements) if choice < 4 => {
-                let index = rng.gen_range(0..=elements.len());
+                let index = rng.random_range(0..=elements.len());
                 elements.insert(index, value);
                 command("ARRINSERT", &[index.to_string(), text[0].clone()])
             }
@@ -102,12 +103,12 @@ impl Model {
                 command("ARRAPPEND", &[text[0].clone(), "7".to_owned()])
             }
             Self::Array(elements) if choice < 8 && !elements.is_empty() => {
-                let index = rng.gen_range(0..elements.len());
+                let index = rng.random_range(0..elements.len());
                 elements.remove(index);
                 command("ARRPOP", &[index.to_string()])
             }
             Self::Array(elements) if choice < 9 => {
-                let (first, last) = (rng.gen_range(0..4), rng.gen_range(0..30));
+                let (first, last) = (rng.random_range(0..4), rng.random_range(0..30));
                 *elements = elements.drain(..).take(last + 1).skip(first).collect();
                 command("ARRTRIM", &[first.to_string(), last.to_string()])
             }
@@ -117,7 +118,7 @@ impl Model {
                 vec!["JSON.SET".to_owned(), format!("{path}['{name}']"), text[0].clone()]
             }
             Self::Object(members) if choice < 7 && members.len() > 1 => {
-                let (name, _) = members.swap_remove(rng.gen_range(0..members.len()));
+                let (name, _) = members.swap_remove(rng.random_range(0..members.len()));
                 vec!["JSON.DEL".to_owned(), format!("{path}['{name}']")]
             }
             Self::String(string) if choice < 7 => {
@@ -186,11 +187,11 @@ impl Model {
     }
 
     fn random_arrays(rng: &mut SmallRng, depth: usize) -> Self {
-        let element = |rng: &mut SmallRng| match depth > 0 && rng.gen_bool(0.2) {
+        let element = |rng: &mut SmallRng| match depth > 0 && rng.random_bool(0.2) {
             true => Self::random_arrays(rng, depth - 1),
-            false => Self::Integer(rng.gen_range(0..10)),
+            false => Self::Integer(rng.random_range(0..10)),
         };
-        Self::Array((0..rng.gen_range(0..25)).map(|_| element(rng)).collect())
+        Self::Array((0..rng.random_range(0..25)).map(|_| element(rng)).collect())
     }
 }
 
@@ -200,7 +201,7 @@ fn deleting_from_nested_arrays_gives_the_document_of_the_model_also_on_a_followe
         let mut rng = SmallRng::seed_from_u64(seed);
         let mut model = Model::Array(vec![Model::random_arrays(&mut rng, 2)]);
         let (mut sandbox, mut follower) = (sandbox_with(&model.text()), sandbox_with(&model.text()));
-        let least = rng.gen_range(0..10);
+        let least = rng.random_range(0..10);
         let reply = super::run(&mut sandbox, &format!("DEL k $..[?(@>={least})]"));
         assert_eq!(reply, format!(":{}", model.delete_integers(least)), "seed {seed}");
         for change in sandbox.log().iter().filter_map(|(_, change)| change.as_ref()) {

@@ -49,7 +49,7 @@ pub(super) fn add(ctx: &mut Context<'_>, args: Args<'_>) -> Outcome {
         let score = parse_float(args.at(3)).ok_or_else(|| Error::err("invalid score"))? as f32;
         let text = match Text::new(args.at(2)) {
             // Redis ignores a score of zero, an empty string and one that is too long, but creates the key.
-            Ok(text) => Some(text).filter(|_| score != 0.0),
+            Ok(text) => (score != 0.0).then_some(text),
             Err(Invalid::Empty) => None,
             Err(Invalid::TooLong) if is_replaying => None,
             Err(Invalid::TooLong) => {

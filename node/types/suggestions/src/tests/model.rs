@@ -4,8 +4,8 @@ use super::sandbox;
 use crate::text::fold;
 use capstan_node_datatype::resp::{Reply, Resp};
 use rand::rngs::SmallRng;
-use rand::seq::{IteratorRandom, SliceRandom};
-use rand::{Rng, SeedableRng};
+use rand::seq::{IndexedRandom, IteratorRandom};
+use rand::{RngExt, SeedableRng};
 use std::collections::BTreeMap;
 
 /// The weight and the payload of each string.
@@ -55,7 +55,7 @@ fn expected_reply(model: &Model, prefix: &str, is_fuzzy: bool, count: usize) -> 
 }
 
 fn word(rng: &mut SmallRng, alphabet: &str, chars_min: usize) -> String {
-    (0..rng.gen_range(chars_min..8)).map(|_| alphabet.chars().choose(rng).unwrap()).collect()
+    (0..rng.random_range(chars_min..8)).map(|_| alphabet.chars().choose(rng).unwrap()).collect()
 }
 
 fn check_seed(seed: u64) {
@@ -67,15 +67,17 @@ fn check_seed(seed: u64) {
     // The dictionary first grows and then shrinks, so that buckets are split and merged.
     for step in 0..2000 {
         let known = model.keys().choose(&mut rng).cloned();
-        let is_removal = rng.gen_bool(if step < 1200 { 0.1 } else { 0.9 });
-        let text = known.filter(|_| is_removal || rng.gen_bool(0.2));
+        let is_removal = rng.random_bool(if step < 1200 { 0.1 } else { 0.9 });
+        let text = known.filter(|_| is_removal || rng.random_bool(0.2));
         let text = text.unwrap_or_else(|| word(&mut rng, alphabet, 1));
         let (command, reply) = if is_removal {
             (format!("FT.SUGDEL key {text}"), usize::from(model.remove(&text).is_some()))
         } else {
-            let score = rng.gen_range(weights.clone());
-            let (is_increment, payload) =
-                (!seed.is_multiple_of(4) && rng.gen_bool(0.3), rng.gen_bool(0.2).then(|| step.to_string()));
+            let score = rng.random_range(weights.clone());
+            let (is_increment, payload) = (
+                !seed.is_multiple_of(4) && rng.random_bool(0.3),
+                rng.random_bool(0.2).then(|| step.to_string()),
+            );
             if score != 0 {
                 let (weight, kept) = model.entry(text.clone()).or_default();
                 *weight = score as f32 + if is_increment { *weight } else { 0.0 };
@@ -87,7 +89,7 @@ fn check_seed(seed: u64) {
         };
         assert_eq!(sandbox.run_line(&command), format!(":{reply}"), "seed {seed}: {command}");
         if step % 16 == 0 {
-            let (prefix, is_fuzzy) = (word(&mut rng, alphabet, 0), rng.gen_bool(0.5));
+            let (prefix, is_fuzzy) = (word(&mut rng, alphabet, 0), rng.random_bool(0.5));
             let count = *[1, 2, 5, 40, 5000].choose(&mut rng).unwrap();
             let fuzzy = if is_fuzzy { "FUZZY" } else { "" };
             let query = format!("FT.SUGGET key '{prefix}' WITHSCORES WITHPAYLOADS MAX {count} {fuzzy}");

@@ -9,7 +9,7 @@ use crate::admin::live::figures;
 use crate::args::monitoring::PREFIX_DEPTH_MAX;
 use crate::output::printable;
 use capstan_proto::key_tally::PREFIX_BYTES_MAX;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 const TITLE: &str = "Big keys";
 
@@ -39,7 +39,7 @@ pub(in crate::admin::console) fn page(context: Context<'_>, status: &Status<Opti
     Page::new(TITLE, sections)
 }
 
-fn result(context: Context<'_>, last: &Finished<Options, BigKeys>) -> [Markup; 4] {
+fn result(context: Context<'_>, last: &Finished<Options, BigKeys>) -> [Html; 4] {
     let found = &last.found;
     let missed = |it: &MissedSlots| {
         html! {
@@ -65,7 +65,7 @@ fn result(context: Context<'_>, last: &Finished<Options, BigKeys>) -> [Markup; 4
     ]
 }
 
-fn largest(context: Context<'_>, found: &BigKeys) -> Markup {
+fn largest(context: Context<'_>, found: &BigKeys) -> Html {
     let has_slots = !context.is_plain();
     let head = html! {
         th { "Key" } th.figure { "Memory" } th { "Type" } th.figure.wide { "Elements" }
@@ -89,7 +89,7 @@ fn largest(context: Context<'_>, found: &BigKeys) -> Markup {
 }
 
 /// Returns a table of groups, each with its label. `kind` says what the keys of a group have in common.
-fn groups<'a>(kind: &str, labelled: impl Iterator<Item = (String, &'a Group)>) -> Markup {
+fn groups<'a>(kind: &str, labelled: impl Iterator<Item = (String, &'a Group)>) -> Html {
     let head = html! { th { (kind) } th.figure { "Memory" } th.figure { "Share" } th.figure { "Keys" } };
     let rows = html! {
         @for (label, group) in labelled {

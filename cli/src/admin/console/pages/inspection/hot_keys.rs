@@ -7,7 +7,7 @@ use crate::admin::console::pages::{Context, Page, parts};
 use crate::admin::inspect::hot_keys::{HotKeys, NO_HOT_KEYS, explain_columns};
 use crate::admin::live::figures;
 use crate::args::monitoring::HotKeyOrder;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 const TITLE: &str = "Hot keys";
 
@@ -58,7 +58,7 @@ pub(in crate::admin::console) fn page(context: Context<'_>, status: &Status<HotK
     Page::new(TITLE, sections)
 }
 
-fn other_work(context: Context<'_>, found: &HotKeys) -> Markup {
+fn other_work(context: Context<'_>, found: &HotKeys) -> Html {
     let head = html! { th { "Work" } th.figure { "Commands/s" } th.figure { "Time/s" } th { "Node" } };
     let rows = html! {
         @for work in &found.other {
@@ -74,7 +74,7 @@ fn other_work(context: Context<'_>, found: &HotKeys) -> Markup {
     html! { @if !found.other.is_empty() { (parts::card("Other work", &html! {}, &table)) } }
 }
 
-fn busiest(context: Context<'_>, found: &HotKeys) -> Markup {
+fn busiest(context: Context<'_>, found: &HotKeys) -> Html {
     if found.keys.is_empty() {
         return html! { p.muted.blank { (NO_HOT_KEYS) } };
     }

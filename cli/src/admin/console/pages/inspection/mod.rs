@@ -19,7 +19,7 @@ use crate::output::{self, printable};
 use capstan_proto::env::UnixMs;
 use capstan_proto::ids::NodeId;
 use capstan_proto::slot::SLOTS;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 /// The number of missed nodes or shards that are listed before the rest is folded away.
 const MISSED_OPEN_MAX: usize = 5;
@@ -51,11 +51,11 @@ pub(in crate::admin::console) fn not_started(why: &str, back: &PageUrl) -> Page 
     Page::new("Nothing was started", [section])
 }
 
-fn banner(health: Health, content: &Markup) -> Markup {
+fn banner(health: Health, content: &Html) -> Html {
     html! { div.banner.(parts::class(health)) { (parts::symbol(health)) div { (content) } } }
 }
 
-fn sentence(message: &str) -> Markup {
+fn sentence(message: &str) -> Html {
     html! { (parts::prose(&parts::capitalised(message))) "." }
 }
 
@@ -69,7 +69,7 @@ fn since(picture: &Picture, then: UnixMs) -> String {
 
 /// Returns the card that starts a measurement on `page`, or shows its progress. `name` is what the page calls
 /// the measurement, and `fields` are those of its form.
-fn controls(picture: &Picture, page: &PageUrl, name: &str, activity: &Activity, fields: &Markup) -> Markup {
+fn controls(picture: &Picture, page: &PageUrl, name: &str, activity: &Activity, fields: &Html) -> Html {
     let form = html! { form.card.start method="post" action={ (page) "/start" } { (fields) } };
     match activity {
         Activity::Idle => form,
@@ -97,7 +97,7 @@ fn controls(picture: &Picture, page: &PageUrl, name: &str, activity: &Activity, 
 }
 
 /// Returns the sections that `render` makes of `report`, or one that says why there are none.
-fn sections_of<T>(report: Option<&Report<T>>, render: impl FnOnce(&T) -> Vec<Markup>) -> Vec<Markup> {
+fn sections_of<T>(report: Option<&Report<T>>, render: impl FnOnce(&T) -> Vec<Html>) -> Vec<Html> {
     match report.map(|report| &report.outcome) {
         Some(Ok(found)) => render(found),
         Some(Err(why)) => vec![banner(Health::Bad, &sentence(&format!("the nodes cannot be asked: {why}")))],
@@ -108,14 +108,14 @@ fn sections_of<T>(report: Option<&Report<T>>, render: impl FnOnce(&T) -> Vec<Mar
 }
 
 /// Returns a sentence on the age of `report`.
-fn age_of<T>(picture: &Picture, report: Option<&Report<T>>) -> Markup {
+fn age_of<T>(picture: &Picture, report: Option<&Report<T>>) -> Html {
     html! { @if let Some(report) = report { "The nodes were asked " (since(picture, report.asked)) " ago." } }
 }
 
 /// Returns the banner that lists what a result lacks, or nothing if it is complete.
-fn incomplete(missed: &[Markup]) -> Markup {
+fn incomplete(missed: &[Html]) -> Html {
     let (open, folded) = missed.split_at(missed.len().min(MISSED_OPEN_MAX));
-    let list = |items: &[Markup]| html! { ul.facts { @for item in items { li { (item) } } } };
+    let list = |items: &[Html]| html! { ul.facts { @for item in items { li { (item) } } } };
     let content = html! {
         p { "The result is incomplete." }
         (list(open))
@@ -124,13 +124,13 @@ fn incomplete(missed: &[Markup]) -> Markup {
     html! { @if !missed.is_empty() { (banner(Health::Warning, &content)) } }
 }
 
-fn missed_nodes(context: Context<'_>, missed: &[MissedNode]) -> Markup {
+fn missed_nodes(context: Context<'_>, missed: &[MissedNode]) -> Html {
     let item = |it: &MissedNode| html! { "No answer from node " (node_in_shard(context, &it.node)) ": " (printable(&it.why)) };
     incomplete(&Vec::from_iter(missed.iter().map(item)))
 }
 
 /// Returns links to a node and to its shard. A node that has left the cluster has no link.
-fn node_in_shard(context: Context<'_>, node: &NodeName) -> Markup {
+fn node_in_shard(context: Context<'_>, node: &NodeName) -> Html {
     let id = node.node.parse::<NodeId>().ok();
     let line = context.picture.nodes.iter().find(|line| Some(line.id) == id);
     html! {
@@ -142,18 +142,18 @@ fn node_in_shard(context: Context<'_>, node: &NodeName) -> Markup {
 }
 
 /// Returns the name of a key. It is a link to the search if it is whole and needs no escapes.
-fn key_link(name: &KeyName) -> Markup {
+fn key_link(name: &KeyName) -> Html {
     let is_exact = !name.shortened && !name.key.is_empty() && !name.key.contains('\\');
     let search = PageUrl::Search(SearchQuery { q: None, key: Some(name.key.clone()) });
     html! { @if is_exact { a.name href=(search) { (name.to_string()) } } @else { span.name { (name.to_string()) } } }
 }
 
-fn slot_link(slot: u32) -> Markup {
+fn slot_link(slot: u32) -> Html {
     html! { a href={ "/search?q=slot+" (slot) } { (slot) } }
 }
 
 /// Returns a share as a bar and a percentage.
-fn share(percent: f64) -> Markup {
+fn share(percent: f64) -> Html {
     let text = format!("{percent:.1}%");
     html! { span.share { svg.gauge.wide aria-hidden="true" { rect width=(text) height="100%" {} } (text) } }
 }

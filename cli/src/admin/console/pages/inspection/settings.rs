@@ -10,7 +10,7 @@ use crate::admin::live::{Health, Picture};
 use crate::admin::maintenance::settings::survey::{Group, Selection, Setting, Survey, readable};
 use crate::output::{counted, printable};
 use capstan_node::config::rows;
-use maud::{Markup, html};
+use maud::{Html, html};
 use std::collections::BTreeMap;
 
 /// The number of values that are shown of one setting, and of nodes that are named for one value.
@@ -51,7 +51,7 @@ impl<'a> Addresses<'a> {
     }
 
     /// Returns a link to the node at `address`, with its role and its shard.
-    fn link(&self, address: &str) -> Markup {
+    fn link(&self, address: &str) -> Html {
         let address = printable(address);
         let Some(line) = self.0.get(address.as_str()) else { return html! { (address) } };
         html! {
@@ -117,7 +117,7 @@ fn selected<'a>(
     settings
 }
 
-fn card(picture: &Picture, query: &SettingsQuery, survey: &Survey, addresses: &Addresses<'_>) -> Markup {
+fn card(picture: &Picture, query: &SettingsQuery, survey: &Survey, addresses: &Addresses<'_>) -> Html {
     let settings = selected(picture, query, survey);
     let head = html! { th { "Setting" } th { "Values" } th.wide { "Default" } };
     let rows = html! { @for (agreement, setting) in &settings { (row(setting, *agreement, survey.nodes, addresses)) } };
@@ -139,7 +139,7 @@ fn card(picture: &Picture, query: &SettingsQuery, survey: &Survey, addresses: &A
     parts::card(&counted(settings.len() as u64, "setting"), &switch, &content)
 }
 
-fn row(setting: &Setting, agreement: Agreement, node_count: usize, addresses: &Addresses<'_>) -> Markup {
+fn row(setting: &Setting, agreement: Agreement, node_count: usize, addresses: &Addresses<'_>) -> Html {
     let name = printable(&setting.name);
     let value = |value: &str| printable(&readable(&setting.name, value));
     let mark = match agreement {
@@ -164,7 +164,7 @@ fn row(setting: &Setting, agreement: Agreement, node_count: usize, addresses: &A
     }
 }
 
-fn nodes(group: &Group, node_count: usize, addresses: &Addresses<'_>) -> Markup {
+fn nodes(group: &Group, node_count: usize, addresses: &Addresses<'_>) -> Html {
     let shown = if group.nodes.len() > NODES_SHOWN + 1 { NODES_SHOWN } else { group.nodes.len() };
     if group.nodes.len() == node_count && node_count > 1 {
         return html! { (group.listed(node_count)) };
@@ -179,7 +179,7 @@ fn nodes(group: &Group, node_count: usize, addresses: &Addresses<'_>) -> Markup 
 }
 
 /// Returns the meaning of `setting`, and the command that changes it or the reason that none does.
-fn how_to_change(setting: &Setting, agreement: Agreement) -> Markup {
+fn how_to_change(setting: &Setting, agreement: Agreement) -> Html {
     let Some(known) = rows::find(&setting.name) else { return html! {} };
     html! {
         details open[agreement == Agreement::Finding] {

@@ -10,7 +10,7 @@ use crate::admin::live::figures;
 use crate::args::monitoring::SlowCommandOrder;
 use crate::output::printable;
 use crate::time;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 /// The number of rows of the time by command.
 const COMMANDS_SHOWN: usize = 20;
@@ -31,7 +31,7 @@ pub(in crate::admin::console) fn page(
     Page::new("Slow log", sections)
 }
 
-fn slow_commands(context: Context<'_>, query: SlowLogQuery, found: &Commands) -> Markup {
+fn slow_commands(context: Context<'_>, query: SlowLogQuery, found: &Commands) -> Html {
     let shows_arguments = context.shows_user_data();
     let words = |slow: &SlowCommand| {
         let shown = slow.args.iter().take(if shows_arguments { usize::MAX } else { 1 });
@@ -68,7 +68,7 @@ fn slow_commands(context: Context<'_>, query: SlowLogQuery, found: &Commands) ->
     parts::card("Slow commands", &orders, &content)
 }
 
-fn times(found: &Commands) -> Markup {
+fn times(found: &Commands) -> Html {
     let head = html! {
         th { "Command" } th.figure { "Total" } th.figure { "Share" } th.figure { "Calls" } th.figure { "Mean" }
     };

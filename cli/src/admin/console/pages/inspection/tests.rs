@@ -62,7 +62,7 @@ fn scan() -> Status<Options, BigKeys> {
 }
 
 fn text_of(page: Page) -> String {
-    page.sections.into_iter().map(Markup::into_string).collect()
+    page.sections.into_iter().map(Html::into_string).collect()
 }
 
 /// Renders the pages of big keys, hot keys and slow commands from results that an operator has fetched.
