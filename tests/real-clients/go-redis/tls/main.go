@@ -40,7 +40,7 @@ func main() {
 	})
 	lines := bufio.NewScanner(os.Stdin)
 	for round := 1; lines.Scan(); round++ {
-		for at := 0; at < keys; at++ {
+		for at := range keys {
 			key := fmt.Sprintf("tls:go-redis:%d", at)
 			if found, err := client.Get(ctx, key).Int(); round > 1 && found != round-1 {
 				log.Fatalf("%s is %d: %v", key, found, err)
