@@ -16,7 +16,7 @@ target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
 export CARGO_TARGET_DIR=$target
 unset CARGO_BUILD_TARGET CAPSTAN_BINS
 [ -z "${CAPSTAN_BIN:-}" ] || echo "CAPSTAN_BIN is set, so steps may test $CAPSTAN_BIN and not a build of this checkout" >&2
-# `.ci/setup` puts Go and Node.js there if the system's are too old.
+# `.ci/setup` puts the tools of a language there if the system's are too old.
 PATH=$target/newer/bin:$PATH
 logs=$target/ci
 mkdir -p "$logs"

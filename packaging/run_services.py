@@ -62,11 +62,11 @@ class Host:
         enter = ["nsenter", f"--net=/run/{self.name}", "unshare", "-u", "sh", "-ec", 'hostname "$0"; exec "$@"', self.name]
         return [*enter, "env", *(f"{name}={self.moved(value)}" for name, value in env.items()), *map(self.moved, words)]
 
-    def start(self, words: list[str], env: dict[str, str]) -> "subprocess.Popen[bytes]":
+    def start(self, words: list[str], env: dict[str, str]) -> subprocess.Popen[bytes]:
         with (self.root / "output.log").open("ab") as log:
             return subprocess.Popen(self.command(words, env), stdout=log, stderr=log, cwd=self.root)
 
-    def run(self, words: list[str], env: dict[str, str]) -> "subprocess.CompletedProcess[str]":
+    def run(self, words: list[str], env: dict[str, str]) -> subprocess.CompletedProcess[str]:
         return subprocess.run(self.command(words, env), capture_output=True, text=True, timeout=LIMIT_S, cwd=self.root)
 
     def fetches(self, url: str) -> bool:
@@ -78,7 +78,7 @@ class Host:
         return self.run(words, {"REDISCLI_AUTH": password} if password else {}).stdout.strip() == "OK"
 
 
-def stop(processes: "list[subprocess.Popen[bytes]]") -> None:
+def stop(processes: list[subprocess.Popen[bytes]]) -> None:
     for process in processes:
         process.terminate()
     codes = [process.wait(LIMIT_S) for process in processes]
@@ -167,7 +167,7 @@ def image(work: Path) -> None:
 
 def run_containers(hosts: list[Host], args: list[str], env: dict[str, str], probe: list[str], urls: tuple[str, ...] = ()) -> None:
     """Starts them, replaces one as an update does, and stops them all at once."""
-    def start(host: Host) -> "subprocess.Popen[bytes]":
+    def start(host: Host) -> subprocess.Popen[bytes]:
         return host.start(instruction("ENTRYPOINT") + args, env)
 
     def passes_probe(host: Host) -> bool:

@@ -15,11 +15,12 @@ import pathlib
 import shutil
 import signal
 import subprocess
-import sys
 import threading
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+
+from launcher.harness import PYTHON_ENV
 
 HERE = pathlib.Path(__file__).resolve().parent
 ROUND_LIMIT_S = 90
@@ -54,16 +55,9 @@ APPLICATIONS = [
     Application("langchain", "node", ["node", "langchain.mjs"]),
 ]
 
-# For each language: the file that pins its packages, the commands that install them, and those that build the programs.
+# For each language: the file that pins its packages, the commands that install them, and those that run every time.
 TOOLCHAINS = {
-    "python": (
-        "requirements.txt",
-        [
-            [sys.executable, "-m", "venv", "--clear", "venv"],
-            ["venv/bin/pip", "install", "--disable-pip-version-check", "--no-compile", "--no-deps", "-r", "requirements.txt"],
-        ],
-        [],
-    ),
+    "python": ("requirements.txt", [], [[str(PYTHON_ENV), "venv", "--no-compile", "--no-deps", "-r", "requirements.txt"]]),
     "node": ("package-lock.json", [["npm", "ci", "--no-audit", "--no-fund", "--ignore-scripts", "--prefer-offline"]], []),
     "go": ("go.sum", [], [["go", "build", "-buildvcs=false", "-o", "asynq", "."]]),
 }

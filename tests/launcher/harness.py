@@ -17,7 +17,8 @@ from .servers import Trouble
 
 TOP = pathlib.Path(__file__).resolve().parents[2]
 TARGET = pathlib.Path(os.environ.get("CARGO_TARGET_DIR", TOP / "target")).absolute()
-# `.ci/setup` puts Go and Node.js there if the system's are too old.
+PYTHON_ENV = TOP / "tests/python-env"
+# `.ci/setup` puts the tools of a language there if the system's are too old.
 os.environ["PATH"] = f"{TARGET}/newer/bin:{os.environ['PATH']}"
 
 

@@ -19,7 +19,7 @@ class Connection:
         self.socket = socket.create_connection((host, port), limit_s)
         self.file = self.socket.makefile("rb")
 
-    def __enter__(self) -> "Connection":
+    def __enter__(self) -> Connection:
         return self
 
     def __exit__(self, *_: object) -> None:

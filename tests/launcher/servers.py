@@ -8,7 +8,6 @@ import socket
 import subprocess
 import time
 from collections.abc import Callable, Sequence
-from typing import TypeVar
 
 POLL_S = 0.05
 READY_LIMIT_S = 60
@@ -17,7 +16,6 @@ STOP_LIMIT_S = 30
 # The distance from a client port to Capstan's peer port, and to Redis' cluster bus.
 PEER_PORTS = 10_000
 
-T = TypeVar("T")
 # Ports that `free_base` has handed out. Their servers may not listen yet.
 reserved: set[int] = set()
 
@@ -30,7 +28,7 @@ class Timeout(Trouble):
     """A condition did not come true in time."""
 
 
-def wait_for(what: str, limit_s: float, condition: Callable[[], T | None], alive: Callable[[], None] = lambda: None) -> T:
+def wait_for[T](what: str, limit_s: float, condition: Callable[[], T | None], alive: Callable[[], None] = lambda: None) -> T:
     """Returns the value of the condition once it is true. `alive` raises when waiting has become pointless."""
     end = time.monotonic() + limit_s
     while not (value := condition()):
@@ -88,7 +86,7 @@ class Servers:
             if process.poll() is not None:
                 raise Trouble(f"server {name} ended with {process.returncode}:\n{self.log(name)[-3000:]}")
 
-    def wait_for(self, what: str, limit_s: float, condition: Callable[[], T | None]) -> T:
+    def wait_for[T](self, what: str, limit_s: float, condition: Callable[[], T | None]) -> T:
         return wait_for(what, limit_s, condition, self.alive)
 
     def end(self, name: int | str, how: str, limit_s: float = STOP_LIMIT_S) -> None:

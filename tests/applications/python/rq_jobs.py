@@ -4,7 +4,7 @@ import pathlib
 import subprocess
 import sys
 import time
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 
 from redis import Redis
 from rq import Queue, Retry, get_current_job
@@ -35,7 +35,7 @@ def expect(job: Job, value: int | None, attempts: int = 1) -> None:
 
 
 def run_round(queue: Queue, number: int) -> None:
-    due = datetime.now(timezone.utc).replace(microsecond=0) + timedelta(seconds=1)
+    due = datetime.now(UTC).replace(microsecond=0) + timedelta(seconds=1)
     scheduled = queue.enqueue_at(due, "rq_jobs.double", 1)
     plain = queue.enqueue("rq_jobs.double", 2)
     dependent = queue.enqueue("rq_jobs.double_dependency", depends_on=plain)

@@ -25,7 +25,7 @@ Versions stand where the other checks of real clients have them: redis-py/, iore
 import os
 import subprocess
 
-from launcher.harness import fresh, need, quietly
+from launcher.harness import PYTHON_ENV, fresh, need, quietly
 from launcher.servers import Trouble, wait_for
 
 NAMES = ["redis-py", "ioredis", "go-redis"]
@@ -35,14 +35,9 @@ END_LIMIT_S = 60
 
 
 def install_redis_py(here, work):
-    need("python3")
     # The one that the other check of redis-py uses.
     venv = work.parent / "redis-py-venv"
-    if not (venv / "bin/python").exists():
-        quietly(["python3", "-m", "venv", venv], work / "redis-py.log")
-    requirements = here.parent / "redis-py/requirements.txt"
-    pip = [venv / "bin/pip", "install", "--disable-pip-version-check", "-r", requirements]
-    quietly(pip, work / "redis-py.log")
+    quietly([PYTHON_ENV, venv, "-r", here.parent / "redis-py/requirements.txt"], work / "redis-py.log")
     return [venv / "bin/python", "-B", here / "redis-py/load.py"]
 
 

@@ -4,23 +4,19 @@ The libraries have the versions that the folders beside this one pin. Celery has
 """
 
 import pathlib
-import sys
 import xml.etree.ElementTree
 
-from launcher.harness import TARGET, fresh, need, quietly
+from launcher.harness import PYTHON_ENV, TARGET, fresh, need, quietly
 
 HERE = pathlib.Path(__file__).resolve().parent
 WORK = TARGET / "real-clients" / "sentinel"
-BUILD_CLASSPATH = "org.apache.maven.plugins:maven-dependency-plugin:3.8.1:build-classpath"
+BUILD_CLASSPATH = "org.apache.maven.plugins:maven-dependency-plugin:3.11.0:build-classpath"
 
 Command = list[str | pathlib.Path]
 
 
 def python(venv: pathlib.Path, requirements: pathlib.Path, program: str) -> Command:
-    log = WORK / "python.log"
-    if not (venv / "bin/python").exists():
-        quietly([sys.executable, "-m", "venv", venv], log)
-    quietly([venv / "bin/pip", "install", "--disable-pip-version-check", "-r", requirements], log)
+    quietly([PYTHON_ENV, venv, "-r", requirements], WORK / "python.log")
     return [venv / "bin/python", "-B", HERE / "python" / program]
 
 
