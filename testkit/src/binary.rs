@@ -37,8 +37,11 @@ fn locate() -> Result<PathBuf, String> {
     // The directory at compile time is only a fallback, because cargo does not compile a copied checkout again.
     let package_dir = std::env::var_os("CARGO_MANIFEST_DIR").unwrap_or(env!("CARGO_MANIFEST_DIR").into());
     let program = std::env::current_exe().map_err(|error| format!("cannot find this program: {error}"))?;
-    // Tests are in `target/<profile>/deps`, and programs such as `capstan-bench` are in `target/<profile>`.
-    match program.parent().filter(|dir| dir.ends_with("deps")).and_then(Path::parent) {
+    // Tests are in `target/<profile>/build/<package>/<hash>/out`, and programs such as `capstan-bench` are in
+    // `target/<profile>`.
+    let build_dir =
+        program.parent().filter(|dir| dir.ends_with("out")).and_then(|dir| dir.ancestors().nth(3));
+    match build_dir.filter(|dir| dir.ends_with("build")).and_then(Path::parent) {
         Some(profile_dir) => build(Path::new(&package_dir), profile_dir, Stdio::inherit()),
         None => Some(program.with_file_name("capstan")).filter(|path| path.is_file()).ok_or_else(|| {
             format!("no capstan binary beside {}: build it, or name it in CAPSTAN_BIN", program.display())

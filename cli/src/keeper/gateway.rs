@@ -64,7 +64,7 @@ impl GatewayPorts {
             } else if asked.is_none() && EPHEMERAL_PORTS.contains(&port) {
                 Err(Ended::usage(format!("an outgoing connection could take port {port}: {advice}")))
             } else {
-                // Only the kind is shown. Scripts wait for "ready", which "Address already in use" contains.
+                // Print only the error kind: scripts search the output for "ready", and would match "already".
                 TcpListener::bind((address, port)).map(|_| port).map_err(|why| {
                     Ended::refused(format!("port {port} cannot be opened ({}): {advice}", why.kind()))
                 })

@@ -43,7 +43,7 @@ impl Endpoints {
     /// Returns the number of connections at which this one is refused.
     pub(crate) const fn limit(&self, max_clients: u64) -> u64 {
         match self.kind {
-            ClientKind::Gateway => super::share_of_gateways(max_clients),
+            ClientKind::Gateway => super::gateway_client_limit(max_clients),
             ClientKind::Direct | ClientKind::Link => max_clients,
         }
     }

@@ -22,7 +22,7 @@ pub(crate) mod scripts;
 pub(crate) mod sweep;
 pub mod tracking;
 
-pub(crate) use registry::share_of_gateways;
+pub(crate) use registry::gateway_client_limit;
 #[cfg(test)]
 pub(crate) use registry::tests;
 pub use registry::{ClientGuard, Clients, TooManyClients};

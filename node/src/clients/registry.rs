@@ -13,8 +13,8 @@ use tokio::net::TcpStream;
 use tokio::sync::Notify;
 
 /// Returns how many of `max_clients` connections the clients of a gateway and their blocked commands may take. The
-/// rest is for the links of other commands, without which consumers would starve their producers.
-pub(crate) const fn share_of_gateways(max_clients: u64) -> u64 {
+/// rest is reserved, so that clients blocked in BLPOP cannot use up the links needed by the LPUSH that wakes them.
+pub(crate) const fn gateway_client_limit(max_clients: u64) -> u64 {
     max_clients - max_clients / 10
 }
 
@@ -139,8 +139,8 @@ impl Clients {
         self.counts_by_kind[kind as usize].load(Relaxed)
     }
 
-    /// Returns whether only a fortieth of `max_clients` is left. Exclusive links leave that to direct clients and to
-    /// shared links.
+    /// Returns whether more than 97.5% of `max_clients` are connected. The node then refuses exclusive links, to
+    /// reserve the remaining connections for direct clients and shared links.
     pub(crate) fn is_crowded(&self, max_clients: u64) -> bool {
         u64::from(self.count()) > max_clients - max_clients / 40
     }

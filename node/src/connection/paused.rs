@@ -99,8 +99,8 @@ impl Connection {
         }
     }
 
-    /// Fails if the client has left during a gap. Of a link's clients only their gateway can tell that, so the link
-    /// returns its commands instead of running them.
+    /// Fails if the client has left during a gap. A link is retired instead, so that it refuses its buffered
+    /// commands: only the gateway can tell whether their clients are still connected.
     pub(super) async fn check_after_gap(&mut self) -> Result<(), End> {
         let Some(link) = &mut self.session.link else { return self.check_still_connected().await };
         link.is_retired = true;

@@ -1,5 +1,6 @@
-//! Gives a link's command without keys the checks of a slot, its *anchor* (`Session::anchor`). That concerns scripts,
-//! transactions, and the commands on the whole of a pinned database.
+//! Locks and checks a slot, the *anchor* (`Session::anchor`), for a forwarded command that names no key, so that the
+//! command is redirected before it starts. This applies to scripts, transactions, and commands on a whole pinned
+//! database.
 
 use crate::commands::framework::invoke::locks::{self, Now, Refused, WaitReason};
 use crate::commands::framework::session::Session;
@@ -9,7 +10,7 @@ use capstan_node_resp::key::KeyAt;
 use capstan_node_store::{Access, Locked, WaitPolicy};
 use capstan_proto::slot::Slot;
 
-/// The row by which a transaction checks its anchor. Its writes have checks of their own.
+/// A read-only command spec with which EXEC checks its anchor. Queued writes are checked separately.
 static READ: Spec = Spec { flags: Flags::READONLY, ..Spec::DEFAULT };
 
 /// Returns the anchor of a command that has no keys, and is not EXEC.

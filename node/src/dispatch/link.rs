@@ -23,8 +23,8 @@ use capstan_proto::migration::Mark;
 /// A request whose replies have reached this many bytes runs no further command, which bounds the gateway's memory
 /// for a pipeline.
 const RESPONSE_BYTES_MAX: isize = 1 << 20;
-/// The codes of the refusals after which clients try again.
-const PASSING_CODES: [&str; 4] = ["CLUSTERDOWN ", "TRYAGAIN ", "LOADING ", "MASTERDOWN "];
+/// The prefixes of transient errors, after which the gateway retries the command.
+const TRANSIENT_ERROR_PREFIXES: [&str; 4] = ["CLUSTERDOWN ", "TRYAGAIN ", "LOADING ", "MASTERDOWN "];
 
 /// Obeys a control message, or skips a command that must not run. Returns `false` if `call` is to be run.
 #[inline(never)]
@@ -38,7 +38,7 @@ pub(super) fn intercept(
     let control = call.command.is_none().then(|| Control::decode(call.args)).flatten();
     let is_skipped = match control {
         Some(control) => {
-            obey(core, session, out, control, runner);
+            apply_control(core, session, out, control, runner);
             true
         }
         None => must_stop(core, session, out, Some(call), runner),
@@ -47,7 +47,13 @@ pub(super) fn intercept(
     is_skipped
 }
 
-fn obey(core: &NodeCore, session: &mut Session, out: &mut Reply, control: Control, runner: &Runner<'_>) {
+fn apply_control(
+    core: &NodeCore,
+    session: &mut Session,
+    out: &mut Reply,
+    control: Control,
+    runner: &Runner<'_>,
+) {
     let Some(request) = session.link_request_mut() else { return };
     match control {
         Control::Begin(caller) => begin(core, session, out, &caller, runner),
@@ -86,7 +92,7 @@ fn begin(core: &NodeCore, session: &mut Session, out: &mut Reply, caller: &Calle
     let may_close = caller.may_wait && !caller.keeps_watch && !caller.on_any_node;
     if may_close && core.clients.is_crowded(core.config().size(Key::Maxclients)) {
         (session.db, session.login) = (0, Login::default());
-        return stop(session, Stop::Crowded);
+        return stop(session, Stop::TooManyClients);
     }
     let cause = match &caller.user {
         _ if usize::from(caller.db) >= core.lanes().databases() => "its primary has no such database",
@@ -142,7 +148,7 @@ fn must_stop(
         Some(not_serving(core))
     } else if session.multi.is_none() && request.reply_bytes + out.total_len() as isize >= RESPONSE_BYTES_MAX
     {
-        Some(Stop::Full)
+        Some(Stop::ResponseFull)
     } else {
         missing_script()
     };
@@ -163,8 +169,8 @@ fn not_serving(core: &NodeCore) -> Stop {
     }
 }
 
-/// Stops the request instead of waiting or replying with an error, if the gateway can do better. Returns whether
-/// it has.
+/// Stops the request if the gateway can retry the `refused` command later, on another node or on an exclusive link.
+/// Returns whether the request was stopped.
 #[cold]
 pub(super) fn stops_for(core: &NodeCore, session: &mut Session, refused: &Refused) -> bool {
     let Some(request) = session.link_request_mut() else { return false };
@@ -172,7 +178,7 @@ pub(super) fn stops_for(core: &NodeCore, session: &mut Session, refused: &Refuse
         Refused::Wait(WaitReason::Busy(_) | WaitReason::Long) => {
             (!request.may_wait).then_some(Stop::WouldWait)
         }
-        Refused::Wait(WaitReason::Paused) => Some(Stop::Unavailable("its primary had paused it".into())),
+        Refused::Wait(WaitReason::Paused) => Some(Stop::Unavailable("its primary had paused clients".into())),
         Refused::Wait(WaitReason::Lease) => Some(not_serving(core)),
         Refused::Wait(WaitReason::Moving(_)) => Some(Stop::Unavailable("its keys were migrating".into())),
         Refused::Error(error) => stop_for_error(core, error),
@@ -215,7 +221,7 @@ fn stop_for_error(core: &NodeCore, error: &Error) -> Option<Stop> {
         Error::ReadOnly => Some(not_serving(core)),
         _ => {
             let text = error.to_string();
-            let cause = PASSING_CODES.iter().find_map(|code| text.strip_prefix(code))?;
+            let cause = TRANSIENT_ERROR_PREFIXES.iter().find_map(|code| text.strip_prefix(code))?;
             Some(Stop::Unavailable(cause.to_owned()))
         }
     };

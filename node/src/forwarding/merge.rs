@@ -14,8 +14,9 @@ pub(crate) enum Merge {
     Values(Vec<u16>),
     /// The sum of integers. In arrays, the integers at each position are added.
     Count,
-    /// Like `Count`, for integers.
+    /// Like `Count`, but takes the smallest integer instead of the sum.
     Minimum,
+    /// Like `Count`, but takes the largest integer instead of the sum.
     Maximum,
     /// Like `Count`, for a write: an error in only some parts gives PARTIAL.
     DeletedCount,
@@ -25,7 +26,7 @@ pub(crate) enum Merge {
     Lines,
     /// The distinct elements of arrays.
     Union,
-    /// A success if there is one, and otherwise the error that says the most.
+    /// For SCRIPT KILL and FUNCTION KILL: the first success, or else the first error other than NOTBUSY.
     Killed,
     /// The reply to FUNCTION STATS that shows a running function, if there is one.
     RunningFunction,

@@ -85,7 +85,9 @@ impl Pipeline {
                 out.raw(&self.batch.take_reply(command.parts.start));
             } else {
                 let replies = Vec::from_iter(command.parts.map(|index| self.batch.take_reply(index)));
-                let is_partial = command.merge.write(&Vec::from_iter(replies.iter().map(|it| &it[..])), out);
+                // Only the parts for other nodes that are down have empty replies.
+                let given = replies.iter().filter(|reply| !reply.is_empty());
+                let is_partial = command.merge.write(&Vec::from_iter(given.map(|it| &it[..])), out);
                 self.partial_writes += u64::from(is_partial);
             }
             if command.is_silent {

@@ -1,12 +1,13 @@
 //! Turns a gateway client's input into its next step. Never waits.
 //!
 //! A command is checked here as on the client port, before it is split or sent. Consecutive commands with keys form
-//! one pipeline. Any other command is a step of its own, and so runs after all earlier ones.
+//! one pipeline, as do transactions. A command that `Planner::runs_alone` selects, and a command that runs on this
+//! node, waits for all earlier commands.
 
 use super::batch::{Batch, PartKind, Target};
 use super::merge::Merge;
 use super::pipeline::Pipeline;
-use super::route::{self, Route, Situation};
+use super::route::{self, Route, RouteContext};
 use super::{ClientState, caller_of, default_slot, encoded, error_reply, transaction};
 use crate::commands::framework::invoke::call::{self, Call};
 use crate::commands::framework::invoke::locks::Refused;
@@ -94,8 +95,8 @@ pub(crate) fn plan(
         return (if let End::Failed(error) = end { Step::Failed(error) } else { Step::Drained }, None);
     }
     let (is_pinned, splits) = (core.lanes().home(session.db).is_some(), core.config().gateway_splits());
-    let situation = Situation { is_sharded: core.engine.is_sharded, is_pinned, splits };
-    let mut planner = Planner { core, session, state, situation, now };
+    let context = RouteContext { is_sharded: core.engine.is_sharded, is_pinned, splits };
+    let mut planner = Planner { core, session, state, context, now };
     if let Some(step) = planner.local_step(chunk.calls()) {
         input.parser.reset();
         return (step, None);
@@ -153,7 +154,7 @@ struct Planner<'a> {
     core: &'a NodeCore,
     session: &'a mut Session,
     state: &'a mut ClientState,
-    situation: Situation,
+    context: RouteContext,
     now: BootInstant,
 }
 
@@ -161,7 +162,7 @@ impl Planner<'_> {
     /// Returns `None` for an unknown or incomplete command, whose error comes from `dispatch`.
     fn route(&self, call: &Call<'_>) -> Option<(Command, Route)> {
         let command = call.command.filter(|command| call::check_arity(command.spec, call).is_ok())?;
-        Some((command, route::of(command.spec, call.args, self.situation)))
+        Some((command, route::of(command.spec, call.args, self.context)))
     }
 
     fn is_local(&self, command: Command, route: &Route) -> bool {
@@ -236,7 +237,7 @@ impl Planner<'_> {
             multi,
             watch.map(|it| it.slot),
             default_slot(self.core, self.session),
-            self.situation,
+            self.context,
         )
     }
 
@@ -252,7 +253,7 @@ impl Planner<'_> {
         let (spec, args) = (command.spec, call.args);
         self.admit(command, call)?;
         if self.session.multi.is_some() && !spec.flags.contains(Flags::UNQUEUED) {
-            transaction::check_queued(spec, &route).map_err(|error| self.counted(error))?;
+            transaction::check_queued(spec, &route).map_err(|error| self.count_refusal(error))?;
             self.queue(command, args)?;
             pipeline.add_reply(QUEUED, is_silent);
             return Ok(None);
@@ -268,7 +269,7 @@ impl Planner<'_> {
         };
         let merge = match route {
             Route::Transaction => return self.add_transaction_command(pipeline, spec, args, is_silent),
-            Route::Refused(error) => return Err(self.counted(error).into()),
+            Route::Refused(error) => return Err(self.count_refusal(error).into()),
             Route::Database => return Ok(Some(Task::Database)),
             Route::Algebra => return Ok(Some(Task::Algebra)),
             Route::Wait => return Ok(Some(Task::Wait)),
@@ -277,7 +278,7 @@ impl Planner<'_> {
             }
             Route::Slot(slot) => {
                 batch.may_block |= route::may_block(spec, args);
-                // How long a script runs is known only when it is too late to leave a shared link.
+                // A script always takes an exclusive link: it may be slow, and cannot change links once it has started.
                 batch.add(part_for(Target::Slot(slot), spec.flags.contains(Flags::SCRIPT)), encode);
                 Merge::First
             }
@@ -359,7 +360,7 @@ impl Planner<'_> {
     }
 
     fn watch(&mut self, args: Args<'_>) -> Result<Task, Refused> {
-        let slot = route::common_slot(args, self.situation);
+        let slot = route::common_slot(args, self.context);
         let watch = self.state.watch.get_or_insert_with(|| {
             Box::new(super::Watch {
                 slot: slot.unwrap_or(Slot::FIRST),
@@ -373,11 +374,11 @@ impl Planner<'_> {
         }
         // A client that ignores the error must not get an unguarded transaction.
         watch.spans_slots = true;
-        Err(self.counted(route::cross_slot()).into())
+        Err(self.count_refusal(route::cross_slot()).into())
     }
 
     fn add_exec(&mut self, pipeline: &mut Pipeline, is_silent: bool) -> Result<Option<Task>, Refused> {
-        let slot = self.transaction_slot().map_err(|error| self.counted(error))?.unwrap_or(Slot::FIRST);
+        let slot = self.transaction_slot().map_err(|error| self.count_refusal(error))?.unwrap_or(Slot::FIRST);
         let multi = self.session.multi.take().unwrap_or_default();
         multi.queue.iter().for_each(|(command, args)| self.track(command.spec, args.args()));
         let kind = transaction::part_kind(&multi, Target::Slot(slot));
@@ -406,7 +407,7 @@ impl Planner<'_> {
     }
 
     /// Counts `error` as the refusal of something that the gateway cannot offer.
-    fn counted(&self, error: Error) -> Error {
+    fn count_refusal(&self, error: Error) -> Error {
         self.core.gateway.counters.refusals.fetch_add(1, Relaxed);
         error
     }

@@ -8,7 +8,7 @@ use capstan_proto::slot::Slot;
 
 /// The facts on which a route depends, apart from the command.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Situation {
+pub(super) struct RouteContext {
     pub(super) is_sharded: bool,
     pub(super) is_pinned: bool,
     /// Whether commands on several slots are allowed (`gateway-cross-slot`).
@@ -20,7 +20,7 @@ pub(super) struct Situation {
 pub(super) enum Route {
     /// On this node, because it concerns the connection or this node's process.
     Local,
-    /// On this node, or within a transaction on the node that runs that.
+    /// On this node. Inside a transaction, on the node that runs the transaction.
     Anywhere,
     /// INFO, whose key counts come from all shards.
     Info,
@@ -49,7 +49,7 @@ pub(super) fn cross_slot() -> Error {
 }
 
 /// Returns the route of a command whose number of arguments is valid.
-pub(super) fn of(spec: &Spec, args: Args<'_>, situation: Situation) -> Route {
+pub(super) fn of(spec: &Spec, args: Args<'_>, context: RouteContext) -> Route {
     if spec.group == Group::Transactions {
         return Route::Transaction;
     }
@@ -59,30 +59,30 @@ pub(super) fn of(spec: &Spec, args: Args<'_>, situation: Situation) -> Route {
     let is_exceptional = spec.flags.intersects(Flags::ADMIN.union(Flags::ASKING)) || spec.name == "migrate";
     match args.key_count() {
         1.. if is_exceptional => Route::Refused(of_one_node(spec)),
-        1.. => with_keys(spec, args, situation),
-        0 => without_keys(spec, args, situation),
+        1.. => with_keys(spec, args, context),
+        0 => without_keys(spec, args, context),
     }
 }
 
 /// Returns the slot of all keys of a command, or `None` if they are in several.
-pub(super) fn common_slot(args: Args<'_>, situation: Situation) -> Option<Slot> {
+pub(super) fn common_slot(args: Args<'_>, context: RouteContext) -> Option<Slot> {
     let first = args.keys().next()?.slot;
-    match situation.is_sharded {
+    match context.is_sharded {
         true => args.keys().all(|key| key.slot == first).then_some(first),
         false => Some(Slot::FIRST),
     }
 }
 
-fn with_keys(spec: &Spec, args: Args<'_>, situation: Situation) -> Route {
-    if situation.is_sharded && spec.name == "move" {
+fn with_keys(spec: &Spec, args: Args<'_>, context: RouteContext) -> Route {
+    if context.is_sharded && spec.name == "move" {
         return Route::Refused(between_databases(spec));
     }
-    if let Some(slot) = common_slot(args, situation) {
+    if let Some(slot) = common_slot(args, context) {
         return Route::Slot(slot);
     }
     // A move between slots is not offered, because a crash between its halves would lose or duplicate data.
     match spec.name {
-        _ if !situation.splits => Route::Refused(cross_slot()),
+        _ if !context.splits => Route::Refused(cross_slot()),
         "mget" | "json.mget" => Route::Split(Merge::Values(Vec::new())),
         "exists" | "touch" => Route::Split(Merge::Count),
         "del" | "unlink" => Route::Split(Merge::DeletedCount),
@@ -94,8 +94,8 @@ fn with_keys(spec: &Spec, args: Args<'_>, situation: Situation) -> Route {
     }
 }
 
-fn without_keys(spec: &Spec, args: Args<'_>, situation: Situation) -> Route {
-    let spans_shards = situation.is_sharded && !situation.is_pinned;
+fn without_keys(spec: &Spec, args: Args<'_>, context: RouteContext) -> Route {
+    let spans_shards = context.is_sharded && !context.is_pinned;
     let names_ids = || (2..args.len()).any(|at| args.is(at, "ID"));
     match (spec.container, spec.name) {
         (_, "help") => Route::Anywhere,
@@ -103,19 +103,19 @@ fn without_keys(spec: &Spec, args: Args<'_>, situation: Situation) -> Route {
             Route::Anywhere
         }
         ("command", _) | ("config", "get") | ("module", "list") => Route::Anywhere,
-        ("", "select") if !situation.is_sharded => Route::Anywhere,
+        ("", "select") if !context.is_sharded => Route::Anywhere,
         ("", "info") => Route::Info,
         ("", "wait" | "waitaof") => Route::Wait,
-        ("", "spublish") if situation.is_sharded => Route::Slot(Slot::of_key(args.at(1))),
+        ("", "spublish") if context.is_sharded => Route::Slot(Slot::of_key(args.at(1))),
 
-        ("", "flushall") if situation.is_sharded => Route::Database,
+        ("", "flushall") if context.is_sharded => Route::Database,
         ("", "dbsize" | "keys" | "randomkey" | "scan" | "flushdb") if spans_shards => Route::Database,
-        ("", "swapdb") if situation.is_sharded => Route::Refused(between_databases(spec)),
+        ("", "swapdb") if context.is_sharded => Route::Refused(between_databases(spec)),
         ("", "dbsize" | "flushall" | "flushdb" | "swapdb" | "spublish") => Route::AnyPrimary,
 
         ("script", "load") if spans_shards => Route::AllPrimaries(Merge::First),
         ("script", "exists") if spans_shards => Route::AllPrimaries(Merge::Maximum),
-        ("script", "flush") if situation.is_sharded => Route::AllPrimaries(Merge::First),
+        ("script", "flush") if context.is_sharded => Route::AllPrimaries(Merge::First),
         ("script" | "function", "kill") if spans_shards => Route::AllPrimaries(Merge::Killed),
         ("function", "stats") if spans_shards => Route::AllPrimaries(Merge::RunningFunction),
 
@@ -166,9 +166,9 @@ mod tests {
     use crate::commands::table;
     use capstan_node_resp::key::{KeyAt, Span};
 
-    const DATABASE_0: Situation = Situation { is_sharded: true, is_pinned: false, splits: true };
+    const DATABASE_0: RouteContext = RouteContext { is_sharded: true, is_pinned: false, splits: true };
 
-    fn route(line: &str, situation: Situation) -> Route {
+    fn route(line: &str, context: RouteContext) -> Route {
         let span = |word: &str| Span {
             at: (word.as_ptr().addr() - line.as_ptr().addr()) as u32,
             len: word.len() as u32,
@@ -181,7 +181,7 @@ mod tests {
         spec.keys.find(args, &mut found);
         let keys =
             found.into_iter().map(|arg| KeyAt { arg, slot: Slot::of_key(args.at(arg as usize)), hash: 0 });
-        of(spec, args.with_keys(&Vec::from_iter(keys)), situation)
+        of(spec, args.with_keys(&Vec::from_iter(keys)), context)
     }
 
     #[test]
@@ -193,7 +193,7 @@ mod tests {
         }
         assert_eq!(route("mset a 1 b 2", DATABASE_0), Route::Split(Merge::AllWritten));
         assert_eq!(
-            route("mset a 1 b 2", Situation { splits: false, ..DATABASE_0 }),
+            route("mset a 1 b 2", RouteContext { splits: false, ..DATABASE_0 }),
             Route::Refused(cross_slot())
         );
         assert_eq!(route("mset a 1 b", DATABASE_0), Route::Refused(Error::WrongArity("mset".into())));
@@ -202,7 +202,7 @@ mod tests {
     #[test]
     fn plain_group_takes_any_keys_together() {
         assert_eq!(
-            route("rename a b", Situation { is_sharded: false, ..DATABASE_0 }),
+            route("rename a b", RouteContext { is_sharded: false, ..DATABASE_0 }),
             Route::Slot(Slot::FIRST)
         );
     }

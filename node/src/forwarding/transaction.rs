@@ -4,7 +4,7 @@
 
 use super::batch::{PartKind, Target};
 use super::merge::Merge;
-use super::route::{self, Route, Situation};
+use super::route::{self, Route, RouteContext};
 use crate::commands::framework::invoke::call::discarded;
 use crate::commands::framework::session::Multi;
 use crate::commands::{Flags, Spec};
@@ -42,11 +42,11 @@ pub(super) fn slot_of(
     multi: &Multi,
     watched: Option<Slot>,
     default_slot: Slot,
-    situation: Situation,
+    context: RouteContext,
 ) -> Result<Option<Slot>, Error> {
     let (mut slot, mut needs_primary, mut local_command) = (watched, false, None);
     for (command, args) in &multi.queue {
-        match route::of(command.spec, args.args(), situation) {
+        match route::of(command.spec, args.args(), context) {
             Route::Local => local_command = Some(command.spec),
             Route::Anywhere | Route::Info | Route::Transaction => {}
             Route::Slot(own) if *slot.get_or_insert(own) != own => return Err(route::cross_slot()),
@@ -55,7 +55,7 @@ pub(super) fn slot_of(
     }
     let slot = slot.or(needs_primary.then_some(default_slot));
     match (slot, local_command) {
-        (Some(slot), None) if situation.is_pinned && slot != default_slot => Err(route::cross_slot()),
+        (Some(slot), None) if context.is_pinned && slot != default_slot => Err(route::cross_slot()),
         (Some(_), Some(spec)) => Err(discarded(&Error::err(format!(
             "Command '{}' runs on the gateway, and the others where their keys are: send it outside the transaction",
             spec.full_name()

@@ -4,6 +4,8 @@ use capstan_proto::ids::{BatchNumber, Position, ShardEpoch, ShardId};
 
 /// Maximum number of epochs of one shard whose writes are remembered.
 const EPOCHS_MAX: usize = 16;
+/// A position that no log has, so that a wait for it answers 0.
+const LOST: Position = Position { epoch: ShardEpoch(u64::MAX), batch: BatchNumber(u64::MAX) };
 
 /// The newest write in each epoch of each shard, oldest epoch first. A write in a later epoch says nothing about an
 /// earlier one, which the failover between them may have lost.
@@ -14,6 +16,8 @@ pub(crate) struct WrittenPositions(Vec<EpochWrites>);
 struct EpochWrites {
     shard: ShardId,
     newest: Position,
+    /// Whether a wait has reported on these writes.
+    is_awaited: bool,
     /// Whether a wait has reported on these writes since their epoch ended.
     is_reported: bool,
 }
@@ -25,7 +29,8 @@ impl WrittenPositions {
         self.0.retain(|writes| !writes.is_reported);
         let is_same_epoch = |it: &&mut EpochWrites| it.shard == shard && it.newest.epoch == position.epoch;
         if let Some(writes) = self.0.iter_mut().find(is_same_epoch) {
-            return writes.newest = writes.newest.max(position);
+            (writes.newest, writes.is_awaited) = (writes.newest.max(position), false);
+            return;
         }
         let of_shard = Vec::from_iter((0..self.0.len()).filter(|at| self.0[*at].shard == shard));
         if of_shard.len() >= EPOCHS_MAX {
@@ -33,19 +38,24 @@ impl WrittenPositions {
             self.0[of_shard[1]].newest.batch = BatchNumber(u64::MAX);
             self.0.remove(of_shard[0]);
         }
-        self.0.push(EpochWrites { shard, newest: position, is_reported: false });
+        self.0.push(EpochWrites { shard, newest: position, is_awaited: false, is_reported: false });
     }
 
-    /// Returns the positions to wait for. A shard that no longer `exists` was removed only after its keys had reached
-    /// the replicas of other shards.
-    pub(crate) fn for_wait(&mut self, exists: impl Fn(ShardId) -> bool) -> Vec<(ShardId, Position)> {
-        self.0.retain(|writes| exists(writes.shard));
-        self.0.iter().map(|writes| (writes.shard, writes.newest)).collect()
+    /// Returns the positions to wait for, and their shards. A shard that no longer `exists` may have been lost with
+    /// its data, so writes to it that no wait has covered give [`LOST`], which any primary can answer.
+    pub(crate) fn for_wait(&mut self, exists: impl Fn(ShardId) -> bool) -> Vec<(Option<ShardId>, Position)> {
+        self.0.retain(|writes| exists(writes.shard) || !writes.is_awaited);
+        let position_of =
+            |it: &EpochWrites| if exists(it.shard) { (Some(it.shard), it.newest) } else { (None, LOST) };
+        self.0.iter().map(position_of).collect()
     }
 
     /// Records that a wait has answered with a count. `epoch_of` returns a shard's epoch from before that wait.
     pub(crate) fn note_reported(&mut self, epoch_of: impl Fn(ShardId) -> Option<ShardEpoch>) {
-        self.0.iter_mut().for_each(|it| it.is_reported = epoch_of(it.shard) > Some(it.newest.epoch));
+        for writes in &mut self.0 {
+            writes.is_awaited = true;
+            writes.is_reported = epoch_of(writes.shard) > Some(writes.newest.epoch);
+        }
     }
 }
 
@@ -64,12 +74,21 @@ mod tests {
         let mut written = WrittenPositions::default();
         for epoch in [1, 2, 2] {
             written.record(SHARD, in_epoch(epoch));
-            assert_eq!(written.for_wait(|_| true)[0], (SHARD, in_epoch(1)));
+            assert_eq!(written.for_wait(|_| true)[0], (Some(SHARD), in_epoch(1)));
         }
         written.note_reported(|_| Some(ShardEpoch(2)));
-        assert_eq!(written.for_wait(|_| true), [(SHARD, in_epoch(1)), (SHARD, in_epoch(2))]);
+        assert_eq!(written.for_wait(|_| true), [(Some(SHARD), in_epoch(1)), (Some(SHARD), in_epoch(2))]);
         written.record(SHARD, in_epoch(2));
-        assert_eq!(written.for_wait(|_| true), [(SHARD, in_epoch(2))]);
+        assert_eq!(written.for_wait(|_| true), [(Some(SHARD), in_epoch(2))]);
+    }
+
+    #[test]
+    fn write_to_a_removed_shard_counts_as_lost_until_a_wait_has_covered_it() {
+        let mut written = WrittenPositions::default();
+        written.record(SHARD, in_epoch(1));
+        assert_eq!(written.for_wait(|_| false), [(None, LOST)]);
+        written.note_reported(|_| None);
+        assert_eq!(written.for_wait(|_| false), []);
     }
 
     #[test]

@@ -82,7 +82,7 @@ struct Queue {
     unsent_requests: usize,
     waiting: VecDeque<oneshot::Sender<Response>>,
     /// Whether the link is broken or retired, and takes no more requests.
-    is_spent: bool,
+    is_closed: bool,
 }
 
 /// A request on its way.
@@ -108,7 +108,7 @@ impl Link {
     pub(super) fn send(&self, request: Vec<u8>) -> Pending {
         let (sender, receiver) = oneshot::channel();
         let mut queue = self.0.queue.lock();
-        if queue.is_spent {
+        if queue.is_closed {
             let _ = sender.send(Response::not_sent(LINK_BROKE));
             return Pending(receiver);
         }
@@ -127,14 +127,14 @@ impl Link {
         Pending(receiver)
     }
 
-    pub(super) fn is_spent(&self) -> bool {
-        self.0.queue.lock().is_spent
+    pub(super) fn is_closed(&self) -> bool {
+        self.0.queue.lock().is_closed
     }
 
     /// Returns whether the link takes requests, and has none.
     pub(super) fn is_idle(&self) -> bool {
         let queue = self.0.queue.lock();
-        !queue.is_spent && queue.waiting.is_empty()
+        !queue.is_closed && queue.waiting.is_empty()
     }
 
     /// Waits until the link has broken. Only one task may wait.
@@ -160,7 +160,7 @@ impl Shared {
             Err(error) = self.read(reader, &mut replies, on_push) => tracing::debug!(%error, "a link has ended"),
             Err(error) = self.write(writer) => tracing::debug!(%error, "a link has ended"),
         }
-        let ended = std::mem::replace(&mut *self.queue.lock(), Queue { is_spent: true, ..Queue::default() });
+        let ended = std::mem::replace(&mut *self.queue.lock(), Queue { is_closed: true, ..Queue::default() });
         self.traffic.open_links.fetch_sub(1, Relaxed);
         self.traffic.waiting_requests.fetch_sub(ended.waiting.len(), Relaxed);
         let sent_requests = ended.waiting.len().saturating_sub(ended.unsent_requests);
@@ -227,7 +227,7 @@ impl Shared {
     fn finish_request(&self, marker: &[u8], replies: &mut Vec<Bytes>) -> io::Result<()> {
         let marker = Marker::decode(marker).ok_or_else(|| io::Error::other("a marker is malformed"))?;
         let mut queue = self.queue.lock();
-        queue.is_spent |= matches!(marker.stop, Some(Stop::Retired | Stop::Crowded));
+        queue.is_closed |= matches!(marker.stop, Some(Stop::Retired | Stop::TooManyClients));
         let sender = queue.waiting.pop_front().ok_or_else(|| io::Error::other("a marker has no request"))?;
         drop(queue);
         self.traffic.waiting_requests.fetch_sub(1, Relaxed);
@@ -306,7 +306,7 @@ mod tests {
         node.read_exact(&mut [0; 1]).await.unwrap();
         node.write_all(&response_bytes("", Some(Stop::Retired))).await.unwrap();
         pending.response().await;
-        assert!(link.is_spent());
+        assert!(link.is_closed());
     }
 
     #[tokio::test]

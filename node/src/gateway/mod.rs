@@ -12,8 +12,9 @@ mod tracked;
 pub(crate) mod wire;
 
 use crate::clients::tracking::Trackers;
-use crate::clients::{ClientKind, Clients, GATEWAY_ID_MIN};
+use crate::clients::{Client, ClientKind, Clients, GATEWAY_ID_MIN};
 use capstan_node_engine::services::Services;
+use capstan_node_engine::view::{View, ViewSource};
 use capstan_node_store::Lanes;
 use capstan_proto::env::BootInstant;
 use pool::Pool;
@@ -25,9 +26,15 @@ use tracked::TrackedKeys;
 
 /// A client may have given up on a command that has waited this long, so the gateway looks whether the client is
 /// still connected (rule `retry-needs-client`).
-pub(crate) const CLIENT_PATIENCE: Duration = Duration::from_millis(500);
+pub(crate) const CLIENT_CHECK_AFTER: Duration = Duration::from_millis(500);
 /// Maximum bytes of values that the commands of all clients together may have copied from their shards.
 const COPIED_BYTES_MAX: usize = 64 << 20;
+
+/// Returns whether this node is a spare, or has been removed. Such a node gets no messages from the others, so it
+/// serves no gateway clients.
+pub(crate) fn is_outside_cluster(view: &View) -> bool {
+    view.source() == ViewSource::Live && view.shard().is_none()
+}
 
 /// The gateway of a node.
 pub(crate) struct Gateway {
@@ -99,8 +106,15 @@ impl Gateway {
     }
 
     /// Must be called every [`pool::TICK`].
-    pub(crate) fn tick(&self, now: BootInstant) {
-        if now.since(BootInstant(self.last_tick.load(Relaxed))) > CLIENT_PATIENCE {
+    pub(crate) fn tick(&self, clients: &Clients, now: BootInstant) {
+        if clients.count_of(ClientKind::Gateway) > 0 && is_outside_cluster(&self.links.services.engine.view())
+        {
+            // A new client gets time to send a command, whose error tells it the reason.
+            let is_old = |client: &&Arc<Client>| now.since(client.since) > CLIENT_CHECK_AFTER;
+            let all = clients.list();
+            all.iter().filter(|it| it.kind == ClientKind::Gateway).filter(is_old).for_each(|it| it.finish());
+        }
+        if now.since(BootInstant(self.last_tick.load(Relaxed))) > CLIENT_CHECK_AFTER {
             self.resumed_at.store(now.0, Relaxed);
         }
         self.last_tick.store(now.0, Relaxed);
@@ -110,7 +124,7 @@ impl Gateway {
     /// Returns whether input that is read now may have waited while this process was suspended.
     pub(crate) fn has_just_resumed(&self, now: BootInstant) -> bool {
         let since = |instant: &AtomicU64| now.since(BootInstant(instant.load(Relaxed)));
-        since(&self.last_tick) > CLIENT_PATIENCE || since(&self.resumed_at) < CLIENT_PATIENCE
+        since(&self.last_tick) > CLIENT_CHECK_AFTER || since(&self.resumed_at) < CLIENT_CHECK_AFTER
     }
 
     pub(crate) fn facts(&self, clients: &Clients) -> GatewayFacts {

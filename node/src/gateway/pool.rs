@@ -33,7 +33,7 @@ const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 const DIALS_MAX: usize = 16;
 /// After a failed dial, clients get its error for this long, instead of each dialling again.
 const DIAL_PAUSE: Duration = Duration::from_millis(10);
-/// A node that owes a response is probed after each such time of silence.
+/// The interval between probes of a node that has unanswered requests and sends nothing.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// The links to a silent node are abandoned after `gateway-timeout`, but not before this time.
 const SILENCE_MIN: Duration = Duration::from_secs(3);
@@ -112,21 +112,23 @@ impl PeerState {
     fn take(&mut self, sharing: Sharing) -> Option<Arc<Link>> {
         match sharing {
             Sharing::Shared { home_db } => {
-                let (link, used) = self.shared.get_mut(&home_db).filter(|(link, _)| !link.is_spent())?;
+                let (link, used) = self.shared.get_mut(&home_db).filter(|(link, _)| !link.is_closed())?;
                 *used = self.ticks;
                 Some(Arc::clone(link))
             }
             Sharing::Exclusive => {
-                std::iter::from_fn(|| self.idle.pop()).map(|(link, _)| link).find(|link| !link.is_spent())
+                std::iter::from_fn(|| self.idle.pop()).map(|(link, _)| link).find(|link| !link.is_closed())
             }
         }
     }
 }
 
-/// Returns whether the cluster state has given `node` up. An unreachable primary may still be serving.
+/// Returns whether `node` was removed, has exited, or has failed and is not a primary. A failed primary does not
+/// count, because it may still be serving.
 pub(crate) fn is_given_up(view: &View, node: NodeId) -> bool {
     let is_primary = |row| view.shard_of(row).is_some_and(|shard| shard.primary == node);
-    view.node(node).is_none_or(|row| row.dead || row.is_failed() && !is_primary(row))
+    let row = view.topology().nodes.get(&node);
+    row.is_none_or(|row| row.dead || row.is_failed() && !is_primary(row))
 }
 
 impl Pool {
@@ -266,7 +268,7 @@ impl Pool {
             state.idle_max = (config.size(Key::Maxclients) / CLIENTS_PER_IDLE_LINK) as usize;
             let ticks = state.ticks.wrapping_add(1);
             let is_kept = |(link, used): &(Arc<Link>, u32)| {
-                !link.is_spent() && ticks.wrapping_sub(*used) < ticks_in(IDLE_TIME_MAX)
+                !link.is_closed() && ticks.wrapping_sub(*used) < ticks_in(IDLE_TIME_MAX)
             };
             state.idle.retain(is_kept);
             state.shared.retain(|_, entry| is_kept(entry));
@@ -286,7 +288,7 @@ impl Pool {
 
     /// Makes `node` send something. A blocked command may leave a healthy node silent for ever.
     async fn probe(self: Arc<Self>, node: NodeId) {
-        /// Not a database, so that no client's withheld reply delays the probe.
+        /// Probes get their own link, under an unused database number, so that they never queue behind a client.
         const PROBES: Sharing = Sharing::Shared { home_db: u8::MAX };
         if let Ok(link) = self.borrow(node, PROBES).await {
             link.send(wire::request(Caller::default(), 0, |_| {})).response().await;

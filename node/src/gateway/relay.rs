@@ -66,7 +66,7 @@ impl Relay {
     pub(crate) async fn run(self) {
         let (mut tasks, mut followed) = (JoinSet::new(), BTreeMap::<NodeId, AbortHandle>::new());
         let mut changes = self.pubsub.relayed.watch_changes();
-        // Since when a primary's changes have gone unreported, without an invalidation of all caches.
+        // While some primary has no relay link: the time at which that began, or all caches were last invalidated.
         let mut unreported_since = None;
         loop {
             let view = self.engine().view_snapshot();
@@ -114,10 +114,10 @@ impl Relay {
     /// Keeps the subscriptions of `link` equal to the wanted ones, until the link fails.
     async fn subscribe_on(&self, link: &Borrowed) -> Result<!, &'static str> {
         let (relayed, mut is_tracking) = (&self.pubsub.relayed, false);
-        let (follower, mut changes) = (relayed.follow(link.node), relayed.watch_changes());
+        let (subscriptions, mut changes) = (relayed.follow(link.node), relayed.watch_changes());
         loop {
             changes.mark_unchanged();
-            let ((version, changed), has_trackers) = (follower.take_changes(), self.has_trackers());
+            let ((version, changed), has_trackers) = (subscriptions.take_changes(), self.has_trackers());
             let tracking: &[&[u8]] = match (is_tracking, has_trackers) {
                 (false, true) => &[b"CLIENT", b"TRACKING", b"ON", b"BCAST"],
                 (true, false) => &[b"CLIENT", b"TRACKING", b"OFF"],
@@ -146,7 +146,7 @@ impl Relay {
                 self.gateway.invalidate_all(self.engine());
             }
             is_tracking = has_trackers;
-            follower.record_reached(version);
+            subscriptions.record_reached(version);
             tokio::select! {
                 biased;
                 () = link.broken() => return Err("the link broke"),

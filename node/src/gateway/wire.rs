@@ -112,13 +112,13 @@ pub(crate) enum Stop {
     /// The command would delay the other clients of a shared link.
     WouldWait,
     /// The response has reached its size limit.
-    Full,
+    ResponseFull,
     /// The node does not have the script with this digest.
     NoScript([u8; 20]),
     /// The request may have waited through a gap in the lease. The link runs no more commands.
     Retired,
     /// The node has too many connections to keep an exclusive link. The gateway closes the link.
-    Crowded,
+    TooManyClients,
 }
 
 impl Stop {
@@ -129,9 +129,9 @@ impl Stop {
             Self::Moved(_) | Self::Ask(_) | Self::Unblocked => {
                 "the nodes did not agree on the slot's primary"
             }
-            Self::Crowded => "its primary has too many clients: raise maxclients",
-            Self::WouldWait | Self::Full | Self::NoScript(_) | Self::Retired => {
-                "its primary kept putting it off"
+            Self::TooManyClients => "its primary has too many clients: raise maxclients",
+            Self::WouldWait | Self::ResponseFull | Self::NoScript(_) | Self::Retired => {
+                "its primary deferred the command on every attempt"
             }
         }
     }

@@ -57,7 +57,7 @@ pub(crate) struct Change {
 
 /// Collects the changes for one node, until it is dropped.
 #[derive(Debug)]
-pub(crate) struct Follower<'r> {
+pub(crate) struct NodeSubscriptions<'r> {
     relayed: &'r Relayed,
     node: NodeId,
 }
@@ -123,15 +123,15 @@ impl Relayed {
     }
 
     /// Begins with a new link to `node`, which has no subscriptions yet.
-    pub(crate) fn follow(&self, node: NodeId) -> Follower<'_> {
+    pub(crate) fn follow(&self, node: NodeId) -> NodeSubscriptions<'_> {
         let mut state = self.state.lock();
         let unsent = state.wanted.keys().cloned().collect();
         state.nodes.insert(node, NodeProgress { unsent, reached: None });
-        Follower { relayed: self, node }
+        NodeSubscriptions { relayed: self, node }
     }
 }
 
-impl Follower<'_> {
+impl NodeSubscriptions<'_> {
     /// Returns a version, and changes that bring the node at least to that version.
     pub(crate) fn take_changes(&self) -> (u64, Vec<Change>) {
         let version = self.relayed.version();
@@ -153,7 +153,7 @@ impl Follower<'_> {
     }
 }
 
-impl Drop for Follower<'_> {
+impl Drop for NodeSubscriptions<'_> {
     fn drop(&mut self) {
         self.relayed.state.lock().nodes.remove(&self.node);
     }

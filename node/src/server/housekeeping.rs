@@ -68,7 +68,7 @@ pub(super) async fn run(core: Arc<NodeCore>) {
         lease_watch.tick(&core.engine, &core.clients);
         departure::close_former_writers(&core.clients, core.now(), |client| stays_connected(&core, client));
         core.acl.tick(core.now());
-        core.gateway.tick(core.now());
+        core.gateway.tick(&core.clients, core.now());
         core.engine.log.follow_required(core.config());
         count = count.wrapping_add(1);
         if count.is_multiple_of(SWEEP_TICKS) {

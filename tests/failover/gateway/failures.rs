@@ -5,8 +5,11 @@ use super::{
     set_everywhere, start, statistic,
 };
 use crate::cluster::{ClusterAdmin, pause, signal};
+use crate::standby::pair::GATEWAY_OFFSET;
 use crate::talk::ask;
+use capstan_tests::ports::local;
 use capstan_tests::wait::until;
+use capstan_tests::wire::tell;
 use rustix::process::Signal;
 use std::io::{self, ErrorKind};
 
@@ -122,4 +125,29 @@ fn configured_keyspace_events_reach_all_primaries_and_a_setting_of_one_node_is_r
         until("a node has the setting", || ask(*port, "CONFIG GET notify-keyspace-events").ends_with(" xE"));
     }
     expect_error(&mut client, "CONFIG SET maxmemory 1gb", &["capstan settings set"]);
+}
+
+#[test]
+#[ignore = "slow"]
+fn removed_node_closes_its_gateway_clients_and_refuses_new_ones() {
+    let cluster = start(WITH_REPLICAS, &[]);
+    let node = cluster.shard(1).replicas[0];
+    let mut subscriber = connect(node);
+    expect(&mut subscriber, &[("SSUBSCRIBE b", "*3 ssubscribe b :1")]);
+    cluster.retry(&format!("remove-node 127.0.0.1:{node} --yes"));
+    assert_closed(subscriber.0.reply());
+    until("a new client learns the reason", || {
+        tell(local(node + GATEWAY_OFFSET), "PING").is_ok_and(|reply| reply.contains("in no shard"))
+    });
+}
+
+#[test]
+#[ignore = "slow"]
+fn question_to_all_nodes_is_answered_without_one_that_fails_meanwhile() {
+    let cluster = start(WITH_REPLICAS, &[]);
+    let (mut client, replica) = (connect(cluster.ports[0]), cluster.worker(cluster.shard(2).replicas[0]));
+    pause(replica);
+    let reply = client.ask("PUBSUB NUMSUB news");
+    signal(replica, Signal::CONT);
+    assert_eq!(reply, "*2 news :0");
 }

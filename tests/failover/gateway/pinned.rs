@@ -119,3 +119,23 @@ fn standby_serves_pinned_databases_and_refuses_writes_until_a_switchover() {
     pair.catch_up();
     assert_filled(source, "reversed");
 }
+
+#[test]
+#[ignore = "slow"]
+fn pinned_databases_stay_whole_while_autopilot_shrinks_and_grows_the_cluster() {
+    let cluster = start(WITHOUT_REPLICAS, &[]);
+    let mut clients = Vec::from_iter((1..=15).map(|db| (db, connect_to_database(cluster.ports[0], db))));
+    for (db, client) in &mut clients {
+        expect(client, &[(&format!("MSET a {db} b {db}"), "+OK")]);
+    }
+    for shards in [1, 2] {
+        cluster.retry(&format!("autopilot set --shards {shards} --replicas 0 --yes --wait 90"));
+        let mut with_homes = cluster.shards();
+        with_homes.retain(|shard| (1..=15).any(|db| shard.owns(home(db).number())));
+        assert_eq!(with_homes.len(), shards);
+        for (db, client) in &mut clients {
+            let (values, count) = (format!("*2 {db} {db}"), format!(":{shards}"));
+            expect(client, &[("MGET a b", &values), ("INCR resizes", &count), ("DBSIZE", ":3")]);
+        }
+    }
+}

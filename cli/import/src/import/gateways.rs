@@ -7,7 +7,7 @@ use crate::{Error, Result};
 pub(super) const UNWATCHED_WARNING: &str = "warning: the import cannot reach the nodes behind the target's gateway, so it does not \
      notice a failover or a flush that loses imported keys; check the copy with `capstan compare`";
 
-/// Returns whether the import may read a gateway, which has no PSYNC and so allows only one pass of SCAN.
+/// Returns whether one pass of SCAN satisfies `method` and `until`. A gateway allows no more, as it refuses PSYNC.
 fn needs_one_pass(method: Method, until: Until) -> bool {
     matches!(
         (method, until),

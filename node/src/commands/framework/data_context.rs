@@ -9,7 +9,7 @@ use super::session::{Session, own_ip};
 use super::{Args, Outcome, acl_check};
 use crate::clients::blocking::readers::{self, Reader};
 use crate::clients::blocking::{self, Recipient, ServeFn, Wanted};
-use crate::clients::{ClientKind, share_of_gateways};
+use crate::clients::{ClientKind, gateway_client_limit};
 use crate::core::NodeCore;
 use crate::gateway::wire::Stop;
 use capstan_node_engine::config::Key as Setting;
@@ -156,7 +156,7 @@ impl<'a> DataCtx<'_, 'a> {
             + self.core.blocking.count();
         request.stop = if !request.may_wait {
             Some(Stop::WouldWait)
-        } else if occupied as u64 >= share_of_gateways(max_clients) {
+        } else if occupied as u64 >= gateway_client_limit(max_clients) {
             Some(Stop::Unavailable("too many clients are blocked on its primary: raise maxclients".into()))
         } else {
             None

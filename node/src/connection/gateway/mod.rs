@@ -11,12 +11,16 @@ use crate::commands::framework::session::ReplyMode;
 use crate::dispatch::{self, NextStep, RunSummary, Scratch};
 use crate::forwarding::pipeline::Pipeline;
 use crate::forwarding::plan::{self, Step};
+use crate::gateway::is_outside_cluster;
 use capstan_node_engine::engine::outbox::ReplyConditions;
 use capstan_node_engine::engine::output;
 use capstan_node_resp::Reply;
 use capstan_proto::rules::Rule;
 use rounds::LinkUse;
 use std::sync::atomic::Ordering::Relaxed;
+
+const OUTSIDE_CLUSTER: &[u8] =
+    b"-CLUSTERDOWN This node is in no shard, so its gateway is off: connect to the gateway of another node\r\n";
 
 impl Connection {
     /// Performs the next step of a gateway client. Returns whether all input has been processed.
@@ -33,6 +37,12 @@ impl Connection {
             Box::pin(self.check_still_connected()).await?;
         }
         self.outbox.begin_turn();
+        if !self.input.pending().is_empty() && is_outside_cluster(&self.core.engine.view()) {
+            let mut out = Reply::over(Vec::new(), self.session.resp);
+            out.raw(OUTSIDE_CLUSTER);
+            self.end_forwarding_turn(out).await?;
+            return Err(End::Closed);
+        }
         let Self { core, session, forwarding, input, .. } = self;
         let (step, last_command) =
             Scratch::with(|scratch| plan::plan(core, session, forwarding, input, scratch));

@@ -55,6 +55,9 @@ impl Connection {
         let only_link = if let LinkUse::Only(link) = link_use { Some(*link) } else { None };
         let requests = {
             let view = self.core.engine.view();
+            if batch.caller.on_any_node {
+                batch.leave_out(|node| node != view.me() && is_given_up(&view, node));
+            }
             batch.requests(|target| only_link.map_or_else(|| locate(&view, target), |link| Ok(link.node)))
         };
         let home_db = self.core.lanes().home(batch.caller.db).map_or(0, |_| batch.caller.db);
@@ -74,7 +77,7 @@ impl Connection {
             }
         }
         let now = self.core.now();
-        if batch.needs_client(now) {
+        if batch.must_check_client(now) {
             Box::pin(self.check_still_connected()).await?;
         }
         for (request, link, pending) in &mut exchanges {
@@ -146,8 +149,8 @@ impl Connection {
 fn locate(view: &View, target: Target) -> Result<NodeId, String> {
     match target {
         Target::Slot(slot) => {
-            let owner = view.owner(slot).ok_or_else(|| format!("no shard owns slot {slot}"))?;
-            Ok(owner.primary)
+            let owner = view.topology().owner(slot).ok_or_else(|| format!("no shard owns slot {slot}"))?;
+            locate(view, Target::Shard(owner))
         }
         Target::Shard(shard) => {
             Ok(view.topology().shards.get(&shard).ok_or("its shard was removed")?.primary)

@@ -33,7 +33,7 @@ impl Connection {
                 let command = DatabaseCommand::new(&self.core, &self.session, spec, args.args());
                 let began = self.core.now();
                 let gathered = command.run(Reply::over(Vec::new(), self.session.resp)).await;
-                self.forwarding.was_slow = self.core.now().since(began) > crate::gateway::CLIENT_PATIENCE;
+                self.forwarding.was_slow = self.core.now().since(began) > crate::gateway::CLIENT_CHECK_AFTER;
                 gathered
                     .written
                     .into_iter()
@@ -108,11 +108,12 @@ impl Connection {
         let epoch_of = |shard| Some(view.topology().shards.get(&shard)?.epoch);
         let encode = |out: &mut Vec<u8>| wire::encode_command(args.from(0), out);
         let positions = self.forwarding.written.for_wait(|shard| epoch_of(shard).is_some());
+        let any_primary = Target::Slot(default_slot(&self.core, &self.session));
         if positions.is_empty() {
-            batch.add(PartKind::query(Target::Slot(default_slot(&self.core, &self.session))), encode);
+            batch.add(PartKind::query(any_primary), encode);
         }
         for (shard, position) in positions {
-            batch.add(PartKind::query(Target::Shard(shard)), |out| {
+            batch.add(PartKind::query(shard.map_or(any_primary, Target::Shard)), |out| {
                 Control::Written(position).encode(out);
                 encode(out);
             });
@@ -188,7 +189,9 @@ impl Connection {
             let kind = PartKind { may_wait: false, ..PartKind::query(Target::Shard(*shard)) };
             batch.add(kind, |out| wire::encode_command([&b"INFO"[..], b"keyspace"].into_iter(), out));
         }
-        let replies = if is_explicit {
+        let replies = if view.runs().is_empty() {
+            vec![error_reply(&Error::ClusterDown)]
+        } else if is_explicit {
             self.run_batch(&mut batch, LinkUse::Any).await?
         } else {
             batch.fallback = Some(error_reply(&Error::ClusterDown));

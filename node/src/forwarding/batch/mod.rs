@@ -6,7 +6,7 @@
 //! only if it is known not to have run, or is a read that no write follows (rule `forward-at-most-once`).
 
 use super::{error_reply, timed_out};
-use crate::gateway::CLIENT_PATIENCE;
+use crate::gateway::CLIENT_CHECK_AFTER;
 use crate::gateway::frames;
 use crate::gateway::link::{Ending, LINK_BROKE, Response};
 use crate::gateway::wire::{self, Caller, Control, Stop};
@@ -67,7 +67,7 @@ struct Part {
     bytes: Range<usize>,
     reply: Option<Bytes>,
     /// The node to which the slot's owner has sent this part with ASK.
-    asked: Option<NodeId>,
+    ask_target: Option<NodeId>,
     script_fetches: u8,
 }
 
@@ -130,12 +130,12 @@ pub(crate) struct Batch {
     first_unanswered: usize,
     /// The bytes of the replies that have not been taken.
     held_bytes: usize,
-    /// The nodes that have been named for slots. They override this node's view.
+    /// The node to which each slot was redirected with `Stop::Moved`. It overrides this node's view.
     redirects: Vec<(Slot, NodeId)>,
     round: Round,
     /// The part that lacked a script last.
     script_part: usize,
-    /// Since when no part has been answered, and the next pause.
+    /// The time of the first refusal since a part was last answered, and the pause before the next retry.
     stall: Option<(BootInstant, Duration)>,
     was_refused: bool,
 }
@@ -174,7 +174,7 @@ impl Batch {
             kind,
             bytes: start..self.encoded.len(),
             reply: None,
-            asked: None,
+            ask_target: None,
             script_fetches: 0,
         });
     }
@@ -220,6 +220,15 @@ impl Batch {
         indexes.into_iter().for_each(|index| self.answer(index, reply.clone()));
     }
 
+    /// Gives an empty reply to the unanswered parts for the nodes that `is_down` selects.
+    pub(crate) fn leave_out(&mut self, is_down: impl Fn(NodeId) -> bool) {
+        for index in self.first_unanswered..self.parts.len() {
+            if matches!(self.parts[index].kind.target, Target::Node(node) if is_down(node)) {
+                self.answer(index, Bytes::new());
+            }
+        }
+    }
+
     fn answer(&mut self, index: usize, reply: Bytes) {
         if self.parts[index].reply.is_none() {
             self.held_bytes += reply.len();
@@ -231,11 +240,11 @@ impl Batch {
     }
 
     pub(crate) fn has_waited_long(&self, now: BootInstant) -> bool {
-        now.since(self.began) > CLIENT_PATIENCE
+        now.since(self.began) > CLIENT_CHECK_AFTER
     }
 
     /// Returns whether parts may be sent only if their client is still connected (rule `retry-needs-client`).
-    pub(crate) fn needs_client(&self, now: BootInstant) -> bool {
+    pub(crate) fn must_check_client(&self, now: BootInstant) -> bool {
         (self.was_refused || self.has_waited_long(now)) && self.rules.on(Rule::RetryNeedsClient)
     }
 
@@ -250,7 +259,7 @@ impl Batch {
             let target = part.kind.target;
             let redirect =
                 || self.redirects.iter().find(|(slot, _)| Target::Slot(*slot) == target).map(|it| it.1);
-            let node = part.asked.or_else(redirect).map_or_else(|| locate(target), Ok);
+            let node = part.ask_target.or_else(redirect).map_or_else(|| locate(target), Ok);
             let position = requests.iter().position(|request| node.as_ref() == Ok(&request.node));
             let has_begun = !requests.is_empty() || !self.round.refused.is_empty();
             let is_held_back =
@@ -258,7 +267,7 @@ impl Batch {
             if is_held_back && self.is_sequential {
                 break;
             }
-            if part.asked.is_some() && self.rules.on(Rule::ForwardInSlotOrder) {
+            if part.ask_target.is_some() && self.rules.on(Rule::ForwardInSlotOrder) {
                 // The slot's later parts go to its owner, where they would run first.
                 held_back.push(target);
             }
@@ -287,7 +296,7 @@ impl Batch {
                     is_script_unknown = !is_script_unknown;
                     Control::ScriptIsUnknown(is_script_unknown).encode(out);
                 }
-                if part.asked.is_some() {
+                if part.ask_target.is_some() {
                     Control::Asking.encode(out);
                 }
                 out.extend_from_slice(&self.encoded[part.bytes.clone()]);
@@ -341,9 +350,9 @@ impl Batch {
         }
         let part = &mut self.parts[unanswered[0]];
         match (&stop, part.kind.target) {
-            (Stop::Full, _) => return,
+            (Stop::ResponseFull, _) => return,
             (Stop::WouldWait, _) if !part.kind.may_wait => return part.kind.may_wait = true,
-            (Stop::Ask(other), _) if part.asked.is_none() => return part.asked = Some(*other),
+            (Stop::Ask(other), _) if part.ask_target.is_none() => return part.ask_target = Some(*other),
             (Stop::NoScript(sha), _) => {
                 if self.round.missing_script.is_none() {
                     part.script_fetches = part.script_fetches.saturating_add(1);
@@ -358,7 +367,7 @@ impl Batch {
             _ => self.redirects.retain(|(_, named)| *named != node),
         }
         self.round.has_progressed |= stop == Stop::Unblocked;
-        unanswered.iter().for_each(|index| self.parts[*index].asked = None);
+        unanswered.iter().for_each(|index| self.parts[*index].ask_target = None);
         self.round.refused.push((unanswered, stop.cause().to_owned()));
     }
 

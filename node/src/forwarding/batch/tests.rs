@@ -68,7 +68,7 @@ fn broken_rule(seed: u64, rules: Rules) -> Option<Rule> {
         }
         // The gateway's view never changes.
         let mut requests = batch.requests(|target| Ok(NODES[usize::from(target == Target::Slot(slot(1)))]));
-        if has_client_left && batch.needs_client(at(millis)) {
+        if has_client_left && batch.must_check_client(at(millis)) {
             break;
         }
         if chance(2) {
@@ -78,7 +78,7 @@ fn broken_rule(seed: u64, rules: Rules) -> Option<Rule> {
             let (mut replies, mut stop) = (Vec::new(), None);
             for &index in &request.parts {
                 let ModelSlot { owner, is_open } = slots[parts[index].0];
-                let is_asking = is_open && batch.parts[index].asked.is_some();
+                let is_asking = is_open && batch.parts[index].ask_target.is_some();
                 stop = match request.node == NODES[owner] {
                     _ if chance(10) => Some(Stop::Unavailable("paused".into())),
                     true => (is_open && chance(2)).then_some(Stop::Ask(NODES[1 - owner])),

@@ -9,7 +9,7 @@ use redis::{AsyncCommands, RedisResult, Value, cmd, from_redis_value, pipe};
 use std::process::ExitCode;
 
 const KEYS: usize = 10_000;
-const VERSION: &str = "1.8.1";
+const VERSION: &str = "1.8.6";
 
 type Checked = Result<(), Box<dyn std::error::Error>>;
 

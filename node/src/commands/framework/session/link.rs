@@ -8,12 +8,12 @@ use capstan_node_store::slot_set::SlotSet;
 use capstan_proto::slot::Slot;
 use std::time::Duration;
 
-/// The current request of a link.
+/// The state of a link at the node that runs its commands.
 #[derive(Debug, Default)]
 pub struct LinkState {
     pub(crate) request: LinkRequest,
-    /// Whether input may have waited through a gap in the lease. Its clients may have left meanwhile, which only
-    /// their gateway can tell.
+    /// Whether the link refuses all further commands, because its input may have been buffered while this node had no
+    /// lease. Only the gateway can tell whether the clients that sent those commands are still connected.
     pub(crate) is_retired: bool,
 }
 
@@ -29,7 +29,8 @@ pub(crate) struct LinkRequest {
     pub(crate) is_blocking: bool,
     pub(crate) waited: Duration,
     pub(crate) scope: Option<Scope>,
-    /// The bytes of this request's replies in earlier turns, less those of earlier requests in the current turn.
+    /// Added to the length of the current output buffer, this gives the size of this request's replies in bytes.
+    /// It is negative while the buffer starts with the replies to earlier requests.
     pub(crate) reply_bytes: isize,
     /// Once this is set, the rest of the request is skipped.
     pub(crate) stop: Option<Stop>,

@@ -151,8 +151,8 @@ pub(super) fn scan(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// Applies `flush` to the covered slots. Returns `false` without a change if those are all the slots that this node
-/// serves, which the caller flushes much faster.
+/// Applies `flush` to the covered slots and returns `true`. If they are all the slots that this node serves, does
+/// nothing and returns `false`, so that the caller can use the faster node-wide flush.
 pub(in crate::commands::keys) fn flush(ctx: &mut Ctx<'_>, flush: NodeWide) -> bool {
     if let Some(slot) = home(ctx) {
         let (db, change) = (ctx.data.db(), Change::Key(KeyChange::ClearDatabase));
