@@ -39,7 +39,8 @@ pub(super) enum NodeError {
     #[error(
         "node {at} has keys of database {db}, which MIGRATE cannot move. To serve them, give it slot {home}: send it \
          MULTI, CLUSTER DELSLOTS {home}, CLUSTER ADDSLOTS {home} and EXEC. That fails if the slot's owner has keys in \
-         that database too: then run SAVE and CLUSTER FLUSHSLOT {home} on {at}, and import them from its dump. Afterwards run \
+         that database too: then save the keys of {at} to a new file with `redis-cli --rdb FILE`, keep that file for \
+         an import (docs/troubleshoot/data.md), and send {at} CLUSTER FLUSHSLOT {home}. Afterwards run \
          `capstan repair` again"
     )]
     PinnedKeys { at: String, db: u8, home: capstan_proto::slot::Slot },

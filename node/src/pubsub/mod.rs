@@ -164,6 +164,16 @@ async fn write_with_timeout(write: &mut (impl AsyncWrite + Unpin), mut bytes: &[
     awake::timeout(outgoing::PEER_TIMEOUT, write.flush()).await?
 }
 
+/// The other nodes that get a published message.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Reach {
+    /// Those that are known to have a subscriber.
+    Subscribed,
+    /// All nodes, for a message from the gateway. Programs for a standalone Redis, such as Celery, rely on a
+    /// subscription as soon as they have sent SUBSCRIBE, which is before the publishing node can know of it.
+    All,
+}
+
 /// The subscriptions of a node.
 pub struct PubSub {
     core: Arc<Services>,
@@ -211,7 +221,18 @@ impl PubSub {
     /// Sends a message to the subscribers on all nodes. Returns how many there are on this one. `within` is the
     /// transaction or script that publishes it on a primary.
     pub fn publish(&self, channel: &[u8], message: &[u8], within: Option<&OpenTransaction>) -> usize {
-        self.send_to_peers(Scope::Cluster, channel, message, within);
+        self.publish_with(Reach::Subscribed, channel, message, within)
+    }
+
+    /// Like [`Self::publish`], to the nodes that `reach` selects.
+    pub(crate) fn publish_with(
+        &self,
+        reach: Reach,
+        channel: &[u8],
+        message: &[u8],
+        within: Option<&OpenTransaction>,
+    ) -> usize {
+        self.send_to_peers(Scope::Cluster, reach, channel, message, within);
         self.publish_local(channel, message)
     }
 
@@ -223,14 +244,21 @@ impl PubSub {
         message: &[u8],
         within: Option<&OpenTransaction>,
     ) -> usize {
-        self.send_to_peers(Scope::Shard, channel, message, within);
+        self.send_to_peers(Scope::Shard, Reach::Subscribed, channel, message, within);
         self.publish_to_shard_local(channel, message)
     }
 
     #[inline]
-    fn send_to_peers(&self, scope: Scope, channel: &[u8], message: &[u8], within: Option<&OpenTransaction>) {
+    fn send_to_peers(
+        &self,
+        scope: Scope,
+        reach: Reach,
+        channel: &[u8],
+        message: &[u8],
+        within: Option<&OpenTransaction>,
+    ) {
         if self.core.engine.mode == Mode::Cluster {
-            self.outgoing[scope as usize].send(&self.core, &self.traffic, channel, message, within);
+            self.outgoing[scope as usize].send(&self.core, &self.traffic, channel, message, reach, within);
         }
     }
 

@@ -25,7 +25,7 @@ pub enum ReplayError {
     Database(u8),
     /// The frame has a key of a pinned database, and this node is not in a sharded cluster.
     #[error(
-        "it has keys in database {0} of a sharded cluster, which only a node of such a cluster can load from a WAL: start the node in its cluster, run SAVE, and load that dump here"
+        "it has keys in database {0} of a sharded cluster, which a standalone node loads only with --databases 1: start it with that flag, save all databases with `redis-cli --rdb FILE`, and load that dump"
     )]
     Pinned(u8),
 }

@@ -8,6 +8,9 @@ use crate::cluster::ClusterAdmin;
 use crate::standby::pair::{Pair, Side, Size};
 use crate::talk::{Talk, ask};
 use crate::wired::Links;
+use capstan_tests::fleet::node_name;
+use capstan_tests::process::capstan_node_in;
+use capstan_tests::wait::until;
 use rustix::process::Signal;
 
 const DATABASES: [u8; 4] = [0, 1, 2, 15];
@@ -138,4 +141,28 @@ fn pinned_databases_stay_whole_while_autopilot_shrinks_and_grows_the_cluster() {
             expect(client, &[("MGET a b", &values), ("INCR resizes", &count), ("DBSIZE", ":3")]);
         }
     }
+}
+
+#[test]
+#[ignore = "slow"]
+fn only_copy_of_a_pinned_database_is_rescued_through_a_standalone_node() {
+    let mut cluster = start(WITHOUT_REPLICAS, &[]);
+    let node = cluster.ports[1];
+    expect(&mut connect(node), &[("SET a spread", "+OK")]);
+    expect(&mut connect_to_database(node, 1), &[("SET b pinned", "+OK"), ("RENAME b c", "+OK")]);
+    cluster.fleet.take_node(node).stop(Signal::INT);
+    let directory = cluster.fleet.path(&node_name(node));
+    std::fs::remove_file(directory.join("identity")).expect("the node has an identity");
+
+    let rescuer = capstan_node_in(&directory, &["--appendonly", "yes", "--databases", "1"]).expect("a node");
+    let port = rescuer.address().port();
+    until("the node has loaded its WAL", || ask(port, "GET a") == "spread");
+    assert!(ask(port, "COPY a a DB 1").contains("out of range"));
+    assert_eq!(ask(port, "SAVE"), "+OK");
+    let other_directory = tempfile::tempdir().expect("a directory");
+    std::fs::copy(directory.join("dump.rdb"), other_directory.path().join("dump.rdb")).expect("a dump");
+    let loader = capstan_node_in(other_directory.path(), &[]).expect("a node");
+    let port = loader.address().port();
+    until("the node has loaded the dump", || ask(port, "GET a") == "spread");
+    expect(&mut Talk::to(port), &[("SELECT 1", "+OK"), ("GET c", "pinned")]);
 }

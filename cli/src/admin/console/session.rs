@@ -233,7 +233,10 @@ mod tests {
         let cookie = sessions.log_in(ada.reveal(), known.iter(), UnixMs(0)).unwrap().value;
         let role = |cookie: &str, authorization: &str| {
             let mut headers = with_cookie(cookie);
-            headers.insert(header::AUTHORIZATION, authorization.parse().unwrap());
+            headers.insert(
+                header::AUTHORIZATION,
+                axum::http::HeaderValue::from_bytes(authorization.as_bytes()).unwrap(),
+            );
             sessions.user(&headers, known.iter(), UnixMs(0)).map(|user| user.role)
         };
         for foreign in ["Basic YWRhOm1hZGUtdXA=", "Bearer eyJhbGciOiJub25lIn0.e30.", "Negotiate", "", "é"] {

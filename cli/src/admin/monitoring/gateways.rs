@@ -28,7 +28,7 @@ impl Gateways {
     /// Returns `None` unless a running node reports a gateway port.
     pub(in crate::admin) fn of(view: &View, reports: &Reports) -> Option<Self> {
         let mut all = Self::default();
-        for node in view.topology.nodes.values() {
+        for node in view.topology.nodes.values().filter(|node| node.shard.is_some()) {
             let Some(usage) = current_report(view, reports, node.id).and_then(|it| it.gateway) else {
                 continue;
             };

@@ -142,7 +142,8 @@ impl Engine {
         let lanes = usize::try_from(config.size(Key::Lanes)).unwrap_or(usize::MAX);
         let databases = usize::try_from(config.databases()).unwrap_or(usize::MAX);
         let (is_sharded, seed) = (mode == Mode::Cluster && !config.is_plain(), env.random.u64());
-        let lanes = Arc::new(if is_sharded {
+        // With one database, both kinds of lanes serve the same keys, and only pinned ones can load the WAL of a shard.
+        let lanes = Arc::new(if is_sharded || databases == 1 {
             Lanes::pinned(lanes, seed)
         } else {
             Lanes::new(lanes, databases, seed)
@@ -203,6 +204,12 @@ impl Engine {
             log_shard: Mutex::default(),
             env,
         })
+    }
+
+    /// Returns the number of databases in which this node can create keys.
+    #[must_use]
+    pub fn databases(&self) -> usize {
+        if self.is_sharded { self.lanes.databases() } else { self.config.databases() as usize }
     }
 
     /// Takes the function libraries and search indexes from the cluster state. A node without a shard gets none.

@@ -37,7 +37,8 @@ pub async fn until_owned(core: &Arc<Persistence>) {
                 "the start is refused: {dir}/data holds data of shard {shard}, but {dir}/identity is missing. Nothing was \
                  changed. Put the file back, and the start goes on. If it is lost and the shard has another copy, move \
                  {dir}/data away: the start goes on as a new node. If this is the only copy, start the node without --meta \
-                 and with --appendonly yes: it serves these keys, and `redis-cli --rdb FILE` saves them for an import (docs/troubleshoot/data.md)"
+                 and with --appendonly yes, adding --databases 1 unless it was in a plain group: it serves \
+                 these keys, and `redis-cli --rdb FILE` saves them for an import (docs/troubleshoot/data.md)"
             );
         }
         tokio::time::sleep(POLL_INTERVAL).await;

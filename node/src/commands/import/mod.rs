@@ -413,7 +413,7 @@ pub(crate) fn load(core: &NodeCore, source: &Source) -> Result<(), StartError> {
     core.disk.begin_loading(source.bytes()?);
     let read = |hasher: &Hasher, show: Visitor<'_>| source.read(hasher, show);
     let (filled, torn) = if source.has_pinned_keys() {
-        fill_databases(core, core.lanes().databases() as u64, read)?
+        fill_databases(core, core.engine.databases() as u64, read)?
     } else {
         fill(core, read)?
     };

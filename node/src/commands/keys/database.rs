@@ -58,7 +58,7 @@ pub(super) fn swapdb(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let first = index(1, "invalid first DB index")?;
     let second = index(2, "invalid second DB index")?;
     let database = |index: i32| match u8::try_from(index) {
-        Ok(index) if usize::from(index) < ctx.core.lanes().databases() => Ok(index),
+        Ok(index) if usize::from(index) < ctx.core.engine.databases() => Ok(index),
         Ok(_) | Err(_) => Err(Error::DbIndexOutOfRange),
     };
     let (first, second) = (database(first)?, database(second)?);

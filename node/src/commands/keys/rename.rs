@@ -118,7 +118,7 @@ pub(super) fn move_key(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 /// Parses argument `i` as a database index.
 fn database(ctx: &Ctx<'_>, args: Args<'_>, i: usize) -> Result<u8, Error> {
     match u8::try_from(args.int_between(i, i32::MIN.into(), i32::MAX.into())?) {
-        Ok(index) if usize::from(index) < ctx.core.lanes().databases() => Ok(index),
+        Ok(index) if usize::from(index) < ctx.core.engine.databases() => Ok(index),
         Ok(_) | Err(_) => Err(Error::DbIndexOutOfRange),
     }
 }

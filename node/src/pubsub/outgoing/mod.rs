@@ -9,9 +9,9 @@ mod queue;
 
 pub(super) use queue::LEASE;
 
-use super::Traffic;
 use super::ordering::{self, OpenTransaction};
 use super::wire::{self, Record, Records, Scope};
+use super::{Reach, Traffic};
 use arc_swap::ArcSwap;
 use capstan_node_engine::engine::awake;
 use capstan_node_engine::services::{Services, pubsub_link};
@@ -90,6 +90,7 @@ struct Link {
 fn encode(
     (channel, hash): (&[u8], u64),
     message: &[u8],
+    reach: Reach,
     published: BootInstant,
     within: Option<&OpenTransaction>,
 ) -> Option<Message> {
@@ -99,6 +100,7 @@ fn encode(
         bytes,
         channel: end - channel.len()..end,
         hash,
+        reach,
         published,
         transaction: within.map(OpenTransaction::end),
     })
@@ -116,6 +118,7 @@ impl Outgoing {
         traffic: &Arc<Traffic>,
         channel: &[u8],
         message: &[u8],
+        reach: Reach,
         within: Option<&OpenTransaction>,
     ) {
         let mut links = self.links.load();
@@ -130,8 +133,9 @@ impl Outgoing {
         for Handle { link, .. } in links.all.iter().map(|handle| &**handle) {
             let mut queue = link.queue.lock();
             let had_output = queue.has_output();
-            let shared = || encoded.get_or_insert_with(|| encode(channel, message, now, within)).clone();
-            let offered = queue.offer(channel, now, shared);
+            let shared =
+                || encoded.get_or_insert_with(|| encode(channel, message, reach, now, within)).clone();
+            let offered = queue.offer(channel, reach, now, shared);
             let is_news = !had_output && queue.has_output();
             drop(queue);
             if is_news {

@@ -6,6 +6,7 @@
 //! or the lease has expired. So a message published within the lease can be matched against the list at once.
 //! Any other message is held until the next pong, and matched then.
 
+use crate::pubsub::Reach;
 use crate::pubsub::ordering::{TransactionEnd, WAIT_MAX};
 use crate::pubsub::wire::{Interest, REQUEST_POSITIONS, Record};
 use bytes::Bytes;
@@ -38,6 +39,7 @@ pub(super) struct Message {
     /// The range of the channel name in `bytes`.
     pub(super) channel: Range<usize>,
     pub(super) hash: u64,
+    pub(super) reach: Reach,
     pub(super) published: BootInstant,
     /// The end of the transaction or script that has published the message on a primary.
     pub(super) transaction: Option<TransactionEnd>,
@@ -123,12 +125,13 @@ impl Queue {
     pub(super) fn offer(
         &mut self,
         (channel, hash): (&[u8], u64),
+        reach: Reach,
         now: BootInstant,
         encode: impl FnOnce() -> Option<Message>,
     ) -> Offered {
         self.wants_lease |= now.after(RENEW_AT) >= self.lease_end;
         let can_match = now < self.lease_end && self.held.is_empty();
-        if can_match && !self.interests.matches(channel, hash) {
+        if can_match && reach == Reach::Subscribed && !self.interests.matches(channel, hash) {
             return Offered::Unwanted;
         }
         let Some(message) = (self.size < QUEUE_BYTES_MAX).then(encode).flatten() else {
@@ -224,7 +227,8 @@ impl Queue {
 
     fn match_held(&mut self) {
         while let Some(message) = self.held.pop_front_if(|message| message.published < self.lease_end) {
-            if self.interests.matches(&message.bytes[message.channel.clone()], message.hash) {
+            let channel = &message.bytes[message.channel.clone()];
+            if message.reach == Reach::All || self.interests.matches(channel, message.hash) {
                 self.ready.push_back(message);
             } else {
                 self.size -= message.size();
@@ -272,8 +276,22 @@ mod tests {
     }
 
     fn offer_within(queue: &mut Queue, channel: &str, ms: u64, within: Option<&OpenTransaction>) -> Offered {
-        let (channel, hash) = (channel.as_bytes(), hash(channel.as_bytes()));
-        queue.offer((channel, hash), at(ms), || super::super::encode((channel, hash), b"x", at(ms), within))
+        let (channel, reach) = ((channel.as_bytes(), hash(channel.as_bytes())), Reach::Subscribed);
+        queue.offer(channel, reach, at(ms), || super::super::encode(channel, b"x", reach, at(ms), within))
+    }
+
+    #[test]
+    fn message_for_all_nodes_is_sent_without_a_known_subscription() {
+        let (mut queue, channel) = (Queue::default(), (&b"result"[..], hash(b"result")));
+        let take = |queue: &mut Queue| queue.take(at(1), Position::default, &mut Vec::new()).1;
+        let offer = |queue: &mut Queue| {
+            queue.offer(channel, Reach::All, at(1), || {
+                super::super::encode(channel, b"x", Reach::All, at(1), None)
+            })
+        };
+        assert_eq!((offer(&mut queue), take(&mut queue)), (Offered::Queued, 0));
+        assert!(queue.handle_record(Record::Pong));
+        assert_eq!((offer(&mut queue), take(&mut queue)), (Offered::Queued, 2));
     }
 
     /// Returns the next output: messages as their channel names, and other records as text. The newest

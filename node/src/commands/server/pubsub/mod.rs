@@ -9,6 +9,7 @@ pub(crate) use subscribe::reset;
 use crate::commands::framework::invoke::call::Within;
 use crate::commands::framework::invoke::pubsub;
 use crate::commands::{Args, Ctx, Outcome};
+use crate::pubsub::Reach;
 use crate::pubsub::{Kind, OpenTransaction};
 use capstan_node_resp::Error;
 use capstan_node_resp::glob::{self, Case};
@@ -38,7 +39,8 @@ pub(crate) fn pong(ctx: &mut Ctx<'_>, args: Args<'_>) {
 
 /// `PUBLISH channel message`. As in Redis Cluster, the reply counts the subscribers of this node only.
 fn publish(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
-    let count = ctx.core.pubsub.publish(args.at(1), args.at(2), open_transaction(ctx));
+    let reach = if ctx.session.is_behind_gateway() { Reach::All } else { Reach::Subscribed };
+    let count = ctx.core.pubsub.publish_with(reach, args.at(1), args.at(2), open_transaction(ctx));
     ctx.out.count(count);
     Ok(())
 }
