@@ -70,7 +70,8 @@ fn excuse<'h>(anomaly: &Anomaly<'_>, history: &'h History) -> Option<&'h Window>
         Cause::Staleness => history.run.promise == Promise::BestEffort,
         Cause::Corruption => false,
     };
-    check::window_of(anomaly.culprit.filter(|_| may_be_allowed)?, &history.windows)
+    let mut culprits = anomaly.culprit.into_iter().chain(anomaly.other_culprit).filter(|_| may_be_allowed);
+    culprits.find_map(|culprit| check::window_of(culprit, &history.windows))
 }
 
 pub(crate) fn judge(history: &History, steps_max: u64) -> Judgement<'_> {

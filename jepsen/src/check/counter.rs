@@ -40,7 +40,7 @@ pub(super) fn check<'h>(ops: &[&'h Op], found: &mut Vec<Anomaly<'h>>) -> Result<
     for Observation { op, after, .. } in by_end.iter().filter(|seen| seen.before != seen.after) {
         if let Some(first) = returned.insert(*after, *op) {
             let text = format!("Two increments returned {after}, so one of them was lost.");
-            found.push(Anomaly::loss("lost-write", text, first, &[first, op]));
+            found.push(Anomaly::loss_of_one("lost-write", text, first, op));
         }
     }
     falls(&seen, &by_end, &increments, found);

@@ -168,6 +168,7 @@ impl<'o, 'h> Graph<'o, 'h> {
             ops: cycle.iter().map(|(at, _)| self.ops[*at]).collect(),
             edges: cycle.iter().map(reason).collect(),
             culprit: cycle.first().map(|(at, _)| self.ops[*at]),
+            other_culprit: None,
         }
     }
 }

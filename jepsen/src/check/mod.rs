@@ -61,6 +61,8 @@ pub(crate) struct Anomaly<'h> {
     pub(crate) edges: Vec<&'static str>,
     /// The operation whose effect was lost, or the read that was stale.
     pub(crate) culprit: Option<&'h Op>,
+    /// A concurrent operation that may have been lost instead of `culprit`.
+    pub(crate) other_culprit: Option<&'h Op>,
 }
 
 impl<'h> Anomaly<'h> {
@@ -72,11 +74,25 @@ impl<'h> Anomaly<'h> {
             }
         }
         unique.sort_by_key(|op| op.start);
-        Self { name, cause: Cause::Corruption, text, ops: unique, edges: Vec::new(), culprit: None }
+        Self {
+            name,
+            cause: Cause::Corruption,
+            text,
+            ops: unique,
+            edges: Vec::new(),
+            culprit: None,
+            other_culprit: None,
+        }
     }
 
     fn loss(name: &'static str, text: String, culprit: &'h Op, ops: &[&'h Op]) -> Self {
         Self { cause: Cause::Loss, culprit: Some(culprit), ..Self::corruption(name, text, ops) }
+    }
+
+    /// Returns the anomaly of two operations that cannot both have lasted. If they overlap, either may be the lost one.
+    fn loss_of_one(name: &'static str, text: String, first: &'h Op, second: &'h Op) -> Self {
+        let other_culprit = (second.start <= first.end).then_some(second);
+        Self { other_culprit, ..Self::loss(name, text, first, &[first, second]) }
     }
 
     fn stale(text: String, read: &'h Op, ops: &[&'h Op]) -> Self {

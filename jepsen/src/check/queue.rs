@@ -63,11 +63,11 @@ impl<'h> Traffic<'h> {
         for (value, pop) in pops.iter().filter_map(|(value, pop)| Some(((*value)?, *pop))) {
             found.extend(writers.unexplained(value, pop));
             if let Some(first) = taken.get(&value) {
-                found.push(Anomaly::loss(
+                found.push(Anomaly::loss_of_one(
                     "redelivered",
                     format!("{value} was delivered twice."),
                     first,
-                    &[first, pop],
+                    pop,
                 ));
             }
             taken.entry(value).or_insert(pop);
