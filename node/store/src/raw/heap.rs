@@ -73,6 +73,10 @@ const A_DAY_MS: std::ffi::c_long = 24 * 60 * 60 * 1000;
 /// The size from which mimalloc returns a freed range at once, on the freeing thread. No range is this large.
 const A_TEBIBYTE_KIB: std::ffi::c_long = 1 << 30;
 
+/// The smallest range that mimalloc returns. By default it returns only whole huge pages, which compaction rarely
+/// empties.
+const SMALL_PAGE_KIB: std::ffi::c_long = 64;
+
 /// The most pages of one size class that mimalloc lets a thread take ownership of when it frees blocks in
 /// them.
 const OWN_PAGES_MAX: std::ffi::c_long = 4;
@@ -87,6 +91,7 @@ pub(crate) fn tune_for_latency() {
     for (option, value) in [
         (mi::mi_option_purge_delay, A_DAY_MS),
         (mi::mi_option_arena_purge_immediate_size, A_TEBIBYTE_KIB),
+        (mi::mi_option_arena_purge_min_size, SMALL_PAGE_KIB),
         (mi::mi_option_page_max_reclaim, OWN_PAGES_MAX),
     ] {
         // SAFETY: sets an integer that mimalloc reads and writes atomically.
