@@ -11,8 +11,6 @@ use std::sync::LazyLock;
 
 type Algorithm = &'static dyn SignatureVerificationAlgorithm;
 
-/// The size of a coordinate of P-521.
-const P521_BYTES: usize = 66;
 /// The size of the modulus of the smallest RSA key that ring accepts.
 const RSA_BYTES_MIN: usize = 256;
 
@@ -84,13 +82,8 @@ impl Ecdsa {
                 .verify_prehash(&digest, &p256::ecdsa::Signature::from_der(signature)?),
             Curve::P384 => p384::ecdsa::VerifyingKey::from_sec1_bytes(key)?
                 .verify_prehash(&digest, &p384::ecdsa::Signature::from_der(signature)?),
-            Curve::P521 => {
-                // The p521 crate rejects a digest as short as SHA-256's, so pad it with leading zeros, which
-                // do not change its value.
-                let padded = [vec![0; P521_BYTES - digest.len()], digest].concat();
-                p521::ecdsa::VerifyingKey::from_sec1_bytes(key)?
-                    .verify_prehash(&padded, &p521::ecdsa::Signature::from_der(signature)?)
-            }
+            Curve::P521 => p521::ecdsa::VerifyingKey::from_sec1_bytes(key)?
+                .verify_prehash(&digest, &p521::ecdsa::Signature::from_der(signature)?),
         }
     }
 }
