@@ -55,3 +55,43 @@ fn node_without_its_copy_of_the_wanted_settings_fetches_them_before_it_ignores_a
     start_with_wal(&mut servers, &node);
     assert_eq!(servers.get("old"), "1");
 }
+
+/// Restarts the node with `--appendonly no`, sends it `command`, and stops it.
+fn run_without_wal(servers: &mut Servers, node: &str, command: &str, reply: &str) {
+    servers.node_at(node, &["--appendonly", "no"]);
+    servers.wait("it serves", |all| {
+        std::net::TcpStream::connect(node).is_ok() && all.tell(node, "EXISTS old") == ":0"
+    });
+    assert_eq!(servers.tell(node, command), reply);
+    servers.stop_node(node);
+}
+
+#[test]
+#[ignore = "slow"]
+fn wal_that_later_writes_have_superseded_is_loaded_only_on_request() {
+    let (mut servers, node) = one_node();
+    servers.stop_node(&node);
+    run_without_wal(&mut servers, &node, "DEL old", ":0");
+    // A later incarnation without writes must not make the WAL look current again.
+    run_without_wal(&mut servers, &node, "DBSIZE", ":0");
+    servers.node_at(&node, &[]);
+    servers.wait_for_log(&node, "keys that clients have seen gone would come back");
+    servers.wait("it has refused to start", |_| std::net::TcpStream::connect(&node).is_err());
+    servers.node_at(&node, &["--appendonly", "yes"]);
+    servers.wait("it has the old key", |all| {
+        std::net::TcpStream::connect(&node).is_ok() && all.tell(&node, "EXISTS old") == ":1"
+    });
+    servers.stop_node(&node);
+    start_with_wal(&mut servers, &node);
+    assert_eq!(servers.get("old"), "1");
+}
+
+#[test]
+#[ignore = "slow"]
+fn wal_is_loaded_again_if_the_node_has_taken_no_write_without_it() {
+    let (mut servers, node) = one_node();
+    servers.stop_node(&node);
+    run_without_wal(&mut servers, &node, "DBSIZE", ":0");
+    start_with_wal(&mut servers, &node);
+    assert_eq!(servers.get("old"), "1");
+}

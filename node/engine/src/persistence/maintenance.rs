@@ -7,7 +7,7 @@
 use super::checkpoint::{self, CheckpointError};
 use super::stall_detector::{StallDetector, StallVerdict, Wait};
 use super::status::{Checkpoints, Progress, Trouble};
-use super::{Persistence, aside, catch_up_segments, high_water_mark, vector_graphs, watchdog};
+use super::{Persistence, aside, catch_up_segments, high_water_mark, unread_wal, vector_graphs, watchdog};
 use crate::config::Key;
 use crate::engine::awake::AwakeClock;
 use crate::engine::offload::Offload;
@@ -95,6 +95,7 @@ pub(super) fn start(core: &Arc<Persistence>, dir: WalDir) {
             never = aside::review_periodically(&tended.0) => match never {},
             never = catch_up_segments::review_periodically(&tended.0, &dir) => match never {},
             never = vector_graphs::store_regularly(&tended.0) => match never {},
+            never = unread_wal::watch(&tended.0) => match never {},
             () = checkpoints(&tended.0, &dir) => {}
         }
         drop(tended);
@@ -122,6 +123,7 @@ impl Closed {
 pub async fn close(core: &Persistence) -> Closed {
     let Some(mut task) = core.maintenance_task.lock().take() else { return Closed::default() };
     let wal = core.engine.log.wal();
+    let _ = tokio::time::timeout(SHUTDOWN_GRACE, unread_wal::mark_if_superseded(core)).await;
     let _ = tokio::time::timeout(SHUTDOWN_GRACE, until_switched_on(core)).await;
     core.engine.log.drain();
     core.close_requested.store(true, Relaxed);

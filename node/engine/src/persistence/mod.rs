@@ -10,7 +10,7 @@
 //! 4. `log/wal/file_check.rs` detects files that vanish while the node runs. `high_water_mark.rs` detects a
 //!    WAL that has become shorter between two incarnations.
 //! 5. [`aside`] saves data that may exist nowhere else before it is replaced. `stamp.rs` determines whether a
-//!    dump is newer than the WAL.
+//!    dump is newer than the WAL, and `unread_wal.rs` whether a WAL that was left unread may still be loaded.
 //! 6. [`saving`] and [`dump`] write RDB files, and [`transfer`] sends them, unless [`completeness`] refuses.
 //!    [`import`] decides which Redis files are read at startup.
 //! 7. [`libraries`] stores function libraries in a separate file, and [`search_indexes`] definitions in another.
@@ -45,6 +45,7 @@ pub mod standalone;
 mod start;
 mod status;
 pub mod transfer;
+mod unread_wal;
 pub mod vector_graphs;
 pub mod versions;
 pub mod wal_reader;
@@ -55,11 +56,12 @@ pub use maintenance::{Closed, apply_settings, close};
 pub use owner::until_owned;
 pub use recovery::{Recovered, verify};
 pub(crate) use stamp::log_end;
-pub use start::{Replacement, has_data, put_unread_wal_away, start, start_with};
+pub use start::{Replacement, start, start_with};
 pub(crate) use start::{StoredCopy, replaceable_copy};
 pub(crate) use status::CheckpointPause;
 pub use status::rewrite;
 pub use status::{Persistence, info_fields, refusal};
+pub use unread_wal::{has_data, put_unread_wal_away};
 
 /// Returns whether `name` is the name of a WAL, checkpoint, manifest or sync mark file in `data/`.
 pub(crate) fn is_own_name(name: &str) -> bool {

@@ -293,7 +293,24 @@ impl StoredLog {
     /// Writes a sync mark stating that the files are synced up to `batch` and may lack acknowledged writes
     /// after it.
     pub(super) fn mark_incomplete(&self, batch: u64) -> io::Result<()> {
-        let mark = SyncMark { stream: self.manifest.stream, batch, promise: Promise::Nothing, boot: None };
+        self.write_mark(&SyncMark {
+            stream: self.manifest.stream,
+            batch,
+            promise: Promise::Nothing,
+            boot: None,
+        })
+    }
+
+    /// Writes a sync mark stating that the node has had other data since it last read these files.
+    pub(super) fn mark_superseded(&self) -> io::Result<()> {
+        self.write_mark(&SyncMark::superseded(self.manifest.stream, self.synced()))
+    }
+
+    pub(super) fn is_superseded(&self) -> bool {
+        self.mark.as_ref().is_some_and(|mark| *mark == SyncMark::superseded(mark.stream, mark.batch))
+    }
+
+    fn write_mark(&self, mark: &SyncMark) -> io::Result<()> {
         let file = self.dir.files.write(&self.dir.path(FileName::Mark))?;
         file.write_at(&mut [IoSlice::new(&mark.to_bytes()?)], 0)?;
         file.sync()

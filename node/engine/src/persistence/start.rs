@@ -7,19 +7,17 @@ use super::aside::Origin;
 use super::import::{self, ImportOutcome, LogEnd, WalContents};
 use super::recovery::{Recovered, RecoveryMode, StoredLog};
 use super::stamp::Stamp;
-use super::{Persistence, checkpoint, high_water_mark, libraries, maintenance};
+use super::{Persistence, checkpoint, high_water_mark, libraries, maintenance, unread_wal};
 use crate::config::{Key, Mode};
 use crate::engine::offload::Offload;
 use crate::log::ring::Ring;
 use crate::log::wal::dir::WalDir;
 use crate::log::wal::error::DiskError;
-use crate::log::wal::format::FileName;
 use crate::log::wal::watermarks::StreamPhase;
 use crate::log::{EpochStart, Frame};
 use capstan_node_store::shadow::Shadow;
 use capstan_proto::ids::{BatchNumber, Position, ShardEpoch, ShardId};
 use capstan_proto::pairing::PairRole;
-use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, mpsc};
 
 /// Frames go to the apply threads in chunks of this size. At most `QUEUED_CHUNKS_MAX` chunks are queued per
@@ -90,28 +88,6 @@ pub async fn start_with(core: &Arc<Persistence>, replacement: Option<Replacement
     }
     core.opened();
     Ok(())
-}
-
-/// Returns whether an earlier incarnation has left a WAL in the data directory. Blocking.
-#[must_use]
-pub fn has_data(core: &Persistence) -> bool {
-    let listing = WalDir::of(&core.engine.env, &core.engine.config).and_then(|dir| dir.list().ok());
-    listing.is_some_and(|listing| listing.contains_key(&FileName::Manifest))
-}
-
-/// Renames the WAL directory that this incarnation has not read, so that a new WAL can begin. A later start must
-/// not load its keys in place of those in memory. Blocking.
-pub fn put_unread_wal_away(core: &Persistence) -> std::io::Result<()> {
-    let Some(dir) = WalDir::of(&core.engine.env, &core.engine.config).filter(|_| core.would_replace_unread())
-    else {
-        return Ok(());
-    };
-    let kept = import::free_name(&dir.root, "unread")?;
-    dir.files.rename(&dir.root, &kept)?;
-    core.has_unread_wal.store(false, Relaxed);
-    core.ignores_log.store(false, Relaxed);
-    tracing::warn!(kept = %kept.display(), "the outdated WAL was renamed, because a new one begins: delete it unless you need its keys");
-    dir.root.parent().map_or(Ok(()), |parent| dir.files.sync_dir(parent))
 }
 
 /// Returns the shard that this node was the primary of, and the epoch, according to its saved cluster state.
@@ -289,19 +265,11 @@ pub(super) fn open(core: &Persistence, dir: &WalDir) -> Result<ImportOutcome, Di
 /// Loads the checkpoint and WAL into the lanes. Returns `None` if there are none, or if the WAL is off.
 fn load(core: &Persistence, wal_dir: &WalDir) -> Result<Option<(StoredLog, Recovered)>, DiskError> {
     if !maintenance::is_wal_configured(core) {
-        if has_data(core) {
-            core.has_unread_wal.store(true, Relaxed);
-            let dir = wal_dir.root.display();
-            tracing::warn!(%dir, "there is data here, which is not loaded: start with `--appendonly yes` to have it");
-            if let Ok(Some(found)) = StoredLog::in_dir(wal_dir)
-                && let Err(error) = found.mark_incomplete(found.synced())
-            {
-                tracing::warn!(%dir, %error, "cannot mark the unused WAL as stale");
-            }
-        }
+        unread_wal::leave(core, wal_dir);
         return Ok(None);
     }
     let Some(found) = StoredLog::in_dir(wal_dir)? else { return Ok(None) };
+    unread_wal::check_may_load(core, &found)?;
     let began = core.engine.now();
     core.begin_loading(found.bytes());
     let mut ring =

@@ -140,6 +140,8 @@ pub struct Persistence {
     pub(super) has_unread_wal: AtomicBool,
     /// The data directory has a WAL, but the node loaded neither the WAL nor a dump that contains its data.
     pub(crate) ignores_log: AtomicBool,
+    /// Held while the files of the unread WAL are changed.
+    pub(super) unread_wal_lock: Mutex<()>,
     /// Tracks the keys that this node has set aside, or is setting aside now.
     pub aside: Aside,
     pub(super) maintenance_task: Mutex<Option<JoinHandle<()>>>,
@@ -193,6 +195,7 @@ impl Persistence {
             rewrite_dumps: AtomicU8::new(0),
             has_unread_wal: AtomicBool::new(false),
             ignores_log: AtomicBool::new(false),
+            unread_wal_lock: Mutex::default(),
             aside: Aside::default(),
             maintenance_task: Mutex::default(),
             clock,

@@ -148,6 +148,12 @@ pub(crate) struct SyncMark {
 }
 
 impl SyncMark {
+    /// Returns the mark of a WAL whose node has had other data since. It says so in `boot`, which no release reads
+    /// without a promise. Any release that continues the WAL replaces the mark.
+    pub(crate) fn superseded(stream: u64, batch: u64) -> Self {
+        Self { stream, batch, promise: Promise::Nothing, boot: Some("superseded".to_owned()) }
+    }
+
     pub(crate) fn to_bytes(&self) -> io::Result<Vec<u8>> {
         pad(self)
     }
