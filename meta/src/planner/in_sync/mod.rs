@@ -30,7 +30,18 @@ pub(super) fn successor(
         true => view.topology.nodes.get(&answer.node).is_some_and(|row| row.whole),
         false => applies(view, shard) && holds_all(view, shard, *answer),
     };
-    let complete: Vec<CandidatePosition> = answers.iter().copied().filter(is_complete).collect();
+    let proven = Vec::from_iter(answers.iter().copied().filter(is_complete));
+    // A member whose log continues a complete one is complete too. Passing it over would lose writes if the shorter log
+    // only seems complete, because it comes from a disk snapshot.
+    let continues_proven = |answer: &CandidatePosition| {
+        let is_prefix = |it: &CandidatePosition| {
+            it.position.epoch == answer.position.epoch && it.position < answer.position
+        };
+        proven.iter().any(is_prefix)
+            && in_sync::members(view.topology, shard).any(|row| row.id == answer.node)
+    };
+    let complete =
+        Vec::from_iter(answers.iter().copied().filter(|it| proven.contains(it) || continues_proven(it)));
     let keeps_keys = |answer: &CandidatePosition| !super::memory::would_evict(view, shard, answer.node);
     let large_enough = Vec::from_iter(complete.iter().copied().filter(keeps_keys));
     candidates::highest_preferred(

@@ -87,6 +87,11 @@ fn strict_shard_promotes_a_complete_member_or_waits_for_every_disk() {
         // A disk from a snapshot lacks batch 3, which the primary has acknowledged.
         ([Down, Crashed(2), Down], None),
         ([Crashed(2), Down, Down], None),
+        // A snapshot that lacks only later batches passes for intact, but a member with a longer log is preferred.
+        ([Crashed(5), LostPower(7), Down], Some(REPLICA)),
+        ([Crashed(5), CrashedTwice(7), Down], Some(REPLICA)),
+        ([Crashed(7), LostPower(7), Down], Some(PRIMARY)),
+        ([Crashed(5), Down, Running(7)], Some(PRIMARY)),
         ([Down, LostPower(7), Running(5)], None),
         ([LostPower(7), Down, Running(5)], None),
         ([LostPower(7), LostPower(8), Down], None),
