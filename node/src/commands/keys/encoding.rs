@@ -3,14 +3,12 @@
 //!
 //! The thresholds affect only the reported name, because Capstan has its own representations with fixed
 //! limits. In Redis, a collection that has outgrown its packed encoding never returns to it. Capstan can
-//! reproduce that only if the collection has also outgrown Capstan's packed form. Any other collection is
-//! reported as if it had just been created.
+//! reproduce that only if the collection has also outgrown Capstan's packed form, or has had a long text. Any other
+//! collection is reported as if it had just been created.
 
 use capstan_node_engine::config::{Config, Key};
 use capstan_node_resp::numbers::text::parse_int;
-use capstan_node_store::object::{
-    PACKED_ELEMENTS_MAX, PACKED_FIELDS_MAX, PACKED_TEXT_MAX, Value, hash, list, set, zset,
-};
+use capstan_node_store::object::{PACKED_ELEMENTS_MAX, PACKED_FIELDS_MAX, PACKED_TEXT_MAX, Value, list, set};
 use capstan_node_store::{Entry, SHORT_MAX};
 
 /// A collection with more elements than this is reported as unpacked regardless of the thresholds, which
@@ -26,6 +24,7 @@ const LIST_BYTES_MAX: usize = 8192;
 
 /// Returns the name of the encoding of `entry`.
 pub(super) fn name(entry: &Entry, config: &Config) -> &'static str {
+    let outgrew = entry.object().is_some() || entry.has_had_long_text();
     match Value::of(entry) {
         // In Redis, a string that was modified in place stays `raw`, whatever its content, until it is
         // replaced.
@@ -39,14 +38,14 @@ pub(super) fn name(entry: &Entry, config: &Config) -> &'static str {
         Value::Hash(hash) => {
             let bounds = Bounds::of_hash(config);
             let texts = hash.iter().map(|(field, value)| field.len().max(value.len()));
-            let packed = bounds.admit(hash.len(), matches!(hash, hash::View::Large(_)), texts);
+            let packed = bounds.admit(hash.len(), outgrew, texts);
             if packed { "listpack" } else { "hashtable" }
         }
-        Value::Set(set) => of_set(set, config),
+        Value::Set(set) => of_set(set, outgrew, config),
         Value::Zset(zset) => {
             let bounds = Bounds::of(config, Key::ZsetMaxListpackEntries, Key::ZsetMaxListpackValue);
             let texts = zset.iter().map(|(member, _)| member.len());
-            let packed = bounds.admit(zset.len(), matches!(zset, zset::View::Large(_)), texts);
+            let packed = bounds.admit(zset.len(), outgrew, texts);
             if packed { "listpack" } else { "skiplist" }
         }
         Value::Stream(_) => "stream",
@@ -66,14 +65,13 @@ fn of_text(value: &[u8]) -> &'static str {
     }
 }
 
-fn of_set(set: set::View<'_>, config: &Config) -> &'static str {
+fn of_set(set: set::View<'_>, outgrew: bool, config: &Config) -> &'static str {
     let integers_max = config.size(Key::SetMaxIntsetEntries);
     if matches!(set, set::View::Integers(_)) && integers_max > 0 {
         return if set.len() as u64 <= integers_max { "intset" } else { "hashtable" };
     }
     let bounds = Bounds::of(config, Key::SetMaxListpackEntries, Key::SetMaxListpackValue);
-    let packed =
-        bounds.admit(set.len(), matches!(set, set::View::Large(_)), set.iter().map(|member| member.len()));
+    let packed = bounds.admit(set.len(), outgrew, set.iter().map(|member| member.len()));
     if packed { "listpack" } else { "hashtable" }
 }
 
@@ -119,7 +117,7 @@ impl Bounds {
 
     /// Returns whether Redis would use its packed encoding for a collection of `len` elements, whose lengths
     /// are `texts`. `outgrew` is true if the collection has ever been too large for Capstan's own packed
-    /// form.
+    /// form, or has had a long text.
     fn admit(&self, len: usize, outgrew: bool, texts: impl Iterator<Item = usize>) -> bool {
         if len > self.elements {
             return false;
@@ -192,5 +190,15 @@ mod tests {
         let long = "x".repeat(65);
         let commands = [format!("HSET g a {long}"), "HSET g a short".into()];
         assert_eq!(encoding(&mut node, &[&commands[0], &commands[1]], "g"), "hashtable");
+    }
+
+    #[test]
+    fn set_that_has_had_a_long_member_is_not_reported_as_packed_again() {
+        let (mut node, long) = (TestNode::new(), "x".repeat(65));
+        let commands = [format!("SADD s a {long}"), format!("SREM s {long}"), "EXPIRE s 100".into()];
+        assert_eq!(encoding(&mut node, &commands.each_ref().map(String::as_str), "s"), "hashtable");
+        let commands = [format!("ZADD z 1 a 2 {long}"), format!("ZREM z {long}")];
+        assert_eq!(encoding(&mut node, &commands.each_ref().map(String::as_str), "z"), "skiplist");
+        assert_eq!(encoding(&mut node, &["SET s 1"], "s"), "int");
     }
 }

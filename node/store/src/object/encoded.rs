@@ -8,8 +8,8 @@ use super::member::Stored;
 use super::name_filter::NameFilter;
 use super::packed::{self, Packed};
 use super::{
-    Collection, Kind, List, Object, PACKED_ELEMENTS_MAX, PACKED_FIELDS_MAX, PACKED_TEXT_MAX, Score, Set,
-    Zset, hash, list, set, zset,
+    Collection, Kind, List, Object, PACKED_ELEMENTS_MAX, PACKED_FIELDS_MAX, PACKED_TEXT_MAX,
+    PACKED_WITH_LONG_TEXT_BYTES_MAX, Score, Set, Zset, hash, list, set, zset,
 };
 use crate::effect::Change;
 use crate::hash::Hasher;
@@ -54,20 +54,32 @@ impl<'a> EncodedCollection<'a> {
     /// Builds an entry with this value.
     #[must_use]
     pub fn entry(self, db: u8, key: &[u8], expires: Option<UnixMs>, hasher: &Hasher) -> Entry {
-        match self.inside(hasher) {
-            Some(inside) => Entry::packed(db, key, self.kind, &inside, expires),
-            None => self.one_by_one(db, key, expires, hasher),
-        }
+        self.in_one_pass(db, key, expires, hasher)
+            .unwrap_or_else(|| self.one_by_one(db, key, expires, hasher))
     }
 
-    /// Returns the inline value of a small collection, or `None` if it cannot be built in one pass. This is a
-    /// fast path: adding the elements one by one takes quadratic time.
+    /// Builds the entry of a small collection, or returns `None` if that takes more than one pass. This is a fast
+    /// path: adding the elements one by one takes quadratic time.
+    fn in_one_pass(self, db: u8, key: &[u8], expires: Option<UnixMs>, hasher: &Hasher) -> Option<Entry> {
+        let long_bytes_min = PACKED_TEXT_MAX + 1 + if self.kind == Kind::Zset { size_of::<f64>() } else { 0 };
+        let has_long_text =
+            self.kind != Kind::List && self.elements.iter().any(|element| element.len() >= long_bytes_min);
+        let fits = |bytes: usize| !has_long_text || bytes <= PACKED_WITH_LONG_TEXT_BYTES_MAX;
+        let inside = fits(self.elements.size()).then(|| self.inside(hasher))?.filter(|it| fits(it.len()))?;
+        let mut entry = Entry::packed(db, key, self.kind, &inside, expires);
+        if has_long_text {
+            entry.note_long_text();
+        }
+        Some(entry)
+    }
+
+    /// Returns the inline value, or `None` if there are too many elements, or they need sorting or merging.
     fn inside(self, hasher: &Hasher) -> Option<Cow<'a, [u8]>> {
         let all = || self.elements.iter();
         match self.kind {
             Kind::Text | Kind::Stream | Kind::Registered => None,
             Kind::Hash => (can_be_packed(|| all().step_by(2), PACKED_FIELDS_MAX, hasher)
-                && all().all(|text| text.len() <= PACKED_TEXT_MAX))
+                && all().step_by(2).all(|name| name.len() <= PACKED_TEXT_MAX))
             .then(|| hash::inline_value(self.elements)),
             Kind::List => list::inline_value(all().map(Stored::of)).map(Cow::from),
             Kind::Set => set::of_texts(self.elements, || can_be_packed(all, PACKED_ELEMENTS_MAX, hasher))
@@ -118,7 +130,7 @@ impl<'a> EncodedCollection<'a> {
     }
 }
 
-/// Returns whether `names` are distinct, at most `count_max`, and short enough for the packed form.
+/// Returns whether `names` are distinct, and at most `count_max`.
 fn can_be_packed<'a, I: Iterator<Item = &'a [u8]>>(
     names: impl Fn() -> I,
     count_max: usize,
@@ -127,7 +139,7 @@ fn can_be_packed<'a, I: Iterator<Item = &'a [u8]>>(
     let mut seen = NameFilter::new();
     names().enumerate().all(|(at, name)| {
         let is_new = seen.insert(name, hasher) || names().take(at).all(|earlier| earlier != name);
-        is_new && at < count_max && name.len() <= PACKED_TEXT_MAX
+        is_new && at < count_max
     })
 }
 
@@ -183,10 +195,11 @@ mod tests {
                 packed::push(&mut bytes, &[if kind == Kind::Zset { &score } else { &[] }, name.as_bytes()]);
             }
             let Some(whole) = EncodedCollection::new(kind, &bytes) else { continue };
-            if let Some(inside) = whole.inside(&hasher) {
+            if let Some(built) = whole.in_one_pass(0, b"k", None, &hasher) {
+                let added = whole.one_by_one(0, b"k", None, &hasher);
                 assert_eq!(
-                    whole.one_by_one(0, b"k", None, &hasher).inline_value(),
-                    Some(&*inside),
+                    (added.inline_value(), added.has_had_long_text()),
+                    (built.inline_value(), built.has_had_long_text()),
                     "round {round}"
                 );
                 quick[round % 4] += 1;

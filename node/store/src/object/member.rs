@@ -53,6 +53,15 @@ impl<T: AsRef<[u8]> + ?Sized> PartialEq<T> for Member<'_> {
     }
 }
 
+impl Eq for Member<'_> {}
+
+impl std::hash::Hash for Member<'_> {
+    #[inline]
+    fn hash<H: std::hash::Hasher>(&self, state: &mut H) {
+        (**self).hash(state);
+    }
+}
+
 impl From<Member<'_>> for Box<[u8]> {
     fn from(member: Member<'_>) -> Self {
         (*member).into()

@@ -4,7 +4,8 @@
 //! type implements [`Collection`], which defines its read-only view ([`Collection::View`]) and its changes
 //! ([`Collection::Change`]).
 //!
-//! The encoding names in OBJECT ENCODING, and the sizes at which they change, are those of Redis 7.2. These
+//! The encoding names in OBJECT ENCODING, and the sizes at which they change, are those of Redis 7.2. Unlike
+//! in Redis, a few long texts do not turn a small collection into a table, which would double its size. These
 //! are plain data structures; `store::effect` and `store::edit` change them under the lane lock.
 
 pub(crate) mod blocks;
@@ -49,9 +50,12 @@ use table::Table;
 pub const PACKED_ELEMENTS_MAX: usize = 128;
 /// The maximum number of fields in a packed hash (Redis' `hash-max-listpack-entries`).
 pub const PACKED_FIELDS_MAX: usize = 512;
-/// The maximum length in bytes of a string in a packed hash, set or sorted set (Redis'
-/// `*-max-listpack-value`).
+/// The maximum length in bytes of a field's name in a packed hash (Redis' `*-max-listpack-value`). A longer value
+/// or member is a *long text*.
 pub const PACKED_TEXT_MAX: usize = 64;
+/// The maximum size in bytes of a packed hash, set or sorted set that has had a long text. It bounds the bytes
+/// that a change moves.
+pub const PACKED_WITH_LONG_TEXT_BYTES_MAX: usize = 4000;
 
 /// The maximum number of elements in a hash, set or sorted set.
 pub const ELEMENTS_MAX: usize = u32::MAX as usize;
@@ -71,6 +75,15 @@ impl From<TooManyElements> for capstan_node_resp::Error {
 #[inline]
 pub const fn ensure_room(len: usize, additions: usize) -> Result<(), TooManyElements> {
     if len.saturating_add(additions) <= ELEMENTS_MAX { Ok(()) } else { Err(TooManyElements) }
+}
+
+/// Returns whether the packed collection in `entry` may take `text`, after which it has about `bytes`.
+#[inline]
+fn stays_packed(entry: &mut Entry, text: &[u8], bytes: usize) -> bool {
+    if text.len() > PACKED_TEXT_MAX {
+        entry.note_long_text();
+    }
+    bytes <= PACKED_WITH_LONG_TEXT_BYTES_MAX || !entry.has_had_long_text()
 }
 
 /// A type of collection.

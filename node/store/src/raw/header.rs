@@ -5,6 +5,7 @@
 //! ```
 
 use super::Entry;
+use super::shape::{LONG_TEXT, TYPE};
 
 /// The longest key whose length fits the header.
 pub(super) const NARROW_KEY_MAX: usize = u8::MAX as usize;
@@ -63,6 +64,21 @@ impl Entry {
     pub(super) fn set_header(&mut self, header: Header) {
         // SAFETY: every allocation has room for a header, aligned to 8; `&mut self` is the only access.
         unsafe { self.0.as_ptr().cast::<u64>().write(header.pack()) };
+    }
+
+    /// Returns whether this is a packed collection that has had a long text.
+    #[inline]
+    #[must_use]
+    pub fn has_had_long_text(&self) -> bool {
+        let kind = self.header().kind;
+        kind & LONG_TEXT != 0 && kind & TYPE != 0
+    }
+
+    /// Records that this packed collection has a long text. No length or offset depends on that.
+    #[inline]
+    pub(crate) fn note_long_text(&mut self) {
+        let header = self.header();
+        self.set_header(Header { kind: header.kind | LONG_TEXT, ..header });
     }
 
     /// Returns the LRU or LFU access stamp, which `usage` interprets. It is normally 0 until the entry is

@@ -18,6 +18,7 @@
 //! `access` is the stamp by which eviction ranks the key. The upper four bits of `kind` are the value's type,
 //! 0 for a string. A small collection is packed inline as the value; for a large one, the value is a pointer
 //! to its [`Object`]. WRITTEN marks a short string that was modified in place, which affects OBJECT ENCODING.
+//! In a packed collection, the same bit is LONG_TEXT.
 //!
 //! # Invariants
 //!

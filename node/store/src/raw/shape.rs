@@ -9,6 +9,8 @@ pub(super) const WIDE: u8 = 1 << 1;
 pub(super) const POINTS: u8 = 1 << 2;
 /// Marks a short string that was modified in place.
 pub(super) const WRITTEN: u8 = 1 << 3;
+/// Marks a packed collection that has had a long text.
+pub(super) const LONG_TEXT: u8 = WRITTEN;
 /// The bits of the value's type; all 0 for a string.
 pub(super) const TYPE: u8 = 0xf0;
 const TYPE_SHIFT: u32 = TYPE.trailing_zeros();

@@ -366,7 +366,7 @@ mod tests {
         #![proptest_config(ProptestConfig { cases: if cfg!(miri) { 2 } else { 48 }, ..Default::default() })]
         #[test]
         fn hash_behaves_like_a_map(
-            fields in 1u16..1500, longest in 1usize..80,
+            fields in prop_oneof![1u16..40, 40u16..1500], longest in prop_oneof![1usize..80, 80usize..400],
             steps in proptest::collection::vec((0u8..4, any::<u16>(), any::<usize>()), 0..1500)
         ) {
             let hasher = Hasher::seeded(7);
@@ -408,8 +408,32 @@ mod tests {
         set(&mut hash, "f512", b"v");
         assert_eq!((view(&hash).encoding(), view(&hash).len()), ("hashtable", 513));
         let mut hash = empty();
-        set(&mut hash, "f", &[b'v'; 65]);
+        set(&mut hash, &"f".repeat(65), b"v");
         assert_eq!(view(&hash).encoding(), "hashtable");
+    }
+
+    #[test]
+    fn hash_with_a_long_value_is_packed_up_to_4000_bytes_in_any_order_of_changes() {
+        let hasher = Hasher::seeded(7);
+        for deadline in [None, Some(UnixMs(9))] {
+            let is_packed = |fields: &[(&str, usize)]| {
+                let mut hash = empty();
+                for (field, len) in fields {
+                    Hash::change(
+                        &mut hash,
+                        &hasher,
+                        Change::set(field.as_bytes(), &vec![b'v'; *len], deadline),
+                    );
+                    assert_eq!(view(&hash).get(field.as_bytes()).map(<[u8]>::len), Some(*len));
+                }
+                hash.object().is_none()
+            };
+            assert!(is_packed(&[("a", 3900), ("b", 50)]));
+            assert!(is_packed(&[("a", 3900), ("a", 3950), ("a", 1), ("b", 3900)]));
+            assert!(!is_packed(&[("a", 3950), ("b", 60)]));
+            assert!(!is_packed(&[("b", 60), ("a", 3950)]));
+            assert!(!is_packed(&[("b", 1), ("a", 3950), ("b", 60)]));
+        }
     }
 
     #[test]

@@ -4,7 +4,7 @@
 //! smaller hash is counted quickly, and three more bytes could push it into the next size class.
 
 use crate::object::packed::{Head, Packed};
-use crate::object::{Done, PACKED_FIELDS_MAX, PACKED_TEXT_MAX};
+use crate::object::{Done, PACKED_FIELDS_MAX, PACKED_TEXT_MAX, stays_packed};
 use crate::raw::Entry;
 use capstan_node_resp::key::same;
 
@@ -111,12 +111,13 @@ fn renew_head(entry: &mut Entry, start: usize, count: usize) {
 /// Sets a field of a hash in this form. Returns `None` if the hash would become too large for it.
 #[inline]
 pub(super) fn set(entry: &mut Entry, field: &[u8], value: &[u8]) -> Option<Done> {
-    let pairs = (value.len() <= PACKED_TEXT_MAX).then(|| of(entry))?;
+    let pairs = of(entry);
+    let (start, size) = (pairs.start(), pairs.packed.size());
     match pairs.find(field) {
-        Ok((at, next)) => {
-            entry.splice(pairs.start() + at, next - at, &[Head::of(value.len()).bytes(), value]);
-            Some(Done::Changed)
-        }
+        Ok((at, next)) => stays_packed(entry, value, size - (next - at) + value.len()).then(|| {
+            entry.splice(start + at, next - at, &[Head::of(value.len()).bytes(), value]);
+            Done::Changed
+        }),
         Err(count) => append(entry, count, field, value),
     }
 }
@@ -125,10 +126,11 @@ pub(super) fn set(entry: &mut Entry, field: &[u8], value: &[u8]) -> Option<Done>
 /// too large for it.
 #[inline]
 pub(super) fn append(entry: &mut Entry, count: usize, field: &[u8], value: &[u8]) -> Option<Done> {
-    let fits = count < PACKED_FIELDS_MAX && field.len().max(value.len()) <= PACKED_TEXT_MAX;
-    let pairs = fits.then(|| of(entry))?;
-    let (start, heads) = (pairs.start(), [Head::of(field.len()), Head::of(value.len())]);
-    entry.splice(start + pairs.packed.size(), 0, &[heads[0].bytes(), field, heads[1].bytes(), value]);
+    let pairs = (count < PACKED_FIELDS_MAX && field.len() <= PACKED_TEXT_MAX).then(|| of(entry))?;
+    let (start, size) = (pairs.start(), pairs.packed.size());
+    stays_packed(entry, value, size + field.len() + value.len()).then_some(())?;
+    let heads = [Head::of(field.len()), Head::of(value.len())];
+    entry.splice(start + size, 0, &[heads[0].bytes(), field, heads[1].bytes(), value]);
     renew_head(entry, start, count + 1);
     Some(Done::Added)
 }

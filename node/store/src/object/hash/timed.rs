@@ -10,7 +10,7 @@
 
 use super::{Field, Pairs};
 use crate::object::packed::{self, Head, Packed};
-use crate::object::{Done, PACKED_FIELDS_MAX, PACKED_TEXT_MAX};
+use crate::object::{Done, PACKED_FIELDS_MAX, PACKED_TEXT_MAX, stays_packed};
 use crate::raw::Entry;
 use capstan_base::time::UnixMs;
 use capstan_node_resp::key::same;
@@ -133,10 +133,12 @@ pub(super) fn convert(entry: &mut Entry) {
 /// Sets a field's value and deadline. Returns `None` if the hash is not in the `Timed` form, or would become
 /// too large for it.
 pub(super) fn set(entry: &mut Entry, field: &[u8], value: &[u8], at: Option<UnixMs>) -> Option<Done> {
-    let timed = of(entry).filter(|_| value.len() <= PACKED_TEXT_MAX)?;
+    let timed = of(entry)?;
+    let size = timed.0.size();
     let Some(Found { field: Field { deadline: old, .. }, value_at, end, .. }) = timed.find(field) else {
         return append(entry, field, value, at);
     };
+    stays_packed(entry, value, size - (end - value_at) + value.len()).then_some(())?;
     entry.splice(value_at, end - value_at, &[Head::of(value.len()).bytes(), value, Deadline::of(at).bytes()]);
     renew_earliest(entry, old, at);
     Some(Done::Changed)
@@ -144,10 +146,12 @@ pub(super) fn set(entry: &mut Entry, field: &[u8], value: &[u8], at: Option<Unix
 
 /// Like [`set`], for a field that the hash does not have.
 pub(super) fn append(entry: &mut Entry, field: &[u8], value: &[u8], at: Option<UnixMs>) -> Option<Done> {
-    let timed = of(entry).filter(|_| field.len().max(value.len()) <= PACKED_TEXT_MAX)?;
-    let count = Some(timed.len()).filter(|count| *count < PACKED_FIELDS_MAX)?;
+    let timed =
+        of(entry).filter(|timed| timed.len() < PACKED_FIELDS_MAX && field.len() <= PACKED_TEXT_MAX)?;
+    let (count, size) = (timed.len(), timed.0.size());
+    stays_packed(entry, value, size + field.len() + value.len()).then_some(())?;
     let (heads, deadline) = ([Head::of(field.len()), Head::of(value.len())], Deadline::of(at));
-    entry.splice(timed.0.size(), 0, &[heads[0].bytes(), field, heads[1].bytes(), value, deadline.bytes()]);
+    entry.splice(size, 0, &[heads[0].bytes(), field, heads[1].bytes(), value, deadline.bytes()]);
     set_count(entry, count + 1);
     renew_earliest(entry, None, at);
     Some(Done::Added)

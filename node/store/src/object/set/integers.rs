@@ -42,12 +42,12 @@ impl<'a> Integers<'a> {
     #[inline]
     #[must_use]
     pub fn get(self, index: usize) -> Option<i64> {
-        let from = index.checked_mul(self.width)?;
-        let bytes = self.bytes.get(from..from + self.width)?;
-        let sign = if bytes.last()? & 0x80 == 0 { 0 } else { 0xff };
-        let mut wide = [sign; 8];
-        wide[..self.width].copy_from_slice(bytes);
-        Some(i64::from_le_bytes(wide))
+        Some(match self.width {
+            1 => i8::from_le_bytes(*self.bytes.as_chunks().0.get(index)?).into(),
+            2 => i16::from_le_bytes(*self.bytes.as_chunks().0.get(index)?).into(),
+            4 => i32::from_le_bytes(*self.bytes.as_chunks().0.get(index)?).into(),
+            _ => i64::from_le_bytes(*self.bytes.as_chunks().0.get(index)?),
+        })
     }
 
     /// Iterates in ascending order.
@@ -57,16 +57,13 @@ impl<'a> Integers<'a> {
 
     /// Returns the index of `value`, or `Err` with the index at which it would be inserted.
     pub fn find(self, value: i64) -> Result<usize, usize> {
-        let (mut low, mut high) = (0, self.len());
-        while low < high {
-            let middle = usize::midpoint(low, high);
-            match self.get(middle).map(|there| there.cmp(&value)) {
-                Some(std::cmp::Ordering::Less) => low = middle + 1,
-                Some(std::cmp::Ordering::Equal) => return Ok(middle),
-                Some(std::cmp::Ordering::Greater) | None => high = middle,
-            }
+        let bytes = self.bytes;
+        match self.width {
+            1 => bytes.as_chunks().0.binary_search_by_key(&value, |it| i8::from_le_bytes(*it).into()),
+            2 => bytes.as_chunks().0.binary_search_by_key(&value, |it| i16::from_le_bytes(*it).into()),
+            4 => bytes.as_chunks().0.binary_search_by_key(&value, |it| i32::from_le_bytes(*it).into()),
+            _ => bytes.as_chunks().0.binary_search_by_key(&value, |it| i64::from_le_bytes(*it)),
         }
-        Err(low)
     }
 
     /// Encodes `value` for insertion without widening the set: returns its little-endian bytes and how many

@@ -5,7 +5,7 @@
 
 use super::packed::{self, Head, Packed};
 use super::table::Table;
-use super::{Collection, Done, Kind, Member, Object, PACKED_ELEMENTS_MAX, PACKED_TEXT_MAX, Places, Value};
+use super::{Collection, Done, Kind, Member, Object, PACKED_ELEMENTS_MAX, Places, Value, stays_packed};
 use crate::effect;
 use crate::hash::Hasher;
 use crate::raw::Entry;
@@ -102,7 +102,7 @@ fn add(entry: &mut Entry, hasher: &Hasher, member: &[u8]) -> bool {
     match set {
         View::Integers(integers) => {
             let Some(value) = parse_int(member) else {
-                admit_text(entry, hasher, member);
+                admit_text(entry, hasher);
                 return add(entry, hasher, member);
             };
             let Err(index) = integers.find(value) else { return false };
@@ -119,17 +119,15 @@ fn add(entry: &mut Entry, hasher: &Hasher, member: &[u8]) -> bool {
             }
             true
         }
-        View::Small(packed) => match find(packed, member) {
-            Ok(_) => false,
-            Err(0..PACKED_ELEMENTS_MAX) if member.len() <= PACKED_TEXT_MAX => {
-                entry.splice(1 + packed.size(), 0, &[Head::of(member.len()).bytes(), member]);
-                true
-            }
-            Err(_) => {
+        View::Small(packed) => {
+            let (Err(members), size) = (find(packed, member), packed.size()) else { return false };
+            if members >= PACKED_ELEMENTS_MAX || !stays_packed(entry, member, size + member.len()) {
                 enlarge(entry, hasher);
-                add(entry, hasher, member)
+                return add(entry, hasher, member);
             }
-        },
+            entry.splice(1 + size, 0, &[Head::of(member.len()).bytes(), member]);
+            true
+        }
         // Handled above.
         View::Large(_) => false,
     }
@@ -139,11 +137,11 @@ fn add_to_table(table: &mut Table, member: &[u8]) -> bool {
     table.find(member).err().and_then(|missing| table.insert(missing, (member, b""))).is_some()
 }
 
-/// Converts a set from the integer form to one that can hold the non-integer `member`.
-fn admit_text(entry: &mut Entry, hasher: &Hasher, member: &[u8]) {
+/// Converts a set from the integer form to one that can hold any member.
+fn admit_text(entry: &mut Entry, hasher: &Hasher) {
     let bytes = entry.inline_value().unwrap_or_default();
     let set = View::small(bytes);
-    if set.len() >= PACKED_ELEMENTS_MAX || member.len() > PACKED_TEXT_MAX {
+    if set.len() >= PACKED_ELEMENTS_MAX {
         return enlarge(entry, hasher);
     }
     let (mut texts, old) = (vec![TEXTS], bytes.len());
@@ -230,17 +228,49 @@ impl<'a> View<'a> {
         }
     }
 
+    fn contains_integer(self, value: i64) -> bool {
+        match self {
+            Self::Integers(integers) => integers.find(value).is_ok(),
+            Self::Small(_) | Self::Large(_) => self.contains(&Member::integer(value)),
+        }
+    }
+
+    /// Iterates over the members that all of `others` have too.
+    pub fn intersection(self, others: &[Self]) -> impl Iterator<Item = Member<'a>> {
+        self.filtered(
+            |value| others.iter().all(|other| other.contains_integer(value)),
+            |text| others.iter().all(|other| other.contains(text)),
+        )
+    }
+
+    /// Iterates over the members that none of `others` has.
+    pub fn difference(self, others: &[Self]) -> impl Iterator<Item = Member<'a>> {
+        self.filtered(
+            |value| !others.iter().any(|other| other.contains_integer(value)),
+            |text| !others.iter().any(|other| other.contains(text)),
+        )
+    }
+
     /// Iterates over all members: ascending in the integer form, otherwise in arbitrary order.
     pub fn iter(self) -> impl Iterator<Item = Member<'a>> {
+        self.filtered(|_| true, |_| true)
+    }
+
+    /// Iterates over the members that `keeps_integer` or `keeps_text` selects, depending on how they are stored.
+    #[inline]
+    fn filtered(
+        self,
+        keeps_integer: impl Fn(i64) -> bool,
+        keeps_text: impl Fn(&[u8]) -> bool,
+    ) -> impl Iterator<Item = Member<'a>> {
         let (integers, small, large) = match self {
             Self::Integers(integers) => (Some(integers.iter()), None, None),
             Self::Small(packed) => (None, Some(packed.iter()), None),
             Self::Large(table) => (None, None, Some(table.iter())),
         };
-        let integers = integers.into_iter().flatten().map(Member::integer);
-        let small = small.into_iter().flatten().map(Member::Text);
-        let large = large.into_iter().flatten().map(|(_, (text, _))| Member::Text(text));
-        integers.chain(small).chain(large)
+        let integers = integers.into_iter().flatten().filter(move |value| keeps_integer(*value));
+        let texts = small.into_iter().flatten().chain(large.into_iter().flatten().map(|(_, (text, _))| text));
+        integers.map(Member::integer).chain(texts.filter(move |text| keeps_text(text)).map(Member::Text))
     }
 }
 
@@ -298,7 +328,7 @@ mod tests {
             // Integers of every width.
             5 => (number << (number.unsigned_abs() % 54)).to_string().into_bytes(),
             6..=8 => format!("m{number}").into_bytes(),
-            _ => vec![b'x'; 60 + number.unsigned_abs() as usize % 10],
+            _ => vec![b'x'; 60 + number.unsigned_abs() as usize % 100],
         }
     }
 
@@ -351,6 +381,15 @@ mod tests {
         assert_eq!((view(&set).encoding(), view(&set).len()), ("listpack", 128));
         add(&mut set, "more");
         assert_eq!(view(&set).encoding(), "hashtable");
+    }
+
+    #[test]
+    fn set_with_long_members_is_packed_up_to_4000_bytes() {
+        let (hasher, mut set) = (Hasher::seeded(7), empty());
+        for (member, is_packed) in [(&b"1"[..], true), (&[b'a'; 3950], true), (&[b'b'; 60], false)] {
+            Set::change(&mut set, &hasher, Change::Add { member });
+            assert_eq!((set.object().is_none(), view(&set).contains(member)), (is_packed, true));
+        }
     }
 
     #[test]

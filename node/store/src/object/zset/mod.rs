@@ -8,7 +8,7 @@ pub use indexed::Indexed;
 use super::member::{Member, Stored};
 use super::packed::{self, Head, Packed};
 use super::score::Score;
-use super::{Collection, Done, Kind, Object, PACKED_ELEMENTS_MAX, PACKED_TEXT_MAX, Places, Value};
+use super::{Collection, Done, Kind, Object, PACKED_ELEMENTS_MAX, Places, Value, stays_packed};
 use crate::effect;
 use crate::hash::Hasher;
 use crate::raw::Entry;
@@ -151,15 +151,16 @@ fn set(entry: &mut Entry, hasher: &Hasher, member: &[u8], score: Score) -> Done 
         }
         (at, members) = (next, members + 1);
     }
-    if old.is_none() && (members >= PACKED_ELEMENTS_MAX || member.len() > PACKED_TEXT_MAX) {
+    let size = packed.size();
+    if old.is_none() && (members >= PACKED_ELEMENTS_MAX || !stays_packed(entry, member, size + new.size())) {
         let mut large = Indexed::new(hasher);
-        for (member, score) in packed.iter().map(unpacked) {
+        for (member, score) in Packed::new(entry.inline_value().unwrap_or_default()).iter().map(unpacked) {
             large.set(&member, score);
         }
         entry.enlarge(Object::Zset(large));
         return set(entry, hasher, member, score);
     }
-    let place = place.unwrap_or(packed.size());
+    let place = place.unwrap_or(size);
     let (code, mut buffer) = (score.code(), [0; 8]);
     let head = Head::of(mark(new).len() + code.bytes().len() + new.size());
     let parts = [head.bytes(), mark(new), code.bytes(), new.bytes(&mut buffer)];

@@ -64,7 +64,7 @@ proptest! {
 }
 
 #[test]
-fn a_sorted_set_is_packed_up_to_128_members_of_64_bytes() {
+fn sorted_set_is_packed_up_to_128_members_or_4000_bytes_with_a_long_one() {
     let hasher = Hasher::seeded(7);
     let set = |zset: &mut Entry, member: &str, value| {
         Zset::change(zset, &hasher, Change::Set { member: member.as_bytes(), score: score(value) });
@@ -77,8 +77,11 @@ fn a_sorted_set_is_packed_up_to_128_members_of_64_bytes() {
     set(&mut zset, "more", 0);
     assert_eq!((view(&zset).encoding(), view(&zset).len()), ("skiplist", 129));
     let mut zset = empty();
-    set(&mut zset, &"m".repeat(65), 0);
-    assert_eq!(view(&zset).encoding(), "skiplist");
+    set(&mut zset, &"m".repeat(3950), 0);
+    set(&mut zset, "short", -1);
+    assert_eq!((view(&zset).encoding(), view(&zset).rank(b"short")), ("listpack", Some(0)));
+    set(&mut zset, &"m".repeat(60), 0);
+    assert_eq!((view(&zset).encoding(), view(&zset).len()), ("skiplist", 3));
 }
 
 #[test]
