@@ -389,6 +389,15 @@ impl<'a> Data<'a> {
         lane.slot(key.slot).table().get_bucket(at)
     }
 
+    /// Returns the entry of a key that the command has already looked up, unless it is missing or has expired. It
+    /// changes nothing, so a command can hold several entries at once.
+    #[inline]
+    #[must_use]
+    pub fn entry(&self, key: Key<'_>) -> Option<&Entry> {
+        let entry = self.locked.lane(self.lanes.of(key.slot))?.find(self.db, key);
+        entry.filter(|entry| !Lane::has_expired(entry, self.now))
+    }
+
     /// Applies and logs a change to `key`.
     #[inline]
     pub fn apply(&mut self, key: Key<'_>, change: Change<'_>) {

@@ -115,14 +115,26 @@ impl<'l> Data<'l> {
         })
     }
 
-    /// Builds a new collection from `changes` and stores it at `key`, replacing any value. If the collection
-    /// is empty, deletes the key instead.
+    /// Builds a new collection from `changes` and stores it at `key`, as [`Self::store`] does.
     pub fn build<'c, T: Collection>(&mut self, key: Key<'_>, changes: impl Iterator<Item = T::Change<'c>>) {
+        self.store(key, self.assemble::<T>(key, changes));
+    }
+
+    /// Returns an entry for `key` with the collection that `changes` build. They may borrow from other keys.
+    pub fn assemble<'c, T: Collection>(
+        &self,
+        key: Key<'_>,
+        changes: impl Iterator<Item = T::Change<'c>>,
+    ) -> Entry {
         let mut entry = Entry::packed(self.db, key.bytes, T::KIND, b"", None);
-        let hasher = self.lane(key.slot).hasher.clone();
         for change in changes {
-            T::change(&mut entry, &hasher, change);
+            T::change(&mut entry, &self.lanes.hasher, change);
         }
+        entry
+    }
+
+    /// Replaces any value of `key` with the collection in `entry`. If that is empty, deletes the key instead.
+    pub fn store(&mut self, key: Key<'_>, entry: Entry) {
         if !Value::of(&entry).is_empty() {
             self.put(key, entry);
         } else if self.peek(key).is_some() {

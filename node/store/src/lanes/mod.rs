@@ -212,7 +212,7 @@ pub struct Lanes {
     /// The address of each lane's slot tables, which never move. Read without the lock, only for prefetching.
     tables: Box<[usize]>,
     databases: Databases,
-    hasher: Hasher,
+    pub(crate) hasher: Hasher,
     reclaimer: Arc<Reclaimer>,
     memory: Arc<MemorySum>,
     usage: Arc<Usage>,

@@ -1,7 +1,7 @@
 //! Operations on several sets: SINTER, SUNION, SDIFF, their STORE forms, and SINTERCARD.
 //!
-//! The resulting members are copied before anything is written, because the destination may be one of the
-//! sources.
+//! The resulting members are borrowed from the sources. The destination may be one of those, so its new value is
+//! built aside.
 
 use crate::commands::types::typed;
 use crate::commands::{Args, DataCtx, Outcome};
@@ -10,13 +10,11 @@ use capstan_node_resp::key::Key;
 use capstan_node_store::Data;
 use capstan_node_store::events::Class;
 use capstan_node_store::object::set::{Change, View};
-use capstan_node_store::object::{Places, Set, ensure_room};
-use std::collections::HashSet;
+use capstan_node_store::object::{Member, Set, ensure_room};
+use foldhash::{HashSet, HashSetExt};
 
-/// The number of storage positions of a large set that an intersection scans at a time.
-const INTER_CHUNK_LEN: usize = 1024;
-
-type Members = Vec<Box<[u8]>>;
+/// The sets of a command, in the order of its keys. A missing key is `None`.
+type Sets<'d> = Vec<Option<View<'d>>>;
 
 #[derive(Clone, Copy)]
 enum SetOperation {
@@ -56,23 +54,26 @@ pub(super) fn sdiffstore(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
 }
 
 fn answer(ctx: &mut DataCtx<'_, '_>, args: Args<'_>, combine: SetOperation) -> Outcome {
-    let members = combined(ctx.data, args.keys(), combine)?;
+    check_types(ctx.data, args.keys())?;
+    let members = combined(sets(ctx.data, args.keys())?, combine);
     ctx.out.set(members.len());
     members.iter().for_each(|member| ctx.out.bulk(member));
     Ok(())
 }
 
 fn store(ctx: &mut DataCtx<'_, '_>, args: Args<'_>, combine: SetOperation) -> Outcome {
-    let members = combined(ctx.data, args.keys().skip(1), combine)?;
-    ensure_room(0, members.len())?;
+    check_types(ctx.data, args.keys().skip(1))?;
+    let members = combined(sets(ctx.data, args.keys().skip(1))?, combine);
+    let (key, count) = (args.key(0), members.len());
+    ensure_room(0, count)?;
     let event = match combine {
         SetOperation::Inter => "sinterstore",
         SetOperation::Union => "sunionstore",
         SetOperation::Diff => "sdiffstore",
     };
-    let (key, changes) = (args.key(0), members.iter().map(|member| Change::Add { member }));
-    ctx.data.notify_store(Class::SET, event, key, |data| data.build::<Set>(key, changes));
-    ctx.out.count(members.len());
+    let entry = ctx.data.assemble::<Set>(key, members.iter().map(|member| Change::Add { member }));
+    ctx.data.notify_store(Class::SET, event, key, |data| data.store(key, entry));
+    ctx.out.count(count);
     Ok(())
 }
 
@@ -91,84 +92,46 @@ pub(super) fn sintercard(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
         limit = args.int_from(i + 1, 0, "LIMIT can't be negative")?;
     }
     let most = if limit == 0 { usize::MAX } else { usize::try_from(limit).unwrap_or(usize::MAX) };
-    let count = inter(ctx.data, args.keys(), most)?.len();
-    ctx.out.count(count);
+    check_types(ctx.data, args.keys())?;
+    let sets = by_size(sets(ctx.data, args.keys())?);
+    ctx.out.count(intersection(&sets).take(most).count());
     Ok(())
 }
 
-fn combined<'k>(
-    data: &mut Data<'_>,
-    keys: impl Iterator<Item = Key<'k>>,
-    combine: SetOperation,
-) -> Result<Members, Error> {
-    match combine {
-        SetOperation::Inter => inter(data, keys, usize::MAX),
-        SetOperation::Union => union(data, keys),
-        SetOperation::Diff => diff(data, keys),
+/// Reads `keys`, and fails unless each is a set or missing.
+fn check_types<'k>(data: &mut Data<'_>, mut keys: impl Iterator<Item = Key<'k>>) -> Outcome {
+    keys.try_for_each(|key| typed::set(data.read(key)).map(drop))
+}
+
+fn sets<'d, 'k>(data: &'d Data<'_>, keys: impl Iterator<Item = Key<'k>>) -> Result<Sets<'d>, Error> {
+    keys.map(|key| typed::set(data.entry(key))).collect()
+}
+
+fn combined(sets: Sets<'_>, combine: SetOperation) -> Vec<Member<'_>> {
+    match (combine, sets.split_first()) {
+        (SetOperation::Inter, _) => intersection(&by_size(sets)).collect(),
+        (SetOperation::Union, _) => union(&sets),
+        (SetOperation::Diff, Some((Some(first), others))) => {
+            first.difference(&Vec::from_iter(others.iter().copied().flatten())).collect()
+        }
+        (SetOperation::Diff, _) => Vec::new(),
     }
 }
 
-/// Returns up to `limit` members of the intersection. Each member of the smallest set is looked up in the
-/// others.
-fn inter<'k>(
-    data: &mut Data<'_>,
-    keys: impl Iterator<Item = Key<'k>>,
-    limit: usize,
-) -> Result<Members, Error> {
-    let mut sized = Vec::new();
-    for key in keys {
-        sized.push((typed::set(data.read(key))?.map_or(0, View::len), key));
-    }
-    sized.sort_by_key(|(len, _)| *len);
-    let mut sized = sized.into_iter();
-    let Some((1.., smallest)) = sized.next() else { return Ok(Members::new()) };
-    let rest: Vec<_> = sized.map(|(_, key)| key).filter(|key| key.bytes != smallest.bytes).collect();
-    let (mut members, mut from) = (Members::new(), 0);
-    // Work in chunks, so that a small limit ends the scan early.
-    while members.len() < limit {
-        let Some(set) = typed::set(data.peek(smallest))?.filter(|set| from < set.places()) else { break };
-        let mut found = Members::new();
-        if set.len() <= INTER_CHUNK_LEN {
-            found.extend(set.iter().map(|member| Box::from(&*member)));
-            from = usize::MAX;
-        } else {
-            let places = from..from + INTER_CHUNK_LEN;
-            found.extend(places.filter_map(|at| set.at_place(at)).map(|member| Box::from(&*member)));
-            from += INTER_CHUNK_LEN;
-        }
-        for key in &rest {
-            let Some(set) = typed::set(data.peek(*key))? else { return Ok(Members::new()) };
-            found.retain(|member| set.contains(member));
-        }
-        members.append(&mut found);
-    }
-    members.truncate(limit);
-    Ok(members)
+/// Returns the sets of an intersection, the smallest first, or none if a key is missing.
+fn by_size(sets: Sets<'_>) -> Vec<View<'_>> {
+    let mut sets = sets.into_iter().collect::<Option<Vec<_>>>().unwrap_or_default();
+    sets.sort_by_cached_key(|set| set.len());
+    sets
 }
 
-fn union<'k>(data: &mut Data<'_>, keys: impl Iterator<Item = Key<'k>>) -> Result<Members, Error> {
-    let (mut seen, mut members) = (HashSet::<Box<[u8]>>::new(), Members::new());
-    for key in keys {
-        for member in typed::set(data.read(key))?.into_iter().flat_map(View::iter) {
-            if !seen.contains(&*member) {
-                seen.insert((*member).into());
-                members.push((*member).into());
-            }
-        }
-    }
-    Ok(members)
+/// Looks up each member of the first set in the others.
+fn intersection<'d>(sets: &[View<'d>]) -> impl Iterator<Item = Member<'d>> {
+    sets.split_first().into_iter().flat_map(|(first, others)| first.intersection(others))
 }
 
-/// Returns the members of the first set that are in none of the others.
-fn diff<'k>(data: &mut Data<'_>, keys: impl Iterator<Item = Key<'k>>) -> Result<Members, Error> {
-    let (mut members, mut first) = (Members::new(), true);
-    for key in keys {
-        let set = typed::set(data.read(key))?;
-        if std::mem::take(&mut first) {
-            members = set.into_iter().flat_map(View::iter).map(|member| (*member).into()).collect();
-        } else if let Some(set) = set {
-            members.retain(|member| !set.contains(member));
-        }
-    }
-    Ok(members)
+fn union<'d>(sets: &[Option<View<'d>>]) -> Vec<Member<'d>> {
+    let largest_len = sets.iter().flatten().map(|set| set.len()).max().unwrap_or(0);
+    let mut seen = HashSet::with_capacity(largest_len);
+    sets.iter().flatten().flat_map(|set| set.iter()).filter(|member| seen.insert(*member)).collect()
 }

@@ -1,14 +1,15 @@
 //! Operations on several sorted sets: ZUNION, ZINTER, ZDIFF, their STORE forms, and ZINTERCARD. A plain set
 //! is treated as a sorted set whose scores are all 1.
 
-use super::{ReplyFormat, begin, element, replace};
+use super::{ReplyFormat, begin, element};
 use crate::commands::{Args, DataCtx, Outcome};
 use capstan_node_resp::Error;
-use capstan_node_resp::key::Key;
 use capstan_node_resp::numbers::text::{parse_float, parse_int};
-use capstan_node_store::object::{Kind, Member, Score, Value, ensure_room};
-use capstan_node_store::{Data, Entry};
-use std::collections::HashMap;
+use capstan_node_store::Entry;
+use capstan_node_store::events::Class;
+use capstan_node_store::object::zset::{self, Change, Element};
+use capstan_node_store::object::{Kind, Score, Value, Zset, ensure_room, set};
+use foldhash::{HashMap, HashMapExt};
 
 /// The set operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -54,8 +55,52 @@ impl Aggregate {
     }
 }
 
-/// Members with their scores, in the order in which they were found.
-type Elements = Vec<(Box<[u8]>, Score)>;
+/// The value of an input key.
+#[derive(Debug, Clone, Copy)]
+enum Input<'d> {
+    Missing,
+    Set(set::View<'d>),
+    Zset(zset::View<'d>),
+}
+
+impl<'d> Input<'d> {
+    fn of(entry: Option<&'d Entry>) -> Self {
+        match entry.map(Value::of) {
+            Some(Value::Set(set)) => Self::Set(set),
+            Some(Value::Zset(zset)) => Self::Zset(zset),
+            Some(
+                Value::Text(_) | Value::Hash(_) | Value::List(_) | Value::Stream(_) | Value::Registered(_),
+            )
+            | None => Self::Missing,
+        }
+    }
+
+    fn len(self) -> usize {
+        match self {
+            Self::Missing => 0,
+            Self::Set(set) => set.len(),
+            Self::Zset(zset) => zset.len(),
+        }
+    }
+
+    fn score(self, member: &[u8]) -> Option<Score> {
+        match self {
+            Self::Missing => None,
+            Self::Set(set) => set.contains(member).then_some(Score::ONE),
+            Self::Zset(zset) => zset.score(member),
+        }
+    }
+
+    /// Iterates over the members with their unweighted scores.
+    fn iter(self) -> impl Iterator<Item = Element<'d>> {
+        let (set, zset) = match self {
+            Self::Missing => (None, None),
+            Self::Set(set) => (Some(set.iter()), None),
+            Self::Zset(zset) => (None, Some(zset.iter())),
+        };
+        zset.into_iter().flatten().chain(set.into_iter().flatten().map(|member| (member, Score::ONE)))
+    }
+}
 
 /// Describes a command such as ZUNIONSTORE: its set operation, what it does with the result, and its name.
 #[derive(Debug, Clone, Copy)]
@@ -120,26 +165,30 @@ fn run(ctx: &mut DataCtx<'_, '_>, args: Args<'_>, shape: Shape) -> Outcome {
         }
     }
     let options = Options::read(args, count_at + 1 + count, count, shape)?;
-    let mut elements = match shape.combine {
-        Combine::Union => union(ctx.data, keys(), &options),
-        Combine::Inter => inter(ctx.data, keys(), &options),
-        Combine::Diff => diff(ctx.data, keys()),
+    let inputs = Vec::from_iter(keys().map(|key| Input::of(ctx.data.entry(key))));
+    let mut elements: Vec<Element<'_>> = match shape.combine {
+        Combine::Union => union(&by_size(&inputs, &options), options.aggregate),
+        Combine::Inter => inter(&by_size(&inputs, &options), options.aggregate).take(options.limit).collect(),
+        Combine::Diff => diff(&inputs),
     };
-    match shape.purpose {
-        Purpose::Stored => {
-            ensure_room(0, elements.len())?;
-            replace(ctx.data, args.key(0), shape.name, &elements);
-            ctx.out.count(elements.len());
-        }
-        Purpose::Counted => ctx.out.count(elements.len().min(options.limit)),
-        Purpose::Answered => {
-            elements.sort_unstable_by(|a, b| a.1.cmp(&b.1).then_with(|| a.0.cmp(&b.0)));
-            begin(ctx.out, elements.len(), options.shown);
-            elements
-                .iter()
-                .for_each(|(member, score)| element(ctx.out, (Member::Text(member), *score), options.shown));
-        }
+    let count = elements.len();
+    if shape.purpose == Purpose::Counted {
+        ctx.out.count(count);
+        return Ok(());
     }
+    // A sorted set is built fastest in its own order.
+    elements.sort_by(|a, b| a.1.cmp(&b.1).then_with(|| (*a.0).cmp(&b.0)));
+    if shape.purpose == Purpose::Answered {
+        begin(ctx.out, count, options.shown);
+        elements.into_iter().for_each(|scored| element(ctx.out, scored, options.shown));
+        return Ok(());
+    }
+    ensure_room(0, count)?;
+    let (key, changes) =
+        (args.key(0), elements.iter().map(|(member, score)| Change::Set { member, score: *score }));
+    let entry = ctx.data.assemble::<Zset>(key, changes);
+    ctx.data.notify_store(Class::ZSET, shape.name, key, |data| data.store(key, entry));
+    ctx.out.count(count);
     Ok(())
 }
 
@@ -190,88 +239,45 @@ impl Options {
     }
 }
 
-/// Calls `visit` with every member of a set or sorted set and its unweighted score.
-fn each(data: &mut Data<'_>, key: Key<'_>, mut visit: impl FnMut(&[u8], Score)) {
-    match data.peek(key).map(Value::of) {
-        Some(Value::Zset(zset)) => zset.iter().for_each(|(member, score)| visit(&member, score)),
-        Some(Value::Set(set)) => set.iter().for_each(|member| visit(&member, Score::ONE)),
-        Some(Value::Text(_) | Value::Hash(_) | Value::List(_) | Value::Stream(_) | Value::Registered(_))
-        | None => {}
-    }
+/// Returns the inputs with their weights, the smallest first. Sums depend on this order, which is that of Redis.
+fn by_size<'d>(inputs: &[Input<'d>], options: &Options) -> Vec<(Input<'d>, f64)> {
+    let mut weighted = Vec::from_iter(inputs.iter().copied().zip(options.weights.iter().copied()));
+    weighted.sort_by_cached_key(|(input, _)| input.len());
+    weighted
 }
 
-fn score_in(value: Option<Value<'_>>, member: &[u8]) -> Option<Score> {
-    match value {
-        Some(Value::Zset(zset)) => zset.score(member),
-        Some(Value::Set(set)) => set.contains(member).then_some(Score::ONE),
-        Some(Value::Text(_) | Value::Hash(_) | Value::List(_) | Value::Stream(_) | Value::Registered(_))
-        | None => None,
-    }
-}
-
-fn len(value: Value<'_>) -> usize {
-    match value {
-        Value::Zset(zset) => zset.len(),
-        Value::Set(set) => set.len(),
-        Value::Text(_) | Value::Hash(_) | Value::List(_) | Value::Stream(_) | Value::Registered(_) => 0,
-    }
-}
-
-/// Returns the keys with their weights, the smallest set first. Sums depend on this order, which is that of Redis.
-fn by_size<'k>(
-    data: &mut Data<'_>,
-    keys: impl Iterator<Item = Key<'k>>,
-    options: &Options,
-) -> Vec<(Key<'k>, f64)> {
-    let mut keys = Vec::from_iter(keys.zip(options.weights.iter().copied()));
-    keys.sort_by_cached_key(|(key, _)| data.peek(*key).map(Value::of).map_or(0, len));
-    keys
-}
-
-fn union<'k>(data: &mut Data<'_>, keys: impl Iterator<Item = Key<'k>>, options: &Options) -> Elements {
-    let mut scores: HashMap<Box<[u8]>, usize> = HashMap::new();
-    let mut elements = Elements::new();
-    for (key, weight) in by_size(data, keys, options) {
-        each(data, key, |member, score| {
-            let score = options.aggregate.weighted(score, weight).unwrap_or(Score::ZERO);
-            if let Some(at) = scores.get(member) {
-                let there = &mut elements[*at].1;
-                *there = options.aggregate.of(*there, Some(score));
-            } else {
-                scores.insert(member.into(), elements.len());
-                elements.push((member.into(), score));
+fn union<'d>(inputs: &[(Input<'d>, f64)], aggregate: Aggregate) -> Vec<Element<'d>> {
+    let largest_len = inputs.last().map_or(0, |(input, _)| input.len());
+    let (mut positions, mut elements) =
+        (HashMap::with_capacity(largest_len), Vec::with_capacity(largest_len));
+    for (input, weight) in inputs {
+        input.iter().for_each(|(member, score)| {
+            let score = aggregate.weighted(score, *weight).unwrap_or(Score::ZERO);
+            let position = *positions.entry(member).or_insert(elements.len());
+            match elements.get_mut(position) {
+                Some((_, so_far)) => *so_far = aggregate.of(*so_far, Some(score)),
+                None => elements.push((member, score)),
             }
         });
     }
     elements
 }
 
-/// Starts with the members of the smallest set, and keeps those that each further set has.
-fn inter<'k>(data: &mut Data<'_>, keys: impl Iterator<Item = Key<'k>>, options: &Options) -> Elements {
-    let (mut keys, mut elements) = (by_size(data, keys, options).into_iter(), Elements::new());
-    let Some((smallest, weight)) = keys.next() else { return elements };
-    each(data, smallest, |member, score| {
-        elements.push((member.into(), options.aggregate.weighted(score, weight).unwrap_or(Score::ZERO)));
-    });
-    for (key, weight) in keys {
-        let value = data.peek(key).map(Value::of);
-        elements.retain_mut(|(member, so_far)| {
-            let Some(score) = score_in(value, member) else { return false };
-            *so_far = options.aggregate.of(*so_far, options.aggregate.weighted(score, weight));
-            true
-        });
-    }
-    elements
+/// Looks up each member of the first input in the others.
+fn inter<'d>(inputs: &[(Input<'d>, f64)], aggregate: Aggregate) -> impl Iterator<Item = Element<'d>> {
+    inputs.split_first().into_iter().flat_map(move |((first, weight), others)| {
+        first.iter().filter_map(move |(member, score)| {
+            let start = aggregate.weighted(score, *weight).unwrap_or(Score::ZERO);
+            let add = |so_far, (other, weight): &(Input<'d>, f64)| {
+                Some(aggregate.of(so_far, aggregate.weighted(other.score(&member)?, *weight)))
+            };
+            Some((member, others.iter().try_fold(start, add)?))
+        })
+    })
 }
 
-/// Returns the elements of the first set that are in none of the others.
-fn diff<'k>(data: &mut Data<'_>, mut keys: impl Iterator<Item = Key<'k>>) -> Elements {
-    let mut elements = Elements::new();
-    let Some(first) = keys.next() else { return elements };
-    each(data, first, |member, score| elements.push((member.into(), score)));
-    for key in keys {
-        let value = data.peek(key).map(Value::of);
-        elements.retain(|(member, _)| score_in(value, member).is_none());
-    }
-    elements
+/// Returns the elements of the first input that are in none of the others.
+fn diff<'d>(inputs: &[Input<'d>]) -> Vec<Element<'d>> {
+    let Some((first, others)) = inputs.split_first() else { return Vec::new() };
+    first.iter().filter(|(member, _)| others.iter().all(|other| other.score(member).is_none())).collect()
 }
