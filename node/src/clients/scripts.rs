@@ -132,7 +132,7 @@ impl RunningScripts {
 /// such script prevents deadlock.
 #[derive(Debug, Default)]
 pub(crate) struct Gate {
-    /// Reentrant only so that a thread can ask whether it is the holder.
+    /// Reentrant, so that a thread can hold it for a whole pipeline, and can ask whether it is the holder.
     lock: ReentrantMutex<()>,
     /// Whether the script that has the gate may keep it for a long time.
     long: AtomicBool,

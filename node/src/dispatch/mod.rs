@@ -291,6 +291,7 @@ fn run_chunk(
     chunk: Chunk<'_>,
     ran: &mut RunSummary,
 ) -> (usize, Option<NextStep>) {
+    let _gate = script::gate_for_pipeline(core, chunk);
     let now = Now::read(core);
     crate::commands::framework::login::refresh(core, session, now.boot);
     if ran.at == BootInstant::default() {

@@ -1,6 +1,7 @@
 //! The dispatch steps before and after a command that runs scripts, and the handling of commands that wait
 //! for a long script.
 
+use super::chunk::Chunk;
 use crate::clients::scripts::{GATE, GateGuard};
 use crate::commands::framework::invoke::call::Call;
 use crate::commands::framework::invoke::locks::{self, LaneSet, Now, Refused, WaitReason};
@@ -70,6 +71,15 @@ pub(super) fn routing_row(
 pub(super) fn runs_script(session: &Session, spec: &Spec) -> bool {
     spec.flags.contains(Flags::SCRIPT)
         || session.multi.as_ref().is_some_and(|multi| multi.flags.contains(Flags::SCRIPT))
+}
+
+/// Takes the script gate once for a pipeline of scripts, on a node where each of them needs it. Worker threads would
+/// otherwise wake each other for every script. The chunk ends after [`long::INLINE_MAX`], which bounds their wait.
+#[inline]
+pub(super) fn gate_for_pipeline<'c>(core: &'c NodeCore, chunk: Chunk<'_>) -> Option<GateGuard<'c>> {
+    let is_script = |call: Call<'_>| call.command.is_some_and(|it| it.spec.flags.contains(Flags::SCRIPT));
+    let is_worthwhile = chunk.len() > 1 && !core.engine.is_sharded && chunk.calls().all(is_script);
+    is_worthwhile.then(|| core.running_scripts.gate.claim(WaitPolicy::Worker).ok())?
 }
 
 /// Prepares a script or an EXEC before its lanes are locked. Returns the script gate's guard if the gate is

@@ -31,7 +31,9 @@ impl TimedCall {
     pub(crate) fn finish(&self, core: &NodeCore, session: &Session) {
         let mut account = Account::of_each(core, core.now());
         account.restart_timer(self.began);
+        account.id = self.command.id;
         account.record_time(session, self.command, self.args.args(), Within::Connection, 0);
+        account.close();
     }
 }
 
@@ -46,9 +48,10 @@ pub(crate) struct Account<'c> {
     /// commands are not sampled for them.
     weight: u64,
     /// The id of the last command. `calls` is the number of its consecutive calls that have not been added to
-    /// the shared counters yet.
+    /// the shared counters yet, and `nanos` is their time if they were timed individually.
     id: usize,
     calls: u64,
+    nanos: u64,
 }
 
 impl<'c> Account<'c> {
@@ -60,14 +63,22 @@ impl<'c> Account<'c> {
         let weight = core.sampled_times.weight(now, watch.times_each);
         watch.times_each |= weight != 0;
         let sampled = (core.engine.stats.samples_now() && !watch.times_each).then_some(now);
-        Self { core, watch, sampled, weight, id: 0, calls: 0 }
+        Self { core, watch, sampled, weight, id: 0, calls: 0, nanos: 0 }
     }
 
     /// Starts accounting for commands that are timed individually.
     pub(crate) fn of_each(core: &'c NodeCore, now: BootInstant) -> Self {
         let mut watch = Stopwatch::start(core, now);
         watch.times_each = true;
-        Self { core, watch, sampled: None, weight: core.sampled_times.weight(now, true), id: 0, calls: 0 }
+        Self {
+            core,
+            watch,
+            sampled: None,
+            weight: core.sampled_times.weight(now, true),
+            id: 0,
+            calls: 0,
+            nanos: 0,
+        }
     }
 
     /// Restarts the timer for the next command, so that its wait for lanes is not counted.
@@ -112,7 +123,7 @@ impl<'c> Account<'c> {
     ) {
         let spent = self.watch.lap(self.core, session, command.spec, args);
         let nanos = spent.as_nanos() as u64;
-        self.core.engine.stats.command(command.id).nanos.fetch_add(nanos, Ordering::Relaxed);
+        self.nanos += nanos;
         if self.weight != 0 {
             self.core.sampled_times.record(command.id, nanos, self.weight);
             // A script counts as one command, with all that it calls.
@@ -130,6 +141,10 @@ impl<'c> Account<'c> {
         if self.calls > 0 {
             self.core.engine.stats.command(self.id).calls.fetch_add(self.calls, Ordering::Relaxed);
             self.calls = 0;
+        }
+        if self.nanos > 0 {
+            self.core.engine.stats.command(self.id).nanos.fetch_add(self.nanos, Ordering::Relaxed);
+            self.nanos = 0;
         }
     }
 
