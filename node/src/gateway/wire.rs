@@ -17,6 +17,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 const FORMAT: u8 = 1;
+const SHORT_PAYLOAD_BYTES: usize = 96;
 /// The name of a control message, and the type byte of a marker.
 pub(crate) const SIGIL: u8 = b'@';
 /// The line with which a node accepts a link. Any other line is the error for which it refuses the link.
@@ -137,11 +138,20 @@ impl Stop {
     }
 }
 
+/// Calls `write` with the bytes that [`codec::encode`] returns for `message`. Every request has three messages, so a
+/// short one is encoded on the stack.
+fn with_payload(message: &impl Serialize, write: impl FnOnce(&[u8])) {
+    let mut buffer = [FORMAT; SHORT_PAYLOAD_BYTES];
+    match bincode::serde::encode_into_slice(message, &mut buffer[1..], bincode::config::standard()) {
+        Ok(len) => write(&buffer[..=len]),
+        // These types have no value that bincode cannot encode.
+        Err(_) => write(&codec::encode(FORMAT, message).unwrap_or_default()),
+    }
+}
+
 impl Control {
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
-        // These types have no value that bincode cannot encode.
-        let payload = codec::encode(FORMAT, self).unwrap_or_default();
-        encode_command([&[SIGIL][..], &payload].into_iter(), out);
+        with_payload(self, |payload| encode_command([&[SIGIL], payload].into_iter(), out));
     }
 
     /// Returns `None` unless `args` is a valid control message.
@@ -152,10 +162,13 @@ impl Control {
 
 impl Marker {
     pub(crate) fn encode(&self, out: &mut Reply) {
-        let (payload, mut digits) = (codec::encode(FORMAT, self).unwrap_or_default(), itoa::Buffer::new());
-        for piece in [&[SIGIL], digits.format(payload.len()).as_bytes(), b"\r\n", &payload, b"\r\n"] {
-            out.raw(piece);
-        }
+        with_payload(self, |payload| {
+            for piece in
+                [&[SIGIL], itoa::Buffer::new().format(payload.len()).as_bytes(), b"\r\n", payload, b"\r\n"]
+            {
+                out.raw(piece);
+            }
+        });
     }
 
     /// Decodes a whole `frame` that begins with [`SIGIL`].
@@ -194,6 +207,14 @@ mod tests {
     use super::*;
     use crate::gateway::frames::Splitter;
     use capstan_node_resp::Resp;
+
+    #[test]
+    fn payload_is_that_of_the_codec_at_every_length() {
+        for len in 0..2 * SHORT_PAYLOAD_BYTES {
+            let stop = Stop::Unavailable("x".repeat(len));
+            with_payload(&stop, |payload| assert_eq!(payload, codec::encode(FORMAT, &stop).unwrap()));
+        }
+    }
 
     #[test]
     fn marker_is_one_frame_and_round_trips() {
