@@ -52,7 +52,7 @@ pub(crate) struct Args {
 #[derive(Subcommand, Clone)]
 pub(crate) enum Scenario {
     /// Standalone servers under the real `redis-benchmark`: server CPU per command and requests per second.
-    /// `--only` takes `suite` (18 tests, beside an empty server), `defaults`, `workers`, or a test's name.
+    /// `--only` takes `suite` (18 tests, beside an empty server), `heavy`, `defaults`, `workers`, `threads`, or a test's name.
     RedisBenchmark,
     /// Standalone servers: server CPU per GET without a pipeline, at a light load and saturated, beside an
     /// empty server. Needs `taskset` and `chrt`.

@@ -134,11 +134,13 @@ fn integer(index: u64) -> u64 {
 }
 
 /// Sends a pipeline of `commands`, and fails unless each reply is an integer.
-fn exchange(admin: &mut Admin, pipeline: &[u8], commands: usize) -> io::Result<()> {
+pub(super) fn exchange(admin: &mut Admin, pipeline: &[u8], commands: usize) -> io::Result<()> {
     admin.0.send(pipeline)?;
     for _ in 0..commands {
         let reply = admin.0.value()?;
-        reply.integer().ok_or_else(|| io::Error::other(format!("adding elements gave {reply:?}")))?;
+        if reply.error().is_some() {
+            return Err(io::Error::other(format!("adding data gave {reply:?}")));
+        }
     }
     Ok(())
 }

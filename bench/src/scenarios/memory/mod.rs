@@ -3,6 +3,7 @@
 
 mod elements;
 mod reclaim;
+mod records;
 
 use super::{VALUE_BYTES, load};
 use crate::launch::say;
@@ -51,6 +52,9 @@ pub(crate) struct Options {
     /// Seconds that the servers get to return memory after evictions and deletions.
     #[arg(long, default_value_t = 15)]
     pub(crate) idle_seconds: u64,
+    /// Also store the records that `apt-cache dumpavail` prints, in five ways (`--only records`).
+    #[arg(long)]
+    pub(crate) debian_packages: bool,
 }
 
 impl Default for Options {
@@ -80,6 +84,7 @@ impl Plan<'_> {
         let configurations = servers::configurations(&servers::of(&self.standalone()?))?;
         let rows = [
             elements::run(self)?,
+            records::run(self)?,
             self.empty()?,
             reclaim::growing_values(self)?,
             reclaim::deletions(self)?,

@@ -5,6 +5,7 @@
 //! disturb the runs of the others.
 
 mod client;
+mod threads;
 mod workloads;
 
 pub(crate) use client::Client;
@@ -87,10 +88,12 @@ impl Plan<'_> {
         for depth in &DEPTHS {
             rows.extend(self.suite(&servers, &floor.server, depth)?);
         }
+        rows.extend(self.heavy(&servers)?);
         rows.extend(self.defaults(&servers)?);
         // With `--null`, the first server is Redis.
         if !matches!(self.kinds[0], Kind::Redis { .. }) {
             rows.extend(self.workers(&servers[1..])?);
+            rows.extend(self.threads()?);
         }
         Ok((servers::configurations(&servers)?, rows))
     }
@@ -120,6 +123,22 @@ impl Plan<'_> {
         }
         let summary = summary(&cpu_rows, &rate_rows, depth);
         Ok([cpu_rows, rate_rows, summary].concat())
+    }
+
+    /// Measures the commands that combine collections, and the longer script, at pipeline 16.
+    fn heavy(&self, servers: &[&Server]) -> io::Result<Vec<Row>> {
+        let (topic, [_, depth]) = (("heavy", "Server CPU per heavy command at pipeline 16, in µs"), &DEPTHS);
+        let mut rows = Vec::new();
+        for workload in workloads::HEAVY.iter().filter(|it| format!("heavy: {}", it.name).contains(self.only))
+        {
+            servers.iter().try_for_each(|server| workload.load(server, self.keys))?;
+            let [cpu, _] = self.alternate(servers, workload, depth)?;
+            let unit = "us of server CPU per heavy command";
+            let row = Row::compared(workload.name.into(), unit, Better::Lower, servers, &cpu);
+            say(row.progress());
+            rows.push(Row { bound: Some(1.0), ..row }.captioned(topic, workload.name));
+        }
+        Ok(rows)
     }
 
     /// Returns the microseconds of CPU per command, and the requests per second. Each round starts with

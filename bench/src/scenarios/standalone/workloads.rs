@@ -1,4 +1,5 @@
 //! The 18 workloads: twelve tests of `redis-benchmark` itself, large values, large replies, and a script.
+//! Also the heavy workloads: commands that combine collections, and a longer script.
 
 use crate::commands::{Keys, LIMITER, LIMITER_SHA};
 use crate::scenarios::{VALUE_BYTES, send};
@@ -11,6 +12,13 @@ const LARGE_VALUE_BYTES: usize = 16 << 10;
 /// Workloads with large values use this fraction of the keys.
 const LARGE_KEYS_DIVISOR: u64 = 100;
 
+/// Workloads that combine collections use this fraction of the keys, for each side.
+const COMBINED_KEYS_DIVISOR: u64 = 500;
+/// The number of members of each combined collection. The two sides have half of them in common.
+const COMBINED_MEMBERS: usize = 600;
+const TWENTY_CALLS_SCRIPT: &str =
+    "local sum = 0 for i = 1, 20 do sum = sum + redis.call('INCR', KEYS[1]) end return sum";
+
 /// The data that a workload needs, so that no read misses. Patterns are those of `Commands::like`.
 #[derive(Clone, Copy)]
 enum Data {
@@ -21,8 +29,10 @@ enum Data {
     Collection(&'static str, u64),
     /// One element for each request, added before every run, which removes them.
     Consumed(&'static str),
-    /// The rate limiter's script.
-    Script,
+    /// This script, whose digest replaces `<sha>` if it is the rate limiter.
+    Script(&'static str),
+    /// The collections `a:N` and `b:N`, which this command builds.
+    Combined(&'static str),
 }
 
 pub(super) struct Workload {
@@ -75,18 +85,52 @@ pub(super) const ALL: [Workload; 18] = [
         "ZRANGE ranking 0 9 REV WITHSCORES",
         Data::Collection("ZADD ranking <number>.5 <key>", 1000),
     ),
-    workload("EVALSHA", "EVALSHA <sha> 1 rate:__rand_int__ 60000", Data::Script),
+    workload("EVALSHA", "EVALSHA <sha> 1 rate:__rand_int__ 60000", Data::Script(LIMITER)),
+];
+
+const fn combining(name: &'static str, arguments: &'static str, adding: &'static str) -> Workload {
+    Workload { requests_divisor: 40, ..workload(name, arguments, Data::Combined(adding)) }
+}
+
+pub(super) const SINTERCARD: Workload = combining("SINTERCARD", "SINTERCARD 2 <keys>", "SADD");
+pub(super) const TWENTY_CALLS: Workload = Workload {
+    requests_divisor: 4,
+    ..workload(
+        "Script of 20 calls",
+        "EVALSHA 1f5dfd286adc6fab67b5d6f9afab860efe928260 1 count:__rand_int__",
+        Data::Script(TWENTY_CALLS_SCRIPT),
+    )
+};
+
+pub(super) const HEAVY: [Workload; 11] = [
+    TWENTY_CALLS,
+    SINTERCARD,
+    combining("SINTER", "SINTER <keys>", "SADD"),
+    combining("SUNION", "SUNION <keys>", "SADD"),
+    combining("SDIFF", "SDIFF <keys>", "SADD"),
+    combining("SUNIONSTORE", "SUNIONSTORE result <keys>", "SADD"),
+    combining("ZINTERCARD", "ZINTERCARD 2 <keys>", "ZADD"),
+    combining("ZINTER", "ZINTER 2 <keys>", "ZADD"),
+    combining("ZUNION", "ZUNION 2 <keys>", "ZADD"),
+    combining("ZDIFF", "ZDIFF 2 <keys>", "ZADD"),
+    combining("ZUNIONSTORE", "ZUNIONSTORE result 2 <keys>", "ZADD"),
 ];
 
 impl Workload {
     /// Returns the number of keys that it uses, if most workloads use `keys`.
     fn keys(&self, keys: u64) -> u64 {
-        if self.value_bytes == LARGE_VALUE_BYTES { keys.div_ceil(LARGE_KEYS_DIVISOR) } else { keys }
+        keys.div_ceil(match self.data {
+            Data::Combined(_) => COMBINED_KEYS_DIVISOR,
+            _ if self.value_bytes == LARGE_VALUE_BYTES => LARGE_KEYS_DIVISOR,
+            _ => 1,
+        })
     }
 
     /// Returns the arguments of `redis-benchmark` for one run.
     pub(super) fn arguments(&self, keys: u64, pipeline: u64, requests: u64) -> String {
-        let (keys, test) = (self.keys(keys), self.arguments.replace("<sha>", LIMITER_SHA));
+        let test =
+            self.arguments.replace("<sha>", LIMITER_SHA).replace("<keys>", "a:__rand_int__ b:__rand_int__");
+        let keys = self.keys(keys);
         format!("-n {requests} -P {pipeline} -r {keys} -d {} {test}", self.value_bytes)
     }
 
@@ -99,7 +143,8 @@ impl Workload {
                 send(server, "SET <key> <value>", Keys::Sequence(0), self.value_bytes, self.keys(keys))
             }
             Data::Collection(adding, count) => send(server, adding, Keys::Sequence(0), VALUE_BYTES, count),
-            Data::Script => server.admin()?.text(&["SCRIPT", "LOAD", LIMITER]).map(drop),
+            Data::Script(source) => server.admin()?.text(&["SCRIPT", "LOAD", source]).map(drop),
+            Data::Combined(adding) => load_combined(server, adding, self.keys(keys)),
         }
     }
 
@@ -108,4 +153,28 @@ impl Workload {
         let Data::Consumed(adding) = self.data else { return Ok(()) };
         send(server, adding, Keys::Sequence(0), self.value_bytes, requests)
     }
+}
+
+/// Builds the collections `a:N` and `b:N` for `count` numbers, with the command `adding`.
+fn load_combined(server: &Server, adding: &str, count: u64) -> io::Result<()> {
+    let mut admin = server.admin()?;
+    for (side, first_member) in [("a", 0), ("b", COMBINED_MEMBERS / 2)] {
+        let element = |number: usize| {
+            (adding == "ZADD")
+                .then(|| (number * 37 % 1000).to_string())
+                .into_iter()
+                .chain([format!("m{number}")])
+        };
+        let elements = Vec::from_iter((first_member..first_member + COMBINED_MEMBERS).flat_map(element));
+        for number in 0..count {
+            let key = format!("{side}:{number:012}");
+            let reply = admin.call(&Vec::from_iter(
+                [adding, &key].into_iter().chain(elements.iter().map(String::as_str)),
+            ))?;
+            if reply.integer() != Some(COMBINED_MEMBERS as i64) {
+                return Err(io::Error::other(format!("{adding} gave {reply:?} on {}", server.name)));
+            }
+        }
+    }
+    Ok(())
 }
