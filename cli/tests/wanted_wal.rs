@@ -74,6 +74,7 @@ fn wal_that_later_writes_have_superseded_is_loaded_only_on_request() {
     run_without_wal(&mut servers, &node, "DEL old", ":0");
     // A later incarnation without writes must not make the WAL look current again.
     run_without_wal(&mut servers, &node, "DBSIZE", ":0");
+    std::fs::write(servers.dir(&node).join("capstan.toml"), "appendonly = \"yes\"\n").expect("a file");
     servers.node_at(&node, &[]);
     servers.wait_for_log(&node, "keys that clients have seen gone would come back");
     servers.wait("it has refused to start", |_| std::net::TcpStream::connect(&node).is_err());

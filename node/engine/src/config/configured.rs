@@ -33,11 +33,6 @@ impl Config {
         self.book.lock().configured.contains_key(&key)
     }
 
-    /// Whether the file, the environment or a flag gives this setting the canonical `value`.
-    pub(crate) fn is_configured_as(&self, key: Key, value: &str) -> bool {
-        self.book.lock().configured.get(&key).is_some_and(|configured| configured.value == value)
-    }
-
     /// Changes the default of a setting to `text`, unless the configuration file, the environment or a flag
     /// sets it. An invalid value changes nothing.
     pub fn preset(&self, key: Key, text: &str) {

@@ -166,7 +166,7 @@ impl Config {
     }
 
     /// Returns the flag or the variable that sets `key`, if any.
-    pub(super) fn flag_or_variable(&self, key: Key) -> Option<String> {
+    pub(crate) fn flag_or_variable(&self, key: Key) -> Option<String> {
         self.book
             .lock()
             .configured

@@ -95,7 +95,7 @@ pub(super) fn start(core: &Arc<Persistence>, dir: WalDir) {
             never = aside::review_periodically(&tended.0) => match never {},
             never = catch_up_segments::review_periodically(&tended.0, &dir) => match never {},
             never = vector_graphs::store_regularly(&tended.0) => match never {},
-            never = unread_wal::watch(&tended.0) => match never {},
+            never = unread_wal::mark_when_superseded(&tended.0) => match never {},
             () = checkpoints(&tended.0, &dir) => {}
         }
         drop(tended);

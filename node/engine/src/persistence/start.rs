@@ -265,7 +265,7 @@ pub(super) fn open(core: &Persistence, dir: &WalDir) -> Result<ImportOutcome, Di
 /// Loads the checkpoint and WAL into the lanes. Returns `None` if there are none, or if the WAL is off.
 fn load(core: &Persistence, wal_dir: &WalDir) -> Result<Option<(StoredLog, Recovered)>, DiskError> {
     if !maintenance::is_wal_configured(core) {
-        unread_wal::leave(core, wal_dir);
+        unread_wal::note_unread(core, wal_dir);
         return Ok(None);
     }
     let Some(found) = StoredLog::in_dir(wal_dir)? else { return Ok(None) };

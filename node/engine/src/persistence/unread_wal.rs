@@ -2,8 +2,8 @@
 //!
 //! As long as the node stays empty, that WAL still has its newest data. Once the node has other keys or has taken a
 //! write, the WAL is *superseded*: loading it would bring back keys that clients have seen gone. A later start loads a
-//! superseded WAL only if the node's own configuration says `appendonly yes`, as in Redis. The default of a cluster and
-//! a wanted value say nothing about these files, so the node then refuses to start.
+//! superseded WAL only if a flag or a variable says `appendonly yes`. A default, a wanted value or a line in a file may
+//! predate the run without a WAL, so it is no consent, and the node refuses to start.
 
 use super::recovery::StoredLog;
 use super::{Persistence, import};
@@ -27,7 +27,7 @@ pub fn has_data(core: &Persistence) -> bool {
 }
 
 /// Records that this incarnation does not read the WAL in `dir`, if there is one. Blocking.
-pub(super) fn leave(core: &Persistence, dir: &WalDir) {
+pub(super) fn note_unread(core: &Persistence, dir: &WalDir) {
     if !has_data(core) {
         return;
     }
@@ -42,19 +42,24 @@ pub(super) fn leave(core: &Persistence, dir: &WalDir) {
     }
 }
 
-/// Fails if `found` is superseded, unless the node's own configuration asks for a WAL.
+/// Fails if `found` is superseded, unless a flag or a variable asks for the WAL.
 pub(super) fn check_may_load(core: &Persistence, found: &StoredLog) -> Result<(), DiskError> {
-    if !found.is_superseded() || core.engine.config.is_configured_as(Key::Appendonly, "yes") {
+    if !found.is_superseded() {
         return Ok(());
     }
-    Err(found.load_error(
-        "this node has since run with `appendonly no` and had other data, so keys that clients have seen gone would \
-         come back. Move that directory away to start without its keys, or start once with `--appendonly yes` to load them",
-    ))
+    let Some(place) = core.engine.config.flag_or_variable(Key::Appendonly) else {
+        return Err(found.load_error(
+            "this node has had other data with `appendonly no` since this WAL was written, so keys that clients have \
+             seen gone would come back. Move that directory away to start without its keys, or start once with \
+             `--appendonly yes` to load them",
+        ));
+    };
+    tracing::warn!("{place} loads a WAL that is older than this node's last run with `appendonly no`");
+    Ok(())
 }
 
 /// Marks the unread WAL on disk as soon as it is superseded.
-pub(super) async fn watch(core: &Persistence) -> ! {
+pub(super) async fn mark_when_superseded(core: &Persistence) -> ! {
     while core.ignores_log.load(Relaxed) && !mark_if_superseded(core).await {
         tokio::time::sleep(CHECK_INTERVAL).await;
     }
@@ -75,7 +80,7 @@ pub(super) async fn mark_if_superseded(core: &Persistence) -> bool {
 }
 
 /// Blocking.
-pub(super) fn mark_superseded(core: &Persistence) -> io::Result<()> {
+fn mark_superseded(core: &Persistence) -> io::Result<()> {
     let _alone = core.unread_wal_lock.lock();
     let Some(dir) = unread_dir(core) else { return Ok(()) };
     let found = StoredLog::in_dir(&dir).map_err(io::Error::other)?;
