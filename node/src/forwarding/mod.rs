@@ -12,7 +12,7 @@ pub(crate) mod pipeline;
 pub(crate) mod plan;
 mod route;
 mod transaction;
-mod written;
+pub(crate) mod written;
 
 use crate::commands::framework::session::Session;
 use crate::core::NodeCore;

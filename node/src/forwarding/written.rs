@@ -1,5 +1,7 @@
 //! Where a gateway client's writes are in the logs of their shards, for WAIT and WAITAOF. It does no I/O.
 
+use crate::gateway::frames;
+use capstan_node_resp::numbers::text::parse_int;
 use capstan_proto::ids::{BatchNumber, Position, ShardEpoch, ShardId};
 
 /// Maximum number of epochs of one shard whose writes are remembered.
@@ -16,20 +18,20 @@ pub(crate) struct WrittenPositions(Vec<EpochWrites>);
 struct EpochWrites {
     shard: ShardId,
     newest: Position,
-    /// Whether a wait has reported on these writes.
-    is_awaited: bool,
-    /// Whether a wait has reported on these writes since their epoch ended.
-    is_reported: bool,
+    /// Whether a wait has found as many copies of these writes as it asked for.
+    is_confirmed: bool,
+    /// Whether a wait has counted these writes since their epoch ended or their shard was removed.
+    was_counted_after_epoch: bool,
 }
 
 impl WrittenPositions {
-    /// Records a write. This forgets the reported writes of earlier epochs. If a failover has lost them, every later
+    /// Records a write. This forgets the counted writes of earlier epochs. If a failover has lost them, every later
     /// wait would otherwise answer 0.
     pub(crate) fn record(&mut self, shard: ShardId, position: Position) {
-        self.0.retain(|writes| !writes.is_reported);
+        self.0.retain(|writes| !writes.was_counted_after_epoch);
         let is_same_epoch = |it: &&mut EpochWrites| it.shard == shard && it.newest.epoch == position.epoch;
         if let Some(writes) = self.0.iter_mut().find(is_same_epoch) {
-            (writes.newest, writes.is_awaited) = (writes.newest.max(position), false);
+            (writes.newest, writes.is_confirmed) = (writes.newest.max(position), false);
             return;
         }
         let of_shard = Vec::from_iter((0..self.0.len()).filter(|at| self.0[*at].shard == shard));
@@ -38,23 +40,55 @@ impl WrittenPositions {
             self.0[of_shard[1]].newest.batch = BatchNumber(u64::MAX);
             self.0.remove(of_shard[0]);
         }
-        self.0.push(EpochWrites { shard, newest: position, is_awaited: false, is_reported: false });
+        self.0.push(EpochWrites {
+            shard,
+            newest: position,
+            is_confirmed: false,
+            was_counted_after_epoch: false,
+        });
     }
 
     /// Returns the positions to wait for, and their shards. A shard that no longer `exists` may have been lost with
-    /// its data, so writes to it that no wait has covered give [`LOST`], which any primary can answer.
+    /// its data, so writes to it that no wait has confirmed give [`LOST`], which any primary can answer.
     pub(crate) fn for_wait(&mut self, exists: impl Fn(ShardId) -> bool) -> Vec<(Option<ShardId>, Position)> {
-        self.0.retain(|writes| exists(writes.shard) || !writes.is_awaited);
+        self.0.retain(|writes| exists(writes.shard) || !writes.is_confirmed);
         let position_of =
             |it: &EpochWrites| if exists(it.shard) { (Some(it.shard), it.newest) } else { (None, LOST) };
         self.0.iter().map(position_of).collect()
     }
 
-    /// Records that a wait has answered with a count. `epoch_of` returns a shard's epoch from before that wait.
-    pub(crate) fn note_reported(&mut self, epoch_of: impl Fn(ShardId) -> Option<ShardEpoch>) {
+    /// Records that a wait has answered with counts. `epoch_of` returns a shard's epoch from before that wait.
+    pub(crate) fn note_counted(
+        &mut self,
+        outcome: WaitOutcome,
+        epoch_of: impl Fn(ShardId) -> Option<ShardEpoch>,
+    ) {
         for writes in &mut self.0 {
-            writes.is_awaited = true;
-            writes.is_reported = epoch_of(writes.shard) > Some(writes.newest.epoch);
+            writes.is_confirmed |= outcome == WaitOutcome::Confirmed;
+            writes.was_counted_after_epoch =
+                epoch_of(writes.shard).is_none_or(|epoch| epoch > writes.newest.epoch);
+        }
+    }
+}
+
+/// Whether WAIT or WAITAOF has found the copies that it asked for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum WaitOutcome {
+    Confirmed,
+    TooFewCopies,
+}
+
+impl WaitOutcome {
+    /// Compares the counts in `reply` with the `wanted` ones, which are the command's first arguments. A wait for no
+    /// copy confirms nothing.
+    pub(crate) fn of<'a>(reply: &[u8], wanted: impl Iterator<Item = &'a [u8]>) -> Self {
+        let single = reply.starts_with(b":").then_some(reply);
+        let counts = Vec::from_iter(single.into_iter().chain(frames::elements(reply)).map(frames::number));
+        let is_reached = counts.iter().zip(wanted).all(|(count, wanted)| *count >= parse_int(wanted));
+        if is_reached && counts.iter().any(|count| *count > Some(0)) {
+            Self::Confirmed
+        } else {
+            Self::TooFewCopies
         }
     }
 }
@@ -70,25 +104,51 @@ mod tests {
     }
 
     #[test]
-    fn write_before_a_failover_is_awaited_until_it_was_reported_and_the_client_writes_again() {
+    fn write_before_a_failover_is_confirmed_until_it_was_reported_and_the_client_writes_again() {
         let mut written = WrittenPositions::default();
         for epoch in [1, 2, 2] {
             written.record(SHARD, in_epoch(epoch));
             assert_eq!(written.for_wait(|_| true)[0], (Some(SHARD), in_epoch(1)));
         }
-        written.note_reported(|_| Some(ShardEpoch(2)));
+        written.note_counted(WaitOutcome::TooFewCopies, |_| Some(ShardEpoch(2)));
         assert_eq!(written.for_wait(|_| true), [(Some(SHARD), in_epoch(1)), (Some(SHARD), in_epoch(2))]);
         written.record(SHARD, in_epoch(2));
         assert_eq!(written.for_wait(|_| true), [(Some(SHARD), in_epoch(2))]);
     }
 
     #[test]
-    fn write_to_a_removed_shard_counts_as_lost_until_a_wait_has_covered_it() {
+    fn unconfirmed_write_to_a_removed_shard_counts_as_lost_until_the_client_writes_again() {
+        let (mut written, other_shard) = (WrittenPositions::default(), ShardId([2; 20]));
+        written.record(SHARD, in_epoch(1));
+        written.note_counted(WaitOutcome::TooFewCopies, |_| Some(ShardEpoch(1)));
+        for _ in 0..2 {
+            assert_eq!(written.for_wait(|_| false), [(None, LOST)]);
+            written.note_counted(WaitOutcome::TooFewCopies, |_| None);
+        }
+        written.record(other_shard, in_epoch(1));
+        assert_eq!(written.for_wait(|shard| shard == other_shard), [(Some(other_shard), in_epoch(1))]);
+    }
+
+    #[test]
+    fn confirmed_write_to_a_removed_shard_is_forgotten() {
         let mut written = WrittenPositions::default();
         written.record(SHARD, in_epoch(1));
-        assert_eq!(written.for_wait(|_| false), [(None, LOST)]);
-        written.note_reported(|_| None);
+        written.note_counted(WaitOutcome::Confirmed, |_| Some(ShardEpoch(1)));
         assert_eq!(written.for_wait(|_| false), []);
+    }
+
+    #[test]
+    fn wait_confirms_only_if_it_finds_all_the_copies_that_it_wants_and_at_least_one() {
+        for (reply, arguments, is_confirmed) in [
+            (":1\r\n", "1 100", true),
+            (":1\r\n", "2 100", false),
+            (":0\r\n", "0 100", false),
+            ("*2\r\n:1\r\n:0\r\n", "1 0 100", true),
+            ("*2\r\n:1\r\n:0\r\n", "1 1 100", false),
+        ] {
+            let outcome = WaitOutcome::of(reply.as_bytes(), arguments.split(' ').map(str::as_bytes));
+            assert_eq!(outcome == WaitOutcome::Confirmed, is_confirmed, "{reply:?} for {arguments}");
+        }
     }
 
     #[test]

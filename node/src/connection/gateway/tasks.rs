@@ -7,6 +7,7 @@ use crate::forwarding::batch::{Batch, PartKind, Target};
 use crate::forwarding::database::{self, DatabaseCommand};
 use crate::forwarding::merge::Merge;
 use crate::forwarding::plan::{self, Task};
+use crate::forwarding::written::WaitOutcome;
 use crate::forwarding::{algebra, default_slot, encoded, error_reply};
 use crate::gateway::frames;
 use crate::gateway::wire::{self, Caller, Control};
@@ -123,7 +124,7 @@ impl Connection {
         let replies = Vec::from_iter(replies.iter().map(|reply| &reply[..]));
         let reply = encoded(self.session.resp, |out| _ = Merge::Minimum.write(&replies, out));
         if !frames::is_error(&reply) {
-            self.forwarding.written.note_reported(epoch_of);
+            self.forwarding.written.note_counted(WaitOutcome::of(&reply, args.from(1)), epoch_of);
         }
         Ok(reply)
     }
