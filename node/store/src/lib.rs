@@ -393,7 +393,7 @@ impl<'a> Data<'a> {
     /// changes nothing, so a command can hold several entries at once.
     #[inline]
     #[must_use]
-    pub fn entry(&self, key: Key<'_>) -> Option<&Entry> {
+    pub fn looked_up(&self, key: Key<'_>) -> Option<&Entry> {
         let entry = self.locked.lane(self.lanes.of(key.slot))?.find(self.db, key);
         entry.filter(|entry| !Lane::has_expired(entry, self.now))
     }

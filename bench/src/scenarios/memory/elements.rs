@@ -133,7 +133,7 @@ fn integer(index: u64) -> u64 {
     1_000_000 + index / RANGE * RANGE + index % RANGE * 5_562_307 % RANGE
 }
 
-/// Sends a pipeline of `commands`, and fails unless each reply is an integer.
+/// Sends a pipeline of `commands`, and fails if a reply is an error.
 pub(super) fn exchange(admin: &mut Admin, pipeline: &[u8], commands: usize) -> io::Result<()> {
     admin.0.send(pipeline)?;
     for _ in 0..commands {

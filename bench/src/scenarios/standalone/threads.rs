@@ -29,7 +29,7 @@ impl Plan<'_> {
         for (mode, nodes, workload) in [
             ("standalone", &standalone, TWENTY_CALLS),
             ("in a cluster", &primaries, TWENTY_CALLS),
-            // Its two random keys are in different slots.
+            // Standalone only, because its keys are in different slots.
             ("standalone", &standalone, SINTERCARD),
             ("standalone", &standalone, SET),
             ("in a cluster", &primaries, SET),

@@ -18,8 +18,8 @@ fn applies(view: &View<'_>, shard: &ShardRow) -> bool {
     view.topology.is_strict(shard) && view.rules.on(Rule::OnlyMembersArePromoted)
 }
 
-/// Returns the best candidate that has every acknowledged write of a strict shard. A higher position then
-/// means only unacknowledged writes, so it counts less than keeping all keys.
+/// Returns the best candidate that has every acknowledged write of a strict shard. Among those, a higher
+/// position normally means only unacknowledged writes, so it counts less than keeping all keys.
 pub(super) fn successor(
     view: &View<'_>,
     shard: &ShardRow,
@@ -30,18 +30,19 @@ pub(super) fn successor(
         true => view.topology.nodes.get(&answer.node).is_some_and(|row| row.whole),
         false => applies(view, shard) && holds_all(view, shard, *answer),
     };
-    let proven = Vec::from_iter(answers.iter().copied().filter(is_complete));
+    let known_complete = Vec::from_iter(answers.iter().copied().filter(is_complete));
     // A member whose log continues a complete one is complete too. Passing it over would lose writes if the shorter log
     // only seems complete, because it comes from a disk snapshot.
-    let continues_proven = |answer: &CandidatePosition| {
-        let is_prefix = |it: &CandidatePosition| {
+    let extends_complete_log = |answer: &CandidatePosition| {
+        let is_shorter_in_same_epoch = |it: &CandidatePosition| {
             it.position.epoch == answer.position.epoch && it.position < answer.position
         };
-        proven.iter().any(is_prefix)
+        known_complete.iter().any(is_shorter_in_same_epoch)
             && in_sync::members(view.topology, shard).any(|row| row.id == answer.node)
     };
-    let complete =
-        Vec::from_iter(answers.iter().copied().filter(|it| proven.contains(it) || continues_proven(it)));
+    let complete = Vec::from_iter(
+        answers.iter().copied().filter(|it| known_complete.contains(it) || extends_complete_log(it)),
+    );
     let keeps_keys = |answer: &CandidatePosition| !super::memory::would_evict(view, shard, answer.node);
     let large_enough = Vec::from_iter(complete.iter().copied().filter(keeps_keys));
     candidates::highest_preferred(

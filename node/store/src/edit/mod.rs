@@ -115,13 +115,13 @@ impl<'l> Data<'l> {
         })
     }
 
-    /// Builds a new collection from `changes` and stores it at `key`, as [`Self::store`] does.
+    /// Builds a new collection from `changes` and stores it at `key`, as [`Self::put_or_delete`] does.
     pub fn build<'c, T: Collection>(&mut self, key: Key<'_>, changes: impl Iterator<Item = T::Change<'c>>) {
-        self.store(key, self.assemble::<T>(key, changes));
+        self.put_or_delete(key, self.build_entry::<T>(key, changes));
     }
 
     /// Returns an entry for `key` with the collection that `changes` build. They may borrow from other keys.
-    pub fn assemble<'c, T: Collection>(
+    pub fn build_entry<'c, T: Collection>(
         &self,
         key: Key<'_>,
         changes: impl Iterator<Item = T::Change<'c>>,
@@ -134,7 +134,7 @@ impl<'l> Data<'l> {
     }
 
     /// Replaces any value of `key` with the collection in `entry`. If that is empty, deletes the key instead.
-    pub fn store(&mut self, key: Key<'_>, entry: Entry) {
+    pub fn put_or_delete(&mut self, key: Key<'_>, entry: Entry) {
         if !Value::of(&entry).is_empty() {
             self.put(key, entry);
         } else if self.peek(key).is_some() {

@@ -61,6 +61,7 @@ impl<'a> EncodedCollection<'a> {
     /// Builds the entry of a small collection, or returns `None` if that takes more than one pass. This is a fast
     /// path: adding the elements one by one takes quadratic time.
     fn in_one_pass(self, db: u8, key: &[u8], expires: Option<UnixMs>, hasher: &Hasher) -> Option<Entry> {
+        // An element of a sorted set begins with its score.
         let long_bytes_min = PACKED_TEXT_MAX + 1 + if self.kind == Kind::Zset { size_of::<f64>() } else { 0 };
         let has_long_text =
             self.kind != Kind::List && self.elements.iter().any(|element| element.len() >= long_bytes_min);

@@ -50,8 +50,8 @@ use table::Table;
 pub const PACKED_ELEMENTS_MAX: usize = 128;
 /// The maximum number of fields in a packed hash (Redis' `hash-max-listpack-entries`).
 pub const PACKED_FIELDS_MAX: usize = 512;
-/// The maximum length in bytes of a field's name in a packed hash (Redis' `*-max-listpack-value`). A longer value
-/// or member is a *long text*.
+/// A value or member of more than this many bytes is a *long text* (Redis' `*-max-listpack-value`). A longer name
+/// of a field turns its hash into a table.
 pub const PACKED_TEXT_MAX: usize = 64;
 /// The maximum size in bytes of a packed hash, set or sorted set that has had a long text. It bounds the bytes
 /// that a change moves.
@@ -77,9 +77,10 @@ pub const fn ensure_room(len: usize, additions: usize) -> Result<(), TooManyElem
     if len.saturating_add(additions) <= ELEMENTS_MAX { Ok(()) } else { Err(TooManyElements) }
 }
 
-/// Returns whether the packed collection in `entry` may take `text`, after which it has about `bytes`.
+/// Returns whether the packed collection in `entry` may take `text`, after which it has about `bytes`. Records
+/// in `entry` if that is a long text.
 #[inline]
-fn stays_packed(entry: &mut Entry, text: &[u8], bytes: usize) -> bool {
+fn admit_to_packed(entry: &mut Entry, text: &[u8], bytes: usize) -> bool {
     if text.len() > PACKED_TEXT_MAX {
         entry.note_long_text();
     }

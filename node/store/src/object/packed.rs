@@ -86,7 +86,7 @@ impl<'a> Packed<'a> {
         Some((self.0.get(from..end)?, end))
     }
 
-    #[cold]
+    #[inline(never)]
     fn long_head(self, mut at: usize) -> Option<(usize, usize)> {
         let (mut len, mut shift) = (0, 0);
         loop {

@@ -414,7 +414,7 @@ impl Entry {
     /// Returns whether this is a short string that was modified in place since it was last set.
     #[must_use]
     pub fn was_written(&self) -> bool {
-        self.header().kind & WRITTEN != 0
+        self.header().kind & (WRITTEN | TYPE) == WRITTEN
     }
 
     /// Replaces `gone` bytes at offset `at` of the inline value with the concatenation of `parts`.

@@ -96,7 +96,7 @@ fn a_large_collection_survives_expiry_and_rename_and_is_freed_with_its_entry() {
     let hasher = HASHER.get_or_init(|| Hasher::seeded(1));
     let made = |db, key: &[u8]| {
         let mut set = Entry::packed(db, key, Kind::Set, b"", None);
-        for member in [&b"member"[..], &[b'm'; 500]] {
+        for member in [&b"member"[..], &[b'm'; 5000]] {
             Set::change(&mut set, hasher, SetChange::Add { member });
         }
         assert!(set.object().is_some());

@@ -1,7 +1,7 @@
 //! Operations on several sets: SINTER, SUNION, SDIFF, their STORE forms, and SINTERCARD.
 //!
 //! The resulting members are borrowed from the sources. The destination may be one of those, so its new value is
-//! built aside.
+//! built before the old one is replaced.
 
 use crate::commands::types::typed;
 use crate::commands::{Args, DataCtx, Outcome};
@@ -71,8 +71,8 @@ fn store(ctx: &mut DataCtx<'_, '_>, args: Args<'_>, combine: SetOperation) -> Ou
         SetOperation::Union => "sunionstore",
         SetOperation::Diff => "sdiffstore",
     };
-    let entry = ctx.data.assemble::<Set>(key, members.iter().map(|member| Change::Add { member }));
-    ctx.data.notify_store(Class::SET, event, key, |data| data.store(key, entry));
+    let entry = ctx.data.build_entry::<Set>(key, members.iter().map(|member| Change::Add { member }));
+    ctx.data.notify_store(Class::SET, event, key, |data| data.put_or_delete(key, entry));
     ctx.out.count(count);
     Ok(())
 }
@@ -104,7 +104,7 @@ fn check_types<'k>(data: &mut Data<'_>, mut keys: impl Iterator<Item = Key<'k>>)
 }
 
 fn sets<'d, 'k>(data: &'d Data<'_>, keys: impl Iterator<Item = Key<'k>>) -> Result<Sets<'d>, Error> {
-    keys.map(|key| typed::set(data.entry(key))).collect()
+    keys.map(|key| typed::set(data.looked_up(key))).collect()
 }
 
 fn combined(sets: Sets<'_>, combine: SetOperation) -> Vec<Member<'_>> {

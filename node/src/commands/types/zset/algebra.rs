@@ -165,7 +165,7 @@ fn run(ctx: &mut DataCtx<'_, '_>, args: Args<'_>, shape: Shape) -> Outcome {
         }
     }
     let options = Options::read(args, count_at + 1 + count, count, shape)?;
-    let inputs = Vec::from_iter(keys().map(|key| Input::of(ctx.data.entry(key))));
+    let inputs = Vec::from_iter(keys().map(|key| Input::of(ctx.data.looked_up(key))));
     let mut elements: Vec<Element<'_>> = match shape.combine {
         Combine::Union => union(&by_size(&inputs, &options), options.aggregate),
         Combine::Inter => inter(&by_size(&inputs, &options), options.aggregate).take(options.limit).collect(),
@@ -186,8 +186,8 @@ fn run(ctx: &mut DataCtx<'_, '_>, args: Args<'_>, shape: Shape) -> Outcome {
     ensure_room(0, count)?;
     let (key, changes) =
         (args.key(0), elements.iter().map(|(member, score)| Change::Set { member, score: *score }));
-    let entry = ctx.data.assemble::<Zset>(key, changes);
-    ctx.data.notify_store(Class::ZSET, shape.name, key, |data| data.store(key, entry));
+    let entry = ctx.data.build_entry::<Zset>(key, changes);
+    ctx.data.notify_store(Class::ZSET, shape.name, key, |data| data.put_or_delete(key, entry));
     ctx.out.count(count);
     Ok(())
 }

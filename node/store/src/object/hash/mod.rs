@@ -190,9 +190,9 @@ impl<'a> View<'a> {
         }
     }
 
-    /// Returns the name that OBJECT ENCODING shows.
-    #[must_use]
-    pub const fn encoding(self) -> &'static str {
+    /// Returns Redis' name for this form.
+    #[cfg(test)]
+    const fn encoding(self) -> &'static str {
         match self {
             Self::Small(_) => "listpack",
             Self::Timed(_) => "listpackex",

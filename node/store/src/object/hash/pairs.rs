@@ -4,7 +4,7 @@
 //! smaller hash is counted quickly, and three more bytes could push it into the next size class.
 
 use crate::object::packed::{Head, Packed};
-use crate::object::{Done, PACKED_FIELDS_MAX, PACKED_TEXT_MAX, stays_packed};
+use crate::object::{Done, PACKED_FIELDS_MAX, PACKED_TEXT_MAX, admit_to_packed};
 use crate::raw::Entry;
 use capstan_node_resp::key::same;
 
@@ -114,7 +114,7 @@ pub(super) fn set(entry: &mut Entry, field: &[u8], value: &[u8]) -> Option<Done>
     let pairs = of(entry);
     let (start, size) = (pairs.start(), pairs.packed.size());
     match pairs.find(field) {
-        Ok((at, next)) => stays_packed(entry, value, size - (next - at) + value.len()).then(|| {
+        Ok((at, next)) => admit_to_packed(entry, value, size - (next - at) + value.len()).then(|| {
             entry.splice(start + at, next - at, &[Head::of(value.len()).bytes(), value]);
             Done::Changed
         }),
@@ -128,7 +128,9 @@ pub(super) fn set(entry: &mut Entry, field: &[u8], value: &[u8]) -> Option<Done>
 pub(super) fn append(entry: &mut Entry, count: usize, field: &[u8], value: &[u8]) -> Option<Done> {
     let pairs = (count < PACKED_FIELDS_MAX && field.len() <= PACKED_TEXT_MAX).then(|| of(entry))?;
     let (start, size) = (pairs.start(), pairs.packed.size());
-    stays_packed(entry, value, size + field.len() + value.len()).then_some(())?;
+    if !admit_to_packed(entry, value, size + field.len() + value.len()) {
+        return None;
+    }
     let heads = [Head::of(field.len()), Head::of(value.len())];
     entry.splice(start + size, 0, &[heads[0].bytes(), field, heads[1].bytes(), value]);
     renew_head(entry, start, count + 1);

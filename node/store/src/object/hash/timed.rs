@@ -10,7 +10,7 @@
 
 use super::{Field, Pairs};
 use crate::object::packed::{self, Head, Packed};
-use crate::object::{Done, PACKED_FIELDS_MAX, PACKED_TEXT_MAX, stays_packed};
+use crate::object::{Done, PACKED_FIELDS_MAX, PACKED_TEXT_MAX, admit_to_packed};
 use crate::raw::Entry;
 use capstan_base::time::UnixMs;
 use capstan_node_resp::key::same;
@@ -138,7 +138,9 @@ pub(super) fn set(entry: &mut Entry, field: &[u8], value: &[u8], at: Option<Unix
     let Some(Found { field: Field { deadline: old, .. }, value_at, end, .. }) = timed.find(field) else {
         return append(entry, field, value, at);
     };
-    stays_packed(entry, value, size - (end - value_at) + value.len()).then_some(())?;
+    if !admit_to_packed(entry, value, size - (end - value_at) + value.len()) {
+        return None;
+    }
     entry.splice(value_at, end - value_at, &[Head::of(value.len()).bytes(), value, Deadline::of(at).bytes()]);
     renew_earliest(entry, old, at);
     Some(Done::Changed)
@@ -149,7 +151,9 @@ pub(super) fn append(entry: &mut Entry, field: &[u8], value: &[u8], at: Option<U
     let timed =
         of(entry).filter(|timed| timed.len() < PACKED_FIELDS_MAX && field.len() <= PACKED_TEXT_MAX)?;
     let (count, size) = (timed.len(), timed.0.size());
-    stays_packed(entry, value, size + field.len() + value.len()).then_some(())?;
+    if !admit_to_packed(entry, value, size + field.len() + value.len()) {
+        return None;
+    }
     let (heads, deadline) = ([Head::of(field.len()), Head::of(value.len())], Deadline::of(at));
     entry.splice(size, 0, &[heads[0].bytes(), field, heads[1].bytes(), value, deadline.bytes()]);
     set_count(entry, count + 1);

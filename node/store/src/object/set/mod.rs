@@ -5,7 +5,7 @@
 
 use super::packed::{self, Head, Packed};
 use super::table::Table;
-use super::{Collection, Done, Kind, Member, Object, PACKED_ELEMENTS_MAX, Places, Value, stays_packed};
+use super::{Collection, Done, Kind, Member, Object, PACKED_ELEMENTS_MAX, Places, Value, admit_to_packed};
 use crate::effect;
 use crate::hash::Hasher;
 use crate::raw::Entry;
@@ -121,7 +121,7 @@ fn add(entry: &mut Entry, hasher: &Hasher, member: &[u8]) -> bool {
         }
         View::Small(packed) => {
             let (Err(members), size) = (find(packed, member), packed.size()) else { return false };
-            if members >= PACKED_ELEMENTS_MAX || !stays_packed(entry, member, size + member.len()) {
+            if members >= PACKED_ELEMENTS_MAX || !admit_to_packed(entry, member, size + member.len()) {
                 enlarge(entry, hasher);
                 return add(entry, hasher, member);
             }
@@ -209,9 +209,9 @@ impl<'a> View<'a> {
         }
     }
 
-    /// Returns the name that OBJECT ENCODING shows.
-    #[must_use]
-    pub const fn encoding(self) -> &'static str {
+    /// Returns Redis' name for this form.
+    #[cfg(test)]
+    const fn encoding(self) -> &'static str {
         match self {
             Self::Integers(_) => "intset",
             Self::Small(_) => "listpack",

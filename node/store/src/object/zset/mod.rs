@@ -8,7 +8,7 @@ pub use indexed::Indexed;
 use super::member::{Member, Stored};
 use super::packed::{self, Head, Packed};
 use super::score::Score;
-use super::{Collection, Done, Kind, Object, PACKED_ELEMENTS_MAX, Places, Value, stays_packed};
+use super::{Collection, Done, Kind, Object, PACKED_ELEMENTS_MAX, Places, Value, admit_to_packed};
 use crate::effect;
 use crate::hash::Hasher;
 use crate::raw::Entry;
@@ -152,7 +152,8 @@ fn set(entry: &mut Entry, hasher: &Hasher, member: &[u8], score: Score) -> Done 
         (at, members) = (next, members + 1);
     }
     let size = packed.size();
-    if old.is_none() && (members >= PACKED_ELEMENTS_MAX || !stays_packed(entry, member, size + new.size())) {
+    if old.is_none() && (members >= PACKED_ELEMENTS_MAX || !admit_to_packed(entry, member, size + new.size()))
+    {
         let mut large = Indexed::new(hasher);
         for (member, score) in Packed::new(entry.inline_value().unwrap_or_default()).iter().map(unpacked) {
             large.set(&member, score);
@@ -209,9 +210,9 @@ impl<'a> View<'a> {
         }
     }
 
-    /// Returns the name that OBJECT ENCODING shows.
-    #[must_use]
-    pub const fn encoding(self) -> &'static str {
+    /// Returns Redis' name for this form.
+    #[cfg(test)]
+    const fn encoding(self) -> &'static str {
         match self {
             Self::Small(_) => "listpack",
             Self::Large(_) => "skiplist",
