@@ -5,9 +5,12 @@ mod load;
 mod top;
 
 use capstan_testkit::dev::{DevCluster, Shape};
+use capstan_testkit::ports::free_ports;
 
 fn start() -> DevCluster {
-    DevCluster::start(Shape { shards: 2, replicas: 1, meta: 3 }, &[]).expect("a cluster")
+    // The default ports of the consoles would be in the range from which outgoing connections take theirs.
+    let consoles = format!("--console-port={}", free_ports(&[0, 1, 2]).expect("free ports"));
+    DevCluster::start(Shape { shards: 2, replicas: 1, meta: 3 }, &[&consoles]).expect("a cluster")
 }
 
 /// Creates a token, and returns its text.
