@@ -68,6 +68,7 @@ fn compare_with_a_map(cases: u32) {
         )), 0..200)
     )| {
         let (mut hash, mut model) = (Entry::packed(0, b"key", Kind::Hash, b"", Some(UnixMs(9))), Model::new());
+        let mut has_had_long_value = false;
         let first = (0..plain).map(|number| (5, number, 3, None));
         for (step, (what, number, len, at)) in first.chain(steps).enumerate() {
             // The first field has the empty name.
@@ -83,8 +84,12 @@ fn compare_with_a_map(cases: u32) {
             let earliest = model.values().filter_map(|(_, at)| *at).min();
             prop_assert_eq!([view(&hash).earliest(), crate::field_expiry::earliest(&hash)], [earliest; 2]);
             prop_assert_eq!(view(&hash).is_empty(), model.is_empty());
-            let fits = model.len() <= 512 && model.values().all(|(value, _)| value.len() <= 64);
-            prop_assert_eq!(hash.inline_value().is_some(), was_packed && fits);
+            has_had_long_value |= model.values().any(|(value, _)| value.len() > 64);
+            let text_bytes: usize = model.iter().map(|(name, (value, _))| name.len() + value.len()).sum();
+            // The head takes 11 bytes, and each field at most as many. Only a new value can end the packed form.
+            let (may_fit, must_fit) = (text_bytes <= 4000 || what <= 2, text_bytes + 11 * (model.len() + 1) <= 4000);
+            let is_packed_if = |fits: bool| was_packed && model.len() <= 512 && (fits || !has_had_long_value);
+            prop_assert!((is_packed_if(must_fit)..=is_packed_if(may_fit)).contains(&hash.inline_value().is_some()));
             if step % 32 == 0 || was_packed != hash.inline_value().is_some() {
                 compare(view(&hash), &model, UnixMs(now));
             }
