@@ -292,8 +292,9 @@ pub struct Promotion {
     pub evidence: String,
     /// The facts that `why` and `evidence` state, except for the loss, which `loss::assess` determines.
     pub observed: Observations,
-    /// Whether the candidate is in the in-sync set of a strict shard, and so has every acknowledged write.
-    pub is_in_sync_member: bool,
+    /// Whether the candidate has every acknowledged write of a strict shard, as a member of its in-sync set or with a
+    /// log that continues a member's.
+    pub has_all_acknowledged_writes: bool,
 }
 
 /// An action for the controller to take.

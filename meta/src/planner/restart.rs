@@ -87,8 +87,9 @@ pub fn plan(view: &View<'_>, shard: &ShardRow) -> Option<Decision> {
             is_lossy: has(best).is_some(),
             has_keys_of_unknown_age: has_keys,
             heartbeat_age_ms: heartbeat_age_ms(view, old),
+            continues_log_of: None,
         },
-        is_in_sync_member: false,
+        has_all_acknowledged_writes: false,
     })))
 }
 

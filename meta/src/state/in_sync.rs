@@ -14,6 +14,7 @@ use super::rejection::Rejection;
 use capstan_proto::event::{Kind, Subject};
 use capstan_proto::ids::{NodeId, ShardEpoch, ShardId};
 use capstan_proto::in_sync::{InSyncSet, Member, Safety, WriteSafety};
+use capstan_proto::level::Level;
 use capstan_proto::rules::{Rule, Rules};
 use capstan_proto::settings::WRITE_SAFETY;
 use capstan_proto::topology::{NodeRow, Row, ShardRow, Topology};
@@ -36,8 +37,9 @@ pub fn may_succeed(topology: &Topology, shard: &ShardRow, node: NodeId, rules: R
         || members(topology, shard).all(|row| topology.is_declared_lost(row))
 }
 
-/// Checks that, in strict mode, the candidate of a promotion belongs to the in-sync set (I7). An operator's
-/// consent waives this. So does a handover, because its candidate has acknowledged the primary's entire log.
+/// Checks that, in strict mode, the candidate of a promotion belongs to the in-sync set, or continues the log of a
+/// member (I7). An operator's consent waives this. So does a handover, because its candidate has acknowledged the
+/// primary's entire log.
 pub(super) fn validate_promotion(
     topology: &Topology,
     shard: &ShardRow,
@@ -46,7 +48,10 @@ pub(super) fn validate_promotion(
 ) -> Result<(), Rejection> {
     let node = promote.candidate;
     let is_lifted = matches!(promote.consent, Consent::Operator { .. }) || promote.fence == Fence::HandedOver;
-    if is_lifted || may_succeed(topology, shard, node, rules) {
+    let continued = promote.observed.and_then(|observed| observed.continues_log_of);
+    let continues_member = topology.level >= Level::CONTINUED_LOGS
+        && members(topology, shard).any(|member| Some(member.id) == continued);
+    if is_lifted || continues_member || may_succeed(topology, shard, node, rules) {
         return Ok(());
     }
     let text = format!(

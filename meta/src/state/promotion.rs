@@ -48,6 +48,9 @@ pub struct Observations {
     pub has_keys_of_unknown_age: bool,
     /// The age of the old primary's last heartbeat, or `None` if the leader has received none.
     pub heartbeat_age_ms: Option<u64>,
+    /// If the candidate is outside the in-sync set of a strict shard: the member that has every acknowledged write,
+    /// and whose log the candidate continues. Written from feature level 11 on.
+    pub continues_log_of: Option<NodeId>,
 }
 
 impl Promote {
@@ -124,6 +127,7 @@ pub(super) fn write(promote: &Promote, observed: Observations) -> v1::Promotion 
         is_lossy: observed.is_lossy,
         has_keys_of_unknown_age: observed.has_keys_of_unknown_age,
         heartbeat_age_ms: observed.heartbeat_age_ms,
+        continues_log_of: observed.continues_log_of.map(|member| member.0.to_vec().into()),
     }
 }
 
@@ -156,6 +160,7 @@ pub(super) fn read(read: v1::Promotion) -> Result<Promote, BadMessage> {
             is_lossy: read.is_lossy,
             has_keys_of_unknown_age: read.has_keys_of_unknown_age,
             heartbeat_age_ms: read.heartbeat_age_ms,
+            continues_log_of: read.continues_log_of.map(|member| NodeId::from_slice(&member)).transpose()?,
         }),
     })
 }

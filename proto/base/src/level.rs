@@ -264,6 +264,8 @@ impl Level {
     pub const LINEAGE: Self = Self::ELEVENTH;
     /// The record of the positions that primaries have acknowledged.
     pub const ACKNOWLEDGED_POSITIONS: Self = Self::ELEVENTH;
+    /// A strict shard may promote a node outside its in-sync set whose log continues that of a member.
+    pub const CONTINUED_LOGS: Self = Self::ELEVENTH;
     /// A replica's Hello names the incarnation that the replica takes for the primary.
     pub const INCARNATION_IN_HELLO: Self = Self::ELEVENTH;
     /// Tickets on the keys that MIGRATE sends within the cluster, and requests about them on the peer port.

@@ -2,8 +2,8 @@
 //! version count as equal.
 
 use capstan_meta::state::{
-    ClusterRequest, Command, Consent, Fence, JoinRole, NodeUpdate, Operation, Outcome, Promote, Register,
-    State, Switches,
+    ClusterRequest, Command, Consent, Fence, JoinRole, NodeUpdate, Observations, Operation, Outcome, Promote,
+    Register, State, Switches,
 };
 use capstan_proto::env::UnixMs;
 use capstan_proto::ids::{
@@ -58,7 +58,8 @@ pub(super) enum Proposal {
     Dead(Member),
     Whole(Member, ShardEpoch),
     InSync(Member, ShardEpoch, InSyncSet),
-    Promote(Member, ShardEpoch, Position, PromotionBasis),
+    /// The last field is the member whose log the candidate continues.
+    Promote(Member, ShardEpoch, Position, PromotionBasis, Option<NodeId>),
     Begin(NodeId, ShardEpoch, AttemptId),
     Switch(WriteSafety),
     Leave(NodeId),
@@ -76,7 +77,9 @@ impl Proposal {
             }
             Self::Whole(by, epoch) => update(by, NodeUpdate::Whole { shard: SHARD, epoch }),
             Self::InSync(by, epoch, set) => update(by, NodeUpdate::InSync { shard: SHARD, epoch, set }),
-            Self::Promote(candidate, epoch, position, ground) => promote(candidate, epoch, position, ground),
+            Self::Promote(candidate, epoch, position, ground, continued) => {
+                promote(candidate, epoch, position, ground, continued)
+            }
             Self::Begin(candidate, expected_epoch, last_attempt) => Operation::BeginPlanned {
                 shard: SHARD,
                 candidate,
@@ -98,6 +101,7 @@ fn promote(
     expected_epoch: ShardEpoch,
     position: Position,
     ground: PromotionBasis,
+    continues_log_of: Option<NodeId>,
 ) -> Operation {
     let (fence, attempt, consent) = match ground {
         PromotionBasis::Whole => (Fence::LeaseOver, None, Consent::None),
@@ -116,7 +120,7 @@ fn promote(
         consent,
         why: String::new(),
         evidence: String::new(),
-        observed: None,
+        observed: Some(Observations { continues_log_of, ..Observations::default() }),
     })
 }
 
@@ -183,7 +187,7 @@ impl Committed {
         let slot = Slot::of_key(b"key");
         let mut operations = vec![
             Operation::Found { group: GroupId([1; 16]) },
-            Operation::Raise { level: Level::SIXTH, evidence: String::new() },
+            Operation::Raise { level: Level::CONTINUED_LOGS, evidence: String::new() },
             set(MIN_IN_SYNC, min_in_sync.into()),
             set(STALLED_MEMBER_TIMEOUT, STALL_MS),
         ];

@@ -233,7 +233,13 @@ impl InSync {
             Consent::Operator { .. } => panic!("no operator has consented"),
         };
         let candidate = Member { node: promotion.candidate, incarnation: promotion.incarnation };
-        Some(Proposal::Promote(candidate, old.epoch, promotion.position, ground))
+        Some(Proposal::Promote(
+            candidate,
+            old.epoch,
+            promotion.position,
+            ground,
+            promotion.observed.continues_log_of,
+        ))
     }
 
     /// The primary's word, once the candidate and the in-sync set have acknowledged its whole log.
@@ -247,6 +253,7 @@ impl InSync {
             epoch,
             position,
             PromotionBasis::HandedOver(attempt),
+            None,
         ))
     }
 

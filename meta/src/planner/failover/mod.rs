@@ -54,8 +54,11 @@ pub fn plan(view: &View<'_>, shard: &ShardRow) -> Option<Decision> {
     };
     let answers = answers(view, shard, &candidates, asked);
     let waited = view.now.since(asked.at);
-    let member = in_sync::successor(view, shard, &answers);
-    let Some(best) = member.or_else(|| in_sync::highest(view, shard, &answers)) else {
+    let successor = in_sync::successor(view, shard, &answers);
+    let continues_log_of = successor.and_then(|successor| successor.continues_log_of);
+    let Some(best) =
+        successor.map(|successor| successor.candidate).or_else(|| in_sync::highest(view, shard, &answers))
+    else {
         return (waited >= QUERY_TIMEOUT || candidates.is_empty()).then_some(Decision::ResumeGranting(old));
     };
     if memory::must_wait_for_primary(view, shard, best.node, waited) {
@@ -63,9 +66,10 @@ pub fn plan(view: &View<'_>, shard: &ShardRow) -> Option<Decision> {
     }
     let row = view.topology.nodes.get(&best.node)?;
     let all_answered = answers.len() == candidates.len();
-    let shortfall = if member.is_some() {
-        (waited >= answer_timeout(view, fence, LossRisk::InFlight, all_answered))
-            .then_some(Shortfall::NoneAsInSyncMember)?
+    let shortfall = if successor.is_some() {
+        (waited >= answer_timeout(view, fence, LossRisk::InFlight, all_answered)).then(|| {
+            continues_log_of.map_or(Shortfall::NoneAsInSyncMember, Shortfall::NoneBecauseLogContinues)
+        })?
     } else {
         let judged = candidate_to_judge(view, shard, fence, &answers, best);
         let judged_row = view.topology.nodes.get(&judged.node)?;
@@ -103,8 +107,9 @@ pub fn plan(view: &View<'_>, shard: &ShardRow) -> Option<Decision> {
             is_lossy: matches!(shortfall, Shortfall::BeyondInFlight { .. }),
             has_keys_of_unknown_age: false,
             heartbeat_age_ms: heartbeat_age_ms(view, old),
+            continues_log_of,
         },
-        is_in_sync_member: member.is_some(),
+        has_all_acknowledged_writes: successor.is_some(),
     })))
 }
 

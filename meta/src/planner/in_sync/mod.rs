@@ -2,14 +2,15 @@
 //! change the in-sync set (rule `wait-before-proposing`).
 //!
 //! A member of the set that is known to have everything it acknowledged is promoted at once, and nothing is
-//! lost. There may be no such member, for example after a power failure without `appendfsync always`. Then
+//! lost. So is a node whose log continues that member's. There may be no such member, for example after a power failure without `appendfsync always`. Then
 //! every holder must first report its position, and the highest wins if it belongs to a member of the set.
 //! That wait has no timeout.
 
 use super::candidates::{self, CandidatePosition};
 use super::{LastHeartbeat, View, disks};
 use crate::state::{NodeUpdate, Operation, in_sync};
-use capstan_proto::ids::Position;
+use capstan_proto::ids::{NodeId, Position};
+use capstan_proto::level::Level;
 use capstan_proto::rules::{Break, Rule};
 use capstan_proto::topology::{NodeRow, ShardRow};
 
@@ -18,38 +19,58 @@ fn applies(view: &View<'_>, shard: &ShardRow) -> bool {
     view.topology.is_strict(shard) && view.rules.on(Rule::OnlyMembersArePromoted)
 }
 
+/// A candidate that has every acknowledged write of a strict shard.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Successor {
+    pub(super) candidate: CandidatePosition,
+    /// If the candidate is outside the in-sync set: the member whose log it continues.
+    pub(super) continues_log_of: Option<NodeId>,
+}
+
 /// Returns the best candidate that has every acknowledged write of a strict shard. Among those, a higher
 /// position normally means only unacknowledged writes, so it counts less than keeping all keys.
 pub(super) fn successor(
     view: &View<'_>,
     shard: &ShardRow,
     answers: &[CandidatePosition],
-) -> Option<CandidatePosition> {
+) -> Option<Successor> {
+    let is_whole =
+        |answer: &CandidatePosition| view.topology.nodes.get(&answer.node).is_some_and(|row| row.whole);
     let trusts_any_copy = view.rules.is_broken(Break::StaleReplicaPromoted) && view.topology.is_strict(shard);
     let is_complete = |answer: &CandidatePosition| match trusts_any_copy {
-        true => view.topology.nodes.get(&answer.node).is_some_and(|row| row.whole),
+        true => is_whole(answer),
         false => applies(view, shard) && holds_all(view, shard, *answer),
     };
     let known_complete = Vec::from_iter(answers.iter().copied().filter(is_complete));
-    // A member whose log continues a complete one is complete too. Passing it over would lose writes if the shorter log
-    // only seems complete, because it comes from a disk snapshot.
-    let extends_complete_log = |answer: &CandidatePosition| {
-        let is_shorter_in_same_epoch = |it: &CandidatePosition| {
-            it.position.epoch == answer.position.epoch && it.position < answer.position
+    // A log that continues a complete one is complete too. Passing it over would lose writes if the shorter log only
+    // seems complete, because it comes from a disk snapshot.
+    let continued_member = |answer: &CandidatePosition| {
+        let is_shorter_in_same_epoch = |member: &&CandidatePosition| {
+            member.position.epoch == answer.position.epoch && member.position < answer.position
         };
-        known_complete.iter().any(is_shorter_in_same_epoch)
-            && in_sync::members(view.topology, shard).any(|row| row.id == answer.node)
+        known_complete.iter().find(is_shorter_in_same_epoch).map(|member| member.node)
     };
-    let complete = Vec::from_iter(
-        answers.iter().copied().filter(|it| known_complete.contains(it) || extends_complete_log(it)),
-    );
+    let is_member =
+        |answer: &CandidatePosition| in_sync::members(view.topology, shard).any(|row| row.id == answer.node);
+    // A member that has kept running cannot come from a snapshot.
+    let admits_non_members =
+        view.topology.level >= Level::CONTINUED_LOGS && !known_complete.iter().any(is_whole);
+    let complete = Vec::from_iter(answers.iter().copied().filter(|answer| {
+        known_complete.contains(answer)
+            || continued_member(answer).is_some() && (admits_non_members || is_member(answer))
+    }));
     let keeps_keys = |answer: &CandidatePosition| !super::memory::would_evict(view, shard, answer.node);
     let large_enough = Vec::from_iter(complete.iter().copied().filter(keeps_keys));
-    candidates::highest_preferred(
-        view,
-        shard,
-        if large_enough.is_empty() { &complete } else { &large_enough },
-    )
+    let mut eligible = if large_enough.is_empty() { complete } else { large_enough };
+    // A non-member wins only with a longer log than every eligible member.
+    let longest_of_members = eligible.iter().copied().filter(is_member).map(|member| member.position).max();
+    eligible
+        .retain(|answer| trusts_any_copy || is_member(answer) || Some(answer.position) > longest_of_members);
+    let candidate = candidates::highest_preferred(view, shard, &eligible)?;
+    Some(Successor {
+        candidate,
+        continues_log_of: continued_member(&candidate).filter(|_| !is_member(&candidate)),
+    })
 }
 
 fn holds_all(view: &View<'_>, shard: &ShardRow, answer: CandidatePosition) -> bool {

@@ -1,8 +1,8 @@
 //! Table-driven tests of which node is promoted in a strict shard.
 
-use super::super::Decision;
 use super::super::disks::Disk;
 use super::super::scene::{OTHER, PRIMARY, REPLICA, SHARD, Scene, at, nth_incarnation};
+use super::super::{Decision, Promotion};
 use crate::state::DIR_LOST;
 use NodeCondition::{Crashed, CrashedTwice, Down, Lost, LostPower, Running};
 use capstan_proto::holding::DiskLog;
@@ -50,9 +50,13 @@ fn set_condition(scene: &mut Scene, node: NodeId, fate: NodeCondition) {
 /// Returns the node that is promoted within a day. The array describes the primary, [`REPLICA`] (in the
 /// in-sync set) and [`OTHER`] (outside it).
 fn successor(rules: Rules, fates: [NodeCondition; 3]) -> Option<NodeId> {
+    promotion(Level::SIXTH, rules, fates).map(|promotion| promotion.candidate)
+}
+
+fn promotion(level: Level, rules: Rules, fates: [NodeCondition; 3]) -> Option<Promotion> {
     let mut scene = Scene::new(&[REPLICA, OTHER]);
     scene.rules = rules;
-    scene.topology.level = Level::SIXTH;
+    scene.topology.level = level;
     scene.acknowledged.insert(SHARD, at(4, 3));
     let safety = &mut scene.shard().safety;
     safety.own = Some(WriteSafety::Strict);
@@ -71,7 +75,7 @@ fn successor(rules: Rules, fates: [NodeCondition; 3]) -> Option<NodeId> {
     all(&mut scene);
     let decision = scene.plan().pop()?;
     let Decision::Promote(promotion) = decision else { panic!("{fates:?}: {decision:?}") };
-    Some(promotion.candidate)
+    Some(*promotion)
 }
 
 #[test]
@@ -106,6 +110,28 @@ fn strict_shard_promotes_a_complete_member_or_waits_for_every_disk() {
     for (fates, promoted) in table {
         assert_eq!(successor(Rules::ALL, fates), promoted, "{fates:?}");
     }
+}
+
+#[test]
+fn log_that_continues_a_members_disk_wins_also_from_outside_the_set() {
+    let table = [
+        ([Crashed(5), Down, Running(7)], OTHER, Some(PRIMARY)),
+        ([Crashed(5), Down, LostPower(7)], OTHER, Some(PRIMARY)),
+        ([Down, Crashed(5), Running(7)], OTHER, Some(REPLICA)),
+        ([Crashed(5), LostPower(7), Running(7)], REPLICA, None),
+        ([Crashed(7), Down, Running(7)], PRIMARY, None),
+        // A member that has kept running cannot come from a disk snapshot.
+        ([Crashed(5), Running(6), Running(7)], REPLICA, None),
+    ];
+    for (fates, promoted, continued) in table {
+        let promotion = promotion(Level::CONTINUED_LOGS, Rules::ALL, fates).expect("a promotion");
+        assert_eq!(
+            (promotion.candidate, promotion.observed.continues_log_of),
+            (promoted, continued),
+            "{fates:?}"
+        );
+    }
+    assert_eq!(promotion(Level::CONTINUED_LOGS, Rules::ALL, [LostPower(5), Down, Running(7)]), None);
 }
 
 #[test]

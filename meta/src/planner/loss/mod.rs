@@ -13,7 +13,7 @@ use super::{Promotion, View, candidates, disks, restart};
 use crate::state::{Consent, Fence};
 use capstan_proto::env::{BootInstant, UnixMs};
 use capstan_proto::event::Loss;
-use capstan_proto::ids::{Position, ShardEpoch};
+use capstan_proto::ids::{NodeId, Position, ShardEpoch};
 use capstan_proto::topology::ShardRow;
 use std::fmt;
 
@@ -22,6 +22,8 @@ use std::fmt;
 pub(super) enum Shortfall {
     /// None, because the candidate is a member of the in-sync set.
     NoneAsInSyncMember,
+    /// None, because the candidate's log continues that of this member of the in-sync set.
+    NoneBecauseLogContinues(NodeId),
     /// None, because the candidate is the restarted primary and its WAL is intact.
     NoneOnDisk,
     /// At most the writes that were in flight when the primary failed.
@@ -35,6 +37,9 @@ impl fmt::Display for Shortfall {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::NoneAsInSyncMember => f.write_str("; a member of the in-sync set takes over"),
+            Self::NoneBecauseLogContinues(member) => {
+                write!(f, "; its log continues that of node {member}, a member of the in-sync set")
+            }
             Self::NoneOnDisk => f.write_str("; its disk had all that was acknowledged"),
             Self::InFlight => Ok(()),
             Self::BeyondInFlight { after: Some(after), why } => {
@@ -97,7 +102,7 @@ fn is_lossless(view: &View<'_>, shard: &ShardRow, promotion: &Promotion) -> bool
         (Consent::Operator { .. }, _) => false,
         (Consent::None, Fence::HandedOver) => true,
         (Consent::None | Consent::Recovered | Consent::NoCopyLeft, _) => {
-            promotion.is_in_sync_member
+            promotion.has_all_acknowledged_writes
                 || disks::of_primary(view, shard, best).is_some_and(|disk| disk.intact)
                 || restart::final_dump(view, shard, promotion.candidate) == Some(promotion.position)
         }

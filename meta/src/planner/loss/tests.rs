@@ -25,7 +25,7 @@ fn scene() -> (Scene, Promotion) {
         why: String::new(),
         evidence: String::new(),
         observed: Observations::default(),
-        is_in_sync_member: false,
+        has_all_acknowledged_writes: false,
     };
     (scene, promote)
 }
@@ -83,7 +83,7 @@ fn a_candidate_that_lacks_migrated_slots_or_a_copy_may_lack_writes_of_any_age() 
 #[test]
 fn only_a_handover_in_sync_member_or_intact_disk_rules_out_loss() {
     let (mut scene, promote) = scene();
-    let member = Promotion { is_in_sync_member: true, ..promote.clone() };
+    let member = Promotion { has_all_acknowledged_writes: true, ..promote.clone() };
     assert_eq!(judged(&scene, &member, &[], 0), Loss::None);
     let planned = Promotion { fence: Fence::HandedOver, position: at(4, 90), ..promote.clone() };
     assert_eq!(judged(&scene, &planned, &[], 0), Loss::None);

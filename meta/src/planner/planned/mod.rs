@@ -177,7 +177,7 @@ fn promote(
             last_heartbeat(view, old)
         ),
         observed: Observations { heartbeat_age_ms: heartbeat_age_ms(view, old), ..Observations::default() },
-        is_in_sync_member: false,
+        has_all_acknowledged_writes: false,
     })))
 }
 

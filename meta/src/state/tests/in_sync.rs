@@ -2,7 +2,7 @@
 //! promoted.
 
 use super::builders::{Fixture, node, promotion, shard};
-use crate::state::{Consent, NodeUpdate, Operation, Promote, Rejection};
+use crate::state::{Consent, NodeUpdate, Observations, Operation, Promote, Rejection};
 use capstan_proto::in_sync::{InSyncSet, Member, WriteSafety};
 use capstan_proto::level::Level;
 use capstan_proto::settings::WRITE_SAFETY;
@@ -77,6 +77,22 @@ fn a_proposal_is_void_after_any_other_change_of_the_set_or_of_the_mode() {
         }
         assert_eq!(bench.refused(late).code(), "STALESET");
     }
+}
+
+#[test]
+fn node_outside_the_set_is_promoted_if_it_continues_the_log_of_a_member() {
+    let mut bench = strict();
+    bench.mark_synced(3);
+    bench.done(proposal(&bench, 1, &[2]));
+    bench.done(Operation::Raise { level: Level::CONTINUED_LOGS, evidence: String::new() });
+    let outside = promotion(&bench.state, shard(1), node(3));
+    let continuing = |member| {
+        let observed = Observations { continues_log_of: Some(node(member)), ..Observations::default() };
+        Operation::Promote(Promote { observed: Some(observed), ..outside.clone() })
+    };
+    assert_eq!(bench.refused(continuing(3)).code(), "NOTINSYNC");
+    bench.done(continuing(2));
+    assert_eq!(in_sync(&bench).members.len(), 1);
 }
 
 #[test]
