@@ -56,14 +56,14 @@ fn node_without_its_copy_of_the_wanted_settings_fetches_them_before_it_ignores_a
     assert_eq!(servers.get("old"), "1");
 }
 
-/// Restarts the node with `--appendonly no`, sends it `command`, and stops it.
+/// Restarts the node with `--appendonly no`, sends it `command`, and lets its host crash.
 fn run_without_wal(servers: &mut Servers, node: &str, command: &str, reply: &str) {
     servers.node_at(node, &["--appendonly", "no"]);
     servers.wait("it serves", |all| {
         std::net::TcpStream::connect(node).is_ok() && all.tell(node, "EXISTS old") == ":0"
     });
     assert_eq!(servers.tell(node, command), reply);
-    servers.stop_node(node);
+    servers.crash_host(node);
 }
 
 #[test]
@@ -92,7 +92,17 @@ fn wal_that_later_writes_have_superseded_is_loaded_only_on_request() {
 fn wal_is_loaded_again_if_the_node_has_taken_no_write_without_it() {
     let (mut servers, node) = one_node();
     servers.stop_node(&node);
-    run_without_wal(&mut servers, &node, "DBSIZE", ":0");
+    run_without_wal(&mut servers, &node, "EVAL return(0) 0", ":0");
     start_with_wal(&mut servers, &node);
     assert_eq!(servers.get("old"), "1");
+}
+
+#[test]
+#[ignore = "slow"]
+fn write_of_a_script_supersedes_the_wal_before_it_is_acknowledged() {
+    let (mut servers, node) = one_node();
+    servers.stop_node(&node);
+    run_without_wal(&mut servers, &node, "EVAL return(redis.call([[DEL]],KEYS[1])) 1 old", ":0");
+    servers.node_at(&node, &[]);
+    servers.wait_for_log(&node, "keys that clients have seen gone would come back");
 }

@@ -235,14 +235,9 @@ fn attempt(
     standby::check(core, session, spec, call, runner)?;
     // 4. The node's state: memory, disk and replicas.
     let leased = core.engine.serving.covers(runner.now.boot);
-    refusals::check(
-        core,
-        session,
-        spec,
-        call,
-        !leased && !session.is_behind_gateway() && replica::acts_as_one(core),
-    )
-    .map_err(|error| refusals::routing_error_or(core, session, spec, call, runner, error))?;
+    let is_replica = !leased && !session.is_behind_gateway() && replica::acts_as_one(core);
+    refusals::check(core, session, spec, call, is_replica)
+        .map_err(|error| refusals::routing_error_or(core, session, spec, call, runner, error))?;
     // 5. An open transaction queues the command. EXEC goes through the remaining checks.
     let (wait_policy, now, account) = (runner.wait_policy, &mut runner.now, &mut runner.account);
     if session.multi.is_some() && !spec.flags.contains(Flags::UNQUEUED) {
@@ -278,7 +273,10 @@ fn attempt(
     }
     // 11. The lease that a command without keys needs in strict mode.
     let mut under_lease = depends_on_lease(core, spec, call, locked, *now, leased)?;
-    // 12. The amount of work: a long command leaves the worker thread.
+    // 12. Slow work leaves the worker thread: the first write beside an unread WAL, and a long command.
+    if core.disk.must_mark_wal_before_write() {
+        refusals::mark_wal_before_write(core, ctx.session, spec, wait_policy)?;
+    }
     match wait_policy {
         WaitPolicy::Worker => runner.work += short_work(core, spec, call, locked, ctx.session.db)?,
         WaitPolicy::Blocks => account.restart_timer(now.boot),

@@ -11,7 +11,7 @@ use super::execute::Runner;
 use super::queue;
 use crate::clients::ClientKind;
 use crate::commands::framework::invoke::call::{self, Call};
-use crate::commands::framework::invoke::locks::{self, Refused};
+use crate::commands::framework::invoke::locks::{self, Refused, WaitReason};
 use crate::commands::framework::invoke::{pubsub, replica};
 use crate::commands::framework::session::Session;
 use crate::commands::server::script::declared_flags;
@@ -21,7 +21,7 @@ use crate::expiry;
 use capstan_node_engine::config::Mode;
 use capstan_node_engine::persistence;
 use capstan_node_resp::Error;
-use capstan_node_store::Busy;
+use capstan_node_store::{Busy, WaitPolicy};
 
 /// Checks that the state of this node allows a command that has passed `call::admit`. `is_replica` is this
 /// node's role.
@@ -49,6 +49,25 @@ pub(super) fn check(
         return Err(Error::NoReplicas);
     }
     pubsub::check_subscriber_mode(session, spec)
+}
+
+/// Marks the WAL that the node has not read as superseded, if the command writes. The mark must be on disk before
+/// the write is acknowledged, so the command moves to a thread that may block.
+#[cold]
+pub(super) fn mark_wal_before_write(
+    core: &NodeCore,
+    session: &Session,
+    spec: &Spec,
+    wait_policy: WaitPolicy,
+) -> Result<(), WaitReason> {
+    if !row_flags(session, spec).contains(Flags::WRITE) {
+        return Ok(());
+    }
+    if wait_policy == WaitPolicy::Worker {
+        return Err(WaitReason::Long);
+    }
+    core.disk.supersede_unread_wal();
+    Ok(())
 }
 
 /// Returns the flags of a command's row or, for EXEC, the combined flags of the queued commands' rows.

@@ -233,8 +233,13 @@ impl Cluster {
 
     /// Starts a node on its directory, and waits until it listens.
     pub(super) fn start_node(&mut self, port: u16) {
-        println!("  start {port}");
+        self.start_node_with(port, &[]);
+    }
+
+    pub(super) fn start_node_with(&mut self, port: u16, extra_flags: &[&str]) {
+        println!("  start {port} {}", extra_flags.join(" "));
         let mut flags = self.setup.node_flags();
+        flags.extend(extra_flags.iter().map(|flag| (*flag).to_owned()));
         flags.push(format!("--gateway-port={}", port + GATEWAY_OFFSET));
         self.fleet.start_cluster_node(port, &Vec::from_iter(flags.iter().map(String::as_str)));
         until("the node listens", || tell(local(port), "PING").is_ok());

@@ -219,6 +219,12 @@ pub(super) fn open(core: &Persistence, dir: &WalDir) -> Result<ImportOutcome, Di
         (true, false) => continue_epoch(core, &outcome),
         (false, _) => {}
     }
+    if is_stale && !outcome.was_read {
+        tracing::warn!(
+            "the WAL lacks any writes that were made after it was turned off or cut short: if no other node has them, \
+             their keys have older values again"
+        );
+    }
     let Some((found, mut recovered)) = loaded else {
         if is_wanted {
             maintenance::switch(core, |watermarks, last| {

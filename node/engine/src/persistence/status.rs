@@ -140,6 +140,8 @@ pub struct Persistence {
     pub(super) has_unread_wal: AtomicBool,
     /// The data directory has a WAL, but the node loaded neither the WAL nor a dump that contains its data.
     pub(crate) ignores_log: AtomicBool,
+    /// The node ignores its WAL, and has not yet tried to mark it as superseded.
+    pub(super) must_mark_wal: AtomicBool,
     /// Held while the files of the unread WAL are changed.
     pub(super) unread_wal_lock: Mutex<()>,
     /// Tracks the keys that this node has set aside, or is setting aside now.
@@ -195,6 +197,7 @@ impl Persistence {
             rewrite_dumps: AtomicU8::new(0),
             has_unread_wal: AtomicBool::new(false),
             ignores_log: AtomicBool::new(false),
+            must_mark_wal: AtomicBool::new(false),
             unread_wal_lock: Mutex::default(),
             aside: Aside::default(),
             maintenance_task: Mutex::default(),

@@ -4,6 +4,9 @@
 //! write, the WAL is *superseded*: loading it would bring back keys that clients have seen gone. A later start loads a
 //! superseded WAL only if a flag or a variable says `appendonly yes`. A default, a wanted value or a line in a file may
 //! predate the run without a WAL, so it is no consent, and the node refuses to start.
+//!
+//! A WAL that was turned off in a running node is not superseded. Like an old dump, it holds an earlier state of the
+//! same data.
 
 use super::recovery::StoredLog;
 use super::{Persistence, import};
@@ -16,7 +19,7 @@ use std::io;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-/// Interval between checks of whether the unread WAL has become superseded.
+/// Interval between checks for keys that have come from another node, and between tries to mark the WAL.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Returns whether an earlier incarnation has left a WAL in the data directory. Blocking.
@@ -49,16 +52,38 @@ pub(super) fn check_may_load(core: &Persistence, found: &StoredLog) -> Result<()
     }
     let Some(place) = core.engine.config.flag_or_variable(Key::Appendonly) else {
         return Err(found.load_error(
-            "this node has had other data with `appendonly no` since this WAL was written, so keys that clients have \
-             seen gone would come back. Move that directory away to start without its keys, or start once with \
-             `--appendonly yes` to load them",
+            "this node has run with `appendonly no` since this WAL was written, and has stored or changed keys, so keys \
+             that clients have seen gone would come back. Move that directory away to start without its keys, or start \
+             once with the flag `--appendonly yes` to load them; a line in a file is not enough",
         ));
     };
-    tracing::warn!("{place} loads a WAL that is older than this node's last run with `appendonly no`");
+    tracing::warn!(
+        "loading a superseded WAL because of {place}: old keys come back, and writes made with `appendonly no` are lost"
+    );
     Ok(())
 }
 
-/// Marks the unread WAL on disk as soon as it is superseded.
+impl Persistence {
+    /// Returns whether [`Self::supersede_unread_wal`] must precede a client's write.
+    #[inline]
+    pub fn must_mark_wal_before_write(&self) -> bool {
+        self.must_mark_wal.load(Relaxed)
+    }
+
+    /// Marks the unread WAL on disk as superseded. Returns whether that has succeeded. Blocking.
+    pub fn supersede_unread_wal(&self) -> bool {
+        let marked = mark_superseded(self);
+        // A node without a WAL takes writes even if its disk fails.
+        if self.must_mark_wal.swap(false, Relaxed)
+            && let Err(error) = &marked
+        {
+            tracing::warn!(%error, "cannot mark the unused WAL as superseded: a start with a WAL would load its old keys");
+        }
+        marked.is_ok()
+    }
+}
+
+/// Marks the unread WAL when keys arrive from another node, and retries a failed mark.
 pub(super) async fn mark_when_superseded(core: &Persistence) -> ! {
     while core.ignores_log.load(Relaxed) && !mark_if_superseded(core).await {
         tokio::time::sleep(CHECK_INTERVAL).await;
@@ -66,17 +91,13 @@ pub(super) async fn mark_when_superseded(core: &Persistence) -> ! {
     std::future::pending().await
 }
 
-/// Marks the unread WAL on disk if it is superseded. Returns whether it is.
+/// Marks the unread WAL on disk if it is superseded. Returns whether it is marked.
 pub(super) async fn mark_if_superseded(core: &Persistence) -> bool {
     let engine = &core.engine;
     let is_superseded =
         core.ignores_log.load(Relaxed) && (engine.stats.write_calls() > 0 || engine.has_keys());
-    if let Some(shared) = core.me.upgrade().filter(|_| is_superseded)
-        && let Some(Err(error)) = Offload::of(&engine.env).run(move || mark_superseded(&shared)).await
-    {
-        tracing::warn!(%error, "cannot mark the unused WAL as superseded: a start with a WAL would load its old keys");
-    }
-    is_superseded
+    let Some(shared) = core.me.upgrade().filter(|_| is_superseded) else { return false };
+    Offload::of(&engine.env).run(move || shared.supersede_unread_wal()).await == Some(true)
 }
 
 /// Blocking.

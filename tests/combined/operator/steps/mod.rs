@@ -50,6 +50,7 @@ pub(super) const STEPS: &[Step] = steps![
     restarts::interrupted_rolling_restart,
     restarts::from_final_dumps,
     restarts::from_older_dumps,
+    restarts::beside_an_unread_wal,
     rollbacks::data_node,
     rollbacks::meta_server,
     rollbacks::meta_server_and_primary,

@@ -75,3 +75,18 @@ pub(super) fn from_older_dumps(run: &mut Run) {
     run.keys.roll_back(&shard, dumped);
     start_in_any_order(run, shard.nodes());
 }
+
+/// Runs a replica for a while without reading its WAL, and then asks for that outdated WAL. None of its keys may
+/// come back.
+pub(super) fn beside_an_unread_wal(run: &mut Run) {
+    let port = run.draw_shard().replica();
+    for flag in ["--appendonly=no", "--appendonly=yes"] {
+        run.cluster.kill_node(port);
+        run.cluster.start_node_with(port, &[flag]);
+        run.churn();
+        run.await_replicas();
+    }
+    // The flag would override later changes of the setting.
+    run.cluster.stop_node(port, Signal::TERM);
+    run.cluster.start_node(port);
+}

@@ -148,7 +148,7 @@ pub(crate) struct SyncMark {
 }
 
 impl SyncMark {
-    /// Returns the mark of a WAL whose node has had other data since. The word is stored in `boot`, which all
+    /// Returns the mark of a WAL whose node has had other data since. `boot` holds the text "superseded", which all
     /// releases ignore if `promise` is `Nothing`. Any release that continues the WAL replaces the mark.
     pub(crate) fn superseded(stream: u64, batch: u64) -> Self {
         Self { stream, batch, promise: Promise::Nothing, boot: Some("superseded".to_owned()) }

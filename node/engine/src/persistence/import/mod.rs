@@ -156,7 +156,9 @@ pub(crate) fn read(
         *core.pending_renames.lock() = std::mem::take(&mut aside);
     }
     let has_log = chosen.is_some() && matches!(age, Some(Age::Newer | Age::Same));
-    core.ignores_log.store(core.would_replace_unread() && !has_log, Relaxed);
+    let ignores_log = core.would_replace_unread() && !has_log;
+    core.ignores_log.store(ignores_log, Relaxed);
+    core.must_mark_wal.store(ignores_log, Relaxed);
     if let Some(field) =
         ours.filter(|_| chosen == ours).and_then(|dump| long_aux_field(dump.path(), origins::DUMP_FIELD))
     {
