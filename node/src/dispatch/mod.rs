@@ -291,7 +291,7 @@ fn run_chunk(
     chunk: Chunk<'_>,
     ran: &mut RunSummary,
 ) -> (usize, Option<NextStep>) {
-    let _gate = script::gate_for_pipeline(core, chunk);
+    let mut gate = script::gate_for_pipeline(core, chunk);
     let now = Now::read(core);
     crate::commands::framework::login::refresh(core, session, now.boot);
     if ran.at == BootInstant::default() {
@@ -304,6 +304,7 @@ fn run_chunk(
     chunk.prefetch(core.lanes());
     let (mut done, mut step) = (0, None);
     for call in chunk.calls() {
+        drop(gate.take_if(|_| script::must_free_memory(core)));
         ran.last_command = call.command.map(|command| command.id).or(ran.last_command);
         match execute::run_command(core, session, out, &call, &mut runner) {
             Ok(under_lease) => {

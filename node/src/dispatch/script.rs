@@ -74,15 +74,18 @@ pub(super) fn runs_script(session: &Session, spec: &Spec) -> bool {
 }
 
 /// Takes the script gate once for a pipeline of scripts, on a node where each of them needs it. Worker threads would
-/// otherwise wake each other for every script. The chunk ends after [`long::INLINE_MAX`], which bounds their wait. That
-/// does not hold for a node that must first free memory, whose scripts therefore take the gate one by one.
+/// otherwise wake each other for every script. The chunk ends after [`long::INLINE_MAX`], which bounds their wait.
 #[inline]
 pub(super) fn gate_for_pipeline<'c>(core: &'c NodeCore, chunk: Chunk<'_>) -> Option<GateGuard<'c>> {
     let is_script = |call: Call<'_>| call.command.is_some_and(|it| it.spec.flags.contains(Flags::SCRIPT));
     let is_worthwhile = chunk.len() > 1 && !core.engine.is_sharded && chunk.calls().all(is_script);
+    is_worthwhile.then(|| core.running_scripts.gate.claim(WaitPolicy::Worker).ok())?
+}
+
+/// Returns whether the next script may have to free memory. That can take long, so a pipeline must not hold the gate.
+pub(super) fn must_free_memory(core: &NodeCore) -> bool {
     let memory = &core.engine.memory;
-    let has_room = || memory.limit().is_none() || memory.counted() <= memory.eviction_threshold();
-    (is_worthwhile && has_room()).then(|| core.running_scripts.gate.claim(WaitPolicy::Worker).ok())?
+    memory.limit().is_some() && memory.counted() > memory.eviction_threshold()
 }
 
 /// Prepares a script or an EXEC before its lanes are locked. Returns the script gate's guard if the gate is
