@@ -18,20 +18,32 @@ pub(crate) struct WrittenPositions(Vec<EpochWrites>);
 struct EpochWrites {
     shard: ShardId,
     newest: Position,
-    /// Whether a wait has found as many copies of these writes as it asked for.
-    is_confirmed: bool,
-    /// Whether a wait has counted these writes since their epoch ended or their shard was removed.
-    was_counted_after_epoch: bool,
+    reported: Reported,
+}
+
+/// What the client has been told about some writes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Reported {
+    Unconfirmed,
+    /// The last wait has found the copies that it asked for.
+    Confirmed,
+    /// Like `Confirmed`, and the client has made other writes since.
+    ConfirmedThenWrote,
+    /// A wait has counted their copies after their epoch ended or their shard was removed.
+    CountedAfterEpoch,
 }
 
 impl WrittenPositions {
     /// Records a write. This forgets the counted writes of earlier epochs. If a failover has lost them, every later
     /// wait would otherwise answer 0.
     pub(crate) fn record(&mut self, shard: ShardId, position: Position) {
-        self.0.retain(|writes| !writes.was_counted_after_epoch);
+        self.0.retain(|writes| writes.reported != Reported::CountedAfterEpoch);
+        for writes in self.0.iter_mut().filter(|writes| writes.reported == Reported::Confirmed) {
+            writes.reported = Reported::ConfirmedThenWrote;
+        }
         let is_same_epoch = |it: &&mut EpochWrites| it.shard == shard && it.newest.epoch == position.epoch;
         if let Some(writes) = self.0.iter_mut().find(is_same_epoch) {
-            (writes.newest, writes.is_confirmed) = (writes.newest.max(position), false);
+            (writes.newest, writes.reported) = (writes.newest.max(position), Reported::Unconfirmed);
             return;
         }
         let of_shard = Vec::from_iter((0..self.0.len()).filter(|at| self.0[*at].shard == shard));
@@ -40,18 +52,14 @@ impl WrittenPositions {
             self.0[of_shard[1]].newest.batch = BatchNumber(u64::MAX);
             self.0.remove(of_shard[0]);
         }
-        self.0.push(EpochWrites {
-            shard,
-            newest: position,
-            is_confirmed: false,
-            was_counted_after_epoch: false,
-        });
+        self.0.push(EpochWrites { shard, newest: position, reported: Reported::Unconfirmed });
     }
 
     /// Returns the positions to wait for, and their shards. A shard that no longer `exists` may have been lost with
-    /// its data, so writes to it that no wait has confirmed give [`LOST`], which any primary can answer.
+    /// its data, so writes to it give [`LOST`], which any primary can answer. They are forgotten if a wait has
+    /// confirmed them, and the client has written again.
     pub(crate) fn for_wait(&mut self, exists: impl Fn(ShardId) -> bool) -> Vec<(Option<ShardId>, Position)> {
-        self.0.retain(|writes| exists(writes.shard) || !writes.is_confirmed);
+        self.0.retain(|writes| exists(writes.shard) || writes.reported != Reported::ConfirmedThenWrote);
         let position_of =
             |it: &EpochWrites| if exists(it.shard) { (Some(it.shard), it.newest) } else { (None, LOST) };
         self.0.iter().map(position_of).collect()
@@ -64,9 +72,12 @@ impl WrittenPositions {
         epoch_of: impl Fn(ShardId) -> Option<ShardEpoch>,
     ) {
         for writes in &mut self.0 {
-            writes.is_confirmed |= outcome == WaitOutcome::Confirmed;
-            writes.was_counted_after_epoch =
-                epoch_of(writes.shard).is_none_or(|epoch| epoch > writes.newest.epoch);
+            let has_ended = epoch_of(writes.shard).is_none_or(|epoch| epoch > writes.newest.epoch);
+            writes.reported = match outcome {
+                _ if has_ended => Reported::CountedAfterEpoch,
+                WaitOutcome::Confirmed => Reported::Confirmed,
+                WaitOutcome::Unconfirmed => Reported::Unconfirmed,
+            };
         }
     }
 }
@@ -75,7 +86,7 @@ impl WrittenPositions {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum WaitOutcome {
     Confirmed,
-    TooFewCopies,
+    Unconfirmed,
 }
 
 impl WaitOutcome {
@@ -88,7 +99,7 @@ impl WaitOutcome {
         if is_reached && counts.iter().any(|count| *count > Some(0)) {
             Self::Confirmed
         } else {
-            Self::TooFewCopies
+            Self::Unconfirmed
         }
     }
 }
@@ -104,37 +115,38 @@ mod tests {
     }
 
     #[test]
-    fn write_before_a_failover_is_confirmed_until_it_was_reported_and_the_client_writes_again() {
+    fn write_before_a_failover_is_awaited_until_it_was_counted_and_the_client_writes_again() {
         let mut written = WrittenPositions::default();
         for epoch in [1, 2, 2] {
             written.record(SHARD, in_epoch(epoch));
             assert_eq!(written.for_wait(|_| true)[0], (Some(SHARD), in_epoch(1)));
         }
-        written.note_counted(WaitOutcome::TooFewCopies, |_| Some(ShardEpoch(2)));
+        written.note_counted(WaitOutcome::Unconfirmed, |_| Some(ShardEpoch(2)));
         assert_eq!(written.for_wait(|_| true), [(Some(SHARD), in_epoch(1)), (Some(SHARD), in_epoch(2))]);
         written.record(SHARD, in_epoch(2));
         assert_eq!(written.for_wait(|_| true), [(Some(SHARD), in_epoch(2))]);
     }
 
     #[test]
-    fn unconfirmed_write_to_a_removed_shard_counts_as_lost_until_the_client_writes_again() {
+    fn write_to_a_removed_shard_counts_as_lost_until_the_client_writes_again() {
         let (mut written, other_shard) = (WrittenPositions::default(), ShardId([2; 20]));
         written.record(SHARD, in_epoch(1));
-        written.note_counted(WaitOutcome::TooFewCopies, |_| Some(ShardEpoch(1)));
+        written.note_counted(WaitOutcome::Unconfirmed, |_| Some(ShardEpoch(1)));
         for _ in 0..2 {
             assert_eq!(written.for_wait(|_| false), [(None, LOST)]);
-            written.note_counted(WaitOutcome::TooFewCopies, |_| None);
+            written.note_counted(WaitOutcome::Unconfirmed, |_| None);
         }
         written.record(other_shard, in_epoch(1));
         assert_eq!(written.for_wait(|shard| shard == other_shard), [(Some(other_shard), in_epoch(1))]);
     }
 
     #[test]
-    fn confirmed_write_to_a_removed_shard_is_forgotten() {
-        let mut written = WrittenPositions::default();
+    fn removal_of_a_shard_does_not_disturb_a_client_that_waits_after_each_write() {
+        let (mut written, other_shard) = (WrittenPositions::default(), ShardId([2; 20]));
         written.record(SHARD, in_epoch(1));
         written.note_counted(WaitOutcome::Confirmed, |_| Some(ShardEpoch(1)));
-        assert_eq!(written.for_wait(|_| false), []);
+        written.record(other_shard, in_epoch(1));
+        assert_eq!(written.for_wait(|shard| shard == other_shard), [(Some(other_shard), in_epoch(1))]);
     }
 
     #[test]
@@ -149,6 +161,16 @@ mod tests {
             let outcome = WaitOutcome::of(reply.as_bytes(), arguments.split(' ').map(str::as_bytes));
             assert_eq!(outcome == WaitOutcome::Confirmed, is_confirmed, "{reply:?} for {arguments}");
         }
+    }
+
+    #[test]
+    fn write_that_the_last_wait_has_not_confirmed_counts_as_lost_with_its_shard() {
+        let (mut written, other_shard) = (WrittenPositions::default(), ShardId([2; 20]));
+        written.record(SHARD, in_epoch(1));
+        written.note_counted(WaitOutcome::Confirmed, |_| Some(ShardEpoch(1)));
+        written.note_counted(WaitOutcome::Unconfirmed, |_| Some(ShardEpoch(1)));
+        written.record(other_shard, in_epoch(1));
+        assert_eq!(written.for_wait(|shard| shard == other_shard)[0], (None, LOST));
     }
 
     #[test]
