@@ -267,6 +267,13 @@ impl Trackers {
         }
     }
 
+    /// Invalidates the whole cache of one client.
+    pub(crate) fn invalidate_all_of(&self, engine: &Arc<Engine>, client: TrackerId) {
+        if let Some(tracker) = self.registry.read().all.get(&client) {
+            tracker.send(engine, &Message::new(None));
+        }
+    }
+
     /// Invalidates the whole cache of each client whose replies wait, ahead of those replies. A later
     /// [`Self::invalidate_all`] covers what the client caches from them.
     pub fn invalidate_ahead_of_replies(&self, engine: &Engine) {

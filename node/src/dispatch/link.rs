@@ -76,6 +76,7 @@ fn begin(core: &NodeCore, session: &mut Session, out: &mut Reply, caller: &Calle
     link.request = LinkRequest {
         may_wait: caller.may_wait,
         on_any_node: caller.on_any_node,
+        is_tracking: caller.is_tracking,
         is_internal: caller.user.is_none(),
         reply_bytes: -(out.total_len() as isize),
         ..LinkRequest::default()
@@ -117,7 +118,8 @@ fn end(core: &NodeCore, session: &mut Session, out: &mut Reply, runner: &Runner<
     let (written, db) = (core.engine.view().shard().map(|shard| (shard.id, position)), session.db);
     session.multi = None;
     if let Some(request) = session.link_request_mut() {
-        Marker { stop: request.stop.take(), written, db, covered: request.covered.take() }.encode(out);
+        let (covered, script_keys) = (request.covered.take(), request.script_keys.take());
+        Marker { stop: request.stop.take(), written, db, covered, script_keys }.encode(out);
     }
 }
 

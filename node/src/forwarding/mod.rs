@@ -34,6 +34,8 @@ pub(crate) struct ClientState {
     pub(crate) watch: Option<Box<Watch>>,
     /// Whether the last step was so slow that the client may have timed out, and disconnected with commands unanswered.
     pub(crate) was_slow: bool,
+    /// Whether the client may cache the reply of a script in the current step.
+    pub(crate) may_cache_script_reply: bool,
 }
 
 /// A client's watched keys, which are all in one slot.
@@ -56,6 +58,7 @@ pub(crate) fn caller_of(session: &Session) -> Caller {
         db: session.db,
         is_resp3: session.resp == Resp::Three,
         no_touch: session.no_touch,
+        is_tracking: session.tracking.is_some(),
         ..Caller::default()
     }
 }

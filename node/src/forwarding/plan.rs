@@ -87,6 +87,7 @@ pub(crate) fn plan(
 ) -> (Step, Option<usize>) {
     let now = core.now();
     login::refresh(core, session, now);
+    state.may_cache_script_reply = false;
     let (read, end) =
         scratch.read(core, session, input, &dispatch::limits(core, session), CHUNK_COMMANDS_MAX);
     let chunk = scratch.chunk(input.pending());
@@ -394,9 +395,10 @@ impl Planner<'_> {
     }
 
     /// Records the keys that a client with a cache is about to read, and invalidates those that it is about to write.
-    fn track(&self, spec: &Spec, args: Args<'_>) {
+    fn track(&mut self, spec: &Spec, args: Args<'_>) {
         let Some(tracking) = &self.session.tracking else { return };
         let (gateway, engine) = (&self.core.gateway, &self.core.engine);
+        self.state.may_cache_script_reply |= spec.flags.contains(Flags::SCRIPT) && tracking.tracks_reads();
         for key in args.keys() {
             if spec.flags.contains(Flags::WRITE) {
                 gateway.invalidate_for_writer(engine, key.bytes, tracking.id);

@@ -8,7 +8,7 @@ pub(crate) mod frames;
 pub(crate) mod link;
 pub(crate) mod pool;
 pub(crate) mod relay;
-mod tracked;
+pub(crate) mod tracked;
 pub(crate) mod wire;
 
 use crate::clients::tracking::Trackers;

@@ -2,18 +2,50 @@
 //!
 //! A key is recorded before its read is sent, and the relay reports every change of every key. So no change can slip
 //! between a read and its registration. The report of an earlier change can cause a needless invalidation.
+//!
+//! A key that a script reads without declaring it is known only after the read, so it is invalidated at once.
 
 use super::Gateway;
 use capstan_node_engine::config::Key;
 use capstan_node_engine::engine::Engine;
 use capstan_node_store::observe::{Audience, TrackerId};
 use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// The readers of each key, in ascending order.
 #[derive(Debug, Default)]
 pub(crate) struct TrackedKeys(Mutex<BTreeMap<Box<[u8]>, Vec<TrackerId>>>);
+
+/// The keys that the scripts of one request have used.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) struct ScriptKeys {
+    /// Each key, and whether a script has written it.
+    keys: BTreeMap<Vec<u8>, bool>,
+    bytes: usize,
+    is_incomplete: bool,
+}
+
+impl ScriptKeys {
+    /// Beyond this many bytes of key names, the client's whole cache is invalidated.
+    const BYTES_MAX: usize = 64 << 10;
+
+    pub(crate) fn unknown() -> Self {
+        Self { is_incomplete: true, ..Self::default() }
+    }
+
+    pub(crate) fn add(&mut self, key: &[u8], is_write: bool) {
+        if let Some(was_written) = self.keys.get_mut(key) {
+            *was_written |= is_write;
+        } else if self.is_incomplete || self.bytes + key.len() > Self::BYTES_MAX {
+            *self = Self::unknown();
+        } else {
+            self.keys.insert(key.to_vec(), is_write);
+            self.bytes += key.len();
+        }
+    }
+}
 
 impl Gateway {
     /// Records that `reader` is about to read `key`. At `tracking-table-max-keys`, invalidates another key.
@@ -44,6 +76,35 @@ impl Gateway {
             |readers: &mut Vec<TrackerId>| readers.binary_search(&writer).map(|at| readers.remove(at)).ok();
         let removed = self.tracked.0.lock().get_mut(key).and_then(remove);
         self.trackers.invalidate(engine, key, removed.as_slice(), None);
+    }
+
+    /// Invalidates for `client` the keys that its scripts have written. If their replies may be cached, also invalidates
+    /// the keys that they have read and that are not tracked for `client`.
+    pub(crate) fn invalidate_after_scripts(
+        &self,
+        engine: &Arc<Engine>,
+        used: &ScriptKeys,
+        client: TrackerId,
+        may_cache_script_reply: bool,
+    ) {
+        if used.is_incomplete {
+            return self.trackers.invalidate_all_of(engine, client);
+        }
+        for (key, was_written) in &used.keys {
+            let is_tracked = self
+                .tracked
+                .0
+                .lock()
+                .get(&key[..])
+                .is_some_and(|readers| readers.binary_search(&client).is_ok());
+            match (is_tracked, was_written) {
+                (true, true) => self.invalidate_for_writer(engine, key, client),
+                (false, _) if may_cache_script_reply => {
+                    self.trackers.invalidate(engine, key, &[client], None)
+                }
+                (true, false) | (false, _) => {}
+            }
+        }
     }
 
     /// Invalidates the `keys` that a primary has reported as changed, in ascending order.

@@ -7,6 +7,7 @@
 //! A control message is the command `@` with one argument, and a marker is a bulk string whose type byte is `@`.
 //! Both hold a format byte and bincode. Another format needs a feature level.
 
+use super::tracked::ScriptKeys;
 use capstan_node_resp::Reply;
 use capstan_node_resp::args::Args;
 use capstan_node_store::slot_set::SlotSet;
@@ -59,6 +60,8 @@ pub(crate) struct Caller {
     pub(crate) keeps_watch: bool,
     /// Whether a replica, or a primary without a lease, runs the commands too.
     pub(crate) on_any_node: bool,
+    /// Whether the client has a cache, so that the marker must have [`ScriptKeys`].
+    pub(crate) is_tracking: bool,
 }
 
 /// Identifies an ACL user. One that was deleted and created again has another `serial`.
@@ -97,6 +100,7 @@ pub(crate) struct Marker {
     pub(crate) db: u8,
     /// The slots of the [`Scope`] that the reply covers.
     pub(crate) covered: Option<SlotSet>,
+    pub(crate) script_keys: Option<Box<ScriptKeys>>,
 }
 
 /// Why a command has not run, and has had no effect.

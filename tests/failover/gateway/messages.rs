@@ -133,3 +133,30 @@ fn tracking_client_learns_of_writes_in_all_shards_also_after_a_failover() {
     fail_over(&cluster, 1);
     assert_invalidates(&mut reader, &mut writer, "b");
 }
+
+#[test]
+#[ignore = "slow"]
+fn script_leaves_no_key_in_the_cache_whose_change_would_go_unreported() {
+    let cluster = start(WITH_REPLICAS, &[]);
+    let (mut reader, mut writer) = (connect(cluster.shard(1).primary), connect(cluster.shard(2).primary));
+    reader.ask("HELLO 3");
+    expect(&mut reader, &[("CLIENT TRACKING ON", "+OK")]);
+    assert_invalidates(&mut reader, &mut writer, "b");
+    // Returns the pushes that the command causes, without waiting for any relay.
+    let mut pushes_for = |command: &str| {
+        reader.say(command);
+        reader.say("PING");
+        let lines =
+            Vec::from_iter(std::iter::repeat_with(|| reader.hear()).take_while(|line| line != "+PONG"));
+        assert!(!lines[0].starts_with(['>', '-']), "{lines:?}");
+        lines[1..].to_vec()
+    };
+    let read_argument = "EVAL_RO return(redis.call('GET',ARGV[1])) 1 {t}declared";
+    assert_eq!(pushes_for(&format!("{read_argument} {{t}}declared")), [""; 0]);
+    assert_eq!(pushes_for(&format!("{read_argument} {{t}}other")), [">2 invalidate *1 {t}other"]);
+    let read_many = "EVAL_RO for\ti=1,20000\tdo\tredis.call('GET','{t}'..i)end 1 {t}declared";
+    assert_eq!(pushes_for(read_many), [">2 invalidate _"]);
+    assert_eq!(pushes_for("GET {t}cached"), [""; 0]);
+    let write = "EVAL return(redis.call('SET',ARGV[1],1)) 1 {t}declared {t}cached";
+    assert_eq!(pushes_for(write)[0], ">2 invalidate *1 {t}cached");
+}

@@ -101,6 +101,17 @@ impl Connection {
         let (now, counters) = (self.core.now(), &self.core.gateway.counters);
         let next = batch.end_round(now);
         batch.written.drain(..).for_each(|(shard, position)| self.forwarding.written.record(shard, position));
+        if let Some(tracking) = &self.session.tracking {
+            let may_cache_script_reply = self.forwarding.may_cache_script_reply;
+            for used in batch.script_keys.drain(..) {
+                self.core.gateway.invalidate_after_scripts(
+                    &self.core.engine,
+                    &used,
+                    tracking.id,
+                    may_cache_script_reply,
+                );
+            }
+        }
         self.forwarding.was_slow |= batch.has_waited_long(now) && !batch.may_block;
         if batch.retries + batch.timeouts > 0 {
             counters.retries.fetch_add(std::mem::take(&mut batch.retries), Relaxed);

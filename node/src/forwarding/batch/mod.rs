@@ -9,6 +9,7 @@ use super::{error_reply, timed_out};
 use crate::gateway::CLIENT_CHECK_AFTER;
 use crate::gateway::frames;
 use crate::gateway::link::{Ending, LINK_BROKE, Response};
+use crate::gateway::tracked::ScriptKeys;
 use crate::gateway::wire::{self, Caller, Control, Stop};
 use bytes::Bytes;
 use capstan_node_resp::Error;
@@ -119,6 +120,8 @@ pub(crate) struct Batch {
     pub(crate) fallback: Option<Bytes>,
     /// Where the answered writes are in the logs. The caller takes them.
     pub(crate) written: Vec<(ShardId, Position)>,
+    /// The keys that the scripts of each response have used, if the client has a cache. The caller takes them.
+    pub(crate) script_keys: Vec<ScriptKeys>,
     /// The database that was selected at the end of the last complete request.
     pub(crate) final_db: Option<u8>,
     pub(crate) retries: u64,
@@ -149,6 +152,7 @@ impl Batch {
             may_block: false,
             fallback: None,
             written: Vec::new(),
+            script_keys: Vec::new(),
             final_db: None,
             retries: 0,
             timeouts: 0,
@@ -321,6 +325,7 @@ impl Batch {
             Ending::Marker(marker) => {
                 self.written.extend(marker.written.filter(|_| has_written));
                 self.final_db = marker.stop.is_none().then_some(marker.db);
+                self.script_keys.extend(marker.script_keys.map(|keys| *keys));
                 marker.stop
             }
             Ending::NotSent(cause) => Some(Stop::Unavailable(cause)),
@@ -329,6 +334,7 @@ impl Batch {
             Ending::Broken => {
                 // The time for which a command was blocked does not count towards the timeout.
                 self.round.has_progressed |= self.may_block;
+                self.script_keys.extend((self.caller.is_tracking && answered > 0).then(ScriptKeys::unknown));
                 None
             }
         };

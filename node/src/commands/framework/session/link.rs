@@ -3,6 +3,7 @@
 use super::Session;
 use crate::clients::ClientKind;
 use crate::core::NodeCore;
+use crate::gateway::tracked::ScriptKeys;
 use crate::gateway::wire::{Scope, Stop};
 use capstan_node_store::slot_set::SlotSet;
 use capstan_proto::slot::Slot;
@@ -22,6 +23,7 @@ pub struct LinkState {
 pub(crate) struct LinkRequest {
     pub(crate) may_wait: bool,
     pub(crate) on_any_node: bool,
+    pub(crate) is_tracking: bool,
     /// Whether the commands are the gateway's own, which need no ACL user.
     pub(crate) is_internal: bool,
     pub(crate) is_script_unknown: bool,
@@ -35,6 +37,7 @@ pub(crate) struct LinkRequest {
     /// Once this is set, the rest of the request is skipped.
     pub(crate) stop: Option<Stop>,
     pub(crate) covered: Option<SlotSet>,
+    pub(crate) script_keys: Option<Box<ScriptKeys>>,
 }
 
 impl Session {

@@ -175,6 +175,10 @@ impl<'r, 'c> Run<'r, 'c> {
         }
         if spec.flags.contains(Flags::WRITE) {
             self.progress.begin_writing()?;
+            if core.disk.must_mark_wal_before_write() {
+                self.mark_long();
+                core.disk.supersede_unread_wal();
+            }
             if work::must_preserve_large(
                 core.lanes(),
                 self.ctx.data.locked(),
@@ -184,6 +188,11 @@ impl<'r, 'c> Run<'r, 'c> {
             ) {
                 self.mark_long();
             }
+        }
+        if let Some(request) = self.ctx.session.link_request_mut().filter(|request| request.is_tracking) {
+            let (used, is_write) =
+                (request.script_keys.get_or_insert_default(), spec.flags.contains(Flags::WRITE));
+            args.keys().for_each(|key| used.add(key.bytes, is_write));
         }
         let now = core.now();
         self.check_handoff(now);
