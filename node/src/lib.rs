@@ -21,6 +21,7 @@
 pub mod acl;
 pub mod clients;
 pub mod commands;
+mod compression;
 pub mod connection;
 pub mod control;
 pub mod core;

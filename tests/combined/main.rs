@@ -10,6 +10,7 @@
 
 #![allow(clippy::print_stdout)] // the seed and the steps are shown when a run fails
 
+mod compression;
 mod documents;
 mod full_cache;
 mod index_memory;

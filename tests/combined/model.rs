@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 
 /// Size of an element of a collection, in bytes.
 const ELEMENT_BYTES: usize = 450;
+pub(crate) const COMPRESSIBLE_BYTES: usize = 8 << 10;
 /// The earliest expiry time, in Unix milliseconds. No key of the model expires during a run.
 const EXPIRY_BASE_MS: u64 = 9_000_000_000_000;
 
@@ -80,11 +81,16 @@ impl Entry {
         Self { bytes: random.random_range(300..900) * ELEMENT_BYTES, ..Self::plain(random) }
     }
 
+    /// Draws a string that `value-compression` shrinks to almost nothing.
+    pub(crate) fn compressible(random: &mut SmallRng) -> Self {
+        Self { kind: Kind::String, bytes: COMPRESSIBLE_BYTES, ..Self::plain(random) }
+    }
+
     /// Returns an upper estimate of the memory that the key and its index entries take, in bytes.
     pub(crate) fn memory_bytes(&self) -> usize {
         match self.kind {
             Kind::String | Kind::Hash | Kind::List => self.bytes + self.bytes / 4 + 100,
-            Kind::Document(Format::Hash) => 2900,
+            Kind::Document(Format::Hash) => 2600,
             Kind::Document(Format::Json) => 700,
             Kind::Registered(_) => 1000,
         }

@@ -25,12 +25,18 @@ pub(crate) struct Site {
 impl Site {
     fn with_flags(policy: &str, more: &[&str]) -> Self {
         let limit = MAXMEMORY_BYTES.to_string();
-        let flags = command(&[&["--maxmemory", &limit, "--maxmemory-policy", policy], more].concat());
+        let limit: &[&str] = if more.contains(&"--maxmemory") { &[] } else { &["--maxmemory", &limit] };
+        let flags = command(&[limit, &["--maxmemory-policy", policy], more].concat());
         Self { fleet: Fleet::default(), flags, shards: Vec::new(), owners: vec![0; SLOTS] }
     }
 
     pub(crate) fn standalone(policy: &str, appendonly: &str) -> Self {
-        let mut site = Self::with_flags(policy, &["--appendonly", appendonly, "--save", "3600 1"]);
+        Self::standalone_with(policy, appendonly, &[])
+    }
+
+    pub(crate) fn standalone_with(policy: &str, appendonly: &str, flags: &[&str]) -> Self {
+        let mut site =
+            Self::with_flags(policy, &[&["--appendonly", appendonly, "--save", "3600 1"], flags].concat());
         site.shards = vec![vec![free_port().expect("a port")]];
         site.start_node(site.primary(0));
         site.await_health();
@@ -38,9 +44,13 @@ impl Site {
     }
 
     pub(crate) fn cluster(policy: &str, write_safety: &str) -> Self {
+        Self::cluster_with(policy, write_safety, &[])
+    }
+
+    pub(crate) fn cluster_with(policy: &str, write_safety: &str, flags: &[&str]) -> Self {
         let meta_port = free_port().expect("a port");
         let meta = local(meta_port).to_string();
-        let mut site = Self::with_flags(policy, &["--meta", &meta]);
+        let mut site = Self::with_flags(policy, &[&["--meta", &meta], flags].concat());
         site.fleet.start_meta(1, meta_port, &[]);
         let ports: Vec<u16> = (0..4).map(|_| free_port().expect("a port")).collect();
         ports.iter().for_each(|port| site.start_node(*port));
@@ -72,6 +82,10 @@ impl Site {
     /// Returns a path in the site's temporary directory.
     pub(crate) fn path(&self, name: &str) -> String {
         self.fleet.path(name).display().to_string()
+    }
+
+    pub(crate) fn node_directory(&self, port: u16) -> std::path::PathBuf {
+        self.fleet.path(&capstan_tests::fleet::node_name(port))
     }
 
     pub(crate) fn start_node(&mut self, port: u16) {

@@ -59,6 +59,15 @@ impl Pair {
         Self { redis, capstan: Capstan::Node(Box::new(capstan)) }
     }
 
+    /// Starts a node with these `settings` beside the redis-server on the PATH.
+    pub(crate) fn with_node_settings(settings: &[&str]) -> Self {
+        let redis = redis_server(&needs::program("redis-server"), &[]).expect("redis-server starts");
+        Self {
+            redis,
+            capstan: Capstan::Node(Box::new(capstan_node(settings).expect("a Capstan node starts"))),
+        }
+    }
+
     /// Starts a cluster beside the redis-server on the PATH. [`Self::connect`] selects database 1 on both.
     pub(crate) fn with_gateway() -> Self {
         let redis = redis_server(&needs::program("redis-server"), &[]).expect("redis-server starts");

@@ -298,3 +298,24 @@ fn random_sequences_answer_as_in_redis_over_resp2() {
 fn random_sequences_answer_as_in_redis_over_resp3() {
     run(&Pair::start(&[]), Protocol::Resp3);
 }
+
+#[test]
+#[ignore = "needs Redis"]
+fn random_sequences_answer_as_in_redis_with_compression() {
+    // In a single lane, each edit displaces an earlier one, whose value is then compressed.
+    let pair = Pair::with_node_settings(&["--value-compression", "yes", "--lanes", "1"]);
+    let (_, mut node) = pair.apart();
+    let mut rng = SmallRng::seed_from_u64(0);
+    capstan_tests::wait::until("the node has a dictionary for the values of the patterns", || {
+        let value = Vec::from_iter(
+            ["<member>", "<score>", "<value>"].repeat(20).iter().flat_map(|word| argument(word, &mut rng)),
+        );
+        assert!((0..20).all(|_| node.call(&[&b"SET"[..], b"sample", &value]).expect("a reply").is_ok()));
+        node.call(&["INFO", "memory"])
+            .expect("a reply")
+            .text()
+            .is_some_and(|info| info.contains("compressed_values:1"))
+    });
+    assert!(node.call(&["FLUSHALL"]).expect("a reply").is_ok());
+    run(&pair, Protocol::Resp3);
+}

@@ -47,8 +47,8 @@ pub(crate) fn of(core: &NodeCore, slots: SlotRange) -> BTreeMap<String, String> 
 
 fn add(table: &SlotTable, found: &mut BTreeMap<String, String>) {
     for entry in table.entries() {
-        let changes = test_harness::changes(entry);
-        found.insert(Key::of(entry).label(), format!("{changes:?} until {:?}", entry.expires()));
+        let changes = test_harness::changes(&entry.expanded());
+        found.insert(Key::of(&entry.expanded()).label(), format!("{changes:?} until {:?}", entry.expires()));
     }
 }
 
@@ -58,8 +58,15 @@ pub(crate) fn serials(core: &NodeCore) -> BTreeMap<String, u64> {
     for number in 0..core.engine.lanes.count() {
         let lane = core.engine.lanes.lock(number);
         for entry in lane.slots().flat_map(|(_, table)| table.entries()) {
-            let Some(value) = entry.text().filter(|_| entry.key().starts_with(b"v:")) else { continue };
-            found.insert(Key::of(entry).label(), String::from_utf8_lossy(value).parse().unwrap_or(0));
+            let Some(value) =
+                entry.plain().and_then(|entry| entry.text()).filter(|_| entry.key().starts_with(b"v:"))
+            else {
+                continue;
+            };
+            found.insert(
+                Key::of(&entry.expanded()).label(),
+                String::from_utf8_lossy(value).parse().unwrap_or(0),
+            );
         }
     }
     found

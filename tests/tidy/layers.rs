@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The top-level modules of the node's two upper crates, lowest first. Each imports only those before it.
 const LAYERS: &str = "config log view scripting engine bookmarks persistence export replication migration key_moves backup standby \
-                      services metrics clients pubsub gateway gathering distributed_search acl control core notifications eviction expiry commands dispatch forwarding connection server";
+                      services metrics clients pubsub gateway gathering distributed_search acl control core notifications compression eviction expiry commands dispatch forwarding connection server";
 
 /// Maps each top-level module to the modules that it imports, each with one file that has such an import.
 type Imports = BTreeMap<String, BTreeMap<String, String>>;

@@ -30,7 +30,7 @@ const SERVER_GROUPS: &[Group] = &[
     ),
     ("Standby cluster", "standby-*"),
     ("Persistence", "append* auto-aof-* save dbfilename leave-out-unknown recover disk-* set-aside*"),
-    ("Memory", "maxmemory* lfu-* lazyfree-* activedefrag active-defrag-*"),
+    ("Memory", "maxmemory* lfu-* lazyfree-* value-compression activedefrag active-defrag-*"),
     ("Search", "search-*"),
     ("Encodings", "hash-max-* set-max-* zset-max-* list-* hll-*"),
     (

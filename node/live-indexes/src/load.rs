@@ -125,7 +125,8 @@ impl<'a> Loader<'a> {
             Some(lane) => lane,
             None => &*guard.insert(pace.lock(|wait| indexes.lanes.lock_within(number, wait))?),
         };
-        let entry = lane.find_indexed(slot, &hit.key).filter(|entry| !Lane::has_expired(entry, *now));
+        let entry = lane.find_indexed(slot, &hit.key);
+        let entry = entry.as_deref().filter(|entry| !Lane::has_expired(entry, *now));
         let is_here = held.is_some() || part.role.fits(lane.slot(slot).access());
         let Some(contents) = entry.and_then(|entry| Contents::of(entry, definition)).filter(|_| is_here)
         else {

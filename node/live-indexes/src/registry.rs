@@ -231,7 +231,8 @@ impl Indexer for Indexes {
         let mut debt_nanos = 0_u64;
         for position in registry.prefixes.covering(key) {
             let (slot, index) = (Slot::of_key(key), &registry.all[position]);
-            debt_nanos = debt_nanos.saturating_add(index.update(slot, key, lane.find_indexed(slot, key)));
+            debt_nanos =
+                debt_nanos.saturating_add(index.update(slot, key, lane.find_indexed(slot, key).as_deref()));
             if index.link_queue.should_wake_linker() {
                 self.wake_linker();
             }

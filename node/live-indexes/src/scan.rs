@@ -31,11 +31,12 @@ impl SlotScan {
                 self.work = 0;
                 return false;
             }
-            let entry = table
-                .table()
-                .get_bucket(self.next_bucket)
-                .filter(|entry| entry.db() == INDEXED_DB && process(entry));
-            self.work += entry.map_or(BUCKET_BYTES, |entry| ENTRY_BYTES + entry.allocated());
+            let entry = table.table().get_bucket(self.next_bucket).filter(|entry| entry.db() == INDEXED_DB);
+            self.work += entry.map_or(BUCKET_BYTES, |entry| match process(&entry.expanded()) {
+                true => ENTRY_BYTES + entry.expanded_bytes(),
+                false if entry.is_compressed() => entry.expanded_bytes(),
+                false => BUCKET_BYTES,
+            });
             self.next_bucket += 1;
         }
         self.next_bucket = 0;

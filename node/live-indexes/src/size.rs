@@ -108,7 +108,7 @@ impl TrialIndexes {
                 return;
             }
             let slot = Slot::of_key(&key);
-            self.update(&key, shadow.lane(slot).find_indexed(slot, &key));
+            self.update(&key, shadow.lane(slot).find_indexed(slot, &key).as_deref());
         }
     }
 

@@ -142,7 +142,8 @@ impl RunSummary {
         written: Written,
     ) {
         let mut batch = written.batch;
-        if core.engine.log.wal().is_on() || core.engine.log.in_sync().is_strict() {
+        let may_await = core.engine.log.wal().is_on() || core.engine.log.in_sync().is_strict();
+        if may_await || core.lanes().compression().awaits_first_conversion() {
             let of_nested_commands = std::mem::take(&mut session.executed);
             let flags = calls
                 .filter_map(|call| Some(call.command?.spec.flags))
@@ -150,7 +151,9 @@ impl RunSummary {
             if flags.contains(Flags::WRITE) {
                 self.reply_delay = self.reply_delay.max(core.disk.throttle_delay());
             }
-            batch = self.batch_to_await(core, flags, batch);
+            if may_await {
+                batch = self.batch_to_await(core, flags, batch);
+            }
         }
         session.publishing = None;
         self.batch = self.batch.max(batch);

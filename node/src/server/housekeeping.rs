@@ -10,6 +10,7 @@ use crate::metrics::gauges::{TICK, Totals};
 use capstan_node_engine::config::{Key, Mode, memory};
 use capstan_node_engine::engine::awake::AwakeClock;
 use capstan_node_engine::engine::workers::LATE_AFTER;
+use capstan_node_engine::log::UNREAD_LOG_BYTES;
 use capstan_node_engine::view::serving::SILENCE_MAX;
 use capstan_node_store::reclaim::Reclaimer;
 use std::sync::Arc;
@@ -25,9 +26,6 @@ const RECLAIM_TICKS: u32 = (Reclaimer::TICK.as_millis() / TICK.as_millis()) as u
 const _: () = assert!(TICK.as_millis() == crate::gateway::pool::TICK.as_millis());
 const _: () = assert!(2 * TICK.as_millis() < LATE_AFTER.as_millis());
 const _: () = assert!(2 * TICK.as_millis() < SILENCE_MAX.as_millis());
-
-/// How many bytes of the replication log are kept in memory while it has no reader, such as a replica.
-const UNREAD_LOG_BYTES: usize = 1 << 20;
 
 /// Returns whether `client` stays connected when the cluster becomes read-only. That holds for a link, for a client of the
 /// Sentinel port, and for the other cluster of the pair, which must learn the outcome of its switchover.

@@ -282,6 +282,7 @@ impl Server {
 /// Starts the tasks that run for as long as the node accepts clients.
 fn spawn_background_tasks(core: &Arc<NodeCore>, tasks: &mut tokio::task::JoinSet<()>) {
     tasks.spawn(crate::eviction::run(core.clone()));
+    tasks.spawn(crate::compression::run(core.clone()));
     tasks.spawn(housekeeping::run(core.clone()));
     tasks.spawn(inspection::run(core.clone()));
     tasks.spawn(resident::run(core.clone()));

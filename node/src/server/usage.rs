@@ -146,8 +146,9 @@ impl Meter {
         let (refusals, indexes) = (core.control.refusals(), core.engine.indexes.usage_report());
         let settings = core.config().failover_values();
         let gateway = self.gateway_usage(core);
+        let compression_saved_bytes = core.lanes().compression().stats().saved_bytes as u64;
         let mut usage = core.control.usage.lock();
-        usage.latest.gateway = gateway;
+        (usage.latest.gateway, usage.latest.compression_saved_bytes) = (gateway, compression_saved_bytes);
         usage.latest.settings = settings;
         usage.latest.refusals = Some(refusals.to_wire());
         usage.latest.indexes = indexes;

@@ -6,7 +6,7 @@
 //! # Invariants
 //!
 //! * An account is the sum of [`SlotTable::occupied`] over its slots, in the node's lanes and in all its
-//!   shadows. [`Account::Counted`] also has the search indexes.
+//!   shadows. [`Account::Counted`] also has the search indexes and the dictionaries of compression.
 
 use super::lane::{Access, Lane, SlotTable};
 use capstan_base::slot::Slot;

@@ -28,7 +28,7 @@ pub struct DatabaseCount {
 
 impl DatabaseCount {
     /// Returns what one key contributes to the counts.
-    pub(crate) fn of(entry: &crate::Entry) -> Self {
+    pub(crate) fn of(entry: &crate::StoredEntry) -> Self {
         let expires = entry.expires();
         Self { keys: 1, expiring: expires.is_some().into(), expiry_sum: expires.map_or(0, |at| at.0.into()) }
     }

@@ -4,21 +4,22 @@
 use crate::effect::places::{self, Footprint, KeyLocation};
 use crate::events::Class;
 use crate::object::{Collection, Done, Hash, Kind, Object, Value, hash};
-use crate::{Change, Effect, Entry, Lane};
+use crate::{Change, Effect, Lane, StoredEntry};
 use capstan_base::time::UnixMs;
 use capstan_node_resp::key::Key;
 
 /// Returns the earliest field deadline of `entry`, or `None` unless it is a hash with expiring fields.
 #[inline]
 #[must_use]
-pub fn earliest(entry: &Entry) -> Option<UnixMs> {
+pub fn earliest(entry: &StoredEntry) -> Option<UnixMs> {
     if entry.kind() != Kind::Hash {
         return None;
     }
     if let Some(Object::Hash(large)) = entry.object() {
         return large.earliest();
     }
-    hash::Timed::new(entry.inline_value()?)?.earliest()
+    // A hash with expiring fields is never compressed.
+    hash::Timed::new(entry.plain()?.inline_value()?)?.earliest()
 }
 
 impl Lane {
@@ -32,7 +33,7 @@ impl Lane {
         now: UnixMs,
         fields_max: usize,
     ) -> usize {
-        let entry = self.slot(key.slot).entries.get_bucket(bucket);
+        let entry = self.slot(key.slot).entries.get_bucket(bucket).and_then(StoredEntry::plain);
         let Some(hash) = entry.and_then(|entry| Hash::of(Value::of(entry))) else { return 0 };
         let fields: Vec<Box<[u8]>> = hash.expired(now).take(fields_max).map(Box::from).collect();
         self.remove_fields(db, key, bucket, &fields);
@@ -50,7 +51,7 @@ impl Lane {
         now: UnixMs,
         named: impl Iterator<Item = &'f [u8]>,
     ) -> bool {
-        let entry = self.slot(key.slot).entries.get_bucket(bucket);
+        let entry = self.slot(key.slot).entries.get_bucket(bucket).and_then(StoredEntry::plain);
         let Some(hash) = entry.and_then(|entry| Hash::of(Value::of(entry))) else { return false };
         let fields: Vec<&[u8]> =
             named.filter(|name| hash.field(name).is_some_and(|field| field.has_expired(now))).collect();

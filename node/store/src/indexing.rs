@@ -4,7 +4,7 @@
 //! many effects on one key reports it once, and the indexes know of a write before its reply is sent. The
 //! effects have their batch number by then, so a search that has seen them can wait for that batch.
 
-use crate::{Data, Entry, Lane, Locked, NodeWide, Written};
+use crate::{Data, Expanded, Lane, Locked, NodeWide, StoredEntry, Written};
 use capstan_base::slot::Slot;
 use capstan_node_resp::key::Key;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed, Ordering::SeqCst};
@@ -145,8 +145,9 @@ impl Unreported {
 impl Lane {
     /// Returns the entry of `key` in the indexed database, even if it has expired.
     #[must_use]
-    pub fn find_indexed(&self, slot: Slot, key: &[u8]) -> Option<&Entry> {
+    pub fn find_indexed(&self, slot: Slot, key: &[u8]) -> Option<Expanded<'_>> {
         self.find(INDEXED_DB, Key { bytes: key, slot, hash: self.hasher.hash(key) })
+            .map(StoredEntry::expanded)
     }
 
     /// Reports the changes of a lane that is being released. Returns the nanoseconds of linking that they cause.

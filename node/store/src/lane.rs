@@ -5,7 +5,7 @@
 //!
 //! # Invariants
 //!
-//! * A slot's `bytes` is the sum of `Entry::allocated` over its table, and `expiring` counts its entries with
+//! * A slot's `bytes` is the sum of `StoredEntry::allocated` over its table, and `expiring` counts its entries with
 //!   an expiry.
 //! * `databases[d]` counts the lane's entries of database `d`, and those with an expiry. `counters` publishes
 //!   the same numbers to threads that do not hold the lane. Entries of staged slots are counted in `staged`
@@ -13,19 +13,20 @@
 //! * Data changes only through [`super::effect::apply`], or incrementally through [`super::edit`], which logs
 //!   the same effects.
 
+use super::compression::LaneCompression;
 use super::counters::Counters;
 use super::databases::Databases;
 use super::effect::{Change, Effect, KeyChange, NodeWide};
 use super::entries::Entries;
 use super::expiry::{Deadline, DeadlineIndex};
 use super::hash::Hasher;
-use super::lanes::memory::{LaneMemory, MemorySum};
+use super::lanes::memory::{LaneMemory, Shared};
 use super::log::LockedEffects;
 use super::moving::Moving;
-use super::raw::Entry;
+use super::raw::StoredEntry;
 use super::reclaim::Reclaimer;
 use super::snapshot::Captures;
-use super::usage::{Stamper, Usage};
+use super::usage::Stamper;
 use super::waiting::Waiting;
 use super::watch::Watchers;
 use capstan_base::slot::Slot;
@@ -103,7 +104,7 @@ impl SlotTable {
     }
 
     /// Iterates over the entries in arbitrary order.
-    pub fn entries(&self) -> impl Iterator<Item = &Entry> {
+    pub fn entries(&self) -> impl Iterator<Item = &StoredEntry> {
         self.entries.iter()
     }
 
@@ -154,6 +155,7 @@ pub struct Lane {
     pub(super) keeps_expired: bool,
     /// `None` unless the node has been part of a standby.
     pub(super) bookmarks: Option<Box<super::bookmarks::Bookmarks>>,
+    pub(super) compression: LaneCompression,
 }
 
 impl Lane {
@@ -162,9 +164,7 @@ impl Lane {
         lanes: usize,
         layout: Databases,
         hasher: Hasher,
-        reclaimer: Arc<Reclaimer>,
-        sum: Arc<MemorySum>,
-        usage: Arc<Usage>,
+        Shared { reclaimer, memory: sum, usage, compression }: Shared,
     ) -> Self {
         let slots = usize::from(capstan_base::slot::SLOTS) / lanes;
         let databases = layout.count();
@@ -182,6 +182,7 @@ impl Lane {
             is_renaming: false,
             keeps_expired: false,
             bookmarks: None,
+            compression: LaneCompression::new(compression),
             stamper: Stamper::new(usage, hasher.hash(&number.to_le_bytes())),
             watchers: Watchers::new(Arc::default(), hasher.clone()),
             hasher,
@@ -330,13 +331,13 @@ impl Lane {
     /// Returns the entry of `key`, even if it has expired.
     #[inline]
     #[must_use]
-    pub fn find(&self, db: u8, key: Key<'_>) -> Option<&Entry> {
+    pub fn find(&self, db: u8, key: Key<'_>) -> Option<&StoredEntry> {
         self.slot(key.slot).entries.find(key.hash, |entry| entry.is(db, key.bytes))
     }
 
     #[inline]
     #[must_use]
-    pub fn has_expired(entry: &Entry, now: UnixMs) -> bool {
+    pub fn has_expired(entry: &StoredEntry, now: UnixMs) -> bool {
         entry.expires().is_some_and(|at| at <= now)
     }
 
@@ -393,6 +394,9 @@ impl Lane {
     /// invalidated. Only the contents of each `SlotTable` change, so it keeps its [`Access`] and its address.
     pub(super) fn replace_with(&mut self, other: &mut Self) {
         self.watchers.touch_where(|_, _| true);
+        if self.compression.shared.is_on() || self.compression.shared.stats().dictionaries > 0 {
+            self.compression.shared.request_conversion();
+        }
         self.invalidate_all();
         self.waiting.nudge_all();
         let staged = self.slots().filter(|(_, table)| table.access == Access::Staged);

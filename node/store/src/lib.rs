@@ -12,6 +12,7 @@ pub mod bookmarks;
 pub mod codec;
 pub mod command_stream;
 pub mod compaction;
+pub mod compression;
 pub(crate) mod counters;
 pub mod databases;
 pub mod deferred_cleanup;
@@ -33,6 +34,7 @@ mod key_filter;
 pub mod lane;
 pub mod lanes;
 pub mod log;
+mod lookup;
 pub mod moving;
 pub mod object;
 pub mod observe;
@@ -59,7 +61,8 @@ pub use databases::Databases;
 pub use effect::{Change, Effect, NodeWide};
 pub use lane::{Access, Lane, SlotTable};
 pub use lanes::{Busy, LaneGuard, Lanes, WaitPolicy};
-pub use raw::{Entry, SHORT_MAX};
+pub use lookup::LookedUp;
+pub use raw::{Entry, Expanded, SHORT_MAX, StoredEntry};
 pub use written::Written;
 
 use capstan_base::slot::Slot;
@@ -355,49 +358,6 @@ impl<'a> Data<'a> {
         }
     }
 
-    /// Returns the entry of `key`, unless it is missing or has expired. Counts a keyspace hit or miss.
-    #[inline]
-    pub fn read(&mut self, key: Key<'_>) -> Option<&Entry> {
-        self.read_touching(key, self.touches)
-    }
-
-    /// Like `read`, but `touches` decides whether the lookup updates the key's LRU and LFU data.
-    #[inline]
-    pub fn read_touching(&mut self, key: Key<'_>, touches: bool) -> Option<&Entry> {
-        let (db, now) = (self.db, self.now);
-        let lane = self.lane(key.slot);
-        match lane.live(db, key, now) {
-            Some(at) => {
-                lane.counters().hit();
-                lane.use_entry(key.slot, at, touches).map(|entry| &*entry)
-            }
-            None => {
-                lane.counters().miss();
-                lane.notify(db, events::Class::MISS, "keymiss", key.bytes);
-                None
-            }
-        }
-    }
-
-    /// Returns the entry of `key`, unless it is missing or has expired. Like a lookup for a write, it counts
-    /// no keyspace hit or miss.
-    #[inline]
-    pub fn peek(&mut self, key: Key<'_>) -> Option<&Entry> {
-        let (db, now) = (self.db, self.now);
-        let lane = self.lane(key.slot);
-        let at = lane.live(db, key, now)?;
-        lane.slot(key.slot).table().get_bucket(at)
-    }
-
-    /// Returns the entry of a key that the command has already looked up, unless it is missing or has expired. It
-    /// changes nothing, so a command can hold several entries at once.
-    #[inline]
-    #[must_use]
-    pub fn looked_up(&self, key: Key<'_>) -> Option<&Entry> {
-        let entry = self.locked.lane(self.lanes.of(key.slot))?.find(self.db, key);
-        entry.filter(|entry| !Lane::has_expired(entry, self.now))
-    }
-
     /// Applies and logs a change to `key`.
     #[inline]
     pub fn apply(&mut self, key: Key<'_>, change: Change<'_>) {
@@ -418,10 +378,12 @@ impl<'a> Data<'a> {
     pub fn count_as_written(&mut self, key: Key<'_>) {
         let (db, now) = (self.db, self.now);
         let lane = self.lane(key.slot);
-        let entry = lane.live(db, key, now).and_then(|at| effect::places::entry_mut(lane, key.slot, at));
-        if let Some(entry) = entry.filter(
-            |entry| matches!(object::Value::of(entry), object::Value::Text(text) if text.len() <= SHORT_MAX),
-        ) {
+        let is_short_text =
+            |entry: &StoredEntry| entry.kind() == object::Kind::Text && entry.inline_len() <= SHORT_MAX;
+        let found = lane
+            .live(db, key, now)
+            .filter(|at| lane.slot(key.slot).table().get_bucket(*at).is_some_and(is_short_text));
+        if let Some(entry) = found.and_then(|at| effect::places::entry_mut(lane, key.slot, at)) {
             entry.write(0, b"");
         }
     }

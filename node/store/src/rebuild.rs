@@ -11,7 +11,7 @@ use super::field_expiry;
 use super::object::{
     EncodedCollection, End, Kind, Places, Preallocation, Value, ValueType, encoded, hash, list, set, zset,
 };
-use super::raw::Entry;
+use super::raw::{Entry, StoredEntry};
 use capstan_base::level::Level;
 
 /// [`piece`] splits a large collection into runs of changes of about this many bytes. It never splits a
@@ -141,7 +141,7 @@ pub fn replace(entry: &Entry, level: Level, mut each: impl FnMut(Change<'_>)) {
 
 /// Returns the lowest feature level that can represent `entry`.
 #[must_use]
-pub fn level(entry: &Entry) -> Level {
+pub fn level(entry: &StoredEntry) -> Level {
     if field_expiry::earliest(entry).is_some() {
         Level::HASH_FIELD_EXPIRY
     } else {
@@ -202,13 +202,13 @@ mod tests {
         let entry = held.slot(Slot::of_key(KEY)).entries().next().expect("one key");
         let (mut from, mut pieces) = (Some(EntryCursor::default()), 0);
         while let Some(place) = from {
-            from = piece(entry, place, |change| apply(copy, change));
+            from = piece(&entry.expanded(), place, |change| apply(copy, change));
             pieces += 1;
         }
         let there = copy.lock(copy.of(Slot::of_key(KEY)));
         let copied = there.slot(Slot::of_key(KEY)).entries().next().expect("one key");
         assert_eq!((copied.kind(), copied.expires()), (entry.kind(), entry.expires()));
-        assert_eq!(content(copied), content(entry));
+        assert_eq!(content(&copied.expanded()), content(&entry.expanded()));
         pieces
     }
 
@@ -262,7 +262,7 @@ mod tests {
                 }
                 apply(&copy, Change::expire(Some(UnixMs(3))));
                 let (mut deletes, mut longest) = (0, 0);
-                replace(entry, level, |change| {
+                replace(&entry.expanded(), level, |change| {
                     deletes += usize::from(change == Change::DELETE);
                     if let Change::Key(KeyChange::Put { value, .. }) = change {
                         longest = value.bytes().len();
@@ -273,7 +273,10 @@ mod tests {
                 assert!(longest < PIECE_BYTES + 100 && (longest == 0) == (level == Level::FIRST));
                 let there = copy.lock(copy.of(Slot::of_key(KEY)));
                 let copied = there.slot(Slot::of_key(KEY)).entries().next().expect("one key");
-                assert_eq!((content(copied), copied.expires()), (content(entry), expires));
+                assert_eq!(
+                    (content(&copied.expanded()), copied.expires()),
+                    (content(&entry.expanded()), expires)
+                );
             }
         }
     }
@@ -286,7 +289,7 @@ mod tests {
             assert_eq!(rebuilt(&lanes, &copy), 1);
             let held = copy.lock(copy.of(Slot::of_key(KEY)));
             let copied = held.slot(Slot::of_key(KEY)).entries().next().expect("one key");
-            assert_eq!(content(copied).len(), changes, "{len} bytes");
+            assert_eq!(content(&copied.expanded()).len(), changes, "{len} bytes");
         }
     }
 

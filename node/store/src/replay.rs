@@ -8,6 +8,7 @@ use super::databases::{Databases, Misplaced};
 use super::entries::{PrefetchDepth, Step};
 use super::frame::{Frame, FrameError, Kind};
 use super::{Effect, Lane, NodeWide, codec};
+use crate::compression::TrainingReason;
 
 /// The number of effects whose keys are prefetched before the first of them is applied.
 const PREFETCH_EFFECTS: usize = 32;
@@ -127,6 +128,10 @@ impl<'a> LaneShare<'a> {
                     *step = next;
                 }
             }
+        }
+        // Loading waits for a dictionary, so that it needs no more memory than the loaded data.
+        if let Some(lane) = group.first().and_then(|(_, number, ..)| self.lanes[*number].as_ref()) {
+            lane.compression.shared.train(TrainingReason::Routine);
         }
         for (effect, number, hash, _) in group.drain(..) {
             self.lanes[number].iter_mut().for_each(|lane| lane.apply_hashed(hash, &effect));

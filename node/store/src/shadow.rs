@@ -17,7 +17,7 @@ use super::effect::{self, Change, Effect, KeyChange, NodeWide, TextChange};
 use super::indexing::Contents;
 use super::lane::Lane;
 use super::lanes::Lanes;
-use super::raw::Entry;
+use super::raw::StoredEntry;
 use super::replay::LaneShare;
 use capstan_base::slot::{SLOTS, Slot};
 
@@ -120,7 +120,7 @@ impl Shadow {
 
     /// Removes and returns the entry in `bucket` of `slot`. The table does not shrink, so all other entries
     /// keep their buckets.
-    pub fn remove(&mut self, slot: Slot, bucket: usize) -> Option<Entry> {
+    pub fn remove(&mut self, slot: Slot, bucket: usize) -> Option<StoredEntry> {
         let lane = self.lane(slot);
         let hash = lane.hasher().hash(lane.slot(slot).table().get_bucket(bucket)?.key());
         let table = lane.slot_mut(slot);
@@ -191,7 +191,7 @@ mod tests {
 
     fn value(lanes: &Lanes, key: &[u8]) -> Option<Vec<u8>> {
         let place = Key { bytes: key, slot: Slot::of_key(key), hash: lanes.hash(key) };
-        seen(lanes, place.slot).peek(place).map(|entry| entry.value().to_vec())
+        seen(lanes, place.slot).peek_value(place).map(|entry| entry.value().to_vec())
     }
 
     #[test]

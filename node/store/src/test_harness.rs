@@ -28,7 +28,7 @@ pub fn contents_of(lanes: &Lanes) -> Contents {
     for number in 0..lanes.count() {
         let lane = lanes.lock(number);
         for entry in lane.slots().flat_map(|(_, table)| table.entries()) {
-            found.insert((entry.db(), entry.key().to_vec()), (changes(entry), entry.expires()));
+            found.insert((entry.db(), entry.key().to_vec()), (changes(&entry.expanded()), entry.expires()));
         }
     }
     found

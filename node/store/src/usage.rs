@@ -13,7 +13,7 @@ use super::Data;
 use super::effect::Change;
 use super::effect::places::KeyLocation;
 use super::lane::Lane;
-use super::raw::{ACCESS_BITS, Entry};
+use super::raw::{ACCESS_BITS, StoredEntry};
 use capstan_base::slot::Slot;
 use capstan_node_resp::key::Key;
 use std::sync::Arc;
@@ -119,13 +119,13 @@ pub struct UsageSnapshot {
 impl UsageSnapshot {
     /// Returns the time since `entry` was last used, in 512ths of a minute. It is below 2^27.
     #[inline]
-    pub(crate) fn idle_ticks(self, entry: &Entry) -> u32 {
+    pub(crate) fn idle_ticks(self, entry: &StoredEntry) -> u32 {
         ticks_between(time_of(entry.access()), time_of(self.fresh))
     }
 
     /// Returns the idle time for OBJECT IDLETIME, rounded to the nearest second.
     #[must_use]
-    pub fn idle_seconds(self, entry: &Entry) -> u32 {
+    pub fn idle_seconds(self, entry: &StoredEntry) -> u32 {
         ((u64::from(self.idle_ticks(entry)) * 60 + u64::from(TICKS_PER_MINUTE / 2)) >> MINUTE_SHIFT) as u32
     }
 
@@ -133,7 +133,7 @@ impl UsageSnapshot {
     /// policy counts as created at that time.
     #[inline]
     #[must_use]
-    pub fn frequency(self, entry: &Entry) -> u8 {
+    pub fn frequency(self, entry: &StoredEntry) -> u8 {
         let stamp = entry.access();
         let counter = if stamp & FREQUENCY == 0 { COUNTER_NEW } else { stamp as u8 };
         let minutes = ticks_between(stamp & MINUTES, self.fresh & MINUTES) >> MINUTE_SHIFT;
@@ -145,7 +145,7 @@ impl UsageSnapshot {
     }
 
     /// Sets the idle time, for RESTORE IDLETIME. Does nothing while frequency is recorded.
-    pub fn set_idle(self, entry: &mut Entry, idle: Duration) {
+    pub fn set_idle(self, entry: &mut crate::Entry, idle: Duration) {
         if self.fresh & FREQUENCY == 0 {
             // At most half the clock's range, so that the key can age further without wrapping.
             let ticks = ticks(idle).min(u128::from(CLOCK / 2)) as u32;
@@ -154,7 +154,7 @@ impl UsageSnapshot {
     }
 
     /// Sets the counter, for RESTORE FREQ. Does nothing unless frequency is recorded.
-    pub fn set_frequency(self, entry: &mut Entry, counter: u8) {
+    pub fn set_frequency(self, entry: &mut crate::Entry, counter: u8) {
         if self.fresh & FREQUENCY != 0 {
             entry.set_access(frequency_stamp(self.fresh, counter));
         }
@@ -196,7 +196,7 @@ impl Stamper {
     /// Stamps an entry that is being inserted, unless it already has a stamp, as a renamed or restored entry
     /// may.
     #[inline]
-    pub(crate) fn create(&self, entry: &mut Entry) {
+    pub(crate) fn create(&self, entry: &mut StoredEntry) {
         if entry.access() == 0 {
             entry.set_access(self.usage.fresh.load(Relaxed));
         }
@@ -210,14 +210,14 @@ impl Stamper {
 
     /// Records one access.
     #[inline(always)]
-    fn touch(&mut self, entry: &mut Entry) {
+    pub(crate) fn touch(&mut self, entry: &mut StoredEntry) {
         let fresh = self.usage.fresh.load(Relaxed);
         if fresh & FREQUENCY == 0 { entry.set_access(fresh) } else { self.count(entry, fresh) }
     }
 
     /// Updates Redis' logarithmic counter, which rises with probability 1 / ((counter - 5) * factor + 1).
     #[inline(never)]
-    fn count(&mut self, entry: &mut Entry, fresh: u32) {
+    fn count(&mut self, entry: &mut StoredEntry, fresh: u32) {
         let counter = UsageSnapshot { fresh, ..self.usage.now() }.frequency(entry);
         let odds =
             u64::from(counter.saturating_sub(COUNTER_NEW)) * u64::from(self.usage.log_factor.load(Relaxed));
@@ -229,12 +229,22 @@ impl Stamper {
 impl Lane {
     /// Returns the entry in bucket `at`, and records an access if `touches` is set.
     #[inline(always)]
-    pub(crate) fn use_entry(&mut self, slot: Slot, at: usize, touches: bool) -> Option<&mut Entry> {
+    pub(crate) fn use_entry(&mut self, slot: Slot, at: usize, touches: bool) -> Option<&mut StoredEntry> {
         let entry = self.slots[slot.index() >> self.shift].entries.get_bucket_mut(at)?;
         if touches && !self.stamper.only_changes() {
             self.stamper.touch(entry);
         }
         Some(entry)
+    }
+
+    /// Like [`Self::use_entry`], but returns an entry whose value can be read.
+    #[inline(always)]
+    pub(crate) fn use_value(&mut self, slot: Slot, at: usize, touches: bool) -> Option<&crate::Entry> {
+        let entry = self.slots[slot.index() >> self.shift].entries.get_bucket_mut(at)?;
+        if touches && !self.stamper.only_changes() {
+            self.stamper.touch(entry);
+        }
+        Some(entry.expanded_in(&mut self.compression.read_buffer))
     }
 
     /// Updates the access stamp of a changed key under [`Measure::Modification`]. Under other measures this
@@ -248,7 +258,7 @@ impl Lane {
 
     /// Returns the entry that an effect changes, and records an access.
     #[inline]
-    pub(crate) fn use_key(&mut self, location: KeyLocation<'_>) -> Option<&mut Entry> {
+    pub(crate) fn use_key(&mut self, location: KeyLocation<'_>) -> Option<&mut StoredEntry> {
         let entries = &mut self.slots[location.slot.index() >> self.shift].entries;
         let entry = entries.find_mut(location.hash, |entry| entry.is(location.db, location.key))?;
         self.stamper.touch(entry);
@@ -257,7 +267,7 @@ impl Lane {
 
     /// Gives `replacement` the access stamp of the entry in bucket `at`, and records one more access. Does
     /// nothing if `replacement` already has a stamp.
-    pub(crate) fn inherit_stamp(&mut self, slot: Slot, at: usize, replacement: &mut Entry) {
+    pub(crate) fn inherit_stamp(&mut self, slot: Slot, at: usize, replacement: &mut StoredEntry) {
         if replacement.access() == 0
             && let Some(old) = self.slot(slot).entries.get_bucket(at)
         {
@@ -274,27 +284,13 @@ impl Data<'_> {
         self.touches = touches;
     }
 
-    /// Like [`Self::read`], but records no access. For commands such as EXISTS and TTL.
-    #[inline]
-    pub fn inspect(&mut self, key: Key<'_>) -> Option<&Entry> {
-        self.read_touching(key, false)
-    }
-
-    /// Like [`Self::peek`], but records an access. For commands that use the value.
-    pub fn peek_used(&mut self, key: Key<'_>) -> Option<&Entry> {
-        let (db, now, touches) = (self.db, self.now, self.touches);
-        let lane = self.lane(key.slot);
-        let at = lane.live(db, key, now)?;
-        lane.use_entry(key.slot, at, touches).map(|entry| &*entry)
-    }
-
     /// Like [`Self::apply`], but for CLIENT NO-TOUCH: an existing key keeps its access stamp, except under
     /// [`Measure::Modification`].
     #[cold]
     pub(crate) fn apply_untouched(&mut self, key: Key<'_>, change: Change<'_>) {
         let db = self.db;
         let lane = self.lane(key.slot);
-        let stamp = lane.find(db, key).map(Entry::access).filter(|_| !lane.stamper.only_changes());
+        let stamp = lane.find(db, key).map(StoredEntry::access).filter(|_| !lane.stamper.only_changes());
         self.touches = true;
         self.apply(key, change);
         self.touches = false;
@@ -311,10 +307,11 @@ mod tests {
 
     const LFU: Measure = Measure::Frequency { log_factor: 10, decay_minutes: 2 };
 
-    fn created(measure: Measure, seconds: u64) -> (Arc<Usage>, Stamper, Entry) {
+    fn created(measure: Measure, seconds: u64) -> (Arc<Usage>, Stamper, StoredEntry) {
         let usage = Arc::new(Usage::default());
         usage.set(Duration::from_secs(seconds), measure);
-        let (stamper, mut entry) = (Stamper::new(usage.clone(), 1), Entry::new(0, b"k", b"v", None));
+        let (stamper, mut entry) =
+            (Stamper::new(usage.clone(), 1), crate::Entry::new(0, b"k", b"v", None).into());
         stamper.create(&mut entry);
         (usage, stamper, entry)
     }
@@ -329,7 +326,7 @@ mod tests {
             stamper.touch(&mut entry);
             usage.set(Duration::from_secs(start + 99), Measure::Recency);
             assert_eq!(usage.now().idle_seconds(&entry), 0, "a stamp ahead of the reading is new");
-            usage.now().set_idle(&mut entry, Duration::from_secs(1_000_000));
+            usage.now().set_idle(entry.plain_mut().unwrap(), Duration::from_secs(1_000_000));
             assert_eq!(usage.now().idle_seconds(&entry), 1_000_000);
         }
     }

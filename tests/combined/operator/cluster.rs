@@ -18,6 +18,7 @@ const META: u64 = 1;
 pub(super) const NODE_TIMEOUT: &str = "5s";
 /// The `maxmemory` of a nearly full node.
 pub(super) const SMALL_MAXMEMORY: usize = 12 << 20;
+pub(super) const COMPRESSED_MAXMEMORY: usize = 4 << 20;
 /// Ports for the nodes that steps add.
 const SPARE_PORTS: usize = 2;
 /// The distance from a node's client port to its gateway port.
@@ -38,6 +39,8 @@ pub(super) struct Setup {
     pub(super) has_wal: bool,
     /// Whether the nodes have [`SMALL_MAXMEMORY`], and would evict.
     pub(super) is_nearly_full: bool,
+    /// Whether the nodes would evict unless they compressed their values into [`COMPRESSED_MAXMEMORY`].
+    pub(super) is_compressed: bool,
 }
 
 impl Setup {
@@ -47,6 +50,12 @@ impl Setup {
             (self.is_plain, "--plain".to_owned()),
             (!self.has_wal, "--appendonly no".to_owned()),
             (self.is_nearly_full, format!("--maxmemory {SMALL_MAXMEMORY} --maxmemory-policy allkeys-lru")),
+            (
+                self.is_compressed,
+                format!(
+                    "--maxmemory {COMPRESSED_MAXMEMORY} --maxmemory-policy allkeys-lru --value-compression yes"
+                ),
+            ),
         ];
         let chosen = flags.iter().filter(|(is_chosen, _)| *is_chosen);
         chosen.flat_map(|(_, line)| line.split(' ').map(str::to_owned)).collect()

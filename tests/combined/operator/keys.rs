@@ -53,9 +53,9 @@ impl Keys {
         self.known.insert(key.clone());
     }
 
-    /// Writes a large value into `slot`. No step changes it.
-    pub(super) fn add_ballast(&mut self, slot: u16) {
-        let entry = Entry::large(&mut self.random);
+    /// Writes a value from `draw` into `slot`. No step changes it.
+    pub(super) fn add_ballast(&mut self, slot: u16, draw: fn(&mut SmallRng) -> Entry) {
+        let entry = draw(&mut self.random);
         self.store(&key(format!("{}ballast{}", key_in(slot), self.model.len())), entry);
     }
 

@@ -26,16 +26,18 @@ use rand::seq::SliceRandom;
 use run::Run;
 use steps::{STEPS, Step, pair_steps};
 
-/// Returns the setup of a cluster without a standby. Even seeds are strict.
+/// Returns the setup of a cluster without a standby. Even seeds are strict. Seeds 2, 3, 6, 7 and so on are compressed.
 fn basic_setup(seed: u64) -> Setup {
     let safety = if seed.is_multiple_of(2) { WriteSafety::Strict } else { WriteSafety::Async };
-    Setup { safety, is_plain: false, has_wal: true, is_nearly_full: false }
+    Setup { safety, is_plain: false, has_wal: true, is_nearly_full: false, is_compressed: seed % 4 >= 2 }
 }
 
 /// Returns the setup of both clusters of a pair. Seeds 1 to 16 have each mix once, and seeds 1 and 2 are basic.
 fn pair_setup(seed: u64) -> Setup {
     let has_bit = |bit: u64| (seed.saturating_sub(1) / 2) & bit != 0;
-    Setup { is_plain: has_bit(1), has_wal: !has_bit(2), is_nearly_full: has_bit(4), ..basic_setup(seed) }
+    let (basic, is_nearly_full) = (basic_setup(seed), has_bit(4));
+    let is_compressed = basic.is_compressed && !is_nearly_full;
+    Setup { is_plain: has_bit(1), has_wal: !has_bit(2), is_nearly_full, is_compressed, ..basic }
 }
 
 /// Returns the steps of a seed. Seeds 1 and 2 share out all `steps` between them, as do 3 and 4, and so on.

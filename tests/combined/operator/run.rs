@@ -1,11 +1,12 @@
 //! One seed's cluster and model, and what all steps do with them.
 
 use super::client::Client;
-use super::cluster::{Cluster, SMALL_MAXMEMORY, Setup, Shard};
+use super::cluster::{COMPRESSED_MAXMEMORY, Cluster, SMALL_MAXMEMORY, Setup, Shard};
 use super::keys::Keys;
 use super::steps::Step;
 use super::{advice, checks, standby};
 use crate::documents::Format;
+use crate::model::{COMPRESSIBLE_BYTES, Entry};
 use crate::searches;
 use crate::site::send;
 use crate::steps::StopOnDrop;
@@ -49,7 +50,12 @@ impl Run {
         for shard in cluster.shards().iter().filter(|_| setup.is_nearly_full) {
             let mut slots = shard.slots.iter().step_by(100).cycle();
             while used_bytes(shard.primary) < SMALL_MAXMEMORY / 100 * FILLED_PERCENT {
-                keys.add_ballast(*slots.next().expect("the shard has slots"));
+                keys.add_ballast(*slots.next().expect("the shard has slots"), Entry::large);
+            }
+        }
+        for shard in cluster.shards().iter().filter(|_| setup.is_compressed) {
+            for slot in shard.slots.iter().step_by(10).take(COMPRESSED_MAXMEMORY / COMPRESSIBLE_BYTES + 1) {
+                keys.add_ballast(*slot, Entry::compressible);
             }
         }
         Self { cluster, standby: None, keys, random }

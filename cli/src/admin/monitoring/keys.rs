@@ -59,6 +59,7 @@ pub(super) fn shard_cell(shard: Option<u32>) -> String {
 
 fn print_big(found: &BigKeys) {
     output::line(found.totals());
+    found.compression_advice().into_iter().for_each(output::line);
     if found.keys == 0 {
         return;
     }

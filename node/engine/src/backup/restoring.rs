@@ -21,6 +21,7 @@ use crate::engine::memory::{Incoming, Placing};
 use crate::migration::replica_acks;
 use crate::view::lease::PrimaryRole;
 use capstan_node_live_indexes::TrialIndexes;
+use capstan_node_store::compression::TrainingReason;
 use capstan_node_store::databases::Misplaced;
 use capstan_node_store::effect::{KeyChange, TextChange};
 use capstan_node_store::object::{Preallocation, ValueType};
@@ -104,12 +105,16 @@ impl Restoring {
             let needed = effect.change.level().max(databases.level(effect.db));
             (needed <= core.engine.lanes.open_batch().level()).then_some(()).ok_or(Refusal::Level(needed))?;
             self.shadow.lane(effect.slot).apply(&effect);
+            core.engine.lanes.compression().train(TrainingReason::Routine);
             self.indexes.note(&effect);
             let written = written_bytes(effect.change, load.len() - rest.len());
             self.largest_write_bytes = self.largest_write_bytes.max(written);
             load = rest;
         }
-        self.admit(core)?;
+        self.admit(core).or_else(|_| {
+            self.shadow.compress(core.engine.lanes.compression());
+            self.admit(core)
+        })?;
         Ok(self)
     }
 
@@ -228,8 +233,10 @@ impl Restoring {
                 if present == ExistingKeys::Kept && is_there() {
                     return Err(Refusal::Written(slot));
                 }
-                rebuild::replace(&entry, level, |change| lane.apply(&Effect { slot, db, key, change }));
-                (bytes, self.keys_written) = (bytes + entry.allocated(), self.keys_written + 1);
+                rebuild::replace(&entry.expanded(), level, |change| {
+                    lane.apply(&Effect { slot, db, key, change })
+                });
+                (bytes, self.keys_written) = (bytes + entry.expanded_bytes(), self.keys_written + 1);
                 copied.push(entry);
             }
             self.bucket += 1;
@@ -278,9 +285,10 @@ fn written_bytes(change: Change<'_>, encoded_bytes: usize) -> usize {
 fn excess_warning(core: &Backups) -> Option<String> {
     let memory = &core.engine.memory;
     let (limit, bytes) = (memory.limit()?, memory.counted_after_restore());
+    let untolerated_bytes = bytes.saturating_sub(memory.tolerance(limit));
     let consequence = match crate::config::memory::policy(&core.engine.config) {
-        Some(_) if bytes > memory.usual_threshold(limit) => "the next write evicts keys",
-        None if bytes > limit => "writes that need memory are refused",
+        Some(_) if untolerated_bytes > memory.usual_threshold(limit) => "the next write evicts keys",
+        None if untolerated_bytes > limit => "writes that need memory are refused",
         Some(_) | None => return None,
     };
     Some(format!(

@@ -88,7 +88,11 @@ pub(super) async fn at<'a>(
 }
 
 pub(super) fn of_slot(slot: Slot, table: &SlotTable) -> SlotChecksum {
-    SlotChecksum { slot, keys: table.len() as u64, checksum: in_any_order(table.entries().map(of_entry)) }
+    SlotChecksum {
+        slot,
+        keys: table.len() as u64,
+        checksum: in_any_order(table.entries().map(|entry| of_entry(&entry.expanded()))),
+    }
 }
 
 /// Returns a checksum of `entry` that does not depend on its encoding in memory.

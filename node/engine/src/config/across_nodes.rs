@@ -89,6 +89,7 @@ pub const FAILOVER_SETTINGS: &[FailoverSetting] = {
         compared(Key::FollowerModules, Different, "Redis servers that follow the shard get other commands"),
         compared(Key::TlsAuthClients, Different, "TLS clients meet another rule on certificates"),
         compared(Key::TlsAuthClientsUser, Different, "TLS clients are logged in as other users"),
+        compared(Key::ValueCompression, Weaker(&["no", "yes"]), "the same keys need more memory"),
     ]
 };
 

@@ -97,13 +97,15 @@ impl Config {
         self.flag_or_variable(key).is_none()
     }
 
-    /// Returns the limit that `used_bytes` exceed after a restart with `next`, if the restart lowers that limit, or
-    /// starts to evict keys that are safe now. `is_evicting` says whether the present policy still finds keys to evict.
+    /// Returns the limit that `used_bytes` exceed after a restart with `next`, if the restart lowers that limit, starts
+    /// to evict keys that are safe now, or adds `expansion_bytes` by turning compression off.
+    /// `is_evicting` says whether the present policy still finds keys to evict.
     #[must_use]
     pub fn excess_at_start(
         &self,
         next: &Self,
         used_bytes: u64,
+        expansion_bytes: u64,
         is_evicting: bool,
     ) -> Option<v1::MemoryExcess> {
         let row = Key::Maxmemory.row();
@@ -113,8 +115,10 @@ impl Config {
         let old = Evictable::under(&self.shown(Key::MaxmemoryPolicy));
         let is_lowered = old_bytes == 0 || maxmemory_bytes < old_bytes;
         let starts_evicting = Evictable::under(&policy) > old && (old == Evictable::None || !is_evicting);
+        let expands = expansion_bytes > 0 && self.value_at_start(next, Key::ValueCompression.row()).0 == "no";
+        let used_bytes = used_bytes + if expands { expansion_bytes } else { 0 };
         let is_exceeded = maxmemory_bytes != 0 && used_bytes > maxmemory_bytes;
-        (is_exceeded && (is_lowered || starts_evicting)).then_some(v1::MemoryExcess {
+        (is_exceeded && (is_lowered || starts_evicting || expands)).then_some(v1::MemoryExcess {
             used_bytes,
             maxmemory_bytes,
             policy,
@@ -173,13 +177,15 @@ mod tests {
             ((0, "allkeys-lru"), (2000, "allkeys-lru"), false),
         ] {
             assert_eq!(
-                with(old).excess_at_start(&with(new), 1000, true).is_some(),
+                with(old).excess_at_start(&with(new), 1000, 0, true).is_some(),
                 expected,
                 "{old:?} to {new:?}"
             );
         }
         assert!(
-            with((500, "volatile-lru")).excess_at_start(&with((500, "allkeys-lru")), 1000, false).is_some()
+            with((500, "volatile-lru"))
+                .excess_at_start(&with((500, "allkeys-lru")), 1000, 0, false)
+                .is_some()
         );
     }
 

@@ -156,6 +156,7 @@ rows! {
         MaxmemoryEvictionTenacity "maxmemory-eviction-tenacity": Kind::Int { min: 0, max: 100 }, "10", Node, Running, "Time limit of one eviction pass: 10 means 0.5 ms, and 37 or more means the maximum of 20 ms";
         MaxmemoryClients "maxmemory-clients": Kind::Checked(bytes_or_percent), "0", Node, Running, "Size of all clients' buffers, in bytes or as a percentage of maxmemory such as 10%, above which the largest are disconnected; 0 means no limit";
         MaxmemorySearch "maxmemory-search": Kind::Memory { min: 0, max: i64::MAX }, "0", Node, Running, "Memory of running searches and cursors, beside maxmemory; 0 means half of maxmemory within 64 and 512 MiB, or 512 MiB without it";
+        ValueCompression "value-compression": Kind::YesNo, "no", Node, Running, "Compress strings and small collections in memory, with dictionaries that the node trains on them";
         Activedefrag "activedefrag": Kind::YesNo, "yes", Node, Running, "Compact fragmented memory in the background";
         ActiveDefragIgnoreBytes "active-defrag-ignore-bytes": Kind::Memory { min: 0, max: i64::MAX }, "16777216", Node, Running, "Compaction starts only if resident memory exceeds the data by more than this many bytes";
         ActiveDefragThresholdLower "active-defrag-threshold-lower": Kind::Int { min: 0, max: INT_MAX }, "10" in "percent", Node, Running, "Compaction starts only if resident memory exceeds the data by more than this percentage";

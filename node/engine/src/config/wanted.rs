@@ -17,6 +17,8 @@ const REPORTED_TEXT_BYTES_MAX: usize = 200;
 pub(super) struct Wanted {
     /// The values that were last followed, as the cluster state has them.
     values: Values,
+    /// The same, except that a refused change has left the earlier value.
+    accepted: Values,
     /// Why the node has not taken some of those values, by name.
     refusals: BTreeMap<String, String>,
     /// The values that apply without wanted settings: those of the start, or of a later CONFIG REWRITE.
@@ -64,12 +66,17 @@ impl Config {
                     "this node does not take the cluster's change of a setting"
                 );
             }
-            outcomes.push((name, outcome.err().filter(|_| value.is_some())));
+            outcomes.push((name, outcome));
         }
         let wanted = &mut self.book.lock().wanted;
-        for (name, refusal) in outcomes {
+        for (name, outcome) in outcomes {
             wanted.refusals.remove(name);
-            wanted.refusals.extend(refusal.map(|why| (name.clone(), why)));
+            match (outcome, values.get(name)) {
+                (Ok(()), Some(value)) => _ = wanted.accepted.insert(name.clone(), value.clone()),
+                (Ok(()), None) => _ = wanted.accepted.remove(name),
+                (Err(why), Some(_)) => _ = wanted.refusals.insert(name.clone(), why),
+                (Err(_), None) => {}
+            }
         }
         wanted.values.clone_from(values);
     }
@@ -81,13 +88,11 @@ impl Config {
         new_bytes != 0 && (self.size(row.key) == 0 || new_bytes < self.size(row.key))
     }
 
-    /// Returns the wanted values that the node has not refused. Only those may be applied before the data is loaded,
-    /// because a refusal can depend on the data.
+    /// Returns the last wanted value of each setting that the node has not refused. Only those may be applied before
+    /// the data is loaded, because a refusal can depend on the data.
     #[must_use]
     pub fn accepted_values(&self) -> Values {
-        let wanted = &self.book.lock().wanted;
-        let accepted = wanted.values.iter().filter(|(name, _)| !wanted.refusals.contains_key(*name));
-        accepted.map(|(name, value)| (name.clone(), value.clone())).collect()
+        self.book.lock().wanted.accepted.clone()
     }
 
     fn take_wanted(
@@ -115,7 +120,10 @@ impl Config {
     pub fn leave_to_cluster(&self, key: Key) {
         let mut book = self.book.lock();
         book.unsaved.remove(&key);
-        book.wanted.refusals.remove(key.row().name);
+        let (wanted, name) = (&mut book.wanted, key.row().name);
+        if let (Some(_), Some(value)) = (wanted.refusals.remove(name), wanted.values.get(name)) {
+            wanted.accepted.insert(name.to_owned(), value.clone());
+        }
     }
 
     /// Returns the value that `key` has if no value is wanted.
@@ -218,6 +226,17 @@ pub(super) mod tests {
         assert!(config.unsaved().is_empty());
         follow(&config, &[]);
         assert_eq!((config.shown(Key::Maxclients), unmet(&config).len()), ("11".to_owned(), 0));
+    }
+
+    #[test]
+    fn refused_change_or_removal_leaves_the_earlier_value_for_the_next_start() {
+        let config = Config::default();
+        follow(&config, &[("value-compression", "yes")]);
+        let earlier = config.accepted_values();
+        for values in [Values::from([("value-compression".into(), "no".into())]), Values::new()] {
+            config.follow_wanted(&values, |_, _| Err("the keys would not fit".to_owned()));
+            assert_eq!(config.accepted_values(), earlier);
+        }
     }
 
     #[test]

@@ -146,7 +146,7 @@ fn judge(
         (true, true) => Memory::LostBeforeMove,
         (true, false) => Memory::Complete,
     };
-    let comparison = match data.peek(key) {
+    let comparison = match data.peek_value(key) {
         None => Comparison::Missing,
         Some(entry) if doubtful.digest.is_some_and(|theirs| theirs == digest::of_entry(entry)) => {
             Comparison::Equal

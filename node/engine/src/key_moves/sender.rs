@@ -207,7 +207,7 @@ impl KeyMove {
             let names = page.clone();
             let with_digests = move |this: &Self, data: &mut Data<'_>| {
                 let mut digest =
-                    |name: &[u8]| data.peek(this.moves.key(this.slot, name)).map(digest::of_entry);
+                    |name: &[u8]| data.peek_value(this.moves.key(this.slot, name)).map(digest::of_entry);
                 names
                     .iter()
                     .map(|name| DoubtfulKey { digest: digest(name), name: name.clone(), is_unsent: false })

@@ -47,6 +47,9 @@ use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use tokio::sync::Notify;
 use wal::Wal;
 
+/// How many bytes of the replication log are kept in memory while it has no reader, such as a replica.
+pub const UNREAD_LOG_BYTES: usize = 1 << 20;
+
 /// Whether other nodes need this primary's log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum LogWanted {

@@ -43,7 +43,7 @@ fn content(lanes: &Lanes) -> BTreeMap<Vec<u8>, Vec<u8>> {
     for number in 0..lanes.count() {
         let lane = lanes.lock(number);
         for entry in lane.slots().flat_map(|(_, slot)| slot.entries()) {
-            content.insert(entry.key().to_vec(), entry.value().to_vec());
+            content.insert(entry.key().to_vec(), entry.expanded().value().to_vec());
         }
     }
     content

@@ -52,6 +52,8 @@ pub(super) struct Room<'a> {
     catalog: Catalog,
     /// Set while data arrives for which no key may be evicted.
     staging: Option<Staging<'a>>,
+    /// Whether `staging` only gives compression its chance. If the keys do not fit even then, others are evicted.
+    may_evict: bool,
 }
 
 impl<'a> Room<'a> {
@@ -66,6 +68,7 @@ impl<'a> Room<'a> {
             measured_ratio: 0.0,
             catalog: Catalog::default(),
             staging: None,
+            may_evict: false,
         }
     }
 
@@ -97,7 +100,9 @@ impl<'a> Room<'a> {
         let Some(room) = memory.room_for(incoming) else { return Ok(()) };
         let bytes = self.expected_bytes();
         permit.reserve(bytes, room.free_bytes as u64).map_err(|left| NoRoom { bytes, left })?;
-        self.staging = (forbids_eviction || !memory.evicts_any_key()).then(|| memory.begin_staging());
+        self.may_evict = !forbids_eviction && memory.evicts_any_key();
+        let is_staged = !self.may_evict || self.engine.lanes.compression().is_on();
+        self.staging = is_staged.then(|| memory.begin_staging());
         Ok(())
     }
 
@@ -107,12 +112,15 @@ impl<'a> Room<'a> {
             .max((self.key_bytes as f64 * self.measured_ratio) as u64)
     }
 
-    /// Returns the share of the reservation that `bytes` of keys take up.
+    /// Returns the share of the reservation that `bytes` of uncompressed keys take up.
     pub(super) fn with_indexes(&self, bytes: usize) -> u64 {
-        (bytes as f64 * self.expected_bytes() as f64 / self.key_bytes.max(1) as f64) as u64
+        let (stored_bytes, saved_bytes) =
+            (self.engine.lanes.memory().max(1), self.engine.lanes.compression().stats().saved_bytes);
+        let stored_share = stored_bytes as f64 / (stored_bytes + saved_bytes) as f64;
+        (bytes as f64 * stored_share * self.expected_bytes() as f64 / self.key_bytes.max(1) as f64) as u64
     }
 
-    pub(super) async fn is_overflowing(&self) -> bool {
+    pub(super) async fn is_overflowing(&mut self) -> bool {
         let Some(staging) = &self.staging else { return false };
         let queued_bytes = self.engine.indexes.queued_bytes();
         if queued_bytes > 0 && staging.is_exceeded(queued_bytes) {
@@ -120,7 +128,15 @@ impl<'a> Room<'a> {
             let indexes = Arc::clone(&self.engine.indexes);
             Offload::of(&self.engine.env).run(move || indexes.apply_queued_updates()).await;
         }
-        staging.is_exceeded(0)
+        if staging.is_exceeded(0) && self.engine.lanes.compression().is_on() {
+            let (lanes, slots) = (Arc::clone(&self.engine.lanes), self.slots.clone());
+            Offload::of(&self.engine.env).run(move || lanes.compress_arrived(slots.slots())).await;
+        }
+        let is_exceeded = staging.is_exceeded(0);
+        if is_exceeded && self.may_evict {
+            self.staging = None;
+        }
+        is_exceeded && !self.may_evict
     }
 
     /// Runs `free`, which deletes the staged keys, and corrects the expected size by the memory that this returns.
@@ -133,7 +149,8 @@ impl<'a> Room<'a> {
         }
         let freed_bytes = key_bytes + index_bytes.saturating_sub(indexes.bytes());
         // A small part says little about the rest, so twice the room is always worth another attempt.
-        let ratio = freed_bytes as f64 / key_bytes.max(self.key_bytes / 2).max(1) as f64;
+        // The keys take more than the source has announced if they are compressed better there.
+        let ratio = freed_bytes as f64 / key_bytes.clamp(self.key_bytes / 2, self.key_bytes).max(1) as f64;
         self.measured_ratio = self.measured_ratio.max(ratio) * CORRECTION_MIN;
         NoRoom { bytes: self.expected_bytes().max(freed_bytes), left: freed_bytes }
     }

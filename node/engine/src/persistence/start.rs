@@ -14,7 +14,7 @@ use crate::log::ring::Ring;
 use crate::log::wal::dir::WalDir;
 use crate::log::wal::error::DiskError;
 use crate::log::wal::watermarks::StreamPhase;
-use crate::log::{EpochStart, Frame};
+use crate::log::{EpochStart, Frame, UNREAD_LOG_BYTES};
 use capstan_node_store::shadow::Shadow;
 use capstan_proto::ids::{BatchNumber, Position, ShardEpoch, ShardId};
 use capstan_proto::pairing::PairRole;
@@ -23,7 +23,7 @@ use std::sync::{Arc, mpsc};
 /// Frames go to the apply threads in chunks of this size. At most `QUEUED_CHUNKS_MAX` chunks are queued per
 /// thread.
 const CHUNK_BYTES: usize = 512 * 1024;
-const QUEUED_CHUNKS_MAX: usize = 32;
+const QUEUED_CHUNKS_MAX: usize = 12;
 /// Maximum number of threads that apply the stored data at startup. Each decodes every batch, so more threads
 /// would mostly repeat that work.
 const THREADS_MAX: usize = 16;
@@ -70,6 +70,7 @@ pub async fn start(core: &Arc<Persistence>) -> Result<(), DiskError> {
 
 /// Like [`start`], but uses the `replacement`, if any, instead of the stored keys.
 pub async fn start_with(core: &Arc<Persistence>, replacement: Option<Replacement>) -> Result<(), DiskError> {
+    core.engine.memory.follow_compression_setting();
     if let Some(dir) = WalDir::of(&core.engine.env, &core.engine.config) {
         let (of, at) = (Arc::clone(core), dir.clone());
         let opened = Offload::of(&core.engine.env)
@@ -86,6 +87,7 @@ pub async fn start_with(core: &Arc<Persistence>, replacement: Option<Replacement
         }
         Offload::of(&core.engine.env).run(move || outcome.finish(&of)).await.ok_or_else(failed)??;
     }
+    core.engine.memory.tolerate_copied_data();
     core.opened();
     Ok(())
 }
@@ -278,8 +280,13 @@ fn load(core: &Persistence, wal_dir: &WalDir) -> Result<Option<(StoredLog, Recov
     unread_wal::check_may_load(core, &found)?;
     let began = core.engine.now();
     core.begin_loading(found.bytes());
-    let mut ring =
-        found.ring(usize::try_from(core.engine.config.size(Key::ReplBacklogSize)).unwrap_or(usize::MAX));
+    let backlog_bytes = usize::try_from(core.engine.config.size(Key::ReplBacklogSize)).unwrap_or(usize::MAX);
+    // A standalone node has no replica that could continue from a long backlog.
+    let mut ring = found.ring(if core.engine.mode == Mode::Emulated {
+        backlog_bytes.min(UNREAD_LOG_BYTES)
+    } else {
+        backlog_bytes
+    });
     let mut shadow = Shadow::of(&core.engine.lanes);
     let mut recovered = replay(core, &found, &mut ring, &mut shadow)?;
     shadow.swap_into(&core.engine.lanes, || core.engine.log.restore(ring));

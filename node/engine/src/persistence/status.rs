@@ -239,9 +239,13 @@ impl Persistence {
     }
 
     /// Returns how long a writing client or a replica's link should sleep to let the disk catch up. Zero
-    /// unless the disk is far behind.
+    /// unless the disk is far behind, or new values cannot be compressed yet.
     pub fn throttle_delay(&self) -> Duration {
-        if self.has(Trouble::BEHIND) { THROTTLE_DELAY } else { Duration::ZERO }
+        if self.has(Trouble::BEHIND) || self.engine.memory.awaits_compression() {
+            THROTTLE_DELAY
+        } else {
+            Duration::ZERO
+        }
     }
 
     /// Marks the node as loading, with `bytes` to load in total.

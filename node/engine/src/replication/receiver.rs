@@ -409,7 +409,7 @@ impl<'a> Link<'a> {
         }
         self.core.engine.log.wal().flush(flush::flush_gathered);
         if !self.core.disk.throttle_delay().is_zero() {
-            // The disk is far behind, so let further batches wait in the primary's backlog.
+            // The disk or compression is behind, so let further batches wait in the primary's backlog.
             tokio::time::sleep(self.core.disk.throttle_delay()).await;
         }
         self.core.with_link(|link| link.last_io = Some(now));

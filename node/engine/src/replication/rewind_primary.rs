@@ -144,6 +144,7 @@ fn take(lane: &mut Lane, keys: &mut Vec<KeyId>, mark: (u64, u64)) -> Option<Byte
             |change: Change<'_>| codec::encode(&Effect { slot, db, key: &key, change }, &mut effects);
         put(Change::DELETE);
         if let Some(entry) = lane.find(db, Key { bytes: &key, slot, hash: lane.hasher().hash(&key) }) {
+            let entry = &*entry.expanded();
             let size = entry.object().map_or(entry.value().len(), |object| object.memory());
             (size <= VALUE_BYTES_MAX).then(|| rebuild::all(entry, put))?;
         }

@@ -17,6 +17,7 @@ use crate::bookmarks::origins::{self, SlotOrigin};
 use crate::engine::offload::Offload;
 use bytes::Bytes;
 use capstan_node_store::bookmarks::BookmarkId;
+use capstan_node_store::compression::TrainingReason;
 use capstan_node_store::effect::KeyChange;
 use capstan_node_store::shadow::Shadow;
 use capstan_node_store::slot_set::SlotSet;
@@ -231,7 +232,8 @@ impl Link {
     fn memory_limits(&self) -> Option<(usize, usize)> {
         let memory = &self.follower.core.engine.memory;
         let limit = memory.limit()?;
-        Some((limit, self.overfull_bytes.unwrap_or(limit).max(limit).saturating_add(memory.excess_max())))
+        let excess_bytes = memory.excess_max() + memory.tolerance(limit);
+        Some((limit, self.overfull_bytes.unwrap_or(limit).max(limit).saturating_add(excess_bytes)))
     }
 
     /// Fails if this node cannot store more effects.
@@ -275,6 +277,7 @@ impl Link {
             for part in &copy {
                 check_effects(part, &engine.lanes)?;
                 effects_in(part).for_each(|effect| shadow.lane(effect.slot).apply(&effect));
+                engine.lanes.compression().train(TrainingReason::Routine);
             }
             Ok::<_, FollowError>(shadow)
         });

@@ -10,7 +10,7 @@ use capstan_node_engine::view::slot_pause::PauseAction;
 use capstan_node_resp::{Error, Reply};
 use capstan_node_store::object::Kind;
 use capstan_node_store::waiting::Ready;
-use capstan_node_store::{Access, Data, Entry, Locked, Written};
+use capstan_node_store::{Access, Data, Locked, StoredEntry, Written};
 use capstan_proto::slot::Slot;
 use std::sync::Arc;
 use std::time::Duration;
@@ -50,7 +50,7 @@ pub(super) type PendingAnswer = (oneshot::Sender<Answer>, Result<Vec<u8>, Error>
 fn serve_key(data: &mut Data<'_>, ready: &Ready, served: &mut Vec<PendingAnswer>) -> Option<Slot> {
     let key = ready.key();
     loop {
-        let kind = data.peek(key).map(Entry::kind)?;
+        let kind = data.peek(key).map(StoredEntry::kind)?;
         if kind == Kind::Stream {
             readers::serve_key(data, ready, served);
             return None;

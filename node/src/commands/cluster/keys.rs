@@ -9,7 +9,7 @@ use crate::metrics::slot_load::Load;
 use capstan_node_resp::Error;
 use capstan_node_resp::numbers::text::parse_int;
 use capstan_node_store::events::Class;
-use capstan_node_store::{Change, Databases, Effect, Entry, Lane, SlotTable};
+use capstan_node_store::{Change, Databases, Effect, Lane, SlotTable, StoredEntry};
 use capstan_proto::env::UnixMs;
 use capstan_proto::slot::Slot;
 use std::cmp::Reverse;
@@ -19,7 +19,7 @@ fn slot_argument(text: &[u8]) -> Result<Option<Slot>, Error> {
     Ok(u16::try_from(number).ok().and_then(Slot::new))
 }
 
-fn live_entries(table: &SlotTable, db: u8, now: UnixMs) -> impl Iterator<Item = &Entry> {
+fn live_entries(table: &SlotTable, db: u8, now: UnixMs) -> impl Iterator<Item = &StoredEntry> {
     table.entries().filter(move |entry| entry.db() == db && !Lane::has_expired(entry, now))
 }
 
@@ -51,7 +51,7 @@ pub(super) fn get(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     };
     let (db, now) = (ctx.session.db, ctx.now);
     let Some(lane) = ctx.data.visit(ctx.core.lanes().of(slot)) else { return Ok(()) };
-    let keys: Vec<&[u8]> = live_entries(lane.slot(slot), db, now).take(most).map(Entry::key).collect();
+    let keys: Vec<&[u8]> = live_entries(lane.slot(slot), db, now).take(most).map(StoredEntry::key).collect();
     ctx.out.array(keys.len());
     keys.into_iter().for_each(|key| ctx.out.bulk(key));
     Ok(())

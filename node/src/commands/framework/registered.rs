@@ -91,7 +91,7 @@ impl Keyspace for CommandKeys<'_, '_> {
     }
 
     fn peek(&mut self, key: Key<'_>) -> Result<Option<AnyValue<'_>>, Error> {
-        registered_value(self.data.peek(key))
+        registered_value(self.data.peek_value(key))
     }
 
     fn edit(
@@ -153,7 +153,7 @@ impl Node for NodeServices<'_> {
 fn room(core: &NodeCore, value_bytes: usize) -> usize {
     let memory = &core.engine.memory;
     let Some(limit) = memory.limit() else { return usize::MAX };
-    let free = limit.saturating_sub(memory.counted());
+    let free = limit.saturating_add(memory.tolerance(limit)).saturating_sub(memory.counted());
     match policy(core.config()).map(|policy| policy.scope) {
         None => free,
         Some(Scope::Volatile) => free.max(limit / VOLATILE_SHARE_DIVISOR),

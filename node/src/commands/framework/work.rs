@@ -10,8 +10,9 @@ use capstan_node_datatype::command::work::BYTES_PER_ELEMENT;
 use capstan_node_resp::key::Key;
 use capstan_node_resp::numbers::text::parse_int;
 use capstan_node_store::object::{self, Collection, Hash, PACKED_FIELDS_MAX};
-use capstan_node_store::{Entry, Lane, Lanes, Locked};
+use capstan_node_store::{Entry, Expanded, Lane, Lanes, Locked, StoredEntry};
 use capstan_proto::slot::Slot;
+use std::cell::OnceCell;
 
 pub(crate) use capstan_node_datatype::command::work::LARGE;
 
@@ -30,21 +31,26 @@ pub struct Value<'a> {
     pub lane: &'a Lane,
     pub db: u8,
     pub key: Key<'a>,
+    expanded: OnceCell<Option<Expanded<'a>>>,
 }
 
-impl Value<'_> {
+impl<'a> Value<'a> {
     /// Returns the key's entry, if it exists.
     #[must_use]
     pub fn entry(&self) -> Option<&Entry> {
+        self.expanded.get_or_init(|| self.stored().map(StoredEntry::expanded)).as_deref()
+    }
+
+    fn stored(&self) -> Option<&'a StoredEntry> {
         self.lane.find(self.db, self.key)
     }
 
     /// Estimates the work of processing some of the value's elements, weighted by their average size. `part`
     /// gets the number of elements in the value, and returns how many are processed.
     pub fn part(&self, part: impl FnOnce(usize) -> usize) -> usize {
-        let Some(entry) = self.entry() else { return 0 };
+        let Some(entry) = self.stored() else { return 0 };
         let len = entry.object().map_or(1, |object| object.len());
-        let weight = entry.allocated() / len.max(1) / BYTES_PER_ELEMENT;
+        let weight = entry.expanded_bytes() / len.max(1) / BYTES_PER_ELEMENT;
         part(len).saturating_mul(weight.max(1))
     }
 }
@@ -81,7 +87,9 @@ pub(crate) fn of<'l>(spec: &Spec, args: Args<'_>, db: u8, lane: impl Fn(Slot) ->
     }
     let work = spec.work.or(names_many_fields(spec, args).then_some(field_searches));
     let Some(work) = work else { return args.len() };
-    let values = args.keys().filter_map(|key| Some(Value { spec, lane: lane(key.slot)?, db, key }));
+    let values = args
+        .keys()
+        .filter_map(|key| Some(Value { spec, lane: lane(key.slot)?, db, key, expanded: OnceCell::new() }));
     values.fold(args.len(), |sum, value| sum.saturating_add(work(args, &value)))
 }
 
@@ -128,7 +136,8 @@ pub(crate) fn counted_last(args: Args<'_>, value: &Value<'_>) -> usize {
 /// Estimates the work of a write to a string that ends at byte `end`. It counts only if the string must grow,
 /// or is shared with an unsent reply, because all its bytes are then copied or zeroed.
 fn up_to(end: usize, value: &Value<'_>) -> usize {
-    let (there, is_shared) = value.entry().map_or((0, false), |entry| (entry.allocated(), entry.is_shared()));
+    let (there, is_shared) =
+        value.stored().map_or((0, false), |entry| (entry.expanded_bytes(), entry.is_shared()));
     if end > there || is_shared { end.max(there) / BYTES_PER_ELEMENT } else { 0 }
 }
 
@@ -139,7 +148,7 @@ fn offset(text: &[u8]) -> usize {
 
 /// Estimates the work of a command with the arguments `key value` that appends to a string.
 pub(crate) fn appended(args: Args<'_>, value: &Value<'_>) -> usize {
-    let there = value.entry().and_then(Entry::text).map_or(0, <[u8]>::len);
+    let there = value.stored().map_or(0, StoredEntry::inline_len);
     up_to(there + args.at(2).len(), value)
 }
 

@@ -17,7 +17,7 @@ impl Importer<'_> {
         }
         for (at, _) in spec.keys.uses(args) {
             let key = self.key(args.at(at as usize));
-            let value = self.ctx.data.peek(key).map(Value::of);
+            let value = self.ctx.data.peek_value(key).map(Value::of);
             let registered = value.and_then(Registered::of);
             let is_doubtful = match (spec.name, value) {
                 // Redis may stop at a chunk that has pending entries.

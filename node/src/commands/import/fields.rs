@@ -18,7 +18,7 @@ impl Importer<'_> {
         for entry in self.ctx.data.lane(slot).slot(slot).entries() {
             if field_expiry::earliest(entry).is_some_and(|at| at <= now)
                 && !Lane::has_expired(entry, now)
-                && let Value::Hash(hash) = Value::of(entry)
+                && let Some(Value::Hash(hash)) = entry.plain().map(Value::of)
             {
                 let expired = hash.fields().filter(|field| field.has_expired(now));
                 let names: Vec<Vec<u8>> = expired.map(|field| field.name.to_vec()).collect();

@@ -147,7 +147,14 @@ impl Importer<'_> {
             Item::Command(args) => {
                 self.replay_command(self.ctx.core.renames.translate(args).args(args).unwrap_or(args))?
             }
-            Item::Bytes(bytes) => self.ctx.core.disk.loaded(bytes as u64),
+            Item::Bytes(bytes) => {
+                self.ctx.core.disk.loaded(bytes as u64);
+                self.ctx
+                    .core
+                    .lanes()
+                    .compression()
+                    .train(capstan_node_store::compression::TrainingReason::Routine);
+            }
         }
         Ok(())
     }
@@ -241,7 +248,7 @@ impl Importer<'_> {
         }
         let key = self.key(key);
         let what =
-            self.ctx.data.peek(key).and_then(|entry| placeholder_text(entry, &self.placeholder_prefix));
+            self.ctx.data.peek_value(key).and_then(|entry| placeholder_text(entry, &self.placeholder_prefix));
         if what.is_some_and(|what| what == modules::EMPTIED_ROOT.as_bytes()) {
             self.ctx.data.apply(key, Change::DELETE);
         }
@@ -335,7 +342,7 @@ impl Importer<'_> {
     fn put_placeholder(&mut self, db: i64, key: &[u8], what: impl fmt::Display, expires: Option<UnixMs>) {
         if self.select_for_key(db, key) {
             let value = [&self.placeholder_prefix, what.to_string().as_bytes()].concat();
-            let expires = expires.or(self.ctx.data.peek(self.key(key)).and_then(Entry::expires));
+            let expires = expires.or(self.ctx.data.peek(self.key(key)).and_then(|entry| entry.expires()));
             self.ctx.data.apply(self.key(key), Change::set(&value, expires));
         }
     }
@@ -343,7 +350,7 @@ impl Importer<'_> {
     fn is_placeholder(&mut self, key: &[u8]) -> bool {
         self.ctx
             .data
-            .peek(self.key(key))
+            .peek_value(self.key(key))
             .is_some_and(|entry| placeholder_text(entry, &self.placeholder_prefix).is_some())
     }
 
@@ -352,7 +359,7 @@ impl Importer<'_> {
     fn sweep(&mut self, slot: Slot, now: UnixMs) {
         let (lane, mut gone) = (self.ctx.data.lane(slot), Vec::new());
         for entry in lane.slot(slot).entries() {
-            match placeholder_text(entry, &self.placeholder_prefix) {
+            match placeholder_text(&entry.expanded(), &self.placeholder_prefix) {
                 _ if Lane::has_expired(entry, now) => self.result.expired += 1,
                 Some(what) => {
                     let unknown = &mut self.result.unknown;

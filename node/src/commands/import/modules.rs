@@ -6,7 +6,7 @@
 use super::{Importer, NAME_BYTES_MAX, Remedy};
 use crate::commands::framework::table::KeyUse;
 use crate::commands::{Args, Spec};
-use capstan_node_store::{Change, Entry};
+use capstan_node_store::{Change, StoredEntry};
 
 /// Valkey's filters have other hash functions. Adding the logged items to a new filter would lose those that Valkey
 /// took for present, because it does not log them.
@@ -62,7 +62,7 @@ impl Importer<'_> {
             return;
         }
         // JSON.SET keeps the expiry only if the key still existed, and with XX it needs the key.
-        let is_persistent = self.ctx.data.peek(key).and_then(Entry::expires).is_none();
+        let is_persistent = self.ctx.data.peek(key).and_then(StoredEntry::expires).is_none();
         let replaces = spec.name == "json.set" && is_persistent && (args.len() == 4 || args.is(4, "NX"));
         if replaces || matches!(spec.name, "json.del" | "json.forget") {
             self.ctx.data.apply(key, Change::DELETE);

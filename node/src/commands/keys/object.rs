@@ -6,7 +6,7 @@ use capstan_node_resp::Error;
 
 /// `OBJECT ENCODING key`
 pub(super) fn encoding(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
-    match ctx.data.peek(args.key(0)) {
+    match ctx.data.peek_value(args.key(0)) {
         Some(entry) => ctx.out.bulk(super::encoding::name(entry, ctx.core.config()).as_bytes()),
         None => ctx.out.null(),
     }

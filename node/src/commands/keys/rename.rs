@@ -8,7 +8,7 @@ use crate::commands::{Args, Ctx, Outcome};
 use capstan_node_resp::Error;
 use capstan_node_resp::key::Key;
 use capstan_node_store::events::Class;
-use capstan_node_store::{Data, Entry};
+use capstan_node_store::{Data, StoredEntry};
 
 /// `RENAME key newkey`
 pub(super) fn rename(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
@@ -69,10 +69,10 @@ pub(super) fn copy(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     }
     let has_source = ctx.data.read(from).is_some();
     ctx.data.set_db(there);
-    let replaced_bytes = ctx.data.peek(to).map(Entry::allocated);
+    let replaced_bytes = ctx.data.peek(to).map(StoredEntry::allocated);
     let may_write = has_source && (replace || replaced_bytes.is_none());
     ctx.data.set_db(home);
-    let source = ctx.data.peek(from).filter(|_| may_write);
+    let source = ctx.data.peek_value(from).filter(|_| may_write);
     if let Some(entry) = source {
         check_room_for(ctx.core, ctx.session, entry, replaced_bytes.unwrap_or(0))?;
     }

@@ -160,7 +160,29 @@ pub(crate) fn plan(core: &NodeCore, pairs: &[(&[u8], &[u8])]) -> Result<Vec<Chan
         let why = "the cluster has one password for all nodes: change it with `capstan access set-password`";
         return Err(SetError::Refused { name: Key::Requirepass.row().name.to_owned(), why: why.to_owned() });
     }
+    check_fits_uncompressed(core, &changes)?;
     Ok(changes)
+}
+
+/// Fails if `changes` turn compression off, and the expanded data would exceed `maxmemory`.
+fn check_fits_uncompressed(core: &NodeCore, changes: &[Change]) -> Result<(), SetError> {
+    let (memory, change_of) = (&core.engine.memory, |key| changes.iter().find(|change| change.key == key));
+    let turns_off = core.lanes().compression().is_on()
+        && change_of(Key::ValueCompression).is_some_and(|it| it.value == Value::Number(0));
+    let limit = change_of(Key::Maxmemory)
+        .map_or(core.config().size(Key::Maxmemory), |it| core.config().maxmemory_bytes(&it.value));
+    match memory
+        .limit_without_compression()
+        .filter(|needed| turns_off && limit != 0 && *needed as u64 > limit)
+    {
+        None => Ok(()),
+        Some(needed) => Err(SetError::Refused {
+            name: Key::ValueCompression.row().name.to_owned(),
+            why: format!(
+                "without compression the keys need about {needed} bytes, and maxmemory is {limit}: raise maxmemory or remove keys first"
+            ),
+        }),
+    }
 }
 
 /// Applies `changes` on this node, and passes them on to the log, notifications, eviction and persistence. On

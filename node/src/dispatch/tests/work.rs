@@ -84,7 +84,7 @@ fn work_estimate_depends_on_arguments_and_stored_data() {
     }
     let key = capstan_node_resp::key::Key { bytes: b"large", slot, hash: bench.core.lanes().hash(b"large") };
     let unsent_reply =
-        bench.core.lanes().lock(bench.core.lanes().of(slot)).find(0, key).unwrap().share_text();
+        bench.core.lanes().lock(bench.core.lanes().of(slot)).find(0, key).unwrap().expanded().share_text();
     assert!(unsent_reply.is_some() && is_long(&mut bench, "SETBIT large 1 1"), "a shared string is copied");
     bench.say("MULTI\n");
     (0..9000).for_each(|_| drop(bench.say("INCR short\n")));

@@ -57,7 +57,12 @@ fn excess(core: &NodeCore, next: &Config) -> Option<v1::MemoryExcess> {
     let memory = &core.engine.memory;
     let used_bytes = (memory.counted() + memory.startup_bytes()) as u64;
     core.config()
-        .excess_at_start(next, used_bytes, !memory.refuses_writes())
+        .excess_at_start(
+            next,
+            used_bytes,
+            memory.growth_without_compression() as u64,
+            !memory.refuses_writes(),
+        )
         .filter(|_| core.engine.has_keys())
 }
 

@@ -107,6 +107,10 @@ pub(super) fn memory(page: &mut Page, facts: &Facts) {
     page.gauge("capstan_memory_backlog_bytes", "Memory used by the replication backlog", memory.backlog);
     let help = "Memory used by the log that lagging replicas and migrations need beyond the backlog";
     page.gauge("capstan_memory_replica_buffers_bytes", help, memory.replica_buffers);
+    let help = "Memory that value-compression saves, before subtracting its dictionaries";
+    page.gauge("capstan_compression_saved_bytes", help, facts.compression.saved_bytes as u64);
+    let help = "Memory used by the dictionaries of value-compression";
+    page.gauge("capstan_compression_dictionary_bytes", help, facts.compression.dictionary_bytes as u64);
     page.gauge("capstan_memory_max_bytes", "The setting maxmemory; 0 means no limit", memory.limit);
     let policy = [([facts.policy.clone()], true)];
     page.gauges("capstan_memory_policy_info", "Always 1. The setting maxmemory-policy", ["policy"], policy);

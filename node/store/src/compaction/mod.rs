@@ -22,7 +22,7 @@ mod census;
 use super::Lanes;
 use super::entries::TableCursor;
 use super::lane::Lane;
-use super::raw::{Entry, class};
+use super::raw::{StoredEntry, class};
 use capstan_node_datatype::memory;
 use census::Census;
 
@@ -79,7 +79,7 @@ impl Relocator {
     }
 
     /// Visits an entry, but not the large collection that it may point to.
-    pub(crate) fn visit_entry(&mut self, entry: &mut Entry) {
+    pub(crate) fn visit_entry(&mut self, entry: &mut StoredEntry) {
         let before = self.counts;
         self.visit(entry.address(), entry.block_bytes(), || {
             entry.relocate();

@@ -50,7 +50,8 @@ fn entries(lanes: &Lanes) -> (Vec<String>, Vec<usize>) {
             for bucket in 0..table.entries.num_buckets() {
                 let Some(entry) = table.entries.get_bucket(bucket) else { continue };
                 let place = (slot, bucket, lane.layout_tag(slot), table.occupied());
-                let contents = (entry.key(), crc32c::crc32c(entry.value()), entry.expires(), entry.access());
+                let contents =
+                    (entry.key(), crc32c::crc32c(entry.expanded().value()), entry.expires(), entry.access());
                 all.push((format!("{place:?} {contents:?}"), entry.address()));
             }
         }
@@ -103,7 +104,8 @@ fn keys_may_come_and_go_between_steps() {
     for (number, exists) in model {
         let bytes = key(number);
         let key = Key { bytes: &bytes, slot: Slot::of_key(&bytes), hash: lanes.hash(&bytes) };
-        let found = lanes.lock(lanes.of(key.slot)).find(0, key).map(|entry| entry.value().to_vec());
+        let found =
+            lanes.lock(lanes.of(key.slot)).find(0, key).map(|entry| entry.expanded().value().to_vec());
         assert_eq!(found, exists.then(|| value(number)), "key {number}");
     }
 }
@@ -133,8 +135,8 @@ fn collections(lanes: &Lanes) -> (Vec<String>, Vec<usize>) {
     for lane in (0..lanes.count()).map(|number| lanes.lock(number)) {
         for entry in lane.slots().flat_map(|(_, table)| table.entries()) {
             described.push(format!("{:?} {}", entry.key(), entry.allocated()));
-            crate::rebuild::all(entry, |change| described.push(format!("{change:?}")));
-            let first = match Value::of(entry) {
+            crate::rebuild::all(&entry.expanded(), |change| described.push(format!("{change:?}")));
+            let first = match Value::of(entry.plain().unwrap()) {
                 Value::Hash(hash) => hash.iter().next().map(|(_, value)| crate::object::Member::Text(value)),
                 Value::List(list) => list.get(0),
                 Value::Zset(zset) => zset.iter().next().map(|(member, _)| member),

@@ -54,7 +54,7 @@ impl<'l> Data<'l> {
         {
             return Ok(None);
         }
-        let Some(entry) = lane.slot(key.slot).table().get_bucket(at) else { return Ok(None) };
+        let Some(entry) = lane.read_bucket(key.slot, at) else { return Ok(None) };
         Hash::of(Value::of(entry)).map(|stored| Some(Live { stored, now })).ok_or(WrongType)
     }
 }

@@ -13,7 +13,7 @@ pub use registered::WithoutCommand;
 use super::effect::places::{self, Footprint, KeyLocation};
 use super::effect::{Change, Effect, KeyChange};
 use super::object::{self, Collection, Done, Object, TooManyElements, Value, hash};
-use super::raw::Entry;
+use super::raw::{Entry, StoredEntry};
 use super::{Data, Lane, rebuild};
 use capstan_base::level::Level;
 use capstan_base::time::UnixMs;
@@ -34,7 +34,7 @@ pub struct WrongType;
 pub struct Edit<'d, 'l, T: Collection> {
     data: &'d mut Data<'l>,
     key: Key<'d>,
-    /// If the key exists: the bucket of its entry, and the size and expiry with which the entry is currently
+    /// If the key exists: the bucket of its entry, which is expanded, and the size and expiry with which the entry is currently
     /// counted in the slot's counters.
     bucket: Option<(usize, Footprint)>,
     changed: bool,
@@ -60,13 +60,20 @@ impl KeyLookup<'_, '_> {
     #[inline(always)]
     pub fn entry(&mut self) -> Option<&Entry> {
         let (at, slot) = (self.bucket?, self.key.slot);
+        self.data.lane(slot).read_bucket(slot, at)
+    }
+
+    /// Like [`Self::entry`], for a caller that does not need the value.
+    #[inline(always)]
+    pub fn stored(&mut self) -> Option<&StoredEntry> {
+        let (at, slot) = (self.bucket?, self.key.slot);
         self.data.lane(slot).slot(slot).table().get_bucket(at)
     }
 
     /// Sets the key to the string `value`, and logs that.
     #[inline(always)]
     pub fn set(mut self, value: &[u8], expires: Option<UnixMs>) {
-        let counts_as_before = self.entry().is_some_and(|old| old.expires().is_some() == expires.is_some());
+        let counts_as_before = self.stored().is_some_and(|old| old.expires().is_some() == expires.is_some());
         let (db, key) = (self.data.db, self.key);
         let lane = self.data.lane(key.slot);
         places::set_at(lane, location(db, key), self.bucket, false, value, expires);
@@ -102,7 +109,12 @@ impl<'l> Data<'l> {
             if entry.kind() != T::KIND {
                 return Err(WrongType);
             }
-            there = Some((at, Footprint::of(entry)));
+            let entry = if entry.is_compressed() {
+                lane.expand_bucket(key.slot, at).map(|entry| &**entry)
+            } else {
+                Some(&*entry)
+            };
+            there = entry.map(|entry| (at, Footprint::of(entry)));
         }
         Ok(Edit {
             data: self,
@@ -175,7 +187,7 @@ impl<'l> Data<'l> {
         let Some(entry) = places::take(self.lane(from.slot), location(from_db, from)) else { return };
         self.lane(to.slot).is_renaming = true;
         let lane = self.lane(from.slot);
-        let entry = entry.renamed(to_db, to.bytes);
+        let entry = entry.into_expanded().renamed(to_db, to.bytes);
         let note = |lane: &mut Lane, change| {
             lane.log.record(&Effect { slot: from.slot, db: from_db, key: from.bytes, change });
         };
@@ -218,7 +230,7 @@ impl<T: Collection> Edit<'_, '_, T> {
     pub fn view(&mut self) -> Option<T::View<'_>> {
         let (at, _) = self.bucket?;
         let slot = self.key.slot;
-        let entry = self.data.lane(slot).slot(slot).table().get_bucket(at)?;
+        let entry = self.data.lane(slot).slot(slot).table().get_bucket(at)?.plain()?;
         T::of(Value::of(entry))
     }
 
@@ -232,7 +244,7 @@ impl<T: Collection> Edit<'_, '_, T> {
         let Some((at, _)) = near_limit else { return Ok(()) };
         let slot = self.key.slot;
         let entry = self.data.lane(slot).slot(slot).table().get_bucket(at);
-        object::ensure_room(entry.and_then(Entry::object).map_or(0, Object::len), additions)
+        object::ensure_room(entry.and_then(StoredEntry::object).map_or(0, Object::len), additions)
     }
 
     /// Applies `change` to the collection, and logs it if it changed anything.
@@ -249,7 +261,7 @@ impl<T: Collection> Edit<'_, '_, T> {
         if self.bucket.is_none() && T::creates(change) {
             let entry = T::blank(db, key.bytes, change);
             let share = Footprint::of(&entry);
-            self.bucket = Some((places::insert(lane, location(db, key), entry), share));
+            self.bucket = Some((places::insert(lane, location(db, key), entry.into()), share));
             self.key_count_changed = true;
         }
         let Some((at, _)) = self.bucket else { return Done::Nothing };
@@ -285,7 +297,7 @@ impl<T: Collection> Edit<'_, '_, T> {
         let index = lane.index_of(key.slot);
         let (table, log) = (&lane.slots[index].entries, &mut lane.log);
         let Some(entry) = table.get_bucket(bucket).filter(|_| log.is_enabled()) else { return };
-        rebuild::replace(entry, level, |change| {
+        rebuild::replace(&entry.expanded(), level, |change| {
             log.record(&Effect { slot: key.slot, db, key: key.bytes, change });
         });
     }
@@ -326,6 +338,8 @@ impl<T: Collection> Drop for Edit<'_, '_, T> {
                 if self.changed {
                     lane.log.record(&Effect { slot: key.slot, db, key: key.bytes, change: Change::DELETE });
                 }
+            } else {
+                lane.note_edited(location(db, key));
             }
         }
         if self.key_count_changed {

@@ -3,7 +3,7 @@
 use super::{Edit, WrongType};
 use crate::effect::{Change, Effect};
 use crate::registered::Registered;
-use crate::{Data, Entry};
+use crate::{Data, StoredEntry};
 use capstan_node_datatype::command::{AnyEdit, EditBody, IfMissing, Outcome};
 use capstan_node_datatype::erased::{AnyChange, AnyValue};
 use capstan_node_datatype::{Descriptor, Done};
@@ -62,7 +62,7 @@ impl RegisteredEdit<'_, '_> {
         }
         let (db, key) = (self.edit.data.db, self.edit.key);
         let lane = self.edit.data.lane(key.slot);
-        let expires = lane.slot(key.slot).table().get_bucket(bucket).and_then(Entry::expires);
+        let expires = lane.slot(key.slot).table().get_bucket(bucket).and_then(StoredEntry::expires);
         if expires.is_some() {
             lane.log.record(&Effect { slot: key.slot, db, key: key.bytes, change: Change::expire(expires) });
         }

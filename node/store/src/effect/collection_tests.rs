@@ -74,13 +74,13 @@ fn content(lanes: &Lanes) -> BTreeMap<Vec<u8>, (Kind, Vec<String>)> {
         let lane = lanes.lock(number);
         let mut keys = (0, 0);
         for (_, table) in lane.slots() {
-            let bytes: usize = table.entries().map(Entry::allocated).sum();
+            let bytes: usize = table.entries().map(|entry| entry.allocated()).sum();
             let expiring = table.entries().filter(|entry| entry.expires().is_some()).count();
             assert_eq!((table.bytes(), table.expiring() as usize), (bytes, expiring));
             keys = (keys.0 + table.len() as u64, keys.1 + expiring as u64);
             memory += bytes + table.table().allocation_size();
             for entry in table.entries() {
-                all.insert(entry.key().to_vec(), (entry.kind(), test_harness::changes(entry)));
+                all.insert(entry.key().to_vec(), (entry.kind(), test_harness::changes(&entry.expanded())));
             }
         }
         assert_eq!((lane.databases()[0].keys, lane.databases()[0].expiring), keys);

@@ -432,7 +432,7 @@ fn flush_db(lane: &mut Lane, db: u8) {
     for counts in [&mut lane.databases, &mut lane.staged] {
         counts[usize::from(db)] = DatabaseCount::default();
     }
-    let bytes: usize = gone.iter().map(Entry::allocated).sum();
+    let bytes: usize = gone.iter().map(|entry| entry.allocated()).sum();
     lane.enter_accounts();
     if !gone.is_empty() {
         lane.reclaimer.free(Garbage::Entries { entries: gone, bytes });

@@ -3,10 +3,11 @@
 //! A replaced entry keeps its bucket, so that an iteration in progress does not miss the key. Every change
 //! first gives the old value to the running snapshots (`snapshot/capture.rs`).
 
+use crate::compression::VALUE_BYTES_MIN;
 use crate::field_expiry;
 use crate::lane::Lane;
 use crate::object::{Collection, Hash, Kind, Object, Value, list::ChangeCounters};
-use crate::raw::Entry;
+use crate::raw::{Entry, StoredEntry};
 use crate::reclaim::Garbage;
 use crate::snapshot::Claim;
 use capstan_base::slot::Slot;
@@ -36,7 +37,7 @@ impl Footprint {
 
     /// Returns the current size and expiry times of `entry`.
     #[inline]
-    pub(crate) fn of(entry: &Entry) -> Self {
+    pub(crate) fn of(entry: &StoredEntry) -> Self {
         let (bytes, field_deadline) = (entry.allocated(), field_expiry::earliest(entry));
         Self { bytes, expires: entry.expires(), field_deadline }
     }
@@ -68,11 +69,21 @@ pub(crate) fn find(lane: &Lane, location: KeyLocation<'_>) -> Option<usize> {
         .find_bucket_index(location.hash, |entry| entry.is(location.db, location.key))
 }
 
-/// Returns the entry in bucket `at`, for a change in place.
+/// Returns the entry in bucket `at`, expanded, for a change in place.
 #[inline]
 pub(crate) fn entry_mut(lane: &mut Lane, slot: Slot, at: usize) -> Option<&mut Entry> {
     lane.preserve(slot, at);
-    lane.slot_mut(slot).entries.get_bucket_mut(at)
+    lane.expand_bucket(slot, at)
+}
+
+/// Like [`entry_mut`], for an effect that has not looked its key up. Records an access.
+#[inline]
+fn edited_entry<'l>(lane: &'l mut Lane, location: KeyLocation<'_>) -> Option<&'l mut Entry> {
+    lane.note_edited(location);
+    let at = find(lane, location)?;
+    lane.preserve(location.slot, at);
+    lane.stamper.touch(lane.slots[location.slot.index() >> lane.shift].entries.get_bucket_mut(at)?);
+    lane.expand_bucket(location.slot, at)
 }
 
 #[inline]
@@ -94,9 +105,14 @@ pub(crate) fn set_at(
     expires: Option<UnixMs>,
 ) {
     let is_owed = lane.is_captured() && found.is_some_and(|at| lane.owes(location.slot, at));
+    let may_compress = value.len() >= VALUE_BYTES_MIN && lane.compression.shared.is_on();
     if let Some(entry) = found.and_then(|at| lane.use_entry(location.slot, at, touches)) {
         let old = Footprint::of(entry);
-        if old.bytes >= Garbage::BACKGROUND_BYTES_MIN || entry.kind() == Kind::Stream || is_owed {
+        if old.bytes >= Garbage::BACKGROUND_BYTES_MIN
+            || entry.kind() == Kind::Stream
+            || is_owed
+            || may_compress
+        {
             let mut new = Entry::new(location.db, location.key, value, expires);
             new.set_access(entry.access());
             return put(lane, location, new);
@@ -105,12 +121,14 @@ pub(crate) fn set_at(
         let new = Footprint::of(entry);
         recount(lane, location, old, new);
     } else {
-        insert(lane, location, Entry::new(location.db, location.key, value, expires));
+        let entry = Entry::new(location.db, location.key, value, expires);
+        let entry = if may_compress { lane.compression.for_storage(entry) } else { entry.into() };
+        insert(lane, location, entry);
     }
 }
 
 /// Inserts an entry for a key that does not exist, and returns its bucket.
-pub(crate) fn insert(lane: &mut Lane, location: KeyLocation<'_>, mut entry: Entry) -> usize {
+pub(crate) fn insert(lane: &mut Lane, location: KeyLocation<'_>, mut entry: StoredEntry) -> usize {
     lane.stamper.create(&mut entry);
     let share = Footprint::of(&entry);
     if let Some(step) = lane.slot(location.slot).entries.resize_before_insert(location.hash) {
@@ -127,12 +145,18 @@ pub(crate) fn insert(lane: &mut Lane, location: KeyLocation<'_>, mut entry: Entr
 }
 
 /// Stores `entry` under the key, in the bucket of the previous entry if there is one.
-pub(crate) fn put(lane: &mut Lane, location: KeyLocation<'_>, mut entry: Entry) {
-    if let Some(Object::List(list)) = entry.object_mut() {
+pub(crate) fn put(lane: &mut Lane, location: KeyLocation<'_>, entry: Entry) {
+    let entry = lane.compression.for_storage(entry);
+    put_stored(lane, location, entry);
+}
+
+/// Like [`put`], but does not compress `entry`.
+fn put_stored(lane: &mut Lane, location: KeyLocation<'_>, mut entry: StoredEntry) {
+    if let Some(Object::List(list)) = entry.plain_mut().and_then(Entry::object_mut) {
         list.changes = ChangeCounters::default();
     }
     if field_expiry::earliest(&entry).is_some() && !lane.is_renaming {
-        lane.owe_deadlines(Hash::of(Value::of(&entry)).map_or(0, |hash| hash.len()));
+        lane.owe_deadlines(Hash::of(Value::of(&entry.expanded())).map_or(0, |hash| hash.len()));
     }
     let found = find(lane, location).inspect(|at| lane.inherit_stamp(location.slot, *at, &mut entry));
     let claim = found.and_then(|at| lane.captures.claim(lane.index_of(location.slot), at));
@@ -155,7 +179,7 @@ pub(crate) fn put(lane: &mut Lane, location: KeyLocation<'_>, mut entry: Entry) 
 
 /// Gives a removed entry to the snapshots that have a `claim` on it, or else frees it.
 #[inline]
-fn discard(lane: &Lane, entry: Entry, claim: Option<Claim>) {
+fn discard(lane: &Lane, entry: StoredEntry, claim: Option<Claim>) {
     if let Some(claim) = claim {
         lane.captures.fulfil(claim, entry);
     } else if entry.allocated() >= Garbage::BACKGROUND_BYTES_MIN {
@@ -166,7 +190,7 @@ fn discard(lane: &Lane, entry: Entry, claim: Option<Claim>) {
 /// If `entry` is a stream, wakes the clients blocked on the key in XREAD or XREADGROUP. This is done here
 /// because a stream can also appear or disappear without a client's command, for example through replication.
 #[inline]
-fn nudge_readers(lane: &Lane, location: KeyLocation<'_>, entry: &Entry) {
+fn nudge_readers(lane: &Lane, location: KeyLocation<'_>, entry: &StoredEntry) {
     if entry.kind() == Kind::Stream {
         lane.waiting.nudge(location.db, location.key);
     }
@@ -178,7 +202,7 @@ pub(super) fn rename(lane: &mut Lane, from: KeyLocation<'_>, to: KeyLocation<'_>
     if !same && let Some(entry) = take(lane, from) {
         nudge_readers(lane, to, &entry);
         lane.is_renaming = true;
-        put(lane, to, entry.renamed(to.db, to.key));
+        put_stored(lane, to, entry.with_key(to.db, to.key));
         lane.is_renaming = false;
         lane.stamp_change(to);
         note_rename(lane, to.slot);
@@ -193,9 +217,7 @@ pub(crate) fn note_rename(lane: &mut Lane, slot: Slot) {
 }
 
 pub(super) fn write(lane: &mut Lane, location: KeyLocation<'_>, offset: usize, bytes: &[u8]) {
-    lane.preserve_key(location);
-    let found = lane.use_key(location);
-    if let Some(entry) = found {
+    if let Some(entry) = edited_entry(lane, location) {
         let old = Footprint::of(entry);
         entry.write(offset, bytes);
         let new = Footprint::of(entry);
@@ -203,7 +225,7 @@ pub(super) fn write(lane: &mut Lane, location: KeyLocation<'_>, offset: usize, b
     } else {
         let mut entry = Entry::new(location.db, location.key, b"", None);
         entry.write(offset, bytes);
-        insert(lane, location, entry);
+        insert(lane, location, entry.into());
     }
 }
 
@@ -222,9 +244,7 @@ pub(super) fn expire(lane: &mut Lane, location: KeyLocation<'_>, at: Option<Unix
 /// replaces that value, and removing from a missing one does nothing.
 pub(super) fn change<T: Collection>(lane: &mut Lane, location: KeyLocation<'_>, change: T::Change<'_>) {
     let hasher = lane.hasher.clone();
-    lane.preserve_key(location);
-    let found = lane.use_key(location);
-    match found {
+    match edited_entry(lane, location) {
         Some(entry) if T::accepts(entry, change) => {
             let old = Footprint::of(entry);
             // The encoding, and so the size, may change even if the elements do not.
@@ -235,7 +255,7 @@ pub(super) fn change<T: Collection>(lane: &mut Lane, location: KeyLocation<'_>, 
         Some(_) | None if T::creates(change) => {
             let mut entry = T::blank(location.db, location.key, change);
             T::change(&mut entry, &hasher, change);
-            put(lane, location, entry);
+            put_stored(lane, location, entry.into());
         }
         Some(_) | None => {}
     }
@@ -250,13 +270,13 @@ pub(crate) fn delete(lane: &mut Lane, location: KeyLocation<'_>) {
 }
 
 /// Removes and returns a key's entry, and updates the counters.
-pub(crate) fn take(lane: &mut Lane, location: KeyLocation<'_>) -> Option<Entry> {
+pub(crate) fn take(lane: &mut Lane, location: KeyLocation<'_>) -> Option<StoredEntry> {
     let found = find(lane, location)?;
     lane.preserve(location.slot, found);
     remove(lane, location, found)
 }
 
-fn remove(lane: &mut Lane, location: KeyLocation<'_>, bucket: usize) -> Option<Entry> {
+fn remove(lane: &mut Lane, location: KeyLocation<'_>, bucket: usize) -> Option<StoredEntry> {
     let entry = lane.slot_mut(location.slot).entries.remove(location.hash, bucket)?;
     if let Some(step) = lane.slot(location.slot).entries.resize_after_removal() {
         lane.resize_table(location.slot, step);

@@ -3,7 +3,7 @@
 
 use crate::entries::Resize;
 use crate::lane::Lane;
-use crate::raw::Entry;
+use crate::raw::StoredEntry;
 use capstan_base::slot::Slot;
 
 impl Lane {
@@ -11,7 +11,7 @@ impl Lane {
     #[inline(never)]
     pub(super) fn resize_table(&mut self, slot: Slot, step: Resize) {
         let (index, hasher) = (self.index_of(slot), self.hasher.clone());
-        let hash_of = |entry: &Entry| hasher.hash(entry.key());
+        let hash_of = |entry: &StoredEntry| hasher.hash(entry.key());
         let is_captured = self.is_captured();
         let table = &mut self.slots[index].entries;
         let bytes_before = table.allocation_size();

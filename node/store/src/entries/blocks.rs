@@ -3,6 +3,7 @@
 use super::{Entries, Lines};
 use crate::compaction::Relocator;
 use crate::object::blocks::visit_collection;
+use crate::raw::StoredEntry;
 
 /// Where the visit of a table continues.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -39,7 +40,10 @@ impl Entries {
             let (first_bucket, mut first_step) = resumed.take().unwrap_or_default();
             for (bucket, entry) in boxed.entries.iter_mut().enumerate().skip(first_bucket) {
                 let first = std::mem::take(&mut first_step);
-                if let Some(step) = entry.as_mut().and_then(|entry| visit_collection(entry, first, relocator))
+                if let Some(step) = entry
+                    .as_mut()
+                    .and_then(StoredEntry::plain_mut)
+                    .and_then(|entry| visit_collection(entry, first, relocator))
                 {
                     return Some(TableCursor { group, collection: Some((bucket, step)) });
                 }

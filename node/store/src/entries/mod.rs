@@ -21,7 +21,7 @@ mod resize;
 pub(crate) use blocks::TableCursor;
 pub(crate) use resize::Resize;
 
-use super::raw::{Entry, Lines, class};
+use super::raw::{Lines, StoredEntry, class};
 use resize::{SEGMENT_GROUPS, has_segments};
 use std::ops::Range;
 
@@ -45,7 +45,7 @@ struct Group {
     /// The last byte counts the entries that overflowed to a later group; once it saturates, it never
     /// decreases.
     tags: u64,
-    entries: [Option<Entry>; GROUP_BUCKETS],
+    entries: [Option<StoredEntry>; GROUP_BUCKETS],
 }
 
 const _: () = assert!(size_of::<Group>() == 64);
@@ -72,7 +72,7 @@ impl Group {
     /// Returns the entry in this group that probably has `hash`, judging by the seven hash bits in `tags`
     /// alone. It is the wrong entry in less than 5% of cases.
     #[inline]
-    fn probable(&self, hash: u64) -> Option<&Entry> {
+    fn probable(&self, hash: u64) -> Option<&StoredEntry> {
         let place = self.matching(tag(hash)).trailing_zeros() as usize / 8;
         self.entries.get(place)?.as_ref()
     }
@@ -231,7 +231,11 @@ impl Entries {
     /// Iterates over the entries, with their bucket numbers, in at most `span` groups. The upper half of
     /// `position` selects the first group.
     #[inline]
-    pub(crate) fn groups_from(&self, position: u64, span: usize) -> impl Iterator<Item = (usize, &Entry)> {
+    pub(crate) fn groups_from(
+        &self,
+        position: u64,
+        span: usize,
+    ) -> impl Iterator<Item = (usize, &StoredEntry)> {
         let groups = (self.sampled_group(position)..).take(span).map_while(|at| Some((at, self.group(at)?)));
         groups.flat_map(|(at, group)| {
             (at * STRIDE..).zip(&group.entries).filter_map(|(place, entry)| Some((place, entry.as_ref()?)))
@@ -277,7 +281,7 @@ impl Entries {
 
     /// Returns the bucket of the entry with this `hash` for which `is` returns true.
     #[inline]
-    pub fn find_bucket_index(&self, hash: u64, mut is: impl FnMut(&Entry) -> bool) -> Option<usize> {
+    pub fn find_bucket_index(&self, hash: u64, mut is: impl FnMut(&StoredEntry) -> bool) -> Option<usize> {
         let (home, tag) = (self.home(hash), tag(hash));
         let mut at = home;
         loop {
@@ -302,34 +306,34 @@ impl Entries {
 
     /// Returns the entry with this `hash` for which `is` returns true.
     #[inline]
-    pub fn find(&self, hash: u64, is: impl FnMut(&Entry) -> bool) -> Option<&Entry> {
+    pub fn find(&self, hash: u64, is: impl FnMut(&StoredEntry) -> bool) -> Option<&StoredEntry> {
         self.get_bucket(self.find_bucket_index(hash, is)?)
     }
 
     /// Like `find`, but mutable.
     #[inline]
-    pub fn find_mut(&mut self, hash: u64, is: impl FnMut(&Entry) -> bool) -> Option<&mut Entry> {
+    pub fn find_mut(&mut self, hash: u64, is: impl FnMut(&StoredEntry) -> bool) -> Option<&mut StoredEntry> {
         self.get_bucket_mut(self.find_bucket_index(hash, is)?)
     }
 
     /// Returns the entry in bucket `at`.
     #[inline]
     #[must_use]
-    pub fn get_bucket(&self, at: usize) -> Option<&Entry> {
+    pub fn get_bucket(&self, at: usize) -> Option<&StoredEntry> {
         self.group(at / STRIDE)?.entries.get(at % STRIDE)?.as_ref()
     }
 
     /// Like `get_bucket`, but mutable. The entry's key must not change.
     #[inline]
     #[must_use]
-    pub fn get_bucket_mut(&mut self, at: usize) -> Option<&mut Entry> {
+    pub fn get_bucket_mut(&mut self, at: usize) -> Option<&mut StoredEntry> {
         self.group_mut(at / STRIDE)?.entries.get_mut(at % STRIDE)?.as_mut()
     }
 
     /// Inserts an entry for a key that does not exist, and returns its bucket. The caller must first take the
     /// step that [`Self::resize_before_insert`] asks for, which leaves a free bucket.
     #[inline]
-    pub(crate) fn insert_unique(&mut self, hash: u64, entry: Entry) -> usize {
+    pub(crate) fn insert_unique(&mut self, hash: u64, entry: StoredEntry) -> usize {
         let mut at = self.home(hash);
         self.len += 1;
         loop {
@@ -350,7 +354,7 @@ impl Entries {
     }
 
     /// Removes and returns the entry in bucket `place`. `hash` must be that entry's hash.
-    pub fn remove(&mut self, hash: u64, place: usize) -> Option<Entry> {
+    pub fn remove(&mut self, hash: u64, place: usize) -> Option<StoredEntry> {
         self.get_bucket(place)?;
         let (mut at, last) = (self.home(hash), place / STRIDE);
         while at != last {
@@ -369,9 +373,9 @@ impl Entries {
     /// Removes and returns all entries for which `is` returns true, each with the bucket that it had.
     pub fn extract_if(
         &mut self,
-        hash_of: impl Fn(&Entry) -> u64,
-        mut is: impl FnMut(&Entry) -> bool,
-    ) -> Vec<(usize, Entry)> {
+        hash_of: impl Fn(&StoredEntry) -> u64,
+        mut is: impl FnMut(&StoredEntry) -> bool,
+    ) -> Vec<(usize, StoredEntry)> {
         let mut gone = Vec::new();
         for place in 0..self.num_buckets() {
             if let Some(entry) = self.get_bucket(place).filter(|entry| is(entry)) {
@@ -383,17 +387,17 @@ impl Entries {
     }
 
     /// Iterates over all entries in arbitrary order.
-    pub fn iter(&self) -> impl Iterator<Item = &Entry> {
+    pub fn iter(&self) -> impl Iterator<Item = &StoredEntry> {
         self.groups.iter().flatten().flat_map(|group| group.entries.iter().flatten())
     }
 
     /// Like `iter`, but mutable.
-    pub fn iter_mut(&mut self) -> impl Iterator<Item = &mut Entry> {
+    pub fn iter_mut(&mut self) -> impl Iterator<Item = &mut StoredEntry> {
         self.groups.iter_mut().flatten().flat_map(|group| group.entries.iter_mut().flatten())
     }
 
     /// Consumes the table and returns its entries.
-    pub fn into_entries(self) -> impl Iterator<Item = Entry> {
+    pub fn into_entries(self) -> impl Iterator<Item = StoredEntry> {
         self.groups.into_iter().flatten().flat_map(|group| group.entries.into_iter().flatten())
     }
 }

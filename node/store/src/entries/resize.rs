@@ -17,7 +17,7 @@
 //! would cost every lookup a test for the second table, and every slot a second cache line.
 
 use super::{Entries, GROUP_BUCKETS, Group, STRIDE, capacity_of};
-use crate::raw::Entry;
+use crate::raw::StoredEntry;
 use std::ops::Range;
 
 /// The number of groups in a segment.
@@ -172,7 +172,7 @@ impl Entries {
     pub(crate) fn resize(
         &mut self,
         step: Resize,
-        hash_of: impl Fn(&Entry) -> u64,
+        hash_of: impl Fn(&StoredEntry) -> u64,
         moved: impl FnMut(usize, usize),
     ) {
         let (count, present) = (self.groups.len(), self.present_groups());
@@ -210,7 +210,7 @@ impl Entries {
         &mut self,
         old: &mut [Option<Box<Group>>],
         first: usize,
-        hash_of: impl Fn(&Entry) -> u64,
+        hash_of: impl Fn(&StoredEntry) -> u64,
         mut moved: impl FnMut(usize, usize),
     ) {
         for at in 0..old.len() {
@@ -228,7 +228,7 @@ impl Entries {
     fn split(
         &mut self,
         new: Range<usize>,
-        hash_of: impl Fn(&Entry) -> u64,
+        hash_of: impl Fn(&StoredEntry) -> u64,
         mut moved: impl FnMut(usize, usize),
     ) {
         let partner = segment_of(self.present_for(new.start));

@@ -19,7 +19,7 @@ fn key(number: u16) -> Vec<u8> {
     format!("key:{number}").into_bytes()
 }
 
-fn insert(table: &mut Entries, entry: Entry, hash_of: impl Fn(&Entry) -> u64) -> usize {
+fn insert(table: &mut Entries, entry: StoredEntry, hash_of: impl Fn(&StoredEntry) -> u64) -> usize {
     let hash = hash_of(&entry);
     if let Some(step) = table.resize_before_insert(hash) {
         table.resize(step, hash_of, |_, _| {});
@@ -31,7 +31,8 @@ fn insert(table: &mut Entries, entry: Entry, hash_of: impl Fn(&Entry) -> u64) ->
 fn check(table: &Entries, there: &BTreeMap<u16, u16>, bits: Bits) {
     assert_eq!((table.len(), table.is_empty()), (there.len(), there.is_empty()));
     assert!(table.len() <= table.capacity());
-    let mut seen: Vec<_> = table.iter().map(|entry| (entry.key().to_vec(), entry.value().to_vec())).collect();
+    let mut seen: Vec<_> =
+        table.iter().map(|entry| (entry.key().to_vec(), entry.expanded().value().to_vec())).collect();
     let mut want: Vec<_> = there.iter().map(|(k, v)| (key(*k), v.to_le_bytes().to_vec())).collect();
     seen.sort();
     want.sort();
@@ -69,7 +70,7 @@ proptest! {
         steps in proptest::collection::vec(step(), 0..900), bits in 0u32..=64
     ) {
         let (bits, mut table, mut there) = (Bits(bits), Entries::default(), BTreeMap::new());
-        let hash_of = |entry: &Entry| bits.hash(entry.key());
+        let hash_of = |entry: &StoredEntry| bits.hash(entry.key());
         for (i, step) in steps.iter().enumerate() {
             match step {
                 Step::Put(number, value) => {
@@ -81,7 +82,7 @@ proptest! {
                         let at = |table: &Entries, i| table.get_bucket(i).map(|entry| entry.key().as_ptr());
                         let before: Vec<_> = (0..table.num_buckets()).map(|i| at(&table, i)).collect();
                         let full = table.len() == table.capacity();
-                        let place = insert(&mut table, Entry::new(0, &key, &value_bytes, None), hash_of);
+                        let place = insert(&mut table, crate::Entry::new(0, &key, &value_bytes, None).into(), hash_of);
                         prop_assert!(table.get_bucket(place).is_some_and(|entry| entry.is(0, &key)));
                         let stays = |(i, there): (usize, &Option<_>)| i == place || *there == at(&table, i);
                         prop_assert!(full || before.iter().enumerate().all(stays), "others have moved");
@@ -95,7 +96,7 @@ proptest! {
                     prop_assert_eq!(gone.is_some(), there.remove(number).is_some());
                 }
                 Step::RemoveMany(of) => {
-                    let wanted = |entry: &Entry| entry.value()[0].is_multiple_of(*of as u8);
+                    let wanted = |entry: &StoredEntry| entry.expanded().value()[0].is_multiple_of(*of as u8);
                     let gone = table.extract_if(hash_of, wanted).len();
                     let before = there.len();
                     there.retain(|_, value| !value.to_le_bytes()[0].is_multiple_of(*of as u8));
@@ -126,7 +127,7 @@ fn table_of_any_size_has_little_overhead_per_key() {
     let (bits, mut table, mut sum) = (Bits(64), Entries::default(), 0.0);
     for number in 0..4000 {
         let key = key(number);
-        insert(&mut table, Entry::new(0, &key, b"", None), |entry| bits.hash(entry.key()));
+        insert(&mut table, crate::Entry::new(0, &key, b"", None).into(), |entry| bits.hash(entry.key()));
         let bytes = table.allocation_size() as f64 / table.len() as f64;
         assert!(bytes <= if number < 32 { 80.0 } else { 18.0 }, "{bytes} at {number}");
         sum += bytes;
@@ -174,7 +175,7 @@ impl Large {
         let key = number.to_le_bytes();
         assert_eq!(self.find(number), None);
         self.take(self.table.resize_before_insert((self.hash)(&key)));
-        self.table.insert_unique((self.hash)(&key), Entry::new(0, &key, b"", None));
+        self.table.insert_unique((self.hash)(&key), crate::Entry::new(0, &key, b"", None).into());
         self.keys.insert(number);
     }
 

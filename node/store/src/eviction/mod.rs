@@ -24,7 +24,7 @@ use super::effect::{Change, Effect};
 use super::entries::Entries;
 use super::lane::{Lane, SlotTable};
 use super::lanes::Lanes;
-use super::raw::Entry;
+use super::raw::StoredEntry;
 use super::usage::{SplitMix64, UsageSnapshot};
 use capstan_base::slot::Slot;
 use capstan_base::time::{BootInstant, UnixMs};
@@ -262,7 +262,7 @@ impl Evictor {
 
 /// Returns the rank of `entry`, or `None` if the policy does not evict it. Higher ranks are evicted first.
 #[inline]
-fn rank(entry: &Entry, request: &Request, usage: UsageSnapshot) -> Option<u64> {
+fn rank(entry: &StoredEntry, request: &Request, usage: UsageSnapshot) -> Option<u64> {
     let expires = entry.expires();
     match expires {
         None if request.policy.scope == Scope::Volatile => return None,
@@ -280,7 +280,7 @@ fn rank(entry: &Entry, request: &Request, usage: UsageSnapshot) -> Option<u64> {
 
 /// Whether MIGRATE is sending the key to another server.
 #[inline]
-fn is_moving(lane: &Lane, entry: &Entry, request: &Request) -> bool {
+fn is_moving(lane: &Lane, entry: &StoredEntry, request: &Request) -> bool {
     !lane.moving.is_empty()
         && lane.moving.transfer_of(lane.hasher().hash(entry.key()), request.boot).is_some()
 }

@@ -16,7 +16,7 @@ use super::Deadline;
 use super::min_tree::MinTree;
 use crate::effect::places::{self, KeyLocation};
 use crate::entries::Entries;
-use crate::{Entry, Lane};
+use crate::{Lane, StoredEntry};
 use capstan_base::slot::Slot;
 use capstan_base::time::UnixMs;
 
@@ -43,7 +43,7 @@ struct SlotIndex {
 }
 
 /// Returns the entries in one block of a table.
-pub(super) fn block_entries(table: &Entries, block: usize) -> impl Iterator<Item = &Entry> {
+pub(super) fn block_entries(table: &Entries, block: usize) -> impl Iterator<Item = &StoredEntry> {
     (block * BLOCK_BUCKETS..(block + 1) * BLOCK_BUCKETS).filter_map(|bucket| table.get_bucket(bucket))
 }
 

@@ -13,7 +13,7 @@ pub(crate) use index::DeadlineIndex;
 
 use crate::accounts::Account;
 use crate::effect::places::{self, Footprint, KeyLocation};
-use crate::{Data, Entry, Lane, LaneGuard, Lanes, Locked, field_expiry};
+use crate::{Data, Lane, LaneGuard, Lanes, Locked, StoredEntry, field_expiry};
 use capstan_base::slot::Slot;
 use capstan_base::time::UnixMs;
 use capstan_node_resp::key::Key;
@@ -47,7 +47,7 @@ impl Deadline {
     }
 
     #[inline]
-    fn of(entry: &Entry) -> Self {
+    fn of(entry: &StoredEntry) -> Self {
         Self::earlier(entry.expires(), field_expiry::earliest(entry))
     }
 

@@ -2,7 +2,9 @@
 
 use super::{LaneGuard, Lanes, PARKED_MAX};
 use crate::accounts::Account;
-use crate::lane::DatabaseCount;
+use crate::compression::Compression;
+use crate::lane::{DatabaseCount, Lane};
+use crate::reclaim::Reclaimer;
 use crate::usage::Usage;
 use capstan_base::time::UnixMs;
 use std::sync::Arc;
@@ -18,6 +20,23 @@ const STEP_LIMITED: u64 = 2048;
 /// divided by this number.
 const PRECISION: u64 = 256;
 
+/// What all lanes of a node share to manage their memory.
+#[derive(Clone)]
+pub(crate) struct Shared {
+    pub(crate) reclaimer: Arc<Reclaimer>,
+    pub(crate) memory: Arc<MemorySum>,
+    pub(crate) usage: Arc<Usage>,
+    pub(crate) compression: Arc<Compression>,
+}
+
+impl Shared {
+    pub(crate) fn new(reclaimer: Reclaimer) -> Self {
+        let memory = Arc::<MemorySum>::default();
+        let compression = Arc::new(Compression::new(Arc::clone(&memory)));
+        Self { reclaimer: Arc::new(reclaimer), memory, usage: Arc::default(), compression }
+    }
+}
+
 /// The bytes used by the entries and tables of all lanes.
 #[derive(Debug)]
 pub(crate) struct MemorySum {
@@ -29,6 +48,18 @@ pub(crate) struct MemorySum {
 impl Default for MemorySum {
     fn default() -> Self {
         Self { bytes: Default::default(), step: AtomicI64::new(STEP_UNLIMITED) }
+    }
+}
+
+impl MemorySum {
+    /// Adds `bytes` that belong to no slot, and count against `maxmemory`.
+    pub(crate) fn add_counted(&self, bytes: i64) {
+        self.bytes[Account::Counted as usize].fetch_add(bytes, Relaxed);
+    }
+
+    #[inline]
+    pub(crate) fn total(&self) -> usize {
+        self.bytes.iter().map(|bytes| usize::try_from(bytes.load(Relaxed)).unwrap_or(0)).sum()
     }
 }
 
@@ -65,43 +96,70 @@ impl LaneMemory {
 }
 
 impl Lanes {
+    /// Creates empty lanes for a shadow. They share the hasher and the memory totals of these lanes, so that
+    /// their tables can be swapped in later.
+    pub(crate) fn empty_copies(&self) -> Vec<Lane> {
+        (0..self.count()).map(|number| self.empty_lane(number, self.shared.memory.clone())).collect()
+    }
+
+    /// Creates an empty placeholder lane whose memory is not accounted.
+    pub(crate) fn stand_in(&self) -> Lane {
+        self.empty_lane(0, Arc::default())
+    }
+
+    fn empty_lane(&self, number: usize, memory: Arc<MemorySum>) -> Lane {
+        Lane::new(
+            number,
+            self.count(),
+            self.databases,
+            self.hasher.clone(),
+            Shared { memory, ..self.shared.clone() },
+        )
+    }
+
+    #[inline]
+    #[must_use]
+    pub fn compression(&self) -> &Compression {
+        &self.shared.compression
+    }
+
     /// Returns the bytes used by keys and indexes. Lanes report with a delay, so the result can be off by
     /// 16 KiB per lane and [`Account`].
     #[inline]
     #[must_use]
     pub fn memory(&self) -> usize {
-        self.memory_in(Account::Counted) + self.memory_in(Account::Transient)
+        self.shared.memory.total()
     }
 
     /// Returns the part of [`Self::memory`] that is in `account`.
     #[inline]
     #[must_use]
     pub fn memory_in(&self, account: Account) -> usize {
-        usize::try_from(self.memory.bytes[account as usize].load(Relaxed)).unwrap_or(0)
+        usize::try_from(self.shared.memory.bytes[account as usize].load(Relaxed)).unwrap_or(0)
     }
 
     /// Adds `bytes` of search indexes to the memory that counts against `maxmemory`.
     pub fn account_indexes(&self, bytes: i64) {
-        self.memory.bytes[Account::Counted as usize].fetch_add(bytes, Relaxed);
+        self.shared.memory.add_counted(bytes);
     }
 
     /// Returns the bytes of deleted values that wait to be freed in the background.
     #[inline]
     #[must_use]
     pub fn memory_pending(&self) -> usize {
-        self.reclaimer.pending()
+        self.shared.reclaimer.pending()
     }
 
     /// Returns how many deleted values wait to be freed in the background.
     #[must_use]
     pub fn objects_pending(&self) -> u64 {
-        self.reclaimer.pending_objects()
+        self.shared.reclaimer.pending_objects()
     }
 
     /// Returns how many deleted values have been queued and freed since the statistics were reset.
     #[must_use]
     pub fn objects_freed(&self) -> u64 {
-        self.reclaimer.freed_objects()
+        self.shared.reclaimer.freed_objects()
     }
 
     /// Whether a key or hash field in a served slot of `lane` may have expired. Does not lock the lane.
@@ -118,7 +176,7 @@ impl Lanes {
             0 => STEP_UNLIMITED,
             _ => (limit / PRECISION / self.count() as u64).clamp(1, STEP_LIMITED) as i64,
         };
-        self.memory.step.store(step, Relaxed);
+        self.shared.memory.step.store(step, Relaxed);
         for padded in &self.lanes {
             if let Some(mut lane) = padded.lane.try_lock() {
                 lane.report_memory();
@@ -130,7 +188,7 @@ impl Lanes {
     #[inline]
     #[must_use]
     pub fn usage(&self) -> &Usage {
-        &self.usage
+        &self.shared.usage
     }
 
     /// Returns the key counts of `lane` over all databases.

@@ -30,11 +30,10 @@ use super::lane::{DatabaseCount, Lane, LaneStats};
 use super::log::{self, BatchBuffers, OpenBatch, Order};
 use super::observe::Observers;
 use super::reclaim::Reclaimer;
-use super::usage::Usage;
 use super::watch::Watchers;
 use super::written::Written;
 use capstan_base::slot::Slot;
-use memory::MemorySum;
+use memory::Shared;
 use parking_lot::{Mutex, MutexGuard};
 use std::cell::Cell;
 use std::ops::{Deref, DerefMut};
@@ -213,9 +212,7 @@ pub struct Lanes {
     tables: Box<[usize]>,
     databases: Databases,
     pub(crate) hasher: Hasher,
-    reclaimer: Arc<Reclaimer>,
-    memory: Arc<MemorySum>,
-    usage: Arc<Usage>,
+    shared: Shared,
     open_batch: Arc<OpenBatch>,
     /// The counter values at the last reset of the statistics.
     counted_before: Mutex<LaneStats>,
@@ -253,13 +250,11 @@ impl Lanes {
         let open_batch = Arc::new(OpenBatch::new(order));
         let lanes = lanes.clamp(1, LANES_MAX).next_power_of_two();
         let hasher = Hasher::seeded(seed);
-        let reclaimer = Arc::new(Reclaimer::start());
-        let (memory, usage): (Arc<MemorySum>, Arc<Usage>) = Default::default();
+        let shared = Shared::new(Reclaimer::start());
         let access_table = Arc::new(AccessTable::new(lanes));
         let observers = Arc::<Observers>::default();
         let padded = |number| {
-            let (hasher, reclaimer, memory) = (hasher.clone(), reclaimer.clone(), memory.clone());
-            let mut lane = Lane::new(number, lanes, databases, hasher, reclaimer, memory, usage.clone());
+            let mut lane = Lane::new(number, lanes, databases, hasher.clone(), shared.clone());
             lane.watchers = Watchers::new(observers.clone(), lane.hasher().clone());
             PaddedLane::new(lane, open_batch.clone(), access_table.clone())
         };
@@ -270,31 +265,13 @@ impl Lanes {
             tables,
             databases,
             hasher,
-            reclaimer,
-            memory,
-            usage,
+            shared,
             open_batch,
             counted_before: Mutex::default(),
             access_table,
             observers,
             starvation: starvation::Starvation::default(),
         }
-    }
-
-    /// Creates empty lanes for a shadow. They share the hasher and the memory totals of these lanes, so that
-    /// their tables can be swapped in later.
-    pub(super) fn empty_copies(&self) -> Vec<Lane> {
-        (0..self.count()).map(|number| self.empty_lane(number, self.memory.clone())).collect()
-    }
-
-    /// Creates an empty placeholder lane whose memory is not accounted.
-    pub(super) fn stand_in(&self) -> Lane {
-        self.empty_lane(0, Arc::default())
-    }
-
-    fn empty_lane(&self, number: usize, memory: Arc<MemorySum>) -> Lane {
-        let (hasher, reclaimer) = (self.hasher.clone(), self.reclaimer.clone());
-        Lane::new(number, self.count(), self.databases, hasher, reclaimer, memory, self.usage.clone())
     }
 
     /// Returns the number of lanes.
@@ -339,7 +316,7 @@ impl Lanes {
 
     pub fn reset_stats(&self) {
         *self.counted_before.lock() = self.counted();
-        self.reclaimer.reset_stats();
+        self.shared.reclaimer.reset_stats();
     }
 
     fn counted(&self) -> LaneStats {
@@ -365,13 +342,13 @@ impl Lanes {
 
     /// Gives the thread that frees memory its periodic tick. Must be called every [`Reclaimer::TICK`].
     pub fn reclaim_tick(&self) {
-        self.reclaimer.tick();
+        self.shared.reclaimer.tick();
     }
 
     /// Starts returning free memory to the operating system in the background; see
     /// [`Reclaimer::release_memory`].
     pub fn give_memory_back(&self) {
-        self.reclaimer.release_memory();
+        self.shared.reclaimer.release_memory();
     }
 
     /// Locks a lane, waiting as long as necessary. Blocking.

@@ -1,7 +1,7 @@
 //! The type of a value: its tag in an entry's header, and its number in the log.
 
 use super::Value;
-use crate::raw::Entry;
+use crate::raw::StoredEntry;
 use crate::registered::{self, TYPES};
 use capstan_base::level::Level;
 use capstan_node_datatype::Descriptor;
@@ -42,9 +42,9 @@ impl ValueType {
     /// Returns the type of the value of `entry`.
     #[inline]
     #[must_use]
-    pub fn of(entry: &Entry) -> Self {
+    pub fn of(entry: &StoredEntry) -> Self {
         if entry.kind() == Kind::Registered
-            && let Value::Registered(value) = Value::of(entry)
+            && let Value::Registered(value) = Value::of(&entry.expanded())
         {
             return Self(value.data_type.number);
         }

@@ -15,10 +15,10 @@
 //! overwritten in place while the class stays the same, and repeated appends reallocate a logarithmic number
 //! of times.
 //!
-//! `access` is the stamp by which eviction ranks the key. The upper four bits of `kind` are the value's type,
+//! `access` is the stamp by which eviction ranks the key. Three upper bits of `kind` are the value's type,
 //! 0 for a string. A small collection is packed inline as the value; for a large one, the value is a pointer
 //! to its [`Object`]. WRITTEN marks a short string that was modified in place, which affects OBJECT ENCODING.
-//! In a packed collection, the same bit is LONG_TEXT.
+//! In a packed collection, the same bit is LONG_TEXT. Only a [`StoredEntry`] can have COMPRESSED.
 //!
 //! # Invariants
 //!
@@ -27,6 +27,7 @@
 //!   unchanged.
 //! * The first `self.size()` bytes are initialised and consistent with the header.
 //! * If `kind` has POINTS, the value is exactly the pointer of a `Box<Object>` that this entry owns.
+//! * If `kind` has COMPRESSED, the value begins with a reference to a dictionary that this entry owns.
 #![allow(unsafe_code)]
 
 use super::object::{Kind, Object};
@@ -44,6 +45,7 @@ pub(crate) mod pages;
 mod relocate;
 mod shape;
 mod shared;
+mod stored;
 mod zeros;
 
 pub use fetch::{Lines, prefetch};
@@ -56,8 +58,9 @@ pub(super) use heap::tune_for_latency;
 pub use pages::small_page_bytes;
 pub use shape::LENGTH_MAX;
 pub(super) use shape::class;
-use shape::{ALIGN, EXPIRES, HEADER, POINTS, Shape, TYPE, WIDE, WRITTEN, form};
+use shape::{ALIGN, COMPRESSED, EXPIRES, HEADER, POINTS, Shape, TYPE, WIDE, WRITTEN, form};
 pub use shared::SharedText;
+pub use stored::{Expanded, StoredEntry};
 
 const _: () = assert!(size_of::<u64>() == HEADER && align_of::<u64>() <= ALIGN);
 
@@ -73,7 +76,7 @@ pub struct Entry(NonNull<u8>);
 
 const _: () = {
     const fn moves_and_is_shared_between_threads<T: Send + Sync>() {}
-    moves_and_is_shared_between_threads::<Object>();
+    moves_and_is_shared_between_threads::<(Object, super::compression::Dictionary)>();
 };
 
 // SAFETY: an entry's allocation holds plain bytes and at most an object that is `Send`. Other owners only
@@ -380,12 +383,12 @@ impl Entry {
         }
     }
 
-    /// Gives up ownership of the large collection without freeing it, after its pointer was copied to another
+    /// Gives up the large collection or the dictionary without freeing it, after its pointer was copied to another
     /// entry.
     fn disown(&mut self) {
         let header = self.header();
         // The pointer's bytes remain as an ordinary inline value.
-        self.set_header(Header { kind: header.kind & !POINTS, ..header });
+        self.set_header(Header { kind: header.kind & !(POINTS | COMPRESSED), ..header });
     }
 
     /// Writes `bytes` into a string at `offset`. Any gap between the old end and `offset` is filled with

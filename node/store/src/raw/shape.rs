@@ -12,7 +12,9 @@ pub(super) const WRITTEN: u8 = 1 << 3;
 /// Marks a packed collection that has had a long text.
 pub(super) const LONG_TEXT: u8 = WRITTEN;
 /// The bits of the value's type; all 0 for a string.
-pub(super) const TYPE: u8 = 0xf0;
+pub(super) const TYPE: u8 = 0x70;
+/// Marks a compressed value (`stored.rs`).
+pub(super) const COMPRESSED: u8 = 1 << 7;
 const TYPE_SHIFT: u32 = TYPE.trailing_zeros();
 pub(super) const HEADER: usize = 8;
 pub(super) const ALIGN: usize = 8;
@@ -29,12 +31,14 @@ pub(super) struct Shape {
 
 impl Shape {
     /// Creates the shape for a key of `klen` and a value of `vlen` bytes. Only the type bits and the flags
-    /// POINTS and WRITTEN are taken from `form`.
+    /// POINTS, WRITTEN and COMPRESSED are taken from `form`.
     #[inline]
     pub(super) fn new(klen: usize, vlen: usize, form: u8, expires: bool) -> Self {
         assert!(klen <= LENGTH_MAX && vlen <= LENGTH_MAX, "the parser admits no longer argument");
         let wide = klen > NARROW_KEY_MAX || vlen > NARROW_VALUE_MAX;
-        let kind = form & (TYPE | POINTS | WRITTEN) | (u8::from(expires) * EXPIRES) | (u8::from(wide) * WIDE);
+        let kind = form & (TYPE | POINTS | WRITTEN | COMPRESSED)
+            | (u8::from(expires) * EXPIRES)
+            | (u8::from(wide) * WIDE);
         Self { kind, klen, vlen }
     }
 
@@ -59,7 +63,7 @@ pub(super) const fn form(kind: Kind) -> u8 {
 /// Returns the type encoded in the header's `kind` bits.
 #[inline]
 pub(super) fn kind(bits: u8) -> Kind {
-    Kind::ALL[usize::from(bits >> TYPE_SHIFT)]
+    Kind::ALL[usize::from((bits & TYPE) >> TYPE_SHIFT)]
 }
 
 const _: () = {

@@ -80,7 +80,10 @@ impl Drop for Entry {
         if self.owners().is_some_and(|owners| !release(owners)) {
             return;
         }
-        if let Some(object) = self.pointer() {
+        if self.is_compressed() {
+            // SAFETY: the entry is freed below.
+            unsafe { self.release_dictionary() };
+        } else if let Some(object) = self.pointer() {
             // SAFETY: from `Box::into_raw`, owned by this entry alone (third invariant), and never used
             // again.
             drop(unsafe { Box::from_raw(object) });

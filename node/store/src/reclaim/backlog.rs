@@ -4,7 +4,7 @@
 use super::Garbage;
 use crate::entries::Entries;
 use crate::object::Object;
-use crate::raw::Entry;
+use crate::raw::StoredEntry;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
@@ -35,13 +35,13 @@ struct Queue {
 #[derive(Debug)]
 enum Piece {
     /// One value. A writer that helps the reclaim thread frees it whole or not at all.
-    One(Entry),
+    One(StoredEntry),
     Many(Batch),
 }
 
 /// Entries that can be freed a few at a time.
 struct Batch {
-    entries: Box<dyn Iterator<Item = Entry> + Send>,
+    entries: Box<dyn Iterator<Item = StoredEntry> + Send>,
     /// The memory of the remaining entries and of their tables.
     bytes: usize,
     objects: u64,
@@ -165,8 +165,8 @@ impl Backlog {
     }
 }
 
-fn free_entry(mut entry: Entry) {
-    match entry.object_mut() {
+fn free_entry(mut entry: StoredEntry) {
+    match entry.plain_mut().and_then(crate::Entry::object_mut) {
         Some(Object::Hash(table)) => in_steps(table.drain(), drop),
         Some(Object::Set(table)) => in_steps(table.drain(), drop),
         Some(Object::List(_) | Object::Zset(_) | Object::Stream(_) | Object::Registered(_)) | None => {}

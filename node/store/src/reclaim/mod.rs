@@ -15,7 +15,7 @@ mod backlog;
 use super::entries::Entries;
 #[cfg(not(miri))]
 use super::raw;
-use super::raw::Entry;
+use super::raw::StoredEntry;
 use backlog::Backlog;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -26,10 +26,10 @@ use std::time::Duration;
 #[derive(Debug)]
 pub enum Garbage {
     /// One large entry.
-    Entry(Entry),
+    Entry(StoredEntry),
     /// Many entries.
     Entries {
-        entries: Vec<Entry>,
+        entries: Vec<StoredEntry>,
         /// The total memory of the entries.
         bytes: usize,
     },
@@ -252,7 +252,7 @@ mod tests {
     #[test]
     fn queued_garbage_is_freed_and_ticks_are_processed() {
         let reclaimer = Reclaimer::start();
-        let entry = Entry::new(0, b"key", &[1; 1000], None);
+        let entry = crate::Entry::new(0, b"key", &[1; 1000], None).into();
         reclaimer.free(Garbage::Entry(entry));
         (0..KEPT_TICKS_MAX).for_each(|_| reclaimer.tick());
         while reclaimer.pending() > 0 || reclaimer.work.tick.load(Ordering::Relaxed) {

@@ -11,19 +11,8 @@ use capstan_base::slot::Slot;
 /// Returns a lane whose reclaimer has no thread. The receiver keeps the reclaimer from noticing that.
 fn starved_lane() -> (Lane, Receiver<Job>) {
     let (queue, jobs) = channel();
-    let reclaimer = Arc::new(Reclaimer { queue, work: Arc::default() });
-    (
-        Lane::new(
-            0,
-            1,
-            crate::Databases::ByName(1),
-            Hasher::seeded(1),
-            reclaimer,
-            Arc::default(),
-            Arc::default(),
-        ),
-        jobs,
-    )
+    let shared = crate::lanes::memory::Shared::new(Reclaimer { queue, work: Arc::default() });
+    (Lane::new(0, 1, crate::Databases::ByName(1), Hasher::seeded(1), shared), jobs)
 }
 
 fn apply(lane: &mut Lane, key: &[u8], change: Change<'_>) {

@@ -21,7 +21,7 @@ use super::codec;
 use super::effect::{Change, Effect, KeyChange};
 use super::lane::{Lane, SlotTable};
 use super::object::{Kind, Preallocation};
-use super::raw::Entry;
+use super::raw::{Entry, StoredEntry};
 use super::rebuild;
 use capstan_base::level::Level;
 use capstan_base::slot::Slot;
@@ -52,8 +52,11 @@ impl Budget {
     /// pieces.
     pub const MIGRATION: Self = Self { bytes: 64 * 1024, steps: 256, long: false, versions: false };
 
-    fn is_large(self, entry: &Entry) -> bool {
-        entry.object().map_or(entry.value().len(), |object| object.memory()) > self.bytes
+    /// Returns `entry` if it is copied in several pieces. A compressed entry is small enough for one.
+    fn large(self, entry: &StoredEntry) -> Option<&Entry> {
+        entry
+            .plain()
+            .filter(|entry| entry.object().map_or(entry.value().len(), |object| object.memory()) > self.bytes)
     }
 }
 
@@ -187,7 +190,11 @@ impl<'a> Visit<'a> {
     }
 
     /// Calls `each` for the entries from `bucket` on, advancing `bucket`.
-    fn buckets(&mut self, bucket: &mut usize, mut each: impl FnMut(&mut Self, &'a Entry)) -> Option<()> {
+    fn buckets(
+        &mut self,
+        bucket: &mut usize,
+        mut each: impl FnMut(&mut Self, &'a StoredEntry),
+    ) -> Option<()> {
         let table = self.table.table();
         while *bucket < table.num_buckets() {
             self.step()?;
@@ -211,7 +218,10 @@ impl<'a> Visit<'a> {
             return Some(());
         }
         self.buckets(bucket, |_, entry| {
-            if entry.value().len() >= Preallocation::LONG_BYTES && large.len() < SURVEYED_MAX {
+            if entry.kind() == Kind::Text
+                && entry.inline_len() >= Preallocation::LONG_BYTES
+                && large.len() < SURVEYED_MAX
+            {
                 large.insert((entry.db(), entry.key().into()));
             }
         })
@@ -235,7 +245,7 @@ impl<'a> Visit<'a> {
             ..StreamCursor::default()
         };
         for name in std::mem::replace(place, fresh).large.iter().take(SURVEYED_MAX) {
-            if let Some(entry) = self.find(name).filter(|entry| self.left.is_large(entry)) {
+            if let Some(entry) = self.find(name).and_then(|entry| self.left.large(entry)) {
                 self.defer_large(entry, &mut place.large);
             }
         }
@@ -254,9 +264,9 @@ impl<'a> Visit<'a> {
     }
 
     fn walk(&mut self, StreamCursor { bucket, large, .. }: &mut StreamCursor) -> Option<()> {
-        self.buckets(bucket, |visit, entry| match visit.left.is_large(entry) {
-            true => visit.defer_large(entry, large),
-            false => visit.copy_entry(entry),
+        self.buckets(bucket, |visit, entry| match visit.left.large(entry) {
+            Some(entry) => visit.defer_large(entry, large),
+            None => visit.copy_entry(entry),
         })
     }
 
@@ -272,7 +282,9 @@ impl<'a> Visit<'a> {
         while let Some(name) = place.large.first() {
             self.step()?;
             match self.find(name) {
-                Some(entry) if self.left.is_large(entry) => self.part(entry, &mut place.parts)?,
+                Some(entry) if let Some(large) = self.left.large(entry) => {
+                    self.part(large, &mut place.parts)?
+                }
                 Some(entry) => self.copy_entry(entry),
                 None => {}
             }
@@ -307,7 +319,8 @@ impl<'a> Visit<'a> {
         self.left.long.then_some(())
     }
 
-    fn copy_entry(&mut self, entry: &Entry) {
+    fn copy_entry(&mut self, entry: &StoredEntry) {
+        let entry = &*entry.expanded();
         self.taken.keys += 1;
         if self.level >= Level::WHOLE_VALUE_COPIES {
             return rebuild::replace(entry, self.level, |change| self.put(entry, change));
@@ -327,7 +340,7 @@ impl<'a> Visit<'a> {
         );
     }
 
-    fn find(&self, (db, key): &Name) -> Option<&'a Entry> {
+    fn find(&self, (db, key): &Name) -> Option<&'a StoredEntry> {
         self.table.table().find(self.lane.hasher().hash(key), |entry| entry.is(*db, key))
     }
 }

@@ -16,7 +16,7 @@ use super::{
 };
 use crate::effect::places::{self, KeyLocation};
 use crate::entries::Entries;
-use crate::{Entry, Lane, Locked};
+use crate::{Lane, Locked, StoredEntry};
 use capstan_base::slot::Slot;
 use capstan_node_resp::key::Key;
 use std::num::NonZeroU64;
@@ -112,7 +112,7 @@ impl Captures {
 
     /// Gives the old value `entry` to the snapshots of `claim`.
     #[cold]
-    pub(crate) fn fulfil(&self, claim: Claim, entry: Entry) {
+    pub(crate) fn fulfil(&self, claim: Claim, entry: StoredEntry) {
         let (bytes, entry) = (entry.allocated(), Arc::new(entry));
         for (_, capture) in self.0.iter().enumerate().filter(|(index, _)| claim.0.get() & (1 << index) != 0) {
             let key = (database_at_snapshot(&capture.databases, &entry), Arc::clone(&entry));
@@ -241,7 +241,7 @@ impl Lane {
     #[cold]
     fn fulfil_with_copy(&self, claim: Claim, slot: Slot, bucket: usize) {
         if let Some(entry) = self.slot(slot).table().get_bucket(bucket) {
-            self.captures.fulfil(claim, copy(entry));
+            self.captures.fulfil(claim, entry.duplicate());
         }
     }
 
@@ -270,7 +270,7 @@ impl Lane {
 
     /// Adds copies of the next entries that are owed to the snapshot of `queue` to `copies`, each with its
     /// database at the instant. Returns `false` once the lane owes nothing more.
-    pub(super) fn copy_unchanged(&mut self, queue: &Arc<Queue>, copies: &mut Vec<(u8, Entry)>) -> bool {
+    pub(super) fn copy_unchanged(&mut self, queue: &Arc<Queue>, copies: &mut Vec<(u8, StoredEntry)>) -> bool {
         let captures = &mut self.captures.0;
         let Some(own) = captures.iter().position(|capture| Arc::ptr_eq(&capture.queue, queue)) else {
             return false;
@@ -287,8 +287,8 @@ impl Lane {
                 continue;
             };
             if let Some(entry) = table.get_bucket(bucket).filter(|_| marks.add(bucket)) {
-                bytes += entry.allocated();
-                copies.push((database_at_snapshot(&capture.databases, entry), copy(entry)));
+                bytes += entry.expanded_bytes();
+                copies.push((database_at_snapshot(&capture.databases, entry), entry.duplicate()));
             }
             capture.bucket += 1;
             if bytes >= STEP_BYTES {
@@ -314,8 +314,4 @@ impl Locked<'_> {
 
 const fn location(db: u8, key: Key<'_>) -> KeyLocation<'_> {
     KeyLocation { slot: key.slot, hash: key.hash, db, key: key.bytes }
-}
-
-fn copy(entry: &Entry) -> Entry {
-    entry.copied(entry.db(), entry.key())
 }

@@ -17,7 +17,7 @@ pub(crate) use capture::{Captures, Claim};
 
 use crate::entries::Entries;
 use crate::reclaim::{Garbage, Reclaimer};
-use crate::{Entry, LaneGuard, Lanes, SlotTable};
+use crate::{Entry, LaneGuard, Lanes, SlotTable, StoredEntry};
 use capstan_base::slot::Slot;
 use capture::{BucketSet, Capture};
 use parking_lot::Mutex;
@@ -35,7 +35,7 @@ const STEP_BUCKETS: usize = 512;
 /// Maps the current number of each database to its number at the snapshot's instant.
 type DatabaseMap = Arc<[u8]>;
 
-fn database_at_snapshot(databases: &DatabaseMap, entry: &Entry) -> u8 {
+fn database_at_snapshot(databases: &DatabaseMap, entry: &StoredEntry) -> u8 {
     databases.get(usize::from(entry.db())).copied().unwrap_or_else(|| entry.db())
 }
 
@@ -67,7 +67,7 @@ struct TableWalk {
 #[derive(Debug, Default)]
 struct Preserved {
     /// Entries, each with its database at the instant.
-    keys: VecDeque<(u8, Arc<Entry>)>,
+    keys: VecDeque<(u8, Arc<StoredEntry>)>,
     tables: VecDeque<TableWalk>,
     bytes: usize,
 }
@@ -130,7 +130,7 @@ impl Snapshot {
         let mut copies = Vec::new();
         let has_more = lanes.lock_long(self.lane).copy_unchanged(&self.queue, &mut copies);
         self.lane += usize::from(!has_more);
-        copies.iter().for_each(|(db, entry)| visit(*db, entry));
+        copies.iter().for_each(|(db, entry)| visit(*db, &entry.expanded()));
         true
     }
 
@@ -140,19 +140,19 @@ impl Snapshot {
         while bytes < STEP_BYTES
             && let Some((db, entry)) = preserved.keys.pop_front()
         {
-            bytes += entry.allocated();
+            bytes += entry.expanded_bytes();
+            preserved.bytes -= entry.allocated();
             keys.push((db, entry));
         }
-        preserved.bytes -= bytes;
         let walk = if keys.is_empty() { preserved.tables.pop_front() } else { None };
         drop(preserved);
-        keys.iter().for_each(|(db, entry)| visit(*db, entry));
+        keys.iter().for_each(|(db, entry)| visit(*db, &entry.expanded()));
         let Some(mut walk) = walk else { return !keys.is_empty() };
         let entries = &walk.table.entries;
         while walk.bucket < entries.num_buckets() && bytes < STEP_BYTES {
             if let Some(entry) = entries.get_bucket(walk.bucket).filter(|_| !walk.settled.has(walk.bucket)) {
-                bytes += entry.allocated();
-                visit(database_at_snapshot(&walk.databases, entry), entry);
+                bytes += entry.expanded_bytes();
+                visit(database_at_snapshot(&walk.databases, entry), &entry.expanded());
             }
             walk.bucket += 1;
         }

@@ -25,7 +25,7 @@ fn content_of(lanes: &Lanes) -> Content {
     let mut content = Content::new();
     for lane in lanes.lock_all() {
         let entries = lane.slots().flat_map(|(_, table)| table.entries());
-        entries.for_each(|entry| add(&mut content, entry.db(), entry));
+        entries.for_each(|entry| add(&mut content, entry.db(), &entry.expanded()));
     }
     content
 }

@@ -102,7 +102,7 @@ fn keys(core: &NodeCore) -> Keys {
     for slot in TAGS.map(|tag| Slot::of_key(tag.as_bytes())) {
         let lane = core.engine.lanes.lock(core.engine.lanes.of(slot));
         for entry in lane.slot(slot).entries() {
-            let serial = entry.text().and_then(|value| str::from_utf8(value).ok()?.parse().ok());
+            let serial = entry.expanded().text().and_then(|value| str::from_utf8(value).ok()?.parse().ok());
             keys.insert(serial.unwrap_or(Serial::MAX));
         }
     }

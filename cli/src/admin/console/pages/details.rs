@@ -112,9 +112,11 @@ pub(in crate::admin::console) fn node(context: Context<'_>, id: NodeId, reports:
     let limit = reports.get(&id).map(|usage| usage.memory_max_bytes);
     let limit_text = |bytes| if bytes == 0 { "none".to_owned() } else { figures::bytes(bytes) };
     let memory_bytes = line.sample.map(|sample| sample.memory_bytes);
+    let saved_bytes = reports.get(&id).map(|usage| usage.compression_saved_bytes).filter(|bytes| *bytes > 0);
     let tiles = parts::tiles(&[
         parts::tile("Keys", &figure(|sample| sample.keys, figures::count)),
         parts::memory_tile("Memory", memory_bytes, line.memory_percent(), "of the limit"),
+        html! { @if let Some(bytes) = saved_bytes { (parts::tile("Saved by compression", &figures::bytes(bytes))) } },
         parts::tile("Memory limit", &figures::or_unknown(limit, limit_text)),
         parts::tile("Clients", &figure(|sample| sample.clients, figures::count)),
         parts::tile("Lease", line.lease),

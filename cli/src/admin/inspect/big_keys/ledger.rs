@@ -73,6 +73,7 @@ impl Ledger {
             limit: self.options.limit,
             delimiter: self.options.delimiter.clone().into(),
             depth: self.options.depth,
+            estimates_compression: false,
         })
     }
 
@@ -142,6 +143,7 @@ impl Ledger {
             prefixes_exact: !summary.prefixes_dropped,
             types: summary.types.iter().map(group).collect(),
             missed,
+            compression_saving_bytes: None,
         }
     }
 

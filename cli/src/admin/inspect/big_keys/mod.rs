@@ -11,6 +11,7 @@ use crate::admin::live::figures;
 use crate::admin::view::View;
 use crate::output::counted;
 use capstan_proto::ids::NodeId;
+use capstan_proto::rpc::v1;
 use futures_util::{StreamExt, stream};
 use ledger::{Assignment, Ledger};
 use parking_lot::Mutex;
@@ -60,6 +61,8 @@ pub(in crate::admin) struct BigKeys {
     pub(in crate::admin) prefixes_exact: bool,
     pub(in crate::admin) types: Vec<Group>,
     pub(in crate::admin) missed: Vec<MissedSlots>,
+    /// About what `value-compression` would save on the primaries that have it off, if any has answered.
+    pub(in crate::admin) compression_saving_bytes: Option<u64>,
 }
 
 impl BigKeys {
@@ -70,6 +73,12 @@ impl BigKeys {
             count => format!(", without {} awaiting removal", counted(count, "expired key")),
         };
         format!("{} in {}{expired}", figures::bytes(self.bytes), counted(self.keys, "key"))
+    }
+
+    /// Returns a sentence about the saving of compression, if that is worth mentioning.
+    pub(in crate::admin) fn compression_advice(&self) -> Option<String> {
+        let bytes = self.compression_saving_bytes.filter(|bytes| *bytes > 0)?;
+        Some(format!("The setting value-compression would save about {} of that.", figures::bytes(bytes)))
     }
 
     /// Iterates over the rows of a table of prefixes, each with its label. They add up to the totals.
@@ -161,7 +170,19 @@ pub(in crate::admin) async fn scan(
             failed.extend(outcome?);
         }
     }
-    Ok(ledger.into_inner().into_result(&view))
+    let primaries = Vec::from_iter(
+        view.topology.shards.values().map(|shard| shard.primary).filter(|node| !failed.contains(node)),
+    );
+    let compression_saving_bytes = estimate_compression(&inspector, primaries).await;
+    Ok(BigKeys { compression_saving_bytes, ..ledger.into_inner().into_result(&view) })
+}
+
+/// Sums up the estimates of those of the `primaries` that give one.
+async fn estimate_compression(inspector: &Inspector, primaries: Vec<NodeId>) -> Option<u64> {
+    let question = v1::BigKeysQuestion { estimates_compression: true, ..Default::default() };
+    let asking = Vec::from_iter(primaries.into_iter().map(|node| inspector.ask(node, question.clone())));
+    let answers: Vec<_> = stream::iter(asking).buffer_unordered(SHARDS_AT_ONCE_MAX).collect().await;
+    answers.into_iter().filter_map(|answer| answer.ok()?.compression_saving_bytes).reduce(u64::saturating_add)
 }
 
 /// Works through an assignment. Returns its node if that has failed to answer.

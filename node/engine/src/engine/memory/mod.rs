@@ -6,6 +6,7 @@
 //! | Slots that the node serves or replicates | yes | eviction, or the OOM error |
 //! | The staged slots of a migration | yes | [`MemoryBudget::room_for`], then [`Staging`] or eviction |
 //! | The search indexes of those slots | yes | the same as their keys |
+//! | The dictionaries of compression | yes | their number |
 //! | The shadow of a restore | no | [`MemoryBudget::room_for`] |
 //! | The shadow of a full sync | no | the primary's own limit |
 //! | Slots that wait for their release, and deleted values that wait to be freed | no | having counted before |
@@ -14,6 +15,8 @@
 //! A shadow can be refused or interrupted, and an eviction cannot be undone. So no key is evicted and no
 //! write is refused for a shadow: it counts from the moment at which the node serves it
 //! (`store/accounts.rs`). `node/src/eviction.rs` performs the evictions, whenever the node may write.
+
+mod compressed;
 
 use crate::config::memory::policy;
 use crate::config::{Config, Key};
@@ -79,12 +82,14 @@ pub struct MemoryBudget {
     stagings: AtomicUsize,
     /// Whether the latest eviction has failed to make room. Cleared when no eviction is due.
     is_eviction_stuck: AtomicBool,
+    /// The excess that is tolerated because this node may compress worse than the data's origin (`compressed.rs`).
+    tolerated_bytes: AtomicUsize,
 }
 
 impl MemoryBudget {
     pub(super) fn new(config: Arc<Config>, lanes: Arc<Lanes>) -> Self {
         let (placing_bytes, restored_bytes, restored_under) = Default::default();
-        Self {
+        let budget = Self {
             config,
             lanes,
             placing_bytes,
@@ -92,7 +97,10 @@ impl MemoryBudget {
             restored_under,
             stagings: AtomicUsize::new(0),
             is_eviction_stuck: AtomicBool::new(false),
-        }
+            tolerated_bytes: AtomicUsize::new(0),
+        };
+        budget.follow_compression_setting();
+        budget
     }
 
     /// Returns `maxmemory` in bytes, or `None` if there is no limit.
@@ -127,7 +135,7 @@ impl MemoryBudget {
     #[inline]
     #[must_use]
     pub fn is_full(&self) -> bool {
-        self.limit().is_some_and(|limit| self.counted() > limit)
+        self.limit().is_some_and(|limit| self.counted() > limit.saturating_add(self.tolerance(limit)))
     }
 
     /// Returns whether commands that may need memory get OOM: the node is full, and eviction is off or stuck.
@@ -150,15 +158,16 @@ impl MemoryBudget {
     ///
     /// Normally this keeps `used_memory` within `maxmemory`. It is higher while a restore moves keys into
     /// their slots, so that restored keys are not evicted just because the backup is slightly over the limit,
-    /// or a few clients write. It is also higher during [`Staging`].
+    /// or a few clients write. It is also higher during [`Staging`], and by the [`Self::tolerance`] of compression.
     #[inline]
     #[must_use]
     pub fn eviction_threshold(&self) -> usize {
         let Some(limit) = self.limit() else { return usize::MAX };
-        match self.placing_bytes.load(Acquire) {
+        let threshold = match self.placing_bytes.load(Acquire) {
             0 if self.stagings.load(Relaxed) == 0 => self.usual_threshold(limit),
             backup_bytes => limit.max(backup_bytes).saturating_add(self.excess_max()),
-        }
+        };
+        threshold.saturating_add(self.tolerance(limit))
     }
 
     /// Returns the eviction threshold in bytes for a `maxmemory` of `limit`, when no restore is in progress.
@@ -204,7 +213,7 @@ impl MemoryBudget {
     /// the host or cgroup, which another node may share. Returns `None` if neither limit is known.
     #[must_use]
     pub fn capacity_bytes(&self) -> Option<u64> {
-        let limit = self.limit().map(|limit| self.usual_threshold(limit) as u64);
+        let limit = self.limit().map(|limit| (self.usual_threshold(limit) + self.tolerated_excess()) as u64);
         limit.or_else(|| Some(self.config.available_memory()? / 2))
     }
 
@@ -226,7 +235,10 @@ impl MemoryBudget {
             // Allow a backup to exceed the limit by as much as a node with the same `maxmemory` could have
             // exceeded it.
             Incoming::Backup { largest_write_bytes } => {
-                let excess = self.excess_max().saturating_add(largest_write_bytes.min(limit));
+                let excess = self
+                    .excess_max()
+                    .max(self.tolerance_max())
+                    .saturating_add(largest_write_bytes.min(limit));
                 (limit.saturating_add(excess), self.counted())
             }
         };
@@ -250,6 +262,7 @@ impl MemoryBudget {
     /// Raises the eviction threshold for an admitted backup of `backup_bytes`, until the result is dropped.
     pub(crate) fn begin_placing(self: &Arc<Self>, backup_bytes: usize) -> Placing {
         self.placing_bytes.store(backup_bytes.max(1), Release);
+        self.tolerate_copied_data();
         Placing(Arc::clone(self))
     }
 }
@@ -284,6 +297,7 @@ impl Drop for Placing {
         let (budget, limit) = (&self.0, self.0.limit().unwrap_or(0));
         budget.restored_bytes.store(budget.counted_after_restore() + limit / SETTLING_DIVISOR, Relaxed);
         budget.restored_under.store(limit, Relaxed);
+        budget.tolerate_copied_data();
         budget.placing_bytes.store(0, Release);
     }
 }

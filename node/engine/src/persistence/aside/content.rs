@@ -104,6 +104,7 @@ impl Tail {
             let Some(entry) = lane.find(db, Key { bytes, slot, hash: lane.hasher().hash(bytes) }) else {
                 continue;
             };
+            let entry = &*entry.expanded();
             let size = entry.object().map_or(entry.value().len(), |object| object.memory());
             (file.size() + size <= TAIL_BYTES_MAX).then(|| file.key(entry))?;
             keys += 1;

@@ -46,7 +46,9 @@ fn data(core: &Services) -> Vec<u8> {
         let (key, slot) = (&key[..], Slot::of_key(&key));
         let lane = core.engine.lanes.lock(core.engine.lanes.of(slot));
         if let Some(entry) = lane.find(0, Key { bytes: key, slot, hash: core.engine.lanes.hash(key) }) {
-            rebuild::all(entry, |change| codec::encode(&Effect { slot, db: 0, key, change }, &mut all));
+            rebuild::all(&entry.expanded(), |change| {
+                codec::encode(&Effect { slot, db: 0, key, change }, &mut all)
+            });
         }
     }
     all

@@ -33,7 +33,10 @@ fn effects_are_applied_in_order_whatever_the_lanes() {
         let slot = Slot::of_key(b"key42");
         let key = capstan_node_resp::key::Key { bytes: b"key42", slot, hash: lanes.hash(b"key42") };
         let lane = lanes.lock(lanes.of(slot));
-        assert_eq!(lane.find(0, key).map(capstan_node_store::Entry::value), Some(&942u32.to_le_bytes()[..]));
+        assert_eq!(
+            lane.find(0, key).and_then(|entry| entry.plain()?.text()),
+            Some(&942u32.to_le_bytes()[..])
+        );
     }
 }
 
@@ -81,7 +84,7 @@ pub(super) fn content(lanes: &Lanes) -> BTreeMap<Vec<u8>, Vec<u8>> {
             .flat_map(|slot| {
                 lane.slot(slot)
                     .entries()
-                    .map(|it| (it.key().to_vec(), it.value().to_vec()))
+                    .map(|it| (it.key().to_vec(), it.expanded().value().to_vec()))
                     .collect::<Vec<_>>()
             })
             .collect()

@@ -14,7 +14,7 @@ use crate::commands::{Args, Ctx, Outcome};
 use capstan_node_resp::glob::{self, Case};
 use capstan_node_resp::{Error, Reply};
 use capstan_node_store::object::ValueType;
-use capstan_node_store::{Access, Entry, Lane, SlotTable};
+use capstan_node_store::{Access, Lane, SlotTable, StoredEntry};
 use capstan_proto::env::UnixMs;
 use capstan_proto::slot::{SLOTS, Slot};
 
@@ -70,7 +70,7 @@ enum TypeFilter {
 }
 
 impl TypeFilter {
-    fn admits(self, entry: &Entry) -> bool {
+    fn admits(self, entry: &StoredEntry) -> bool {
         match self {
             Self::Any => true,
             Self::Only(wanted) => wanted == ValueType::of(entry),
@@ -166,7 +166,7 @@ impl Walk<'_> {
         next
     }
 
-    fn consider(&mut self, entry: &Entry) {
+    fn consider(&mut self, entry: &StoredEntry) {
         self.seen += 1;
         let wanted = self.filter.kind.admits(entry)
             && is_visible(entry, self.db, self.now)
@@ -271,7 +271,7 @@ fn random_entry(lane: &Lane, db: u8, now: UnixMs, random: u64) -> Option<&[u8]> 
 }
 
 /// Iterates over the entries of the readable slots in `lane`.
-fn entries(lane: &Lane) -> impl Iterator<Item = &Entry> {
+fn entries(lane: &Lane) -> impl Iterator<Item = &StoredEntry> {
     lane.slots().filter(|(_, slot)| readable(slot)).flat_map(|(_, slot)| slot.entries())
 }
 
@@ -281,6 +281,6 @@ fn readable(slot: &SlotTable) -> bool {
     slot.access().serves_reads() || matches!(slot.access(), Access::Paused | Access::Replica)
 }
 
-fn is_visible(entry: &Entry, db: u8, now: UnixMs) -> bool {
+fn is_visible(entry: &StoredEntry, db: u8, now: UnixMs) -> bool {
     entry.db() == db && !Lane::has_expired(entry, now)
 }

@@ -9,7 +9,7 @@ use capstan_node_store::events::Class;
 use capstan_node_store::rdb::decode::TargetKey;
 use capstan_node_store::rdb::payload::{self, PayloadError};
 use capstan_node_store::rdb::{FormatError, form};
-use capstan_node_store::{Change, Entry, rebuild};
+use capstan_node_store::{Change, StoredEntry, rebuild};
 use capstan_proto::env::UnixMs;
 use std::time::Duration;
 
@@ -93,7 +93,7 @@ pub(super) fn restore(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
             ctx.data.notify(Class::GENERIC, "del", key);
         }
     } else {
-        let replaced_bytes = ctx.data.peek(key).map_or(0, Entry::allocated);
+        let replaced_bytes = ctx.data.peek(key).map_or(0, StoredEntry::allocated);
         check_room_for(ctx.core, ctx.session, &entry, replaced_bytes)?;
         if expires.is_some() {
             entry.set_expires(expires);

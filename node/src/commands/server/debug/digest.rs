@@ -15,7 +15,7 @@ pub(super) fn of_values(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
         let Some(lane) = ctx.data.visit(lanes.of(slot)) else { return Ok(()) };
         let key = Key { bytes, slot, hash: lanes.hash(bytes) };
         let entry = lane.find(db, key).filter(|entry| !Lane::has_expired(entry, now));
-        let digest = entry.map_or([0; 20], of_entry);
+        let digest = entry.map_or([0; 20], |entry| of_entry(&entry.expanded()));
         ctx.out.simple(&digest.iter().map(|byte| format!("{byte:02x}")).collect::<String>());
     }
     Ok(())

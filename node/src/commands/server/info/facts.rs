@@ -153,6 +153,9 @@ pub(crate) struct Facts {
     /// The number of deleted values that have been freed in the background.
     pub objects_freed: u64,
     pub search: crate::distributed_search::scheduler::Load,
+    pub compression: capstan_node_store::compression::Stats,
+    /// The bytes by which compressed data is tolerated above `maxmemory`.
+    pub tolerated_excess: u64,
     /// The share of a worker thread that the running compaction may use, or 0.
     pub compaction_percent: u64,
     pub compaction: Vec<(&'static str, u64)>,
@@ -222,6 +225,8 @@ impl Facts {
             objects_pending: core.lanes().objects_pending(),
             objects_freed: core.lanes().objects_freed(),
             search: core.search.scheduler.load(),
+            compression: core.lanes().compression().stats(),
+            tolerated_excess: core.engine.memory.tolerated_excess() as u64,
             compaction_percent: core.gauges.compaction.cpu_percent.load(Relaxed),
             compaction: core.gauges.compaction.info_fields(),
             disk: capstan_node_engine::persistence::info_fields(&core.disk),

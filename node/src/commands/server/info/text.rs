@@ -156,6 +156,11 @@ fn memory(text: &mut Text, facts: &Facts) {
     text.field("mem_clients_slaves", memory.replica_buffers);
     text.field("mem_search", facts.search.used_bytes);
     text.field("mem_search_limit", facts.search.limit_bytes);
+    text.field("compressed_values", facts.compression.compressed_values);
+    text.field("compression_saved_bytes", facts.compression.saved_bytes);
+    text.field("compression_dictionaries", facts.compression.dictionaries);
+    text.field("compression_dictionary_bytes", facts.compression.dictionary_bytes);
+    text.field("compression_tolerated_bytes", facts.tolerated_excess);
     text.field("mem_allocator", "mimalloc");
     text.field("active_defrag_running", facts.compaction_percent);
     text.field("lazyfree_pending_bytes", memory.freeing);

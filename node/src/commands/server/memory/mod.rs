@@ -86,7 +86,7 @@ pub(crate) static ROWS: &[Spec] = &[Spec {
 const TABLE_BYTES_PER_ENTRY: usize = size_of::<usize>() + 1;
 
 /// Returns the memory accounted to a key. Takes constant time.
-pub(crate) fn bytes_of(entry: &capstan_node_store::Entry) -> usize {
+pub(crate) fn bytes_of(entry: &capstan_node_store::StoredEntry) -> usize {
     entry.allocated() + TABLE_BYTES_PER_ENTRY
 }
 

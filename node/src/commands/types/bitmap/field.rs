@@ -58,10 +58,11 @@ fn run(ctx: &mut DataCtx<'_, '_>, args: Args<'_>, variant: Variant) -> Outcome {
     } else if needed > 0 {
         ctx.data.count_as_written(key);
     }
-    let mut has_changed = false;
+    let (mut has_changed, mut expanded) = (false, None);
     for operation in operations {
         // As in Redis, a write that changes no bits still counts as a change if the string has grown.
-        has_changed |= execute(ctx, key, operation).is_some_and(|differs| differs || needed > len);
+        has_changed |=
+            execute(ctx, key, operation, &mut expanded).is_some_and(|differs| differs || needed > len);
     }
     if has_changed {
         ctx.data.notify(Class::STRING, "setbit", key);
@@ -70,14 +71,20 @@ fn run(ctx: &mut DataCtx<'_, '_>, args: Args<'_>, variant: Variant) -> Outcome {
 }
 
 /// Executes one operation and writes its reply. Returns whether the integer changed, or `None` if the
-/// operation did not write (a GET, or an overflow in FAIL mode).
+/// operation did not write (a GET, or an overflow in FAIL mode). `expanded` keeps a compressed value for the next
+/// operation, until a write expands it in place.
 fn execute(
     ctx: &mut DataCtx<'_, '_>,
     key: capstan_node_resp::key::Key<'_>,
     operation: Operation,
+    expanded: &mut Option<Vec<u8>>,
 ) -> Option<bool> {
     let Operation { field, offset, action: what } = operation;
-    let value = ctx.data.peek(key).map(|entry| entry.value()).unwrap_or_default();
+    let value = match ctx.data.peek(key) {
+        Some(stored) if let Some(entry) = stored.plain() => entry.value(),
+        Some(stored) => expanded.get_or_insert_with(|| stored.expanded().value().to_vec()),
+        None => &[],
+    };
     let old = field.read(value, offset);
     let (wanted, answer_is_old) = match what {
         FieldAction::Get => {

@@ -16,7 +16,7 @@ pub(super) fn setbit(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
         b"1" => true,
         _ => return Err(Error::err("bit is not an integer or out of range")),
     };
-    let value = typed::text(ctx.data.peek(key))?;
+    let value = typed::text(ctx.data.peek_value(key))?;
     let was = value.is_some_and(|value| bits::get(value, offset));
     let at = (offset / 8) as usize;
     let there = value.and_then(|value| value.get(at)).copied();

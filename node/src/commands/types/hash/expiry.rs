@@ -22,7 +22,7 @@ const DELETED: i64 = 2;
 /// before the arguments.
 fn type_first<T>(ctx: &mut DataCtx<'_, '_>, args: Args<'_>, parsed: Result<T, Error>) -> Result<T, Error> {
     if parsed.is_err() {
-        typed::hash(ctx.data.peek(args.key(0)))?;
+        typed::hash(ctx.data.peek_value(args.key(0)))?;
     }
     parsed
 }

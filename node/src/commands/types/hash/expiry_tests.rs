@@ -183,5 +183,5 @@ fn a_hash_of_several_pieces_keeps_its_deadlines_through_copy_dump_and_restore() 
     };
     let slot = capstan_proto::slot::Slot::of_key(b"h");
     let lane = node.core.lanes().lock(node.core.lanes().of(slot));
-    assert!(lane.slot(slot).entries().all(|entry| level(entry) == (Level::SIXTH, Level::SIXTH)));
+    assert!(lane.slot(slot).entries().all(|entry| level(&entry.expanded()) == (Level::SIXTH, Level::SIXTH)));
 }

@@ -58,7 +58,7 @@ fn pfadd(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
             }
             write_patch(ctx.data, key, patch);
             for register in registers {
-                let patch = view(ctx.data.peek(key))?.and_then(|now| now.dense_patch(register));
+                let patch = view(ctx.data.peek_value(key))?.and_then(|now| now.dense_patch(register));
                 write_patch(ctx.data, key, patch);
             }
         }
@@ -83,7 +83,7 @@ fn write_patch(data: &mut Data<'_>, key: Key<'_>, patch: Option<(usize, [u8; 2])
 /// Sets the value of `key` to `new`, keeping its expiry. Logs only the bytes that differ, unless the value
 /// shrinks or more than doubles.
 fn store(data: &mut Data<'_>, key: Key<'_>, new: &[u8]) {
-    let entry = data.peek(key);
+    let entry = data.peek_value(key);
     let (old, expires) = (entry.and_then(Entry::text).unwrap_or_default(), entry.and_then(Entry::expires));
     if new.len() < old.len() || new.len() > 2 * old.len() {
         data.apply(key, Change::set(new, expires));
@@ -176,11 +176,13 @@ fn may_cache(ctx: &mut DataCtx<'_, '_>, key: Key<'_>) -> bool {
 
 fn write_cache(data: &mut Data<'_>, key: Key<'_>, count: i64) {
     data.apply(key, Change::write(CACHE_AT as u32, &count.to_le_bytes()));
+    // PFCOUNT is a read, which must not leave the value expanded.
+    data.lane(key.slot).compress_edited();
 }
 
 /// Computes and caches the count of `key`. Used to replay a PFCOUNT from a Redis append-only file.
 pub(crate) fn cache_count(data: &mut Data<'_>, key: Key<'_>) -> Outcome {
-    if let Some(count) = view(data.peek(key))?.map(View::count).transpose()? {
+    if let Some(count) = view(data.peek_value(key))?.map(View::count).transpose()? {
         write_cache(data, key, count);
     }
     Ok(())
@@ -190,7 +192,7 @@ pub(crate) fn cache_count(data: &mut Data<'_>, key: Key<'_>) -> Outcome {
 fn pfmerge(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let (key, limit, mut highest) = (args.key(0), ctx.hll_sparse_bytes_max(), [0; REGISTERS]);
     let has_dense = merge_keys(ctx.data, args, &mut highest)?;
-    let mut sketch = Sketch::new(view(ctx.data.peek(key))?, limit)?;
+    let mut sketch = Sketch::new(view(ctx.data.peek_value(key))?, limit)?;
     if has_dense {
         sketch.make_dense();
     }
@@ -205,7 +207,8 @@ fn pfmerge(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
 /// `PFDEBUG GETREG | DECODE | ENCODING | TODENSE key`
 fn pfdebug(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let key = args.key(0);
-    let value = view(ctx.data.peek(key))?.ok_or_else(|| Error::err("The specified key does not exist"))?;
+    let value =
+        view(ctx.data.peek_value(key))?.ok_or_else(|| Error::err("The specified key does not exist"))?;
     let was_dense = value.is_dense();
     if args.is(1, "ENCODING") {
         ctx.out.simple(if was_dense { "dense" } else { "sparse" });

@@ -8,6 +8,7 @@ use crate::commands::{Args, DataCtx, Outcome};
 use capstan_node_resp::Error;
 use capstan_node_resp::key::Key;
 use capstan_node_store::Data;
+use capstan_node_store::LookedUp;
 use capstan_node_store::events::Class;
 use capstan_node_store::object::set::{Change, View};
 use capstan_node_store::object::{Member, Set, ensure_room};
@@ -55,7 +56,8 @@ pub(super) fn sdiffstore(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
 
 fn answer(ctx: &mut DataCtx<'_, '_>, args: Args<'_>, combine: SetOperation) -> Outcome {
     check_types(ctx.data, args.keys())?;
-    let members = combined(sets(ctx.data, args.keys())?, combine);
+    let entries = ctx.data.looked_up(args.keys());
+    let members = combined(sets(&entries)?, combine);
     ctx.out.set(members.len());
     members.iter().for_each(|member| ctx.out.bulk(member));
     Ok(())
@@ -63,7 +65,8 @@ fn answer(ctx: &mut DataCtx<'_, '_>, args: Args<'_>, combine: SetOperation) -> O
 
 fn store(ctx: &mut DataCtx<'_, '_>, args: Args<'_>, combine: SetOperation) -> Outcome {
     check_types(ctx.data, args.keys().skip(1))?;
-    let members = combined(sets(ctx.data, args.keys().skip(1))?, combine);
+    let entries = ctx.data.looked_up(args.keys().skip(1));
+    let members = combined(sets(&entries)?, combine);
     let (key, count) = (args.key(0), members.len());
     ensure_room(0, count)?;
     let event = match combine {
@@ -93,7 +96,8 @@ pub(super) fn sintercard(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     }
     let most = if limit == 0 { usize::MAX } else { usize::try_from(limit).unwrap_or(usize::MAX) };
     check_types(ctx.data, args.keys())?;
-    let sets = by_size(sets(ctx.data, args.keys())?);
+    let entries = ctx.data.looked_up(args.keys());
+    let sets = by_size(sets(&entries)?);
     ctx.out.count(intersection(&sets).take(most).count());
     Ok(())
 }
@@ -103,8 +107,8 @@ fn check_types<'k>(data: &mut Data<'_>, mut keys: impl Iterator<Item = Key<'k>>)
     keys.try_for_each(|key| typed::set(data.read(key)).map(drop))
 }
 
-fn sets<'d, 'k>(data: &'d Data<'_>, keys: impl Iterator<Item = Key<'k>>) -> Result<Sets<'d>, Error> {
-    keys.map(|key| typed::set(data.looked_up(key))).collect()
+fn sets<'d>(entries: &'d LookedUp<'_>) -> Result<Sets<'d>, Error> {
+    entries.iter().map(typed::set).collect()
 }
 
 fn combined(sets: Sets<'_>, combine: SetOperation) -> Vec<Member<'_>> {

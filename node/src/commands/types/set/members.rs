@@ -65,14 +65,14 @@ pub(super) fn smembers(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
 /// `SMOVE source destination member`
 pub(super) fn smove(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let (source, target, member) = (args.key(0), args.key(1), args.at(3));
-    let there = match typed::set(ctx.data.peek(source))? {
+    let there = match typed::set(ctx.data.peek_value(source))? {
         Some(set) => set.contains(member),
         None => {
             ctx.out.int(0);
             return Ok(());
         }
     };
-    let target_len = typed::set(ctx.data.peek(target))?.map_or(0, |set| set.len());
+    let target_len = typed::set(ctx.data.peek_value(target))?.map_or(0, |set| set.len());
     if there && source.bytes != target.bytes {
         ensure_room(target_len, 1)?;
         ctx.data.edit::<Set>(source)?.apply(Change::Remove { member });

@@ -166,7 +166,7 @@ fn position(text: &[u8], stream: Option<&Stream>) -> Result<Id, Error> {
 
 /// Writes a stream's part of the reply if it has entries after the ID `after`. Returns whether it has any.
 fn write_after(data: &mut Data<'_>, out: &mut Reply, key: Key<'_>, after: Id, count: usize) -> bool {
-    let (Ok(Some(stream)), Some(from)) = (typed(data.peek(key)), after.next()) else { return false };
+    let (Ok(Some(stream)), Some(from)) = (typed(data.peek_value(key)), after.next()) else { return false };
     let records = stream.entries.from(from).take(count);
     let has_any = records.clone().next().is_some();
     if has_any {

@@ -68,7 +68,7 @@ pub(super) fn delex(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     if !matches!(args.len(), 2 | 4) {
         return Err(Error::WrongArity("delex".into()));
     }
-    let deletes = match ctx.data.peek(args.key(0)) {
+    let deletes = match ctx.data.peek_value(args.key(0)) {
         Some(entry) if args.len() == 4 => {
             let value = entry
                 .text()
@@ -85,7 +85,7 @@ pub(super) fn delex(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
 
 /// `DELIFEQ key value`
 pub(super) fn delifeq(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
-    let deletes = typed::text(ctx.data.peek(args.key(0)))? == Some(args.at(2));
+    let deletes = typed::text(ctx.data.peek_value(args.key(0)))? == Some(args.at(2));
     delete_if(ctx, args, deletes);
     Ok(())
 }

@@ -11,7 +11,7 @@ use capstan_node_resp::key::Key;
 use capstan_node_resp::numbers::extended::{self, Extended, Read};
 use capstan_node_resp::numbers::text::parse_int;
 use capstan_node_store::events::Class;
-use capstan_node_store::{Change, Entry};
+use capstan_node_store::{Change, StoredEntry};
 use capstan_proto::env::UnixMs;
 use std::cmp::Ordering;
 
@@ -101,7 +101,7 @@ fn add_integer(ctx: &mut DataCtx<'_, '_>, args: Args<'_>, request: &Request<'_>)
         return Err(crossed_bounds());
     }
     let (key, deadline) = (args.key(0), request.deadline(args, ctx.now)?);
-    let old = integer(typed::text(ctx.data.peek(key))?, 0, "value")?;
+    let old = integer(typed::text(ctx.data.peek_value(key))?, 0, "value")?;
     let clamped = old.saturating_add(increment).clamp(lower, upper);
     let writes = request.saturates || old.checked_add(increment) == Some(clamped);
     let new = if writes { clamped } else { old };
@@ -170,7 +170,7 @@ fn add_float(ctx: &mut DataCtx<'_, '_>, args: Args<'_>, request: &Request<'_>) -
         return Err(crossed_bounds());
     }
     let (key, deadline) = (args.key(0), request.deadline(args, ctx.now)?);
-    let old = Float::read(typed::text(ctx.data.peek(key))?.unwrap_or(b"0"), "value")?
+    let old = Float::read(typed::text(ctx.data.peek_value(key))?.unwrap_or(b"0"), "value")?
         .ok_or_else(|| Error::err("value cannot be Infinity"))?;
     let sum = extended::add(old.value, increment.value);
     let crossed = match sum {
@@ -201,7 +201,7 @@ fn store(
     deadline: Option<UnixMs>,
     value: &[u8],
 ) {
-    let old = ctx.data.peek(key).map(Entry::expires);
+    let old = ctx.data.peek(key).map(StoredEntry::expires);
     let (expires, event) = match (request.expiry, old.flatten()) {
         (Expiry::At(..), had) if had.is_none() || !request.keeps_expiry => (deadline, Some("expire")),
         (Expiry::Persist, Some(_)) => (None, Some("persist")),

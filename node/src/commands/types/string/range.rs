@@ -10,7 +10,7 @@ use capstan_node_store::events::Class;
 /// `APPEND key value`
 pub(super) fn append(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let (key, bytes) = (args.key(0), args.at(2));
-    let len = typed::text(ctx.data.peek(key))?.map(<[u8]>::len);
+    let len = typed::text(ctx.data.peek_value(key))?.map(<[u8]>::len);
     let offset = len.unwrap_or(0);
     let total = checked_end(ctx, offset as u64, bytes.len())?;
     if len.is_none() {
@@ -28,7 +28,7 @@ pub(super) fn append(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
 pub(super) fn setrange(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let (key, bytes) = (args.key(0), args.at(3));
     let offset = u64::try_from(args.int(2)?).map_err(|_| Error::OffsetOutOfRange)?;
-    let len = typed::text(ctx.data.peek(key))?.map_or(0, <[u8]>::len);
+    let len = typed::text(ctx.data.peek_value(key))?.map_or(0, <[u8]>::len);
     if bytes.is_empty() {
         ctx.out.count(len);
         return Ok(());

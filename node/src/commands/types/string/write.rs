@@ -27,16 +27,16 @@ pub(super) fn set(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
         ctx.data.notify(Class::MISS, "keymiss", key);
     }
     let mut place = ctx.data.look_up(key);
-    let entry = place.entry();
+    let entry = place.stored();
     let (old_kind, old_expiry) = (entry.map(ValueType::of), entry.and_then(|entry| entry.expires()));
     if options.get {
-        ctx.out.bulk_or_null(typed::text(entry)?);
+        ctx.out.bulk_or_null(typed::text(place.entry())?);
     }
     let writes = match options.condition {
         Condition::Always => true,
         Condition::Missing => old_kind.is_none(),
         Condition::Present => old_kind.is_some(),
-        Condition::Compares(comparison, at) => comparison.holds(typed::text(entry)?, args.at(at))?,
+        Condition::Compares(comparison, at) => comparison.holds(typed::text(place.entry())?, args.at(at))?,
     };
     if writes {
         place.set(value, if options.expiry == Expiry::Keep { old_expiry } else { deadline });
@@ -72,7 +72,7 @@ fn notify_set(data: &Data<'_>, key: Key<'_>, expires: Option<UnixMs>) {
 /// `SETNX key value`
 pub(super) fn setnx(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let mut place = ctx.data.look_up(args.key(0));
-    let missing = place.entry().is_none();
+    let missing = place.stored().is_none();
     if missing {
         place.set(args.at(2), None);
         ctx.data.notify(Class::STRING, "set", args.key(0));
@@ -181,7 +181,7 @@ pub(super) fn msetex(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
         || args.keys().all(|key| ctx.data.peek(key).is_some() == (options.condition == Condition::Present));
     for (n, key) in args.keys().enumerate().take_while(|_| writes) {
         let mut place = ctx.data.look_up(key);
-        let entry = place.entry();
+        let entry = place.stored();
         let (old_kind, old_expiry) = (entry.map(ValueType::of), entry.and_then(|entry| entry.expires()));
         place.set(args.at(3 + 2 * n), if options.expiry == Expiry::Keep { old_expiry } else { deadline });
         ctx.data.notify_overwritten(key, old_kind);

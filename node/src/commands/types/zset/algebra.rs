@@ -165,7 +165,8 @@ fn run(ctx: &mut DataCtx<'_, '_>, args: Args<'_>, shape: Shape) -> Outcome {
         }
     }
     let options = Options::read(args, count_at + 1 + count, count, shape)?;
-    let inputs = Vec::from_iter(keys().map(|key| Input::of(ctx.data.looked_up(key))));
+    let entries = ctx.data.looked_up(keys());
+    let inputs = Vec::from_iter(entries.iter().map(Input::of));
     let mut elements: Vec<Element<'_>> = match shape.combine {
         Combine::Union => union(&by_size(&inputs, &options), options.aggregate),
         Combine::Inter => inter(&by_size(&inputs, &options), options.aggregate).take(options.limit).collect(),

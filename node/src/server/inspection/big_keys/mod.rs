@@ -9,12 +9,14 @@ mod pace;
 use crate::commands::server::memory::bytes_of;
 use crate::core::NodeCore;
 use capstan_node_engine::engine::flush;
+use capstan_node_engine::engine::offload::Offload;
 use capstan_node_store::object::{Value, ValueType};
-use capstan_node_store::{Access, Busy, Entry, Lane};
+use capstan_node_store::{Access, Busy, Lane, StoredEntry};
 use capstan_proto::key_tally::{KeyTally, STEP_SLOTS_MAX, prefix_of, shortened};
 use capstan_proto::rpc::v1;
 use capstan_proto::slot::Slot;
 use pace::{Pace, Pause};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The number of buckets that are read under one lock of a lane. About two thirds of them hold a key.
@@ -79,6 +81,11 @@ pub(super) async fn scan(core: &NodeCore, asked: &v1::BigKeysQuestion) -> Result
         }
     }
     (answer.finished, answer.unfinished) = (Some(finished.into_summary()), Some(current.into_summary()));
+    if asked.estimates_compression && !core.lanes().compression().is_on() {
+        let lanes = Arc::clone(&core.engine.lanes);
+        answer.compression_saving_bytes =
+            Offload::of(&core.engine.env).run(move || lanes.estimate_compression() as u64).await;
+    }
     Ok(answer)
 }
 
@@ -139,8 +146,8 @@ fn reason_to_skip(core: &NodeCore, slot: Slot, access: Access) -> Option<&'stati
     (!is_primary).then_some("it does not serve as the slot's primary now")
 }
 
-fn describe(entry: &Entry, slot: Slot) -> v1::BigKey {
-    let elements = match Value::of(entry) {
+fn describe(entry: &StoredEntry, slot: Slot) -> v1::BigKey {
+    let elements = match Value::of(&entry.expanded()) {
         Value::Hash(hash) => Some(hash.len()),
         Value::List(list) => Some(list.len()),
         Value::Set(set) => Some(set.len()),
@@ -167,7 +174,14 @@ mod tests {
 
     fn question(slot: Slot) -> v1::BigKeysQuestion {
         let slots = vec![slot.number().into()];
-        v1::BigKeysQuestion { slots, cursor: None, limit: 1, delimiter: shortened(b":"), depth: 1 }
+        v1::BigKeysQuestion {
+            slots,
+            cursor: None,
+            limit: 1,
+            delimiter: shortened(b":"),
+            depth: 1,
+            estimates_compression: false,
+        }
     }
 
     fn fill(node: &mut TestNode, numbers: std::ops::Range<u32>) {

@@ -42,7 +42,7 @@ fn an_expired_key_counts_as_expired_when_it_is_overwritten() {
         let mut data = seen(&lanes);
         data.apply(other, Change::set(&vec![1; len], None));
         data.rename(other, 0, brief);
-        assert!(data.peek(brief).is_some_and(|entry| entry.value().len() == len));
+        assert!(data.peek(brief).is_some_and(|entry| entry.expanded().value().len() == len));
         data.apply(other, Change::set(b"v", Some(UnixMs(5))));
         data.put(other, Entry::new(0, other.bytes, b"w", None));
         drop(data);

@@ -123,7 +123,7 @@ fn contents(lanes: &Lanes) -> Model {
                 expiring += u32::from(entry.expires().is_some());
                 let database = &mut databases[usize::from(entry.db())];
                 *database = (database.0 + 1, database.1 + u64::from(entry.expires().is_some()));
-                let value = (entry.value().to_vec(), entry.expires().map(|at| at.0));
+                let value = (entry.expanded().value().to_vec(), entry.expires().map(|at| at.0));
                 assert!(all.insert((entry.db(), entry.key().to_vec()), value).is_none(), "a key twice");
             }
             assert_eq!((table.bytes(), table.expiring()), (bytes, expiring));

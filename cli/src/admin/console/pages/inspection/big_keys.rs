@@ -58,7 +58,7 @@ fn result(context: Context<'_>, last: &Finished<Options, BigKeys>) -> [Html; 4] 
         }
     };
     [
-        html! { p.lead { "The last scan ended " (since(context.picture, last.ended)) " ago, and found " (found.totals()) "." } },
+        html! { p.lead { "The last scan ended " (since(context.picture, last.ended)) " ago, and found " (found.totals()) "." @if let Some(advice) = found.compression_advice() { " " (advice) } } },
         incomplete(&Vec::from_iter(found.missed.iter().map(missed))),
         html! { @if found.keys > 0 { (largest(context, found)) } },
         html! { @if found.keys > 0 { (sums) } },

@@ -51,6 +51,7 @@ fn scan() -> Status<Options, BigKeys> {
         keys: 1,
         bytes: 900,
         expired_keys: 0,
+        compression_saving_bytes: None,
         largest: vec![largest],
         prefixes: vec![group(HOSTILE)],
         other_prefixes: group(b""),

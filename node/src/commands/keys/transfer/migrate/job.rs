@@ -16,7 +16,7 @@ use capstan_node_store::moving::{self, KeyTransfer};
 use capstan_node_store::object::Kind;
 use capstan_node_store::rdb::payload;
 use capstan_node_store::watch::Watched;
-use capstan_node_store::{Access, Data, Entry};
+use capstan_node_store::{Access, Data, StoredEntry};
 use capstan_proto::env::UnixMs;
 use capstan_proto::ids::NodeId;
 use capstan_proto::slot::Slot;
@@ -176,7 +176,7 @@ impl MigrateJob {
         while let Some(migrating_key) = self.migrating_keys.get_mut(self.read).filter(|_| !part.is_full()) {
             let number = self.read;
             self.read += 1;
-            let Some(entry) = data.peek(migrating_key.key()) else { continue };
+            let Some(entry) = data.peek_value(migrating_key.key()) else { continue };
             let (expires, value) = (entry.expires(), payload::write_unsealed(entry));
             part.add(number, &migrating_key.key, expires, value);
             migrating_key.expires = expires;
@@ -195,7 +195,7 @@ impl MigrateJob {
         let (now, mut unchanged, mut all) = (data.now(), Vec::new(), true);
         let is_binding = self.transfer.is_binding();
         for migrating_key in self.migrating_keys.iter_mut().filter(|it| it.progress == Progress::Arrived) {
-            let kind = data.peek(migrating_key.key()).map(Entry::kind);
+            let kind = data.peek(migrating_key.key()).map(StoredEntry::kind);
             // No command changes a hash during a binding transfer. Its fields expire at the target too.
             if !migrating_key.watched.is_dirty() || is_binding && kind == Some(Kind::Hash) {
                 unchanged.push(migrating_key);

@@ -1,0 +1,107 @@
+//! How compressed data is judged against `maxmemory`.
+//!
+//! No dictionary is stored or sent, so the same keys take a little more or less memory in each copy. Data that fitted
+//! elsewhere must not be evicted for that. So a node *tolerates* the excess with which its data has arrived: it evicts
+//! or refuses only for further growth, and the tolerance shrinks as the excess does.
+
+use super::MemoryBudget;
+use crate::config::Key;
+use std::sync::atomic::Ordering::Relaxed;
+
+/// The tolerated excess is at most `maxmemory` divided by this number, and at most what compression saves.
+const TOLERANCE_DIVISOR: usize = 4;
+/// Until the first dictionary has been applied, the node also tolerates half of `maxmemory`, up to this many bytes.
+const UNCOMPRESSED_BYTES_MAX: usize = 64 << 20;
+/// Expanding values stops this many bytes below the eviction threshold, which is more than one step adds.
+const EXPANSION_MARGIN_BYTES: usize = 256 << 10;
+
+impl MemoryBudget {
+    /// Passes `value-compression` and the node's capacity on to the store.
+    pub fn follow_compression_setting(&self) {
+        self.lanes
+            .compression()
+            .set_capacity(self.capacity_bytes().map_or(usize::MAX, |bytes| bytes as usize));
+        self.lanes.compression().set_on(self.config.number(Key::ValueCompression) != 0);
+    }
+
+    /// Returns the bytes by which the data may exceed `limit` because of compression.
+    #[inline]
+    #[must_use]
+    pub fn tolerance(&self, limit: usize) -> usize {
+        let uncompressed = if self.lanes.compression().awaits_first_conversion() {
+            UNCOMPRESSED_BYTES_MAX.min(limit / 2)
+        } else {
+            0
+        };
+        self.tolerated_bytes.load(Relaxed) + uncompressed
+    }
+
+    /// Returns the bytes by which the data is above the usual eviction threshold, and is tolerated there.
+    #[must_use]
+    pub fn tolerated_excess(&self) -> usize {
+        self.limit().map_or(0, |limit| self.tolerance(limit).min(self.excess_over(limit)))
+    }
+
+    /// Returns the bytes above the threshold, including the loaded keys of a node without a role.
+    fn excess_over(&self, limit: usize) -> usize {
+        self.lanes.memory().saturating_sub(self.usual_threshold(limit))
+    }
+
+    /// Returns the most that the node can tolerate with the keys that it has now, including those of shadows.
+    pub(super) fn tolerance_max(&self) -> usize {
+        let compression = self.lanes.compression();
+        let saved_bytes = if compression.is_on() { compression.stats().saved_bytes } else { 0 };
+        saved_bytes.min(self.limit().unwrap_or(0) / TOLERANCE_DIVISOR)
+    }
+
+    /// Raises the tolerance to its maximum, for data that comes from a file or from another node.
+    pub fn tolerate_copied_data(&self) {
+        self.tolerated_bytes.store(self.tolerance_max(), Relaxed);
+    }
+
+    /// Lowers the tolerance to the present excess, once all data has arrived.
+    pub fn reduce_tolerance(&self) {
+        if self.placing_bytes.load(Relaxed) != 0 {
+            return;
+        }
+        let needed_bytes = |limit| self.excess_over(limit).min(limit / TOLERANCE_DIVISOR);
+        let limit = self.limit().filter(|_| self.lanes.compression().is_on());
+        self.tolerated_bytes.fetch_min(limit.map_or(0, needed_bytes), Relaxed);
+    }
+
+    /// Returns whether data should arrive more slowly, because it cannot be compressed yet and may fill the node.
+    #[inline]
+    #[must_use]
+    pub fn awaits_compression(&self) -> bool {
+        self.lanes.compression().awaits_first_dictionary()
+            && self.limit().is_some_and(|limit| self.lanes.memory() > limit / 2)
+    }
+
+    /// Returns whether a few values can be expanded without an eviction or a refused write.
+    #[must_use]
+    pub fn has_room_to_expand(&self) -> bool {
+        self.limit()
+            .is_none_or(|limit| self.lanes.memory() + EXPANSION_MARGIN_BYTES <= self.usual_threshold(limit))
+    }
+
+    /// Returns the bytes by which the data would grow without compression.
+    #[must_use]
+    pub fn growth_without_compression(&self) -> usize {
+        let stats = self.lanes.compression().stats();
+        stats.saved_bytes.saturating_sub(stats.dictionary_bytes)
+    }
+
+    /// Returns the `maxmemory` that the data needs without compression, or `None` if nothing is compressed.
+    #[must_use]
+    pub fn limit_without_compression(&self) -> Option<usize> {
+        // The dictionaries are freed only after the last value has been expanded.
+        let growth = Some(self.growth_without_compression()).filter(|bytes| *bytes > 0)?;
+        Some(
+            self.lanes.memory()
+                + growth
+                + self.startup_bytes()
+                + EXPANSION_MARGIN_BYTES
+                + self.lanes.compression().stats().dictionary_bytes,
+        )
+    }
+}

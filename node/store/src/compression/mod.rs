@@ -1,0 +1,298 @@
+//! Compresses strings and packed collections in memory (`value-compression`).
+//!
+//! A value is compressed when it is written, with the newest dictionary. A read expands a copy, and leaves the stored
+//! entry as it is. An edit expands the entry in place until it is no longer among the lane's latest edits (`lane.rs`).
+//!
+//! Some of the written values form a sample. Whenever that is full, a thread that may block judges the dictionary by it,
+//! and trains a better one if the data has changed or grown. A [`Converter`] then applies that to the stored keys.
+//!
+//! # Invariants
+//!
+//! * Compressing or expanding an entry changes its size and nothing else. It keeps its bucket and its access stamp, and
+//!   nothing is logged. So scans, copies, WATCH and replicas cannot notice it.
+//! * The converter makes an entry larger only while the node has room.
+
+mod converter;
+mod dictionary;
+mod estimate;
+mod lane;
+mod sample;
+
+pub use converter::Converter;
+pub(crate) use dictionary::Dictionary;
+pub(crate) use lane::LaneCompression;
+pub(crate) use sample::VALUE_BYTES_MIN;
+
+use crate::lanes::memory::MemorySum;
+use crate::raw::{Entry, StoredEntry};
+use dictionary::Compressor;
+use parking_lot::{Mutex, RwLock};
+use sample::Sample;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
+use std::sync::{Arc, Weak};
+use tokio::sync::Notify;
+
+/// The maximum number of dictionaries that have entries.
+const DICTIONARIES_MAX: usize = 8;
+/// The sampling interval grows by one for each of this many bytes that the node stores, so that a sample fills whenever
+/// about a quarter of the data has been written.
+const BYTES_PER_SAMPLING_STEP: usize = 4 << 20;
+const SAMPLING_INTERVAL_MAX: usize = 64;
+/// Training is repeated if the sample's ratio differs from the last one by this fraction, or the data has grown by
+/// `GROWTH_FACTOR`.
+const RATIO_CHANGE_MIN: f64 = 0.1;
+const GROWTH_FACTOR: usize = 4;
+/// A new dictionary must reduce the size of the test values to this fraction.
+const IMPROVED_RATIO_MAX: f64 = 0.95;
+
+/// The state of compression that all lanes of a node share, including those of its shadows.
+pub struct Compression {
+    is_on: AtomicBool,
+    compressor: RwLock<Option<Compressor>>,
+    dictionaries: Mutex<Vec<Weak<Dictionary>>>,
+    sample: Mutex<Sample>,
+    /// A lane adds one value in this many to the sample.
+    sampling_interval: AtomicUsize,
+    /// Set from the moment at which the sample is full until it has been used.
+    is_sample_full: AtomicBool,
+    /// Set while the first dictionary is trained, and until the stored keys are converted to it.
+    awaits_first_conversion: AtomicBool,
+    /// Held while a dictionary is trained.
+    last_training: Mutex<Option<Training>>,
+    /// Whether a dictionary must lose its entries to make way for a better one.
+    must_retire_dictionary: AtomicBool,
+    /// Whether the stored keys are to be converted, because the setting, the dictionary or all keys have changed.
+    needs_conversion: AtomicBool,
+    /// Whether a walk is due after the present one, because an edit has left a long value expanded, or a dictionary must
+    /// be retired.
+    wants_another_walk: AtomicBool,
+    /// Memory is plentiful while the node uses fewer bytes than this.
+    plentiful_below_bytes: AtomicUsize,
+    memory: Arc<MemorySum>,
+    /// Notified when a [`Converter`] has new work.
+    pub work_available: Notify,
+}
+
+/// What the last training has found.
+#[derive(Debug, Clone, Copy)]
+struct Training {
+    ratio: f64,
+    stored_bytes: usize,
+}
+
+/// Why training is requested.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum TrainingReason {
+    Routine,
+    /// Arriving data does not fit, so an incomplete sample will do.
+    OutOfMemory,
+}
+
+/// The effect of compression on a node's memory.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Stats {
+    pub compressed_values: usize,
+    /// The bytes by which their entries are smaller.
+    pub saved_bytes: usize,
+    pub dictionaries: usize,
+    pub dictionary_bytes: usize,
+}
+
+impl std::fmt::Debug for Compression {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "Compression(on: {})", self.is_on())
+    }
+}
+
+impl Compression {
+    pub(crate) fn new(memory: Arc<MemorySum>) -> Self {
+        Self {
+            is_on: AtomicBool::new(false),
+            compressor: RwLock::default(),
+            dictionaries: Mutex::default(),
+            sample: Mutex::default(),
+            sampling_interval: AtomicUsize::new(1),
+            is_sample_full: AtomicBool::new(false),
+            awaits_first_conversion: AtomicBool::new(false),
+            last_training: Mutex::default(),
+            must_retire_dictionary: AtomicBool::new(false),
+            needs_conversion: AtomicBool::new(false),
+            wants_another_walk: AtomicBool::new(false),
+            plentiful_below_bytes: AtomicUsize::new(0),
+            memory,
+            work_available: Notify::new(),
+        }
+    }
+
+    #[inline(always)]
+    #[must_use]
+    pub fn is_on(&self) -> bool {
+        self.is_on.load(Relaxed)
+    }
+
+    /// Turns compression on or off for new values. A [`Converter`] then converts the stored ones.
+    pub fn set_on(&self, is_on: bool) {
+        if self.is_on.swap(is_on, Relaxed) != is_on {
+            self.request_conversion();
+        }
+    }
+
+    /// Sets the bytes that the node can hold. While it uses less than half of them, some work is deferred.
+    pub fn set_capacity(&self, bytes: usize) {
+        self.plentiful_below_bytes.store(bytes / 2, Relaxed);
+    }
+
+    #[must_use]
+    pub fn has_plenty_of_memory(&self) -> bool {
+        self.memory.total() < self.plentiful_below_bytes.load(Relaxed)
+    }
+
+    pub(crate) fn request_conversion(&self) {
+        self.needs_conversion.store(true, Relaxed);
+        self.work_available.notify_one();
+    }
+
+    /// Returns whether some values are not compressed only because the first dictionary has come later.
+    #[inline]
+    #[must_use]
+    pub fn awaits_first_conversion(&self) -> bool {
+        self.awaits_first_conversion.load(Relaxed)
+    }
+
+    /// Returns whether new values are not compressed only because the first dictionary is being trained.
+    #[inline]
+    #[must_use]
+    pub fn awaits_first_dictionary(&self) -> bool {
+        self.awaits_first_conversion()
+            && self.is_sample_full.load(Relaxed)
+            && self.compressor.read().is_none()
+    }
+
+    #[must_use]
+    pub fn stats(&self) -> Stats {
+        let compressor_bytes = self.compressor.read().as_ref().map(Compressor::bytes);
+        let dictionaries = self.dictionaries.lock();
+        let references: usize = dictionaries.iter().map(Weak::strong_count).sum();
+        let mut stats = Stats {
+            compressed_values: references.saturating_sub(compressor_bytes.is_some().into()),
+            dictionary_bytes: compressor_bytes.unwrap_or(0),
+            ..Stats::default()
+        };
+        for dictionary in dictionaries.iter().filter_map(Weak::upgrade) {
+            stats.dictionaries += 1;
+            stats.dictionary_bytes += dictionary.bytes();
+            stats.saved_bytes += dictionary.saved_bytes();
+        }
+        stats
+    }
+
+    fn add_to_sample(&self, value: &[u8]) {
+        if self.is_sample_full.load(Relaxed) {
+            return;
+        }
+        let mut sample = self.sample.lock();
+        sample.add(value);
+        if sample.is_full() && !self.is_sample_full.swap(true, Relaxed) {
+            if self.last_training.try_lock().is_some_and(|last| last.is_none()) {
+                self.awaits_first_conversion.store(true, Relaxed);
+            }
+            self.work_available.notify_one();
+        }
+    }
+
+    /// Returns the compressed form of `entry`, whose value is `value`, if there is a dictionary that shrinks it.
+    fn compress(&self, entry: &Entry, value: &[u8]) -> Option<StoredEntry> {
+        let compressor = self.compressor.read();
+        let compressor = compressor.as_ref()?;
+        compressor.compress(value, |frame| StoredEntry::compressed(entry, &compressor.dictionary, frame))
+    }
+
+    /// Uses the sample if it is ready, and trains a better dictionary if the data needs one. Returns at once if there is
+    /// nothing to do. Blocking.
+    pub fn train(&self, reason: TrainingReason) {
+        if !self.is_on() || reason == TrainingReason::Routine && !self.is_sample_full.load(Relaxed) {
+            return;
+        }
+        let mut last_training = self.last_training.lock();
+        let sample = {
+            let mut sample = self.sample.lock();
+            if !(sample.is_full() || reason == TrainingReason::OutOfMemory && sample.is_usable()) {
+                return;
+            }
+            self.is_sample_full.store(true, Relaxed);
+            std::mem::take(&mut *sample)
+        };
+        let stored_bytes = self.memory.total();
+        let current_ratio = self.compressor.read().as_ref().map(|compressor| sample.ratio_with(compressor));
+        let ratio = current_ratio.unwrap_or_else(|| sample.ratio_without_dictionary());
+        let is_due = last_training.is_none_or(|last| {
+            reason == TrainingReason::OutOfMemory
+                || (ratio / last.ratio - 1.0).abs() >= RATIO_CHANGE_MIN
+                || stored_bytes / GROWTH_FACTOR >= last.stored_bytes
+        });
+        if is_due {
+            let candidate = sample.train().map(|compressor| (sample.ratio_with(&compressor), compressor));
+            match candidate
+                .filter(|(new_ratio, _)| *new_ratio <= current_ratio.unwrap_or(1.0) * IMPROVED_RATIO_MAX)
+            {
+                Some((ratio, compressor)) => {
+                    if self.adopt(compressor) {
+                        *last_training = Some(Training { ratio, stored_bytes });
+                    }
+                }
+                None => *last_training = Some(Training { ratio, stored_bytes }),
+            }
+        }
+        if self.compressor.read().is_none() {
+            self.awaits_first_conversion.store(false, Relaxed);
+        }
+        let interval = (stored_bytes / BYTES_PER_SAMPLING_STEP).clamp(1, SAMPLING_INTERVAL_MAX);
+        self.sampling_interval.store(interval, Relaxed);
+        self.is_sample_full.store(false, Relaxed);
+    }
+
+    /// Compresses new values with `compressor` from now on. Returns `false` if there are too many dictionaries.
+    fn adopt(&self, compressor: Compressor) -> bool {
+        let mut dictionaries = self.dictionaries.lock();
+        dictionaries.retain(|dictionary| dictionary.strong_count() > 0);
+        let is_at_max = dictionaries.len() >= DICTIONARIES_MAX;
+        self.must_retire_dictionary.store(is_at_max, Relaxed);
+        if is_at_max {
+            self.wants_another_walk.store(true, Relaxed);
+            return false;
+        }
+        dictionaries.push(Arc::downgrade(&compressor.dictionary));
+        drop(dictionaries);
+        compressor.count_in(&self.memory);
+        let _freed_without_the_lock = self.compressor.write().replace(compressor);
+        self.request_conversion();
+        true
+    }
+
+    /// Returns the dictionary with which new values are compressed.
+    fn newest_dictionary(&self) -> Option<Weak<Dictionary>> {
+        self.compressor.read().as_ref().map(|compressor| Arc::downgrade(&compressor.dictionary))
+    }
+
+    /// Returns the dictionary that must lose its entries, if any: the older one that saves least.
+    fn dictionary_to_retire(&self) -> Option<Weak<Dictionary>> {
+        let dictionaries = self.dictionaries.lock();
+        let (_newest, older) =
+            dictionaries.split_last().filter(|_| self.must_retire_dictionary.load(Relaxed))?;
+        older.iter().min_by_key(|dictionary| dictionary.upgrade().map(|it| it.saved_bytes())).cloned()
+    }
+
+    /// Drops the sample and the compressor, which hold fragments of values. Blocking.
+    fn forget_training(&self) {
+        let mut last_training = self.last_training.lock();
+        (*last_training, *self.sample.lock()) = (None, Sample::default());
+        let _freed_without_the_lock = self.compressor.write().take();
+        self.sampling_interval.store(1, Relaxed);
+        for flag in [&self.is_sample_full, &self.awaits_first_conversion, &self.must_retire_dictionary] {
+            flag.store(false, Relaxed);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

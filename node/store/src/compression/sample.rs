@@ -1,0 +1,106 @@
+//! The values from which a dictionary is trained and judged, and which values are worth compressing at all.
+
+use super::dictionary::{self, Compressor};
+use crate::field_expiry;
+use crate::raw::Entry;
+
+/// The shortest value that is compressed.
+pub(crate) const VALUE_BYTES_MIN: usize = 64;
+/// The longest value that is compressed. It bounds the work of reading or changing a part of a value.
+pub(super) const VALUE_BYTES_MAX: usize = u16::MAX as usize;
+
+/// A sample is full at this many bytes, or at `SAMPLE_VALUES` values.
+const SAMPLE_BYTES: usize = 1 << 20;
+const SAMPLE_VALUES: usize = 4000;
+/// A smaller sample trains no useful dictionary.
+const SAMPLE_BYTES_MIN: usize = 128 << 10;
+/// Only the beginning of a longer value is sampled.
+const SAMPLED_BYTES_MAX: usize = 8 << 10;
+/// One value in this many is kept from training, to judge the dictionary.
+const VALUES_PER_TEST_VALUE: usize = 8;
+/// Random data has about 57 distinct bytes among 64, and text rarely more than 40.
+const RANDOM_DISTINCT_BYTES_MIN: u32 = 48;
+
+/// Returns the value of `entry` if compression may shrink it. A hash with expiring fields stays as it is, because
+/// every change of its table reads its earliest deadline.
+pub(super) fn compressible_value(entry: &Entry) -> Option<&[u8]> {
+    let value =
+        entry.inline_value().filter(|value| (VALUE_BYTES_MIN..=VALUE_BYTES_MAX).contains(&value.len()))?;
+    (field_expiry::earliest(entry).is_none() && !looks_random(value)).then_some(value)
+}
+
+/// Returns whether 64 bytes after the first quarter of `value`, and as many before the last, look encrypted or
+/// compressed.
+fn looks_random(value: &[u8]) -> bool {
+    let last_start = value.len() - VALUE_BYTES_MIN;
+    [last_start / 4, last_start - last_start / 4].into_iter().all(|start| {
+        let mut seen = [0_u64; 4];
+        for byte in &value[start..start + VALUE_BYTES_MIN] {
+            seen[usize::from(byte / 64)] |= 1 << (byte % 64);
+        }
+        seen.iter().map(|word| word.count_ones()).sum::<u32>() >= RANDOM_DISTINCT_BYTES_MIN
+    })
+}
+
+#[derive(Debug, Default)]
+struct Values {
+    bytes: Vec<u8>,
+    lengths: Vec<usize>,
+}
+
+/// A bounded number of values.
+#[derive(Debug, Default)]
+pub(super) struct Sample {
+    training: Values,
+    test: Values,
+}
+
+impl Sample {
+    /// Adds `value`, unless the sample is full.
+    pub(super) fn add(&mut self, value: &[u8]) {
+        if !self.is_full() {
+            let is_test_value = self.len().is_multiple_of(VALUES_PER_TEST_VALUE);
+            let values = if is_test_value { &mut self.test } else { &mut self.training };
+            let value = &value[..value.len().min(SAMPLED_BYTES_MAX)];
+            values.bytes.extend_from_slice(value);
+            values.lengths.push(value.len());
+        }
+    }
+
+    const fn len(&self) -> usize {
+        self.training.lengths.len() + self.test.lengths.len()
+    }
+
+    const fn bytes(&self) -> usize {
+        self.training.bytes.len() + self.test.bytes.len()
+    }
+
+    pub(super) const fn is_full(&self) -> bool {
+        self.bytes() >= SAMPLE_BYTES || self.len() >= SAMPLE_VALUES
+    }
+
+    pub(super) const fn is_usable(&self) -> bool {
+        self.bytes() >= SAMPLE_BYTES_MIN
+    }
+
+    /// Blocking.
+    pub(super) fn train(&self) -> Option<Compressor> {
+        Compressor::train(&self.training.bytes, &self.training.lengths)
+    }
+
+    /// Returns the share of their bytes that the test values keep with `compressor`.
+    pub(super) fn ratio_with(&self, compressor: &Compressor) -> f64 {
+        let mut rest = &self.test.bytes[..];
+        let values = self.test.lengths.iter().filter_map(|len| rest.split_off(..*len));
+        self.ratio_of(values.map(|value| compressor.stored_len(value)).sum())
+    }
+
+    /// Returns the share of their bytes that the test values keep if they are compressed together.
+    pub(super) fn ratio_without_dictionary(&self) -> f64 {
+        self.ratio_of(dictionary::len_without_dictionary(&self.test.bytes))
+    }
+
+    fn ratio_of(&self, bytes: usize) -> f64 {
+        bytes as f64 / self.test.bytes.len().max(1) as f64
+    }
+}

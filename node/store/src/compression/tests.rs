@@ -1,0 +1,247 @@
+//! Tests that compression changes the size of entries and nothing else.
+
+use super::*;
+use crate::compaction::{Pass, Progress};
+use crate::effect::KeyChange;
+use crate::object::{End, Score, hash, list, set, zset};
+use crate::snapshot::Snapshot;
+use crate::test_harness::{changes, contents_of};
+use crate::{Access, Change, Data, Effect, Lanes, Locked, NodeWide};
+use capstan_base::slot::Slot;
+use capstan_base::time::UnixMs;
+use capstan_node_resp::key::Key;
+use proptest::prelude::*;
+use proptest::test_runner::RngSeed;
+
+/// Enough records of [`record`] to fill a sample.
+const RECORDS: u64 = 4200;
+
+fn mixed(number: u64) -> u64 {
+    let number = (number ^ 0x5555).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+    (number ^ number >> 29).wrapping_mul(0xbf58_476d_1ce4_e5b9) >> 8
+}
+
+/// Returns about 250 bytes. The records of one `nature` share most of their text, which hardly repeats within a record.
+fn record(nature: u64, number: u64) -> Vec<u8> {
+    let field = |index| format!("{:x}={},", mixed(nature * 100 + index), mixed(number + index) % 7);
+    Iterator::map(0..14, field).collect::<String>().into_bytes()
+}
+
+fn lanes(is_on: bool) -> Lanes {
+    let lanes = Lanes::new(2, 1, 7);
+    lanes.set_access(|_| Access::Mine);
+    lanes.compression().set_on(is_on);
+    lanes
+}
+
+fn apply(lanes: &Lanes, key: &str, change: Change<'_>) {
+    let slot = Slot::of_key(key.as_bytes());
+    lanes.lock(lanes.of(slot)).apply(&Effect { slot, db: 0, key: key.as_bytes(), change });
+}
+
+fn fill(lanes: &Lanes, nature: u64) {
+    (0..RECORDS).for_each(|number| {
+        apply(
+            lanes,
+            &format!("{{{}}}{nature}:{number}", number % 9),
+            Change::set(&record(nature, number), None),
+        )
+    });
+}
+
+fn convert(lanes: &Lanes, has_room: bool) {
+    let mut converter = Converter::default();
+    while converter.step(lanes, has_room) == Progress::More {}
+}
+
+fn memory(lanes: &Lanes) -> usize {
+    lanes.settle_memory(0);
+    lanes.memory()
+}
+
+/// Returns lanes with compressed records of nature 0.
+fn trained() -> Lanes {
+    let lanes = lanes(true);
+    fill(&lanes, 0);
+    convert(&lanes, true);
+    lanes
+}
+
+fn key_of<'k>(lanes: &Lanes, key: &'k str) -> Key<'k> {
+    Key { bytes: key.as_bytes(), slot: Slot::of_key(key.as_bytes()), hash: lanes.hash(key.as_bytes()) }
+}
+
+fn is_compressed(lanes: &Lanes, key: &str) -> bool {
+    let key = key_of(lanes, key);
+    lanes.lock(lanes.of(key.slot)).find(0, key).expect("the key exists").is_compressed()
+}
+
+fn assert_accounts_match(lanes: &Lanes) {
+    let Stats { dictionary_bytes: mut occupied, mut saved_bytes, .. } = lanes.compression().stats();
+    for lane in lanes.lock_all() {
+        for (_, table) in lane.slots() {
+            assert_eq!(table.bytes(), table.entries().map(StoredEntry::allocated).sum::<usize>());
+            occupied += table.occupied();
+            saved_bytes -=
+                table.entries().map(|entry| entry.expanded().allocated() - entry.allocated()).sum::<usize>();
+        }
+    }
+    assert_eq!((memory(lanes), saved_bytes), (occupied, 0));
+}
+
+#[test]
+fn stored_keys_shrink_when_turned_on_and_return_to_their_size_when_turned_off() {
+    let lanes = lanes(false);
+    fill(&lanes, 0);
+    let (contents, plain_bytes, estimate) =
+        (contents_of(&lanes), memory(&lanes), lanes.estimate_compression());
+    lanes.compression().set_on(true);
+    convert(&lanes, false);
+    let stats = lanes.compression().stats();
+    assert_eq!((stats.compressed_values, stats.dictionaries), (RECORDS as usize, 1));
+    assert!(memory(&lanes) - stats.dictionary_bytes < plain_bytes / 2, "{stats:?}");
+    let saved_bytes = plain_bytes - memory(&lanes);
+    assert_eq!(saved_bytes, stats.saved_bytes - stats.dictionary_bytes);
+    assert!(estimate.abs_diff(saved_bytes) < plain_bytes / 8, "{estimate} for {saved_bytes}");
+    assert!(!lanes.compression().awaits_first_conversion() && contents_of(&lanes) == contents);
+    assert_accounts_match(&lanes);
+
+    lanes.compression().set_on(false);
+    convert(&lanes, false);
+    assert_eq!(lanes.compression().stats().compressed_values, RECORDS as usize, "there is no room");
+    lanes.compression().request_conversion();
+    convert(&lanes, true);
+    assert_eq!((memory(&lanes), lanes.compression().stats()), (plain_bytes, Stats::default()));
+    assert!(contents_of(&lanes) == contents);
+}
+
+#[test]
+fn read_leaves_the_value_compressed() {
+    let lanes = trained();
+    let (key, before) = (key_of(&lanes, "{0}0:0"), memory(&lanes));
+    let mut data = Data::new(&lanes, Locked::One(lanes.lock(lanes.of(key.slot))), 0, UnixMs(0));
+    assert_eq!(data.read(key).and_then(Entry::text), Some(&record(0, 0)[..]));
+    data.count_as_written(key);
+    drop(data);
+    assert!(is_compressed(&lanes, "{0}0:0") && memory(&lanes) == before);
+}
+
+#[test]
+fn edited_value_stays_expanded_until_other_edits_displace_it() {
+    let lanes = trained();
+    let edit = |key| apply(&lanes, key, Change::write(3, b"x"));
+    for key in ["{0}0:0", "{0}0:9", "{0}0:0", "{0}0:18"] {
+        edit(key);
+    }
+    assert_eq!(["{0}0:0", "{0}0:9", "{0}0:18"].map(|key| is_compressed(&lanes, key)), [false, true, false]);
+    convert(&lanes, true);
+    assert_eq!(lanes.compression().stats().compressed_values, RECORDS as usize);
+}
+
+#[test]
+fn long_edited_values_are_left_to_the_converter_only_while_memory_is_plentiful() {
+    let (keys, long) = (["{0}a", "{0}b", "{0}c"], record(0, 0).repeat(40));
+    for (capacity_bytes, access, is_deferred) in [
+        (usize::MAX, Access::Mine, true),
+        (1 << 10, Access::Mine, false),
+        (usize::MAX, Access::Unassigned, false),
+    ] {
+        let lanes = trained();
+        lanes.compression().set_capacity(capacity_bytes);
+        lanes.set_access(|_| access);
+        keys.iter().for_each(|key| apply(&lanes, key, Change::write(0, &long)));
+        assert_eq!(is_compressed(&lanes, keys[0]), !is_deferred);
+        convert(&lanes, true);
+        assert_eq!(keys.map(|key| is_compressed(&lanes, key)), [true; 3]);
+    }
+}
+
+#[test]
+fn random_values_get_no_dictionary_and_uniform_ones_do() {
+    let lanes = lanes(true);
+    let random =
+        |number: u64| Vec::from_iter((0..300).map(|index| (mixed(number * 300 + index) >> 20) as u8));
+    (0..RECORDS)
+        .for_each(|number| apply(&lanes, &format!("{{r}}{number}"), Change::set(&random(number), None)));
+    convert(&lanes, true);
+    assert_eq!(lanes.compression().stats(), Stats::default());
+    (0..RECORDS).for_each(|number| apply(&lanes, &format!("{{z}}{number}"), Change::set(&[0; 300], None)));
+    convert(&lanes, true);
+    assert_eq!(lanes.compression().stats().compressed_values, RECORDS as usize);
+}
+
+#[test]
+fn dictionaries_follow_the_data_and_stay_bounded() {
+    let lanes = trained();
+    for nature in 1..=DICTIONARIES_MAX as u64 + 1 {
+        // The second sample gets the place that the first has freed.
+        for _ in 0..if nature < DICTIONARIES_MAX as u64 { 1 } else { 2 } {
+            lanes.compression().sampling_interval.store(1, Relaxed);
+            *lanes.compression().sample.lock() = Sample::default();
+            fill(&lanes, nature);
+            convert(&lanes, true);
+        }
+        let key = format!("{{0}}{nature}:0");
+        let key = key_of(&lanes, &key);
+        let bytes = lanes.lock(lanes.of(key.slot)).find(0, key).map(StoredEntry::allocated);
+        assert!(bytes < Some(record(nature, 0).len() / 2), "nature {nature}: {bytes:?}");
+        assert!(lanes.compression().stats().dictionaries <= DICTIONARIES_MAX);
+    }
+    assert_accounts_match(&lanes);
+}
+
+#[test]
+fn snapshot_expands_values_that_were_deleted_after_compression_was_turned_off() {
+    let lanes = trained();
+    let contents = contents_of(&lanes);
+    let mut snapshot = Snapshot::begin(&mut lanes.lock_all(), |_, _| true).expect("a snapshot");
+    apply(&lanes, "{0}0:0", Change::write(0, b"changed"));
+    apply(&lanes, "{1}0:1", Change::DELETE);
+    lanes.apply_node_wide(NodeWide::FlushAll);
+    lanes.compression().set_on(false);
+    convert(&lanes, true);
+    let mut copied = crate::test_harness::Contents::new();
+    while snapshot.step(&lanes, |db, entry| {
+        _ = copied.insert((db, entry.key().to_vec()), (changes(entry), entry.expires()))
+    }) {}
+    assert!(copied == contents);
+}
+
+/// Applies the change that `what` selects to one of a few keys.
+fn change(lanes: &Lanes, (what, key, number): (u8, u8, u64)) {
+    let (text, to) = (record(0, number), format!("{{t}}{}", number % 5));
+    let (member, at) = (&text[..40], number.is_multiple_of(2).then_some(UnixMs(1 << 50)));
+    let score = Score::new(number as f64).expect("a number");
+    let change = match what {
+        0 => Change::set(&text, at),
+        1 => Change::write(number as u32 * 20, &text),
+        2 | 3 => Change::Hash(hash::Change::set(member, &text, at.filter(|_| what == 3))),
+        4 => Change::Hash(hash::Change::Delete { field: member }),
+        5 => Change::List(list::Change::Push { end: End::Left, value: &text }),
+        6 => Change::Set(set::Change::Add { member: &text }),
+        7 => Change::Zset(zset::Change::Set { member: &text, score }),
+        8 => Change::expire(at),
+        9 => Change::Key(KeyChange::Rename { to: to.as_bytes() }),
+        10 => Change::DELETE,
+        _ => return (0..lanes.count()).for_each(|lane| lanes.lock(lane).compress_edited()),
+    };
+    apply(lanes, &format!("{{t}}{key}"), change);
+}
+
+#[test]
+fn any_changes_give_the_same_keys_with_and_without_compression() {
+    let (compressed, plain) = (trained(), lanes(false));
+    (0..RECORDS)
+        .for_each(|number| apply(&compressed, &format!("{{{}}}0:{number}", number % 9), Change::DELETE));
+    let config = ProptestConfig { cases: 20, rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() };
+    proptest!(config, |(steps in prop::collection::vec((0..13_u8, 0..5_u8, 0..12_u64), 100))| {
+        for step in steps {
+            change(&compressed, step);
+            change(&plain, step);
+        }
+        let mut compaction = Pass::new(1 << 20, 0);
+        while compaction.step(&compressed) == Progress::More {}
+        prop_assert_eq!(contents_of(&compressed), contents_of(&plain));
+        assert_accounts_match(&compressed);
+    });
+}

@@ -1,0 +1,187 @@
+//! Nearly full nodes whose data fits only when it is compressed. No operation may evict a key or refuse a write.
+
+use crate::model::{Command, command};
+use crate::site::{MAXMEMORY_BYTES, Site, info, send};
+use capstan_proto::slot::Slot;
+use capstan_tests::talk::ask;
+use capstan_tests::wait::until;
+use rand::rngs::SmallRng;
+use rand::{RngExt, SeedableRng};
+
+const FLAGS: [&str; 2] = ["--value-compression", "yes"];
+const KEYS_PER_ROUND: usize = 500;
+
+/// Returns about 1,500 bytes, of which a fifth is unique. The rest is common to the records of one `nature`.
+fn record(nature: u64, number: usize) -> String {
+    let (mut common, mut own) = (SmallRng::seed_from_u64(nature), SmallRng::seed_from_u64(number as u64));
+    (0..25)
+        .map(|_| {
+            format!(
+                "{:x}{:x}={:x},",
+                common.random::<u128>(),
+                common.random::<u64>(),
+                own.random::<u64>() >> 16
+            )
+        })
+        .collect()
+}
+
+fn counted_bytes(port: u16) -> usize {
+    info(port, "used_memory_dataset")
+}
+
+fn shard_of(site: &Site, key: &str) -> usize {
+    site.owners[Slot::of_key(key.as_bytes()).index()]
+}
+
+/// Every other record is a string, and the others are hashes. Each shard begins with its own nature.
+struct Records {
+    /// The nature and the number of each record.
+    all: Vec<(u64, usize)>,
+}
+
+impl Records {
+    /// Writes records until each shard uses its percentage of `maxmemory`.
+    fn fill(site: &Site, percents: &[usize]) -> Self {
+        let (mut all, mut numbers) = (Vec::new(), 0..);
+        for (shard, percent) in percents.iter().enumerate() {
+            while counted_bytes(site.primary(shard)) < MAXMEMORY_BYTES / 100 * percent {
+                let own = numbers.by_ref().filter(|number| shard_of(site, &format!("key:{number}")) == shard);
+                let round = Vec::from_iter(own.take(KEYS_PER_ROUND).map(|number| (shard as u64, number)));
+                send(site.primary(shard), 0, &Vec::from_iter(round.iter().map(Self::write)));
+                all.extend(round);
+            }
+        }
+        assert!(all.len() * record(0, 0).len() > 2 * MAXMEMORY_BYTES, "only {} records fit", all.len());
+        Self { all }
+    }
+
+    fn write(&(nature, number): &(u64, usize)) -> Command {
+        let (key, value) = (format!("key:{number}"), record(nature, number));
+        if number % 2 == 0 {
+            command(&["SET", &key, &value])
+        } else {
+            command(&["HSET", &key, "id", "7", "text", &value])
+        }
+    }
+
+    fn read(&(_, number): &(u64, usize)) -> Command {
+        let key = format!("key:{number}");
+        if number % 2 == 0 { command(&["GET", &key]) } else { command(&["HGET", &key, "text"]) }
+    }
+
+    /// Asserts that every shard takes a write, and then has all its records.
+    #[track_caller]
+    fn assert_whole(&self, site: &Site) {
+        for shard in 0..site.shards.len() {
+            let own = Vec::from_iter(
+                self.all.iter().filter(|(_, number)| shard_of(site, &format!("key:{number}")) == shard),
+            );
+            send(site.primary(shard), 0, &[Self::write(own[0])]);
+            let replies = send(site.primary(shard), 0, &Vec::from_iter(own.iter().copied().map(Self::read)));
+            let is_right = |((nature, number), reply): &(&&(u64, usize), &capstan_tests::wire::Value)| {
+                reply.text() == Some(record(*nature, *number))
+            };
+            assert_eq!(own.iter().zip(&replies).filter(is_right).count(), own.len());
+        }
+        site.assert_no_evictions();
+    }
+}
+
+/// Returns a figure of the node's process from `/proc`, in bytes.
+fn process_bytes(port: u16, name: &str) -> usize {
+    let status =
+        std::fs::read_to_string(format!("/proc/{}/status", info(port, "process_id"))).expect("it runs");
+    let line = status.lines().find_map(|line| line.strip_prefix(name)).expect(name);
+    line.split_whitespace().next().and_then(|kibibytes| kibibytes.parse::<usize>().ok()).expect("a number")
+        << 10
+}
+
+fn restart(site: &mut Site) {
+    site.stop_node(site.primary(0));
+    site.start_node(site.primary(0));
+    site.await_health();
+}
+
+#[test]
+#[ignore = "slow"]
+fn nearly_full_node_restarts_from_its_wal_or_its_dump_in_little_more_memory() {
+    const LIMIT_BYTES: usize = 4 * MAXMEMORY_BYTES;
+    for appendonly in ["yes", "no"] {
+        let limit = LIMIT_BYTES.to_string();
+        let mut site = Site::standalone_with(
+            "allkeys-lru",
+            appendonly,
+            &[&FLAGS[..], &["--maxmemory", &limit]].concat(),
+        );
+        let empty_bytes = process_bytes(site.primary(0), "VmRSS:");
+        let records = Records::fill(&site, &[4 * 90]);
+        restart(&mut site);
+        let peak_bytes = process_bytes(site.primary(0), "VmHWM:");
+        println!("appendonly {appendonly}: {empty_bytes} bytes empty, {peak_bytes} at the peak");
+        records.assert_whole(&site);
+        assert!(peak_bytes < empty_bytes + LIMIT_BYTES / 2 * 3);
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn data_that_compresses_worse_after_a_restart_is_kept_and_the_node_takes_writes() {
+    for policy in ["allkeys-lru", "noeviction"] {
+        let mut site = Site::standalone_with(policy, "yes", &FLAGS);
+        // The limit is higher than after the restart, which has the effect of a worse dictionary.
+        assert_eq!(ask(site.primary(0), "CONFIG SET maxmemory 0"), "+OK");
+        let records = Records::fill(&site, &[108]);
+        restart(&mut site);
+        assert!(info(site.primary(0), "compression_tolerated_bytes") > 0);
+        records.assert_whole(&site);
+        assert_eq!(ask(site.primary(0), "FLUSHALL SYNC"), "+OK");
+        until("nothing is tolerated", || info(site.primary(0), "compression_tolerated_bytes") == 0);
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn turning_compression_off_is_refused_until_the_data_fits() {
+    let site = Site::standalone_with("allkeys-lru", "no", &FLAGS);
+    let (records, port) = (Records::fill(&site, &[80]), site.primary(0));
+    let refusal = ask(port, "CONFIG SET value-compression no");
+    let needed_bytes =
+        refusal.split("need about ").nth(1).and_then(|rest| rest.split(' ').next()).expect(&refusal);
+    assert_eq!(ask(port, &format!("CONFIG SET value-compression no maxmemory {needed_bytes}")), "+OK");
+    until("all values are expanded", || info(port, "compression_dictionaries") == 0);
+    records.assert_whole(&site);
+    assert_eq!(ask(port, "CONFIG SET value-compression yes"), "+OK");
+    until("the data has shrunk again", || counted_bytes(port) < MAXMEMORY_BYTES);
+    records.assert_whole(&site);
+}
+
+#[test]
+#[ignore = "slow"]
+fn nearly_full_cluster_keeps_every_key_through_a_full_sync_a_migration_and_a_restore() {
+    let mut site = Site::cluster_with("allkeys-lru", "async", &FLAGS);
+    let records = Records::fill(&site, &[90, 45]);
+    let replica = site.shards[0][1];
+    site.stop_node(replica);
+    std::fs::remove_dir_all(site.node_directory(replica).join("data")).expect("it has a WAL");
+    site.start_node(replica);
+    site.await_health();
+    site.run("failover 1");
+    site.await_health();
+    assert_eq!(site.primary(0), replica);
+    records.assert_whole(&site);
+
+    // The target's dictionary knows nothing of these records, which fit only with a new one.
+    site.run("move-slots 1 2 0-2999");
+    site.await_health();
+    records.assert_whole(&site);
+
+    let backup = site.path("backup");
+    site.run(&format!("backup create {backup}"));
+    site.run("rolling-restart --yes");
+    site.await_health();
+    records.assert_whole(&site);
+    site.shards.iter().for_each(|nodes| assert_eq!(ask(nodes[0], "FLUSHALL SYNC"), "+OK"));
+    site.run(&format!("backup restore {backup} --replace --yes"));
+    records.assert_whole(&site);
+}
