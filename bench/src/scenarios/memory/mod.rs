@@ -52,7 +52,7 @@ pub(crate) struct Options {
     /// Seconds that the servers get to return memory after evictions and deletions.
     #[arg(long, default_value_t = 15)]
     pub(crate) idle_seconds: u64,
-    /// Also store the records that `apt-cache dumpavail` prints, in five ways (`--only records`).
+    /// Also store the records that `apt-cache dumpavail` prints, in six ways, with and without compression (`--only records`).
     #[arg(long)]
     pub(crate) debian_packages: bool,
 }
