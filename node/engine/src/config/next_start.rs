@@ -80,10 +80,9 @@ impl Config {
 
     /// Returns the value that `row` has after a restart with `next`, and where that value comes from.
     fn value_at_start(&self, next: &Self, row: &Row) -> (String, String) {
-        let is_applied = |_: &String| {
-            row.check_changeable_on_all_nodes().is_ok() && self.accepted_values().contains_key(row.name)
-        };
-        match (next.flag_or_variable(row.key), self.wanted_value(row.key).filter(is_applied)) {
+        let accepted =
+            self.accepted_values().remove(row.name).filter(|_| row.check_changeable_on_all_nodes().is_ok());
+        match (next.flag_or_variable(row.key), accepted.map(|value| self.canonical(row, &value))) {
             (None, Some(wanted)) => (wanted, "the cluster state".to_owned()),
             (Some(place), _) => (next.shown(row.key), place),
             (None, None) if next.is_configured(row.key) => (next.shown(row.key), "its file".to_owned()),

@@ -17,10 +17,10 @@ const REPORTED_TEXT_BYTES_MAX: usize = 200;
 pub(super) struct Wanted {
     /// The values that were last followed, as the cluster state has them.
     values: Values,
-    /// The same, except that a refused change has left the earlier value.
-    accepted: Values,
     /// Why the node has not taken some of those values, by name.
     refusals: BTreeMap<String, String>,
+    /// Whether the node has refused to turn compression off, so that the next start must not do so either.
+    keeps_compression: bool,
     /// The values that apply without wanted settings: those of the start, or of a later CONFIG REWRITE.
     own_values: BTreeMap<Key, String>,
 }
@@ -66,17 +66,15 @@ impl Config {
                     "this node does not take the cluster's change of a setting"
                 );
             }
-            outcomes.push((name, outcome));
+            if name == Key::ValueCompression.row().name {
+                self.book.lock().wanted.keeps_compression = outcome.is_err();
+            }
+            outcomes.push((name, outcome.err().filter(|_| value.is_some())));
         }
         let wanted = &mut self.book.lock().wanted;
-        for (name, outcome) in outcomes {
+        for (name, refusal) in outcomes {
             wanted.refusals.remove(name);
-            match (outcome, values.get(name)) {
-                (Ok(()), Some(value)) => _ = wanted.accepted.insert(name.clone(), value.clone()),
-                (Ok(()), None) => _ = wanted.accepted.remove(name),
-                (Err(why), Some(_)) => _ = wanted.refusals.insert(name.clone(), why),
-                (Err(_), None) => {}
-            }
+            wanted.refusals.extend(refusal.map(|why| (name.clone(), why)));
         }
         wanted.values.clone_from(values);
     }
@@ -88,11 +86,16 @@ impl Config {
         new_bytes != 0 && (self.size(row.key) == 0 || new_bytes < self.size(row.key))
     }
 
-    /// Returns the last wanted value of each setting that the node has not refused. Only those may be applied before
-    /// the data is loaded, because a refusal can depend on the data.
+    /// Returns the wanted values that the node has not refused. Only those may be applied before the data is loaded,
+    /// because a refusal can depend on the data.
     #[must_use]
     pub fn accepted_values(&self) -> Values {
-        self.book.lock().wanted.accepted.clone()
+        let is_compressing = self.number(Key::ValueCompression) != 0;
+        let wanted = &self.book.lock().wanted;
+        let kept = (wanted.keeps_compression && is_compressing)
+            .then(|| (Key::ValueCompression.row().name.to_owned(), "yes".to_owned()));
+        let accepted = wanted.values.iter().filter(|(name, _)| !wanted.refusals.contains_key(*name));
+        accepted.map(|(name, value)| (name.clone(), value.clone())).chain(kept).collect()
     }
 
     fn take_wanted(
@@ -120,10 +123,7 @@ impl Config {
     pub fn leave_to_cluster(&self, key: Key) {
         let mut book = self.book.lock();
         book.unsaved.remove(&key);
-        let (wanted, name) = (&mut book.wanted, key.row().name);
-        if let (Some(_), Some(value)) = (wanted.refusals.remove(name), wanted.values.get(name)) {
-            wanted.accepted.insert(name.to_owned(), value.clone());
-        }
+        book.wanted.refusals.remove(key.row().name);
     }
 
     /// Returns the value that `key` has if no value is wanted.
@@ -229,7 +229,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn refused_change_or_removal_leaves_the_earlier_value_for_the_next_start() {
+    fn compression_stays_on_at_the_next_start_if_turning_it_off_was_refused() {
         let config = Config::default();
         follow(&config, &[("value-compression", "yes")]);
         let earlier = config.accepted_values();

@@ -38,6 +38,14 @@ pub(super) struct NoRoom {
     left: u64,
 }
 
+/// An attempt in which the keys took more than the source had announced, as when it compresses them better.
+#[derive(Debug, Clone, Copy)]
+struct Overflow {
+    announced_bytes: u64,
+    freed_bytes: u64,
+    was_compressing: bool,
+}
+
 /// The memory of one migration on its target, through all attempts.
 pub(super) struct Room<'a> {
     engine: &'a Engine,
@@ -48,7 +56,8 @@ pub(super) struct Room<'a> {
     index_bytes: u64,
     /// The bytes that an attempt which overflowed has needed for each byte of keys, or 0.
     measured_ratio: f64,
-    /// The indexes for which that ratio holds.
+    overflow: Option<Overflow>,
+    /// The indexes for which these measurements hold.
     catalog: Catalog,
     /// Set while data arrives for which no key may be evicted.
     staging: Option<Staging<'a>>,
@@ -66,6 +75,7 @@ impl<'a> Room<'a> {
             key_bytes: 0,
             index_bytes: 0,
             measured_ratio: 0.0,
+            overflow: None,
             catalog: Catalog::default(),
             staging: None,
             may_evict: false,
@@ -86,8 +96,9 @@ impl<'a> Room<'a> {
             || self.engine.topology().autopilot.migration == Some(self.migration.id);
         (self.key_bytes, self.index_bytes) = (key_bytes, index_bytes);
         if !std::mem::replace(&mut self.catalog, self.engine.indexes.catalog()).is_same(&self.catalog) {
-            self.measured_ratio = 0.0;
+            (self.measured_ratio, self.overflow) = (0.0, None);
         }
+        self.overflow.take_if(|overflow| overflow.was_compressing != self.engine.lanes.compression().is_on());
         if memory.limit().is_none() {
             return Ok(());
         }
@@ -107,9 +118,14 @@ impl<'a> Room<'a> {
     }
 
     fn expected_bytes(&self) -> u64 {
+        // The slots need more than the room that they have overflowed, unless they have shrunk since.
+        let bytes_min = self.overflow.map_or(0.0, |overflow| {
+            let remaining_share = (self.key_bytes as f64 / overflow.announced_bytes.max(1) as f64).min(1.0);
+            overflow.freed_bytes as f64 * remaining_share * CORRECTION_MIN
+        });
         self.key_bytes
             .saturating_add(self.index_bytes)
-            .max((self.key_bytes as f64 * self.measured_ratio) as u64)
+            .max((self.key_bytes as f64 * self.measured_ratio).max(bytes_min) as u64)
     }
 
     /// Returns the share of the reservation that `bytes` of uncompressed keys take up.
@@ -149,8 +165,12 @@ impl<'a> Room<'a> {
         }
         let freed_bytes = key_bytes + index_bytes.saturating_sub(indexes.bytes());
         // A small part says little about the rest, so twice the room is always worth another attempt.
-        // The keys take more than the source has announced if they are compressed better there.
-        let ratio = freed_bytes as f64 / key_bytes.clamp(self.key_bytes / 2, self.key_bytes).max(1) as f64;
+        let ratio = freed_bytes as f64 / key_bytes.max(self.key_bytes / 2).max(1) as f64;
+        self.overflow = (key_bytes > self.key_bytes).then_some(Overflow {
+            announced_bytes: self.key_bytes,
+            freed_bytes,
+            was_compressing: self.engine.lanes.compression().is_on(),
+        });
         self.measured_ratio = self.measured_ratio.max(ratio) * CORRECTION_MIN;
         NoRoom { bytes: self.expected_bytes().max(freed_bytes), left: freed_bytes }
     }
