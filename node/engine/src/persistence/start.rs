@@ -23,7 +23,9 @@ use std::sync::{Arc, mpsc};
 /// Frames go to the apply threads in chunks of this size. At most `QUEUED_CHUNKS_MAX` chunks are queued per
 /// thread.
 const CHUNK_BYTES: usize = 512 * 1024;
-const QUEUED_CHUNKS_MAX: usize = 12;
+const QUEUED_CHUNKS_MAX: usize = 32;
+/// Compression makes the queues fill up, so they then get this fraction of `maxmemory`, but at least two chunks.
+const COMPRESSING_QUEUE_DIVISOR: usize = 32;
 /// Maximum number of threads that apply the stored data at startup. Each decodes every batch, so more threads
 /// would mostly repeat that work.
 const THREADS_MAX: usize = 16;
@@ -312,10 +314,14 @@ fn replay(
         RecoveryMode::TruncateTail
     };
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
+    let limit = core.engine.memory.limit().filter(|_| core.engine.lanes.compression().is_on());
+    let queue_len = limit
+        .map_or(usize::MAX, |limit| limit / COMPRESSING_QUEUE_DIVISOR / CHUNK_BYTES)
+        .clamp(2, QUEUED_CHUNKS_MAX);
     std::thread::scope(|scope| {
         let (mut queues, mut threads) = (Vec::new(), Vec::new());
         for mut share in shadow.shares(cores.min(THREADS_MAX)) {
-            let (queue, chunks) = mpsc::sync_channel::<Arc<Vec<Frame>>>(QUEUED_CHUNKS_MAX);
+            let (queue, chunks) = mpsc::sync_channel::<Arc<Vec<Frame>>>(queue_len);
             let apply = move || chunks.into_iter().try_for_each(|parcel| share.apply(&parcel));
             let thread = std::thread::Builder::new().name("recovery".into()).spawn_scoped(scope, apply);
             threads.push(thread.map_err(|error| found.load_error(error))?);
@@ -338,7 +344,7 @@ fn replay(
             core.loaded(bytes as u64);
             // Follow an oversized chunk with empty ones, so that the queue's length limit also limits its
             // bytes.
-            (0..(std::mem::take(&mut bytes) / CHUNK_BYTES).min(QUEUED_CHUNKS_MAX))
+            (0..(std::mem::take(&mut bytes) / CHUNK_BYTES).min(queue_len))
                 .try_for_each(|_| hand_out(std::mem::take(&mut chunk)))
         });
         let read = read.and_then(move |recovered| hand_out(chunk).map(|()| recovered));

@@ -103,6 +103,7 @@ pub(super) struct Compressor {
 impl Compressor {
     /// Trains a dictionary on `values`, which is the concatenation of values with the given `lengths`. Blocking.
     pub(super) fn train(values: &[u8], lengths: &[usize]) -> Option<Self> {
+        crate::raw::system_heap::return_large_blocks();
         let mut trained = Vec::with_capacity(values.len() / SAMPLE_TO_DICTIONARY_RATIO);
         match zstd_safe::train_from_buffer(&mut trained, values, lengths) {
             Ok(_) => trained.get_mut(ID_BYTES)?.fill(0),

@@ -46,6 +46,7 @@ mod relocate;
 mod shape;
 mod shared;
 mod stored;
+pub(crate) mod system_heap;
 mod zeros;
 
 pub use fetch::{Lines, prefetch};
