@@ -208,7 +208,7 @@ fn snapshot_expands_values_that_were_deleted_after_compression_was_turned_off() 
 }
 
 /// Applies the change that `what` selects to one of a few keys.
-fn change(lanes: &Lanes, (what, key, number): (u8, u8, u64)) {
+fn change(lanes: &Lanes, what: u8, key: u8, number: u64) {
     let (text, to) = (record(0, number), format!("{{t}}{}", number % 5));
     let (member, at) = (&text[..40], number.is_multiple_of(2).then_some(UnixMs(1 << 50)));
     let score = Score::new(number as f64).expect("a number");
@@ -235,9 +235,9 @@ fn any_changes_give_the_same_keys_with_and_without_compression() {
         .for_each(|number| apply(&compressed, &format!("{{{}}}0:{number}", number % 9), Change::DELETE));
     let config = ProptestConfig { cases: 20, rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() };
     proptest!(config, |(steps in prop::collection::vec((0..13_u8, 0..5_u8, 0..12_u64), 100))| {
-        for step in steps {
-            change(&compressed, step);
-            change(&plain, step);
+        for (what, key, number) in steps {
+            change(&compressed, what, key, number);
+            change(&plain, what, key, number);
         }
         let mut compaction = Pass::new(1 << 20, 0);
         while compaction.step(&compressed) == Progress::More {}
