@@ -21,6 +21,7 @@ mod search_memory;
 mod searches;
 mod site;
 mod steps;
+mod wanted_limit;
 
 use capstan_tests::needs;
 use rand::SeedableRng;

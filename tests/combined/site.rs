@@ -25,7 +25,8 @@ pub(crate) struct Site {
 impl Site {
     fn with_flags(policy: &str, more: &[&str]) -> Self {
         let limit = MAXMEMORY_BYTES.to_string();
-        let limit: &[&str] = if more.contains(&"--maxmemory") { &[] } else { &["--maxmemory", &limit] };
+        let has_limit = more.contains(&"--maxmemory") || more.contains(&"--config");
+        let limit: &[&str] = if has_limit { &[] } else { &["--maxmemory", &limit] };
         let flags = command(&[limit, &["--maxmemory-policy", policy], more].concat());
         Self { fleet: Fleet::default(), flags, shards: Vec::new(), owners: vec![0; SLOTS] }
     }

@@ -240,6 +240,7 @@ async fn run_incarnation(
     let (seen, kept) = (states.subscribe(), states.subscribe());
     let mut tasks = Tasks::default();
     tasks.start("users", users::run(Arc::clone(&context), states.subscribe()));
+    tasks.start("wanted settings", wanted::run_saves(Arc::clone(&context)));
     tasks.start("witness", witness::answer(Arc::clone(&context), states.subscribe()));
     tasks.start("promises", witness::ask(Arc::clone(&context), states.subscribe()));
     tasks.start(

@@ -5,7 +5,7 @@
 
 use super::Control;
 use super::incarnation::IncarnationContext;
-use capstan_node_engine::config::{Key, Row};
+use capstan_node_engine::config::{Config, Key, Row};
 use capstan_node_engine::persistence;
 use capstan_node_engine::persistence::identity::{DataDir, DataDirError};
 use capstan_proto::ids::{NodeId, Version};
@@ -16,8 +16,9 @@ use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
+use tokio::sync::{Notify, watch};
 
-/// How long a stalled disk may delay a cluster state that has new values.
+/// How long a stalled disk may delay a cluster state that has new values, or the answer to a change.
 const SAVE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Changes one setting as CONFIG SET does, or returns why it cannot. Blocking.
@@ -37,10 +38,10 @@ pub(crate) struct WantedFollower {
     set: Setter,
     /// False if `rename-command` has removed CONFIG, so that the node refuses every wanted value.
     pub(super) is_enabled: bool,
-    /// The values that the data directory does not have yet.
-    unsaved: Mutex<Option<Values>>,
-    /// Held during a write, so that older values cannot replace newer ones.
-    saving: Mutex<()>,
+    /// The values that the data directory has, or `None` if it has no such file.
+    saved: watch::Sender<Option<Values>>,
+    /// Notified when the accepted values may have changed.
+    save_requested: Notify,
     /// The version of the newest cluster state whose values are applied, if one lists this incarnation.
     applied_version: Mutex<Option<Version>>,
     must_fetch_appendonly: AtomicBool,
@@ -51,24 +52,41 @@ impl WantedFollower {
         is_enabled: bool,
         set: impl Fn(&'static Row, &str, MemoryRisk) -> Result<(), String> + Send + Sync + 'static,
     ) -> Self {
-        let (unsaved, saving, applied_version, must_fetch_appendonly) = Default::default();
-        Self { set: Box::new(set), is_enabled, unsaved, saving, applied_version, must_fetch_appendonly }
+        let (saved, save_requested, applied_version, must_fetch_appendonly) = Default::default();
+        Self { set: Box::new(set), is_enabled, saved, save_requested, applied_version, must_fetch_appendonly }
     }
 
     pub(crate) fn applied_version(&self) -> Option<Version> {
         *self.applied_version.lock()
     }
 
-    /// Writes the unsaved values, unless another write is running. After a failure, the next cluster state causes
-    /// another try. Blocking.
-    fn save(&self, dir: &DataDir) {
-        let Some(_alone) = self.saving.try_lock() else { return };
-        loop {
-            let Some(values) = self.unsaved.lock().clone() else { return };
-            if let Err(error) = dir.save_wanted_settings(&values) {
-                return tracing::error!(%error, "cannot write the wanted settings to disk: a restart would begin with older ones");
+    /// Has the accepted values of `config` written to the data directory, and waits for that until `SAVE_TIMEOUT`.
+    pub(crate) async fn save(&self, config: &Config) {
+        self.save_requested.notify_one();
+        let mut saved = self.saved.subscribe();
+        let saving = saved.wait_for(|saved| saved.as_ref() == Some(&config.accepted_values()));
+        // The write goes on after the timeout.
+        let _ = tokio::time::timeout(SAVE_TIMEOUT, saving).await;
+    }
+}
+
+/// Writes the accepted values whenever they have changed. After a failure, the next cluster state causes another try.
+/// Never returns.
+pub(super) async fn run_saves(incarnation: Arc<IncarnationContext>) {
+    let core = &incarnation.core;
+    loop {
+        core.wanted.save_requested.notified().await;
+        let values = core.engine.config.accepted_values();
+        if core.wanted.saved.borrow().as_ref() == Some(&values) {
+            continue;
+        }
+        let dir = incarnation.dir.clone();
+        match incarnation.offload.run(move || dir.save_wanted_settings(&values).map(|()| values)).await {
+            Some(Ok(values)) => _ = core.wanted.saved.send_replace(Some(values)),
+            Some(Err(error)) => {
+                tracing::error!(%error, "cannot write the wanted settings to disk: a restart would begin with older ones");
             }
-            self.unsaved.lock().take_if(|unsaved| *unsaved == values);
+            None => {}
         }
     }
 }
@@ -82,8 +100,8 @@ pub(super) fn load(
 ) -> Result<(), DataDirError> {
     let (saved, is_member) =
         (dir.wanted_settings()?, cached.nodes.get(&node).is_some_and(|row| row.shard.is_some()));
+    core.wanted.saved.send_replace(saved.clone());
     if saved.is_none() {
-        *core.wanted.unsaved.lock() = Some(Values::new());
         let ignores_wal =
             core.engine.config.number(Key::Appendonly) == 0 && persistence::has_data(&core.services.disk);
         if ignores_wal && is_member && cached.level >= Level::WANTED_SETTINGS {
@@ -122,8 +140,7 @@ pub(super) fn apply_appendonly(core: &Control, topology: &Topology, node: NodeId
 /// Applies and saves the values that `topology` has for this node.
 pub(super) async fn follow(incarnation: &IncarnationContext, topology: &Topology) {
     let (core, values) = (&incarnation.core, topology.wanted_for(incarnation.node));
-    let is_new = !core.engine.config.is_following(&values);
-    if is_new {
+    if !core.engine.config.is_following(&values) {
         let shared = Arc::clone(core);
         let is_starting = core.wanted.applied_version().is_none();
         let shard = topology.nodes.get(&incarnation.node).and_then(|row| topology.shards.get(&row.shard?));
@@ -135,14 +152,10 @@ pub(super) async fn follow(incarnation: &IncarnationContext, topology: &Topology
             shared.engine.config.follow_wanted(&values, |row, value| (shared.wanted.set)(row, value, risk));
         };
         incarnation.offload.run(following).await;
-        *core.wanted.unsaved.lock() = Some(core.engine.config.accepted_values());
         incarnation.heartbeat_now.notify_one();
-    }
-    if core.wanted.unsaved.lock().is_some() {
-        let (shared, dir) = (Arc::clone(core), incarnation.dir.clone());
-        let saving = incarnation.offload.run(move || shared.wanted.save(&dir));
-        // The write goes on after the timeout.
-        let _ = tokio::time::timeout(if is_new { SAVE_TIMEOUT } else { Duration::ZERO }, saving).await;
+        core.wanted.save(&core.engine.config).await;
+    } else {
+        core.wanted.save_requested.notify_one();
     }
     *core.wanted.applied_version.lock() = Some(topology.version);
 }

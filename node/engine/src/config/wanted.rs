@@ -17,15 +17,20 @@ const REPORTED_TEXT_BYTES_MAX: usize = 200;
 pub(super) struct Wanted {
     /// The values that were last followed, as the cluster state has them.
     values: Values,
-    /// Why the node has not taken some of those values, by name.
+    /// Why the node has not taken a value, or has not given up a kept one, by name.
     refusals: BTreeMap<String, String>,
-    /// Whether the node has refused to turn compression off, so that the next start must not do so either.
-    keeps_compression: bool,
+    /// The earlier wanted values whose change or removal the node has refused. The next start must begin with them.
+    kept: Values,
     /// The values that apply without wanted settings: those of the start, or of a later CONFIG REWRITE.
     own_values: BTreeMap<Key, String>,
 }
 
 impl Wanted {
+    fn accepted(&self) -> Values {
+        let taken = self.values.iter().filter(|(name, _)| !self.refusals.contains_key(*name));
+        taken.chain(&self.kept).map(|(name, value)| (name.clone(), value.clone())).collect()
+    }
+
     pub(super) fn record_saved(&mut self, key: Key, value: &str) {
         self.own_values.entry(key).and_modify(|own| value.clone_into(own));
     }
@@ -55,7 +60,7 @@ impl Config {
         // Between the two changes, the old policy must not meet a lower limit, nor the new policy the old, lower one.
         let (limit_name, lowers_limit) = (Key::Maxmemory.row().name, self.lowers_limit(values));
         changes.sort_by_key(|(name, _)| (*name == limit_name) == lowers_limit);
-        let mut outcomes = Vec::new();
+        let (changed_names, mut refusals) = (Vec::from_iter(changes.iter().map(|it| it.0)), Vec::new());
         for (name, value) in changes {
             let outcome = self.take_wanted(name, value, &set);
             if let Err(why) = &outcome {
@@ -66,15 +71,17 @@ impl Config {
                     "this node does not take the cluster's change of a setting"
                 );
             }
-            if name == Key::ValueCompression.row().name {
-                self.book.lock().wanted.keeps_compression = outcome.is_err();
-            }
-            outcomes.push((name, outcome.err().filter(|_| value.is_some())));
+            refusals.extend(outcome.err().map(|why| (name, why)));
         }
         let wanted = &mut self.book.lock().wanted;
-        for (name, refusal) in outcomes {
+        let mut accepted = wanted.accepted();
+        for name in changed_names {
             wanted.refusals.remove(name);
-            wanted.refusals.extend(refusal.map(|why| (name.clone(), why)));
+            wanted.kept.remove(name);
+        }
+        for (name, why) in refusals {
+            wanted.kept.extend(accepted.remove_entry(name));
+            wanted.refusals.insert(name.clone(), why);
         }
         wanted.values.clone_from(values);
     }
@@ -86,16 +93,11 @@ impl Config {
         new_bytes != 0 && (self.size(row.key) == 0 || new_bytes < self.size(row.key))
     }
 
-    /// Returns the wanted values that the node has not refused. Only those may be applied before the data is loaded,
-    /// because a refusal can depend on the data.
+    /// Returns the last wanted value of each setting that the node has not refused. Only those may be applied before the
+    /// data is loaded, because a refusal can depend on the data.
     #[must_use]
     pub fn accepted_values(&self) -> Values {
-        let is_compressing = self.number(Key::ValueCompression) != 0;
-        let wanted = &self.book.lock().wanted;
-        let kept = (wanted.keeps_compression && is_compressing)
-            .then(|| (Key::ValueCompression.row().name.to_owned(), "yes".to_owned()));
-        let accepted = wanted.values.iter().filter(|(name, _)| !wanted.refusals.contains_key(*name));
-        accepted.map(|(name, value)| (name.clone(), value.clone())).chain(kept).collect()
+        self.book.lock().wanted.accepted()
     }
 
     fn take_wanted(
@@ -124,6 +126,7 @@ impl Config {
         let mut book = self.book.lock();
         book.unsaved.remove(&key);
         book.wanted.refusals.remove(key.row().name);
+        book.wanted.kept.remove(key.row().name);
     }
 
     /// Returns the value that `key` has if no value is wanted.
@@ -140,11 +143,14 @@ impl Config {
         value.map(|value| self.canonical(key.row(), &value))
     }
 
-    /// Returns the first settings that do not have their wanted values, for a heartbeat.
+    /// Returns the first settings that do not have their wanted values, or keep a removed one, for a heartbeat.
     #[must_use]
     pub fn unmet_settings(&self) -> Vec<v1::UnmetSetting> {
         let book = self.book.lock();
-        let unmet = book.wanted.values.iter().filter_map(|(name, wanted_value)| {
+        let Wanted { values, kept, own_values, .. } = &book.wanted;
+        let removed = kept.keys().filter(|name| !values.contains_key(*name));
+        let own = removed.filter_map(|name| Some((name, own_values.get(&rows::find(name)?.key)?)));
+        let unmet = values.iter().chain(own).filter_map(|(name, wanted_value)| {
             let row = rows::find(name);
             let value = row.map(|row| self.shown_to_admins(row.key)).unwrap_or_default();
             if row.is_some_and(|row| self.canonical(row, wanted_value) == value) {
@@ -158,7 +164,8 @@ impl Config {
                 (None, None) => "it was changed on that node".to_owned(),
             };
             let is_overridden = overriding.is_some();
-            Some(v1::UnmetSetting { name: name.clone(), value: shortened(&value), why, is_overridden })
+            let (value, keeps_removed_value) = (shortened(&value), !values.contains_key(name));
+            Some(v1::UnmetSetting { name: name.clone(), value, why, is_overridden, keeps_removed_value })
         });
         unmet.take(REPORTED_MAX).collect()
     }
@@ -229,14 +236,37 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn compression_stays_on_at_the_next_start_if_turning_it_off_was_refused() {
-        let config = Config::default();
-        follow(&config, &[("value-compression", "yes")]);
-        let earlier = config.accepted_values();
-        for values in [Values::from([("value-compression".into(), "no".into())]), Values::new()] {
-            config.follow_wanted(&values, |_, _| Err("the keys would not fit".to_owned()));
-            assert_eq!(config.accepted_values(), earlier);
+    fn refused_change_or_removal_keeps_the_earlier_value_for_the_next_start() {
+        for (name, earlier, refused) in [
+            ("maxmemory", "4096", "2048"),
+            ("maxmemory-policy", "volatile-lru", "allkeys-lru"),
+            ("value-compression", "yes", "no"),
+        ] {
+            let config = Config::default();
+            follow(&config, &[(name, earlier)]);
+            let accepted = config.accepted_values();
+            for values in [Values::from([(name.into(), refused.into())]), Values::new()] {
+                config.follow_wanted(&values, |_, _| Err("the keys would not fit".to_owned()));
+                assert_eq!(config.accepted_values(), accepted);
+                assert_eq!(unmet(&config), [format!("{name}={earlier}: the keys would not fit")]);
+            }
         }
+    }
+
+    #[test]
+    fn kept_value_ends_with_a_confirmation_or_an_accepted_change() {
+        let refusing_config = || {
+            let config = Config::default();
+            follow(&config, &[("maxmemory", "4096")]);
+            config.follow_wanted(&Values::new(), |_, _| Err("the keys would not fit".to_owned()));
+            config
+        };
+        let confirmed = refusing_config();
+        confirmed.leave_to_cluster(Key::Maxmemory);
+        assert!(confirmed.accepted_values().is_empty() && unmet(&confirmed).is_empty());
+        let changed = refusing_config();
+        follow(&changed, &[("maxmemory", "8192")]);
+        assert_eq!(changed.accepted_values(), Values::from([("maxmemory".into(), "8192".into())]));
     }
 
     #[test]

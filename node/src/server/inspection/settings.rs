@@ -86,6 +86,10 @@ pub(super) async fn change(
     };
     let mut answer = changing.await.ok_or("it is shutting down")??;
     if asked.committed_at.is_some() {
+        // The change may have confirmed a value that the node had refused. Before the first state, nothing is refused.
+        if core.control.wanted.applied_version().is_some() {
+            core.control.wanted.save(core.config()).await;
+        }
         return Ok(answer);
     }
     answer.wanted = core.config().wanted_value(row.key).filter(|wanted| *wanted != answer.after);
