@@ -3,8 +3,10 @@
 use crate::model::{Command, command};
 use crate::site::{MAXMEMORY_BYTES, Site, info, send};
 use capstan_proto::slot::Slot;
+use capstan_tests::ports::local;
 use capstan_tests::talk::ask;
 use capstan_tests::wait::until;
+use capstan_tests::wire::{Wire, encode};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
@@ -148,7 +150,13 @@ fn turning_compression_off_is_refused_until_the_data_fits() {
     let refusal = ask(port, "CONFIG SET value-compression no");
     let needed_bytes =
         refusal.split("need about ").nth(1).and_then(|rest| rest.split(' ').next()).expect(&refusal);
-    assert_eq!(ask(port, &format!("CONFIG SET value-compression no maxmemory {needed_bytes}")), "+OK");
+    // In one pipeline, the lower limit arrives while most values are still compressed.
+    let mut wire = Wire::connect(local(port)).expect("the node listens");
+    let turn_off = encode(&["CONFIG", "SET", "value-compression", "no", "maxmemory", needed_bytes]);
+    let lower_limit = encode(&["CONFIG", "SET", "maxmemory", &MAXMEMORY_BYTES.to_string()]);
+    wire.send(&[turn_off, lower_limit].concat()).expect("sent");
+    assert!(wire.value().expect("a reply").is_ok());
+    assert!(wire.value().expect("a reply").error().is_some_and(|error| error.contains("still compressed")));
     until("all values are expanded", || info(port, "compression_dictionaries") == 0);
     records.assert_whole(&site);
     assert_eq!(ask(port, "CONFIG SET value-compression yes"), "+OK");

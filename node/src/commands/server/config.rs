@@ -164,25 +164,34 @@ pub(crate) fn plan(core: &NodeCore, pairs: &[(&[u8], &[u8])]) -> Result<Vec<Chan
     Ok(changes)
 }
 
-/// Fails if `changes` turn compression off, and the expanded data would exceed `maxmemory`.
+/// Fails if compression is off after `changes`, and they make the expanded data exceed `maxmemory`. A restart would then
+/// evict keys. That includes a lower limit while some values are still compressed.
 fn check_fits_uncompressed(core: &NodeCore, changes: &[Change]) -> Result<(), SetError> {
-    let (memory, change_of) = (&core.engine.memory, |key| changes.iter().find(|change| change.key == key));
-    let turns_off = core.lanes().compression().is_on()
-        && change_of(Key::ValueCompression).is_some_and(|it| it.value == Value::Number(0));
-    let limit = change_of(Key::Maxmemory)
-        .map_or(core.config().size(Key::Maxmemory), |it| core.config().maxmemory_bytes(&it.value));
-    match memory
-        .limit_without_compression()
-        .filter(|needed| turns_off && limit != 0 && *needed as u64 > limit)
-    {
-        None => Ok(()),
-        Some(needed) => Err(SetError::Refused {
-            name: Key::ValueCompression.row().name.to_owned(),
-            why: format!(
-                "without compression the keys need about {needed} bytes, and maxmemory is {limit}: raise maxmemory or remove keys first"
-            ),
-        }),
+    let (config, change_of) = (core.config(), |key| changes.iter().find(|change| change.key == key));
+    let was_on = core.lanes().compression().is_on();
+    let is_on = change_of(Key::ValueCompression).map_or(was_on, |it| it.value != Value::Number(0));
+    let old_limit = config.size(Key::Maxmemory);
+    let limit = change_of(Key::Maxmemory).map_or(old_limit, |it| config.maxmemory_bytes(&it.value));
+    if is_on || limit == 0 || !was_on && (1..=limit).contains(&old_limit) {
+        return Ok(());
     }
+    let Some(needed) = core.engine.memory.limit_without_compression().filter(|needed| *needed as u64 > limit)
+    else {
+        return Ok(());
+    };
+    let (key, remedy) = match was_on {
+        true => {
+            (Key::ValueCompression, format!("maxmemory is {limit}: raise maxmemory or remove keys first"))
+        }
+        false => (
+            Key::Maxmemory,
+            "some are still compressed: turn value-compression on again, or remove keys first".to_owned(),
+        ),
+    };
+    Err(SetError::Refused {
+        name: key.row().name.to_owned(),
+        why: format!("without compression the keys need about {needed} bytes, and {remedy}"),
+    })
 }
 
 /// Applies `changes` on this node, and passes them on to the log, notifications, eviction and persistence. On
@@ -278,7 +287,8 @@ pub(crate) fn save(core: &NodeCore, path: &Path, rows: &[&'static Row]) -> Resul
     let edit = |old: &[u8]| config.rewritten(old, &settings).map_err(std::io::Error::other);
     disk.edit(path, &edit).map_err(|error| failed(&error))?;
     for (row, value) in &settings {
-        let wanted = config.wanted_value(row.key).filter(|wanted| wanted != value);
+        let candidates = [config.wanted_value(row.key), config.accepted_values().remove(row.name)];
+        let wanted = candidates.into_iter().flatten().find(|wanted| wanted != value);
         let by_cluster = wanted.map(|_| "the wanted value in the cluster state".to_owned());
         if let Some(place) = config.overriding_place(row.key, value).or(by_cluster) {
             tracing::warn!(setting = row.name, "{place} overrides the saved value at the next start");
