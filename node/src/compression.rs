@@ -1,4 +1,7 @@
 //! The background task of `value-compression`, which trains dictionaries and converts the stored keys.
+//!
+//! Conversion runs on a worker thread in short slices, like compaction. Each blocking thread would put the new entries into
+//! pages of its own.
 
 use crate::core::NodeCore;
 use capstan_node_engine::config::Mode;
@@ -6,35 +9,39 @@ use capstan_node_engine::engine::Engine;
 use capstan_node_engine::engine::offload::Offload;
 use capstan_node_engine::view::role::Role;
 use capstan_node_store::compaction::Progress;
-use capstan_node_store::compression::Converter;
+use capstan_node_store::compression::{Converter, TrainingReason};
+use capstan_node_store::raw::Heap;
 use std::sync::Arc;
 use std::time::Duration;
 
 /// The interval at which an idle task compresses the latest edited values.
 const TICK: Duration = Duration::from_millis(100);
 /// How long the task works without a pause.
-const SLICE: Duration = Duration::from_millis(5);
+const SLICE: Duration = Duration::from_millis(1);
 /// A pause is this many times as long as the work before it, unless the node is short of memory.
 const PAUSE_FACTOR: u32 = 3;
 
 /// Never returns, unless the runtime shuts down.
 pub(crate) async fn run(core: Arc<NodeCore>) {
     let (engine, mut converter) = (&core.engine, Converter::default());
-    let (compression, mut freed_bytes) = (engine.lanes.compression(), 0);
+    let compression = engine.lanes.compression();
     loop {
-        let (shared, began, bytes_before) = (Arc::clone(engine), core.now(), engine.lanes.memory());
-        let was_converting = converter.is_converting();
-        let working = Offload::of(&engine.env).run(move || (work(&shared, &mut converter), converter));
-        let Some((progress, returned)) = working.await else { return };
-        converter = returned;
+        if compression.is_training_due() {
+            let shared = Arc::clone(engine);
+            let training = move || shared.lanes.compression().train(TrainingReason::Routine);
+            let Some(()) = Offload::of(&engine.env).run(training).await else { return };
+        }
+        let (began, was_converting) = (core.now(), converter.is_converting());
+        let progress = work(engine, &mut converter);
         review_tolerance(&core);
-        if was_converting || converter.is_converting() {
-            freed_bytes += bytes_before.saturating_sub(engine.lanes.memory());
-        } else if std::mem::take(&mut freed_bytes) > 0 {
+        if was_converting && !converter.is_converting() {
+            Heap::collect_own_pages();
             engine.lanes.give_memory_back();
         }
         match progress {
+            _ if compression.is_training_due() => tokio::task::yield_now().await,
             Progress::More if engine.memory.is_above_threshold() || compression.awaits_first_dictionary() => {
+                tokio::task::yield_now().await;
             }
             Progress::More => tokio::time::sleep(core.now().since(began).min(TICK) * PAUSE_FACTOR).await,
             Progress::Done if compression.is_on() || converter.is_converting() => {
@@ -45,12 +52,13 @@ pub(crate) async fn run(core: Arc<NodeCore>) {
     }
 }
 
-/// Works for one slice of time. Blocking.
+/// Works for one slice of time, or until a dictionary must be trained.
 fn work(engine: &Engine, converter: &mut Converter) -> Progress {
     let until = engine.now().after(SLICE);
     loop {
         let progress = converter.step(&engine.lanes, engine.memory.has_room_to_expand());
-        if progress == Progress::Done || engine.now() >= until {
+        if progress == Progress::Done || engine.now() >= until || engine.lanes.compression().is_training_due()
+        {
             return progress;
         }
     }

@@ -18,6 +18,8 @@ use std::process::Command;
 const TOPIC: Topic = ("records", "Resident bytes per record of Debian's package index");
 const CPU_TOPIC: Topic =
     ("records-cpu", "Server CPU per command on a record as JSON text, without a pipeline, in µs");
+/// The resident size must be stable for this many times as long as usual, because it hardly changes during a conversion.
+const PATIENCE_FACTOR: u32 = 3;
 const CONNECTIONS: usize = 50;
 const SHORT_FIELDS: [&str; 8] =
     ["package", "version", "installed-size", "architecture", "section", "priority", "size", "multi-arch"];
@@ -176,6 +178,7 @@ pub(super) fn run(plan: &Plan<'_>) -> io::Result<Vec<Row>> {
         return Ok(Vec::new());
     }
     let (records, mut rows) = (read_index()?, Vec::new());
+    let plan = &Plan { stable_polls: plan.stable_polls * PATIENCE_FACTOR, ..*plan };
     for shape in &SHAPES {
         let writes = shape.writes(&records);
         let measure = |servers: &[&Server]| {

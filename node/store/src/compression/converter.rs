@@ -116,6 +116,8 @@ struct Walk {
     slot: usize,
     cursor: SlotCursor,
     steps: usize,
+    /// Whether the setting or the dictionary has changed, so that the walk replaces most entries.
+    is_conversion: bool,
 }
 
 impl Walk {
@@ -139,36 +141,30 @@ pub struct Converter {
     walk: Option<Walk>,
     /// The idle steps that must pass before another walk.
     idle_steps_left: usize,
+    /// The next lane whose latest edited values are compressed while no walk runs.
+    idle_lane: usize,
 }
 
 impl Converter {
-    /// Trains a dictionary if that is due, or else converts a few entries. An entry becomes larger only if the node
-    /// `has_room`. After `Done`, call this again on [`Compression::work_available`], and regularly. Blocking.
+    /// Converts a few entries. An entry becomes larger only if the node `has_room`. After `Done`, call this again on
+    /// [`Compression::work_available`], and regularly.
     pub fn step(&mut self, lanes: &Lanes, has_room: bool) -> Progress {
         let compression = lanes.compression();
-        compression.train(TrainingReason::Routine);
         let may_walk_again =
             self.walk.is_none() && (self.idle_steps_left == 0 || !compression.has_plenty_of_memory());
-        if compression.needs_conversion.swap(false, Relaxed)
-            || may_walk_again && compression.wants_another_walk.swap(false, Relaxed)
-        {
-            if !compression.is_on() {
-                compression.forget_training();
-            }
-            let goal = Goal::of(compression);
-            self.walk = Some(Walk { goal, lane: 0, slot: 0, cursor: SlotCursor::default(), steps: 0 });
+        let is_conversion = compression.needs_conversion.swap(false, Relaxed);
+        if is_conversion || may_walk_again && compression.wants_another_walk.swap(false, Relaxed) {
+            let (goal, cursor) = (Goal::of(compression), SlotCursor::default());
+            self.walk = Some(Walk { goal, lane: 0, slot: 0, cursor, steps: 0, is_conversion });
         }
         let Some(walk) = self.walk.as_mut().filter(|walk| walk.goal.is_on || has_room) else {
-            self.idle_steps_left = self.idle_steps_left.saturating_sub(1);
-            (0..lanes.count())
-                .filter_map(|lane| lanes.try_lock(lane))
-                .for_each(|mut lane| lane.compress_edited());
-            return Progress::Done;
+            return self.compress_edited(lanes);
         };
         if walk.lane == lanes.count() {
             if walk.goal.newest.is_some() {
                 compression.awaits_first_conversion.store(false, Relaxed);
             }
+            compression.needs_compaction.fetch_or(walk.is_conversion && walk.goal.newest.is_some(), Relaxed);
             (self.idle_steps_left, self.walk) = (walk.steps / STEPS_PER_IDLE_STEP, None);
             return Progress::More;
         }
@@ -176,6 +172,19 @@ impl Converter {
         let Some(mut lane) = lanes.enter_briefly(walk.lane) else { return Progress::Done };
         walk.step(&mut lane, has_room);
         Progress::More
+    }
+
+    /// Compresses the latest edited values of the next lane. Returns `Done` after the last lane.
+    fn compress_edited(&mut self, lanes: &Lanes) -> Progress {
+        if let Some(mut lane) = lanes.try_lock(self.idle_lane) {
+            lane.compress_edited();
+        }
+        self.idle_lane = (self.idle_lane + 1) % lanes.count();
+        if self.idle_lane != 0 {
+            return Progress::More;
+        }
+        self.idle_steps_left = self.idle_steps_left.saturating_sub(1);
+        Progress::Done
     }
 
     /// Returns whether stored keys are being converted.

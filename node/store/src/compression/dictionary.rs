@@ -1,4 +1,4 @@
-//! Zstandard with a trained dictionary. A frame is stored without its magic number and the dictionary's id.
+//! Zstandard with a trained dictionary. A frame is stored without its headers, which follow from two lengths.
 
 use crate::lanes::memory::MemorySum;
 use crate::raw::StoredEntry;
@@ -23,6 +23,24 @@ thread_local! {
     static COMPRESSING: RefCell<(CCtx<'static>, Vec<u8>)> = RefCell::default();
     /// The context, and buffers for the frame and the value.
     static EXPANDING: RefCell<(DCtx<'static>, Vec<u8>, Vec<u8>)> = RefCell::default();
+}
+
+/// Returns the headers (RFC 8878, section 3.1.1) of a frame that has a value of `value_len` bytes in one compressed block
+/// of `block_len` bytes.
+fn headers(value_len: usize, block_len: usize) -> impl Iterator<Item = u8> {
+    const SINGLE_SEGMENT: u8 = 0x20;
+    const TWO_LENGTH_BYTES: u8 = 0x40;
+    const LAST_COMPRESSED_BLOCK: usize = 0b101;
+    let (descriptor, length, length_bytes) = match value_len.checked_sub(256) {
+        Some(above_one_byte) => (SINGLE_SEGMENT | TWO_LENGTH_BYTES, above_one_byte, 2),
+        None => (SINGLE_SEGMENT, value_len, 1),
+    };
+    let little_endian = |number: usize, bytes| number.to_le_bytes().into_iter().take(bytes);
+    MAGIC
+        .into_iter()
+        .chain([descriptor])
+        .chain(little_endian(length, length_bytes))
+        .chain(little_endian(block_len << 3 | LAST_COMPRESSED_BLOCK, 3))
 }
 
 /// The bytes of some tables. They count as used memory from [`Charge::count_in`] until this is dropped.
@@ -64,7 +82,7 @@ impl Dictionary {
     pub(crate) fn expand<T>(&self, frame: &[u8], len: usize, read: impl FnOnce(&[u8]) -> T) -> T {
         EXPANDING.with_borrow_mut(|(context, whole_frame, value)| {
             whole_frame.clear();
-            whole_frame.extend_from_slice(&MAGIC);
+            whole_frame.extend(headers(len, frame.len()));
             whole_frame.extend_from_slice(frame);
             value.clear();
             value.reserve(len);
@@ -129,7 +147,11 @@ impl Compressor {
             frame.clear();
             frame.reserve(zstd_safe::compress_bound(value.len()));
             context.compress_using_cdict(frame, value, &self.tables).ok()?;
-            let frame = frame.strip_prefix(&MAGIC)?;
+            let (actual_headers, frame) = frame.split_at_checked(headers(value.len(), 0).count())?;
+            // They differ if Zstandard has found nothing to compress.
+            if !actual_headers.iter().copied().eq(headers(value.len(), frame.len())) {
+                return None;
+            }
             let saving_min = SAVING_BYTES_MIN.max(value.len() / SAVING_DIVISOR);
             (StoredEntry::PREFIX_BYTES + frame.len() + saving_min <= value.len()).then(|| keep(frame))?
         })

@@ -59,6 +59,10 @@ pub struct Compression {
     awaits_first_conversion: AtomicBool,
     /// Held while a dictionary is trained.
     last_training: Mutex<Option<Training>>,
+    /// Whether the setting has been turned off, and the sample and the compressor are still there.
+    must_forget_training: AtomicBool,
+    /// Whether a conversion has left unused blocks all over the heap.
+    needs_compaction: AtomicBool,
     /// Whether a dictionary must lose its entries to make way for a better one.
     must_retire_dictionary: AtomicBool,
     /// Whether the stored keys are to be converted, because the setting, the dictionary or all keys have changed.
@@ -115,6 +119,8 @@ impl Compression {
             is_sample_full: AtomicBool::new(false),
             awaits_first_conversion: AtomicBool::new(false),
             last_training: Mutex::default(),
+            must_forget_training: AtomicBool::new(false),
+            needs_compaction: AtomicBool::new(false),
             must_retire_dictionary: AtomicBool::new(false),
             needs_conversion: AtomicBool::new(false),
             wants_another_walk: AtomicBool::new(false),
@@ -133,6 +139,7 @@ impl Compression {
     /// Turns compression on or off for new values. A [`Converter`] then converts the stored ones.
     pub fn set_on(&self, is_on: bool) {
         if self.is_on.swap(is_on, Relaxed) != is_on {
+            self.must_forget_training.store(!is_on, Relaxed);
             self.request_conversion();
         }
     }
@@ -207,9 +214,24 @@ impl Compression {
         compressor.compress(value, |frame| StoredEntry::compressed(entry, &compressor.dictionary, frame))
     }
 
-    /// Uses the sample if it is ready, and trains a better dictionary if the data needs one. Returns at once if there is
-    /// nothing to do. Blocking.
+    /// Returns whether the heap should be compacted because keys have been converted, once for each conversion.
+    #[must_use]
+    pub fn take_compaction_request(&self) -> bool {
+        self.needs_compaction.swap(false, Relaxed)
+    }
+
+    /// Returns whether [`Self::train`] has routine work.
+    #[must_use]
+    pub fn is_training_due(&self) -> bool {
+        if self.is_on() { &self.is_sample_full } else { &self.must_forget_training }.load(Relaxed)
+    }
+
+    /// Uses the sample if it is ready, and trains a better dictionary if the data needs one. If compression has been turned
+    /// off, drops what training has left instead. Blocking.
     pub fn train(&self, reason: TrainingReason) {
+        if reason == TrainingReason::Routine && self.must_forget_training.swap(false, Relaxed) {
+            self.forget_training();
+        }
         if !self.is_on() || reason == TrainingReason::Routine && !self.is_sample_full.load(Relaxed) {
             return;
         }

@@ -62,6 +62,10 @@ impl Sample {
             let is_test_value = self.len().is_multiple_of(VALUES_PER_TEST_VALUE);
             let values = if is_test_value { &mut self.test } else { &mut self.training };
             let value = &value[..value.len().min(SAMPLED_BYTES_MAX)];
+            if !is_test_value && values.bytes.is_empty() {
+                // Pages that stay unused are not resident, whereas growing would leave freed blocks behind.
+                values.bytes.reserve(SAMPLE_BYTES + SAMPLED_BYTES_MAX);
+            }
             values.bytes.extend_from_slice(value);
             values.lengths.push(value.len());
         }

@@ -51,7 +51,12 @@ fn fill(lanes: &Lanes, nature: u64) {
 
 fn convert(lanes: &Lanes, has_room: bool) {
     let mut converter = Converter::default();
-    while converter.step(lanes, has_room) == Progress::More {}
+    loop {
+        lanes.compression().train(TrainingReason::Routine);
+        if converter.step(lanes, has_room) == Progress::Done {
+            return;
+        }
+    }
 }
 
 fn memory(lanes: &Lanes) -> usize {
