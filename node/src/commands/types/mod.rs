@@ -18,3 +18,9 @@ pub(crate) mod string;
 mod timeout;
 pub(crate) mod typed;
 pub(crate) mod zset;
+
+/// Returns the room to reserve for the union of collections with the given `lengths`: at most twice what it needs.
+fn union_capacity(lengths: impl Iterator<Item = usize>) -> usize {
+    let (sum, largest) = lengths.fold((0, 0), |(sum, largest), len| (sum + len, len.max(largest)));
+    sum.min(2 * largest)
+}

@@ -139,6 +139,7 @@ impl<'l> Data<'l> {
         changes: impl Iterator<Item = T::Change<'c>>,
     ) -> Entry {
         let mut entry = Entry::packed(self.db, key.bytes, T::KIND, b"", None);
+        T::reserve(&mut entry, &self.lanes.hasher, changes.size_hint().0);
         for change in changes {
             T::change(&mut entry, &self.lanes.hasher, change);
         }

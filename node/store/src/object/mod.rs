@@ -113,6 +113,9 @@ pub trait Collection {
         Entry::packed(db, key, Self::KIND, b"", None)
     }
 
+    /// Gives the empty collection in `entry` the form that a number of distinct elements will need.
+    fn reserve(_: &mut Entry, _: &Hasher, _element_count: usize) {}
+
     /// Returns whether this change, when a command makes it, counts as a modification of the key for WATCH.
     #[inline]
     fn is_watched(_: Self::Change<'_>) -> bool {

@@ -45,6 +45,17 @@ impl LaneSet {
         self.0[lane / 64] |= 1 << (lane % 64);
     }
 
+    /// Iterates over the lanes in ascending order.
+    fn iter(&self) -> impl Iterator<Item = usize> {
+        self.0.into_iter().enumerate().flat_map(|(word, mut lanes)| {
+            std::iter::from_fn(move || {
+                let lowest = (lanes != 0).then(|| lanes.trailing_zeros() as usize)?;
+                lanes &= lanes - 1;
+                Some(word * 64 + lowest)
+            })
+        })
+    }
+
     pub(crate) const fn has(&self, lane: usize) -> bool {
         self.0[lane / 64] & (1 << (lane % 64)) != 0
     }
@@ -60,8 +71,11 @@ pub(crate) fn claim_set<'c>(
     if wait_policy == WaitPolicy::Blocks {
         return Ok(Locked::Many(core.lanes().lock_several(|lane| set.has(lane))));
     }
-    let wanted = |lane| set.has(lane).then(|| core.lanes().enter(lane)).transpose();
-    Ok(Locked::Many((0..core.lanes().count()).map(wanted).collect::<Result<_, _>>()?))
+    let mut guards = Vec::from_iter(std::iter::repeat_with(|| None).take(core.lanes().count()));
+    for lane in set.iter() {
+        guards[lane] = Some(core.lanes().enter(lane)?);
+    }
+    Ok(Locked::Many(guards))
 }
 
 /// Locks the lanes of `keys`, which must not be empty.

@@ -3,7 +3,7 @@
 //! The resulting members are borrowed from the sources. The destination may be one of those, so its new value is
 //! built before the old one is replaced.
 
-use crate::commands::types::typed;
+use crate::commands::types::{typed, union_capacity};
 use crate::commands::{Args, DataCtx, Outcome};
 use capstan_node_resp::Error;
 use capstan_node_resp::key::Key;
@@ -135,7 +135,10 @@ fn intersection<'d>(sets: &[View<'d>]) -> impl Iterator<Item = Member<'d>> {
 }
 
 fn union<'d>(sets: &[Option<View<'d>>]) -> Vec<Member<'d>> {
-    let largest_len = sets.iter().flatten().map(|set| set.len()).max().unwrap_or(0);
-    let mut seen = HashSet::with_capacity(largest_len);
-    sets.iter().flatten().flat_map(|set| set.iter()).filter(|member| seen.insert(*member)).collect()
+    let capacity = union_capacity(sets.iter().flatten().map(|set| set.len()));
+    let (mut seen, mut members) = (HashSet::with_capacity(capacity), Vec::with_capacity(capacity));
+    for set in sets.iter().flatten() {
+        set.iter().filter(|member| seen.insert(*member)).for_each(|member| members.push(member));
+    }
+    members
 }

@@ -2,6 +2,7 @@
 //! is treated as a sorted set whose scores are all 1.
 
 use super::{ReplyFormat, begin, element};
+use crate::commands::types::union_capacity;
 use crate::commands::{Args, DataCtx, Outcome};
 use capstan_node_resp::Error;
 use capstan_node_resp::numbers::text::{parse_float, parse_int};
@@ -248,9 +249,8 @@ fn by_size<'d>(inputs: &[Input<'d>], options: &Options) -> Vec<(Input<'d>, f64)>
 }
 
 fn union<'d>(inputs: &[(Input<'d>, f64)], aggregate: Aggregate) -> Vec<Element<'d>> {
-    let largest_len = inputs.last().map_or(0, |(input, _)| input.len());
-    let (mut positions, mut elements) =
-        (HashMap::with_capacity(largest_len), Vec::with_capacity(largest_len));
+    let capacity = union_capacity(inputs.iter().map(|(input, _)| input.len()));
+    let (mut positions, mut elements) = (HashMap::with_capacity(capacity), Vec::with_capacity(capacity));
     for (input, weight) in inputs {
         input.iter().for_each(|(member, score)| {
             let score = aggregate.weighted(score, *weight).unwrap_or(Score::ZERO);

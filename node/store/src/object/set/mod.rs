@@ -66,6 +66,12 @@ impl Collection for Set {
         }
     }
 
+    fn reserve(entry: &mut Entry, hasher: &Hasher, element_count: usize) {
+        if element_count > INTEGERS_MAX {
+            enlarge(entry, hasher);
+        }
+    }
+
     #[inline]
     fn change(entry: &mut Entry, hasher: &Hasher, change: Change<'_>) -> Done {
         match change {

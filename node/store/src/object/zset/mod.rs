@@ -97,6 +97,12 @@ impl Collection for Zset {
         if let Value::Zset(zset) = value { Some(zset) } else { None }
     }
 
+    fn reserve(entry: &mut Entry, hasher: &Hasher, element_count: usize) {
+        if element_count > PACKED_ELEMENTS_MAX {
+            entry.enlarge(Object::Zset(Indexed::new(hasher)));
+        }
+    }
+
     #[inline]
     fn creates(change: Change<'_>) -> bool {
         match change {
