@@ -155,3 +155,16 @@ fn row_of(words: &[&[u8]]) -> Command {
     }
     table().subcommand(row, words[1]).unwrap_or_else(|| panic!("no subcommand {}", words[1].escape_ascii()))
 }
+
+/// Runs lines of the form `command => reply`, and checks each reply. Replies are written as plain words,
+/// without the lengths of strings and arrays.
+#[track_caller]
+pub(crate) fn check(node: &mut TestNode, lines: &[&str]) {
+    for line in lines {
+        let (command, wanted) = line.split_once(" =>").expect("a reply");
+        let reply = node.run_line(command).replace("$-1", "nil");
+        let words = reply.split_terminator("\\r\\n").filter(|word| !word.starts_with(['*', '$']));
+        let words: Vec<&str> = words.map(|word| word.trim_start_matches(':')).collect();
+        assert_eq!(words.join(" "), wanted.trim(), "{command}");
+    }
+}

@@ -53,8 +53,9 @@ impl DatabaseCommand {
         let mut encoded = Vec::new();
         wire::encode_command(args.from(0), &mut encoded);
         // Any node can say that a cursor is invalid.
+        let cursor_at = if spec.container.is_empty() { 1 } else { 2 };
         let slot_of_cursor =
-            || Cursor::parse(args.at(1)).and_then(|it| Slot::new(it.place)).unwrap_or(Slot::FIRST);
+            || Cursor::parse(args.at(cursor_at)).and_then(|it| Slot::new(it.place)).unwrap_or(Slot::FIRST);
         Self {
             core: Arc::clone(core),
             client: session.client.clone(),

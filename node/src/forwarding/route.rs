@@ -110,6 +110,7 @@ fn without_keys(spec: &Spec, args: Args<'_>, context: RouteContext) -> Route {
 
         ("", "flushall") if context.is_sharded => Route::Database,
         ("", "dbsize" | "keys" | "randomkey" | "scan" | "flushdb") if spans_shards => Route::Database,
+        ("bless", "scan") if spans_shards => Route::Database,
         ("", "swapdb") if context.is_sharded => Route::Refused(between_databases(spec)),
         ("", "dbsize" | "flushall" | "flushdb" | "swapdb" | "spublish") => Route::AnyPrimary,
 

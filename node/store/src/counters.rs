@@ -74,7 +74,7 @@ pub struct LaneStats {
     pub misses: u64,
     /// Keys removed because they had expired.
     pub expired: u64,
-    /// Hash fields removed because they had expired.
+    /// Hash fields and set members removed because they had expired.
     pub expired_fields: u64,
     /// Keys removed to free memory.
     pub evicted: u64,
@@ -122,6 +122,7 @@ pub struct Counters {
     evicted: Count,
     /// No key or hash field in the slots that this node serves expires before this time.
     earliest_deadline: Count,
+    pub(super) protected_keys: Count,
     databases: Box<[DatabaseCounters]>,
 }
 
@@ -135,7 +136,7 @@ struct DatabaseCounters {
 }
 
 #[derive(Debug, Default)]
-struct Count(AtomicU64);
+pub(super) struct Count(AtomicU64);
 
 impl Count {
     #[inline]
@@ -144,12 +145,12 @@ impl Count {
     }
 
     #[inline]
-    fn set(&self, value: u64) {
+    pub(super) fn set(&self, value: u64) {
         self.0.store(value, Relaxed);
     }
 
     #[inline]
-    fn get(&self) -> u64 {
+    pub(super) fn get(&self) -> u64 {
         self.0.load(Relaxed)
     }
 }
@@ -157,9 +158,9 @@ impl Count {
 impl Counters {
     pub(super) fn new(databases: usize) -> Self {
         let databases = (0..databases).map(|_| Default::default()).collect();
-        let (hits, misses, expired, expired_fields, evicted) = Default::default();
+        let (hits, misses, expired, expired_fields, evicted, protected_keys) = Default::default();
         let earliest_deadline = Count(Deadline::NEVER.0.into());
-        Self { hits, misses, expired, expired_fields, evicted, earliest_deadline, databases }
+        Self { hits, misses, expired, expired_fields, evicted, earliest_deadline, protected_keys, databases }
     }
 
     /// Counts a read that found its key.

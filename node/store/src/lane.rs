@@ -23,6 +23,7 @@ use super::hash::Hasher;
 use super::lanes::memory::{LaneMemory, Shared};
 use super::log::LockedEffects;
 use super::moving::Moving;
+use super::protection::ProtectedCounts;
 use super::raw::StoredEntry;
 use super::reclaim::Reclaimer;
 use super::snapshot::Captures;
@@ -142,6 +143,7 @@ pub struct Lane {
     pub(super) memory: LaneMemory,
     pub(super) stamper: Stamper,
     pub(super) deadlines: DeadlineIndex,
+    pub(super) protected: ProtectedCounts,
     /// How many steps of removing expired keys the current command must perform, in return for the expiring
     /// data that it has added; see [`super::expiry`].
     pub(super) expiry_debt: usize,
@@ -177,6 +179,7 @@ impl Lane {
             layout,
             node_wide_changes: 0,
             deadlines: DeadlineIndex::default(),
+            protected: ProtectedCounts::default(),
             expiry_debt: 0,
             allocated_bytes: 0,
             is_renaming: false,
@@ -418,6 +421,8 @@ impl Lane {
         other.enter_accounts();
         std::mem::swap(&mut self.databases, &mut other.databases);
         std::mem::swap(&mut self.deadlines, &mut other.deadlines);
+        std::mem::swap(&mut self.protected, &mut other.protected);
+        self.publish_protected();
         std::mem::swap(&mut self.bookmarks, &mut other.bookmarks);
         // Running snapshots follow the old tables, and get them when `other` is emptied.
         std::mem::swap(&mut self.captures, &mut other.captures);

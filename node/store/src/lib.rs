@@ -39,6 +39,7 @@ pub mod moving;
 pub mod object;
 pub mod observe;
 pub mod prefault;
+pub mod protection;
 pub mod raw;
 pub mod rdb;
 pub mod rebuild;

@@ -14,7 +14,7 @@ use super::object::{
 use super::raw::{Entry, StoredEntry};
 use capstan_base::level::Level;
 
-/// [`piece`] splits a large collection into runs of changes of about this many bytes. It never splits a
+/// `piece` splits a large collection into runs of changes of about this many bytes. It never splits a
 /// string or a stream.
 pub const PIECE_BYTES: usize = 256 * 1024;
 
@@ -27,7 +27,7 @@ const _: () = assert!(usize::BITS >= u64::BITS, "a cursor must hold a position o
 
 /// Calls `each` with the changes that rebuild the next piece of `entry`, starting at `from`. The receiver
 /// must not have an old value of the key. Returns the start of the next piece, or `None` after the last.
-pub fn piece(entry: &Entry, from: EntryCursor, mut each: impl FnMut(Change<'_>)) -> Option<EntryCursor> {
+fn piece(entry: &Entry, from: EntryCursor, mut each: impl FnMut(Change<'_>)) -> Option<EntryCursor> {
     part(entry, from, PIECE_BYTES, &mut each)
 }
 
@@ -59,6 +59,18 @@ pub(super) fn part(
             }
             rest.peek().map(|_| EntryCursor(index))
         }
+        Value::Set(set) if let Some(members) = set.with_deadlines() => by_place(
+            hash::WithDeadlines(members),
+            from,
+            max_bytes,
+            |hash::Field { name, deadline, .. }| {
+                each(Change::Set(set::Change::Add { member: name }));
+                if deadline.is_some() {
+                    each(Change::Set(set::Change::Expire { member: name, at: deadline }));
+                }
+                name.len()
+            },
+        ),
         Value::Set(set) => by_place(set, from, max_bytes, |member| {
             each(Change::Set(set::Change::Add { member: &member }));
             member.len()
@@ -95,12 +107,20 @@ fn text(entry: &Entry, value: &[u8], mut each: impl FnMut(Change<'_>)) {
 pub fn all(entry: &Entry, mut each: impl FnMut(Change<'_>)) {
     // Most keys of a full sync are strings, so this path avoids the indirect call.
     if let Value::Text(value) = Value::of(entry) {
-        return text(entry, value, each);
+        text(entry, value, &mut each);
+    } else {
+        let mut from = Some(EntryCursor::default());
+        while let Some(place) = from {
+            from = piece(entry, place, &mut each);
+        }
     }
-    let mut from = Some(EntryCursor::default());
-    while let Some(place) = from {
-        from = piece(entry, place, &mut each);
-    }
+    protection(entry).into_iter().for_each(each);
+}
+
+/// Returns the change that must follow the last piece of a protected key.
+#[inline]
+pub(super) fn protection(entry: &Entry) -> Option<Change<'static>> {
+    entry.is_protected().then_some(Change::protect(true))
 }
 
 /// Calls `each` with changes that replace any previous value of the key with `entry`, in a format that
@@ -131,22 +151,26 @@ pub fn replace(entry: &Entry, level: Level, mut each: impl FnMut(Change<'_>)) {
         piece(entry, EntryCursor::default(), |change| {
             if let Change::Hash(hash::Change::SetExpiring { field, at, .. }) = change {
                 each(Change::Hash(hash::Change::Expire { field, at: Some(at) }));
+            } else if let Change::Set(set::Change::Expire { .. }) = change {
+                each(change);
             }
         });
     }
     while let Some(place) = next {
         next = piece(entry, place, &mut each);
     }
+    protection(entry).into_iter().for_each(each);
 }
 
 /// Returns the lowest feature level that can represent `entry`.
 #[must_use]
 pub fn level(entry: &StoredEntry) -> Level {
-    if field_expiry::earliest(entry).is_some() {
-        Level::HASH_FIELD_EXPIRY
-    } else {
-        ValueType::of(entry).level()
-    }
+    let of_value = match field_expiry::earliest(entry) {
+        Some(_) if entry.kind() == Kind::Set => Level::SET_MEMBER_EXPIRY,
+        Some(_) => Level::HASH_FIELD_EXPIRY,
+        None => ValueType::of(entry).level(),
+    };
+    if entry.is_protected() { of_value.max(Level::PROTECTED_KEYS) } else { of_value }
 }
 
 /// The bytes that each element counts towards the size of a piece, in addition to its contents.

@@ -129,9 +129,7 @@ impl Shadow {
         if let Some(count) = lane.count_mut(slot, entry.db()) {
             count.keys -= 1;
         }
-        if entry.expires().is_some() {
-            lane.recount_expiry(slot, entry.db(), entry.expires(), None);
-        }
+        lane.uncount_removed(slot, &entry);
         lane.account(slot, -(entry.allocated() as i64));
         Some(entry)
     }

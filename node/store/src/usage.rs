@@ -1,8 +1,8 @@
 //! How recently or how often each key is used: the access stamp in its entry, which eviction ranks keys by.
 //!
 //! ```text
-//! recency     0 | minute 18 | 512ths of the minute 9
-//! frequency   1 | minute 18 | 0 | logarithmic counter 8
+//! recency     0 | minute 18 | 256ths of the minute 8
+//! frequency   1 | minute 18 | logarithmic counter 8
 //! ```
 //!
 //! A stamp records which format it has, so keys keep a sensible rank when the policy changes. The clock
@@ -24,7 +24,7 @@ use std::time::Duration;
 const FREQUENCY: u32 = 1 << (ACCESS_BITS - 1);
 /// The mask of the bits of an access stamp that can hold the time.
 const CLOCK: u32 = FREQUENCY - 1;
-const MINUTE_SHIFT: u32 = 9;
+const MINUTE_SHIFT: u32 = 8;
 const TICKS_PER_MINUTE: u32 = 1 << MINUTE_SHIFT;
 /// The mask of the clock bits that count minutes.
 const MINUTES: u32 = CLOCK & !(TICKS_PER_MINUTE - 1);
@@ -102,7 +102,7 @@ const fn time_of(stamp: u32) -> u32 {
     if stamp & FREQUENCY == 0 { stamp } else { stamp & MINUTES }
 }
 
-/// Returns the time from `then` to `now`, in 512ths of a minute. Returns 0 if `then` is slightly ahead, which
+/// Returns the time from `then` to `now`, in 256ths of a minute. Returns 0 if `then` is slightly ahead, which
 /// happens when a thread with a newer clock reading wrote that access stamp.
 const fn ticks_between(then: u32, now: u32) -> u32 {
     let ticks = now.wrapping_sub(then) & CLOCK;
@@ -117,7 +117,7 @@ pub struct UsageSnapshot {
 }
 
 impl UsageSnapshot {
-    /// Returns the time since `entry` was last used, in 512ths of a minute. It is below 2^27.
+    /// Returns the time since `entry` was last used, in 256ths of a minute. It is below 2^26.
     #[inline]
     pub(crate) fn idle_ticks(self, entry: &StoredEntry) -> u32 {
         ticks_between(time_of(entry.access()), time_of(self.fresh))

@@ -296,4 +296,8 @@ impl Level {
     pub const GATEWAY: Self = Self::ELEVENTH;
     /// Keys in the databases 1 to 15 of a sharded cluster, each of which is pinned to one slot.
     pub const PINNED_DATABASES: Self = Self::ELEVENTH;
+    /// Set members with a deadline.
+    pub const SET_MEMBER_EXPIRY: Self = Self::ELEVENTH;
+    /// Keys that BLESS protects from eviction.
+    pub const PROTECTED_KEYS: Self = Self::ELEVENTH;
 }

@@ -100,6 +100,12 @@ fn of_entry(entry: &Entry) -> u64 {
     let value = match Value::of(entry) {
         Value::Text(text) => in_order([text]),
         Value::List(list) => in_order(list.iter_from(0)),
+        Value::Set(set) if let Some(members) = set.with_deadlines() => {
+            in_any_order(members.fields().map(|member| match member.deadline {
+                None => in_order([member.name]),
+                Some(at) => in_order([member.name, &at.0.to_le_bytes()]),
+            }))
+        }
         Value::Set(set) => in_any_order(set.iter().map(|member| in_order([&member[..]]))),
         Value::Hash(hash) => in_any_order(hash.fields().map(|field| match field.deadline {
             None => in_order([field.name, field.value]),
@@ -127,6 +133,7 @@ fn of_entry(entry: &Entry) -> u64 {
         &value.to_le_bytes(),
         &expires.to_le_bytes(),
     ]);
+    let sum = if entry.is_protected() { in_order([&sum.to_le_bytes()[..], b"protected"]) } else { sum };
     // Database 0 adds nothing, so that the checksums of a cluster equal those of older releases.
     if entry.db() == 0 { sum } else { in_order([&sum.to_le_bytes()[..], &[entry.db()]]) }
 }

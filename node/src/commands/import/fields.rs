@@ -1,24 +1,25 @@
-//! Imports expiring hash fields from the files of other servers. No field expires while commands are being
+//! Imports expiring hash fields and set members from the files of other servers. No field expires while commands are being
 //! replayed.
 
 use super::Importer;
 use super::newer::Expiry;
 use crate::commands::{Args, Outcome};
 use capstan_node_resp::Error;
+use capstan_node_resp::key::Key;
 use capstan_node_store::object::hash::{Change, DEADLINE_MAX};
-use capstan_node_store::object::{Hash, Value};
-use capstan_node_store::{Lane, field_expiry};
+use capstan_node_store::object::{Expiring, Hash, Set};
+use capstan_node_store::{Data, Lane, field_expiry};
 use capstan_proto::env::UnixMs;
 use capstan_proto::slot::Slot;
 
 impl Importer<'_> {
-    /// Deletes the expired hash fields in `slot`.
+    /// Deletes the expired hash fields and set members in `slot`.
     pub(super) fn expire_fields(&mut self, slot: Slot, now: UnixMs) {
         let mut hashes = Vec::new();
         for entry in self.ctx.data.lane(slot).slot(slot).entries() {
             if field_expiry::earliest(entry).is_some_and(|at| at <= now)
                 && !Lane::has_expired(entry, now)
-                && let Some(Value::Hash(hash)) = entry.plain().map(Value::of)
+                && let Some(hash) = entry.plain().and_then(field_expiry::fields)
             {
                 let expired = hash.fields().filter(|field| field.has_expired(now));
                 let names: Vec<Vec<u8>> = expired.map(|field| field.name.to_vec()).collect();
@@ -28,12 +29,18 @@ impl Importer<'_> {
         }
         for (db, key, names) in hashes {
             let key = self.key(&key);
-            if self.select(db.into())
-                && let Ok(mut hash) = self.ctx.data.edit::<Hash>(key)
-            {
-                names.iter().for_each(|field| _ = hash.apply(Change::Delete { field }));
+            if self.select(db.into()) {
+                remove_elements::<Hash>(&mut self.ctx.data, key, &names);
+                remove_elements::<Set>(&mut self.ctx.data, key, &names);
             }
         }
+    }
+}
+
+/// Removes `names` from `key`, if that has the type `T`.
+fn remove_elements<T: Expiring>(data: &mut Data<'_>, key: Key<'_>, names: &[Vec<u8>]) {
+    if let Ok(mut edit) = data.edit::<T>(key) {
+        names.iter().for_each(|name| _ = edit.apply(T::remove(name)));
     }
 }
 

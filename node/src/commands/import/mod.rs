@@ -405,7 +405,7 @@ fn replay_of(args: Args<'_>) -> Option<(usize, Replay)> {
 fn counts_from_now(spec: &Spec, args: Args<'_>) -> bool {
     let has = |from, word| (from..args.len()).any(|at| args.is(at, word));
     match spec.name {
-        "expire" | "pexpire" | "setex" | "psetex" | "hexpire" | "hpexpire" => true,
+        "expire" | "pexpire" | "setex" | "psetex" | "hexpire" | "hpexpire" | "sexpire" | "spexpire" => true,
         "set" | "msetex" => has(3, "EX") || has(3, "PX"),
         "getex" | "hgetex" => has(2, "EX") || has(2, "PX"),
         "restore" | "restore-asking" => !has(4, "ABSTTL"),

@@ -72,7 +72,11 @@ fn of_set(set: set::View<'_>, outgrew: bool, config: &Config) -> &'static str {
     }
     let bounds = Bounds::of(config, Key::SetMaxListpackEntries, Key::SetMaxListpackValue);
     let packed = bounds.admit(set.len(), outgrew, set.iter().map(|member| member.len()));
-    if packed { "listpack" } else { "hashtable" }
+    match set {
+        _ if !packed => "hashtable",
+        set::View::Expiring(_) => "listpackex",
+        set::View::Integers(_) | set::View::Small(_) | set::View::Large(_) => "listpack",
+    }
 }
 
 /// Returns the encoding of a list. `size_setting` is `list-max-listpack-size`: a number of elements, or if

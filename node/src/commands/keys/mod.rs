@@ -8,6 +8,9 @@ mod encoding;
 mod expire;
 mod expiry_rows;
 mod object;
+mod protection;
+#[cfg(test)]
+mod protection_tests;
 mod rename;
 mod rows;
 mod scan;
@@ -21,6 +24,7 @@ mod sort_tests;
 pub(crate) mod transfer;
 
 pub(crate) use expiry_rows::ROWS as EXPIRY_ROWS;
+pub(crate) use protection::ROWS as PROTECTION_ROWS;
 pub(crate) use rows::ROWS;
 pub(crate) use scan::slots::ROWS as CLUSTERSCAN_ROWS;
 pub(crate) use sort::needs_all_lanes as sort_needs_all_lanes;

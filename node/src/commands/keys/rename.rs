@@ -81,6 +81,7 @@ pub(super) fn copy(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     if let Some(copied) = copied {
         ctx.data.set_db(there);
         let old_kind = ctx.data.notify_replaced(to);
+        ctx.data.set_protected(to, false);
         ctx.data.put(to, copied);
         ctx.data.notify(Class::GENERIC, "copy_to", to);
         ctx.data.notify_overwritten(to, old_kind);

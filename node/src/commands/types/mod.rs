@@ -6,6 +6,7 @@ pub(crate) mod bitmap;
 pub(crate) mod cursor;
 pub(crate) mod deadline;
 mod decimal;
+mod expiring;
 pub(crate) mod geo;
 pub(crate) mod hash;
 pub(crate) mod hyperloglog;

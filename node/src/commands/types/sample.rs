@@ -9,6 +9,9 @@ use std::collections::BTreeSet;
 /// collection's size does not bound the reply (I12).
 const REPEATED_COUNT_MAX: u64 = 1 << 24;
 
+/// A collection is sparse if it has this many positions for each element. Only expired elements make it so.
+const SPARSE_FACTOR: usize = 8;
+
 /// How many random elements a command asks for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Count {
@@ -41,7 +44,7 @@ fn place_among<P: Places>(places: P, len: usize, total: usize, random: &mut Spli
     loop {
         let at = random.below(total as u64) as usize;
         // A table is compacted as it empties, so about a third of its positions or more are occupied, and
-        // this loop ends quickly.
+        // this loop ends quickly. If most elements have expired, it takes as long as listing the others.
         if len == 0 || len == total || places.at_place(at).is_some() {
             return at;
         }
@@ -101,6 +104,11 @@ fn places<P: Places>(places: P, count: Count, random: &mut SplitMix64) -> Vec<us
     let (len, total) = (places.count(), places.places());
     if len == 0 {
         return Vec::new();
+    }
+    if total / SPARSE_FACTOR > len {
+        // A random probe would have to be retried many times.
+        let all = Vec::from_iter(occupied(places));
+        return self::places(Listed(&all), count, random).into_iter().map(|index| all[index]).collect();
     }
     match count {
         Count::Repeated(count) => (0..count).map(|_| place_among(places, len, total, random)).collect(),

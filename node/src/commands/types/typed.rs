@@ -3,7 +3,8 @@
 
 use capstan_node_resp::Error;
 use capstan_node_store::Entry;
-use capstan_node_store::object::{Collection, Hash, List, Set, Value, Zset, hash, list, set, zset};
+use capstan_node_store::object::{Collection, List, Set, Value, Zset, list, set, zset};
+use capstan_proto::env::UnixMs;
 
 /// Returns the entry's value as a string.
 #[inline]
@@ -24,18 +25,14 @@ fn of<T: Collection>(found: Option<&Entry>) -> Result<Option<T::View<'_>>, Error
 }
 
 #[inline]
-pub(crate) fn hash(found: Option<&Entry>) -> Result<Option<hash::View<'_>>, Error> {
-    of::<Hash>(found)
-}
-
-#[inline]
 pub(crate) fn list(found: Option<&Entry>) -> Result<Option<list::View<'_>>, Error> {
     of::<List>(found)
 }
 
+/// Returns the members that have not expired at `now`.
 #[inline]
-pub(crate) fn set(found: Option<&Entry>) -> Result<Option<set::View<'_>>, Error> {
-    of::<Set>(found)
+pub(crate) fn set(found: Option<&Entry>, now: UnixMs) -> Result<Option<set::View<'_>>, Error> {
+    Ok(of::<Set>(found)?.map(|set| set.at(now)))
 }
 
 #[inline]

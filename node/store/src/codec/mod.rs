@@ -34,6 +34,8 @@
 //! | SwapDatabases | the other database, in one byte; there is no key | 8 |
 //! | Cover | the id of a bookmark, in eight bytes; there is no key | 10 |
 //! | Bookmark | the id, followed by the bookmark's value; there is no key | 10 |
+//! | SetExpire | the member; the expiry is its deadline | 11 |
+//! | Protect | 1 or 0, in one byte | 11 |
 //!
 //! An unknown op or flag, such as one from a newer version, is an error and is never skipped. Lengths are
 //! checked against the available input before anything is allocated (I12).
@@ -62,6 +64,7 @@ const OP_CLEAR_DATABASE: u8 = 10;
 const OP_SWAP_DATABASES: u8 = 11;
 const OP_COVER: u8 = 12;
 const OP_BOOKMARK: u8 = 13;
+const OP_PROTECT: u8 = 14;
 /// The op code of a marker. It is set apart from the ops that change data, which are numbered from 1.
 const OP_MARKER: u8 = 64;
 const OP_HASH_SET: u8 = 16;
@@ -79,6 +82,7 @@ const OP_ZSET_SET: u8 = 27;
 const OP_ZSET_REMOVE: u8 = 28;
 const OP_HASH_SET_EXPIRING: u8 = 29;
 const OP_HASH_EXPIRE: u8 = 30;
+const OP_SET_EXPIRE: u8 = 31;
 
 /// Returns whether `op` is reserved for a change that belongs to no registered type.
 pub(crate) const fn is_built_in(op: u8) -> bool {
@@ -163,6 +167,9 @@ impl<'a> Parts<'a> {
             Change::List(change) => Self::of_list(change),
             Change::Set(set::Change::Add { member }) => Self::new(OP_SET_ADD, member),
             Change::Set(set::Change::Remove { member }) => Self::new(OP_SET_REMOVE, member),
+            Change::Set(set::Change::Expire { member, at }) => {
+                Self { expires: at, ..Self::new(OP_SET_EXPIRE, member) }
+            }
             Change::Zset(zset::Change::Set { member, score }) => {
                 Self { score: Some(score), ..Self::new(OP_ZSET_SET, member) }
             }
@@ -184,6 +191,9 @@ impl<'a> Parts<'a> {
             }
             KeyChange::Rename { to } => Self::new(OP_RENAME, to),
             KeyChange::Expire { at } => Self { expires: at, ..Self::new(OP_EXPIRE, b"") },
+            KeyChange::Protect { is_protected } => {
+                Self::new(OP_PROTECT, if is_protected { &[1] } else { &[0] })
+            }
             KeyChange::Delete => Self::new(OP_DELETE, b""),
             KeyChange::Clear => Self::new(OP_CLEAR, b""),
             KeyChange::ClearDatabase => Self::new(OP_CLEAR_DATABASE, b""),
@@ -302,8 +312,10 @@ pub fn decode(bytes: &[u8]) -> Result<(Effect<'_>, &[u8]), DecodeError> {
     let slot = Slot::new(number).ok_or(DecodeError::Slot(number))?;
     let key_len = u32::from_le_bytes([head[4], head[5], head[6], head[7]]) as usize;
     let value_len = u32::from_le_bytes([head[8], head[9], head[10], head[11]]) as usize;
-    let may_expire =
-        matches!(op, OP_SET | OP_EXPIRE | OP_PUT | OP_ROOM | OP_HASH_SET_EXPIRING | OP_HASH_EXPIRE);
+    let may_expire = matches!(
+        op,
+        OP_SET | OP_EXPIRE | OP_PUT | OP_ROOM | OP_HASH_SET_EXPIRING | OP_HASH_EXPIRE | OP_SET_EXPIRE
+    );
     let flags = Flags::from_bits(flags)
         .filter(|flags| may_expire || !flags.contains(Flags::EXPIRES))
         .ok_or(DecodeError::Flags(op, flags))?;
@@ -345,6 +357,8 @@ fn change<'a>(op: u8, between: &OptionalFields, value: &'a [u8]) -> Result<Chang
         OP_SET => Change::set(value, expires),
         OP_WRITE => Change::write(number, value),
         OP_EXPIRE => Change::expire(expires),
+        OP_PROTECT if let [flag @ (0 | 1)] = value => Change::protect(*flag == 1),
+        OP_PROTECT => return Err(refused),
         OP_DELETE => Change::DELETE,
         OP_PUT => {
             let kind = Kind::ALL.into_iter().find(|kind| *kind as u32 == number).ok_or(refused)?;
@@ -393,6 +407,7 @@ fn change<'a>(op: u8, between: &OptionalFields, value: &'a [u8]) -> Result<Chang
         OP_LIST_REMOVE => Change::List(list::Change::Remove { indices: Indices::new(value).ok_or(refused)? }),
         OP_SET_ADD => Change::Set(set::Change::Add { member: value }),
         OP_SET_REMOVE => Change::Set(set::Change::Remove { member: value }),
+        OP_SET_EXPIRE => Change::Set(set::Change::Expire { member: value, at: expires }),
         OP_ZSET_SET => {
             let score = Score::new(score).ok_or(refused)?;
             Change::Zset(zset::Change::Set { member: value, score })

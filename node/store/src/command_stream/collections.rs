@@ -19,8 +19,8 @@ const MARK_INDICES: &[u8] = b"for i = 2, #ARGV do redis.call('LSET', KEYS[1], AR
 /// Up to this many elements are marked by one LSET each, which needs no script.
 const LSETS_MAX: usize = 4;
 
-/// Writes the commands that replace the value of `entry`'s key with `entry`. It must be a hash without expiring
-/// fields, a list, a set or a sorted set.
+/// Writes the commands that replace the value of `entry`'s key with `entry`. It must be a hash, a list, a set or a
+/// sorted set, without deadlines of elements.
 pub(super) fn replace(out: &mut Output, entry: &Entry) {
     let (mut name, mut elements): (&[u8], _) = (b"", Words::default());
     rebuild::all(entry, |change| {
@@ -93,6 +93,14 @@ pub(super) fn set(out: &mut Output, key: &[u8], change: set::Change<'_>) {
     match change {
         set::Change::Add { member } => out.command(&[b"SADD", key, member]),
         set::Change::Remove { member } => out.command(&[b"SREM", key, member]),
+        set::Change::Expire { member, at: Some(at) } => {
+            out.newer_command(&[b"SPEXPIREAT", key, &decimal(at.0), b"MEMBERS", b"1", member]);
+        }
+        set::Change::Expire { member, at: None } => {
+            // As for HPERSIST.
+            set(out, key, set::Change::Expire { member, at: Some(DISTANT_EXPIRY) });
+            out.newer_command(&[b"SPERSIST", key, b"MEMBERS", b"1", member]);
+        }
     }
 }
 

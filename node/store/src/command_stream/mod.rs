@@ -155,6 +155,7 @@ impl CommandWriter {
             KeyChange::Rename { to } => self.out.command(&[b"RENAME", key, to]),
             KeyChange::Expire { at: Some(at) } => self.out.command(&[b"PEXPIREAT", key, &decimal(at.0)]),
             KeyChange::Expire { at: None } => self.out.command(&[b"PERSIST", key]),
+            KeyChange::Protect { is_protected } => self.out.bless(key, is_protected),
             KeyChange::Delete => self.out.command(&[b"UNLINK", key]),
             KeyChange::Version(_) | KeyChange::Bookmark(_) | KeyChange::Marker { .. } => {}
             KeyChange::Preallocate(_)

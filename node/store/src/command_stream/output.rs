@@ -4,6 +4,8 @@ use std::io::Write;
 
 /// Runs command `ARGV[1]` on a key.
 const CALL: &[u8] = b"return redis.call(ARGV[1], KEYS[1], unpack(ARGV, 2))";
+/// Runs the subcommand `ARGV[1]` of BLESS on a key.
+const BLESS: &[u8] = b"return redis.call('BLESS', ARGV[1], KEYS[1], 'NO-EVICT')";
 
 /// The last words of a command, in RESP.
 #[derive(Debug, Default)]
@@ -72,6 +74,15 @@ impl Output {
                 self.command(&[&[b"EVAL", CALL, b"1", key, name], rest].concat());
             }
             _ => self.command(words),
+        }
+    }
+
+    /// Like [`Self::newer_command`], for BLESS.
+    pub(super) fn bless(&mut self, key: &[u8], is_protected: bool) {
+        let subcommand: &[u8] = if is_protected { b"SET" } else { b"CLEAR" };
+        match self.knows_all_commands {
+            true => self.command(&[b"BLESS", subcommand, key, b"NO-EVICT"]),
+            false => self.command(&[b"EVAL", BLESS, b"1", key, subcommand]),
         }
     }
 

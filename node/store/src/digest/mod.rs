@@ -54,6 +54,10 @@ pub fn of_entry(entry: &Entry) -> Digest {
         Value::Set(set) => {
             begin(2);
             set.iter().for_each(|member| add(&mut digest, &member));
+            let members = set.with_deadlines().into_iter().flat_map(|members| members.fields());
+            for member in members.filter(|member| member.deadline.is_some()) {
+                add(&mut digest, &pair(member.name, FIELD_EXPIRES));
+            }
         }
         Value::Zset(zset) => {
             begin(3);

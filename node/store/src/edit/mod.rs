@@ -12,7 +12,7 @@ pub use registered::WithoutCommand;
 
 use super::effect::places::{self, Footprint, KeyLocation};
 use super::effect::{Change, Effect, KeyChange};
-use super::object::{self, Collection, Done, Object, TooManyElements, Value, hash};
+use super::object::{self, Collection, Done, Object, TooManyElements, Value, hash, set};
 use super::raw::{Entry, StoredEntry};
 use super::{Data, Lane, rebuild};
 use capstan_base::level::Level;
@@ -155,10 +155,13 @@ impl<'l> Data<'l> {
         }
     }
 
-    /// Replaces the value of `key` with `entry`, and logs that.
-    pub fn put(&mut self, key: Key<'_>, entry: Entry) {
+    /// Replaces the value of `key` with `entry`, and logs that. A protected key stays protected.
+    pub fn put(&mut self, key: Key<'_>, mut entry: Entry) {
         // Expire the old value first if it is due, so that it counts as expired and not as overwritten.
-        self.peek(key);
+        if self.peek(key).is_some_and(StoredEntry::is_protected) {
+            // The log must repeat the mark, because a Redis replica deletes the key before it builds a collection.
+            entry.set_protected(true);
+        }
         let (db, level) = (self.db, self.lanes.open_batch().level());
         let lane = self.lane(key.slot);
         if lane.log.is_enabled() {
@@ -178,12 +181,12 @@ impl<'l> Data<'l> {
         self.signal_change(key, true);
     }
 
-    /// Moves the value of `from` to the key `to` in database `to_db`.
+    /// Moves the value of `from` to the key `to` in database `to_db`, which is then protected only if `from` was.
     pub fn rename(&mut self, from: Key<'_>, to_db: u8, to: Key<'_>) {
         let (from_db, level) = (self.db, self.lanes.open_batch().level());
         self.db = to_db;
-        // Expire the old value first if it is due, so that it counts as expired and not as overwritten.
-        self.peek(to);
+        // This also expires the old value if it is due, so that it counts as expired and not as overwritten.
+        self.set_protected(to, false);
         self.db = from_db;
         let Some(entry) = places::take(self.lane(from.slot), location(from_db, from)) else { return };
         self.lane(to.slot).is_renaming = true;
@@ -275,7 +278,9 @@ impl<T: Collection> Edit<'_, '_, T> {
             if is_logged {
                 lane.log.record(&Effect { slot: key.slot, db, key: key.bytes, change });
             }
-            if let Change::Hash(hash::Change::SetExpiring { .. } | hash::Change::Expire { .. }) = change {
+            if let Change::Hash(hash::Change::SetExpiring { .. } | hash::Change::Expire { .. })
+            | Change::Set(set::Change::Expire { .. }) = change
+            {
                 lane.owe_deadlines(1);
             }
             self.may_unblock |= change.may_unblock();

@@ -88,6 +88,8 @@ pub enum KeyChange<'a> {
         /// The new expiry, or `None` for never.
         at: Option<UnixMs>,
     },
+    /// Protects the key from eviction, or ends that, if the key exists. The mark lasts through changes of the value.
+    Protect { is_protected: bool },
     /// Deletes the key.
     Delete,
     /// Deletes all keys in the slot. The effect has no key.
@@ -152,6 +154,12 @@ impl<'a> Change<'a> {
         Self::Key(KeyChange::Expire { at })
     }
 
+    /// Returns the change that protects the key from eviction, or ends that.
+    #[must_use]
+    pub const fn protect(is_protected: bool) -> Self {
+        Self::Key(KeyChange::Protect { is_protected })
+    }
+
     /// Returns the feature level required for the kind of value that this change creates or modifies.
     #[must_use]
     pub fn level(&self) -> Level {
@@ -161,6 +169,8 @@ impl<'a> Change<'a> {
             }
             Self::Key(KeyChange::ClearDatabase | KeyChange::SwapDatabases { .. }) => Level::PLAIN_GROUPS,
             Self::Key(KeyChange::Bookmark(_)) => Level::STANDBY,
+            Self::Key(KeyChange::Protect { .. }) => Level::PROTECTED_KEYS,
+            Self::Set(set::Change::Expire { .. }) => Level::SET_MEMBER_EXPIRY,
             Self::Stream(_) => Level::STREAMS,
             Self::Registered(change) => change.data_type.level,
             Self::Key(KeyChange::Preallocate(room)) => room.value_type.level(),
@@ -182,6 +192,7 @@ impl<'a> Change<'a> {
             Self::Key(
                 KeyChange::Preallocate(_)
                 | KeyChange::Expire { .. }
+                | KeyChange::Protect { .. }
                 | KeyChange::Delete
                 | KeyChange::Clear
                 | KeyChange::ClearDatabase
@@ -268,6 +279,7 @@ pub fn apply(lane: &mut Lane, hash: u64, effect: &Effect<'_>) {
             places::rename(lane, location, KeyLocation { hash, key: to, ..location });
         }
         Change::Key(KeyChange::Expire { at }) => places::expire(lane, location, at),
+        Change::Key(KeyChange::Protect { is_protected }) => places::protect(lane, location, is_protected),
         Change::Key(KeyChange::Delete) => places::delete(lane, location),
         Change::Key(KeyChange::Clear) => clear_slot(lane, effect.slot),
         Change::Key(KeyChange::ClearDatabase) => slot_databases::clear(lane, effect.slot, effect.db),
@@ -341,6 +353,7 @@ fn drop_tables(lane: &mut Lane, indices: impl Iterator<Item = usize>) {
     let mut gone = Vec::new();
     let mut bytes = 0;
     for index in indices {
+        lane.clear_protected(index);
         let slot = &mut lane.slots[index];
         slot.expiring = 0;
         let size = std::mem::take(&mut slot.bytes) + slot.entries.allocation_size();
@@ -374,6 +387,7 @@ pub(super) fn clear_slot(lane: &mut Lane, slot: Slot) {
     table.expiring = 0;
     table.moves = table.moves.wrapping_add(1);
     lane.clear_slot_deadlines(slot);
+    lane.clear_protected(lane.index_of(slot));
     let has_counts = matches!(lane.layout, Databases::Pinned | Databases::ByName(1));
     let mut count_out = |db, removed| {
         if let Some(count) = lane.count_mut(slot, db) {
@@ -420,9 +434,7 @@ fn flush_db(lane: &mut Lane, db: u8) {
         let table = &mut lane.slot_mut(slot).entries;
         for (bucket, entry) in table.extract_if(|entry| hasher.hash(entry.key()), |entry| entry.db() == db) {
             lane.slot_mut(slot).bytes -= entry.allocated();
-            if entry.expires().is_some() {
-                lane.recount_expiry(slot, db, entry.expires(), None);
-            }
+            lane.uncount_removed(slot, &entry);
             match lane.captures.claim(lane.index_of(slot), bucket) {
                 Some(claim) => lane.captures.fulfil(claim, entry),
                 None => gone.push(entry),

@@ -6,7 +6,7 @@
 use crate::compression::VALUE_BYTES_MIN;
 use crate::field_expiry;
 use crate::lane::Lane;
-use crate::object::{Collection, Hash, Kind, Object, Value, list::ChangeCounters};
+use crate::object::{Collection, Kind, Object, list::ChangeCounters};
 use crate::raw::{Entry, StoredEntry};
 use crate::reclaim::Garbage;
 use crate::snapshot::Claim;
@@ -23,23 +23,24 @@ pub(crate) struct KeyLocation<'a> {
     pub(crate) key: &'a [u8],
 }
 
-/// An entry's size and expiry times, as they are counted in its slot's counters.
+/// An entry's size, expiry times and protection, as they are counted in its slot's counters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Footprint {
     pub(crate) bytes: usize,
     pub(crate) expires: Option<UnixMs>,
-    /// The earliest deadline of a hash's fields.
+    /// The earliest deadline of a hash's fields or a set's members.
     pub(crate) field_deadline: Option<UnixMs>,
+    pub(crate) is_protected: bool,
 }
 
 impl Footprint {
-    const NONE: Self = Self { bytes: 0, expires: None, field_deadline: None };
+    pub(crate) const NONE: Self = Self { bytes: 0, expires: None, field_deadline: None, is_protected: false };
 
     /// Returns the current size and expiry times of `entry`.
     #[inline]
     pub(crate) fn of(entry: &StoredEntry) -> Self {
         let (bytes, field_deadline) = (entry.allocated(), field_expiry::earliest(entry));
-        Self { bytes, expires: entry.expires(), field_deadline }
+        Self { bytes, expires: entry.expires(), field_deadline, is_protected: entry.is_protected() }
     }
 
     #[inline]
@@ -56,8 +57,23 @@ pub(crate) fn recount(lane: &mut Lane, location: KeyLocation<'_>, old: Footprint
     if old.has_deadline() || new.has_deadline() {
         lane.recount_deadlines(location, old, new);
     }
+    if old.is_protected || new.is_protected {
+        lane.recount_protected(location.slot, old, new);
+    }
     if old.bytes != new.bytes {
         lane.account(location.slot, new.bytes as i64 - old.bytes as i64);
+    }
+}
+
+impl Lane {
+    /// Takes an entry that was removed from its table directly out of the counts of expiring and protected keys.
+    pub(crate) fn uncount_removed(&mut self, slot: Slot, entry: &StoredEntry) {
+        if entry.expires().is_some() {
+            self.recount_expiry(slot, entry.db(), entry.expires(), None);
+        }
+        if entry.is_protected() {
+            self.recount_protected(slot, Footprint::of(entry), Footprint::NONE);
+        }
     }
 }
 
@@ -156,7 +172,7 @@ fn put_stored(lane: &mut Lane, location: KeyLocation<'_>, mut entry: StoredEntry
         list.changes = ChangeCounters::default();
     }
     if field_expiry::earliest(&entry).is_some() && !lane.is_renaming {
-        lane.owe_deadlines(Hash::of(Value::of(&entry.expanded())).map_or(0, |hash| hash.len()));
+        lane.owe_deadlines(field_expiry::fields(&entry.expanded()).map_or(0, |fields| fields.len()));
     }
     let found = find(lane, location).inspect(|at| lane.inherit_stamp(location.slot, *at, &mut entry));
     let claim = found.and_then(|at| lane.captures.claim(lane.index_of(location.slot), at));
@@ -164,6 +180,9 @@ fn put_stored(lane: &mut Lane, location: KeyLocation<'_>, mut entry: StoredEntry
         insert(lane, location, entry);
         return;
     };
+    if there.is_protected() {
+        entry.set_protected(true);
+    }
     let new = Footprint::of(&entry);
     let gone = std::mem::replace(there, entry);
     let old = Footprint::of(&gone);
@@ -237,6 +256,15 @@ pub(super) fn expire(lane: &mut Lane, location: KeyLocation<'_>, at: Option<Unix
         entry.set_expires(at);
         let new = Footprint::of(entry);
         recount(lane, location, old, new);
+    }
+}
+
+pub(super) fn protect(lane: &mut Lane, location: KeyLocation<'_>, is_protected: bool) {
+    lane.preserve_key(location);
+    if let Some(entry) = lane.use_key(location) {
+        let old = Footprint::of(entry);
+        entry.set_protected(is_protected);
+        recount(lane, location, old, Footprint { is_protected, ..old });
     }
 }
 

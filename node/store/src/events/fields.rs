@@ -36,15 +36,16 @@ impl<'f> ChangedFields<'f> {
 
 impl Observers {
     #[inline]
-    fn notify_fields<'f>(
+    fn notify_elements<'f>(
         &self,
         db: u8,
+        class: Class,
         name: &'static str,
         key: &[u8],
         fields: impl Iterator<Item = &'f [u8]>,
     ) {
         let channels = self.classes();
-        if channels.contains(Class::HASH) {
+        if channels.contains(class) {
             let fields =
                 if channels.intersects(Class::FIELD_CHANNELS) { fields.collect() } else { Vec::new() };
             self.with_listener(|listener| listener.event(Event { channels, db, name, key, fields: &fields }));
@@ -53,15 +54,16 @@ impl Observers {
 }
 
 impl Lane {
-    /// Raises a keyspace event about `fields` of a hash in this lane, if the class `h` is selected.
-    pub(crate) fn notify_fields<'f>(
+    /// Raises a keyspace event about `fields` of a hash or members of a set in this lane, if `class` is selected.
+    pub(crate) fn notify_elements<'f>(
         &self,
         db: u8,
+        class: Class,
         name: &'static str,
         key: &[u8],
         fields: impl Iterator<Item = &'f [u8]>,
     ) {
-        self.watchers.observers().notify_fields(db, name, key, fields);
+        self.watchers.observers().notify_elements(db, class, name, key, fields);
     }
 }
 
@@ -82,13 +84,31 @@ impl Data<'_> {
         key: Key<'_>,
         fields: impl Iterator<Item = &'f [u8]>,
     ) {
-        self.lanes.observers().notify_fields(self.db, name, key.bytes, fields);
+        self.notify_elements(Class::HASH, name, key, fields);
     }
 
-    /// Raises `hdel` for `fields`, and then `del` if they were the last ones.
-    pub fn notify_fields_deleted<'f>(&mut self, key: Key<'_>, fields: impl Iterator<Item = &'f [u8]>) {
+    /// Raises a keyspace event about the fields or members `names`, if `class` is selected.
+    #[inline]
+    pub fn notify_elements<'f>(
+        &self,
+        class: Class,
+        name: &'static str,
+        key: Key<'_>,
+        names: impl Iterator<Item = &'f [u8]>,
+    ) {
+        self.lanes.observers().notify_elements(self.db, class, name, key.bytes, names);
+    }
+
+    /// Raises the event `name` for the removal of `names`, and then `del` if they were the last elements.
+    pub fn notify_elements_removed<'f>(
+        &mut self,
+        class: Class,
+        name: &'static str,
+        key: Key<'_>,
+        names: impl Iterator<Item = &'f [u8]>,
+    ) {
         if self.raises_events() {
-            self.notify_fields("hdel", key, fields);
+            self.notify_elements(class, name, key, names);
             self.notify_if_deleted(key);
         }
     }

@@ -15,7 +15,7 @@ pub(crate) fn raise(lane: &Lane, effect: &Effect<'_>) {
             | hash::Change::SetExpiring { field, .. }
             | hash::Change::Expire { field, .. }
             | hash::Change::Delete { field }) = change;
-            lane.notify_fields(effect.db, name, effect.key, std::iter::once(field));
+            lane.notify_elements(effect.db, Class::HASH, name, effect.key, std::iter::once(field));
         }
         (Some((class, name)), _) => lane.notify(effect.db, class, name, effect.key),
     }
@@ -30,6 +30,8 @@ fn event_of(change: Change<'_>) -> Option<(Class, &'static str)> {
         Change::Key(KeyChange::Rename { .. }) => (Class::GENERIC, "rename_from"),
         Change::Key(KeyChange::Expire { at: Some(_) }) => (Class::GENERIC, "expire"),
         Change::Key(KeyChange::Expire { at: None }) => (Class::GENERIC, "persist"),
+        Change::Key(KeyChange::Protect { is_protected: true }) => (Class::GENERIC, "bless"),
+        Change::Key(KeyChange::Protect { is_protected: false }) => (Class::GENERIC, "unbless"),
         Change::Key(KeyChange::Delete) => (Class::GENERIC, "del"),
         Change::Key(
             KeyChange::Preallocate(_)
@@ -55,6 +57,8 @@ fn event_of(change: Change<'_>) -> Option<(Class, &'static str)> {
         Change::List(list::Change::Remove { .. }) => (Class::LIST, "lrem"),
         Change::Set(set::Change::Add { .. }) => (Class::SET, "sadd"),
         Change::Set(set::Change::Remove { .. }) => (Class::SET, "srem"),
+        Change::Set(set::Change::Expire { at: Some(_), .. }) => (Class::SET, "sexpire"),
+        Change::Set(set::Change::Expire { at: None, .. }) => (Class::SET, "spersist"),
         Change::Zset(zset::Change::Set { .. }) => (Class::ZSET, "zadd"),
         Change::Zset(zset::Change::Remove { .. }) => (Class::ZSET, "zrem"),
         Change::Stream(stream::Change::Add { .. }) => (Class::STREAM, "xadd"),

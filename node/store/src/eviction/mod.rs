@@ -47,7 +47,7 @@ const RANK_MAX: u64 = (1 << 48) - 1;
 /// The number of random low bits in a candidate's score. They break ties between keys of equal rank.
 const TIE_BITS: u32 = 16;
 
-/// Which keys may be evicted.
+/// Which keys may be evicted, unless they are protected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Scope {
     /// Any key.
@@ -197,7 +197,7 @@ impl Evictor {
                     continue;
                 };
                 let table = lane.slot(probe.slot);
-                let Some(span) = weights::span(table, request.policy.scope) else {
+                let Some(span) = weights::span(&lane, probe.slot, request.policy.scope) else {
                     outdated += 1;
                     continue;
                 };
@@ -267,6 +267,7 @@ fn rank(entry: &StoredEntry, request: &Request, usage: UsageSnapshot) -> Option<
     match expires {
         None if request.policy.scope == Scope::Volatile => return None,
         Some(at) if at <= request.wall => return Some(RANK_MAX),
+        None | Some(_) if entry.is_protected() => return None,
         None | Some(_) => {}
     }
     let idle = u64::from(usage.idle_ticks(entry));

@@ -171,6 +171,30 @@ fn nothing_is_evicted_that_the_node_may_not_write() {
 }
 
 #[test]
+fn protected_keys_stay_and_a_node_with_no_others_is_exhausted() {
+    for (scope, unprotected_left) in [(Scope::AllKeys, 0), (Scope::Volatile, 500)] {
+        let mut cache = Cache::new(2, Policy { scope, order: Order::Lru });
+        for (prefix, expires) in [("{t}kept", None), ("{t}brief", Some(9000)), ("spread", Some(9000))] {
+            cache.fill(0, prefix, 500, expires);
+            for number in 0..500 {
+                cache.with(0, &format!("{prefix}{number}"), |data, key| data.set_protected(key, true));
+            }
+        }
+        cache.fill(0, "{t}volatile", 500, Some(9000));
+        cache.fill(0, "{t}lasting", 500, None);
+        // The counts must follow a change of the expiry.
+        cache.set(0, "{t}kept0", Some(9000));
+        cache.set(0, "{t}brief0", None);
+        assert_eq!(cache.evict_to(0), Progress::Exhausted);
+        let left =
+            ["{t}kept", "{t}brief", "spread", "{t}volatile", "{t}lasting"].map(|it| cache.left(0, it, 500));
+        assert_eq!((left, cache.lanes.protected_keys()), ([500, 500, 500, 0, unprotected_left], 1500));
+        cache.lanes.lock_all().iter_mut().for_each(|lane| lane.apply_node_wide(crate::NodeWide::FlushDb(0)));
+        assert_eq!(cache.lanes.protected_keys(), 0);
+    }
+}
+
+#[test]
 fn a_lane_that_a_long_command_holds_is_not_waited_for() {
     let Cache { lanes, mut evictor, policy } = Cache::new(1, LRU);
     let mut held = lanes.lock_long(0);

@@ -6,7 +6,7 @@
 //! evicted.
 
 use super::{KEYS_PER_PROBE, Progress, ROUND_KEYS, Scope};
-use crate::lane::{Access, SlotTable};
+use crate::lane::{Access, Lane};
 use crate::lanes::Lanes;
 use crate::usage::SplitMix64;
 use capstan_base::slot::{SLOTS, Slot};
@@ -28,11 +28,12 @@ pub(super) struct Probe {
     pub(super) position: u64,
 }
 
-/// Returns the number of groups of buckets that one `Probe` reads in `table`, or `None` if nothing in it may
+/// Returns the number of groups of buckets that one `Probe` reads in `slot`, or `None` if nothing in it may
 /// be evicted.
 #[inline]
-pub(super) fn span(table: &SlotTable, scope: Scope) -> Option<usize> {
-    let (groups, keys) = (table.table().groups(), evictable(table, scope));
+pub(super) fn span(lane: &Lane, slot: Slot, scope: Scope) -> Option<usize> {
+    let table = lane.slot(slot);
+    let (groups, keys) = (table.table().groups(), evictable(lane, slot, scope));
     if keys == 0 || !table.access().is_served() {
         return None;
     }
@@ -41,10 +42,11 @@ pub(super) fn span(table: &SlotTable, scope: Scope) -> Option<usize> {
 }
 
 #[inline]
-fn evictable(table: &SlotTable, scope: Scope) -> usize {
+fn evictable(lane: &Lane, slot: Slot, scope: Scope) -> usize {
+    let (table, protected) = (lane.slot(slot), lane.protected_count(slot));
     match scope {
-        Scope::AllKeys => table.len(),
-        Scope::Volatile => table.expiring() as usize,
+        Scope::AllKeys => table.len() - protected.keys as usize,
+        Scope::Volatile => (table.expiring() - protected.expiring) as usize,
     }
 }
 
@@ -122,11 +124,13 @@ impl Weights {
         let (mut sum, mut is_paused) = (0u32, false);
         for (index, running) in (first..).zip(&mut self.running[block * self.block..][..self.block]) {
             if let Some((slot, table)) = lane.slot_at(index) {
-                match span(table, scope) {
+                match span(&lane, slot, scope) {
                     Some(1) => sum = sum.saturating_add(table.table().groups() as u32),
                     Some(span) => sum = sum.saturating_add(table.table().groups().div_ceil(span) as u32),
                     None if table.is_empty() => lane.free_empty_table(slot),
-                    None => is_paused |= table.access() == Access::Paused && evictable(table, scope) > 0,
+                    None => {
+                        is_paused |= table.access() == Access::Paused && evictable(&lane, slot, scope) > 0
+                    }
                 }
             }
             *running = sum;

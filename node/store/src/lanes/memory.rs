@@ -191,6 +191,11 @@ impl Lanes {
         &self.shared.usage
     }
 
+    /// Iterates over the counters of all lanes.
+    pub(crate) fn counters(&self) -> impl Iterator<Item = &crate::counters::Counters> {
+        self.lanes.iter().map(|lane| &*lane.counters)
+    }
+
     /// Returns the key counts of `lane` over all databases.
     pub(crate) fn count_of(&self, lane: usize) -> DatabaseCount {
         (0..self.databases()).map(|db| self.lanes[lane].counters.database(db)).sum()

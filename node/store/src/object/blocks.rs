@@ -40,9 +40,8 @@ pub(crate) fn visit_collection(entry: &mut Entry, first: usize, relocator: &mut 
         });
     }
     match entry.object_mut()? {
-        Object::Hash(hash) => visit_steps(hash, first, relocator),
+        Object::Hash(large) | Object::Set(large) => visit_steps(large, first, relocator),
         Object::List(chunks) => visit_steps(chunks, first, relocator),
-        Object::Set(table) => visit_steps(table, first, relocator),
         Object::Zset(zset) => visit_steps(zset, first, relocator),
         Object::Registered(large) => large.relocate_from(first as u64, relocator).map(|next| next as usize),
         Object::Stream(_) => None,

@@ -150,7 +150,7 @@ fn scored(element: &[u8]) -> Option<(&[u8], Score)> {
 }
 
 /// Appends the element that `change` adds to the encoded collection `bytes`. Returns `false` if `change` adds
-/// no element. The deadlines of hash fields are not encoded.
+/// no element. The deadlines of elements are not encoded.
 pub(crate) fn add(bytes: &mut Vec<u8>, change: Change<'_>) -> bool {
     match change {
         Change::Hash(hash::Change::Set { field, value } | hash::Change::SetExpiring { field, value, .. }) => {
@@ -168,7 +168,7 @@ pub(crate) fn add(bytes: &mut Vec<u8>, change: Change<'_>) -> bool {
         | Change::List(_)
         | Change::Stream(_)
         | Change::Registered(_)
-        | Change::Set(set::Change::Remove { .. })
+        | Change::Set(set::Change::Remove { .. } | set::Change::Expire { .. })
         | Change::Zset(zset::Change::Remove { .. }) => return false,
     }
     true

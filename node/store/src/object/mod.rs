@@ -41,9 +41,9 @@ use super::effect::Change;
 use super::hash::Hasher;
 use super::raw::{Entry, class};
 use super::registered;
+use capstan_base::time::UnixMs;
 use capstan_node_datatype::erased::{AnyValue, Large};
 use packed::Packed;
-use table::Table;
 
 /// The maximum number of members in a packed set or sorted set (Redis' `set-max-listpack-entries` and
 /// `zset-max-listpack-entries`).
@@ -129,6 +129,18 @@ pub trait Collection {
     fn wrap<'a>(change: Self::Change<'a>) -> Change<'a>;
 }
 
+/// A type of collection whose elements can have deadlines.
+pub trait Expiring: Collection {
+    /// Returns `None` if the element `name` is not stored, and otherwise its deadline, which may have passed.
+    fn deadline(view: Self::View<'_>, name: &[u8]) -> Option<Option<UnixMs>>;
+
+    /// Returns the change that sets or removes the deadline of an element.
+    fn expire(name: &[u8], at: Option<UnixMs>) -> Self::Change<'_>;
+
+    /// Returns the change that removes an element.
+    fn remove(name: &[u8]) -> Self::Change<'_>;
+}
+
 /// A read-only view of an entry's value.
 #[derive(Debug, Clone, Copy)]
 pub enum Value<'a> {
@@ -151,7 +163,7 @@ impl<'a> Value<'a> {
         match entry.object() {
             Some(Object::Hash(table)) => Self::Hash(hash::View::Large(table)),
             Some(Object::List(chunks)) => Self::List(list::View::Large(chunks)),
-            Some(Object::Set(table)) => Self::Set(set::View::Large(table)),
+            Some(Object::Set(large)) => Self::Set(set::View::large(large)),
             Some(Object::Zset(large)) => Self::Zset(zset::View::Large(large)),
             Some(Object::Stream(stream)) => Self::Stream(stream),
             Some(Object::Registered(large)) => Self::Registered(AnyValue::large(&**large)),
@@ -195,7 +207,7 @@ impl<'a> Value<'a> {
 pub enum Object {
     Hash(hash::Large),
     List(list::Chunks),
-    Set(Table),
+    Set(hash::Large),
     /// A sorted set.
     Zset(zset::Indexed),
     /// A stream, of any size.
@@ -220,9 +232,8 @@ impl Object {
     #[must_use]
     pub fn len(&self) -> usize {
         match self {
-            Self::Hash(large) => large.table.len(),
+            Self::Hash(large) | Self::Set(large) => large.len(),
             Self::List(chunks) => chunks.len(),
-            Self::Set(table) => table.len(),
             Self::Zset(large) => large.len(),
             Self::Stream(stream) => stream.elements(),
             Self::Registered(large) => AnyValue::large(&**large).len(),
@@ -238,9 +249,8 @@ impl Object {
     #[must_use]
     pub fn memory(&self) -> usize {
         let inside = match self {
-            Self::Hash(table) => table.memory(),
+            Self::Hash(large) | Self::Set(large) => large.memory(),
             Self::List(chunks) => chunks.memory(),
-            Self::Set(table) => table.memory(),
             Self::Zset(large) => large.memory(),
             Self::Stream(stream) => stream.memory(),
             Self::Registered(large) => large.total_memory(),
@@ -253,7 +263,7 @@ impl Object {
     #[must_use]
     pub const fn serial(&self) -> Option<u32> {
         match self {
-            Self::Hash(hash::Large { table, .. }) | Self::Set(table) => Some(table.serial()),
+            Self::Hash(large) | Self::Set(large) => Some(large.table.serial()),
             Self::Zset(large) => Some(large.members.serial()),
             Self::List(_) | Self::Stream(_) | Self::Registered(_) => None,
         }

@@ -3,7 +3,6 @@
 //! A growing string is copied under the lane lock. If its size is known in advance, a thread that holds no
 //! lane allocates it once, and the parts only fill it. A collection grows in small steps, so it starts empty.
 
-use super::table::Table;
 use super::{Kind, Object, ValueType, hash, list, zset};
 use crate::hash::Hasher;
 use crate::raw::{Entry, LENGTH_MAX};
@@ -55,7 +54,7 @@ impl Preallocation {
             Kind::Hash => Object::Hash(hash::Large::new(hasher)),
             Kind::List => Object::List(list::Chunks::default()),
             Kind::Stream => Object::Stream(Box::default()),
-            Kind::Set => Object::Set(Table::new(hasher)),
+            Kind::Set => Object::Set(hash::Large::new(hasher)),
             Kind::Zset => Object::Zset(zset::Indexed::new(hasher)),
         };
         Entry::large(db, key, object, self.expires)

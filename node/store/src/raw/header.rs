@@ -1,7 +1,7 @@
 //! The first eight bytes of an entry, as one word. From the lowest bit up:
 //!
 //! ```text
-//! kind 8 | db 8 | klen 8 | vlen 12 | access 28
+//! kind 8 | db 8 | klen 8 | vlen 12 | access stamp 27 | protected 1
 //! ```
 
 use super::Entry;
@@ -12,7 +12,9 @@ pub(super) const NARROW_KEY_MAX: usize = u8::MAX as usize;
 /// The longest value whose length fits the header.
 pub(super) const NARROW_VALUE_MAX: usize = (1 << (ACCESS_SHIFT - VLEN_SHIFT)) - 1;
 /// The width of an entry's access stamp.
-pub(crate) const ACCESS_BITS: u32 = u64::BITS - ACCESS_SHIFT;
+pub(crate) const ACCESS_BITS: u32 = u64::BITS - ACCESS_SHIFT - 1;
+/// The bit of [`Header::access`] that protects the key from eviction.
+const PROTECTED: u32 = 1 << ACCESS_BITS;
 
 const VLEN_SHIFT: u32 = 24;
 const ACCESS_SHIFT: u32 = 36;
@@ -26,7 +28,7 @@ pub(super) struct Header {
     /// The value's length, at most [`NARROW_VALUE_MAX`]. It is 0 if the key or the value is too long for the
     /// header (the flag `WIDE`).
     pub(super) vlen: u16,
-    /// The LRU or LFU access stamp. Bits beyond [`ACCESS_BITS`] are dropped.
+    /// All that eviction goes by: the LRU or LFU access stamp, and [`PROTECTED`].
     pub(super) access: u32,
 }
 
@@ -86,16 +88,35 @@ impl Entry {
     #[inline(always)]
     #[must_use]
     pub(crate) fn access(&self) -> u32 {
-        self.header().access
+        self.header().access & !PROTECTED
     }
 
     /// Sets the access stamp. An unchanged stamp is not written, so reading a hot key dirties no cache line.
     #[inline(always)]
-    pub(crate) fn set_access(&mut self, access: u32) {
+    pub(crate) fn set_access(&mut self, stamp: u32) {
         let header = self.header();
+        let access = stamp | header.access & PROTECTED;
         if header.access != access {
             self.set_header(Header { access, ..header });
         }
+    }
+
+    /// Returns whether eviction spares the key.
+    #[inline(always)]
+    #[must_use]
+    pub fn is_protected(&self) -> bool {
+        self.header().access & PROTECTED != 0
+    }
+
+    pub fn set_protected(&mut self, is_protected: bool) {
+        let access = self.access() | if is_protected { PROTECTED } else { 0 };
+        self.set_header(Header { access, ..self.header() });
+    }
+
+    /// Takes the access stamp and the protection of `predecessor`.
+    #[inline(always)]
+    pub(super) fn inherit(&mut self, predecessor: &Self) {
+        self.set_header(Header { access: predecessor.header().access, ..self.header() });
     }
 }
 
@@ -111,6 +132,7 @@ mod tests {
             for vlen in [0, NARROW_VALUE_MAX - 1, NARROW_VALUE_MAX, NARROW_VALUE_MAX + 1] {
                 let (key, mut value) = (vec![b'k'; klen], vec![b'v'; vlen]);
                 let mut entry = Entry::new(255, &key, b"old", None);
+                entry.set_protected(true);
                 entry.set_access(stamp);
                 entry.replace(&key, &value, None);
                 entry.set_expires(Some(UnixMs(7)));
@@ -120,6 +142,7 @@ mod tests {
                 assert_eq!((entry.key(), entry.value()), (&key[..], &value[..]));
                 assert_eq!((entry.db(), entry.expires(), entry.access()), (254, Some(UnixMs(7)), stamp));
                 assert_eq!(entry.copied(0, b"copy").access(), 0, "a copy is a new key");
+                assert!(entry.is_protected() && entry.copied(0, b"copy").is_protected());
             }
         }
     }

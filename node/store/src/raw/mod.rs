@@ -126,10 +126,10 @@ impl Entry {
         self.replace_with(Self::large(self.db(), self.key(), object, self.expires()));
     }
 
-    /// Replaces this entry with another one for the same key, keeping the LRU or LFU access stamp.
+    /// Replaces this entry with another one for the same key, keeping the access stamp and the protection.
     #[inline]
     pub(crate) fn replace_with(&mut self, mut successor: Self) {
-        successor.set_access(self.access());
+        successor.inherit(self);
         *self = successor;
     }
 
@@ -147,18 +147,20 @@ impl Entry {
     #[must_use]
     pub fn renamed(mut self, db: u8, key: &[u8]) -> Self {
         let mut twin = self.shallow_copy(db, key, self.expires());
-        twin.set_access(self.access());
+        twin.inherit(&self);
         self.disown();
         twin
     }
 
-    /// Returns a deep copy of the value under another key.
+    /// Returns a deep copy of the value under another key, with the same expiry and protection.
     #[must_use]
     pub fn copied(&self, db: u8, key: &[u8]) -> Self {
-        match self.object() {
+        let mut copy = match self.object() {
             Some(object) => Self::large(db, key, object.clone(), self.expires()),
             None => self.shallow_copy(db, key, self.expires()),
-        }
+        };
+        copy.set_protected(self.is_protected());
+        copy
     }
 
     /// Returns the pointer to the large collection, if the entry has one.

@@ -83,7 +83,7 @@ impl StoredEntry {
         }
         compressed.write_value(POINTER_BYTES, &expanded_len.to_ne_bytes());
         compressed.write_value(Self::PREFIX_BYTES, frame);
-        compressed.set_access(entry.access());
+        compressed.inherit(entry);
         let compressed = Self(compressed);
         dictionary.add_saving(compressed.saved_bytes());
         Some(compressed)
@@ -192,7 +192,7 @@ impl StoredEntry {
             // `value` has exactly `len` bytes.
             let mut entry = Entry::allocate(self.expanded_shape(), self.db(), expires);
             entry.fill(self.key(), value);
-            entry.set_access(self.access());
+            entry.inherit(&self.0);
             entry
         })
     }
@@ -262,6 +262,7 @@ impl StoredEntry {
         pub fn object(&self) -> Option<&Object>;
         pub fn allocated(&self) -> usize;
         pub fn is_shared(&self) -> bool;
+        pub fn is_protected(&self) -> bool;
         pub fn first_line(&self) -> Lines;
         pub fn further_lines(&self) -> Lines;
         pub(crate) fn access(&self) -> u32;
@@ -272,6 +273,10 @@ impl StoredEntry {
     #[inline(always)]
     pub(crate) fn set_access(&mut self, access: u32) {
         self.0.set_access(access);
+    }
+
+    pub(crate) fn set_protected(&mut self, is_protected: bool) {
+        self.0.set_protected(is_protected);
     }
 
     pub(crate) fn set_db(&mut self, db: u8) {

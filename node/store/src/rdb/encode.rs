@@ -1,5 +1,5 @@
-//! Encodes a value as Redis 7.0 does, which all later servers can read. Only streams, hashes with expiring
-//! fields and registered types may need a newer encoding.
+//! Encodes a value as Redis 7.0 does, which all later servers can read. Only streams, hashes and sets with
+//! deadlines, and registered types may need a newer encoding.
 //!
 //! The encoding depends on the value's contents, not on its representation in Capstan's memory.
 
@@ -40,6 +40,10 @@ pub(crate) fn entry(entry: &Entry, key: Option<&[u8]>, out: &mut Vec<u8>) {
             begin(form::LIST_LISTPACKS, out);
             write_list(list, out);
         }
+        Value::Set(set) if let Some(members) = set.with_deadlines() => {
+            begin(form::SET_EXPIRING, out);
+            write_expiring(members, form::SET_EXPIRING, out);
+        }
         Value::Set(set) => match integers_of(set) {
             Some(all) => {
                 begin(form::SET_INTEGERS, out);
@@ -55,7 +59,7 @@ pub(crate) fn entry(entry: &Entry, key: Option<&[u8]>, out: &mut Vec<u8>) {
         },
         Value::Hash(hash) if hash.earliest().is_some() => {
             begin(form::HASH_EXPIRING, out);
-            write_expiring_hash(hash, out);
+            write_expiring(hash, form::HASH_EXPIRING, out);
         }
         Value::Hash(hash) => {
             let small = is_small(hash.len(), || hash.iter().flat_map(|(field, value)| [field, value]));
@@ -114,6 +118,8 @@ pub(crate) fn entry_without_tokens(entry: &Entry, key: Option<&[u8]>, out: &mut 
 /// Names what keeps Valkey 9 from loading `entry`, if anything does.
 pub(crate) fn unknown_to_valkey(entry: &Entry) -> Option<&'static str> {
     match Value::of(entry) {
+        _ if entry.is_protected() => Some("keys that BLESS protects"),
+        Value::Set(set) if set.with_deadlines().is_some() => Some("sets with expiring members"),
         Value::Registered(value) if !value.data_type.is_known_to_valkey => Some(value.data_type.plural),
         Value::Stream(it) if stream::oldest_form(it) == form::STREAM_5 => {
             Some("stream entries that XNACK has released")
@@ -169,14 +175,17 @@ fn write_hash(hash: hash::View<'_>, small: bool, out: &mut Vec<u8>) {
     hash.iter().flat_map(|(field, value)| [field, value]).for_each(|text| output::text(out, text));
 }
 
-fn write_expiring_hash(hash: hash::View<'_>, out: &mut Vec<u8>) {
+/// Writes the fields of a hash or the members of a set, with their deadlines.
+fn write_expiring(hash: hash::View<'_>, form: u8, out: &mut Vec<u8>) {
     let earliest = hash.earliest().map_or(0, |at| at.0);
     out.extend_from_slice(&earliest.to_le_bytes());
     output::number(out, hash.len() as u64);
     for field in hash.fields() {
         output::number(out, field.deadline.map_or(0, |at| (at.0 - earliest).saturating_add(1)));
         output::text(out, field.name);
-        output::text(out, field.value);
+        if form == form::HASH_EXPIRING {
+            output::text(out, field.value);
+        }
     }
 }
 

@@ -57,6 +57,10 @@ pub(crate) const HASH_EXPIRING_LISTPACK: u8 = 25;
 pub(crate) const STREAM_4: u8 = 26;
 /// A stream that can also have pending entries without a consumer, as XNACK leaves them.
 pub(crate) const STREAM_5: u8 = 27;
+/// A small set with expiring members: the earliest expiry, then a listpack of members and expiries.
+pub(crate) const SET_EXPIRING_LISTPACK: u8 = 34;
+/// A set with expiring members. It is like [`HASH_EXPIRING`], without values.
+pub(crate) const SET_EXPIRING: u8 = 35;
 /// Not a value type. From Redis 8.6 on, the metadata that modules attach to a key precedes the key's type
 /// byte, in files and in payloads.
 pub(crate) const KEY_METADATA: u8 = 243;
@@ -68,6 +72,7 @@ pub(crate) fn version(form: u8) -> u16 {
         HASH_EXPIRING => 12,
         STREAM_4 => 13,
         STREAM_5 => 14,
+        SET_EXPIRING => 17,
         _ => registered_version(form).unwrap_or(super::VERSION),
     }
 }

@@ -167,8 +167,7 @@ impl Backlog {
 
 fn free_entry(mut entry: StoredEntry) {
     match entry.plain_mut().and_then(crate::Entry::object_mut) {
-        Some(Object::Hash(table)) => in_steps(table.drain(), drop),
-        Some(Object::Set(table)) => in_steps(table.drain(), drop),
+        Some(Object::Hash(large) | Object::Set(large)) => in_steps(large.drain(), drop),
         Some(Object::List(_) | Object::Zset(_) | Object::Stream(_) | Object::Registered(_)) | None => {}
     }
 }

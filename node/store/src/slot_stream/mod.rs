@@ -298,7 +298,10 @@ impl<'a> Visit<'a> {
         let (bytes, level) = (self.left.bytes, self.level);
         match parts.next(entry, bytes, level, |change| self.put(entry, change)) {
             PartOutcome::More => return None,
-            PartOutcome::Last => self.taken.keys += 1,
+            PartOutcome::Last => {
+                rebuild::protection(entry).into_iter().for_each(|change| self.put(entry, change));
+                self.taken.keys += 1;
+            }
             PartOutcome::TooManyRestarts => {
                 self.require_long_budget()?;
                 self.copy_entry(entry);

@@ -1,4 +1,4 @@
-//! Keyspace iteration: SCAN, KEYS and RANDOMKEY.
+//! Keyspace iteration: SCAN, BLESS SCAN, KEYS and RANDOMKEY.
 //!
 //! KEYS starts with all lanes locked, so its result is that of one instant. It releases each lane that it has read.
 //! SCAN and RANDOMKEY avoid waiting for a lane that a long command holds: SCAN may end the call before that
@@ -19,6 +19,7 @@ use capstan_proto::env::UnixMs;
 use capstan_proto::slot::{SLOTS, Slot};
 
 const COUNT_DEFAULT: u64 = 10;
+const PROTECTED_COUNT_DEFAULT: u64 = 1024;
 /// The cap on COUNT, which keeps one call below a millisecond.
 const COUNT_MAX: u64 = 8192;
 /// A slot whose hash table has at most this many buckets is scanned completely in one call, regardless of
@@ -32,21 +33,21 @@ struct Filter<'a> {
     pattern: Option<&'a [u8]>,
     kind: TypeFilter,
     count: u64,
+    /// Whether keys without protection from eviction are left out, and do not count towards `count`.
+    is_for_protected: bool,
 }
 
 impl<'a> Filter<'a> {
     fn read(args: Args<'a>) -> Result<Self, Error> {
-        let mut filter = Self { pattern: None, kind: TypeFilter::Any, count: COUNT_DEFAULT };
+        let mut filter =
+            Self { pattern: None, kind: TypeFilter::Any, count: COUNT_DEFAULT, is_for_protected: false };
         for i in (2..args.len()).step_by(2) {
             if args.is(i, "NOSCORES") && args.is(0, "SCAN") {
                 return Err(Error::err(NOSCORES_MISPLACED));
             } else if i + 1 == args.len() {
                 return Err(Error::Syntax);
             } else if args.is(i, "COUNT") {
-                filter.count = match args.int(i + 1)? {
-                    count @ 1.. => (count as u64).min(COUNT_MAX),
-                    _ => return Err(Error::Syntax),
-                };
+                filter.count = read_count(args, i + 1)?;
             } else if args.is(i, "MATCH") {
                 filter.pattern = Some(args.at(i + 1)).filter(|pattern| *pattern != b"*");
             } else if args.is(i, "TYPE") {
@@ -58,6 +59,17 @@ impl<'a> Filter<'a> {
         }
         Ok(filter)
     }
+}
+
+fn read_count(args: Args<'_>, at: usize) -> Result<u64, Error> {
+    match args.int(at)? {
+        count @ 1.. => Ok((count as u64).min(COUNT_MAX)),
+        _ => Err(Error::Syntax),
+    }
+}
+
+fn read_cursor(text: &[u8]) -> Result<Cursor, Error> {
+    Cursor::parse(text).ok_or_else(|| Error::err("invalid cursor"))
 }
 
 /// The TYPE option of a scan.
@@ -92,12 +104,25 @@ struct Walk<'a> {
 
 /// `SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]`
 pub(super) fn scan(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+    scan_from(ctx, read_cursor(args.at(1))?, Filter::read(args)?)
+}
+
+/// `BLESS SCAN cursor NO-EVICT [COUNT count]`
+pub(super) fn scan_protected(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+    let cursor = read_cursor(args.at(2))?;
+    let count = match args.len() {
+        4 => PROTECTED_COUNT_DEFAULT,
+        6 if args.is(4, "COUNT") => read_count(args, 5)?,
+        _ => return Err(Error::Syntax),
+    };
+    scan_from(ctx, cursor, Filter { pattern: None, kind: TypeFilter::Any, count, is_for_protected: true })
+}
+
+fn scan_from(ctx: &mut Ctx<'_>, began: Cursor, filter: Filter<'_>) -> Outcome {
     if scoped::applies(ctx) {
-        return scoped::scan(ctx, args);
+        return scoped::scan(ctx, began, filter);
     }
-    let began = Cursor::parse(args.at(1)).ok_or_else(|| Error::err("invalid cursor"))?;
     let mut cursor = began;
-    let filter = Filter::read(args)?;
     let slots_per_lane = SLOTS / u16::try_from(ctx.core.lanes().count()).unwrap_or(1);
     let bulks = Reply::over(Vec::new(), ctx.out.resp());
     let (db, now) = (ctx.data.db(), ctx.now);
@@ -144,7 +169,8 @@ impl Walk<'_> {
         let next = Cursor::at(cursor.place + 1);
         // Skipping a slot does not count toward the call's limits, because skipping all slots takes less than
         // 0.1 ms.
-        if lane.slot(slot).is_empty() || !readable(lane.slot(slot)) {
+        let lacks_protected = self.filter.is_for_protected && lane.protected_count(slot).keys == 0;
+        if lane.slot(slot).is_empty() || lacks_protected || !readable(lane.slot(slot)) {
             return next;
         }
         let (table, tag) = (lane.slot(slot).table(), lane.layout_tag(slot));
@@ -167,6 +193,9 @@ impl Walk<'_> {
     }
 
     fn consider(&mut self, entry: &StoredEntry) {
+        if self.filter.is_for_protected && !entry.is_protected() {
+            return;
+        }
         self.seen += 1;
         let wanted = self.filter.kind.admits(entry)
             && is_visible(entry, self.db, self.now)

@@ -6,11 +6,11 @@
 
 use super::{Filter, Walk, is_visible};
 use crate::commands::types::cursor::{Cursor, RESTARTS_MAX};
-use crate::commands::{Args, Ctx, Outcome};
+use crate::commands::{Ctx, Outcome};
 use crate::gateway::wire::{Scope, ScopeRole};
 use crate::gathering::check_migrating;
+use capstan_node_resp::Reply;
 use capstan_node_resp::glob::{self, Case};
-use capstan_node_resp::{Error, Reply};
 use capstan_node_store::effect::KeyChange;
 use capstan_node_store::slot_set::SlotSet;
 use capstan_node_store::{Access, Change, Effect, Lane, NodeWide};
@@ -118,9 +118,8 @@ pub(super) fn randomkey(ctx: &mut Ctx<'_>) -> Outcome {
 
 /// `SCAN cursor ...`. The cursor's place is the number of its slot, so that a call can go on through the
 /// consecutive slots of one shard. An open slot is read in one call, because its keys change their node.
-pub(super) fn scan(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
-    let mut cursor = Cursor::parse(args.at(1)).ok_or_else(|| Error::err("invalid cursor"))?;
-    let (filter, bulks) = (Filter::read(args)?, Reply::over(Vec::new(), ctx.out.resp()));
+pub(super) fn scan(ctx: &mut Ctx<'_>, mut cursor: Cursor, filter: Filter<'_>) -> Outcome {
+    let bulks = Reply::over(Vec::new(), ctx.out.resp());
     let mut walk = Walk { filter, db: ctx.data.db(), now: ctx.now, seen: 0, probes: 0, found: 0, bulks };
     if let Some(home) = home(ctx) {
         let start = if cursor.place == home.number() { cursor } else { Cursor::at(home.number()) };

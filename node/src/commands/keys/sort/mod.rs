@@ -224,7 +224,7 @@ fn run(ctx: &mut Ctx<'_>, args: Args<'_>, variant: Variant) -> Outcome {
             if (options.stores || ctx.within == Within::Script) && !options.sorts {
                 (options.sorts, options.alpha, options.by) = (true, true, None);
             }
-            set.iter().map(|member| (*member).into()).collect()
+            set.at(ctx.now).iter().map(|member| (*member).into()).collect()
         }
         Some(Value::Zset(zset)) if reverses => zset.iter().rev().map(|(member, _)| member.into()).collect(),
         Some(Value::Zset(zset)) => zset.iter().map(|(member, _)| member.into()).collect(),

@@ -27,11 +27,20 @@ struct Options {
     frequency: Option<u8>,
     /// TICKET, with which a MIGRATE of this cluster identifies its move.
     ticket: Option<Ticket>,
+    /// NO-EVICT, with which such a MIGRATE says that the key is protected.
+    is_protected: bool,
 }
 
 impl Options {
     fn read(args: Args<'_>) -> Result<Self, Error> {
-        let mut options = Self { replace: false, absolute: false, idle: None, frequency: None, ticket: None };
+        let mut options = Self {
+            replace: false,
+            absolute: false,
+            idle: None,
+            frequency: None,
+            ticket: None,
+            is_protected: false,
+        };
         let mut at = 4;
         while at < args.len() {
             let has_more = at + 1 < args.len();
@@ -52,6 +61,8 @@ impl Options {
             } else if args.is(at, "TICKET") && has_more {
                 at += 1;
                 options.ticket = Some(Ticket::parse(args.at(at)).ok_or(Error::Syntax)?);
+            } else if args.is(at, "NO-EVICT") && options.ticket.is_some() {
+                options.is_protected = true;
             } else {
                 return Err(Error::Syntax);
             }
@@ -105,6 +116,11 @@ pub(super) fn restore(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
             usage.set_frequency(&mut entry, counter);
         }
         let old_kind = ctx.data.notify_replaced(key);
+        if options.ticket.is_some() {
+            // The key moves as a whole, so the mark of an outdated copy must not stay.
+            ctx.data.set_protected(key, false);
+            entry.set_protected(options.is_protected);
+        }
         ctx.data.put(key, entry);
         ctx.data.notify(Class::GENERIC, "restore", key);
         ctx.data.notify_overwritten(key, old_kind);

@@ -148,6 +148,7 @@ pub(crate) struct Facts {
     pub replication: ReplicationFacts,
     pub standby: Option<StandbyFacts>,
     pub lanes: LaneStats,
+    pub protected_keys: u64,
     /// The number of deleted values that are waiting to be freed in the background.
     pub objects_pending: u64,
     /// The number of deleted values that have been freed in the background.
@@ -222,6 +223,7 @@ impl Facts {
                 lag: core.control.services.standby.lag().filter(|_| pairing.role == PairRole::Standby),
             }),
             lanes,
+            protected_keys: core.lanes().protected_keys(),
             objects_pending: core.lanes().objects_pending(),
             objects_freed: core.lanes().objects_freed(),
             search: core.search.scheduler.load(),

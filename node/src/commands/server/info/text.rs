@@ -192,6 +192,7 @@ fn stats(text: &mut Text, facts: &Facts) {
         ("expired_subkeys", facts.lanes.expired_fields),
         ("expired_keys", facts.lanes.expired),
         ("evicted_keys", facts.lanes.evicted),
+        ("blessed_keys", facts.protected_keys),
         ("evicted_clients", totals.evicted_clients),
         ("evicted_scripts", facts.scripts.evicted()),
         ("total_eviction_exceeded_time", totals.exceeded.1.as_millis() as u64),

@@ -1,8 +1,10 @@
 //! Command table rows for the hash field expiry commands.
 
 use super::expiry;
-use super::field_args::Unit;
 use crate::commands::framework::table::{Arg, ArgKind, Flags, Group, Handler, Keys, Spec};
+use crate::commands::types::expiring::arguments::Unit;
+use crate::commands::types::expiring::{self, CONDITION, EX, EXAT, PX, PXAT};
+use capstan_node_store::object::Hash;
 
 const ROW: Spec = Spec { group: Group::Hash, complexity: "O(n), n = fields given", ..Spec::DEFAULT };
 const READS: Flags = Flags::READONLY.union(Flags::FAST);
@@ -12,15 +14,6 @@ const FIELDS: Arg =
     Arg::block("fields", &[Arg::integer("numfields"), Arg::string("field").multiple()]).with_token("FIELDS");
 const PAIR: Arg = Arg::block("data", &[Arg::string("field"), Arg::string("value")]).multiple();
 const PAIRS: Arg = Arg::block("fields", &[Arg::integer("numfields"), PAIR]).with_token("FIELDS");
-const CONDITION: Arg = Arg::one_of(
-    "condition",
-    &[Arg::word("nx", "NX"), Arg::word("xx", "XX"), Arg::word("gt", "GT"), Arg::word("lt", "LT")],
-)
-.optional();
-const EX: Arg = Arg::integer("seconds").with_token("EX");
-const PX: Arg = Arg::integer("milliseconds").with_token("PX");
-const EXAT: Arg = Arg::new("unix-time-seconds", ArgKind::UnixTime).with_token("EXAT");
-const PXAT: Arg = Arg::new("unix-time-milliseconds", ArgKind::UnixTime).with_token("PXAT");
 
 pub(crate) static ROWS: &[Spec] = &[
     Spec {
@@ -31,7 +24,7 @@ pub(crate) static ROWS: &[Spec] = &[
         since: "7.4.0",
         summary: "Sets the time to live of hash fields in seconds",
         args: &[Arg::key("key"), Arg::integer("seconds"), CONDITION, FIELDS],
-        run: Handler::Data(|ctx, args| expiry::expire(ctx, args, Unit::EX)),
+        run: Handler::Data(|ctx, args| expiring::expire::<Hash>(ctx, args, Unit::EX)),
         ..ROW
     },
     Spec {
@@ -42,7 +35,7 @@ pub(crate) static ROWS: &[Spec] = &[
         since: "7.4.0",
         summary: "Sets the expiry of hash fields to a Unix time in seconds",
         args: &[Arg::key("key"), Arg::new("unix-time-seconds", ArgKind::UnixTime), CONDITION, FIELDS],
-        run: Handler::Data(|ctx, args| expiry::expire(ctx, args, Unit::EXAT)),
+        run: Handler::Data(|ctx, args| expiring::expire::<Hash>(ctx, args, Unit::EXAT)),
         ..ROW
     },
     Spec {
@@ -53,7 +46,7 @@ pub(crate) static ROWS: &[Spec] = &[
         since: "7.4.0",
         summary: "Returns the expiry of hash fields as a Unix time in seconds",
         args: &[Arg::key("key"), FIELDS],
-        run: Handler::Data(|ctx, args| expiry::ttl(ctx, args, Unit::EXAT)),
+        run: Handler::Data(|ctx, args| expiring::ttl::<Hash>(ctx, args, Unit::EXAT)),
         ..ROW
     },
     Spec {
@@ -90,7 +83,7 @@ pub(crate) static ROWS: &[Spec] = &[
         since: "7.4.0",
         summary: "Removes the expiry of hash fields",
         args: &[Arg::key("key"), FIELDS],
-        run: Handler::Data(expiry::hpersist),
+        run: Handler::Data(expiring::persist::<Hash>),
         ..ROW
     },
     Spec {
@@ -101,7 +94,7 @@ pub(crate) static ROWS: &[Spec] = &[
         since: "7.4.0",
         summary: "Sets the time to live of hash fields in milliseconds",
         args: &[Arg::key("key"), Arg::integer("milliseconds"), CONDITION, FIELDS],
-        run: Handler::Data(|ctx, args| expiry::expire(ctx, args, Unit::PX)),
+        run: Handler::Data(|ctx, args| expiring::expire::<Hash>(ctx, args, Unit::PX)),
         ..ROW
     },
     Spec {
@@ -112,7 +105,7 @@ pub(crate) static ROWS: &[Spec] = &[
         since: "7.4.0",
         summary: "Sets the expiry of hash fields to a Unix time in milliseconds",
         args: &[Arg::key("key"), Arg::new("unix-time-milliseconds", ArgKind::UnixTime), CONDITION, FIELDS],
-        run: Handler::Data(|ctx, args| expiry::expire(ctx, args, Unit::PXAT)),
+        run: Handler::Data(|ctx, args| expiring::expire::<Hash>(ctx, args, Unit::PXAT)),
         ..ROW
     },
     Spec {
@@ -123,7 +116,7 @@ pub(crate) static ROWS: &[Spec] = &[
         since: "7.4.0",
         summary: "Returns the expiry of hash fields as a Unix time in milliseconds",
         args: &[Arg::key("key"), FIELDS],
-        run: Handler::Data(|ctx, args| expiry::ttl(ctx, args, Unit::PXAT)),
+        run: Handler::Data(|ctx, args| expiring::ttl::<Hash>(ctx, args, Unit::PXAT)),
         ..ROW
     },
     Spec {
@@ -135,7 +128,7 @@ pub(crate) static ROWS: &[Spec] = &[
         summary: "Returns the remaining time to live of hash fields in milliseconds",
         args: &[Arg::key("key"), FIELDS],
         tips: &["nondeterministic_output"],
-        run: Handler::Data(|ctx, args| expiry::ttl(ctx, args, Unit::PX)),
+        run: Handler::Data(|ctx, args| expiring::ttl::<Hash>(ctx, args, Unit::PX)),
         ..ROW
     },
     Spec {
@@ -166,7 +159,7 @@ pub(crate) static ROWS: &[Spec] = &[
         summary: "Returns the remaining time to live of hash fields in seconds",
         args: &[Arg::key("key"), FIELDS],
         tips: &["nondeterministic_output"],
-        run: Handler::Data(|ctx, args| expiry::ttl(ctx, args, Unit::EX)),
+        run: Handler::Data(|ctx, args| expiring::ttl::<Hash>(ctx, args, Unit::EX)),
         ..ROW
     },
 ];

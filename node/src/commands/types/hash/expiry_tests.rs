@@ -1,22 +1,9 @@
 //! Tests of hash field expiry, with a clock that the test controls. The expected replies are those of Redis
 //! 8.8.
 
-use crate::commands::test_harness::TestNode;
+use crate::commands::test_harness::{TestNode, check};
 use capstan_node_store::{Access, Entry, rebuild};
 use capstan_proto::level::Level;
-
-/// Runs lines of the form `command => reply`, and checks each reply. Replies are written as plain words,
-/// without the lengths of strings and arrays.
-#[track_caller]
-fn check(node: &mut TestNode, lines: &[&str]) {
-    for line in lines {
-        let (command, wanted) = line.split_once(" =>").expect("a reply");
-        let reply = node.run_line(command).replace("$-1", "nil");
-        let words = reply.split_terminator("\\r\\n").filter(|word| !word.starts_with(['*', '$']));
-        let words: Vec<&str> = words.map(|word| word.trim_start_matches(':')).collect();
-        assert_eq!(words.join(" "), wanted.trim(), "{command}");
-    }
-}
 
 /// Returns a node on which field `a` of key `h`, and the only field of key `o`, have just expired.
 fn with_expired() -> TestNode {

@@ -5,7 +5,6 @@ mod expiry;
 mod expiry_rows;
 #[cfg(test)]
 mod expiry_tests;
-mod field_args;
 mod pick;
 mod read;
 mod rows;

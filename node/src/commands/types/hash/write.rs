@@ -5,6 +5,7 @@ use crate::commands::{Args, DataCtx, Outcome};
 use capstan_node_resp::Error;
 use capstan_node_resp::numbers::extended::{self, Read};
 use capstan_node_resp::numbers::text::parse_int;
+use capstan_node_store::events::Class;
 use capstan_node_store::object::Done;
 use capstan_node_store::object::hash::Change;
 use std::iter::once;
@@ -65,7 +66,7 @@ pub(super) fn hdel(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     drop(hash);
     ctx.out.count(deleted.count());
     if deleted.count() > 0 {
-        ctx.data.notify_fields_deleted(args.key(0), deleted.into_names());
+        ctx.data.notify_elements_removed(Class::HASH, "hdel", args.key(0), deleted.into_names());
     }
     Ok(())
 }

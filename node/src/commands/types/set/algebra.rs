@@ -12,6 +12,7 @@ use capstan_node_store::LookedUp;
 use capstan_node_store::events::Class;
 use capstan_node_store::object::set::{Change, View};
 use capstan_node_store::object::{Member, Set, ensure_room};
+use capstan_proto::env::UnixMs;
 use foldhash::{HashSet, HashSetExt};
 
 /// The sets of a command, in the order of its keys. A missing key is `None`.
@@ -57,7 +58,7 @@ pub(super) fn sdiffstore(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
 fn answer(ctx: &mut DataCtx<'_, '_>, args: Args<'_>, combine: SetOperation) -> Outcome {
     check_types(ctx.data, args.keys())?;
     let entries = ctx.data.looked_up(args.keys());
-    let members = combined(sets(&entries)?, combine);
+    let members = combined(sets(&entries, ctx.now)?, combine);
     ctx.out.set(members.len());
     members.iter().for_each(|member| ctx.out.bulk(member));
     Ok(())
@@ -66,7 +67,7 @@ fn answer(ctx: &mut DataCtx<'_, '_>, args: Args<'_>, combine: SetOperation) -> O
 fn store(ctx: &mut DataCtx<'_, '_>, args: Args<'_>, combine: SetOperation) -> Outcome {
     check_types(ctx.data, args.keys().skip(1))?;
     let entries = ctx.data.looked_up(args.keys().skip(1));
-    let members = combined(sets(&entries)?, combine);
+    let members = combined(sets(&entries, ctx.now)?, combine);
     let (key, count) = (args.key(0), members.len());
     ensure_room(0, count)?;
     let event = match combine {
@@ -97,18 +98,19 @@ pub(super) fn sintercard(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let most = if limit == 0 { usize::MAX } else { usize::try_from(limit).unwrap_or(usize::MAX) };
     check_types(ctx.data, args.keys())?;
     let entries = ctx.data.looked_up(args.keys());
-    let sets = by_size(sets(&entries)?);
+    let sets = by_size(sets(&entries, ctx.now)?);
     ctx.out.count(intersection(&sets).take(most).count());
     Ok(())
 }
 
 /// Reads `keys`, and fails unless each is a set or missing.
 fn check_types<'k>(data: &mut Data<'_>, mut keys: impl Iterator<Item = Key<'k>>) -> Outcome {
-    keys.try_for_each(|key| typed::set(data.read(key)).map(drop))
+    let now = data.now();
+    keys.try_for_each(|key| typed::set(data.read(key), now).map(drop))
 }
 
-fn sets<'d>(entries: &'d LookedUp<'_>) -> Result<Sets<'d>, Error> {
-    entries.iter().map(typed::set).collect()
+fn sets<'d>(entries: &'d LookedUp<'_>, now: UnixMs) -> Result<Sets<'d>, Error> {
+    entries.iter().map(|entry| typed::set(entry, now)).collect()
 }
 
 fn combined(sets: Sets<'_>, combine: SetOperation) -> Vec<Member<'_>> {

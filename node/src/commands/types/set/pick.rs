@@ -17,10 +17,10 @@ pub(super) fn spop(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
         return pop_one(ctx, args.key(0));
     }
     let count = sample::Count::Distinct(args.count(2)?);
-    let random = &mut ctx.random();
+    let (random, now) = (&mut ctx.random(), ctx.now);
     let mut set = ctx.data.edit::<Set>(args.key(0))?;
     let chosen: Vec<Vec<u8>> = set.view().map_or_else(Vec::new, |set| {
-        sample::elements(set, count, random).flatten().map(|member| member.to_vec()).collect()
+        sample::elements(set.at(now), count, random).flatten().map(|member| member.to_vec()).collect()
     });
     ctx.out.set(chosen.len());
     chosen.iter().for_each(|member| ctx.out.bulk(member));
@@ -35,9 +35,12 @@ pub(super) fn spop(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
 }
 
 fn pop_one(ctx: &mut DataCtx<'_, '_>, key: Key<'_>) -> Outcome {
-    let random = &mut ctx.random();
+    let (random, now) = (&mut ctx.random(), ctx.now);
     let mut set = ctx.data.edit::<Set>(key)?;
-    let chosen = set.view().and_then(|set| Some(set.at_place(sample::place(set, random))?.to_vec()));
+    let chosen = set
+        .view()
+        .map(|set| set.at(now))
+        .and_then(|set| Some(set.at_place(sample::place(set, random))?.to_vec()));
     ctx.out.bulk_or_null(chosen.as_deref());
     let Some(member) = &chosen else { return Ok(()) };
     set.apply(Change::Remove { member });
@@ -53,13 +56,13 @@ pub(super) fn srandmember(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome 
         return Err(Error::Syntax);
     }
     if args.len() == 2 {
-        let set = typed::set(ctx.data.read(args.key(0)))?;
+        let set = typed::set(ctx.data.read(args.key(0)), ctx.now)?;
         let chosen = set.and_then(|set| set.at_place(sample::place(set, random)));
         ctx.out.bulk_or_null(chosen.as_deref());
         return Ok(());
     }
     let count = sample::Count::of(args.int_between(2, -i64::MAX, i64::MAX)?)?;
-    let Some(set) = typed::set(ctx.data.read(args.key(0)))? else {
+    let Some(set) = typed::set(ctx.data.read(args.key(0)), ctx.now)? else {
         ctx.out.array(0);
         return Ok(());
     };
@@ -72,7 +75,7 @@ pub(super) fn srandmember(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome 
 /// `SSCAN key cursor [MATCH pattern] [COUNT count]`
 pub(super) fn sscan(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let cursor = iterate::cursor(args)?;
-    let Some(set) = typed::set(ctx.data.read(args.key(0)))? else {
+    let Some(set) = typed::set(ctx.data.read(args.key(0)), ctx.now)? else {
         iterate::write_empty(ctx.out);
         return Ok(());
     };

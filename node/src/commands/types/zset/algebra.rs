@@ -10,6 +10,7 @@ use capstan_node_store::Entry;
 use capstan_node_store::events::Class;
 use capstan_node_store::object::zset::{self, Change, Element};
 use capstan_node_store::object::{Kind, Score, Value, Zset, ensure_room, set};
+use capstan_proto::env::UnixMs;
 use foldhash::{HashMap, HashMapExt};
 
 /// The set operation.
@@ -65,9 +66,9 @@ enum Input<'d> {
 }
 
 impl<'d> Input<'d> {
-    fn of(entry: Option<&'d Entry>) -> Self {
+    fn of(entry: Option<&'d Entry>, now: UnixMs) -> Self {
         match entry.map(Value::of) {
-            Some(Value::Set(set)) => Self::Set(set),
+            Some(Value::Set(set)) => Self::Set(set.at(now)),
             Some(Value::Zset(zset)) => Self::Zset(zset),
             Some(
                 Value::Text(_) | Value::Hash(_) | Value::List(_) | Value::Stream(_) | Value::Registered(_),
@@ -167,7 +168,7 @@ fn run(ctx: &mut DataCtx<'_, '_>, args: Args<'_>, shape: Shape) -> Outcome {
     }
     let options = Options::read(args, count_at + 1 + count, count, shape)?;
     let entries = ctx.data.looked_up(keys());
-    let inputs = Vec::from_iter(entries.iter().map(Input::of));
+    let inputs = Vec::from_iter(entries.iter().map(|entry| Input::of(entry, ctx.now)));
     let mut elements: Vec<Element<'_>> = match shape.combine {
         Combine::Union => union(&by_size(&inputs, &options), options.aggregate),
         Combine::Inter => inter(&by_size(&inputs, &options), options.aggregate).take(options.limit).collect(),

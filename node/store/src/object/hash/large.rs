@@ -1,4 +1,4 @@
-//! The table form of a hash.
+//! The table form of a hash. A set has it too, with empty values.
 
 use super::Field;
 use super::timers::Timers;
@@ -9,7 +9,7 @@ use crate::object::blocks::Relocatable;
 use crate::object::table::{Element, ElementId, Page, Table};
 use capstan_base::time::UnixMs;
 
-/// A hash that is too large to be packed into its entry.
+/// A hash or a set that is too large to be packed into its entry.
 #[derive(Debug, Clone)]
 pub struct Large {
     pub(in crate::object) table: Table,
@@ -89,7 +89,7 @@ impl Large {
 
     /// Sets a field's value and its deadline.
     #[inline]
-    pub(super) fn set(&mut self, field: &[u8], value: &[u8], at: Option<UnixMs>) -> Done {
+    pub(in crate::object) fn set(&mut self, field: &[u8], value: &[u8], at: Option<UnixMs>) -> Done {
         let (id, done) = match self.table.find(field) {
             Ok((found, _)) => {
                 self.table.set_value(found, value);
@@ -105,7 +105,7 @@ impl Large {
     }
 
     /// Sets or removes the deadline of a field, if the field exists.
-    pub(super) fn expire(&mut self, field: &[u8], at: Option<UnixMs>) -> Done {
+    pub(in crate::object) fn expire(&mut self, field: &[u8], at: Option<UnixMs>) -> Done {
         let Ok((found, _)) = self.table.find(field) else { return Done::Nothing };
         if self.set_deadline(found.id, at) { Done::Changed } else { Done::Nothing }
     }
@@ -120,7 +120,7 @@ impl Large {
     }
 
     /// Removes a field; returns whether it existed.
-    pub(super) fn delete(&mut self, field: &[u8]) -> bool {
+    pub(in crate::object) fn delete(&mut self, field: &[u8]) -> bool {
         let Ok((found, _)) = self.table.find(field) else { return false };
         self.set_deadline(found.id, None);
         self.table.remove(found, |_, moved| self.timers.iter_mut().for_each(|timers| timers.renumber(moved)));

@@ -1,6 +1,7 @@
 //! A hash as clients see it at one moment: without the fields that have expired and are not removed yet.
 
 use super::View;
+use crate::object::Places;
 use capstan_base::time::UnixMs;
 
 /// A field with its value and deadline.
@@ -70,11 +71,29 @@ impl<'a> Live<'a> {
             self.stored.iter().for_each(|(name, value)| show(name, value));
         }
     }
+}
 
-    /// Returns the field and value at the index `place` of [`Self::stored`], or `None` if there is none or it
-    /// has expired.
-    #[must_use]
-    pub fn at_place(self, place: usize) -> Option<(&'a [u8], &'a [u8])> {
+/// The place of an expired field is empty.
+impl<'a> Places for Live<'a> {
+    type Item = (&'a [u8], &'a [u8]);
+
+    fn count(self) -> usize {
+        Live::count(self)
+    }
+
+    fn places(self) -> usize {
+        self.stored.places()
+    }
+
+    fn each(self, mut show: impl FnMut(Self::Item)) {
+        Live::each(self, |field, value| show((field, value)));
+    }
+
+    fn layout_tag(self) -> Option<u16> {
+        self.stored.layout_tag()
+    }
+
+    fn at_place(self, place: usize) -> Option<Self::Item> {
         let field = self.stored.field_at(place).filter(|field| !field.has_expired(self.now))?;
         Some((field.name, field.value))
     }

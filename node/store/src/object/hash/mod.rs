@@ -8,7 +8,7 @@ mod large;
 mod live;
 mod load;
 mod pairs;
-mod timed;
+pub(super) mod timed;
 mod timers;
 
 pub use large::Large;
@@ -18,7 +18,7 @@ pub use pairs::Pairs;
 pub(super) use pairs::inline_value;
 pub use timed::Timed;
 
-use super::{Collection, Done, Kind, Object, Places, Value};
+use super::{Collection, Done, Expiring, Kind, Object, Places, Value};
 use crate::effect;
 use crate::hash::Hasher;
 use crate::raw::Entry;
@@ -102,6 +102,21 @@ impl Collection for Hash {
     #[inline]
     fn wrap<'a>(change: Self::Change<'a>) -> effect::Change<'a> {
         effect::Change::Hash(change)
+    }
+}
+
+impl Expiring for Hash {
+    #[inline]
+    fn deadline(hash: View<'_>, name: &[u8]) -> Option<Option<UnixMs>> {
+        hash.field(name).map(|field| field.deadline)
+    }
+
+    fn expire(field: &[u8], at: Option<UnixMs>) -> Change<'_> {
+        Change::Expire { field, at }
+    }
+
+    fn remove(field: &[u8]) -> Change<'_> {
+        Change::Delete { field }
     }
 }
 

@@ -1,4 +1,5 @@
-//! The packed form of a hash that has had a field with a deadline. It exists in memory only.
+//! The packed form of a hash that has had a field with a deadline. It exists in memory only. A set has it too, with
+//! empty values.
 //!
 //! ```text
 //! mark | the earliest deadline, 8 bytes | the number of fields, 2 bytes | field, value, deadline | ...
@@ -65,8 +66,8 @@ impl Deadline {
 impl<'a> Timed<'a> {
     /// Interprets an entry's inline bytes, or returns `None` if they are not in this form.
     #[inline]
-    pub(crate) fn new(bytes: &'a [u8]) -> Option<Self> {
-        matches!(bytes.first(), Some(&(SOME | NONE))).then_some(Self(Packed::new(bytes)))
+    pub(crate) const fn new(bytes: &'a [u8]) -> Option<Self> {
+        if matches!(bytes.first(), Some(&(SOME | NONE))) { Some(Self(Packed::new(bytes))) } else { None }
     }
 
     #[inline]
@@ -121,13 +122,21 @@ fn of(entry: &Entry) -> Option<Timed<'_>> {
 /// in another form.
 pub(super) fn convert(entry: &mut Entry) {
     let Some(plain) = entry.inline_value().filter(|bytes| Timed::new(bytes).is_none()) else { return };
-    let mut bytes = Vec::with_capacity(FIELDS_AT + plain.len() + plain.len() / 2);
-    bytes.extend_from_slice(&head(None));
-    bytes.extend_from_slice(&(Pairs::new(plain).len() as u16).to_le_bytes());
-    for (field, value) in Pairs::new(plain).iter() {
-        [field, value, b""].into_iter().for_each(|text| packed::push(&mut bytes, &[text]));
-    }
+    let bytes = inline_value(Pairs::new(plain).iter());
     entry.splice(0, plain.len(), &[&bytes]);
+}
+
+/// Returns the `Timed` form of `pairs` of a field and a value, without any deadline.
+pub(in crate::object) fn inline_value<'v>(
+    pairs: impl Iterator<Item = (impl AsRef<[u8]>, &'v [u8])>,
+) -> Vec<u8> {
+    let (mut bytes, mut count) = ([&head(None)[..], &[0; FIELDS_AT - COUNT_AT]].concat(), 0u16);
+    for (field, value) in pairs {
+        [field.as_ref(), value, b""].into_iter().for_each(|text| packed::push(&mut bytes, &[text]));
+        count += 1;
+    }
+    bytes[COUNT_AT..FIELDS_AT].copy_from_slice(&count.to_le_bytes());
+    bytes
 }
 
 /// Sets a field's value and deadline. Returns `None` if the hash is not in the `Timed` form, or would become
@@ -147,7 +156,12 @@ pub(super) fn set(entry: &mut Entry, field: &[u8], value: &[u8], at: Option<Unix
 }
 
 /// Like [`set`], for a field that the hash does not have.
-pub(super) fn append(entry: &mut Entry, field: &[u8], value: &[u8], at: Option<UnixMs>) -> Option<Done> {
+pub(in crate::object) fn append(
+    entry: &mut Entry,
+    field: &[u8],
+    value: &[u8],
+    at: Option<UnixMs>,
+) -> Option<Done> {
     let timed =
         of(entry).filter(|timed| timed.len() < PACKED_FIELDS_MAX && field.len() <= PACKED_TEXT_MAX)?;
     let (count, size) = (timed.len(), timed.0.size());
@@ -162,7 +176,7 @@ pub(super) fn append(entry: &mut Entry, field: &[u8], value: &[u8], at: Option<U
 }
 
 /// Sets or removes the deadline of a field, if the field exists.
-pub(super) fn expire(entry: &mut Entry, field: &[u8], at: Option<UnixMs>) -> Done {
+pub(in crate::object) fn expire(entry: &mut Entry, field: &[u8], at: Option<UnixMs>) -> Done {
     let found = of(entry).and_then(|timed| timed.find(field)).filter(|found| found.field.deadline != at);
     let Some(Found { field: Field { deadline: old, .. }, deadline_at, end, .. }) = found else {
         return Done::Nothing;
@@ -173,7 +187,7 @@ pub(super) fn expire(entry: &mut Entry, field: &[u8], at: Option<UnixMs>) -> Don
 }
 
 /// Removes a field; returns whether it existed.
-pub(super) fn delete(entry: &mut Entry, field: &[u8]) -> bool {
+pub(in crate::object) fn delete(entry: &mut Entry, field: &[u8]) -> bool {
     let found = of(entry).and_then(|timed| timed.find(field));
     let Some(Found { field: Field { deadline: old, .. }, begin, end, .. }) = found else { return false };
     entry.splice(begin, end - begin, &[]);

@@ -1,19 +1,26 @@
 //! Sets. A small set is stored as sorted integers if all members are integers, and otherwise as packed
 //! strings. A large set is a table.
 //!
-//! The inline value of a small set starts with the width of its integers, or with 0 for packed strings.
+//! The inline value of a small set starts with the width of its integers, or with 0 for packed strings. The first
+//! deadline of a member converts a small set to [`Timed`](hash::Timed), the packed form of hashes with deadlines.
 
+use super::hash::{self, timed};
 use super::packed::{self, Head, Packed};
 use super::table::Table;
-use super::{Collection, Done, Kind, Member, Object, PACKED_ELEMENTS_MAX, Places, Value, admit_to_packed};
+use super::{
+    Collection, Done, Expiring, Kind, Object, PACKED_ELEMENTS_MAX, PACKED_TEXT_MAX, Value, admit_to_packed,
+};
 use crate::effect;
 use crate::hash::Hasher;
 use crate::raw::Entry;
+use capstan_base::time::UnixMs;
 use capstan_node_resp::key::same;
 use capstan_node_resp::numbers::text::parse_int;
-use integers::Integers;
 
 mod integers;
+mod view;
+
+pub use view::View;
 
 /// The maximum number of members in the integer form (Redis' `set-max-intset-entries`).
 const INTEGERS_MAX: usize = 512;
@@ -27,19 +34,12 @@ pub enum Set {}
 /// A change to a set.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Change<'a> {
+    /// Adds the member. An existing one keeps its deadline.
     Add { member: &'a [u8] },
+    /// Removes the member.
     Remove { member: &'a [u8] },
-}
-
-/// A read-only view of a set.
-#[derive(Debug, Clone, Copy)]
-pub enum View<'a> {
-    /// Integers only, sorted.
-    Integers(Integers<'a>),
-    /// Packed strings in insertion order.
-    Small(Packed<'a>),
-    /// A hash table.
-    Large(&'a Table),
+    /// Sets or removes the member's deadline, if the member exists.
+    Expire { member: &'a [u8], at: Option<UnixMs> },
 }
 
 /// Returns the inline value for a set that stores `members` as packed strings. Returns `None` if the first
@@ -62,7 +62,7 @@ impl Collection for Set {
     fn creates(change: Change<'_>) -> bool {
         match change {
             Change::Add { .. } => true,
-            Change::Remove { .. } => false,
+            Change::Remove { .. } | Change::Expire { .. } => false,
         }
     }
 
@@ -78,12 +78,28 @@ impl Collection for Set {
             Change::Add { member } if add(entry, hasher, member) => Done::Added,
             Change::Remove { member } if remove(entry, member) => Done::Removed,
             Change::Add { .. } | Change::Remove { .. } => Done::Nothing,
+            Change::Expire { member, at } => expire(entry, hasher, member, at),
         }
     }
 
     #[inline]
     fn wrap<'a>(change: Self::Change<'a>) -> effect::Change<'a> {
         effect::Change::Set(change)
+    }
+}
+
+impl Expiring for Set {
+    #[inline]
+    fn deadline(set: View<'_>, member: &[u8]) -> Option<Option<UnixMs>> {
+        set.deadline(member)
+    }
+
+    fn expire(member: &[u8], at: Option<UnixMs>) -> Change<'_> {
+        Change::Expire { member, at }
+    }
+
+    fn remove(member: &[u8]) -> Change<'_> {
+        Change::Remove { member }
     }
 }
 
@@ -101,8 +117,8 @@ fn find(packed: Packed<'_>, member: &[u8]) -> Result<(usize, usize), usize> {
 
 /// Adds `member`, and returns whether it is new.
 fn add(entry: &mut Entry, hasher: &Hasher, member: &[u8]) -> bool {
-    if let Some(Object::Set(table)) = entry.object_mut() {
-        return add_to_table(table, member);
+    if let Some(Object::Set(large)) = entry.object_mut() {
+        return add_to_table(&mut large.table, member);
     }
     let set = View::small(entry.inline_value().unwrap_or_default());
     match set {
@@ -134,6 +150,14 @@ fn add(entry: &mut Entry, hasher: &Hasher, member: &[u8]) -> bool {
             entry.splice(1 + size, 0, &[Head::of(member.len()).bytes(), member]);
             true
         }
+        View::Expiring(_) if set.contains(member) => false,
+        View::Expiring(_) => {
+            if set.len() >= PACKED_ELEMENTS_MAX || timed::append(entry, member, b"", None).is_none() {
+                enlarge(entry, hasher);
+                return add(entry, hasher, member);
+            }
+            true
+        }
         // Handled above.
         View::Large(_) => false,
     }
@@ -156,19 +180,39 @@ fn admit_text(entry: &mut Entry, hasher: &Hasher) {
 }
 
 fn enlarge(entry: &mut Entry, hasher: &Hasher) {
-    let mut table = Table::new(hasher);
-    for member in View::small(entry.inline_value().unwrap_or_default()).iter() {
-        add_to_table(&mut table, &member);
+    let (set, mut large) = (View::small(entry.inline_value().unwrap_or_default()), hash::Large::new(hasher));
+    match set.with_deadlines() {
+        Some(members) => members.fields().for_each(|member| _ = large.set(member.name, b"", member.deadline)),
+        None => set.iter().for_each(|member| _ = add_to_table(&mut large.table, &member)),
     }
-    entry.enlarge(Object::Set(table));
+    entry.enlarge(Object::Set(large));
+}
+
+fn expire(entry: &mut Entry, hasher: &Hasher, member: &[u8], at: Option<UnixMs>) -> Done {
+    if let Some(Object::Set(large)) = entry.object_mut() {
+        return large.expire(member, at);
+    }
+    let bytes = entry.inline_value().unwrap_or_default();
+    let set = View::small(bytes);
+    if let View::Expiring(_) = set {
+        return timed::expire(entry, member, at);
+    }
+    if at.is_none() || !set.contains(member) {
+        return Done::Nothing;
+    }
+    if set.len() <= PACKED_ELEMENTS_MAX && set.iter().all(|other| other.len() <= PACKED_TEXT_MAX) {
+        let converted = timed::inline_value(set.iter().map(|other| (other, &b""[..])));
+        entry.splice(0, bytes.len(), &[&converted]);
+    } else {
+        enlarge(entry, hasher);
+    }
+    expire(entry, hasher, member, at)
 }
 
 /// Removes `member`, and returns whether it was present.
 fn remove(entry: &mut Entry, member: &[u8]) -> bool {
-    if let Some(Object::Set(table)) = entry.object_mut() {
-        let Ok((found, _)) = table.find(member) else { return false };
-        table.remove(found, |_, _| {});
-        return true;
+    if let Some(Object::Set(large)) = entry.object_mut() {
+        return large.delete(member);
     }
     let found = match View::small(entry.inline_value().unwrap_or_default()) {
         View::Integers(integers) => {
@@ -176,6 +220,7 @@ fn remove(entry: &mut Entry, member: &[u8]) -> bool {
             index.map(|index| integers.place(index))
         }
         View::Small(packed) => find(packed, member).ok().map(|(at, next)| (1 + at, next - at)),
+        View::Expiring(_) => return timed::delete(entry, member),
         // Handled above.
         View::Large(_) => None,
     };
@@ -185,140 +230,12 @@ fn remove(entry: &mut Entry, member: &[u8]) -> bool {
     found.is_some()
 }
 
-impl<'a> View<'a> {
-    /// Interprets an entry's inline bytes as a set.
-    #[inline]
-    pub(super) const fn small(bytes: &'a [u8]) -> Self {
-        match bytes.split_first() {
-            Some((&TEXTS, texts)) => Self::Small(Packed::new(texts)),
-            Some((&width, integers)) => Self::Integers(Integers::new(width, integers)),
-            None => Self::Integers(Integers::new(1, bytes)),
-        }
-    }
-
-    /// Returns the number of members.
-    #[must_use]
-    pub fn len(self) -> usize {
-        match self {
-            Self::Integers(integers) => integers.len(),
-            Self::Small(packed) => packed.len(),
-            Self::Large(table) => table.len(),
-        }
-    }
-
-    #[must_use]
-    pub fn is_empty(self) -> bool {
-        match self {
-            Self::Integers(integers) => integers.is_empty(),
-            Self::Small(packed) => packed.is_empty(),
-            Self::Large(table) => table.is_empty(),
-        }
-    }
-
-    /// Returns Redis' name for this form.
-    #[cfg(test)]
-    const fn encoding(self) -> &'static str {
-        match self {
-            Self::Integers(_) => "intset",
-            Self::Small(_) => "listpack",
-            Self::Large(_) => "hashtable",
-        }
-    }
-
-    #[must_use]
-    pub fn contains(self, member: &[u8]) -> bool {
-        match self {
-            Self::Integers(integers) => parse_int(member).is_some_and(|value| integers.find(value).is_ok()),
-            Self::Small(packed) => find(packed, member).is_ok(),
-            Self::Large(table) => table.get(member).is_some(),
-        }
-    }
-
-    fn contains_integer(self, value: i64) -> bool {
-        match self {
-            Self::Integers(integers) => integers.find(value).is_ok(),
-            Self::Small(_) | Self::Large(_) => self.contains(&Member::integer(value)),
-        }
-    }
-
-    /// Iterates over the members that all of `others` have too.
-    pub fn intersection(self, others: &[Self]) -> impl Iterator<Item = Member<'a>> {
-        self.filtered(
-            |value| others.iter().all(|other| other.contains_integer(value)),
-            |text| others.iter().all(|other| other.contains(text)),
-        )
-    }
-
-    /// Iterates over the members that none of `others` has.
-    pub fn difference(self, others: &[Self]) -> impl Iterator<Item = Member<'a>> {
-        self.filtered(
-            |value| !others.iter().any(|other| other.contains_integer(value)),
-            |text| !others.iter().any(|other| other.contains(text)),
-        )
-    }
-
-    /// Iterates over all members: ascending in the integer form, otherwise in arbitrary order.
-    pub fn iter(self) -> impl Iterator<Item = Member<'a>> {
-        self.filtered(|_| true, |_| true)
-    }
-
-    /// Iterates over the members that `keeps_integer` or `keeps_text` selects, depending on how they are stored.
-    #[inline]
-    fn filtered(
-        self,
-        keeps_integer: impl Fn(i64) -> bool,
-        keeps_text: impl Fn(&[u8]) -> bool,
-    ) -> impl Iterator<Item = Member<'a>> {
-        let (integers, small, large) = match self {
-            Self::Integers(integers) => (Some(integers.iter()), None, None),
-            Self::Small(packed) => (None, Some(packed.iter()), None),
-            Self::Large(table) => (None, None, Some(table.iter())),
-        };
-        let integers = integers.into_iter().flatten().filter(move |value| keeps_integer(*value));
-        let texts = small.into_iter().flatten().chain(large.into_iter().flatten().map(|(_, (text, _))| text));
-        integers.map(Member::integer).chain(texts.filter(move |text| keeps_text(text)).map(Member::Text))
-    }
-}
-
-impl<'a> Places for View<'a> {
-    type Item = Member<'a>;
-
-    fn count(self) -> usize {
-        self.len()
-    }
-
-    fn places(self) -> usize {
-        match self {
-            Self::Integers(_) | Self::Small(_) => self.len(),
-            Self::Large(table) => table.places(),
-        }
-    }
-
-    fn at_place(self, place: usize) -> Option<Member<'a>> {
-        match self {
-            Self::Integers(integers) => integers.get(place).map(Member::integer),
-            Self::Small(packed) => packed.get(place).map(Member::Text),
-            Self::Large(table) => table.at_place(place).map(|(text, _)| Member::Text(text)),
-        }
-    }
-
-    fn each(self, show: impl FnMut(Self::Item)) {
-        self.iter().for_each(show);
-    }
-
-    fn layout_tag(self) -> Option<u16> {
-        match self {
-            Self::Integers(_) | Self::Small(_) => None,
-            Self::Large(table) => table.layout_tag(),
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::object::Places;
     use proptest::prelude::*;
-    use std::collections::BTreeSet;
+    use std::collections::{BTreeMap, BTreeSet};
 
     fn empty() -> Entry {
         Entry::packed(0, b"key", Kind::Set, b"", None)
@@ -367,6 +284,41 @@ mod tests {
             if let View::Integers(integers) = set {
                 prop_assert!(integers.iter().is_sorted());
             }
+        }
+
+        #[test]
+        fn set_with_deadlines_behaves_like_a_map(
+            kinds in 1u8..11, numbers in prop_oneof![1i64..20, 20i64..400], now in 0u64..40,
+            steps in proptest::collection::vec(
+                (0u8..6, any::<u8>(), 0i64..400, proptest::option::weighted(0.8, 1u64..40)), 0..900
+            )
+        ) {
+            let hasher = Hasher::seeded(7);
+            let (mut set, mut model) = (empty(), BTreeMap::new());
+            for (what, kind, number, at) in steps {
+                let (member, at) = (member(kind % kinds, number % numbers), at.map(UnixMs));
+                let (change, is_changed) = match what {
+                    0 => (Change::Remove { member: &member }, model.remove(&member).is_some()),
+                    1 | 2 => {
+                        let is_changed = model.get_mut(&member).is_some_and(|old| std::mem::replace(old, at) != at);
+                        (Change::Expire { member: &member, at }, is_changed)
+                    }
+                    _ => {
+                        let is_new = !model.contains_key(&member);
+                        model.entry(member.clone()).or_default();
+                        (Change::Add { member: &member }, is_new)
+                    }
+                };
+                prop_assert_eq!(Set::change(&mut set, &hasher, change) != Done::Nothing, is_changed);
+                prop_assert_eq!(crate::field_expiry::earliest(&set), model.values().flatten().min().copied());
+            }
+            prop_assert!(model.iter().all(|(member, at)| view(&set).deadline(member) == Some(*at)));
+            model.retain(|_, at| at.is_none_or(|at| at.0 > now));
+            let (live, expected) = (view(&set).at(UnixMs(now)), BTreeSet::from_iter(model.into_keys()));
+            let placed = (0..live.places()).filter_map(|place| live.at_place(place));
+            prop_assert_eq!(&BTreeSet::from_iter(placed.map(|member| member.to_vec())), &expected);
+            prop_assert_eq!(&BTreeSet::from_iter(live.iter().map(|member| member.to_vec())), &expected);
+            prop_assert_eq!(live.len(), expected.len());
         }
     }
 

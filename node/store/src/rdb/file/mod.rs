@@ -17,6 +17,8 @@ const HEADER_BYTES: usize = 9;
 
 /// Valkey only: the name and the slots of a slot import in progress. Redis uses this byte for
 /// [`super::form::KEY_METADATA`].
+/// Marks the next key as protected from eviction.
+const NO_EVICT: u8 = 241;
 const SLOT_IMPORT: u8 = 243;
 /// Slot statistics: three numbers.
 const SLOT_INFO: u8 = 244;

@@ -1,6 +1,6 @@
 //! Writes an RDB file incrementally, so that the caller need not hold all of it in memory.
 
-use super::{AUX, DATABASE, END, EXPIRES, REDIS, VALKEY};
+use super::{AUX, DATABASE, END, EXPIRES, NO_EVICT, REDIS, VALKEY};
 use crate::Entry;
 use crate::rdb::Origin;
 use crate::rdb::{VERSION, crc64, encode, functions, output, stream};
@@ -83,6 +83,9 @@ impl RdbWriter {
         if let Some(at) = entry.expires() {
             out.push(EXPIRES);
             out.extend_from_slice(&at.0.to_le_bytes());
+        }
+        if entry.is_protected() {
+            out.push(NO_EVICT);
         }
         match self.origin {
             Origin::Redis if self.keeps_tokens => encode::entry(entry, Some(entry.key()), out),

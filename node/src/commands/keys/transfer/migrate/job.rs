@@ -2,7 +2,7 @@
 //! read.
 
 use super::MigrateArgs;
-use super::part::{Expiry, Packed, Part};
+use super::part::{Destination, Packed, Part, protecting_commands};
 use crate::clients::deferred_reply::Answer;
 use crate::clients::outgoing::{Target, TargetIoError, count_promotable_replicas, refusal};
 use crate::commands::framework::invoke::relock::{self, ResumeError};
@@ -14,7 +14,6 @@ use capstan_node_resp::key::Key;
 use capstan_node_store::deferred_cleanup::{Interest, StaleInterest};
 use capstan_node_store::moving::{self, KeyTransfer};
 use capstan_node_store::object::Kind;
-use capstan_node_store::rdb::payload;
 use capstan_node_store::watch::Watched;
 use capstan_node_store::{Access, Data, StoredEntry};
 use capstan_proto::env::UnixMs;
@@ -28,6 +27,7 @@ pub(super) const CHANGED: &str =
     "a key was changed while it was sent: it stays here, and the target may have its old value";
 const NOT_OURS: &str =
     "this node no longer serves the keys and has not removed them: the target may also have them";
+const NOT_PROTECTED: &str = "the target has refused BLESS SET for a protected key, which is now on both servers: run BLESS CLEAR here, and repeat MIGRATE with REPLACE";
 const CONNECT_TIMEOUT: &str = "IOERR error or timeout connecting to the client";
 const CRASHED: &str = "internal error: keys that were sent may also still be on this node";
 
@@ -40,6 +40,7 @@ struct MigratingKey {
     slot: Slot,
     hash: u64,
     expires: Option<UnixMs>,
+    is_protected: bool,
     /// Detects changes to the key after it was read.
     watched: Watched,
     progress: Progress,
@@ -127,6 +128,7 @@ impl MigrateJob {
             slot: key.slot,
             hash: key.hash,
             expires: None,
+            is_protected: false,
             watched: Watched::default(),
             progress: Progress::OnlyHere,
         };
@@ -177,9 +179,8 @@ impl MigrateJob {
             let number = self.read;
             self.read += 1;
             let Some(entry) = data.peek_value(migrating_key.key()) else { continue };
-            let (expires, value) = (entry.expires(), payload::write_unsealed(entry));
-            part.add(number, &migrating_key.key, expires, value);
-            migrating_key.expires = expires;
+            part.add(number, entry);
+            (migrating_key.expires, migrating_key.is_protected) = (entry.expires(), entry.is_protected());
             if !self.order.copy {
                 let key =
                     Key { bytes: &migrating_key.key, slot: migrating_key.slot, hash: migrating_key.hash };
@@ -196,8 +197,9 @@ impl MigrateJob {
         let is_binding = self.transfer.is_binding();
         for migrating_key in self.migrating_keys.iter_mut().filter(|it| it.progress == Progress::Arrived) {
             let kind = data.peek(migrating_key.key()).map(StoredEntry::kind);
-            // No command changes a hash during a binding transfer. Its fields expire at the target too.
-            if !migrating_key.watched.is_dirty() || is_binding && kind == Some(Kind::Hash) {
+            // No command changes a key during a binding transfer. Its fields or members expire at the target too.
+            if !migrating_key.watched.is_dirty() || is_binding && matches!(kind, Some(Kind::Hash | Kind::Set))
+            {
                 unchanged.push(migrating_key);
             } else if kind.is_some() || !is_binding && migrating_key.expires.is_none_or(|at| at > now) {
                 all = false;
@@ -383,14 +385,13 @@ impl MigrateJob {
         let command = if self.core.engine.is_sharded { "RESTORE-ASKING" } else { "RESTORE" };
         let replace = self.order.replace.then(|| "REPLACE".to_owned());
         let ticket = self.ticket.iter().flat_map(|ticket| ["TICKET".to_owned(), ticket.clone()]);
-        // Within the cluster, the time in transit does not extend a key's life.
-        let expiry = if self.ticket.is_some() { Expiry::Absolute } else { Expiry::Relative };
+        let destination = if self.ticket.is_some() { Destination::Shard } else { Destination::Server };
         let options: Vec<String> = replace.into_iter().chain(ticket).collect();
         let packed = if part.is_heavy() {
-            let packing = tokio::task::spawn_blocking(move || part.pack(command, expiry, &options));
+            let packing = tokio::task::spawn_blocking(move || part.pack(command, destination, &options));
             packing.await.map_err(|_| Error::err(CRASHED))?
         } else {
-            part.pack(command, expiry, &options)
+            part.pack(command, destination, &options)
         };
         packed.numbers.iter().for_each(|number| self.set_progress(*number, Progress::Sent));
         if let Err(trouble) = self.exchange(&mut target, &packed, Progress::OnlyHere).await {
@@ -401,7 +402,30 @@ impl MigrateJob {
             // The target may refuse a key because it has arrived the first time.
             self.exchange(&mut target, &packed, Progress::Sent).await?;
         }
+        if destination == Destination::Server {
+            self.protect_arrived(&mut target, &packed.numbers).await?;
+        }
         Ok(target)
+    }
+
+    /// Protects those of the keys `numbers` at the target that have arrived and are protected here. A key stays here too
+    /// unless that succeeds.
+    async fn protect_arrived(&mut self, target: &mut Target, numbers: &[usize]) -> Result<(), TargetIoError> {
+        let is_due = |key: &MigratingKey| key.is_protected && key.progress == Progress::Arrived;
+        let due =
+            Vec::from_iter(numbers.iter().copied().filter(|number| is_due(&self.migrating_keys[*number])));
+        due.iter().for_each(|number| self.set_progress(*number, Progress::Sent));
+        for number in &due {
+            target.write(&protecting_commands(&self.migrating_keys[*number].key)).await?;
+        }
+        for number in due {
+            target.line().await?;
+            match target.line().await?.first() {
+                Some(b':') => self.set_progress(number, Progress::Arrived),
+                Some(_) | None => self.fail(Error::err(NOT_PROTECTED)),
+            }
+        }
+        Ok(())
     }
 
     /// Writes `packed`, and reads the replies. A key that the target refuses gets the progress `if_refused`.

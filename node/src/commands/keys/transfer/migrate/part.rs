@@ -1,6 +1,7 @@
 //! A part of a MIGRATE: the keys that are sent to the target in one round trip, encoded as RESTORE commands.
 
 use capstan_node_resp::{Reply, Resp};
+use capstan_node_store::Entry;
 use capstan_node_store::rdb::payload;
 use capstan_proto::env::UnixMs;
 
@@ -17,17 +18,19 @@ const LARGE_VALUE_BYTES: usize = 64 * 1024;
 struct DumpedKey {
     key: Box<[u8]>,
     expires: Option<UnixMs>,
+    is_protected: bool,
     /// The serialized value, without the checksum.
     payload: Vec<u8>,
 }
 
-/// How a RESTORE states when its key expires.
+/// Where the keys go.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Expiry {
-    /// As a time to live.
-    Relative,
-    /// As a time of day, with the option ABSTTL.
-    Absolute,
+pub(super) enum Destination {
+    /// Any server. A RESTORE states a time to live, and cannot protect its key.
+    Server,
+    /// Another shard of this cluster. A RESTORE has the option ABSTTL, so that the time in transit does not extend a key's
+    /// life, and NO-EVICT for a protected key.
+    Shard,
 }
 
 /// Keys that are sent together.
@@ -65,25 +68,28 @@ impl Part {
         self.bytes >= LARGE_VALUE_BYTES
     }
 
-    pub(super) fn add(&mut self, number: usize, key: &[u8], expires: Option<UnixMs>, payload: Vec<u8>) {
+    pub(super) fn add(&mut self, number: usize, entry: &Entry) {
+        let (key, payload) = (entry.key(), payload::write_unsealed(entry));
         self.bytes += key.len() + payload.len();
         self.numbers.push(number);
-        self.dumped.push(DumpedKey { key: key.into(), expires, payload });
+        let (expires, is_protected) = (entry.expires(), entry.is_protected());
+        self.dumped.push(DumpedKey { key: key.into(), expires, is_protected, payload });
     }
 
     /// Encodes each key as a call of `command` that ends with `options`.
-    pub(super) fn pack(self, command: &str, expiry: Expiry, options: &[String]) -> Packed {
+    pub(super) fn pack(self, command: &str, destination: Destination, options: &[String]) -> Packed {
         let mut pieces = Vec::new();
         let mut out = Reply::over(Vec::new(), Resp::Two);
-        let (origin_ms, abs_ttl) = match expiry {
-            Expiry::Relative => (self.read_at.0, None),
-            Expiry::Absolute => (0, Some("ABSTTL")),
+        let (origin_ms, abs_ttl) = match destination {
+            Destination::Server => (self.read_at.0, None),
+            Destination::Shard => (0, Some("ABSTTL")),
         };
         let options = Vec::from_iter(options.iter().map(String::as_str).chain(abs_ttl));
-        for DumpedKey { key, expires, mut payload } in self.dumped {
+        for DumpedKey { key, expires, is_protected, mut payload } in self.dumped {
             let ttl = expires.map_or(0, |at| at.0.saturating_sub(origin_ms).max(1));
             payload::seal(&mut payload);
-            out.array(4 + options.len());
+            let protection = (is_protected && destination == Destination::Shard).then_some("NO-EVICT");
+            out.array(4 + options.len() + usize::from(protection.is_some()));
             out.bulk(command.as_bytes());
             out.bulk(&key);
             out.bulk(ttl.to_string().as_bytes());
@@ -95,9 +101,20 @@ impl Part {
                 pieces.extend([before.into_bytes(), payload]);
                 out.raw(b"\r\n");
             }
-            options.iter().for_each(|option| out.bulk(option.as_bytes()));
+            options.iter().chain(&protection).for_each(|option| out.bulk(option.as_bytes()));
         }
         pieces.push(out.into_bytes());
         Packed { pieces, numbers: self.numbers }
     }
+}
+
+/// Returns the commands that protect `key` on another server. They have two replies, of which the first is an error
+/// unless the server is in a cluster.
+pub(super) fn protecting_commands(key: &[u8]) -> Vec<u8> {
+    let mut out = Reply::over(Vec::new(), Resp::Two);
+    for command in [&[&b"ASKING"[..]][..], &[b"BLESS", b"SET", key, b"NO-EVICT"]] {
+        out.array(command.len());
+        command.iter().for_each(|word| out.bulk(word));
+    }
+    out.into_bytes()
 }
