@@ -1,7 +1,7 @@
 //! The background task of `value-compression`, which trains dictionaries and converts the stored keys.
 //!
 //! Conversion runs on a worker thread in short slices, like compaction. Each blocking thread would put the new entries into
-//! pages of its own.
+//! pages of its own, which stay partly empty.
 
 use crate::core::NodeCore;
 use capstan_node_engine::config::Mode;
@@ -38,11 +38,13 @@ pub(crate) async fn run(core: Arc<NodeCore>) {
             Heap::collect_own_pages();
             engine.lanes.give_memory_back();
         }
+        let is_full = engine.memory.is_above_threshold();
         match progress {
             _ if compression.is_training_due() => tokio::task::yield_now().await,
-            Progress::More if engine.memory.is_above_threshold() || compression.awaits_first_dictionary() => {
-                tokio::task::yield_now().await;
+            Progress::More if is_full && compression.awaits_first_conversion() => {
+                tokio::task::yield_now().await
             }
+            Progress::More if is_full => tokio::time::sleep(SLICE).await,
             Progress::More => tokio::time::sleep(core.now().since(began).min(TICK) * PAUSE_FACTOR).await,
             Progress::Done if compression.is_on() || converter.is_converting() => {
                 let _ = tokio::time::timeout(TICK, compression.work_available.notified()).await;

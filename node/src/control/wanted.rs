@@ -29,7 +29,7 @@ type Setter = Box<dyn Fn(&'static Row, &str, MemoryRisk) -> Result<(), String> +
 pub(crate) enum MemoryRisk {
     /// The command that changed the value has seen the keys of the node's shard, and has asked the operator if necessary.
     Allowed,
-    /// The wanted value may not have been checked against the node's keys: the node is in no shard, or is a primary that has just started.
+    /// The wanted value may not have been checked against the node's keys: the node is in no shard, or has just started.
     Forbidden,
 }
 
@@ -38,7 +38,7 @@ pub(crate) struct WantedFollower {
     set: Setter,
     /// False if `rename-command` has removed CONFIG, so that the node refuses every wanted value.
     pub(super) is_enabled: bool,
-    /// The values that the data directory has, or `None` if it has no such file.
+    /// The values that the data directory has, or `None` if it has none or they are being replaced.
     saved: watch::Sender<Option<Values>>,
     /// Notified when the accepted values may have changed.
     save_requested: Notify,
@@ -80,6 +80,7 @@ pub(super) async fn run_saves(incarnation: Arc<IncarnationContext>) {
         if core.wanted.saved.borrow().as_ref() == Some(&values) {
             continue;
         }
+        core.wanted.saved.send_replace(None);
         let dir = incarnation.dir.clone();
         match incarnation.offload.run(move || dir.save_wanted_settings(&values).map(|()| values)).await {
             Some(Ok(values)) => _ = core.wanted.saved.send_replace(Some(values)),
@@ -113,8 +114,9 @@ pub(super) fn load(
     }
     let mut values = saved.unwrap_or_default();
     // A node in no shard may have got files with keys since, so these settings wait until the keys are loaded.
+    let is_in_no_shard = cached.nodes.contains_key(&node) && !is_member;
     values.retain(|name, _| {
-        is_member || ![Key::Maxmemory, Key::MaxmemoryPolicy].iter().any(|key| key.row().name == name)
+        !is_in_no_shard || ![Key::Maxmemory, Key::MaxmemoryPolicy].iter().any(|key| key.row().name == name)
     });
     apply_before_loading(core, &values);
     Ok(())
@@ -143,11 +145,8 @@ pub(super) async fn follow(incarnation: &IncarnationContext, topology: &Topology
     if !core.engine.config.is_following(&values) {
         let shared = Arc::clone(core);
         let is_starting = core.wanted.applied_version().is_none();
-        let shard = topology.nodes.get(&incarnation.node).and_then(|row| topology.shards.get(&row.shard?));
-        let risk = match shard {
-            Some(shard) if !is_starting || shard.primary != incarnation.node => MemoryRisk::Allowed,
-            Some(_) | None => MemoryRisk::Forbidden,
-        };
+        let is_member = topology.nodes.get(&incarnation.node).is_some_and(|row| row.shard.is_some());
+        let risk = if is_member && !is_starting { MemoryRisk::Allowed } else { MemoryRisk::Forbidden };
         let following = move || {
             shared.engine.config.follow_wanted(&values, |row, value| (shared.wanted.set)(row, value, risk));
         };

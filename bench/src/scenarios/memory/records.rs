@@ -18,7 +18,8 @@ use std::process::Command;
 const TOPIC: Topic = ("records", "Resident bytes per record of Debian's package index");
 const CPU_TOPIC: Topic =
     ("records-cpu", "Server CPU per command on a record as JSON text, without a pipeline, in µs");
-/// The resident size must be stable for this many times as long as usual, because it hardly changes during a conversion.
+/// The measurement waits this many times as long as usual for a stable resident size, which also stands still for a
+/// while during the conversion of keys to a new dictionary.
 const PATIENCE_FACTOR: u32 = 3;
 const CONNECTIONS: usize = 50;
 const SHORT_FIELDS: [&str; 8] =

@@ -83,7 +83,10 @@ impl Config {
         let accepted =
             self.accepted_values().remove(row.name).filter(|_| row.check_changeable_on_all_nodes().is_ok());
         match (next.flag_or_variable(row.key), accepted.map(|value| self.canonical(row, &value))) {
-            (None, Some(wanted)) => (wanted, "the cluster state".to_owned()),
+            (None, Some(wanted)) if self.wanted_value(row.key).as_ref() == Some(&wanted) => {
+                (wanted, "the cluster state".to_owned())
+            }
+            (None, Some(kept)) => (kept, "its refusal of a change".to_owned()),
             (Some(place), _) => (next.shown(row.key), place),
             (None, None) if next.is_configured(row.key) => (next.shown(row.key), "its file".to_owned()),
             (None, None) => (next.shown(row.key), "the default".to_owned()),

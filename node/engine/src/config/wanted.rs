@@ -19,7 +19,8 @@ pub(super) struct Wanted {
     values: Values,
     /// Why the node has not taken a value, or has not given up a kept one, by name.
     refusals: BTreeMap<String, String>,
-    /// The earlier wanted values whose change or removal the node has refused. The next start must begin with them.
+    /// The running values of the settings whose change the node has refused, unless they are its own. The next start must
+    /// begin with them.
     kept: Values,
     /// The values that apply without wanted settings: those of the start, or of a later CONFIG REWRITE.
     own_values: BTreeMap<Key, String>,
@@ -27,8 +28,8 @@ pub(super) struct Wanted {
 
 impl Wanted {
     fn accepted(&self) -> Values {
-        let taken = self.values.iter().filter(|(name, _)| !self.refusals.contains_key(*name));
-        taken.chain(&self.kept).map(|(name, value)| (name.clone(), value.clone())).collect()
+        let unrefused = self.values.iter().filter(|(name, _)| !self.refusals.contains_key(*name));
+        unrefused.chain(&self.kept).map(|(name, value)| (name.clone(), value.clone())).collect()
     }
 
     pub(super) fn record_saved(&mut self, key: Key, value: &str) {
@@ -71,19 +72,24 @@ impl Config {
                     "this node does not take the cluster's change of a setting"
                 );
             }
-            refusals.extend(outcome.err().map(|why| (name, why)));
+            refusals.extend(outcome.err().map(|why| (name, why, self.value_to_keep(name))));
         }
         let wanted = &mut self.book.lock().wanted;
-        let mut accepted = wanted.accepted();
         for name in changed_names {
             wanted.refusals.remove(name);
             wanted.kept.remove(name);
         }
-        for (name, why) in refusals {
-            wanted.kept.extend(accepted.remove_entry(name));
+        for (name, why, kept) in refusals {
+            wanted.kept.extend(kept.map(|value| (name.clone(), value)));
             wanted.refusals.insert(name.clone(), why);
         }
         wanted.values.clone_from(values);
+    }
+
+    /// Returns the running value of the setting `name`, unless that is the node's own.
+    fn value_to_keep(&self, name: &str) -> Option<String> {
+        let key = rows::find(name).filter(|row| row.check_changeable_on_all_nodes().is_ok())?.key;
+        Some(self.shown(key)).filter(|running| *running != self.own_value(key))
     }
 
     fn lowers_limit(&self, values: &Values) -> bool {
@@ -93,8 +99,8 @@ impl Config {
         new_bytes != 0 && (self.size(row.key) == 0 || new_bytes < self.size(row.key))
     }
 
-    /// Returns the last wanted value of each setting that the node has not refused. Only those may be applied before the
-    /// data is loaded, because a refusal can depend on the data.
+    /// Returns the wanted values, with the running value in place of each refused change. Only those may be applied before
+    /// the data is loaded, because a refusal can depend on the data.
     #[must_use]
     pub fn accepted_values(&self) -> Values {
         self.book.lock().wanted.accepted()
@@ -117,16 +123,24 @@ impl Config {
             }
             set(row, &value)?;
         }
-        self.leave_to_cluster(row.key);
+        self.book.lock().unsaved.remove(&row.key);
         Ok(())
     }
 
     /// Records that the present value of `key` comes from the cluster state, so that CONFIG REWRITE does not save it.
     pub fn leave_to_cluster(&self, key: Key) {
+        let name = key.row().name;
+        let is_met = self.shown(key) == self.wanted_value(key).unwrap_or_else(|| self.own_value(key));
+        let kept = self.value_to_keep(name);
         let mut book = self.book.lock();
         book.unsaved.remove(&key);
-        book.wanted.refusals.remove(key.row().name);
-        book.wanted.kept.remove(key.row().name);
+        book.wanted.kept.remove(name);
+        if is_met {
+            book.wanted.refusals.remove(name);
+        } else if book.wanted.refusals.contains_key(name) {
+            // The value is from a cluster state that has not arrived yet, so the refused one must stay refused.
+            book.wanted.kept.extend(kept.map(|value| (name.to_owned(), value)));
+        }
     }
 
     /// Returns the value that `key` has if no value is wanted.
@@ -153,7 +167,8 @@ impl Config {
         let unmet = values.iter().chain(own).filter_map(|(name, wanted_value)| {
             let row = rows::find(name);
             let value = row.map(|row| self.shown_to_admins(row.key)).unwrap_or_default();
-            if row.is_some_and(|row| self.canonical(row, wanted_value) == value) {
+            let keeps_removed_value = !values.contains_key(name);
+            if !keeps_removed_value && row.is_some_and(|row| self.canonical(row, wanted_value) == value) {
                 return None;
             }
             let configured = row.and_then(|row| book.configured.get(&row.key));
@@ -164,7 +179,7 @@ impl Config {
                 (None, None) => "it was changed on that node".to_owned(),
             };
             let is_overridden = overriding.is_some();
-            let (value, keeps_removed_value) = (shortened(&value), !values.contains_key(name));
+            let value = shortened(&value);
             Some(v1::UnmetSetting { name: name.clone(), value, why, is_overridden, keeps_removed_value })
         });
         unmet.take(REPORTED_MAX).collect()
@@ -254,6 +269,19 @@ pub(super) mod tests {
     }
 
     #[test]
+    fn value_from_config_set_or_from_a_later_state_is_kept_in_place_of_a_refused_one() {
+        let config = Config::default();
+        let limit = |bytes: &str| Values::from([("maxmemory".into(), bytes.into())]);
+        follow(&config, &[]);
+        set(&config, "maxmemory", "4096").expect("valid");
+        config.follow_wanted(&limit("2048"), |_, _| Err("the keys would not fit".to_owned()));
+        assert_eq!(config.accepted_values(), limit("4096"));
+        set(&config, "maxmemory", "8192").expect("valid");
+        config.leave_to_cluster(Key::Maxmemory);
+        assert_eq!(config.accepted_values(), limit("8192"));
+    }
+
+    #[test]
     fn kept_value_ends_with_a_confirmation_or_an_accepted_change() {
         let refusing_config = || {
             let config = Config::default();
@@ -262,6 +290,7 @@ pub(super) mod tests {
             config
         };
         let confirmed = refusing_config();
+        set(&confirmed, "maxmemory", "0").expect("valid");
         confirmed.leave_to_cluster(Key::Maxmemory);
         assert!(confirmed.accepted_values().is_empty() && unmet(&confirmed).is_empty());
         let changed = refusing_config();

@@ -164,15 +164,16 @@ pub(crate) fn plan(core: &NodeCore, pairs: &[(&[u8], &[u8])]) -> Result<Vec<Chan
     Ok(changes)
 }
 
-/// Fails if compression is off after `changes`, and they make the expanded data exceed `maxmemory`. A restart would then
-/// evict keys. That includes a lower limit while some values are still compressed.
+/// Fails if `changes` turn compression off, or lower `maxmemory` while values are still being expanded, and the expanded
+/// data would exceed the limit. A restart would then evict keys.
 fn check_fits_uncompressed(core: &NodeCore, changes: &[Change]) -> Result<(), SetError> {
     let (config, change_of) = (core.config(), |key| changes.iter().find(|change| change.key == key));
     let was_on = core.lanes().compression().is_on();
     let is_on = change_of(Key::ValueCompression).map_or(was_on, |it| it.value != Value::Number(0));
     let old_limit = config.size(Key::Maxmemory);
     let limit = change_of(Key::Maxmemory).map_or(old_limit, |it| config.maxmemory_bytes(&it.value));
-    if is_on || limit == 0 || !was_on && (1..=limit).contains(&old_limit) {
+    let lowers_limit = old_limit == 0 || limit < old_limit;
+    if is_on || limit == 0 || !(was_on || lowers_limit) {
         return Ok(());
     }
     let Some(needed) = core.engine.memory.limit_without_compression().filter(|needed| *needed as u64 > limit)
@@ -287,9 +288,16 @@ pub(crate) fn save(core: &NodeCore, path: &Path, rows: &[&'static Row]) -> Resul
     let edit = |old: &[u8]| config.rewritten(old, &settings).map_err(std::io::Error::other);
     disk.edit(path, &edit).map_err(|error| failed(&error))?;
     for (row, value) in &settings {
-        let candidates = [config.wanted_value(row.key), config.accepted_values().remove(row.name)];
-        let wanted = candidates.into_iter().flatten().find(|wanted| wanted != value);
-        let by_cluster = wanted.map(|_| "the wanted value in the cluster state".to_owned());
+        let by_cluster = [
+            (config.wanted_value(row.key), "the wanted value in the cluster state"),
+            (
+                config.accepted_values().remove(row.name),
+                "the value that the node kept when it refused a change",
+            ),
+        ];
+        let by_cluster =
+            by_cluster.into_iter().find(|(other, _)| other.as_ref().is_some_and(|other| other != value));
+        let by_cluster = by_cluster.map(|(_, place)| place.to_owned());
         if let Some(place) = config.overriding_place(row.key, value).or(by_cluster) {
             tracing::warn!(setting = row.name, "{place} overrides the saved value at the next start");
         }

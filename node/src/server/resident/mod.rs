@@ -28,7 +28,7 @@ const SLICE: Duration = Duration::from_millis(1);
 /// The pause after each region that becomes a huge page, in which workers catch up with their clients.
 const CONVERSION_PAUSE: Duration = Duration::from_millis(10);
 /// After compression has converted the keys, the heap is compacted if that frees this fraction of it.
-const CONVERSION_WASTE_DIVISOR: usize = 64;
+const COMPRESSION_WASTE_DIVISOR: usize = 64;
 
 /// Runs the task. Never returns.
 pub(super) async fn run(core: Arc<NodeCore>) {
@@ -61,7 +61,7 @@ pub(super) async fn run(core: Arc<NodeCore>) {
             pass = Some(Pass::new(current.heap as usize, tolerated as usize / 2));
         }
         if pass.is_none() && core.lanes().compression().take_compaction_request() {
-            pass = Some(Pass::new(current.heap as usize, current.heap as usize / CONVERSION_WASTE_DIVISOR));
+            pass = Some(Pass::new(current.heap as usize, current.heap as usize / COMPRESSION_WASTE_DIVISOR));
         }
         let percent = pass.as_ref().map_or(0, |_| cpu_percent(&core));
         core.gauges.compaction.cpu_percent.store(percent, Relaxed);

@@ -117,7 +117,7 @@ struct Walk {
     cursor: SlotCursor,
     steps: usize,
     /// Whether the setting or the dictionary has changed, so that the walk replaces most entries.
-    is_conversion: bool,
+    has_new_goal: bool,
 }
 
 impl Walk {
@@ -152,10 +152,10 @@ impl Converter {
         let compression = lanes.compression();
         let may_walk_again =
             self.walk.is_none() && (self.idle_steps_left == 0 || !compression.has_plenty_of_memory());
-        let is_conversion = compression.needs_conversion.swap(false, Relaxed);
-        if is_conversion || may_walk_again && compression.wants_another_walk.swap(false, Relaxed) {
+        let has_new_goal = compression.needs_conversion.swap(false, Relaxed);
+        if has_new_goal || may_walk_again && compression.wants_another_walk.swap(false, Relaxed) {
             let (goal, cursor) = (Goal::of(compression), SlotCursor::default());
-            self.walk = Some(Walk { goal, lane: 0, slot: 0, cursor, steps: 0, is_conversion });
+            self.walk = Some(Walk { goal, lane: 0, slot: 0, cursor, steps: 0, has_new_goal });
         }
         let Some(walk) = self.walk.as_mut().filter(|walk| walk.goal.is_on || has_room) else {
             return self.compress_edited(lanes);
@@ -164,7 +164,7 @@ impl Converter {
             if walk.goal.newest.is_some() {
                 compression.awaits_first_conversion.store(false, Relaxed);
             }
-            compression.needs_compaction.fetch_or(walk.is_conversion && walk.goal.newest.is_some(), Relaxed);
+            compression.needs_compaction.fetch_or(walk.has_new_goal && walk.goal.newest.is_some(), Relaxed);
             (self.idle_steps_left, self.walk) = (walk.steps / STEPS_PER_IDLE_STEP, None);
             return Progress::More;
         }

@@ -60,7 +60,7 @@ fn finding(view: &View, unmet: Unmet<'_>, group: &Group) -> Finding {
             format!("`capstan settings set {name} {argument}{scope}` applies the wanted value again")
         }
         None => format!(
-            "`capstan settings set` makes a value wanted again, and `capstan settings unset {name}` gives each node its own"
+            "`capstan settings set` makes a value wanted again, and `capstan settings unset {name}` returns each node to its own value"
         ),
     };
     Finding::new(Kind::WantedSettingDiffers, Subject::Setting(name.to_owned()), printable(&what))
