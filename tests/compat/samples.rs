@@ -86,7 +86,8 @@ fn read_file(path: &Path, keys: &mut Map<String, Value>) -> Result<usize, RdbFil
         }
         RdbItem::Foreign { key, what, .. } => println!("{}: {} is {what}", path.display(), text(key)),
         RdbItem::Import { slots, .. } => println!("{}: slots {slots:?} are being imported", path.display()),
-        RdbItem::SearchIndexes(_) | RdbItem::SkippedIndex(_) => {
+        RdbItem::Command { db, .. } => println!("{}: a command in database {db}", path.display()),
+        RdbItem::SearchIndexes(_) | RdbItem::SkippedIndex(_) | RdbItem::DragonflySearch(_) => {
             println!("{}: search indexes", path.display())
         }
         RdbItem::Functions(source) => println!("{}: functions of {} bytes", path.display(), source.len()),

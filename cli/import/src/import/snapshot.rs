@@ -6,9 +6,9 @@ use crate::selection::{Key, Selection};
 use crate::values::Dump;
 use crate::{Error, Result, unix_ms};
 use capstan_node_store::hash::Hasher;
-use capstan_node_store::rdb::crc64;
 use capstan_node_store::rdb::file::{RdbFileError, RdbItem, RdbReader};
 use capstan_node_store::rdb::redis_indexes::{self, Index};
+use capstan_node_store::rdb::{self, crc64, form};
 use capstan_proto::search_index::{self, Catalog};
 use std::io::Read;
 use std::path::Path;
@@ -34,6 +34,8 @@ pub(super) struct Batch {
 struct Record<'a> {
     bytes: &'a [u8],
     content: Content,
+    /// The payload of a key whose record cannot be decoded without the rest of the file.
+    rewritten: Option<Vec<u8>>,
     /// The RDB version of the file.
     version: u16,
     is_last: bool,
@@ -66,10 +68,12 @@ fn read_records(path: &Path, mut visit: impl FnMut(Record<'_>) -> Result<bool>) 
     let digits = window[..HEAD].iter().filter(|byte| byte.is_ascii_digit());
     let version = digits.fold(0, |version, digit| version * 10 + u16::from(digit - b'0'));
     while !reading.has_ended() {
-        let mut content = Content::Other;
+        let (mut content, mut rewritten, mut has_command) = (Content::Other, None, false);
+        let needs_template = window.get(at).copied().is_some_and(form::needs_template);
         let step = reading.step(&window[at..], |it| {
             content = match it {
                 RdbItem::Key(entry) => {
+                    rewritten = needs_template.then(|| rdb::payload::write(&entry));
                     Content::Key(Key::new(entry.db(), entry.key()), entry.expires().map(|at| at.0))
                 }
                 RdbItem::Foreign { db, key, expires, .. } => {
@@ -77,9 +81,20 @@ fn read_records(path: &Path, mut visit: impl FnMut(Record<'_>) -> Result<bool>) 
                 }
                 RdbItem::SkippedIndex(_) => Content::SearchIndexes,
                 RdbItem::SearchIndexes(catalog) => Content::Catalog(catalog.to_vec()),
-                RdbItem::Import { .. } | RdbItem::Functions(_) => Content::Other,
+                RdbItem::Command { .. } => {
+                    has_command = true;
+                    Content::Other
+                }
+                RdbItem::Import { .. } | RdbItem::Functions(_) | RdbItem::DragonflySearch(_) => {
+                    Content::Other
+                }
             }
         });
+        // Valkey sends commands within a snapshot only to a replica that asks for them, which the import does not.
+        if has_command {
+            let why = "the source's snapshot has commands between its keys; --method scan does not need it";
+            return Err(Error::Refused(why.into()));
+        }
         let bytes = match step {
             Ok(len) => &window[at..at + len],
             Err(trouble) => {
@@ -91,7 +106,7 @@ fn read_records(path: &Path, mut visit: impl FnMut(Record<'_>) -> Result<bool>) 
             }
         };
         at += bytes.len();
-        if !visit(Record { bytes, content, version, is_last: reading.has_ended() })? {
+        if !visit(Record { bytes, content, rewritten, version, is_last: reading.has_ended() })? {
             break;
         }
     }
@@ -106,13 +121,15 @@ pub(super) fn split(
     mut deliver: impl FnMut(Batch) -> bool,
 ) -> Result<()> {
     let mut batch = Batch::default();
-    read_records(path, |Record { bytes, content, version, is_last }| {
+    read_records(path, |Record { bytes, content, rewritten, version, is_last }| {
         if let Content::Key(key, expires) = content {
             batch.read += 1;
             if selection.has(key.db, &key.name) {
-                let payload = payload(bytes, version).ok_or_else(|| damaged(RdbFileError::NotRdb))?.into();
-                batch.bytes += bytes.len();
-                batch.items.push((key, Some(Dump { payload, expires })));
+                let payload = rewritten
+                    .or_else(|| payload(bytes, version))
+                    .ok_or_else(|| damaged(RdbFileError::NotRdb))?;
+                batch.bytes += payload.len();
+                batch.items.push((key, Some(Dump { payload: payload.into(), expires })));
             }
         }
         let is_due = batch.read >= BATCH_KEYS as u64 || batch.bytes >= BATCH_BYTES || is_last;

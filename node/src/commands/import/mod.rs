@@ -18,9 +18,12 @@
 //! constructed files.
 
 mod doubts;
+mod dragonfly;
 mod fields;
 #[cfg(test)]
 mod file_tests;
+#[cfg(test)]
+mod format_tests;
 mod libraries;
 mod modules;
 mod newer;
@@ -71,6 +74,8 @@ pub(super) struct ImportResult {
     pub(super) libraries: capstan_proto::library::Libraries,
     /// The encoded definitions of search indexes in a dump of Capstan.
     search_indexes: Option<Vec<u8>>,
+    /// The search indexes in a snapshot of Dragonfly.
+    dragonfly_indexes: capstan_proto::search_index::Catalog,
 }
 
 /// The state of an import in progress.
@@ -137,7 +142,7 @@ fn fill_databases<T, E>(
 impl Importer<'_> {
     fn take(&mut self, item: Item<'_>) -> Result<(), String> {
         match item {
-            Item::Found(found) => self.put(found),
+            Item::Found(found) => self.put(found)?,
             Item::Commands => {
                 // Only a dump can have pinned keys.
                 (self.db, self.databases) = (0, self.ctx.core.config().databases());
@@ -160,7 +165,7 @@ impl Importer<'_> {
     }
 
     /// Imports one item of an RDB dump.
-    fn put(&mut self, found: RdbItem<'_>) {
+    fn put(&mut self, found: RdbItem<'_>) -> Result<(), String> {
         match found {
             RdbItem::Key(entry) => self.put_entry(entry),
             RdbItem::Foreign { db, expires, .. } if self.is_expired_in_missing_db(db, expires) => {
@@ -173,7 +178,13 @@ impl Importer<'_> {
             RdbItem::Functions(code) => self.put_library(code),
             RdbItem::SkippedIndex(what) => tracing::warn!("{what} is skipped: create it with FT.CREATE"),
             RdbItem::SearchIndexes(catalog) => self.result.search_indexes = Some(catalog.to_vec()),
+            RdbItem::DragonflySearch(definition) => self.put_search_definition(definition),
+            RdbItem::Command { db, args } => {
+                self.db = db.into();
+                self.take(Item::Command(args))?;
+            }
         }
+        Ok(())
     }
 
     fn put_entry(&mut self, entry: Entry) {
@@ -435,9 +446,11 @@ pub(crate) fn load(core: &NodeCore, source: &Source) -> Result<(), StartError> {
         unknown => tracing::warn!("skipped because of leave-out-unknown: {unknown}"),
     }
     capstan_node_engine::persistence::libraries::imported(&core.disk, &filled.libraries, source)?;
+    let translated =
+        Some(&filled.dragonfly_indexes).filter(|it| !it.is_empty()).map(capstan_proto::search_index::encode);
     capstan_node_engine::persistence::search_indexes::imported(
         &core.disk,
-        filled.search_indexes.as_deref(),
+        filled.search_indexes.or(translated).as_deref(),
         source,
     )
     .map_err(|why| StartError::Unknown(from.to_owned(), why))?;

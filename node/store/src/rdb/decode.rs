@@ -299,3 +299,26 @@ fn each_pair<'i>(
     }
     Ok(())
 }
+
+/// Builds a hash from the fields that `fill` passes to its argument.
+pub(super) fn hash_of(
+    place: TargetKey<'_>,
+    fill: impl FnOnce(&mut dyn FnMut(hash::Field<'_>) -> Result<(), FormatError>) -> Result<(), FormatError>,
+) -> Result<Entry, FormatError> {
+    let mut builder = CollectionBuilder::<Hash>::new(place);
+    fill(&mut |field| builder.add_field(field))?;
+    builder.finish()
+}
+
+/// Builds a set from its members, each with the time at which it expires.
+pub(super) fn set_with_deadlines(
+    place: TargetKey<'_>,
+    members: &[(impl AsRef<[u8]>, Option<UnixMs>)],
+) -> Result<Entry, FormatError> {
+    if members.iter().any(|(_, deadline)| deadline.is_some()) {
+        return Err(FormatError::Foreign(super::Foreign::Unsupported("a set with expiring members")));
+    }
+    let mut builder = CollectionBuilder::<Set>::new(place);
+    members.iter().try_for_each(|(member, _)| builder.add(set::Change::Add { member: member.as_ref() }))?;
+    builder.finish()
+}

@@ -57,9 +57,23 @@ pub(crate) const HASH_EXPIRING_LISTPACK: u8 = 25;
 pub(crate) const STREAM_4: u8 = 26;
 /// A stream that can also have pending entries without a consumer, as XNACK leaves them.
 pub(crate) const STREAM_5: u8 = 27;
+/// A hash in a payload of Redis 8.10: the names of its template, then a listpack of a number and the values.
+pub(crate) const HASH_NAMES_LISTPACK: u8 = 29;
+/// A hash in a file of Redis 8.10: a listpack of its template's number and the values.
+pub(crate) const HASH_TEMPLATE_LISTPACK: u8 = 30;
+/// A hash in a payload of Redis 8.10: the names of its template, then the values.
+pub(crate) const HASH_NAMES: u8 = 31;
+/// A hash in a file of Redis 8.10: its template's number, then the values.
+pub(crate) const HASH_TEMPLATE: u8 = 32;
 /// Not a value type. From Redis 8.6 on, the metadata that modules attach to a key precedes the key's type
 /// byte, in files and in payloads.
 pub(crate) const KEY_METADATA: u8 = 243;
+
+/// Returns whether a value of Redis with this type byte can be decoded only with the templates of its file.
+#[must_use]
+pub const fn needs_template(form: u8) -> bool {
+    matches!(form, HASH_TEMPLATE_LISTPACK | HASH_TEMPLATE)
+}
 
 /// Returns the RDB version for a payload that begins with the type byte `form`: the oldest version that has
 /// this type, but at least [`super::VERSION`].

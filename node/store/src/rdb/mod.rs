@@ -1,13 +1,16 @@
 //! Redis' RDB format for values and files, as used by DUMP, RESTORE, MIGRATE and SYNC.
 //!
-//! [`decode`] reads the supported types in every encoding that any version of Redis or Valkey writes.
+//! [`decode`] reads the supported types in every encoding that any version of Redis, Valkey or Dragonfly writes.
 //! [`skip`] steps over other types if their encoding shows where they end. [`encode`] writes the oldest
 //! format that can hold a value, but none below [`VERSION`], so that as many servers as possible can read it.
 //!
-//! This module does no I/O. Its input is untrusted: it never allocates more than the input can fill, and
-//! reports inconsistent input as a [`FormatError`].
+//! This module opens no files. Its input is untrusted: it never allocates more than the input can fill, except for a
+//! bitmap of limited size, and reports inconsistent input as a [`FormatError`].
 
+mod bitmap;
 pub mod decode;
+mod dialect;
+mod dragonfly;
 pub(crate) mod encode;
 #[cfg(test)]
 mod field_tests;
@@ -17,10 +20,13 @@ pub mod functions;
 mod index_names;
 mod intset;
 mod listpack;
+#[cfg(test)]
+mod newer_tests;
 pub mod payload;
 pub mod redis_indexes;
 pub(crate) mod skip;
 mod stream;
+mod templates;
 #[cfg(test)]
 mod tests;
 mod ziplist;

@@ -1,7 +1,8 @@
 //! The payloads of DUMP and RESTORE: the type byte and the value, then the RDB version and a checksum of all
 //! preceding bytes, both little-endian.
 
-use super::decode::{self, TargetKey};
+use super::decode::TargetKey;
+use super::dialect::Dialect;
 use super::input::Input;
 use super::{FormatError, Origin, VERSION, crc64, encode, form, output, skip, stream};
 use crate::Entry;
@@ -70,7 +71,8 @@ pub fn seal(out: &mut Vec<u8>) {
 pub fn read(payload: &[u8], place: TargetKey<'_>) -> Result<Entry, PayloadError> {
     let (summed, sum) = payload.split_last_chunk().ok_or(PayloadError::Frame)?;
     let (value, version) = summed.split_last_chunk().ok_or(PayloadError::Frame)?;
-    let origin = Origin::of(u16::from_le_bytes(*version)).ok_or(PayloadError::Frame)?;
+    let version = u16::from_le_bytes(*version);
+    let origin = Origin::of(version).ok_or(PayloadError::Frame)?;
     // Redis 8 writes a zero checksum when it migrates slots.
     if *sum != [0; 8] && crc64::update(0, summed) != u64::from_le_bytes(*sum) {
         return Err(PayloadError::Frame);
@@ -80,7 +82,7 @@ pub fn read(payload: &[u8], place: TargetKey<'_>) -> Result<Entry, PayloadError>
         input.byte()?;
         skip::key_metadata(&mut input)?;
     }
-    let mut decoded = decode::value(input.byte()?, origin, &mut input, place)?;
+    let mut decoded = Dialect::new(origin, version).value(input.byte()?, &mut input, place)?;
     let mut behind = input;
     if behind.text().is_ok_and(|name| *name == *stream::activity::FIELD) {
         stream::activity::restore(&mut decoded, &behind.text()?)?;

@@ -128,13 +128,17 @@ proptest! {
 fn fuzzing_finds_no_panic_and_no_empty_collection() {
     bolero::check!().for_each(|bytes: &[u8]| {
         let [form, value @ ..] = bytes else { return };
-        for version in [10, 80] {
+        for version in [9, 10, 15, 17, 80, 81] {
             if let Ok(entry) = read(&framed(*form, value, version)) {
                 assert!(!content(&entry).1.is_empty());
             }
         }
-        let head: &[u8] = if form % 2 == 0 { b"REDIS0004" } else { b"VALKEY080" };
-        let _ = outcome(&[head, value].concat());
+        for head in [b"REDIS0004", b"REDIS0009", b"REDIS0017", b"VALKEY080", b"VALKEY081"] {
+            let _ = outcome(&[head, bytes].concat());
+        }
+        for codec in [1, 2] {
+            let _ = super::newer_tests::decompressed(&[b"VCS\x01", &[codec, 0, 1], bytes].concat());
+        }
     });
 }
 
@@ -359,6 +363,8 @@ fn a_file_holds_every_key_with_its_database_and_expiry() {
         | RdbItem::Import { .. }
         | RdbItem::Functions(_)
         | RdbItem::SearchIndexes(_)
+        | RdbItem::DragonflySearch(_)
+        | RdbItem::Command { .. }
         | RdbItem::SkippedIndex(_) => {
             panic!("{there:?}")
         }

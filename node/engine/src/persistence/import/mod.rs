@@ -5,6 +5,7 @@
 //! holds the imported data, files from Redis are renamed, so that a later start cannot bring back keys that
 //! were deleted since. A node without a WAL loads its dump at every start, as Redis does.
 
+mod dragonfly;
 mod manifest;
 pub mod reading;
 pub mod sources;
@@ -47,7 +48,7 @@ pub enum ImportError {
     /// The node began to shut down during the import.
     #[error("the node is shutting down")]
     Stopping,
-    /// There is both an append-only file and a Capstan dump, and it is unknown which is newer.
+    /// There are both files of another server and a Capstan dump, and it is unknown which is newer.
     #[error("both {0} and {1} may be the data: take one of the two away")]
     Either(PathBuf, PathBuf),
 }
@@ -113,7 +114,7 @@ pub(crate) fn read(
     let Some(dump) = saving::path(core).filter(|_| !core.engine.env.disk.inline()) else {
         return Ok(ImportOutcome::default());
     };
-    let all = Source::all(dump);
+    let all = Source::all(dump.clone());
     let ours = all.last().filter(|source| !source.is_foreign());
     let stamp = ours.map(|dump| Stamp::new(&aux_field(dump.path(), dump::LOG_FIELD).unwrap_or_default()));
     let age = stamp.as_ref().map(|stamp| match (stamp.age(core), end) {
@@ -121,7 +122,9 @@ pub(crate) fn read(
         (age, _) => age,
     });
     let mut chosen = if age == Some(Age::Newer) { ours } else { choose(own, &all) };
-    if let (Some(Source::AppendOnly(theirs)), Some(Source::OurDump(ours))) = (chosen, all.last()) {
+    if let (Some(Source::AppendOnly(theirs) | Source::Dump(theirs)), Some(Source::OurDump(ours))) =
+        (chosen, all.last())
+    {
         return Err(ImportError::Either(theirs.clone(), ours.clone()));
     }
     if let (WalContents::Off, Some(dump)) = (own, chosen.map(Source::path))
@@ -141,7 +144,7 @@ pub(crate) fn read(
     for other in all.iter().filter(|source| source.is_foreign() && chosen != Some(source)) {
         let first = chosen.map_or(log, Source::path).display();
         tracing::warn!("{} is not read: {first} comes first", other.path().display());
-        aside.push((other.path().to_owned(), "unread"));
+        aside.extend(other.entries().into_iter().map(|path| (path, "unread")));
     }
     if let Some(source) = chosen {
         if own == WalContents::Keys {
@@ -149,9 +152,11 @@ pub(crate) fn read(
             core.engine.lanes.apply_node_wide(NodeWide::FlushAll);
         }
         core.frontend.upgrade().ok_or(ImportError::Stopping)?.import(source)?;
-        aside.extend(source.is_foreign().then(|| (source.path().to_owned(), "read")));
+        if source.is_foreign() {
+            aside.extend(source.entries().into_iter().map(|path| (path, "read")));
+        }
     }
-    protect_dump(all.last(), chosen, own, age, log);
+    protect_dump(all.iter().find(|source| source.path() == dump), chosen, own, age, log);
     if own == WalContents::Off {
         *core.pending_renames.lock() = std::mem::take(&mut aside);
     }
@@ -239,7 +244,8 @@ pub(super) fn rename_postponed(core: &Persistence) {
     let mut aside = std::mem::take(&mut *core.pending_renames.lock());
     // Skip a file that SAVE has replaced with a Capstan dump meanwhile.
     let all = saving::path(core).map(Source::all).unwrap_or_default();
-    aside.retain(|(path, _)| all.iter().any(|source| source.is_foreign() && source.path() == path));
+    let foreign: Vec<_> = all.iter().filter(|source| source.is_foreign()).flat_map(Source::entries).collect();
+    aside.retain(|(path, _)| foreign.contains(path));
     for (path, ending) in aside {
         if let Err(error) = rename(&path, ending) {
             warn_rename_failed(&path, &error);

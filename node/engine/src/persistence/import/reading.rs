@@ -12,7 +12,7 @@ use capstan_node_resp::numbers::text::parse_int;
 use capstan_node_resp::parse::{Limits, Parsed, Parser};
 use capstan_node_store::hash::Hasher;
 use capstan_node_store::raw::LENGTH_MAX;
-use capstan_node_store::rdb::file::{RdbFileError, RdbItem, RdbReader};
+use capstan_node_store::rdb::file::{Decompressed, RdbFileError, RdbItem, RdbReader};
 use std::io::{self, Read};
 
 /// Size of one read, unless a value needs more.
@@ -43,15 +43,28 @@ pub enum Unreadable {
     /// The command at this byte offset cannot be replayed.
     #[error("byte {0}: {1}. After BGREWRITEAOF the Redis that wrote it has files that need no such command")]
     Refused(u64, String),
+    /// The command at this byte offset of a dump cannot be replayed.
+    #[error("byte {0}: {1}. After SAVE the Valkey that wrote it has a dump without commands")]
+    InlineUpdate(u64, String),
     /// The manifest of an append-only directory is missing or invalid.
     #[error("{0}. Copy the whole directory again")]
     Manifest(String),
+    /// The files of a snapshot of Dragonfly do not form a whole.
+    #[error(
+        "{0}. Copy all files of one snapshot of Dragonfly, or take its files away to start without its data"
+    )]
+    Snapshot(String),
+    /// The file is the summary or a shard of a snapshot of Dragonfly, under another name.
+    #[error(
+        "this file of Dragonfly has only a part of a snapshot, or no keys. Copy NAME-summary.dfs and every NAME-0000.dfs, NAME-0001.dfs and so on under their own names, and take this file away"
+    )]
+    SnapshotPart,
 }
 
 const fn advice(trouble: &RdbFileError) -> &'static str {
     match trouble.may_be_newer() {
         true => {
-            "A server newer than Redis 8.8 and Valkey 9.1 may have written it: copy its keys with a client. Otherwise put another copy in its place"
+            "A server newer than Redis 8.12 and Valkey 9.2 may have written it: copy its keys with a client. Otherwise put another copy in its place"
         }
         false => "Put another copy in its place, or take it away to start without its data",
     }
@@ -69,25 +82,38 @@ pub enum Item<'a> {
     Bytes(usize),
 }
 
-/// The callback that receives each parsed item. It may reject an `Item::Command` with a reason; errors for
-/// other items are ignored.
+/// The callback that receives each parsed item. It may reject a command with a reason; errors for other
+/// items are ignored.
 pub type Visitor<'s> = &'s mut dyn FnMut(Item<'_>) -> Result<(), String>;
 
 /// A parser that holds a sliding window of a file in memory.
-pub struct Window<'s, R> {
+pub struct Window<'s, R: Read> {
     visit: Visitor<'s>,
-    file: R,
+    file: Decompressed<R>,
+    /// Number of bytes of the file that were reported as progress.
+    reported_bytes: u64,
+    /// Whether all other files of a snapshot of Dragonfly are read too.
+    is_in_snapshot: bool,
     bytes: Vec<u8>,
     /// Number of leading `bytes` that have been parsed.
     consumed: usize,
-    /// File offset of the first unparsed byte.
+    /// Offset of the first unparsed byte in the decompressed file.
     offset: u64,
 }
 
 impl<'s, R: Read> Window<'s, R> {
     /// Creates a parser and reads the first chunk of `file`.
     pub fn open(file: R, show: Visitor<'s>) -> io::Result<Self> {
-        let mut window = Self { visit: show, file, bytes: Vec::new(), consumed: 0, offset: 0 };
+        let file = Decompressed::open(file)?;
+        let mut window = Self {
+            visit: show,
+            file,
+            reported_bytes: 0,
+            is_in_snapshot: false,
+            bytes: Vec::new(),
+            consumed: 0,
+            offset: 0,
+        };
         window.widen().map(|_| window)
     }
 
@@ -106,8 +132,15 @@ impl<'s, R: Read> Window<'s, R> {
         self.bytes.drain(..std::mem::take(&mut self.consumed));
         let more = self.bytes.len().max(READ_BYTES);
         let read = (&mut self.file).take(more as u64).read_to_end(&mut self.bytes)?;
-        _ = (self.visit)(Item::Bytes(read));
+        let before = std::mem::replace(&mut self.reported_bytes, self.file.file_bytes());
+        _ = (self.visit)(Item::Bytes((self.reported_bytes - before) as usize));
         Ok(read > 0)
+    }
+
+    /// Reads one of the files of a snapshot of Dragonfly.
+    pub(super) fn snapshot_part(&mut self, hasher: &Hasher) -> Result<(), Unreadable> {
+        self.is_in_snapshot = true;
+        self.dump(hasher)
     }
 
     /// Reads a dump.
@@ -115,13 +148,24 @@ impl<'s, R: Read> Window<'s, R> {
         let (mut reading, head) = RdbReader::begin(self.rest(), hasher)?;
         self.consume(head);
         while !reading.has_ended() {
-            match reading.step(&self.bytes[self.consumed..], |found| _ = (self.visit)(Item::Found(found))) {
+            let mut refusal = None;
+            let step = reading.step(&self.bytes[self.consumed..], |found| {
+                let is_command = matches!(found, RdbItem::Command { .. });
+                refusal = (self.visit)(Item::Found(found)).err().filter(|_| is_command);
+            });
+            if let Some(why) = refusal {
+                return Err(Unreadable::InlineUpdate(self.offset, why));
+            }
+            if reading.is_snapshot_part() && !self.is_in_snapshot {
+                return Err(Unreadable::SnapshotPart);
+            }
+            match step {
                 Ok(bytes) => self.consume(bytes),
                 Err(trouble) if trouble.is_truncated() && self.widen()? => {}
                 Err(trouble) => return Err(trouble.into()),
             }
         }
-        Ok(())
+        Ok(self.file.finish_frame()?)
     }
 
     /// Reads an append-only file. If it ends with an incomplete command or transaction, as after a crash,

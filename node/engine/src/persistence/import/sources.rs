@@ -1,5 +1,6 @@
 //! Finds the dumps and append-only files in a directory and reads them. All of this blocks on disk I/O.
 
+use super::dragonfly::{self, Snapshot};
 use super::reading::{Item, Unreadable, Visitor, Window};
 use super::{ImportError, manifest};
 use crate::persistence::dump;
@@ -15,7 +16,7 @@ use std::path::{Path, PathBuf};
 /// The names of the append-only directory of Redis 7, and of the single file of earlier versions.
 const APPEND_ONLY_NAMES: [&str; 2] = ["appendonlydir", "appendonly.aof"];
 /// The possible first bytes of an RDB file.
-const MAGICS: [&[u8]; 2] = [b"REDIS0", b"VALKEY0"];
+const MAGICS: [&[u8]; 3] = [b"REDIS0", b"VALKEY0", file::COMPRESSED_MAGIC];
 /// Number of leading bytes of a dump that are searched for auxiliary fields.
 const AUX_FIELDS_BYTES: u64 = 512;
 /// Number of leading bytes of a dump that are searched for its last auxiliary fields: the slots' version
@@ -29,7 +30,7 @@ const MANIFEST_BYTES_MAX: u64 = 1 << 20;
 pub enum Source {
     /// An append-only file or directory of Redis.
     AppendOnly(PathBuf),
-    /// An RDB file of another server.
+    /// An RDB file of another server, or a file of a snapshot of Dragonfly, which stands for all its files.
     Dump(PathBuf),
     /// An RDB file that Capstan wrote.
     OurDump(PathBuf),
@@ -42,14 +43,17 @@ pub(super) fn error_in<E: Into<Unreadable>>(path: &Path) -> impl FnOnce(E) -> Im
 
 impl Source {
     /// Returns the existing sources in the directory of `dump`, in the order that Redis with `appendonly yes`
-    /// prefers: append-only data, then `dump`.
+    /// prefers: append-only data, then `dump`. Snapshots of Dragonfly come last, but before a dump of Capstan.
     pub fn all(dump: PathBuf) -> Vec<Self> {
         let appended =
             APPEND_ONLY_NAMES.iter().map(|name| dump.with_file_name(name)).filter(|path| may_exist(path));
         let mut all: Vec<Self> = appended.map(Self::AppendOnly).collect();
-        if may_exist(&dump) {
-            let is_ours = aux_field(&dump, dump::VERSION_FIELD).is_some();
-            all.push(if is_ours { Self::OurDump(dump) } else { Self::Dump(dump) });
+        let snapshots = dragonfly::other_snapshots(&dump).into_iter().map(Self::Dump);
+        if aux_field(&dump, dump::VERSION_FIELD).is_some() {
+            all.extend(snapshots.chain([Self::OurDump(dump)]));
+        } else {
+            let named = Some(Self::Dump(dump)).filter(|it| it.entries().iter().any(|path| may_exist(path)));
+            all.extend(named.into_iter().chain(snapshots));
         }
         all
     }
@@ -76,7 +80,15 @@ impl Source {
             && Stamp::new(&aux_field(self.path(), dump::LOG_FIELD).unwrap_or_default()).is_written_by(node)
     }
 
+    /// Returns the entries of the data directory that make up this source.
+    pub(super) fn entries(&self) -> Vec<PathBuf> {
+        Snapshot::of(self.path()).map_or_else(|| vec![self.path().to_owned()], |it| it.existing_files())
+    }
+
     fn files(&self) -> Result<Vec<PathBuf>, ImportError> {
+        if let Some(snapshot) = Snapshot::of(self.path()) {
+            return snapshot.files().map_err(error_in(self.path()));
+        }
         if self.path().is_dir() { manifest_files(self.path()) } else { Ok(vec![self.path().to_owned()]) }
     }
 
@@ -92,6 +104,7 @@ impl Source {
     /// or transaction, returns a warning text. In any other file that is an error.
     pub fn read(&self, hasher: &Hasher, visit: Visitor<'_>) -> Result<Option<String>, ImportError> {
         let mut torn: Option<(PathBuf, u64)> = None;
+        let is_snapshot = Snapshot::of(self.path()).is_some();
         for path in self.files()? {
             if let Some((before, offset)) = torn {
                 return Err(ImportError::File(before, Unreadable::Commands(offset)));
@@ -101,6 +114,7 @@ impl Source {
             match !matches!(self, Self::AppendOnly(_))
                 || path.extension().is_some_and(|ending| ending == "rdb")
             {
+                _ if is_snapshot => window.snapshot_part(hasher).map_err(error_in(&path))?,
                 true => window.dump(hasher).map_err(error_in(&path))?,
                 false => {
                     torn = window
@@ -118,7 +132,7 @@ impl Source {
 
 /// Returns `false` only if `path` is known not to exist. A dangling symlink or an I/O error counts as
 /// present.
-fn may_exist(path: &Path) -> bool {
+pub(super) fn may_exist(path: &Path) -> bool {
     !path.symlink_metadata().is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
 }
 
@@ -140,7 +154,7 @@ pub(crate) fn long_aux_field(dump: &Path, name: &str) -> Option<Vec<u8>> {
     file::aux_field(&read_prefix(dump, LONG_AUX_FIELDS_BYTES).ok()?, name)
 }
 
-fn read_prefix(path: &Path, bytes_max: u64) -> io::Result<Vec<u8>> {
+pub(super) fn read_prefix(path: &Path, bytes_max: u64) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     open(path)?.take(bytes_max).read_to_end(&mut bytes).map(|_| bytes)
 }
@@ -185,11 +199,12 @@ pub(crate) fn check(path: PathBuf) -> Result<Checked, ImportError> {
         match item {
             Item::Found(RdbItem::Key(_)) => checked.keys += 1,
             Item::Found(RdbItem::Foreign { .. }) => checked.unknown += 1,
-            Item::Command(_) => checked.commands += 1,
+            Item::Command(_) | Item::Found(RdbItem::Command { .. }) => checked.commands += 1,
             Item::Found(
                 RdbItem::Functions(_)
                 | RdbItem::SearchIndexes(_)
                 | RdbItem::SkippedIndex(_)
+                | RdbItem::DragonflySearch(_)
                 | RdbItem::Import { .. },
             )
             | Item::Commands
@@ -200,14 +215,18 @@ pub(crate) fn check(path: PathBuf) -> Result<Checked, ImportError> {
     Ok(Checked { torn, ..checked })
 }
 
-/// Returns the names of all dumps and append-only data in `dir`, regardless of `dbfilename`.
+/// Returns the names of all dumps and append-only data in `dir`, regardless of `dbfilename`. A snapshot of
+/// Dragonfly is named by its first file.
 pub(crate) fn names_in(dir: &Path) -> io::Result<Vec<String>> {
     let is_dump = |name: &str| {
         let has_magic = || {
             read_prefix(&dir.join(name), AUX_FIELDS_BYTES)
                 .is_ok_and(|start| MAGICS.iter().any(|it| start.starts_with(it)))
         };
-        crate::config::dumps::dump_name(name).is_ok() && (name.ends_with(".rdb") || has_magic())
+        match Snapshot::of(&dir.join(name)) {
+            Some(snapshot) => snapshot.existing_files().first().is_some_and(|first| first.ends_with(name)),
+            None => crate::config::dumps::dump_name(name).is_ok() && (name.ends_with(".rdb") || has_magic()),
+        }
     };
     Ok(names(dir)?.into_iter().filter(|name| APPEND_ONLY_NAMES.contains(&&**name) || is_dump(name)).collect())
 }

@@ -1,11 +1,16 @@
 //! RDB files: a header with the version, then the keys, each preceded by its metadata, then a checksum.
 //!
 //! A record that begins with a byte of 241 or more is an opcode. A smaller byte is the type of a key's value
-//! ([`super::form`]).
+//! ([`super::form`]). Dragonfly has its own opcodes from 200 on.
 
+mod compressed;
+mod dragonfly;
+mod inline;
 mod read;
 mod write;
 
+pub use compressed::{COMPRESSED_MAGIC, Decompressed};
+pub use dragonfly::{DRAGONFLY_FIELD, SearchDefinition};
 pub use read::{RdbFileError, RdbItem, RdbReader, aux_field, read};
 pub use write::RdbWriter;
 
@@ -15,6 +20,10 @@ const VALKEY: &[u8] = b"VALKEY";
 /// The length of the magic string and the version together.
 const HEADER_BYTES: usize = 9;
 
+/// Redis only: the definition of a hash template.
+const HASH_TEMPLATE: u8 = 242;
+/// Valkey only: a command that changes the keys before it.
+const INLINE_UPDATE: u8 = 242;
 /// Valkey only: the name and the slots of a slot import in progress. Redis uses this byte for
 /// [`super::form::KEY_METADATA`].
 const SLOT_IMPORT: u8 = 243;

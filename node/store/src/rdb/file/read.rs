@@ -1,16 +1,19 @@
 //! Reads an RDB file, all at once or incrementally.
 
 use super::{
-    AUX, DATABASE, END, EXPIRES, EXPIRES_SECONDS, FREQUENCY, FUNCTIONS, HEADER_BYTES, IDLE, MODULE_AUX,
-    REDIS, SIZES, SLOT_IMPORT, SLOT_INFO, VALKEY,
+    AUX, DATABASE, END, EXPIRES, EXPIRES_SECONDS, FREQUENCY, FUNCTIONS, HASH_TEMPLATE, HEADER_BYTES, IDLE,
+    INLINE_UPDATE, MODULE_AUX, REDIS, SIZES, SLOT_IMPORT, SLOT_INFO, SearchDefinition, VALKEY, dragonfly,
+    inline,
 };
 use crate::Entry;
 use crate::hash::Hasher;
-use crate::rdb::decode::{self, TargetKey};
+use crate::rdb::decode::TargetKey;
+use crate::rdb::dialect::Dialect;
 use crate::rdb::input::Input;
 use crate::rdb::{Foreign, FormatError, Origin, crc64, form, skip, stream};
 use capstan_base::slot::{Slot, SlotRange};
 use capstan_base::time::UnixMs;
+use capstan_node_resp::args::Args;
 
 /// The first RDB version whose files end with a checksum.
 const CHECKSUM_VERSION_MIN: u16 = 5;
@@ -41,6 +44,10 @@ pub enum RdbItem<'a> {
     SkippedIndex(&'a str),
     /// The source of a function library.
     Functions(&'a [u8]),
+    /// A search index of Dragonfly, or a group of its synonyms.
+    DragonflySearch(SearchDefinition<'a>),
+    /// A command that Valkey ran while it wrote the file. It must be replayed on the keys read so far.
+    Command { db: u8, args: Args<'a> },
 }
 
 /// Why an RDB file could not be read to its end.
@@ -138,40 +145,51 @@ fn parse_header(bytes: &[u8]) -> Result<(Origin, u16), RdbFileError> {
     }
 }
 
-/// An incremental reader of an RDB file.
-pub struct RdbReader<'h> {
-    origin: Origin,
-    version: u16,
-    hasher: &'h Hasher,
-    /// The number of bytes read so far. `sum` is their checksum.
-    at: usize,
-    sum: u64,
-    has_ended: bool,
-    /// The database of the next key. `expires` and `active_times` also apply to the next key.
-    db: u8,
+/// What the records before a key have said about it.
+#[derive(Default)]
+pub(super) struct NextKey {
+    pub(super) db: u8,
     expires: Option<UnixMs>,
     active_times: Option<Vec<u8>>,
+}
+
+impl NextKey {
+    pub(super) fn in_database(db: u8) -> Self {
+        Self { db, ..Self::default() }
+    }
+}
+
+/// An incremental reader of an RDB file.
+pub struct RdbReader<'h> {
+    pub(super) dialect: Dialect,
+    hasher: &'h Hasher,
+    /// The number of bytes read so far. `sum` is their checksum.
+    pub(super) at: usize,
+    sum: u64,
+    has_ended: bool,
+    pub(super) has_keys: bool,
+    pub(super) next: NextKey,
+    /// The database of Valkey's inline updates.
+    inline_db: u8,
+    pub(super) dragonfly: dragonfly::State,
 }
 
 impl<'h> RdbReader<'h> {
     /// Reads the header, and returns the reader and the header's length.
     pub fn begin(bytes: &[u8], hasher: &'h Hasher) -> Result<(Self, usize), RdbFileError> {
         let (origin, version) = parse_header(bytes)?;
-        let sum = crc64::update(0, &bytes[..HEADER_BYTES]);
-        Ok((
-            Self {
-                origin,
-                version,
-                hasher,
-                at: HEADER_BYTES,
-                sum,
-                has_ended: false,
-                db: 0,
-                expires: None,
-                active_times: None,
-            },
-            HEADER_BYTES,
-        ))
+        let reader = Self {
+            dialect: Dialect::new(origin, version),
+            hasher,
+            at: HEADER_BYTES,
+            sum: crc64::update(0, &bytes[..HEADER_BYTES]),
+            has_ended: false,
+            has_keys: false,
+            next: NextKey::default(),
+            inline_db: 0,
+            dragonfly: dragonfly::State::default(),
+        };
+        Ok((reader, HEADER_BYTES))
     }
 
     /// Returns whether the end of the file has been read.
@@ -179,14 +197,27 @@ impl<'h> RdbReader<'h> {
         self.has_ended
     }
 
-    /// Reads the record at the start of `bytes` and returns its length. An error leaves the reader unchanged.
+    /// Reads the record at the start of `bytes` and returns its length. After an error for which
+    /// [`RdbFileError::is_truncated`] holds, the reader is unchanged.
     pub fn step(&mut self, bytes: &[u8], mut visit: impl FnMut(RdbItem<'_>)) -> Result<usize, RdbFileError> {
-        let (mut input, at) = (Input::new(bytes), self.at);
+        let mut input = Input::new(bytes);
+        self.record(&mut input, &mut visit)?;
+        let len = bytes.len() - input.rest().len();
+        (self.at, self.sum) = (self.at + len, crc64::update(self.sum, &bytes[..len]));
+        Ok(len)
+    }
+
+    pub(super) fn record(
+        &mut self,
+        input: &mut Input<'_>,
+        visit: &mut impl FnMut(RdbItem<'_>),
+    ) -> Result<(), RdbFileError> {
+        let at = self.at;
         let between = |fault| RdbFileError::Record { at, fault };
         match input.byte().map_err(between)? {
             END => {
                 // A server with checksums disabled writes 0.
-                let sum = if self.version >= CHECKSUM_VERSION_MIN {
+                let sum = if self.dialect.version >= CHECKSUM_VERSION_MIN {
                     input.array().map_err(between)?
                 } else {
                     [0; 8]
@@ -194,17 +225,19 @@ impl<'h> RdbReader<'h> {
                 if ![0, crc64::update(self.sum, &[END])].contains(&u64::from_le_bytes(sum)) {
                     return Err(RdbFileError::Checksum);
                 }
+                self.finish_split_keys(visit)?;
                 self.has_ended = true;
             }
-            form @ 0..OPCODE_MIN => self.key(form, &mut input, at, &mut visit)?,
-            code => self.read_opcode(code, &mut input, &mut visit).map_err(between)?,
+            code if dragonfly::OPCODES.contains(&code) && self.dialect.may_be_dragonfly() => {
+                self.dragonfly_record(code, input, visit)?
+            }
+            form @ 0..OPCODE_MIN => self.key(form, input, at, visit)?,
+            code => self.read_opcode(code, input, visit).map_err(between)?,
         }
-        let len = bytes.len() - input.rest().len();
-        (self.at, self.sum) = (at + len, crc64::update(self.sum, &bytes[..len]));
-        Ok(len)
+        Ok(())
     }
 
-    fn key(
+    pub(super) fn key(
         &mut self,
         form: u8,
         input: &mut Input<'_>,
@@ -212,11 +245,13 @@ impl<'h> RdbReader<'h> {
         visit: &mut impl FnMut(RdbItem<'_>),
     ) -> Result<(), RdbFileError> {
         let key = input.text().map_err(|fault| RdbFileError::Record { at, fault })?;
-        let expires = self.expires;
-        let place = TargetKey { db: self.db, key: &key, hasher: self.hasher };
-        match decode::value(form, self.origin, input, place) {
+        let expires = self.next.expires;
+        let place = TargetKey { db: self.next.db, key: &key, hasher: self.hasher };
+        let is_emptied = self.dialect.names_dragonfly && crate::rdb::dragonfly::is_emptied(form, input);
+        match self.dialect.value(form, input, place) {
+            Err(FormatError::Corrupt(_)) if is_emptied => {}
             Ok(mut entry) => {
-                if let Some(times) = self.active_times.take() {
+                if let Some(times) = self.next.active_times.take() {
                     // Ignore an error: another tool may have removed the stream from the file and left the
                     // auxiliary field with its consumers' active times, which then precedes another key.
                     let _ = stream::activity::restore(&mut entry, &times);
@@ -227,13 +262,13 @@ impl<'h> RdbReader<'h> {
                 visit(RdbItem::Key(entry));
             }
             Err(FormatError::Foreign(what)) => {
-                visit(RdbItem::Foreign { db: self.db, key: &key, what, expires })
+                visit(RdbItem::Foreign { db: self.next.db, key: &key, what, expires })
             }
             Err(fault @ (FormatError::Truncated | FormatError::Corrupt(_) | FormatError::UnknownType(_))) => {
                 return Err(RdbFileError::Key { at, key: key.into(), fault });
             }
         }
-        self.expires = None;
+        (self.next.expires, self.has_keys) = (None, true);
         Ok(())
     }
 
@@ -245,13 +280,17 @@ impl<'h> RdbReader<'h> {
         visit: &mut impl FnMut(RdbItem<'_>),
     ) -> Result<(), FormatError> {
         match code {
-            SLOT_IMPORT if self.origin == Origin::Valkey => {
+            SLOT_IMPORT if self.dialect.origin == Origin::Valkey => {
                 let name = input.text()?;
                 let ranges =
                     (0..input.count()?).map(|_| Ok(SlotRange { first: slot(input)?, last: slot(input)? }));
                 visit(RdbItem::Import { name: &name, slots: ranges.collect::<Result<_, FormatError>>()? });
                 Ok(())
             }
+            INLINE_UPDATE if self.dialect.origin == Origin::Valkey => {
+                inline::read(input, &mut self.inline_db, visit)
+            }
+            HASH_TEMPLATE if self.dialect.has_templates() => self.dialect.templates.define(input),
             form::KEY_METADATA => skip::key_metadata(input),
             SLOT_INFO => (0..3).try_for_each(|_| input.number().map(drop)),
             FUNCTIONS => input.text().map(|source| visit(RdbItem::Functions(&source))),
@@ -264,21 +303,23 @@ impl<'h> RdbReader<'h> {
                 if *name == *super::SEARCH_INDEXES_FIELD {
                     visit(RdbItem::SearchIndexes(&fact));
                 }
-                self.active_times = (*name == *stream::activity::FIELD).then(|| fact.into_owned());
+                self.dragonfly_field(&name, &fact, visit);
+                self.next.active_times = (*name == *stream::activity::FIELD).then(|| fact.into_owned());
                 Ok(())
             }
             SIZES => (0..2).try_for_each(|_| input.number().map(drop)),
             EXPIRES => {
-                self.expires = Some(time(i64::from_le_bytes(input.array()?)));
+                self.next.expires = Some(time(i64::from_le_bytes(input.array()?)));
                 Ok(())
             }
             EXPIRES_SECONDS => {
-                self.expires = Some(time(i64::from(i32::from_le_bytes(input.array()?)) * 1000));
+                self.next.expires = Some(time(i64::from(i32::from_le_bytes(input.array()?)) * 1000));
                 Ok(())
             }
             DATABASE => {
                 let db = u8::try_from(input.number()?);
-                self.db = db.map_err(|_| FormatError::Corrupt("database number out of range"))?;
+                self.next.db = db.map_err(|_| FormatError::Corrupt("database number out of range"))?;
+                self.inline_db = self.next.db;
                 Ok(())
             }
             unknown => Err(FormatError::UnknownType(unknown)),

@@ -1,0 +1,192 @@
+//! Tests that load snapshots of Dragonfly and files of newer servers from a directory. The samples of the last test
+//! are in the subdirectory `newer` of the directory that `RDB_SAMPLES` names.
+
+use crate::commands::import;
+use crate::commands::test_harness::TestNode;
+use capstan_node_engine::persistence::import::sources::Source;
+use std::path::PathBuf;
+
+type Files<'a> = &'a [(&'a str, &'a [u8])];
+
+/// Returns a zero-padded file of Dragonfly.
+fn file(fields: &[(&str, &str)], records: &[u8]) -> Vec<u8> {
+    let mut bytes = b"REDIS0009".to_vec();
+    for (name, value) in [("df-ver", "df-v1.40.0")].iter().chain(fields) {
+        bytes.push(0xfa);
+        for text in [name, value] {
+            capstan_node_datatype::rdb::output::plain(&mut bytes, text.as_bytes());
+        }
+    }
+    [&bytes, records, b"\xff", &[0; 100]].concat()
+}
+
+/// Loads what a new node would choose in a directory with `files`.
+fn start(files: Files<'_>, dbfilename: &str) -> Result<TestNode, String> {
+    let dir = tempfile::tempdir().unwrap();
+    files.iter().for_each(|(name, bytes)| std::fs::write(dir.path().join(name), bytes).unwrap());
+    let node = TestNode::new();
+    let sources = Source::all(dir.path().join(dbfilename));
+    import::load(&node.core, sources.first().expect("a source")).map_err(|why| why.to_string())?;
+    Ok(node)
+}
+
+fn refusal(files: Files<'_>) -> String {
+    start(files, "dump.rdb").err().expect("an error")
+}
+
+fn summary() -> Vec<u8> {
+    file(&[("shard-count", "2"), ("shard-id", "0")], b"")
+}
+
+fn shards() -> [Vec<u8>; 2] {
+    [file(&[("shard-id", "0")], b"\x00\x01a\x011"), file(&[("shard-id", "1")], b"\x00\x01b\x012")]
+}
+
+#[test]
+fn newest_snapshot_is_loaded_unless_another_one_is_named() {
+    let ([first, second], summary) = (shards(), summary());
+    let older = file(&[], b"\x00\x03old\x011");
+    let files: Files<'_> = &[
+        ("d-1.rdb", &older),
+        ("d-2-summary.dfs", &summary),
+        ("d-2-0000.dfs", &first),
+        ("d-2-0001.dfs", &second),
+    ];
+    for name in ["dump.rdb", "d-2", "d-2-summary.dfs", "d-2-0001.dfs"] {
+        let mut node = start(files, name).unwrap();
+        assert_eq!(
+            [node.run_line("EXISTS a b"), node.run_line("EXISTS old")],
+            [":2\\r\\n", ":0\\r\\n"],
+            "{name}"
+        );
+    }
+    assert_eq!(start(files, "d-1.rdb").unwrap().run_line("EXISTS old a b"), ":1\\r\\n");
+}
+
+#[test]
+fn snapshot_with_a_missing_or_misplaced_file_is_refused() {
+    let ([first, second], summary) = (shards(), summary());
+    let (summary, first) = (("d-summary.dfs", &summary[..]), ("d-0000.dfs", &first[..]));
+    assert!(refusal(&[summary, first]).contains("d-0001.dfs is missing"));
+    assert!(refusal(&[first, ("d-0001.dfs", &second)]).contains("d-summary.dfs is missing"));
+    assert!(refusal(&[summary, first, ("d-0001.dfs", first.1)]).contains("holds another shard"));
+    assert!(refusal(&[summary, first, ("d-0002.dfs", &second)]).contains("not one of the 2 shards"));
+    assert!(refusal(&[summary, first, ("d-0001.dfs", &second[..40])]).contains("unexpected end"));
+}
+
+#[test]
+fn renamed_summary_or_shard_is_refused() {
+    let ([shard, _], older_summary) = (shards(), file(&[], b""));
+    for bytes in [summary(), shard, older_summary] {
+        assert!(refusal(&[("dump.rdb", &bytes)]).contains("only a part of a snapshot"));
+    }
+}
+
+#[test]
+fn index_definitions_of_dragonfly_are_translated() {
+    let index = "i ON HASH PREFIX 1 p: STOPWORDS 0 SCHEMA t AS t TEXT WITH_SUFFIXTRIE n AS n NUMERIC BLOCKSIZE 7000 SORTABLE \
+        v AS v VECTOR HNSW 6 DIM 2 DISTANCE_METRIC L2 INITIAL_CAP 1000";
+    let summary =
+        file(&[("search-index", index), ("search-synonyms", "i g Car auto"), ("shard-count", "1")], b"");
+    let shard = file(&[("search-index", index)], b"");
+    let node = start(&[("d-summary.dfs", &summary), ("d-0000.dfs", &shard)], "dump.rdb").unwrap();
+    let catalog = node.core.engine.indexes.catalog();
+    let row = catalog.get("i").unwrap();
+    let wanted = "ON HASH PREFIX 1 p: STOPWORDS 0 SCHEMA t AS t TEXT WITHSUFFIXTRIE n AS n NUMERIC SORTABLE \
+        v AS v VECTOR HNSW 8 DIM 2 DISTANCE_METRIC L2 INITIAL_CAP 1000 TYPE FLOAT32";
+    assert_eq!(String::from_utf8(row.parts[0].join(&b' ')).unwrap(), wanted);
+    assert_eq!(row.synonyms[&b"g"[..]], [b"auto".to_vec(), b"car".to_vec()].into());
+}
+
+#[test]
+fn expiry_of_a_field_counts_from_the_epoch_of_dragonfly() {
+    let dump = file(&[], b"\x1f\x01h\x02\x01f\x011\x0a2427235200\x01g\x012\x011");
+    let mut node = start(&[("dump.rdb", &dump)], "dump.rdb").unwrap();
+    assert_eq!(node.run_line("HEXPIRETIME h FIELDS 2 f g"), "*2\\r\\n:4102444800\\r\\n:-2\\r\\n");
+}
+
+#[test]
+fn inline_update_is_replayed_or_stops_the_load() {
+    let dump =
+        |command: &[u8]| [&b"VALKEY081\xfe\x01\x00\x01k\x011\xf2"[..], command, b"\xff", &[0; 8]].concat();
+    let mut node = start(&[("dump.rdb", &dump(b"*2\r\n$4\r\nINCR\r\n$1\r\nk\r\n"))], "dump.rdb").unwrap();
+    node.run_line("SELECT 1");
+    assert_eq!(node.run_line("INCR k"), ":3\\r\\n");
+    assert!(refusal(&[("dump.rdb", &dump(b"*1\r\n$5\r\nLATER\r\n"))]).contains("LATER cannot be repeated"));
+}
+
+#[test]
+fn samples_of_newer_servers_have_their_documented_contents() {
+    let Some(dir) = std::env::var_os("RDB_SAMPLES").map(|dir| PathBuf::from(dir).join("newer")) else {
+        return;
+    };
+    if !dir.is_dir() {
+        return;
+    }
+    let read = |name: &str| std::fs::read(dir.join(name)).expect(name);
+    let check = |files: Files<'_>, checks: &[(&str, &str)]| {
+        let mut node = start(files, "dump.rdb").unwrap();
+        for (line, wanted) in checks {
+            let reply = node.run_line(line);
+            assert!(reply.ends_with(&format!("{wanted}\\r\\n")), "{line}: {reply}");
+        }
+    };
+    let plain = [("GET plain", "v")];
+    let backlen = [("XLEN stream", ":1"), ("LINDEX list 1", "tail")];
+    let templates = [
+        ("HGET lp age", "30"),
+        ("HGET lp name", "ann"),
+        ("HGET array age", "41"),
+        ("HGET array name", "bob"),
+    ];
+    let bitmaps = [
+        ("STRLEN bm_small", ":13"),
+        ("BITPOS bm_small 1 1", ":100"),
+        ("STRLEN bm_mixed", ":32894"),
+        ("BITCOUNT bm_mixed", ":8984"),
+        ("STRLEN bm_zero", ":11"),
+        ("BITCOUNT bm_zero", ":0"),
+    ];
+    let dragonfly = [
+        ("JSON.GET doc", r#"{\"a\":1}"#),
+        ("HEXPIRETIME hash FIELDS 1 f", ":4102444800"),
+        ("HGET hash g", "2"),
+        ("SCARD set", ":2"),
+        ("GET sticky", "v"),
+    ];
+    for (name, checks) in [
+        ("own/redis-8.8.0-short-backlen", &backlen[..]),
+        ("own/valkey-9.1.0-short-backlen", &backlen),
+        ("librdb/roaring-v17", &bitmaps),
+        ("constructed/redis-v15-plain", &plain),
+        ("constructed/redis-v17-plain", &plain),
+        ("constructed/valkey-v81-plain", &plain),
+        ("constructed/redis-v15-template-refs", &templates),
+        ("constructed/redis-v15-template-inline", &templates),
+        ("constructed/valkey-v81-inline-update", &[("GET plain", "w")]),
+        ("constructed/valkey-v81-lz4", &plain),
+        ("constructed/valkey-v81-zstd", &plain),
+        ("constructed/dragonfly-types", &dragonfly),
+    ] {
+        let bytes = read(&format!("{name}.rdb"));
+        check(&[("dump.rdb", &bytes)], checks);
+        check(
+            &[("appendonly.aof", &[&bytes[..], b"*2\r\n$4\r\nINCR\r\n$1\r\nn\r\n"].concat())],
+            &[("GET n", "1")],
+        );
+        for cut in [1, 5, bytes.len() / 2] {
+            assert!(
+                refusal(&[("dump.rdb", &bytes[..bytes.len() - cut])]).contains("Put another copy"),
+                "{name}"
+            );
+        }
+    }
+    let shard = read("constructed/dragonfly-lz4-block.dfs");
+    check(&[("d-summary.dfs", &file(&[("shard-count", "1")], b"")), ("d-0000.dfs", &shard)], &plain);
+    assert!(refusal(&[("dump.rdb", &shard)]).contains("only a part of a snapshot"));
+    assert!(
+        refusal(&[("dump.rdb", &read("constructed/valkey-v81-path-hash.rdb"))])
+            .contains("'routes' (a path hash")
+    );
+    assert!(refusal(&[("dump.rdb", &read("own/timeseries-1.12.2.rdb"))]).contains("TSDB-TYPE"));
+}
