@@ -137,7 +137,7 @@ fn fuzzing_finds_no_panic_and_no_empty_collection() {
             let _ = outcome(&[head, bytes].concat());
         }
         for codec in [1, 2] {
-            let _ = super::newer_tests::decompressed(&[b"VCS\x01", &[codec, 0, 1], bytes].concat());
+            let _ = super::newer_tests::decompressed(&[&b"VCS\x01"[..], &[codec, 0, 1], bytes].concat());
         }
     });
 }
