@@ -94,7 +94,7 @@ impl<R: Read> Decompressed<R> {
             None => return Ok(Self(Frame { decoder: Decoder::Plain(source(head, file)), has_ended: true })),
             Some([1, 1, 0, 1]) => Codec::Lz4,
             Some([1, 2, 0, 1]) => Codec::Zstandard,
-            Some(other) => return Err(damaged(format_args!("unknown version, codec or kind {other:?}"))),
+            Some(_) => return Err(damaged("unknown version, codec or kind in its header")),
         };
         Frame::new(codec, source(Vec::new(), file)).map(Self)
     }
