@@ -30,6 +30,12 @@ const DIFFERENCES: &[(&str, &str, &str, &str)] = &[
     ("cluster|replicate", "arity", "-3", OF_VALKEY),
     ("cluster|replicate", "arguments", REPLICATE, OF_VALKEY),
     ("cluster|setslot", "arguments", SETSLOT, OF_VALKEY),
+    ("exec", "arity", "-1", OF_VALKEY_9_2),
+    ("exec", "flags", "loading movablekeys noscript skip_slowlog stale", OF_VALKEY_9_2),
+    ("exec", "keys", "RO access unknown() unknown()", OF_VALKEY_9_2),
+    ("exec", "arguments", EXEC, OF_VALKEY_9_2),
+    ("move", "arity", "-3", OF_VALKEY_9_2),
+    ("move", "arguments", "key [0];integer;pure-token REPLACE since 9.2.0 optional", OF_VALKEY_9_2),
     ("shutdown", "arguments", SHUTDOWN, OF_VALKEY),
     ("zscan", "arguments", ZSCAN, OF_VALKEY),
     ("geosearch", "arguments", GEOSEARCH, POLYGONS),
@@ -44,6 +50,7 @@ const DIFFERENCES: &[(&str, &str, &str, &str)] = &[
     ("setex", "instead", "deprecated 2.6.12 SET", SINCE_7_2),
     ("setnx", "instead", "deprecated 2.6.12 SET", SINCE_7_2),
     ("xadd", "arguments", XADD, SINCE_8),
+    ("xread", "arguments", XREAD, SINCE_8),
     ("xreadgroup", "arguments", XREADGROUP, SINCE_8),
     ("xtrim", "arguments", XTRIM, SINCE_8),
     ("zinter", "arguments", ZUNION, SINCE_8),
@@ -63,6 +70,9 @@ const ZUNIONSTORE: &str = "key [0];integer;key [1] multiple;integer WEIGHTS mult
                            oneof AGGREGATE optional(pure-token SUM;pure-token MIN;pure-token MAX;\
                            pure-token COUNT since 8.8.0)";
 const OF_VALKEY: &str = "the options of Valkey 9.1 are taken too";
+const OF_VALKEY_9_2: &str = "the options of Valkey 9.2 are taken too";
+const EXEC: &str = "oneof since 9.2.0 multiple optional(block IFEQ(key [0];string);block IFNE(key [0];string);\
+                    key NX [0];key XX [0])";
 const KILL: &str = "oneof(string;oneof multiple(block ID since 2.8.12 optional(integer multiple);\
                     oneof TYPE since 2.8.12 optional(pure-token NORMAL;pure-token MASTER since 3.2.0;\
                     pure-token PRIMARY since 8.0.0;pure-token SLAVE;pure-token REPLICA since 5.0.0;\
@@ -110,7 +120,12 @@ const XADD: &str = "key [0];pure-token NOMKSTREAM since 6.2.0 optional;\
                     block optional(oneof(pure-token MAXLEN;pure-token MINID since 6.2.0);\
                     oneof optional(pure-token =;pure-token ~);string;integer LIMIT since 6.2.0 optional);\
                     oneof(pure-token *;string);block multiple(string;string)";
-const XREADGROUP: &str = "block GROUP(string;string);integer COUNT optional;integer BLOCK optional;\
+const XREAD: &str = "integer COUNT optional;integer MAXCOUNT since 8.10.0 optional;\
+                     integer MAXSIZE since 8.10.0 optional;integer BLOCK optional;\
+                     block STREAMS(key [0] multiple;string multiple)";
+const XREADGROUP: &str = "block GROUP(string;string);integer COUNT optional;\
+                          integer MAXCOUNT since 8.10.0 optional;integer MAXSIZE since 8.10.0 optional;\
+                          integer BLOCK optional;\
                           integer CLAIM since 8.4.0 optional;pure-token NOACK optional;\
                           block STREAMS(key [0] multiple;string multiple)";
 const XTRIM: &str = "key [0];block(oneof(pure-token MAXLEN;pure-token MINID since 6.2.0);\

@@ -40,9 +40,15 @@ fn the_list_of_missing_commands_is_complete_and_true() {
 }
 
 #[test]
-fn missing_modules_are_unknown_commands_with_a_reason() {
+fn missing_features_are_unknown_commands_with_a_reason() {
     let node = capstan_node(&[]).expect("it starts");
-    for (name, reason) in [("TS.ADD", "modules"), ("ft.spellcheck", "search command")] {
+    for (name, reason) in [
+        ("TS.ADD", "modules"),
+        ("ft.spellcheck", "search command"),
+        ("BACKUP", "capstan backup"),
+        ("GCRA", "rate limiters"),
+        ("phset", "path hashes"),
+    ] {
         let reply = ask(node.address(), &format!("{name} k"));
         let usual = format!("-ERR unknown command '{name}', with args beginning with: 'k' ");
         assert!(reply.starts_with(&usual) && reply.contains(reason), "{reply}");

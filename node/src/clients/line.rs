@@ -28,7 +28,13 @@ pub(crate) fn of(client: &Client, now: BootInstant, command: impl Fn(usize) -> O
         seconds(client.since),
         seconds(client.last_used()),
         client.db.load(Relaxed),
-        query + free + queued + waiting + client.subscription_bytes() + size_of::<Client>(),
+        query
+            + free
+            + queued
+            + waiting
+            + client.subscription_bytes()
+            + client.fieldset_bytes.load(Relaxed)
+            + size_of::<Client>(),
         if waiting > 0 { "rw" } else { "r" },
         command(client.command.load(Relaxed)).unwrap_or_else(|| "NULL".into()),
         names.user,

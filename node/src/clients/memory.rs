@@ -5,11 +5,12 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 impl Client {
-    /// Returns the total bytes of the client's request buffer, queued transaction, unsent replies and
-    /// subscriptions.
+    /// Returns the total bytes of the client's request buffer, queued transaction, unsent replies,
+    /// subscriptions and fieldsets.
     #[must_use]
     pub fn buffer_bytes(&self) -> usize {
-        self.query_size() + self.queued.load(Relaxed) + self.waiting() + self.subscription_bytes()
+        let stored = self.queued.load(Relaxed) + self.fieldset_bytes.load(Relaxed);
+        self.query_size() + stored + self.waiting() + self.subscription_bytes()
     }
 }
 

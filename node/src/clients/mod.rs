@@ -82,6 +82,8 @@ pub struct Activity {
     pub multi: i32,
     /// The size of the queued commands, in bytes.
     pub queued: usize,
+    /// The memory of the fieldsets of HIMPORT.
+    pub fieldset_bytes: usize,
     /// Whether the client has sent READONLY.
     pub readonly: bool,
     /// The bytes of an unfinished request, and the free bytes in the read buffer.
@@ -133,6 +135,7 @@ pub struct Client {
     resp: AtomicU8,
     multi: AtomicI32,
     queued: AtomicUsize,
+    fieldset_bytes: AtomicUsize,
     query: AtomicUsize,
     query_free: AtomicUsize,
     waiting: AtomicUsize,
@@ -153,6 +156,7 @@ impl Client {
         self.resp.store(activity.resp, Relaxed);
         self.multi.store(activity.multi, Relaxed);
         self.queued.store(activity.queued, Relaxed);
+        self.fieldset_bytes.store(activity.fieldset_bytes, Relaxed);
         self.readonly.store(activity.readonly, Relaxed);
         self.note_query_buffer(activity.query);
         self.waiting.store(activity.waiting, Relaxed);

@@ -25,6 +25,7 @@ static FAMILIES: &[&[Spec]] = &[
     types::geo::ROWS,
     types::hash::EXPIRY_ROWS,
     types::hash::ROWS,
+    keys::himport::ROWS,
     server::hotkeys::ROWS,
     types::hyperloglog::ROWS,
     keys::CLUSTERSCAN_ROWS,
@@ -32,6 +33,7 @@ static FAMILIES: &[&[Spec]] = &[
     keys::ROWS,
     keys::SORT_ROWS,
     types::list::BLOCKING_ROWS,
+    types::list::MOVE_MANY_ROWS,
     types::list::ROWS,
     server::memory::ROWS,
     server::module::ROWS,
@@ -52,6 +54,7 @@ static FAMILIES: &[&[Spec]] = &[
     server::transaction::ROWS,
     keys::transfer::ROWS,
     types::zset::BLOCKING_ROWS,
+    types::zset::MOVE_ROWS,
     types::zset::RANGE_ROWS,
     types::zset::ROWS,
 ];

@@ -20,6 +20,7 @@ const SETUP: &[&str] = &[
     "SET {t}to two",
     "HSET hash f v g 7 h 1.5",
     "HSET lone f v",
+    "HIMPORT PREPARE pair f new",
     "HSETEX timed EX 9000 FIELDS 2 f v g w",
     "RPUSH list a b c a d",
     "RPUSH {t}list x y z",
@@ -51,6 +52,7 @@ const EXAMPLES: &[(&str, &[&str])] = &[
     ("bitfield", &["BITFIELD bits SET u8 5 200 INCRBY i5 99 3 GET u4 0"]),
     ("bitfield_ro", &["BITFIELD_RO bits GET u8 3"]),
     ("bitop", &["BITOP OR {t}dest {t}from {t}to", "BITOP AND {t}to {t}nokey {t}nokey2"]),
+    ("bitrangeintarray", &["BITRANGEINTARRAY bits 0 -1"]),
     ("bitpos", &["BITPOS bits 1"]),
     (
         "copy",
@@ -107,7 +109,7 @@ const EXAMPLES: &[(&str, &[&str])] = &[
     ("lolwut", &["LOLWUT"]),
     ("memory|usage", &["MEMORY USAGE text", "MEMORY USAGE list"]),
     ("mget", &["MGET text nokey number"]),
-    ("move", &["MOVE text 2", "MOVE hash 2"]),
+    ("move", &["MOVE text 2", "MOVE hash 2 REPLACE"]),
     ("mset", &["MSET text a new b"]),
     ("msetex", &["MSETEX 2 text a new b EX 5", "MSETEX 1 brief a XX KEEPTTL"]),
     ("msetnx", &["MSETNX new1 a new2 b"]),
@@ -161,10 +163,12 @@ const EXAMPLES: &[(&str, &[&str])] = &[
 /// More examples, for the collection commands.
 const COLLECTIONS: &[(&str, &[&str])] = &[
     ("blmove", &["BLMOVE {t}list {t}last LEFT RIGHT 0"]),
+    ("blmovem", &["BLMOVEM {t}list {t}last LEFT RIGHT 0 EXACTLY 3 BULK"]),
     ("blmpop", &["BLMPOP 0 1 {t}list LEFT"]),
     ("blpop", &["BLPOP list 0", "BLPOP {t}last 0"]),
     ("brpop", &["BRPOP list 0"]),
     ("brpoplpush", &["BRPOPLPUSH {t}list {t}last 0"]),
+    ("bzmove", &["BZMOVE {t}z {t}y MAX 0"]),
     ("bzmpop", &["BZMPOP 0 1 {t}z MAX"]),
     ("bzpopmax", &["BZPOPMAX zset 0"]),
     ("bzpopmin", &["BZPOPMIN zset 0", "BZPOPMIN {t}zone 0"]),
@@ -184,6 +188,7 @@ const COLLECTIONS: &[(&str, &[&str])] = &[
     ("httl", &["HTTL timed FIELDS 1 f"]),
     ("hget", &["HGET hash f"]),
     ("hgetall", &["HGETALL hash"]),
+    ("himport|set", &["HIMPORT SET hash pair 1 2", "HIMPORT SET timed pair 1 2"]),
     ("hincrby", &["HINCRBY hash g 5", "HINCRBY fresh f 1"]),
     ("hincrbyfloat", &["HINCRBYFLOAT hash h 0.25"]),
     ("hkeys", &["HKEYS hash"]),
@@ -207,6 +212,7 @@ const COLLECTIONS: &[(&str, &[&str])] = &[
             "LMOVE {t}last {t}fresh RIGHT LEFT",
         ],
     ),
+    ("lmovem", &["LMOVEM {t}list {t}last LEFT LEFT COUNT 2 OBO", "LMOVEM list list LEFT LEFT COUNT 9 OBO"]),
     ("lmpop", &["LMPOP 2 {t}nokey {t}list RIGHT COUNT 2", "LMPOP 1 {t}last LEFT"]),
     ("lpop", &["LPOP list", "LPOP list 2", "LPOP list 99", "LPOP {t}last"]),
     ("lpos", &["LPOS list a RANK -1", "LPOS list a COUNT 0"]),
@@ -223,6 +229,7 @@ const COLLECTIONS: &[(&str, &[&str])] = &[
     ("sadd", &["SADD ints 4 text", "SADD fresh a b"]),
     ("scard", &["SCARD ints"]),
     ("sdiff", &["SDIFF {t}set {t}other"]),
+    ("sdiffcard", &["SDIFFCARD 2 {t}set {t}other"]),
     ("sdiffstore", &["SDIFFSTORE {t}set {t}set {t}other"]),
     ("sinter", &["SINTER {t}set {t}other"]),
     ("sintercard", &["SINTERCARD 2 {t}set {t}other"]),
@@ -238,6 +245,7 @@ const COLLECTIONS: &[(&str, &[&str])] = &[
     ("srem", &["SREM ints 1 9", "SREM {t}one a"]),
     ("sscan", &["SSCAN ints 0"]),
     ("sunion", &["SUNION {t}set {t}other"]),
+    ("sunioncard", &["SUNIONCARD 2 {t}set {t}other"]),
     ("sunionstore", &["SUNIONSTORE {t}to {t}set {t}other"]),
     ("zadd", &["ZADD zset 9 a 1 new", "ZADD zset XX GT CH 9 a", "ZADD zset INCR 2 a", "ZADD fresh 1 a"]),
     ("zcard", &["ZCARD zset"]),
@@ -249,6 +257,8 @@ const COLLECTIONS: &[(&str, &[&str])] = &[
     ("zintercard", &["ZINTERCARD 2 {t}z {t}set"]),
     ("zinterstore", &["ZINTERSTORE {t}z 2 {t}z {t}y", "ZINTERSTORE {t}z 2 {t}z {t}nokey"]),
     ("zlexcount", &["ZLEXCOUNT zset - +"]),
+    ("zmove", &["ZMOVE {t}z {t}y MIN", "ZMOVE {t}z {t}fresh BYSCORE -inf +inf"]),
+    ("zmovemember", &["ZMOVEMEMBER {t}z {t}y XX MEMBERS 2 a b"]),
     ("zmpop", &["ZMPOP 2 {t}nokey {t}z MAX COUNT 2", "ZMPOP 1 {t}y MIN"]),
     ("zmscore", &["ZMSCORE zset a x"]),
     ("zpopmax", &["ZPOPMAX zset 2"]),
@@ -404,7 +414,7 @@ fn every_row_with_keys_is_flagged_write_or_readonly() {
     for row in table().all() {
         let says = row.spec.flags.intersects(Flags::WRITE.union(Flags::READONLY));
         let has_keys = row.spec.keys.any();
-        let excused = ["watch"].contains(&row.spec.name) || row.spec.flags.contains(Flags::SCRIPT);
+        let excused = ["exec", "watch"].contains(&row.spec.name) || row.spec.flags.contains(Flags::SCRIPT);
         assert!(says || !has_keys || excused, "{}", row.spec.full_name());
         let both = row.spec.flags.contains(Flags::WRITE) && row.spec.flags.contains(Flags::READONLY);
         assert!(!both, "{}", row.spec.full_name());

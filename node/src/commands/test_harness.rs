@@ -73,6 +73,20 @@ impl TestNode {
         self.run(&words).escape_ascii().to_string()
     }
 
+    /// Runs each command, and asserts its reply. An expected reply is a prefix if it is an error. It has spaces for line
+    /// ends, and omits the lengths of strings.
+    #[track_caller]
+    pub(crate) fn expect(&mut self, exchanges: &[(&str, &str)]) {
+        for (line, expected) in exchanges {
+            let reply = self.run_line(line);
+            let parts =
+                reply.split_terminator("\\r\\n").filter(|part| !part.starts_with('$') || *part == "$-1");
+            let reply = Vec::from_iter(parts).join(" ");
+            let is_expected = reply == *expected || expected.starts_with('-') && reply.starts_with(expected);
+            assert!(is_expected, "{line}: {reply}, not {expected}");
+        }
+    }
+
     /// Runs a command and returns the bytes of its reply.
     pub(crate) fn run(&mut self, words: &[&[u8]]) -> Vec<u8> {
         let row = row_of(words);

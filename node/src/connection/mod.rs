@@ -371,6 +371,7 @@ impl Connection {
             resp: if session.resp == Resp::Two { 2 } else { 3 },
             multi: session.multi.as_ref().map_or(-1, |multi| multi.queue.len() as i32),
             queued: session.multi.as_ref().map_or(0, |multi| multi.size),
+            fieldset_bytes: session.fieldsets.bytes(),
             readonly: session.readonly,
             query: self.input.size(),
             waiting: 0,

@@ -10,8 +10,8 @@ use capstan_node_resp::key::KeyAt;
 use capstan_node_store::{Access, Locked, WaitPolicy};
 use capstan_proto::slot::Slot;
 
-/// A read-only command spec with which EXEC checks its anchor. Queued writes are checked separately.
-static READ: Spec = Spec { flags: Flags::READONLY, ..Spec::DEFAULT };
+/// A read-only command spec with which EXEC checks its anchor and its conditions. Queued writes are checked separately.
+pub(super) static READ: Spec = Spec { flags: Flags::READONLY, ..Spec::DEFAULT };
 
 /// Returns the anchor of a command that has no keys, and is not EXEC.
 pub(super) fn of(core: &NodeCore, session: &Session, spec: &Spec) -> Option<Slot> {

@@ -230,7 +230,8 @@ fn attempt(
     }
     // 2. The request itself: name, arity, permissions, and the slots of its keys.
     let command = admit(core, session, call, runner)?;
-    let spec = command.spec;
+    let (spec, keyless) = (command.spec, super::queue::take_conditions(session, command, call)?);
+    let call = keyless.as_ref().unwrap_or(call);
     // 3. The cluster's role: a standby takes no writes.
     standby::check(core, session, spec, call, runner)?;
     // 4. The node's state: memory, disk and replicas.

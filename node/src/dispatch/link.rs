@@ -82,6 +82,7 @@ fn begin(core: &NodeCore, session: &mut Session, out: &mut Reply, caller: &Calle
         ..LinkRequest::default()
     };
     (session.multi, session.asking, session.written) = (None, false, Position::default());
+    session.fieldsets.discard_all();
     (session.db, session.no_touch) = (caller.db, caller.no_touch);
     // Push messages stay in RESP3, so that the gateway can tell them from replies.
     session.resp = if caller.is_resp3 { Resp::Three } else { Resp::Two };

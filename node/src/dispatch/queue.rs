@@ -1,16 +1,17 @@
 //! MULTI's queue: which commands may be queued, and which lanes EXEC must lock for them.
 //!
 //! The transaction commands (`commands::server::transaction`) open, run and discard the queue. This file
-//! ensures that EXEC holds the lanes of all queued commands and all watched keys.
+//! ensures that EXEC holds the lanes of all queued commands, all watched keys and all keys of its conditions.
 
 use super::{anchor, script};
-use crate::commands::framework::invoke::call::Call;
+use crate::commands::framework::invoke::call::{self, Call};
 use crate::commands::framework::invoke::locks::{self, LaneSet, Now, Refused, WaitReason};
 use crate::commands::framework::invoke::open_slot;
 use crate::commands::framework::lookup::Command;
 use crate::commands::framework::session::Session;
 use crate::commands::framework::work;
 use crate::commands::keys::sort_needs_all_lanes;
+use crate::commands::server::transaction::conditions;
 use crate::commands::{Flags, Spec};
 use crate::core::NodeCore;
 use capstan_node_engine::config::Key;
@@ -60,6 +61,24 @@ pub(super) fn route(
     Ok(())
 }
 
+/// If `call` is an EXEC with conditions, adds them to the transaction, and returns the call without keys to route by.
+/// The keys of the conditions are then locked and checked together with those of the queue.
+#[inline(always)]
+pub(super) fn take_conditions<'a>(
+    session: &mut Session,
+    command: Command,
+    call: &Call<'a>,
+) -> Result<Option<Call<'a>>, Error> {
+    if !command.spec.flags.contains(Flags::EXEC) || call.args.len() == 1 {
+        return Ok(None);
+    }
+    conditions::check_syntax(call.args).map_err(|error| call::discarded(&error))?;
+    if let Some(multi) = &mut session.multi {
+        multi.conditions = Some(call.args.to_owned());
+    }
+    Ok(Some(Call { keys: &[], ..*call }))
+}
+
 /// Returns the lanes that EXEC needs.
 pub(super) fn lanes(core: &NodeCore, session: &Session) -> LaneSet {
     let mut queue = session.multi.iter().flat_map(|multi| &multi.queue);
@@ -69,6 +88,8 @@ pub(super) fn lanes(core: &NodeCore, session: &Session) -> LaneSet {
     {
         (0..core.lanes().count()).for_each(|lane| set.add(lane));
     }
+    let conditions = session.multi.iter().flat_map(|multi| &multi.conditions);
+    conditions.flat_map(|args| args.key_positions()).for_each(|key| set.add(core.lanes().of(key.slot)));
     session.anchor(core).into_iter().for_each(|slot| set.add(core.lanes().of(slot)));
     for key in session.watched.keys() {
         set.add(core.lanes().of(key.slot));
@@ -123,7 +144,7 @@ fn is_long(core: &NodeCore, session: &Session, locked: &Locked<'_>) -> bool {
 
 fn check(core: &NodeCore, session: &Session, locked: &Locked<'_>, now: Now) -> Result<(), Refused> {
     let Some(multi) = &session.multi else { return Ok(()) };
-    let mut keys = multi.queue.iter().flat_map(|(_, args)| args.key_positions());
+    let mut keys = multi.all_args().flat_map(|args| args.key_positions());
     if core.engine.is_sharded
         && let Some(first) = keys.next()
         && keys.any(|key| key.slot != first.slot)
@@ -139,10 +160,14 @@ fn check(core: &NodeCore, session: &Session, locked: &Locked<'_>, now: Now) -> R
             locks::may_write_node_wide(core, locked, now)?;
         }
     }
+    if let Some(conditions) = &multi.conditions {
+        let keys = conditions.key_positions();
+        is_open |= locks::may_touch_all(core, session, &anchor::READ, locked, keys, now)?.is_open();
+    }
     // On a replica, commands without keys read the held lanes too, and so does the check of watched keys.
     core.engine.readers.admit()?;
     if is_open {
-        let keys = multi.queue.iter().flat_map(|(_, args)| args.args().keys());
+        let keys = multi.all_args().flat_map(|args| args.args().keys());
         open_slot::may_run(core, session, None, locked, keys, now)?;
     }
     Ok(())

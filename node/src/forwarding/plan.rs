@@ -15,6 +15,7 @@ use crate::commands::framework::invoke::{pubsub, tracking};
 use crate::commands::framework::lookup::Command;
 use crate::commands::framework::session::{ReplyMode, Session};
 use crate::commands::framework::{acl_check, login};
+use crate::commands::keys::himport;
 use crate::commands::server::{info, script};
 use crate::commands::{Args, Flags, Spec};
 use crate::core::NodeCore;
@@ -107,7 +108,8 @@ pub(crate) fn plan(
     pipeline.batch.reserve(chunk.len(), read);
     let (mut taken, mut last_command, mut other_step) = (0, None, None);
     for call in chunk.calls() {
-        let Some((command, route)) = planner.route(&call).filter(|(it, route)| !planner.is_local(*it, route))
+        let Some((command, route)) =
+            planner.route(&call).filter(|(it, route)| !planner.is_local(*it, call.args, route))
         else {
             break;
         };
@@ -166,13 +168,13 @@ impl Planner<'_> {
         Some((command, route::of(command.spec, call.args, self.context)))
     }
 
-    fn is_local(&self, command: Command, route: &Route) -> bool {
+    fn is_local(&self, command: Command, args: Args<'_>, route: &Route) -> bool {
         let spec = command.spec;
         match (&self.session.multi, route) {
             (None, Route::Transaction) => matches!(spec.name, "exec" | "discard"),
             (None, _) => matches!(route, Route::Local | Route::Anywhere | Route::Info),
             (Some(multi), Route::Transaction) => match spec.name {
-                "exec" => multi.aborted || self.transaction_slot() == Ok(None),
+                "exec" => multi.aborted || self.transaction_slot(args) == Ok(None),
                 name => name == "multi",
             },
             (Some(_), _) => spec.flags.contains(Flags::UNQUEUED),
@@ -184,7 +186,7 @@ impl Planner<'_> {
         let (mut count, is_queueing) = (0, self.session.multi.is_some());
         for call in calls {
             match self.route(&call) {
-                Some((command, route)) if !self.is_local(command, &route) => break,
+                Some((command, route)) if !self.is_local(command, call.args, &route) => break,
                 Some((command, Route::Info)) if self.wants_key_counts(command, call.args) => {
                     let is_explicit = (1..call.args.len()).any(|at| call.args.is(at, "keyspace"));
                     return Some(if count == 0 { Step::Info { is_explicit } } else { Step::Local(count) });
@@ -228,7 +230,8 @@ impl Planner<'_> {
         }
     }
 
-    fn transaction_slot(&self) -> Result<Option<Slot>, Error> {
+    /// Returns the slot whose primary runs the EXEC with the arguments `exec`, or `None` if this node can run it.
+    fn transaction_slot(&self, exec: Args<'_>) -> Result<Option<Slot>, Error> {
         let Some(multi) = &self.session.multi else { return Ok(None) };
         let watch = self.state.watch.as_ref();
         if watch.is_some_and(|watch| watch.spans_slots) {
@@ -236,6 +239,7 @@ impl Planner<'_> {
         }
         transaction::slot_of(
             multi,
+            exec,
             watch.map(|it| it.slot),
             default_slot(self.core, self.session),
             self.context,
@@ -251,8 +255,10 @@ impl Planner<'_> {
         route: Route,
         is_silent: bool,
     ) -> Result<Option<Task>, Refused> {
-        let (spec, args) = (command.spec, call.args);
         self.admit(command, call)?;
+        let bytes_max = dispatch::limits(self.core, self.session).request_max;
+        let rewritten = himport::for_link(call, &self.session.fieldsets, bytes_max)?;
+        let (spec, args) = (command.spec, rewritten.as_ref().map_or(call.args, OwnedArgs::args));
         if self.session.multi.is_some() && !spec.flags.contains(Flags::UNQUEUED) {
             transaction::check_queued(spec, &route).map_err(|error| self.count_refusal(error))?;
             self.queue(command, args)?;
@@ -346,7 +352,7 @@ impl Planner<'_> {
         is_silent: bool,
     ) -> Result<Option<Task>, Refused> {
         match spec.name {
-            "exec" => return self.add_exec(pipeline, is_silent),
+            "exec" => return self.add_exec(pipeline, args, is_silent),
             // Unlike a refusal, this error does not abort the transaction.
             "watch" if self.session.multi.is_some() => {
                 pipeline.add_reply(error_reply(&Error::WatchInMulti), is_silent);
@@ -378,18 +384,24 @@ impl Planner<'_> {
         Err(self.count_refusal(route::cross_slot()).into())
     }
 
-    fn add_exec(&mut self, pipeline: &mut Pipeline, is_silent: bool) -> Result<Option<Task>, Refused> {
-        let slot = self.transaction_slot().map_err(|error| self.count_refusal(error))?.unwrap_or(Slot::FIRST);
+    fn add_exec(
+        &mut self,
+        pipeline: &mut Pipeline,
+        args: Args<'_>,
+        is_silent: bool,
+    ) -> Result<Option<Task>, Refused> {
+        let slot =
+            self.transaction_slot(args).map_err(|error| self.count_refusal(error))?.unwrap_or(Slot::FIRST);
         let multi = self.session.multi.take().unwrap_or_default();
         multi.queue.iter().for_each(|(command, args)| self.track(command.spec, args.args()));
         let kind = transaction::part_kind(&multi, Target::Slot(slot));
         if self.state.watch.is_some() {
             let mut bytes = Vec::with_capacity(multi.size);
-            transaction::encode(&multi, &mut bytes);
+            transaction::encode(&multi, args, &mut bytes);
             return Ok(Some(Task::WatchedExec(kind, bytes)));
         }
         pipeline.may_select = multi.queue.iter().any(|(command, _)| command.spec.name == "select");
-        pipeline.batch.add(kind, |out| transaction::encode(&multi, out));
+        pipeline.batch.add(kind, |out| transaction::encode(&multi, args, out));
         pipeline.end_command(Merge::First, is_silent);
         Ok(None)
     }

@@ -88,7 +88,8 @@ fn with_keys(spec: &Spec, args: Args<'_>, context: RouteContext) -> Route {
         "del" | "unlink" => Route::Split(Merge::DeletedCount),
         "mset" if args.len().is_multiple_of(2) => Route::Refused(Error::WrongArity(spec.name.into())),
         "mset" => Route::Split(Merge::AllWritten),
-        "sunion" | "sinter" | "sdiff" | "sintercard" | "pfcount" => Route::Algebra,
+        "sunion" | "sinter" | "sdiff" | "pfcount" => Route::Algebra,
+        "sunioncard" | "sintercard" | "sdiffcard" => Route::Algebra,
         "zunion" | "zinter" | "zdiff" | "zintercard" => Route::Algebra,
         _ => Route::Refused(cross_slot()),
     }
@@ -128,6 +129,7 @@ fn without_keys(spec: &Spec, args: Args<'_>, context: RouteContext) -> Route {
         }
         ("acl" | "slowlog" | "commandlog" | "latency" | "memory" | "module", _) => Route::Local,
         ("config", "set") | ("script", "debug") => Route::Local,
+        ("himport", "prepare" | "discard" | "discardall") => Route::Local,
         _ if matches!(spec.group, Group::Connection | Group::Pubsub) => Route::Local,
         _ if spec.group == Group::Server => Route::Refused(of_one_node(spec)),
         _ => Route::AnyPrimary,

@@ -7,7 +7,7 @@ use super::merge::Merge;
 use super::route::{self, Route, RouteContext};
 use crate::commands::framework::invoke::call::discarded;
 use crate::commands::framework::session::Multi;
-use crate::commands::{Flags, Spec};
+use crate::commands::{Args, Flags, Spec};
 use crate::gateway::wire::{self, Control};
 use capstan_node_resp::Error;
 use capstan_proto::slot::Slot;
@@ -36,15 +36,21 @@ pub(super) fn check_queued(spec: &Spec, route: &Route) -> Result<(), Error> {
     )))
 }
 
-/// Returns the slot whose primary runs the queue, or `None` if this node can run it. `watched` is the slot of the
-/// watched keys.
+/// Returns the slot whose primary runs the queue, or `None` if this node can run it. `exec` holds the arguments of
+/// EXEC, and `watched` is the slot of the watched keys.
 pub(super) fn slot_of(
     multi: &Multi,
+    exec: Args<'_>,
     watched: Option<Slot>,
     default_slot: Slot,
     context: RouteContext,
 ) -> Result<Option<Slot>, Error> {
     let (mut slot, mut needs_primary, mut local_command) = (watched, false, None);
+    if exec.key_count() > 0 {
+        let of_conditions =
+            route::common_slot(exec, context).filter(|own| watched.is_none_or(|it| it == *own));
+        slot = Some(of_conditions.ok_or_else(route::cross_slot)?);
+    }
     for (command, args) in &multi.queue {
         match route::of(command.spec, args.args(), context) {
             Route::Local => local_command = Some(command.spec),
@@ -73,8 +79,8 @@ pub(super) fn part_kind(multi: &Multi, target: Target) -> PartKind {
     }
 }
 
-pub(super) fn encode(multi: &Multi, out: &mut Vec<u8>) {
+pub(super) fn encode(multi: &Multi, exec: Args<'_>, out: &mut Vec<u8>) {
     Control::Multi.encode(out);
     multi.queue.iter().for_each(|(_, args)| wire::encode_command(args.args().from(0), out));
-    wire::encode_command([&b"EXEC"[..]].into_iter(), out);
+    wire::encode_command(exec.from(0), out);
 }

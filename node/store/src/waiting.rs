@@ -12,6 +12,10 @@ use std::sync::Arc;
 pub trait Waiter: std::any::Any + std::fmt::Debug + Send + Sync {
     /// Returns the type of value that the client waits for.
     fn kind(&self) -> Kind;
+    /// Returns the number of elements that a list must have to serve the client.
+    fn list_len_min(&self) -> usize {
+        1
+    }
     /// Returns `true` until the client has been answered.
     fn is_waiting(&self) -> bool;
     /// Asks a client that is blocked in XREAD or XREADGROUP to check its keys again soon. Called with a lane
@@ -92,11 +96,16 @@ impl Waiting {
         self.by_key.get_or_insert_default().entry((db, key.into())).or_default().push_front(waiter);
     }
 
-    /// Returns the first unanswered client that waits on `key` for a value of type `kind`.
+    /// Returns the first unanswered client that waits on `key` for a value of type `kind`. If the value is a list,
+    /// `list_len` is its length, and clients that need a longer list are skipped.
     #[must_use]
-    pub fn first(&self, db: u8, key: &[u8], kind: Kind) -> Option<Arc<dyn Waiter>> {
+    pub fn first(&self, db: u8, key: &[u8], kind: Kind, list_len: Option<usize>) -> Option<Arc<dyn Waiter>> {
         let queue = self.by_key.as_ref()?.get(&(db, key.into()))?;
-        queue.iter().find(|waiter| waiter.kind() == kind && waiter.is_waiting()).cloned()
+        let has_enough = |waiter: &dyn Waiter| list_len.is_none_or(|len| len >= waiter.list_len_min());
+        queue
+            .iter()
+            .find(|waiter| waiter.kind() == kind && has_enough(waiter.as_ref()) && waiter.is_waiting())
+            .cloned()
     }
 
     /// Removes `waiter` from the key's queue.

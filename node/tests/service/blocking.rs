@@ -36,6 +36,19 @@ fn blocked_clients_are_served_in_arrival_order() {
 }
 
 #[test]
+fn client_that_needs_a_longer_list_does_not_hold_up_others() {
+    let node = Node::start(&[]);
+    let mut exact = block(&node, "BLMOVEM list pairs LEFT RIGHT 0 EXACTLY 2 BULK", 1);
+    let mut single = block(&node, "BLPOP list 0", 2);
+    assert_eq!(node.client().ask("RPUSH list a"), Value::Integer(1));
+    assert_eq!(single.read().expect("served").texts(), ["list", "a"]);
+    assert_eq!(node.client().ask("RPUSH list b"), Value::Integer(1));
+    assert_eq!(node.client().ask("RPUSH list c"), Value::Integer(2));
+    assert_eq!(exact.read().expect("served").texts(), ["b", "c"]);
+    assert_eq!(node.client().ask("LRANGE pairs 0 -1").texts(), ["b", "c"]);
+}
+
+#[test]
 fn disconnected_client_consumes_no_element() {
     let node = Node::start(&[]);
     let gone = block(&node, "BLPOP list 0", 1);

@@ -147,6 +147,8 @@ pub(super) fn assert_sets_combine_across_slots(node: u16) {
         ("SUNION a b missing", "*4 1 2 3 4"),
         ("SDIFF a b", "*1 1"),
         ("SINTERCARD 2 a b", ":2"),
+        ("SUNIONCARD 2 a b APPROX", ":4"),
+        ("SDIFFCARD 2 a b", ":1"),
         ("ZADD {a}scores 1 x 5 y", ":2"),
         ("ZADD {b}scores 2 x", ":1"),
         ("ZUNION 2 {a}scores {b}scores WITHSCORES", "*4 x 3 y 5"),

@@ -7,6 +7,7 @@ mod commands;
 mod databases;
 mod failures;
 mod messages;
+mod newer;
 mod pinned;
 mod plain;
 mod planned;
@@ -132,6 +133,9 @@ fn sharded_cluster_answers_like_one_standalone_server() {
     commands::assert_scripts_are_confined_and_shared(node);
     commands::assert_forged_redirect_is_not_followed(node, shard.primary);
     commands::assert_sets_combine_across_slots(node);
+    newer::assert_fieldsets_belong_to_their_client(node);
+    newer::assert_conditions_guard_a_transaction(node);
+    newer::assert_blocked_moves_are_served(node, shard.primary);
     pinned::assert_databases_are_isolated(node);
     pinned::assert_any_keys_work_together(node);
     databases::assert_whole_database_commands_cover_all_shards(node);

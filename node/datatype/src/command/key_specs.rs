@@ -114,6 +114,8 @@ pub enum KeyPositions {
     },
     /// At most one key, after a keyword that can appear anywhere. The function returns the key's position.
     Searched(fn(Args<'_>) -> Option<u32>),
+    /// Any number of keys, each after a keyword. The function appends their positions.
+    Listed(fn(Args<'_>, &mut Vec<u32>)),
     /// The positions of the keys, if there are any, depend on other arguments.
     Chosen {
         /// The approximate positions that COMMAND INFO reports, since it has no command line to examine.
@@ -209,6 +211,7 @@ impl KeySpec {
                 found.extend((0..keys).map(|n| (first + n * step) as u32));
             }
             KeyPositions::Searched(search) => found.extend(search(args)),
+            KeyPositions::Listed(list) => list(args, found),
             KeyPositions::Chosen { find, .. } => found.extend(find(args).map(|at| at as u32)),
             KeyPositions::Hidden => {}
         }
@@ -348,6 +351,7 @@ impl Keys {
             KeyPositions::Counted { .. }
             | KeyPositions::Pairs { .. }
             | KeyPositions::Searched(_)
+            | KeyPositions::Listed(_)
             | KeyPositions::Chosen { .. }
             | KeyPositions::Hidden => None,
         });

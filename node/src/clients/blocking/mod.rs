@@ -44,6 +44,8 @@ pub type ServeFn = Box<dyn Fn(&mut Data<'_>, &mut Reply, Key<'_>) -> Result<bool
 pub struct Wanted {
     /// The type that a key must have.
     pub kind: Kind,
+    /// The number of elements that a list must have. Only BLMOVEM with EXACTLY needs more than 1.
+    pub list_len_min: usize,
     /// The slot of a destination key that is also written, as in BLMOVE.
     pub target: Option<Slot>,
     /// Serves the client once a key has a value of that type.
@@ -102,6 +104,10 @@ impl std::fmt::Debug for Waiter {
 impl waiting::Waiter for Waiter {
     fn kind(&self) -> Kind {
         self.wanted.kind
+    }
+
+    fn list_len_min(&self) -> usize {
+        self.wanted.list_len_min
     }
 
     fn is_waiting(&self) -> bool {
@@ -365,7 +371,12 @@ mod tests {
             },
             db: 0,
             keys: Vec::new(),
-            wanted: Wanted { kind: Kind::List, target: None, attempt: Box::new(|_, _, _| Ok(false)) },
+            wanted: Wanted {
+                kind: Kind::List,
+                list_len_min: 1,
+                target: None,
+                attempt: Box::new(|_, _, _| Ok(false)),
+            },
             terms: EndConditions { has_timeout: false, ends_without_key: false },
             reply_slot: Mutex::new(ReplySlot { sender: Some(sender), end: None }),
             nudged: Notify::new(),

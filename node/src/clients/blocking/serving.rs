@@ -8,7 +8,7 @@ use capstan_node_engine::engine::outbox::ReplyConditions;
 use capstan_node_engine::view::serving::Tenure;
 use capstan_node_engine::view::slot_pause::PauseAction;
 use capstan_node_resp::{Error, Reply};
-use capstan_node_store::object::Kind;
+use capstan_node_store::object::{Collection, Kind, List, Value};
 use capstan_node_store::waiting::Ready;
 use capstan_node_store::{Access, Data, Locked, StoredEntry, Written};
 use capstan_proto::slot::Slot;
@@ -55,7 +55,9 @@ fn serve_key(data: &mut Data<'_>, ready: &Ready, served: &mut Vec<PendingAnswer>
             readers::serve_key(data, ready, served);
             return None;
         }
-        let waiter = data.lane(key.slot).waiting.first(ready.db, key.bytes, kind)?;
+        let list_len =
+            data.peek_value(key).and_then(|entry| List::of(Value::of(entry))).map(|list| list.len());
+        let waiter = data.lane(key.slot).waiting.first(ready.db, key.bytes, kind, list_len)?;
         let waiter: Arc<Waiter> = Arc::downcast(waiter).ok()?;
         let target = waiter.wanted.target.filter(|slot| !data.holds(*slot));
         if target.is_some() {

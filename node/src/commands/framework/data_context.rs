@@ -120,10 +120,46 @@ impl<'a> DataCtx<'_, 'a> {
             }
         }
         if self.within.may_wait() {
-            self.block_on(args, args.keys(), Wanted { kind, target: None, attempt: Box::new(pop) }, timeout);
+            self.block_on(
+                args,
+                args.keys(),
+                Wanted { kind, list_len_min: 1, target: None, attempt: Box::new(pop) },
+                timeout,
+            );
         } else {
             self.out.null_array();
         }
+        Ok(())
+    }
+
+    /// Calls `transfer` with the command's source and destination keys. Unless it returns `true` because it has
+    /// replied, blocks until the source has a value of type `kind` (see [`Wanted`]), or replies with a null array if
+    /// the command may not wait.
+    pub(crate) fn move_or_block(
+        &mut self,
+        args: Args<'_>,
+        kind: Kind,
+        list_len_min: usize,
+        timeout: Option<Duration>,
+        transfer: impl Fn(&mut Data<'_>, &mut Reply, Key<'_>, Key<'_>) -> Result<bool, Error>
+        + Send
+        + Sync
+        + 'static,
+    ) -> Outcome {
+        let (source, target) = (args.key(0), args.key(1));
+        if transfer(self.data, self.out, source, target)? {
+            return Ok(());
+        }
+        if !self.within.may_wait() {
+            self.out.null_array();
+            return Ok(());
+        }
+        let (slot, hash, bytes): (_, _, Box<[u8]>) = (target.slot, target.hash, target.bytes.into());
+        let attempt = Box::new(move |data: &mut Data<'_>, out: &mut Reply, key: Key<'_>| {
+            transfer(data, out, key, Key { bytes: &bytes, slot, hash })
+        });
+        let wanted = Wanted { kind, list_len_min, target: Some(slot), attempt };
+        self.block_on(args, [source].into_iter(), wanted, timeout);
         Ok(())
     }
 
@@ -134,7 +170,7 @@ impl<'a> DataCtx<'_, 'a> {
         let attempt = self.serve_if_connected(acl_check::guarded(self, args, wait.attempt));
         let core = self.core.me.clone();
         let reader = Reader {
-            wanted: Wanted { kind: Kind::Stream, target: None, attempt },
+            wanted: Wanted { kind: Kind::Stream, list_len_min: 1, target: None, attempt },
             writes: wait.writes,
             every: wait.poll_interval,
             is_paused: Box::new(move |now| {

@@ -33,6 +33,7 @@ fn uses(line: &str) -> String {
 #[test]
 fn each_key_is_reported_with_its_flags() {
     assert_eq!(uses("copy a b"), "a:RO,access b:OW,update");
+    assert_eq!(uses("exec ifeq a nx xx b"), "a:RO,access b:RO,access");
     assert_eq!(uses("mset a 1 b 2"), "a:OW,update b:OW,update");
     assert_eq!(uses("blpop a b 0"), "a:RW,access,delete b:RW,access,delete");
     assert_eq!(uses("bitop and to a b"), "to:OW,update a:RO,access b:RO,access");

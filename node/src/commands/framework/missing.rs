@@ -3,6 +3,21 @@
 
 /// Command prefixes (the part before the dot) of the modules of Redis or Valkey that are not built in.
 const MODULES: [&str; 2] = ["GRAPH", "TS"];
+/// The commands of Valkey 9.2 for path hashes.
+const PATH_HASH_COMMANDS: [&str; 12] = [
+    "PHDEL",
+    "PHGET",
+    "PHGETALL",
+    "PHMGET",
+    "PHMSET",
+    "PHPATHCOUNT",
+    "PHPATHDEL",
+    "PHPATHEXISTS",
+    "PHPATHSCAN",
+    "PHPREFIXES",
+    "PHSCAN",
+    "PHSET",
+];
 
 /// Returns the explanation to append to Redis' "unknown command" error, if there is one for `name`.
 pub(crate) fn reason(name: &[u8]) -> Option<&'static str> {
@@ -17,6 +32,15 @@ pub(crate) fn reason(name: &[u8]) -> Option<&'static str> {
         }
         None if is_among(name, &["TRIMSLOTS"]) => {
             Some("(Capstan frees a slot's keys when the slot has moved; `capstan repair` handles stray keys)")
+        }
+        None if is_among(name, &["BACKUP"]) => {
+            Some("(Capstan does not support Redis' BACKUP: use `capstan backup`, or BGSAVE)")
+        }
+        None if is_among(name, &["GCRA", "GCRASETVALUE"]) => {
+            Some("(Capstan does not support GCRA rate limiters: use INCREX or a script)")
+        }
+        None if is_among(name, &PATH_HASH_COMMANDS) => {
+            Some("(Capstan does not support Valkey's path hashes: use hashes or JSON)")
         }
         Some(_) | None => None,
     }

@@ -17,6 +17,7 @@
 //! when Redis replays the file. Module metadata and Valkey's record of a slot import are tested only with
 //! constructed files.
 
+mod bitmaps;
 mod doubts;
 mod fields;
 #[cfg(test)]
@@ -392,6 +393,8 @@ fn replay_of(args: Args<'_>) -> Option<(usize, Replay)> {
     name.copy_from_slice(args.at(0));
     name.make_ascii_uppercase();
     let found: (usize, Replay) = match &*name {
+        b"BITCONVERT" => (1, bitmaps::bitconvert),
+        b"BITROAROP" => (2, bitmaps::bitroarop),
         b"HSETEX" => (1, fields::hsetex),
         b"PFCOUNT" => (1, newer::pfcount),
         _ => return None,

@@ -193,3 +193,19 @@ fn cluster_refuses_other_databases_in_a_standalone_dump() {
     let why = reloaded_in_cluster(&TestNode::new()).err().unwrap();
     assert!(why.contains("'job' (in database 3)") && why.contains("through a gateway port"), "{why}");
 }
+
+#[test]
+fn roaring_bitmaps_are_replayed_as_strings() {
+    let lines = "BITCONVERT empty; SET a x; BITCONVERT a; BITCONVERT b; SETBIT b 7 1; BITROAROP OR c a b";
+    let (mut node, _) = load(b"", lines).unwrap();
+    node.expect(&[("EXISTS empty", ":1"), ("STRLEN empty", ":0"), ("MGET a c", "*2 x y")]);
+    assert!(load(b"", "RPUSH list x; BITCONVERT list").is_err());
+}
+
+#[test]
+fn moves_of_newer_servers_are_replayed() {
+    let lines = "RPUSH l 1 2 3; LMOVEM l m LEFT LEFT EXACTLY 2 OBO; ZADD y 1 a 2 b; ZMOVE y z MAX; \
+                 ZMOVEMEMBER y z MEMBERS 1 a; SELECT 1; SET l x; MOVE l 0 REPLACE";
+    let (mut node, _) = load(b"", lines).unwrap();
+    node.expect(&[("LRANGE m 0 -1", "*2 2 1"), ("ZRANGE z 0 -1", "*2 a b"), ("GET l", "x")]);
+}

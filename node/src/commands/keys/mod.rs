@@ -7,6 +7,7 @@ mod database;
 mod encoding;
 mod expire;
 mod expiry_rows;
+pub(crate) mod himport;
 mod object;
 mod rename;
 mod rows;

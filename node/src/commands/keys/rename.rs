@@ -8,7 +8,8 @@ use crate::commands::{Args, Ctx, Outcome};
 use capstan_node_resp::Error;
 use capstan_node_resp::key::Key;
 use capstan_node_store::events::Class;
-use capstan_node_store::{Data, StoredEntry};
+use capstan_node_store::object::ValueType;
+use capstan_node_store::{Change, Data, StoredEntry};
 
 /// `RENAME key newkey`
 pub(super) fn rename(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
@@ -90,8 +91,14 @@ pub(super) fn copy(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// `MOVE key db`
+/// `MOVE key db [REPLACE]`
 pub(super) fn move_key(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+    let replaces = match args.len() {
+        3 => false,
+        4 if args.is(3, "REPLACE") => true,
+        4 => return Err(Error::Syntax),
+        _ => return Err(Error::WrongArity("move".into())),
+    };
     if ctx.core.engine.is_sharded {
         return Err(Error::err("MOVE is not allowed in cluster mode"));
     }
@@ -102,13 +109,19 @@ pub(super) fn move_key(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let key = args.key(0);
     let has_source = ctx.data.peek(key).is_some();
     ctx.data.set_db(there);
-    let moves = has_source && ctx.data.peek(key).is_none();
+    let old_kind = if has_source { ctx.data.peek(key).map(ValueType::of) } else { None };
+    let moves = has_source && (replaces || old_kind.is_none());
+    if moves && old_kind.is_some() {
+        // A client of PSYNC gets a MOVE without REPLACE, so the deletion is an effect of its own.
+        ctx.data.apply(key, Change::DELETE);
+    }
     ctx.data.set_db(home);
     if moves {
         ctx.data.rename(key, there, key);
         ctx.data.notify(Class::GENERIC, "move_from", key);
         ctx.data.set_db(there);
         ctx.data.notify(Class::GENERIC, "move_to", key);
+        ctx.data.notify_overwritten(key, old_kind);
         ctx.data.set_db(home);
     }
     ctx.out.int(i64::from(moves));
@@ -120,5 +133,29 @@ fn database(ctx: &Ctx<'_>, args: Args<'_>, i: usize) -> Result<u8, Error> {
     match u8::try_from(args.int_between(i, i32::MIN.into(), i32::MAX.into())?) {
         Ok(index) if usize::from(index) < ctx.core.engine.databases() => Ok(index),
         Ok(_) | Err(_) => Err(Error::DbIndexOutOfRange),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::commands::test_harness::TestNode;
+
+    #[test]
+    fn move_overwrites_only_with_replace_also_on_a_replica() {
+        let (mut node, replica) = (TestNode::new(), TestNode::new());
+        node.expect(&[
+            ("RPUSH k old", ":1"),
+            ("MOVE k 1", ":1"),
+            ("MOVE k 1 REPLACE", ":0"),
+            ("SET k new EX 100", "+OK"),
+            ("MOVE k 1", ":0"),
+            ("MOVE k 1 NOW", "-ERR syntax"),
+            ("MOVE k 1 REPLACE", ":1"),
+            ("SELECT 1", "+OK"),
+            ("GET k", "new"),
+            ("TTL k", ":100"),
+        ]);
+        replica.replay(&node.take_effects());
+        assert_eq!(replica.content(), node.content());
     }
 }

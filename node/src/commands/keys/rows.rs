@@ -64,12 +64,17 @@ pub(crate) static ROWS: &[Spec] = &[
     },
     Spec {
         name: "move",
-        arity: 3,
+        arity: -3,
         flags: Flags::WRITE.union(Flags::FAST),
         keys: Keys::READS_AND_CHANGES,
         complexity: "O(n), n = elements of the value",
         summary: "Moves a key to the database with the given number",
-        args: &[Arg::key("key"), Arg::integer("db")],
+        args: &[
+            Arg::key("key"),
+            Arg::integer("db"),
+            Arg::word("replace", "REPLACE").since("9.2.0").optional(),
+        ],
+        history: &[("9.2.0", "REPLACE, as in Valkey")],
         work: Some(work::all),
         run: Handler::Node(rename::move_key),
         ..Spec::DEFAULT

@@ -140,6 +140,7 @@ fn reset(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
     super::pubsub::reset(ctx);
     ctx.session.monitoring = None;
     ctx.session.tracking = None;
+    ctx.session.fieldsets.discard_all();
     ctx.session.db = 0;
     ctx.session.readonly = false;
     ctx.session.asking = false;

@@ -12,6 +12,7 @@ use capstan_proto::slot::Slot;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
+mod conditions;
 mod expiry;
 mod freed;
 mod gap;

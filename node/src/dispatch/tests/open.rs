@@ -113,3 +113,11 @@ fn a_primary_without_a_lease_serves_no_open_slot() {
     assert_eq!(bench.say("GET {bar}1\n"), "-CLUSTERDOWN The cluster is down\r\n");
     assert_eq!(bench.say("ASKING\nGET {foo}1\n"), format!("+OK\r\n{MOVED}"));
 }
+
+#[test]
+fn condition_on_a_key_that_may_have_migrated_is_not_evaluated() {
+    let mut bench = open();
+    assert_eq!(bench.say("MULTI\nEXEC NX {bar}2\n"), format!("+OK\r\n{ASK}"));
+    assert_eq!(bench.say("MULTI\nGET {bar}1\nEXEC NX {bar}2\n"), format!("+OK\r\n+QUEUED\r\n{SPLIT}"));
+    assert_eq!(bench.say("MULTI\nEXEC XX {bar}1\n"), "+OK\r\n*0\r\n");
+}

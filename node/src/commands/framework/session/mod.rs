@@ -1,5 +1,6 @@
 //! The state that a connection keeps between commands. The commands and `dispatch` modify it.
 
+pub(crate) mod fieldsets;
 pub mod link;
 pub(crate) mod notice_subscription;
 pub(crate) mod sync;
@@ -59,6 +60,8 @@ pub struct Session {
     pub scripts: ScriptState,
     /// The keys under WATCH.
     pub watched: Watched,
+    /// What HIMPORT PREPARE has defined.
+    pub fieldsets: fieldsets::Fieldsets,
     /// The CLIENT TRACKING state, if tracking is on.
     pub tracking: Option<Box<crate::clients::tracking::Tracking>>,
     /// The CLIENT REPLY mode.
@@ -187,9 +190,16 @@ pub struct Multi {
     pub size: usize,
     /// The combined flags of the queued commands.
     pub flags: Flags,
+    /// The arguments of EXEC, once an EXEC with conditions has arrived.
+    pub conditions: Option<OwnedArgs>,
 }
 
 impl Multi {
+    /// Iterates over the arguments whose keys EXEC uses: those of each queued command, and then its conditions.
+    pub(crate) fn all_args(&self) -> impl Iterator<Item = &OwnedArgs> {
+        self.queue.iter().map(|(_, args)| args).chain(&self.conditions)
+    }
+
     /// Queues a command, unless the queue would exceed `bytes_max`.
     pub(crate) fn push(&mut self, command: Command, args: OwnedArgs, bytes_max: u64) -> Result<(), Error> {
         let size = self.size + args.size();

@@ -57,7 +57,9 @@ fn key_spec(out: &mut Reply, spec: &KeySpec) {
         KeyPositions::Chosen { advertised: Advertised::After(word, from), .. } => {
             keyword_search(out, word, from.into())
         }
-        KeyPositions::Searched(_) | KeyPositions::Hidden => kind_and_spec(out, "unknown", &[]),
+        KeyPositions::Searched(_) | KeyPositions::Listed(_) | KeyPositions::Hidden => {
+            kind_and_spec(out, "unknown", &[])
+        }
     }
     out.bulk(b"find_keys");
     match spec.place {
@@ -79,7 +81,9 @@ fn key_spec(out: &mut Reply, spec: &KeySpec) {
         KeyPositions::Pairs { .. } => {
             kind_and_spec(out, "keynum", &[("keynumidx", 0), ("firstkey", 1), ("keystep", 2)]);
         }
-        KeyPositions::Searched(_) | KeyPositions::Hidden => kind_and_spec(out, "unknown", &[]),
+        KeyPositions::Searched(_) | KeyPositions::Listed(_) | KeyPositions::Hidden => {
+            kind_and_spec(out, "unknown", &[])
+        }
     }
 }
 

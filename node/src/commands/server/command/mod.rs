@@ -211,7 +211,7 @@ fn keys_of(ctx: &Ctx<'_>, args: Args<'_>) -> Result<Vec<(u32, KeyUse)>, Error> {
         _ => table.subcommand(command, line.at(1)).unwrap_or(command),
     };
     let spec = command.spec;
-    if !spec.keys.any() {
+    if !spec.keys.any() || spec.flags.contains(Flags::EXEC) && line.len() == 1 {
         return Err(Error::err("The command has no key arguments"));
     }
     if !spec.accepts_argc(line.len()) {

@@ -1,9 +1,10 @@
 //! Transactions: MULTI, EXEC, DISCARD, WATCH, UNWATCH.
 //!
 //! `dispatch` queues the commands after MULTI. Before [`exec`] runs, it locks the lanes of all queued and
-//! watched keys, so nothing else runs on these lanes between the check of the watched keys and the last
-//! command. As in Redis, a command that fails does not undo the others.
+//! watched keys, and of the keys in its conditions, so nothing else runs on these lanes between the checks and the
+//! last command. As in Redis, a command that fails does not undo the others.
 
+pub(crate) mod conditions;
 mod rows;
 
 pub(crate) use rows::ROWS;
@@ -37,8 +38,8 @@ pub(super) fn discard(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// `EXEC`
-pub(super) fn exec(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
+/// `EXEC [IFEQ key value | IFNE key value | NX key | XX key ...]`
+pub(super) fn exec(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let multi = ctx.session.multi.take().ok_or(Error::ExecWithoutMulti)?;
     if multi.aborted {
         // No lanes are locked for an aborted transaction.
@@ -47,7 +48,7 @@ pub(super) fn exec(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
     }
     let dirty = ctx.data.is_dirty(&ctx.session.watched);
     ctx.data.unwatch(&mut ctx.session.watched);
-    if dirty {
+    if dirty || args.len() > 1 && !conditions::all_hold(&mut ctx.data, args)? {
         ctx.out.null_array();
         return Ok(());
     }

@@ -1,8 +1,21 @@
 //! Command table rows for the transaction commands.
 
-use crate::commands::framework::table::{Arg, Flags, Group, Handler, KeySpec, KeyUse, Keys, Spec};
+use super::conditions;
+use crate::commands::framework::table::{
+    Arg, Flags, Group, Handler, KeyPositions, KeySpec, KeyUse, Keys, Spec,
+};
 
 const ROW: Spec = Spec { group: Group::Transactions, ..Spec::DEFAULT };
+const COMPARISON: &[Arg] = &[Arg::key("key"), Arg::string("value")];
+const CONDITIONS: Arg = Arg::one_of(
+    "condition",
+    &[
+        Arg::block("ifeq", COMPARISON).with_token("IFEQ"),
+        Arg::block("ifne", COMPARISON).with_token("IFNE"),
+        Arg::key("key").with_token("NX"),
+        Arg::key("key").with_token("XX"),
+    ],
+);
 
 pub(crate) static ROWS: &[Spec] = &[
     Spec {
@@ -22,16 +35,19 @@ pub(crate) static ROWS: &[Spec] = &[
     },
     Spec {
         name: "exec",
-        arity: 1,
+        arity: -1,
         flags: Flags::NOSCRIPT
             .union(Flags::LOADING)
             .union(Flags::STALE)
             .union(Flags::SKIP_SLOWLOG)
             .union(Flags::UNQUEUED)
             .union(Flags::EXEC),
+        keys: Keys::of(&[KeySpec::new(KeyPositions::Listed(conditions::find_keys), KeyUse::READS)]),
         since: "1.2.0",
         complexity: "That of the commands",
-        summary: "Runs the commands queued since MULTI atomically, unless a watched key changed",
+        summary: "Runs the queued commands, unless a watched key changed or a condition fails",
+        args: &[CONDITIONS.since("9.2.0").optional().multiple()],
+        history: &[("9.2.0", "conditions, as in Valkey")],
         run: Handler::Node(super::exec),
         ..ROW
     },

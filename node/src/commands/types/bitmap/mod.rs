@@ -4,6 +4,7 @@
 pub(crate) mod bits;
 mod combined;
 mod field;
+mod offsets;
 mod rows;
 mod single;
 

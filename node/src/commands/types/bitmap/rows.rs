@@ -1,6 +1,6 @@
 //! Command table rows for the bitmap commands.
 
-use super::{combined, field, single};
+use super::{combined, field, offsets, single};
 use crate::commands::Args;
 use crate::commands::framework::table::{Arg, Flags, Group, Handler, KeySpec, KeyUse, Keys, Spec};
 use crate::commands::framework::work;
@@ -160,6 +160,26 @@ pub(crate) static ROWS: &[Spec] = &[
         history: &[("7.0.0", "BYTE and BIT")],
         work: Some(work::all),
         run: Handler::Data(single::bitpos),
+        ..ROW
+    },
+    Spec {
+        name: "bitrangeintarray",
+        arity: -4,
+        flags: Flags::READONLY,
+        keys: Keys::READS,
+        since: "8.12.0",
+        complexity: "O(n+m), n = bytes looked at, m = offsets returned",
+        summary: "Returns the offsets of the 1 or 0 bits in a range of a string",
+        args: &[
+            Arg::key("key"),
+            Arg::integer("start"),
+            Arg::integer("end"),
+            Arg::one_of("unit", &[Arg::word("byte", "BYTE"), Arg::word("bit", "BIT")]).optional(),
+            Arg::integer("limit").with_token("LIMIT").optional(),
+            Arg::word("zeros", "ZEROS").optional(),
+        ],
+        work: Some(offsets::work),
+        run: Handler::Data(offsets::bitrangeintarray),
         ..ROW
     },
     Spec {

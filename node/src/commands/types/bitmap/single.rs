@@ -98,15 +98,15 @@ pub(super) fn bitpos(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
 }
 
 /// An inclusive range of bit offsets within a value.
-struct Range {
-    first: u64,
-    last: u64,
+pub(super) struct Range {
+    pub(super) first: u64,
+    pub(super) last: u64,
 }
 
 impl Range {
     /// Resolves `start..=end` against a value of `len` bytes. The bounds count bits if `in_bits`, otherwise
     /// bytes, and negative bounds count from the end. Returns `None` if the range is empty.
-    fn of(len: usize, start: i64, end: i64, in_bits: bool) -> Option<Self> {
+    pub(super) fn of(len: usize, start: i64, end: i64, in_bits: bool) -> Option<Self> {
         let total = len as i64 * if in_bits { 8 } else { 1 };
         let from_end = |i: i64| if i < 0 { total.saturating_add(i).max(0) } else { i };
         let (start, end) = (from_end(start), from_end(end).min(total - 1));

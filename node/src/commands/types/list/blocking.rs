@@ -73,7 +73,7 @@ fn move_or_block(
     let attempt = Box::new(move |data: &mut Data<'_>, out: &mut Reply, key: Key<'_>| {
         move_one(data, out, key, from, Key { bytes: &bytes, slot, hash }, to)
     });
-    let wanted = Wanted { kind: Kind::List, target: Some(slot), attempt };
+    let wanted = Wanted { kind: Kind::List, list_len_min: 1, target: Some(slot), attempt };
     ctx.block_on(args, [source].into_iter(), wanted, timeout);
     Ok(())
 }

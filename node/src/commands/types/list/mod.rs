@@ -5,6 +5,8 @@ mod blocking;
 mod blocking_rows;
 mod ends;
 mod middle;
+mod move_many;
+mod move_many_rows;
 mod moves;
 mod positions;
 mod read;
@@ -12,6 +14,7 @@ mod rows;
 
 pub(crate) use blocking_rows::ROWS as BLOCKING_ROWS;
 pub(super) use ends::mpop_count;
+pub(crate) use move_many_rows::ROWS as MOVE_MANY_ROWS;
 pub(super) use read::{inside_range, resolve_range};
 pub(crate) use rows::ROWS;
 

@@ -1,4 +1,4 @@
-//! Operations on several sets: SINTER, SUNION, SDIFF, their STORE forms, and SINTERCARD.
+//! Operations on several sets: SINTER, SUNION, SDIFF, and their STORE and CARD forms.
 //!
 //! The resulting members are borrowed from the sources. The destination may be one of those, so its new value is
 //! built before the old one is replaced.
@@ -82,24 +82,57 @@ fn store(ctx: &mut DataCtx<'_, '_>, args: Args<'_>, combine: SetOperation) -> Ou
 
 /// `SINTERCARD numkeys key [key ...] [LIMIT limit]`
 pub(super) fn sintercard(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
+    count(ctx, args, SetOperation::Inter)
+}
+
+/// `SUNIONCARD numkeys key [key ...] [APPROX] [LIMIT limit]`. The count is exact, also with APPROX.
+pub(super) fn sunioncard(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
+    count(ctx, args, SetOperation::Union)
+}
+
+/// `SDIFFCARD numkeys key [key ...] [LIMIT limit]`
+pub(super) fn sdiffcard(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
+    count(ctx, args, SetOperation::Diff)
+}
+
+fn count(ctx: &mut DataCtx<'_, '_>, args: Args<'_>, combine: SetOperation) -> Outcome {
+    let most = count_limit(args, combine)?;
+    check_types(ctx.data, args.keys())?;
+    let entries = ctx.data.looked_up(args.keys());
+    let sets = sets(&entries)?;
+    ctx.out.count(match (combine, sets.split_first()) {
+        (SetOperation::Inter, _) => intersection(&by_size(sets)).take(most).count(),
+        (SetOperation::Union, _) => {
+            let capacity = union_capacity(sets.iter().flatten().map(|set| set.len()));
+            let mut seen = HashSet::with_capacity(capacity.min(most));
+            sets.iter().flatten().flat_map(|set| set.iter()).filter(|it| seen.insert(*it)).take(most).count()
+        }
+        (SetOperation::Diff, Some((Some(first), others))) => {
+            first.difference(&Vec::from_iter(others.iter().copied().flatten())).take(most).count()
+        }
+        (SetOperation::Diff, _) => 0,
+    });
+    Ok(())
+}
+
+/// Checks the arguments of SINTERCARD, SUNIONCARD or SDIFFCARD, and returns the number at which counting stops.
+fn count_limit(args: Args<'_>, combine: SetOperation) -> Result<usize, Error> {
     let keys = args.int_from(1, 1, "numkeys should be greater than 0")?;
     let after = usize::try_from(keys).ok().and_then(|keys| keys.checked_add(2));
-    let Some(after) = after.filter(|after| *after <= args.len()) else {
+    let Some(mut at) = after.filter(|after| *after <= args.len()) else {
         return Err(Error::err("Number of keys can't be greater than number of args"));
     };
     let mut limit = 0;
-    for i in (after..args.len()).step_by(2) {
-        if i + 1 == args.len() || !args.is(i, "LIMIT") {
+    while at < args.len() {
+        if args.is(at, "LIMIT") && at + 1 < args.len() {
+            (limit, at) = (args.int_from(at + 1, 0, "LIMIT can't be negative")?, at + 2);
+        } else if args.is(at, "APPROX") && matches!(combine, SetOperation::Union) {
+            at += 1;
+        } else {
             return Err(Error::Syntax);
         }
-        limit = args.int_from(i + 1, 0, "LIMIT can't be negative")?;
     }
-    let most = if limit == 0 { usize::MAX } else { usize::try_from(limit).unwrap_or(usize::MAX) };
-    check_types(ctx.data, args.keys())?;
-    let entries = ctx.data.looked_up(args.keys());
-    let sets = by_size(sets(&entries)?);
-    ctx.out.count(intersection(&sets).take(most).count());
-    Ok(())
+    Ok(if limit == 0 { usize::MAX } else { usize::try_from(limit).unwrap_or(usize::MAX) })
 }
 
 /// Reads `keys`, and fails unless each is a set or missing.
@@ -141,4 +174,24 @@ fn union<'d>(sets: &[Option<View<'d>>]) -> Vec<Member<'d>> {
         set.iter().filter(|member| seen.insert(*member)).for_each(|member| members.push(member));
     }
     members
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::commands::test_harness::TestNode;
+
+    #[test]
+    fn unions_and_differences_are_counted_up_to_the_limit() {
+        TestNode::new().expect(&[
+            ("SADD a 1 2 3 x", ":4"),
+            ("SADD b 3 4", ":2"),
+            ("SUNIONCARD 3 a b missing", ":5"),
+            ("SUNIONCARD 2 a b APPROX LIMIT 3", ":3"),
+            ("SDIFFCARD 3 a missing b LIMIT 0", ":3"),
+            ("SDIFFCARD 2 a b LIMIT 1", ":1"),
+            ("SDIFFCARD 2 missing a", ":0"),
+            ("SDIFFCARD 2 a b APPROX", "-ERR syntax"),
+            ("SUNIONCARD 3 a b", "-ERR Number of keys"),
+        ]);
+    }
 }

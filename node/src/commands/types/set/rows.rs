@@ -43,6 +43,23 @@ pub(crate) static ROWS: &[Spec] = &[
         ..ROW
     },
     Spec {
+        name: "sdiffcard",
+        arity: -3,
+        flags: Flags::READONLY,
+        keys: Keys::of(&[KeySpec::counted(1, KeyUse::READS)]),
+        since: "8.10.0",
+        complexity: "O(n*k), n = members of the first set, k = sets",
+        summary: "Counts the members of the first set that are in no other, up to a limit",
+        args: &[
+            Arg::integer("numkeys"),
+            Arg::key("key").multiple(),
+            Arg::integer("limit").with_token("LIMIT").optional(),
+        ],
+        work: Some(work::all),
+        run: Handler::Data(algebra::sdiffcard),
+        ..ROW
+    },
+    Spec {
         name: "sdiffstore",
         arity: -3,
         flags: Flags::WRITE.union(Flags::DENYOOM),
@@ -210,6 +227,24 @@ pub(crate) static ROWS: &[Spec] = &[
         tips: &["nondeterministic_output_order"],
         work: Some(work::all),
         run: Handler::Data(algebra::sunion),
+        ..ROW
+    },
+    Spec {
+        name: "sunioncard",
+        arity: -3,
+        flags: Flags::READONLY,
+        keys: Keys::of(&[KeySpec::counted(1, KeyUse::READS)]),
+        since: "8.10.0",
+        complexity: "O(n), n = members of all sets",
+        summary: "Counts the distinct members of all given sets, up to a limit",
+        args: &[
+            Arg::integer("numkeys"),
+            Arg::key("key").multiple(),
+            Arg::word("approx", "APPROX").optional(),
+            Arg::integer("limit").with_token("LIMIT").optional(),
+        ],
+        work: Some(work::all),
+        run: Handler::Data(algebra::sunioncard),
         ..ROW
     },
     Spec {

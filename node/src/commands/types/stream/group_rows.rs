@@ -1,6 +1,6 @@
 //! Command table rows for the commands that consumers send.
 
-use super::rows::{BLOCK, COUNT, IDS, REFERENCES, STREAMS};
+use super::rows::{BLOCK, COUNT, IDS, MAX_COUNT, MAX_SIZE, REFERENCES, STREAMS};
 use super::{BASE, claim, delete, pending, read, read_group};
 use crate::commands::framework::table::{
     Advertised, Arg, ArgKind, Flags, Handler, KeyPositions, KeySpec, KeyUse, Keys, Spec,
@@ -139,12 +139,14 @@ pub(crate) static ROWS: &[Spec] = &[
         args: &[
             Arg::block("group-block", &[GROUP, CONSUMER]).with_token("GROUP"),
             COUNT,
+            MAX_COUNT,
+            MAX_SIZE,
             BLOCK,
             Arg::integer("min-idle-time").with_token("CLAIM").since("8.4.0").optional(),
             Arg::word("noack", "NOACK").optional(),
             STREAMS,
         ],
-        history: &[("8.4.0", "CLAIM")],
+        history: &[("8.4.0", "CLAIM"), ("8.10.0", "MAXCOUNT and MAXSIZE")],
         work: Some(read::work),
         run: Handler::Data(read_group::xreadgroup),
         ..BASE

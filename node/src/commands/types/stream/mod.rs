@@ -1,6 +1,7 @@
 //! Streams and their consumer groups.
 
 mod add;
+mod budget;
 mod claim;
 mod container_rows;
 mod delete;

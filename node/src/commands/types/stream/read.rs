@@ -1,7 +1,8 @@
 //! XREAD, and the code that it shares with XREADGROUP: options, keys, reply framing and blocking.
 
+use super::budget::{Budget, reply_bytes};
 use super::group::ConsumerRef;
-use super::{ids, int_or, limit, name_at, typed, with_group, write_records};
+use super::{ids, int_or, limit, name_at, typed, with_group, write_record};
 use crate::clients::blocking::ServeFn;
 use crate::commands::framework::StreamWait;
 use crate::commands::framework::work::Value;
@@ -24,6 +25,7 @@ const CLAIM_POLL_MS_MAX: u64 = 100;
 #[derive(Debug, Clone, Copy)]
 pub(super) struct ReadOptions {
     pub(super) count: usize,
+    pub(super) budget: Budget,
     pub(super) no_ack: bool,
     /// CLAIM: pending entries that have been idle for this many milliseconds are returned first.
     pub(super) idle_min: Option<u64>,
@@ -41,7 +43,8 @@ pub(super) struct Options<'a> {
 
 impl<'a> Options<'a> {
     pub(super) fn read(args: Args<'a>, now: u64) -> Result<Self, Error> {
-        let read_options = ReadOptions { count: usize::MAX, no_ack: false, idle_min: None };
+        let read_options =
+            ReadOptions { count: usize::MAX, budget: Budget::UNLIMITED, no_ack: false, idle_min: None };
         let (mut it, mut at) = (Self { member: None, read_options, block: None, ids_at: 0 }, 1);
         let for_group = args.is(0, "XREADGROUP");
         loop {
@@ -56,6 +59,12 @@ impl<'a> Options<'a> {
                 break;
             } else if has("COUNT", 1) {
                 (it.read_options.count, at) = (limit(args.int(at + 1)?), at + 2);
+            } else if has("MAXCOUNT", 1) {
+                let entries = args.int_from(at + 1, 1, "MAXCOUNT must be a positive integer")?;
+                (it.read_options.budget.entries, at) = (limit(entries), at + 2);
+            } else if has("MAXSIZE", 1) {
+                let bytes = args.int_from(at + 1, 1, "MAXSIZE must be a positive integer")?;
+                (it.read_options.budget.bytes, at) = (Some(limit(bytes)), at + 2);
             } else if has("BLOCK", 1) {
                 (it.block, at) = (Some(timeout(args, at + 1, now)?), at + 2);
             } else if has("GROUP", 2) {
@@ -79,6 +88,11 @@ impl<'a> Options<'a> {
                 "Unbalanced '{name}' list of streams: for each stream key an ID or '{other}' must be specified."
             )));
         }
+        let ReadOptions { count, budget, .. } = &mut it.read_options;
+        if *count != usize::MAX && budget.entries < *count {
+            return Err(Error::err("MAXCOUNT must be greater than or equal to COUNT"));
+        }
+        *count = budget.entries.min(*count);
         Ok(Self { ids_at: at + 1 + left / 2, ..it })
     }
 
@@ -106,7 +120,15 @@ fn timeout(args: Args<'_>, at: usize, now: u64) -> Result<u64, Error> {
 /// Returns the range of the key arguments of XREAD or XREADGROUP. The range is empty if the options are
 /// malformed.
 pub(super) fn keys(args: Args<'_>) -> Range<usize> {
-    let lengths = [("COUNT", 2), ("BLOCK", 2), ("GROUP", 3), ("NOACK", 1), ("CLAIM", 2)];
+    let lengths = [
+        ("COUNT", 2),
+        ("MAXCOUNT", 2),
+        ("MAXSIZE", 2),
+        ("BLOCK", 2),
+        ("GROUP", 3),
+        ("NOACK", 1),
+        ("CLAIM", 2),
+    ];
     let mut at = 1;
     while at < args.len() && !args.is(at, "STREAMS") {
         at += lengths.iter().find(|(word, _)| args.is(at, word)).map_or(args.len(), |(_, len)| *len);
@@ -164,34 +186,44 @@ fn position(text: &[u8], stream: Option<&Stream>) -> Result<Id, Error> {
     }
 }
 
-/// Writes a stream's part of the reply if it has entries after the ID `after`. Returns whether it has any.
-fn write_after(data: &mut Data<'_>, out: &mut Reply, key: Key<'_>, after: Id, count: usize) -> bool {
+/// Writes a stream's part of the reply if it has entries after the ID `after`. Returns whether it has any
+/// that fit the budget in `options`, which it reduces.
+fn write_after(
+    data: &mut Data<'_>,
+    out: &mut Reply,
+    key: Key<'_>,
+    after: Id,
+    options: &mut ReadOptions,
+) -> bool {
     let (Ok(Some(stream)), Some(from)) = (typed(data.peek_value(key)), after.next()) else { return false };
-    let records = stream.entries.from(from).take(count);
-    let has_any = records.clone().next().is_some();
-    if has_any {
+    let records = stream.entries.from(from);
+    let count = options.budget.spend(records.clone().take(options.count), reply_bytes);
+    if count > 0 {
         begin_stream(out, key);
-        write_records(out, records);
+        out.array(count);
+        records.take(count).for_each(|record| write_record(out, record, 0));
     }
-    has_any
+    count > 0
 }
 
-/// `XREAD [COUNT count] [BLOCK milliseconds] STREAMS key [key ...] id [id ...]`
+/// `XREAD [COUNT count] [MAXCOUNT count] [MAXSIZE bytes] [BLOCK milliseconds] STREAMS key [key ...] id [id ...]`
 pub(super) fn xread(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let options = Options::read(args, ctx.now.0)?;
-    let (count, data) = (options.read_options.count, &mut *ctx.data);
+    let (mut limits, data) = (options.read_options, &mut *ctx.data);
     let positions =
         args.keys().zip(args.from(options.ids_at)).map(|(key, id)| position(id, typed(data.read(key))?));
     let positions = positions.collect::<Result<Vec<Id>, Error>>()?;
-    if reply(ctx.out, positions.len(), |out, n| Ok(write_after(data, out, args.key(n), positions[n], count)))?
-    {
+    if reply(ctx.out, positions.len(), |out, n| {
+        Ok(write_after(data, out, args.key(n), positions[n], &mut limits))
+    })? {
         return Ok(());
     }
     options.wait(ctx, args, || {
         let after: BTreeMap<Box<[u8]>, Id> = args.keys().map(|key| key.bytes.into()).zip(positions).collect();
         Box::new(move |data: &mut Data<'_>, out: &mut Reply, key: Key<'_>| {
+            let mut limits = limits;
             begin_reply(out, 1);
-            Ok(after.get(key.bytes).is_some_and(|after| write_after(data, out, key, *after, count)))
+            Ok(after.get(key.bytes).is_some_and(|after| write_after(data, out, key, *after, &mut limits)))
         })
     });
     Ok(())

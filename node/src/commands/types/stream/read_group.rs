@@ -1,5 +1,6 @@
 //! XREADGROUP.
 
+use super::budget::{Budget, DELETED_ENTRY_BYTES, reply_bytes};
 use super::group::ConsumerRef;
 use super::read::{Options, ReadOptions, begin_reply, begin_stream, reply};
 use super::{Edit, ids, next_delivery_count, no_key_or_group, typed, with_group, write_id, write_record};
@@ -31,8 +32,8 @@ fn position(text: &[u8]) -> Result<Option<Id>, Error> {
     }
 }
 
-/// `XREADGROUP GROUP group consumer [COUNT n] [BLOCK ms] [CLAIM min-idle-time] [NOACK] STREAMS key ... id
-/// ...`
+/// `XREADGROUP GROUP group consumer [COUNT n] [MAXCOUNT n] [MAXSIZE bytes] [BLOCK ms] [CLAIM min-idle-time] [NOACK]
+/// STREAMS key ... id ...`
 pub(super) fn xreadgroup(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let (options, now) = (Options::read(args, ctx.now.0)?, ctx.now.0);
     let member = options.member.ok_or_else(|| Error::err("Missing GROUP option for XREADGROUP"))?;
@@ -41,9 +42,13 @@ pub(super) fn xreadgroup(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
         with_group(typed(data.read(key))?, member.group).ok_or_else(|| no_group(key, member))?;
         position(id)?;
     }
+    let mut budget = manner.budget;
     let has_replied = reply(ctx.out, args.key_count(), |out, number| {
+        if budget.is_spent() {
+            return Ok(false);
+        }
         let reading = GroupRead { key: args.key(number), member, read_options: manner, now };
-        reading.run(data, out, position(args.at(options.ids_at + number))?, ReadTrigger::Command)
+        reading.run(data, out, position(args.at(options.ids_at + number))?, &mut budget, ReadTrigger::Command)
     })?;
     if !has_replied {
         options.wait(ctx, args, || {
@@ -55,8 +60,9 @@ pub(super) fn xreadgroup(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
                     read_options: manner,
                     now: data.now().0,
                 };
+                let mut budget = manner.budget;
                 begin_reply(out, 1);
-                reading.run(data, out, None, ReadTrigger::Retry)
+                reading.run(data, out, None, &mut budget, ReadTrigger::Retry)
             })
         });
     }
@@ -93,6 +99,7 @@ impl GroupRead<'_> {
         data: &mut Data<'_>,
         out: &mut Reply,
         after: Option<Id>,
+        budget: &mut Budget,
         trigger: ReadTrigger,
     ) -> Result<bool, Error> {
         let mut edit = data.edit::<Stream>(self.key)?;
@@ -102,8 +109,8 @@ impl GroupRead<'_> {
         let found = with_group(edit.view(), self.member.group);
         let (stream, group) = found.ok_or_else(|| no_group(self.key, self.member))?;
         let given = match after {
-            Some(after) => Some(self.write_history(out, stream, group, after)),
-            None => self.write_new_entries(out, stream, group),
+            Some(after) => Some(self.write_history(out, stream, group, after, budget)),
+            None => self.write_new_entries(out, stream, group, budget),
         };
         if given.is_none() && trigger == ReadTrigger::Retry {
             return Ok(false);
@@ -123,14 +130,23 @@ impl GroupRead<'_> {
 
     /// Writes the consumer's own pending entries. An entry that has been deleted from the stream is written
     /// without fields.
-    fn write_history(&self, out: &mut Reply, stream: &Stream, group: &Group, after: Id) -> Delivered {
+    fn write_history(
+        &self,
+        out: &mut Reply,
+        stream: &Stream,
+        group: &Group,
+        after: Id,
+        budget: &mut Budget,
+    ) -> Delivered {
         let owned =
             group.consumer(self.member.name).zip(after.next()).map(|(it, from)| it.pending.range(from..));
         let ids = owned.unwrap_or_default().take(self.read_options.count);
         let mut given = Delivered::default();
         begin_stream(out, self.key);
-        out.array(ids.clone().count());
-        for id in ids {
+        let size = |id: &Id| stream.entries.get(*id).map_or(DELETED_ENTRY_BYTES, reply_bytes);
+        let count = budget.spend(ids.clone(), size);
+        out.array(count);
+        for id in ids.take(count) {
             if let Some((record, pending)) = stream.entries.get(*id).zip(group.pending().get(id)) {
                 write_record(out, record, 0);
                 given.again.push((*id, next_delivery_count(pending.delivery.count)));
@@ -184,10 +200,18 @@ impl GroupRead<'_> {
 
     /// Writes the claimed entries, followed by entries that the group has not read yet. Returns `None`,
     /// without writing, if there are none.
-    fn write_new_entries(&self, out: &mut Reply, stream: &Stream, group: &Group) -> Option<Delivered> {
-        let claimed = self.claimable(stream, group);
+    fn write_new_entries(
+        &self,
+        out: &mut Reply,
+        stream: &Stream,
+        group: &Group,
+        budget: &mut Budget,
+    ) -> Option<Delivered> {
+        let mut claimed = self.claimable(stream, group);
+        claimed.truncate(budget.spend(claimed.iter().map(|(record, ..)| *record), reply_bytes));
         let unread = group.progress.last.next().map(|from| stream.entries.from(from));
-        let new = unread.into_iter().flatten().take(self.read_options.count - claimed.len());
+        let unread = unread.into_iter().flatten().take(self.read_options.count - claimed.len());
+        let new = unread.clone().take(budget.spend(unread, reply_bytes));
         let given = Delivered {
             again: claimed
                 .iter()

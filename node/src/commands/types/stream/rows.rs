@@ -32,6 +32,8 @@ pub(super) const REFERENCES: Arg = Arg::one_of(
 pub(super) const IDS: Arg =
     Arg::block("ids", &[Arg::integer("numids"), Arg::string("id").multiple()]).with_token("IDS");
 pub(super) const COUNT: Arg = Arg::integer("count").with_token("COUNT").optional();
+pub(super) const MAX_COUNT: Arg = Arg::integer("maxcount").with_token("MAXCOUNT").since("8.10.0").optional();
+pub(super) const MAX_SIZE: Arg = Arg::integer("maxsize").with_token("MAXSIZE").since("8.10.0").optional();
 pub(super) const BLOCK: Arg = Arg::integer("milliseconds").with_token("BLOCK").optional();
 pub(super) const STREAMS: Arg =
     Arg::block("streams", &[Arg::key("key").multiple(), Arg::string("id").multiple()]).with_token("STREAMS");
@@ -145,8 +147,8 @@ pub(crate) static ROWS: &[Spec] = &[
         )]),
         complexity: "O(log n + m) for each stream, n = entries, m = entries returned",
         summary: "Returns the entries of streams after given IDs, and can wait for them",
-        args: &[COUNT, BLOCK, STREAMS],
-        history: &[("7.4.0", "the ID +")],
+        args: &[COUNT, MAX_COUNT, MAX_SIZE, BLOCK, STREAMS],
+        history: &[("7.4.0", "the ID +"), ("8.10.0", "MAXCOUNT and MAXSIZE")],
         work: Some(read::work),
         run: Handler::Data(read::xread),
         ..BASE

@@ -6,6 +6,8 @@ mod algebra;
 mod blocking;
 mod blocking_rows;
 mod bounds;
+mod move_rows;
+mod moves;
 mod pick;
 mod pop;
 mod range;
@@ -15,6 +17,7 @@ mod remove;
 mod rows;
 
 pub(crate) use blocking_rows::ROWS as BLOCKING_ROWS;
+pub(crate) use move_rows::ROWS as MOVE_ROWS;
 pub(crate) use range_rows::ROWS as RANGE_ROWS;
 pub(crate) use rows::ROWS;
 

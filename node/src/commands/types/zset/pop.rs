@@ -21,6 +21,17 @@ pub(super) enum Side {
 }
 
 impl Side {
+    /// Parses argument `at` as MIN or MAX.
+    pub(super) fn read(args: Args<'_>, at: usize) -> Result<Self, Error> {
+        if args.is(at, "MIN") {
+            Ok(Self::Min)
+        } else if args.is(at, "MAX") {
+            Ok(Self::Max)
+        } else {
+            Err(Error::Syntax)
+        }
+    }
+
     /// Raises the keyspace events for a pop at this end.
     pub(super) fn notify(self, data: &mut Data<'_>, key: Key<'_>) {
         data.notify_removal(Class::ZSET, if self == Self::Min { "zpopmin" } else { "zpopmax" }, key);
@@ -122,14 +133,7 @@ pub(super) fn zmpop_options(args: Args<'_>, at: usize) -> Result<(Side, usize), 
     let keys = args.int_from(at, 1, "numkeys should be greater than 0")?;
     let at = usize::try_from(keys).ok().and_then(|keys| keys.checked_add(at + 1));
     let at = at.filter(|at| *at < args.len()).ok_or(Error::Syntax)?;
-    let side = if args.is(at, "MIN") {
-        Side::Min
-    } else if args.is(at, "MAX") {
-        Side::Max
-    } else {
-        return Err(Error::Syntax);
-    };
-    Ok((side, mpop_count(args, at + 1)?))
+    Ok((Side::read(args, at)?, mpop_count(args, at + 1)?))
 }
 
 /// Pops from the first of `keys` that exists, and replies with that key and the elements. Returns `false`,
