@@ -119,6 +119,7 @@ impl Clients {
             resp: AtomicU8::new(2),
             multi: AtomicI32::new(-1),
             queued: AtomicUsize::new(0),
+            fieldset_bytes: AtomicUsize::new(0),
             query: AtomicUsize::new(0),
             query_free: AtomicUsize::new(0),
             waiting: AtomicUsize::new(0),
