@@ -73,8 +73,8 @@ impl TestNode {
         self.run(&words).escape_ascii().to_string()
     }
 
-    /// Runs each command, and asserts its reply. An expected reply is a prefix if it is an error. It has spaces for line
-    /// ends, and omits the lengths of strings.
+    /// Runs each command, and asserts its reply. An expected reply has spaces for line ends, and omits the lengths of
+    /// strings. An expected error need only be a prefix.
     #[track_caller]
     pub(crate) fn expect(&mut self, exchanges: &[(&str, &str)]) {
         for (line, expected) in exchanges {

@@ -1,5 +1,5 @@
-//! The conditions of Valkey's EXEC: `IFEQ key value`, `IFNE key value`, `NX key` and `XX key`. All of them must hold for
-//! the transaction to run.
+//! The conditions of Valkey's EXEC: `IFEQ key value`, `IFNE key value`, `NX key` and `XX key`. All of them must hold
+//! for the transaction to run.
 
 use crate::commands::types::typed;
 use crate::commands::{Args, Outcome};
