@@ -1,4 +1,4 @@
-"""A pytest plugin for redis-py's suite: selects the tests of Redis 8.8, and keeps them to the server under test."""
+"""A pytest plugin for redis-py's suite: selects the tests of Redis 8.12, and keeps them to the server under test."""
 
 import socket
 import tracemalloc
@@ -8,8 +8,8 @@ from urllib.parse import urlparse
 
 import pytest
 
-# Capstan announces an older version, at which the suite would skip the newest options.
-REDIS_VERSION = "8.8.0"
+# A node that runs already may announce an older version, at which the suite would skip the newest options.
+REDIS_VERSION = "8.12.0"
 # Two tests of JSON.CLEAR and JSON.TOGGLE ask for a module of version 99.99.99.
 MODULE_VERSION = 999_999
 

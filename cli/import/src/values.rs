@@ -1,4 +1,4 @@
-//! Reads whole values with DUMP, and their expiry times.
+//! Reads whole values with DUMP, and what a payload lacks: the expiry time and the mark of BLESS.
 //!
 //! Redis counts unsent replies towards `maxmemory`, so a long pipeline of DUMPs can make it evict keys. The
 //! fetcher therefore asks for the sizes of the keys first, and splits its pipelines by them.
@@ -17,18 +17,52 @@ const UNMEASURED_KEYS_MAX: usize = 32;
 const BATCH_BYTES: usize = 4 << 20;
 const BATCH_KEYS_MAX: usize = 1024;
 
+/// The flag of BLESS that protects a key from eviction.
+pub(crate) const NO_EVICT: &[u8] = b"NO-EVICT";
+
 /// A value as RESTORE takes it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Dump {
     pub(crate) payload: Bytes,
     /// The expiry time, in milliseconds since the Unix epoch.
     pub(crate) expires: Option<u64>,
+    /// Whether BLESS protects the key from eviction.
+    pub(crate) is_protected: bool,
+}
+
+impl Dump {
+    /// Returns the RDB type and the RDB version of the payload.
+    pub(crate) fn form(&self) -> Option<(u8, u16)> {
+        let [form, .., low, high, _, _, _, _, _, _, _, _] = self.payload[..] else { return None };
+        Some((form, u16::from_le_bytes([low, high])))
+    }
+
+    /// Names the type of the value, if it is a built-in type of another server that Capstan does not have.
+    pub(crate) fn foreign_type(&self) -> Option<&'static str> {
+        match self.form()? {
+            (23, 81..) => Some("a path hash of Valkey"),
+            (33, 15) | (36, 16..80) => Some("a GCRA rate limit of Redis"),
+            (33..=37, 9) => Some("a filter or sketch of Dragonfly"),
+            _ => None,
+        }
+    }
+}
+
+/// Whether the marks of BLESS can be read from a server.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Marks {
+    /// The server has no BLESS, and so no marks.
+    Absent,
+    Readable,
+    /// The server's ACL forbids BLESS GET.
+    Forbidden,
 }
 
 /// Reads values from one server or cluster.
 pub(crate) struct Fetcher {
     /// PEXPIRETIME, or PTTL on a server before Redis 7.
-    pub(crate) expiry_command: &'static str,
+    expiry_command: &'static str,
+    pub(crate) marks: Marks,
     /// How many keys the next call of [`Self::fetch`] should ask for.
     pub(crate) batch: usize,
     /// False once the server has refused MEMORY USAGE.
@@ -49,15 +83,18 @@ fn fitting(sizes: &[usize]) -> usize {
     sizes.iter().take_while(fits).count().max(1)
 }
 
+/// Returns whether the server knows a command that needs a key. Without the key it is not redirected, and no ACL applies.
+async fn knows(client: &mut Client, words: &[&str]) -> Result<bool> {
+    let (node, command) = (client.endpoint.address.clone(), resp::encode(words));
+    let reply = client.retry(async |client| client.call(&node, 0, &command).await).await?;
+    Ok(matches!(reply, Reply::Error(why) if why.contains("wrong number of arguments")))
+}
+
 impl Fetcher {
     pub(crate) async fn new(client: &mut Client) -> Result<Self> {
-        // Probe whether the server knows PEXPIRETIME. Without a key the command is not redirected, and no key
-        // pattern of an ACL applies.
-        let (node, command) = (client.endpoint.address.clone(), resp::encode(&["PEXPIRETIME"]));
-        let reply = client.retry(async |client| client.call(&node, 0, &command).await).await?;
-        let is_known = matches!(reply, Reply::Error(why) if why.contains("wrong number of arguments"));
         Ok(Self {
-            expiry_command: if is_known { "PEXPIRETIME" } else { "PTTL" },
+            expiry_command: if knows(client, &["PEXPIRETIME"]).await? { "PEXPIRETIME" } else { "PTTL" },
+            marks: if knows(client, &["BLESS", "GET"]).await? { Marks::Readable } else { Marks::Absent },
             batch: BATCH_KEYS_MAX,
             can_measure: true,
             assumed_bytes: PIPELINE_BYTES_MAX,
@@ -116,31 +153,45 @@ impl Fetcher {
         Ok(sizes)
     }
 
-    /// Reads `keys` in one pipeline.
-    async fn read(&self, client: &mut Client, keys: &[(u8, &[u8])]) -> Result<Vec<Option<Dump>>> {
+    /// Returns the commands that read `key`.
+    pub(crate) fn commands(&self, key: &[u8]) -> impl Iterator<Item = Vec<u8>> + use<> {
+        let mark = (self.marks == Marks::Readable).then(|| resp::encode::<&[u8]>(&[b"BLESS", b"GET", key]));
         // Send DUMP last. Its unsent reply counts towards `maxmemory`, so any command after the DUMP of a
         // large value could make Redis evict keys.
-        let commands = [self.expiry_command, "DUMP"];
-        let requests = keys.iter().flat_map(|(db, key)| {
-            commands.map(|command| Request::new(*db, key, resp::encode(&[command.as_bytes(), key])))
-        });
-        let mut replies = client.run(requests.collect()).await?.into_iter();
+        mark.into_iter()
+            .chain([self.expiry_command, "DUMP"].map(|name| resp::encode(&[name.as_bytes(), key])))
+    }
+
+    /// Reads `keys` in one pipeline.
+    async fn read(&mut self, client: &mut Client, keys: &[(u8, &[u8])]) -> Result<Vec<Option<Dump>>> {
+        let requests = keys
+            .iter()
+            .flat_map(|(db, key)| self.commands(key).map(|command| Request::new(*db, key, command)));
+        let replies = client.run(requests.collect()).await?;
         let (label, mut dumps) = (format!("the {}", client.endpoint.name), Vec::new());
-        while let (Some(expiry), Some(payload)) = (replies.next(), replies.next()) {
-            let (payload, expiry) =
-                (check_reply(payload, "DUMP", &label)?, check_reply(expiry, self.expiry_command, &label)?);
-            dumps.push(self.dump(&payload, &expiry));
+        for replies in replies.chunks(2 + usize::from(self.marks == Marks::Readable)) {
+            for (reply, command) in replies.iter().rev().zip(["DUMP", self.expiry_command]) {
+                check_reply(reply.clone(), command, &label)?;
+            }
+            // BLESS GET also fails if the key is gone.
+            if matches!(replies, [Reply::Error(why), _, _] if why.starts_with("NOPERM")) {
+                self.marks = Marks::Forbidden;
+            }
+            dumps.push(self.dump(replies));
         }
         Ok(dumps)
     }
 
-    /// Combines the replies to DUMP and to the expiry command. Returns `None` if either shows no key, since
-    /// it may have been created or deleted between the two.
-    pub(crate) fn dump(&self, payload: &Reply, expiry: &Reply) -> Option<Dump> {
+    /// Combines the replies to [`Self::commands`]. Returns `None` if one shows no key, since it may have been
+    /// created or deleted between them.
+    pub(crate) fn dump(&self, replies: &[Reply]) -> Option<Dump> {
+        let [mark @ .., expiry, payload] = replies else { return None };
+        let is_protected =
+            mark.iter().flat_map(Reply::items).any(|flag| flag.bytes().eq_ignore_ascii_case(NO_EVICT));
         let (Reply::Text(payload), Reply::Integer(time @ -1..)) = (payload, expiry) else { return None };
         let base = if self.expiry_command == "PTTL" { unix_ms() } else { 0 };
         let expires = u64::try_from(*time).ok().map(|time| base.saturating_add(time));
-        Some(Dump { payload: payload.clone(), expires })
+        Some(Dump { payload: payload.clone(), expires, is_protected })
     }
 }
 
@@ -164,6 +215,40 @@ pub(crate) async fn fetch_pairs<'k>(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn mark_is_read_only_from_a_server_that_has_it() {
+        let fetcher = |marks| Fetcher {
+            expiry_command: "PEXPIRETIME",
+            marks,
+            batch: 1,
+            can_measure: true,
+            assumed_bytes: 1,
+        };
+        assert_eq!(
+            [Marks::Absent, Marks::Readable].map(|marks| fetcher(marks).commands(b"k").count()),
+            [2, 3]
+        );
+        let is_protected = |mark: &[Reply]| {
+            let replies = [mark, &[Reply::Integer(-1), Reply::Text("payload".into())]].concat();
+            fetcher(Marks::Readable).dump(&replies).unwrap().is_protected
+        };
+        assert!(is_protected(&[Reply::Array(vec![Reply::Text(NO_EVICT.into())])]));
+        assert!(!is_protected(&[Reply::Array(Vec::new())]) && !is_protected(&[]));
+    }
+
+    #[test]
+    fn type_of_another_server_is_told_from_ours_by_its_version() {
+        let name = |form, version| {
+            let payload = [&[form, 0, version, 0][..], &[0; 8]].concat().into();
+            Dump { payload, expires: None, is_protected: false }.foreign_type()
+        };
+        assert_eq!(
+            [name(23, 81), name(36, 17)],
+            [Some("a path hash of Valkey"), Some("a GCRA rate limit of Redis")]
+        );
+        assert_eq!([name(23, 12), name(33, 17), name(35, 17)], [None; 3]);
+    }
 
     #[test]
     fn a_pipeline_ends_before_the_value_that_would_exceed_its_limit() {

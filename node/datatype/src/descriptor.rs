@@ -48,7 +48,7 @@ pub enum Provider {
     },
     Module {
         module: Module,
-        /// The encoding version that Capstan writes.
+        /// The encoding version that Capstan writes, unless [`crate::DataType::rdb_version`] gives another.
         writes: u16,
         /// The encoding versions that Capstan reads.
         reads: RangeInclusive<u16>,

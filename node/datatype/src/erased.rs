@@ -4,7 +4,7 @@
 use crate::memory::{Relocator, allocation_size};
 use crate::rdb::FormatError;
 use crate::rdb::input::Input;
-use crate::{DataType, Descriptor, Done, NoCommand, Place, SendCommand, Stored};
+use crate::{DataType, Descriptor, Done, Level, NoCommand, Place, SendCommand, Stored};
 use std::any::Any;
 use std::fmt::Debug;
 use std::marker::PhantomData;
@@ -111,6 +111,12 @@ impl<'a> AnyValue<'a> {
         self.data_type.operations.len(self.stored)
     }
 
+    /// See [`DataType::level`].
+    #[must_use]
+    pub fn level(self) -> Level {
+        self.data_type.operations.level(self.stored)
+    }
+
     /// Returns the bytes that the value uses, without its key.
     #[must_use]
     pub fn memory(self) -> usize {
@@ -173,6 +179,12 @@ impl<'a> AnyChange<'a> {
         self.data_type.operations.creates(self)
     }
 
+    /// See [`DataType::level_of_op`].
+    #[must_use]
+    pub fn level(self) -> Level {
+        self.data_type.operations.level_of_op(self.op)
+    }
+
     /// Applies the change to `holder`, whose value must be of the change's type.
     pub fn apply(self, holder: &mut dyn Holder) -> Done {
         self.data_type.operations.apply(holder, self)
@@ -195,6 +207,9 @@ impl<'a> AnyChange<'a> {
 pub trait Operations: Sync {
     fn is_empty(&self, value: AnyStored<'_>) -> bool;
     fn len(&self, value: AnyStored<'_>) -> usize;
+    fn level(&self, value: AnyStored<'_>) -> Level;
+    fn level_of_op(&self, op: u8) -> Level;
+    fn rdb_version(&self, value: AnyStored<'_>) -> Option<u16>;
     fn end(&self, value: AnyStored<'_>) -> u64;
     fn describe(
         &self,
@@ -230,6 +245,18 @@ impl<T: DataType> Operations for OperationsOf<T> {
 
     fn len(&self, value: AnyStored<'_>) -> usize {
         T::len(T::view(value.downcast()))
+    }
+
+    fn level(&self, value: AnyStored<'_>) -> Level {
+        T::level(T::view(value.downcast()))
+    }
+
+    fn level_of_op(&self, op: u8) -> Level {
+        T::level_of_op(op)
+    }
+
+    fn rdb_version(&self, value: AnyStored<'_>) -> Option<u16> {
+        T::rdb_version(T::view(value.downcast()))
     }
 
     fn end(&self, value: AnyStored<'_>) -> u64 {

@@ -71,6 +71,22 @@ pub trait DataType: Clone + Debug + Send + Sync + 'static {
     /// Returns whether the key must be deleted when its command ends. A blank value is empty.
     fn is_empty(view: Self::View<'_>) -> bool;
 
+    /// Returns the lowest feature level at which the value may exist.
+    fn level(_: Self::View<'_>) -> Level {
+        Self::DESCRIPTOR.level
+    }
+
+    /// Returns the lowest feature level that has the op code `op`.
+    #[must_use]
+    fn level_of_op(_op: u8) -> Level {
+        Self::DESCRIPTOR.level
+    }
+
+    /// Returns the encoding version of the value's RDB form, if it is not the one in [`Provider::Module`].
+    fn rdb_version(_: Self::View<'_>) -> Option<u16> {
+        None
+    }
+
     /// Returns the number of elements, from which the work of DUMP, COPY and DEL is estimated. A type without
     /// elements returns as many as would take equally long. Takes constant time.
     fn len(view: Self::View<'_>) -> usize;

@@ -30,13 +30,18 @@ impl Acl {
 
     /// Reads the users that `config` defines. Fails if other hosts could use `default` without a password.
     pub(crate) fn read_configured(&self, config: &Config) -> Result<UserMap, String> {
-        let lines = config.text(Key::User);
+        let (lines, roles) = (config.text(Key::User), config.text(Key::Role));
         let users = match acl_file(config) {
             Some(_) if !lines.is_empty() => {
                 return Err("both aclfile and user lines are configured: use only one of them".to_owned());
             }
+            Some(_) if !roles.is_empty() => {
+                return Err(
+                    "both aclfile and role lines are configured: move the roles to the aclfile".to_owned()
+                );
+            }
             Some(path) => self.read_file(&path)?,
-            None => file::read_setting(&lines, &self.reader())?,
+            None => file::read_setting(&lines, &roles, &self.reader())?,
         };
         // On a standalone node, the rules of a configured default user replace `requirepass`.
         let default = users.get(users::DEFAULT_USER);

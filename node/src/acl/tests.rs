@@ -50,7 +50,7 @@ fn arbitrary_rules_are_refused_or_round_trip() {
         }
         assert_reads_back(&user);
         let _ = file::read("file", &[b"user ", &text[..]].concat(), &reader());
-        let _ = file::read_setting(&String::from_utf8_lossy(&text), &reader());
+        let _ = file::read_setting(&String::from_utf8_lossy(&text), "", &reader());
         let _ = User::from_stored("a", &StoredUser { rules: RuleText(text[..].into()), serial: 1 }, &CATALOG);
     });
 }
@@ -61,8 +61,31 @@ fn files_and_settings_give_back_the_same_users() {
     assert_reads_back(&user);
     let users = [("a".to_owned(), Arc::new(user.clone()))].into();
     let from_file = file::read("file", &file::write(&users), &reader()).expect("readable");
-    let from_setting = file::read_setting(&file::write_setting(&users), &reader()).expect("readable");
+    let from_setting = file::read_setting(&file::write_setting(&users), "", &reader()).expect("readable");
     assert_eq!([from_file["a"].stored(), from_setting["a"].stored()], [user.stored(), user.stored()]);
+}
+
+#[test]
+fn roles_become_selectors_of_their_users() {
+    let (rules, role) =
+        ("on role=other role=app,other +ping clearselectors", "app ~a:* alldbs +get (~b:* +set)");
+    let text = format!("user a {rules}\nuser b role=app resetroles\nrole {role}\nrole other &c +publish");
+    let from_file = file::read("file", text.as_bytes(), &reader()).expect("readable");
+    let from_setting =
+        file::read_setting(&format!("a {rules}"), &format!("{role}\nother &c +publish"), &reader())
+            .expect("readable");
+    let expected = user("on +ping (~a:* +get) (~b:* +set) (&c +publish)").stored();
+    assert_eq!([from_file["a"].stored(), from_setting["a"].stored()], [expected.clone(), expected]);
+    assert_eq!((from_file.len(), from_file["b"].stored()), (2, user("off").stored()));
+}
+
+#[test]
+fn invalid_roles_are_refused() {
+    let text =
+        b"role a >hunter2\nrole b on\nrole c role=d\nrole\nuser u role=none\nuser v role=\nrole d\nrole d";
+    let error = file::read("file", text, &reader()).expect_err("invalid");
+    let named = Vec::from_iter((1..=8).filter(|line| error.contains(&format!("file:{line}:"))));
+    assert!(named == [1, 2, 3, 4, 5, 6, 8] && !error.contains("hunter2"), "{error}");
 }
 
 #[test]

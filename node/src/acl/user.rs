@@ -203,6 +203,16 @@ impl User {
         if self.stored().0.len() > BYTES_MAX { Err(UserError::TooLarge) } else { Ok(self) }
     }
 
+    /// Adds the permissions of `role` as further selectors. A command is allowed if any selector allows it.
+    pub(super) fn with_role(mut self, role: &Self) -> Result<Self, UserError> {
+        for selector in std::iter::once(&role.root).chain(&role.selectors) {
+            check_list_limit(self.selectors.len())
+                .map_err(|why| UserError::Rule(role.name.to_string(), why))?;
+            self.selectors.push(selector.clone());
+        }
+        if self.stored().0.len() > BYTES_MAX { Err(UserError::TooLarge) } else { Ok(self) }
+    }
+
     fn apply(&mut self, reader: &RuleParser<'_>, rule: &[u8]) -> Result<(), RuleError> {
         match &rule.to_ascii_lowercase()[..] {
             [] => {}
@@ -357,7 +367,9 @@ fn quoted(rule: &[u8]) -> String {
 }
 
 /// Groups `words` into rules, joining those from an opening parenthesis to the next closing one.
-fn join_selectors<'w>(mut words: impl Iterator<Item = &'w [u8]>) -> Result<Vec<Vec<u8>>, UserError> {
+pub(super) fn join_selectors<'w>(
+    mut words: impl Iterator<Item = &'w [u8]>,
+) -> Result<Vec<Vec<u8>>, UserError> {
     let (mut rules, mut bytes) = (Vec::new(), 0);
     while let Some(word) = words.next() {
         let mut rule = word.to_vec();

@@ -167,3 +167,28 @@ fn replacing_a_value_needs_room_only_for_its_growth() {
     assert!(node.run_line("COPY {t}a {t}c").starts_with("-OOM"));
     assert_eq!(node.run_line("COPY {t}a {t}b REPLACE"), ":1\\r\\n");
 }
+
+#[test]
+fn cell_sizes_of_sketches_need_their_feature_level() {
+    let mut source = TestNode::new();
+    source.run_line("CMS.INITBYDIM small 2 2 CELL_SIZE 1");
+    let dump = source.run(&[b"DUMP", b"small"]);
+    let payload = &dump[dump.iter().position(|byte| *byte == b'\n').unwrap() + 1..dump.len() - 2];
+    let mut node = TestNode::at_level(Level::TENTH);
+    assert!(node.run_line("CMS.INITBYDIM small 2 2 CELL_SIZE 1").contains("need feature level 11"));
+    assert!(
+        String::from_utf8_lossy(&node.run(&[b"RESTORE", b"small", b"0", payload]))
+            .contains("feature level 11")
+    );
+    assert!(node.run_line("CMS.INITBYDIM usual 2 2 CELL_SIZE 4").starts_with("+OK"));
+}
+
+#[test]
+fn default_cell_size_is_shown_only_by_a_node_that_announces_redis_8_12() {
+    let mut node = TestNode::new();
+    node.run_line("CMS.INITBYDIM sketch 2 2");
+    for (version, is_shown) in [("7.2.4", false), ("8.8.0", false), ("8.12.0", true), ("9.0.0", true)] {
+        assert!(node.run_line(&format!("CONFIG SET announced-redis-version {version}")).starts_with("+OK"));
+        assert_eq!(node.run_line("CMS.INFO sketch").contains("cell_size"), is_shown, "{version}");
+    }
+}

@@ -144,6 +144,10 @@ pub fn replace(entry: &Entry, level: Level, mut each: impl FnMut(Change<'_>)) {
 pub fn level(entry: &StoredEntry) -> Level {
     if field_expiry::earliest(entry).is_some() {
         Level::HASH_FIELD_EXPIRY
+    } else if entry.kind() == Kind::Registered
+        && let Value::Registered(value) = Value::of(&entry.expanded())
+    {
+        value.level()
     } else {
         ValueType::of(entry).level()
     }

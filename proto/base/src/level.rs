@@ -292,6 +292,8 @@ impl Level {
     pub const DEFAULT_SCORER: Self = Self::ELEVENTH;
     /// FT.SUGDEL deletes a dictionary that it has emptied.
     pub const EMPTY_DICTIONARY_DELETION: Self = Self::ELEVENTH;
+    /// Count-min sketches whose counters have 1, 2 or 8 bytes.
+    pub const SKETCH_CELL_SIZES: Self = Self::ELEVENTH;
     /// The links on which a gateway forwards commands to the owners of their slots.
     pub const GATEWAY: Self = Self::ELEVENTH;
     /// Keys in the databases 1 to 15 of a sharded cluster, each of which is pinned to one slot.

@@ -1,6 +1,7 @@
 //! Decides whether two DUMP payloads hold the same value, regardless of their encodings and the versions that
 //! wrote them.
 
+use super::members;
 use crate::values::Dump;
 use capstan_node_store::hash::Hasher;
 use capstan_node_store::object::stream::{Id, Stream};
@@ -31,6 +32,10 @@ pub enum Kind {
     Ttl,
     /// The expiry times of hash fields differ.
     FieldTtl,
+    /// The expiry times of set members differ.
+    MemberTtl,
+    /// BLESS protects the key from eviction on one side only.
+    Protection,
     /// The consumer groups of a stream, or their pending entries, differ.
     Groups,
     /// The payloads differ, and their type cannot be decoded.
@@ -48,6 +53,8 @@ impl std::fmt::Display for Kind {
             Self::Value => "the values differ",
             Self::Ttl => "the expiry times differ",
             Self::FieldTtl => "the expiry times of fields differ",
+            Self::MemberTtl => "the expiry times of members differ",
+            Self::Protection => "only one side protects the key from eviction",
             Self::Groups => "the consumer groups differ",
             Self::Opaque => "the DUMP payloads differ, and their type cannot be decoded",
             Self::Changing => "kept changing, and was never equal",
@@ -62,16 +69,19 @@ fn body(dump: &Dump) -> &[u8] {
 /// Returns a hash of the value, to detect whether a key changes between reads. It includes whether the key
 /// expires but not when, because a time computed from PTTL jitters.
 pub(super) fn hash(dump: &Dump) -> u64 {
-    xxh3_64(body(dump)) ^ u64::from(dump.expires.is_some())
+    xxh3_64(body(dump)) ^ u64::from(dump.expires.is_some()) ^ u64::from(dump.is_protected) << 1
 }
 
-fn are_close(a: Option<u64>, b: Option<u64>, tolerance: u64) -> bool {
+pub(super) fn are_close(a: Option<u64>, b: Option<u64>, tolerance: u64) -> bool {
     a.zip(b).map_or(a == b, |(a, b)| a.abs_diff(b) <= tolerance)
 }
 
-/// Returns whether two payloads hold the same value, whatever their expiry times.
+/// Returns whether two payloads hold the same value, whatever their expiry times and marks.
 pub(crate) fn is_same_value(source: &Dump, target: &Dump) -> bool {
-    matches!(difference(Some(source), Some(target), crate::unix_ms(), 0), None | Some(Kind::Ttl))
+    matches!(
+        difference(Some(source), Some(target), crate::unix_ms(), 0),
+        None | Some(Kind::Ttl | Kind::Protection)
+    )
 }
 
 /// Returns how a key differs between the source and the target, or `None` if it does not. `now` and
@@ -90,8 +100,9 @@ pub(super) fn difference(
         (Some(source), Some(target)) => (source, target),
     };
     let of_ttl = (!are_close(source.expires, target.expires, tolerance)).then_some(Kind::Ttl);
+    let of_key = of_ttl.or((source.is_protected != target.is_protected).then_some(Kind::Protection));
     if body(source) == body(target) {
-        return of_ttl;
+        return of_key;
     }
     let hasher = Hasher::seeded(now);
     let decode = |dump: &Dump| payload::read(&dump.payload, TargetKey { db: 0, key: b"", hasher: &hasher });
@@ -102,18 +113,20 @@ pub(super) fn difference(
     let is_equal = match (Value::of(&a), Value::of(&b)) {
         (Value::Text(a), Value::Text(b)) => a == b || registers(a).is_some_and(|a| Some(a) == registers(b)),
         (Value::List(a), Value::List(b)) => a.iter_from(0).eq(b.iter_from(0)),
-        (Value::Set(a), Value::Set(b)) => a.len() == b.len() && a.iter().all(|member| b.contains(&member)),
+        (Value::Set(_), Value::Set(_)) => {
+            return members::difference([&a, &b], &hasher, now, tolerance).or(of_key);
+        }
         (Value::Zset(a), Value::Zset(b)) => a.iter().eq(b.iter()),
         (Value::Hash(a), Value::Hash(b)) => {
             return field_difference(a, b, now, tolerance)
                 .or_else(|| field_difference(b, a, now, tolerance))
-                .or(of_ttl);
+                .or(of_key);
         }
-        (Value::Stream(a), Value::Stream(b)) => return stream_difference(a, b).or(of_ttl),
+        (Value::Stream(a), Value::Stream(b)) => return stream_difference(a, b).or(of_key),
         (Value::Registered(a), Value::Registered(b)) => a.checksum() == b.checksum(),
         _ => false,
     };
-    if is_equal { of_ttl } else { Some(Kind::Value) }
+    if is_equal { of_key } else { Some(Kind::Value) }
 }
 
 /// Returns how the first mismatching field of `a` differs in `b`. A field that `b` lacks is ignored if it

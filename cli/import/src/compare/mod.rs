@@ -6,6 +6,7 @@
 
 mod content;
 mod indexes;
+mod members;
 
 pub use content::Kind;
 pub(crate) use content::is_same_value;
@@ -14,7 +15,7 @@ pub use indexes::{IndexDifference, IndexKind, IndexReport};
 use crate::client::Client;
 use crate::id::Id;
 use crate::selection::Key;
-use crate::values::{Dump, Fetcher, fetch_pairs};
+use crate::values::{Dump, Fetcher, Marks, fetch_pairs};
 use crate::walk::{self, Page, Walk};
 use crate::{Endpoint, Result, Selection, Work, now, unix_ms};
 use serde::Serialize;
@@ -33,7 +34,7 @@ pub struct Options {
     pub target: Endpoint,
     /// The keys to compare.
     pub selection: Selection,
-    /// Expiry times of keys and hash fields may be this far apart.
+    /// Expiry times of keys, hash fields and set members may be this far apart.
     pub tolerance: Duration,
     /// How long a differing key is rechecked before it is reported.
     pub recheck: Duration,
@@ -177,7 +178,10 @@ impl Comparison<'_> {
             let sides = [(&mut *here, &mut self.source), (&mut *there, &mut self.target)];
             let pairs = fetch_pairs(sides, left.as_slice().iter().map(|it| &it.key), selection).await?;
             let time = unix_ms();
-            for ([ours, theirs], suspect) in pairs.into_iter().zip(left.by_ref()) {
+            let ignores_marks = [here.marks, there.marks].contains(&Marks::Forbidden);
+            for (mut pair, suspect) in pairs.into_iter().zip(left.by_ref()) {
+                pair.iter_mut().flatten().for_each(|dump| dump.is_protected &= !ignores_marks);
+                let [ours, theirs] = pair;
                 if let Some(kind) = content::difference(ours.as_ref(), theirs.as_ref(), time, tolerance) {
                     let seen =
                         [ours, theirs].map(|dump: Option<Dump>| dump.as_ref().map_or(1, content::hash));

@@ -70,8 +70,12 @@ pub(super) fn of<'a>(words: &[&'a [u8]], db: u8) -> Change<'a> {
         | b"EXPIRE" | b"PEXPIRE" | b"EXPIREAT" | b"PEXPIREAT" | b"PERSIST" | b"RESTORE"
         | b"RESTORE-ASKING" | b"PFADD" | b"GEOADD" | b"HSETEX" | b"HPEXPIREAT" | b"HPERSIST" | b"XSETID"
         | b"ZREMRANGEBYLEX" => keys(0, 1, 1),
+        b"SADDEX" | b"SEXPIRE" | b"SPEXPIRE" | b"SEXPIREAT" | b"SPEXPIREAT" | b"SPERSIST" | b"BITCONVERT"
+        | b"PHSET" | b"PHMSET" | b"PHDEL" | b"PHPATHDEL" => keys(0, 1, 1),
+        b"BITROAROP" | b"BLESS" | b"HIMPORT" => keys(1, 1, 1),
         b"MSET" | b"MSETNX" => keys(0, 2, usize::MAX),
-        b"RENAME" | b"RENAMENX" | b"SMOVE" | b"LMOVE" | b"RPOPLPUSH" => keys(0, 1, 2),
+        b"RENAME" | b"RENAMENX" | b"SMOVE" | b"LMOVE" | b"RPOPLPUSH" | b"LMOVEM" | b"BLMOVEM" | b"ZMOVE"
+        | b"BZMOVE" | b"ZMOVEMEMBER" => keys(0, 1, 2),
         b"MOVE" => {
             let dbs = [Some(db), args.get(1).and_then(|text| number(text))];
             Change::Keys(dbs.into_iter().filter_map(|db| db.zip(args.first().copied())).collect())
@@ -176,6 +180,15 @@ mod tests {
             ("MSET a 1 b 2", &[(1, "a"), (1, "b")]),
             ("LMOVE a b LEFT RIGHT", &[(1, "a"), (1, "b")]),
             ("MOVE a 3", &[(1, "a"), (3, "a")]),
+            ("MOVE a 3 REPLACE", &[(1, "a"), (3, "a")]),
+            ("LMOVEM a b LEFT RIGHT EXACTLY 2 OBO", &[(1, "a"), (1, "b")]),
+            ("ZMOVEMEMBER a b m", &[(1, "a"), (1, "b")]),
+            ("BITCONVERT a", &[(1, "a")]),
+            ("BITROAROP AND a b c", &[(1, "a")]),
+            ("BLESS SET a NO-EVICT", &[(1, "a")]),
+            ("SPEXPIREAT a 5 MEMBERS 1 m", &[(1, "a")]),
+            ("SADDEX a PXAT 5 MEMBERS 1 m", &[(1, "a")]),
+            ("PHSET a path FIELDS 1 f v", &[(1, "a")]),
             ("COPY a db", &[(1, "db")]),
             ("COPY a b REPLACE db 4", &[(4, "b")]),
             ("SORT a STORE b", &[(1, "a"), (1, "STORE"), (1, "b")]),

@@ -13,7 +13,7 @@ use super::usage::Usage;
 use super::{Phase, Shared, functions, indexes, snapshot, state};
 use crate::client::{Client, Retries};
 use crate::selection::Key;
-use crate::values::{Dump, Fetcher};
+use crate::values::{Dump, Fetcher, Marks};
 use crate::walk::{Page, Walk};
 use crate::{Error, Result, now};
 use capstan_proto::env::BootInstant;
@@ -28,6 +28,8 @@ use std::time::Duration;
 const BATCHES_AHEAD: usize = 2;
 /// While keys are being written, the target is checked for client writes at least this often.
 const USAGE_CHECK_EVERY: Duration = Duration::from_secs(1);
+const MARKS_WARNING: &str = "warning: the source forbids BLESS GET, so keys may lose their protection from eviction; \
+                             allow +bless|get, and import into an empty target";
 
 pub(super) struct Copier {
     pub(super) shared: Arc<Shared>,
@@ -163,7 +165,11 @@ impl Copier {
         while !keys.is_empty() {
             let began = now();
             let names = Vec::from_iter(keys.iter().take(self.fetcher.batch).map(|key| (key.db, &*key.name)));
+            let marks = self.fetcher.marks;
             let dumps = self.fetcher.fetch(&mut self.source, &names).await?;
+            if (marks, self.fetcher.marks) == (Marks::Readable, Marks::Forbidden) {
+                self.shared.notice(MARKS_WARNING.into());
+            }
             let (batch, rest) = keys.split_at(dumps.len());
             let items: Vec<_> = batch.iter().cloned().zip(dumps).collect();
             if have_changed {

@@ -12,8 +12,9 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Returns the code of each library on `node`, by name.
 pub(super) async fn libraries(client: &mut Client, node: &str) -> Result<BTreeMap<Vec<u8>, Vec<u8>>> {
     let reply = client.call(node, 0, &resp::encode(&["FUNCTION", "LIST", "WITHCODE"])).await?;
-    // Redis 6 has no functions.
-    if matches!(&reply, Reply::Error(why) if why.starts_with("ERR unknown command")) {
+    // Redis 6 has no functions. Neither has Dragonfly, which knows only FUNCTION FLUSH.
+    if matches!(&reply, Reply::Error(why) if why.starts_with("ERR unknown command") || why.starts_with("ERR Unknown subcommand"))
+    {
         return Ok(BTreeMap::new());
     }
     let reply = check_reply(reply, "FUNCTION LIST", &client.label(node)).map_err(|error| match error {

@@ -14,7 +14,6 @@ use crate::values::Dump;
 use crate::{Result, now, unix_ms};
 use capstan_proto::slot::Slot;
 use std::collections::HashSet;
-use std::ops::RangeInclusive;
 
 /// A key whose DUMP payload has at least this many bytes is large: its commands are replayed instead of
 /// copying it again.
@@ -23,9 +22,9 @@ const LARGE_KEYS_MAX: usize = 100_000;
 /// Commands are not replayed on a key that expires within this time, because the key might already have
 /// expired at the target.
 const EXPIRY_MARGIN_MS: u64 = 600_000;
-/// The RDB types of hashes with expiring fields. Commands on them are never replayed, because a field might
-/// already have expired at the target.
-const EXPIRING_HASHES: RangeInclusive<u8> = 22..=25;
+/// The RDB types of hashes and sets with expiring elements. Commands on them are never replayed, because an element
+/// might already have expired at the target.
+const EXPIRING_COLLECTIONS: [u8; 6] = [22, 23, 24, 25, 34, 35];
 
 /// The point at which a large key was copied: the target has its value as of `offset` in the replication
 /// stream `stream`, plus the commands replayed since.
@@ -36,7 +35,7 @@ pub(super) struct Anchor {
 }
 
 fn is_worth_replaying(dump: &Dump) -> bool {
-    dump.payload.len() >= LARGE_BYTES && !EXPIRING_HASHES.contains(&dump.payload[0])
+    dump.payload.len() >= LARGE_BYTES && !EXPIRING_COLLECTIONS.contains(&dump.payload[0])
 }
 
 /// Returns whether a command has failed, as a whole or for one of its items, as BF.MADD can.
@@ -113,23 +112,14 @@ impl Copier {
     /// Reads a key and the replication offset in one transaction. Returns `None` if the key is gone or
     /// moving, or the request fails.
     async fn dump_with_offset(&mut self, key: &Key) -> Option<(Dump, Anchor)> {
-        let commands: [&[&[u8]]; 5] = [
-            &[b"MULTI"],
-            &[b"INFO", b"replication"],
-            &[b"DUMP", &key.name],
-            &[self.fetcher.expiry_command.as_bytes(), &key.name],
-            &[b"EXEC"],
-        ];
+        let mut commands = vec![resp::encode(&["MULTI"]), resp::encode(&["INFO", "replication"])];
+        commands.extend(self.fetcher.commands(&key.name));
+        commands.push(resp::encode(&["EXEC"]));
         let address = self.source.node_for(Slot::of_key(&key.name)).to_owned();
-        let pipeline = Pipeline {
-            address,
-            db: key.db,
-            count: commands.len(),
-            commands: commands.map(resp::encode).concat(),
-        };
+        let pipeline = Pipeline { address, db: key.db, count: commands.len(), commands: commands.concat() };
         let executed = self.source.exchange(vec![pipeline]).await.pop()?.ok()?.pop()?;
-        let [info, payload, expiry] = executed.items() else { return None };
-        let (info, dump) = (info.text(), self.fetcher.dump(payload, expiry)?);
+        let [info, replies @ ..] = executed.items() else { return None };
+        let (info, dump) = (info.text(), self.fetcher.dump(replies)?);
         let (stream, offset) = super::head(&info)?;
         let anchor = Anchor { stream, offset, expires: dump.expires };
         Some((dump, anchor))

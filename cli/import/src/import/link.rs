@@ -30,7 +30,7 @@ const HANDOVER_MAX: Duration = Duration::from_secs(5);
 const POLL_EVERY: Duration = Duration::from_millis(10);
 /// Valkey sends a snapshot in its newer format only to a replica that states a new enough version. Redis does
 /// not know this option.
-const ANNOUNCE_VERSION: [&str; 3] = ["REPLCONF", "version", "9.1.0"];
+const ANNOUNCE_VERSION: [&str; 3] = ["REPLCONF", "version", "9.2.0"];
 /// Lowers the version that the import has announced, once PSYNC is answered. Valkey's CLUSTER SETSLOT waits
 /// for every replica above version 7.2 to acknowledge it, which the import never does. GETACK suppresses the
 /// reply, because a primary drops a replica whose command has one.

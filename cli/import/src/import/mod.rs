@@ -41,6 +41,7 @@ mod unconfirmed;
 mod unknown;
 mod upgrade;
 mod usage;
+mod user_list;
 mod users;
 mod watch;
 

@@ -8,7 +8,7 @@ use crate::client::{Client, Pipeline, Request, Retries, check_reply};
 use crate::id::Id;
 use crate::resp::{self, Reply};
 use crate::selection::Key;
-use crate::values::Dump;
+use crate::values::{Dump, NO_EVICT};
 use crate::{Error, Result};
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -29,6 +29,8 @@ pub(super) struct Target {
     left_out: HashSet<Id>,
     /// How many unsupported keys this run has met.
     unsupported: u64,
+    /// How often the target has refused the mark of BLESS in this run.
+    unprotected: u64,
     write_commands: WriteCommands,
 }
 
@@ -55,6 +57,7 @@ impl Target {
             shared,
             left_out: HashSet::new(),
             unsupported: 0,
+            unprotected: 0,
             write_commands,
         })
     }
@@ -75,11 +78,11 @@ impl Target {
         let requests = items.iter().map(|(key, dump)| self.request(key, dump.as_ref())).collect();
         let replies = self.client.run(requests).await?;
         let (mut released, mut stale, mut failure) = (Vec::new(), Vec::new(), None);
-        let (mut written, mut deleted) = (0, 0);
+        let (mut written, mut deleted, mut protected) = (0, 0, Vec::new());
         for ((key, dump), reply) in items.iter().zip(replies) {
             match (reply, dump) {
                 (Reply::Error(why), _) => {
-                    let outcome = self.refused(key, &why);
+                    let outcome = self.refused(key, dump.as_ref(), &why);
                     if new.contains(&Id::of_key(key)) {
                         released.push(Id::of_key(key));
                     } else if outcome.is_ok() {
@@ -88,7 +91,8 @@ impl Target {
                     }
                     failure = failure.or(outcome.err());
                 }
-                (_, Some(_)) => {
+                (_, Some(dump)) => {
+                    protected.extend(dump.is_protected.then_some(key));
                     written += 1;
                     self.state.skipped.remove(key);
                 }
@@ -102,6 +106,7 @@ impl Target {
             check_reply(reply, "UNLINK", "the target")?;
         }
         self.state.release(&released).await?;
+        self.protect(&protected).await?;
         if !self.unconfirmed.is_empty() {
             for (key, _) in items.iter().filter(|(key, _)| self.state.owns(Id::of_key(key))) {
                 self.unconfirmed.remove(key);
@@ -115,10 +120,38 @@ impl Target {
         failure.map_or(Ok(()), Err)
     }
 
+    /// Gives `keys` the mark of BLESS, which RESTORE has removed. It follows the last retry of their RESTORE.
+    async fn protect(&mut self, keys: &[&Key]) -> Result<()> {
+        let selection = &self.shared.options.selection;
+        let requests = keys.iter().map(|key| {
+            let command = resp::encode::<&[u8]>(&[b"BLESS", b"SET", &key.name, NO_EVICT]);
+            Request::new(selection.target_db(key.db), &key.name, command)
+        });
+        for (key, reply) in keys.iter().zip(self.client.run(requests.collect()).await?) {
+            let Reply::Error(why) = reply else { continue };
+            // The key may have expired already.
+            if self.client.exist(std::iter::once((selection.target_db(key.db), &*key.name))).await? == [false]
+            {
+                continue;
+            }
+            let problem = format!("the target cannot protect the key {key} from eviction: {why}");
+            if !self.shared.options.skips_unsupported {
+                return Err(Error::Refused(format!(
+                    "{problem}; --skip-unsupported copies it without protection"
+                )));
+            }
+            self.unprotected += 1;
+            if self.unprotected <= NAMED_MAX {
+                self.shared.notice(format!("warning: {problem}"));
+            }
+        }
+        Ok(())
+    }
+
     fn request(&self, key: &Key, dump: Option<&Dump>) -> Request {
         let command = match dump {
             // For RESTORE, 0 means no expiry, and a time in the past deletes the key.
-            Some(Dump { payload, expires }) => {
+            Some(Dump { payload, expires, .. }) => {
                 let expires = expires.map_or(0, |at| at.max(1)).to_string();
                 resp::encode::<&[u8]>(&[
                     b"RESTORE",
@@ -189,8 +222,12 @@ impl Target {
 
     /// Handles the target's error reply for `key`. Fails, unless the value is unsupported and
     /// `--skip-unsupported` is set; then counts the key as skipped.
-    fn refused(&mut self, key: &Key, why: &str) -> Result<()> {
+    fn refused(&mut self, key: &Key, dump: Option<&Dump>, why: &str) -> Result<()> {
         let is_unsupported = why.contains("Bad data format") || why.contains("DUMP payload version");
+        let why = match dump.and_then(Dump::foreign_type).filter(|_| is_unsupported) {
+            Some(what) => &format!("it is {what} ({why})"),
+            None => why,
+        };
         if !(is_unsupported && self.shared.options.skips_unsupported) {
             let advice = if is_unsupported { "; --skip-unsupported leaves such keys out" } else { "" };
             return Err(Error::Refused(format!("the target refuses the key {key}: {why}{advice}")));

@@ -34,7 +34,7 @@ pub(super) async fn run(
         begun = begin => begun?,
         () = &mut *stop => return Ok(Outcome::Interrupted),
     }
-    if shared.options.method != Method::Scan {
+    if shared.options.method != Method::Scan && !is_dragonfly(shared, &mut follower.copier.source).await? {
         match replicate(shared, follower, stop).await {
             Ok(Outcome::Interrupted) => return follower.end().await.map(|()| Outcome::Interrupted),
             Ok(outcome) => return Ok(outcome),
@@ -55,6 +55,25 @@ pub(super) async fn run(
         done = follower.scan() => done.map(|()| Outcome::Scanned),
         () = stop => Ok(Outcome::Interrupted),
     }
+}
+
+/// Returns whether the source is Dragonfly, which has no PSYNC. Fails if it is, and the options need PSYNC.
+async fn is_dragonfly(shared: &Shared, source: &mut Client) -> Result<bool> {
+    let address = &shared.options.source.address;
+    let info = source.retry(async |source| source.ask(address, 0, &["INFO", "server"]).await).await?.text();
+    if resp::field(&info, "dragonfly_version").is_none() {
+        return Ok(false);
+    }
+    let fact = format!(
+        "the source {address} is Dragonfly, which has no PSYNC, so the import cannot follow its writes"
+    );
+    if shared.options.method == Method::Psync || matches!(shared.options.until, Until::Cutover(_)) {
+        return Err(Error::Refused(format!(
+            "{fact}; stop the writers, then import with --method scan and without --cutover, or load its snapshot"
+        )));
+    }
+    shared.notice(fact);
+    Ok(true)
 }
 
 /// Imports as a replica.

@@ -94,7 +94,7 @@ async fn libraries_and_users(client: &mut Client) -> Result<[BTreeSet<Vec<u8>>; 
     let [mut libraries, mut users] = [BTreeSet::new(), BTreeSet::new()];
     for node in client.layout.serving() {
         libraries.extend(names(functions::libraries(client, &node).await)?);
-        users.extend(names(users::list(client, &node).await)?);
+        users.extend(names(users::list(client, &node).await.map(|list| list.users))?);
     }
     Ok([libraries, users])
 }

@@ -17,7 +17,7 @@ use std::collections::BTreeSet;
 
 /// The write commands that an import or a slot migration at the target uses, which do not count as client
 /// writes.
-const NON_CLIENT_WRITES: [&str; 4] = ["restore", "unlink", "migrate", "restore-asking"];
+const NON_CLIENT_WRITES: [&str; 6] = ["restore", "unlink", "migrate", "restore-asking", "bless", "bless|set"];
 /// The same for the commands that define function libraries and search indexes.
 const DEFINITION_PREFIXES: [&str; 3] = ["function", "ft.", "_ft."];
 /// The commands with this prefix define nothing: they change suggestion dictionaries, which are keys.

@@ -7,6 +7,7 @@
 
 use super::Shared;
 use super::target::Target;
+use super::user_list::{Definition, Listing, Rule};
 use crate::client::{Client, Retries, check_reply, unless_transient};
 use crate::id::Id;
 use crate::resp::{self, Reply};
@@ -19,62 +20,6 @@ const UNKNOWN: &str = "Unknown command or category";
 /// In error messages, a sequence of at least this many hexadecimal digits is hidden, because it may be part
 /// of a password hash.
 const HASH_DIGITS_MIN: usize = 16;
-
-/// An element of an ACL user's definition: a single rule, or a selector, which is several rules in
-/// parentheses.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Rule {
-    Plain(Vec<u8>),
-    Selector(Vec<Vec<u8>>),
-}
-
-/// The rules of each ACL user, by name.
-type Users = BTreeMap<Vec<u8>, Vec<Rule>>;
-
-impl Rule {
-    fn words(&self) -> &[Vec<u8>] {
-        match self {
-            Self::Plain(word) => std::slice::from_ref(word),
-            Self::Selector(words) => words,
-        }
-    }
-
-    /// Returns the rule as an argument of ACL SETUSER, omitting the words in `without`.
-    fn argument(&self, without: &[Vec<u8>]) -> Vec<u8> {
-        let words: Vec<_> = self.words().iter().filter(|word| !without.contains(word)).cloned().collect();
-        match self {
-            Self::Plain(_) => words.concat(),
-            Self::Selector(_) => [&b"("[..], &words.join(&b' '), b")"].concat(),
-        }
-    }
-}
-
-/// Parses a line of ACL LIST into a name and rules. Hashes come first and are sorted, so that the order in
-/// which passwords were added does not affect equality.
-fn parse(line: &[u8]) -> Option<(Vec<u8>, Vec<Rule>)> {
-    let mut words = line.strip_prefix(b"user ")?.split(|byte| *byte == b' ');
-    let (name, mut hashes, mut rules) = (words.next()?.to_vec(), Vec::new(), Vec::new());
-    let mut open: Option<Vec<Vec<u8>>> = None;
-    for mut word in words {
-        if let (None, [b'(', rest @ ..]) = (&open, word) {
-            (open, word) = (Some(Vec::new()), rest);
-        }
-        // Only a command rule can close a selector. A key or channel pattern may end in a parenthesis too,
-        // but is never a selector's last rule.
-        let closes = open.is_some() && matches!(word, [b'+' | b'-', .., b')']);
-        let word = word[..word.len() - usize::from(closes)].to_vec();
-        match (&mut open, &word[..]) {
-            // Drop Valkey's `alldbs`: Capstan's ACL users always have access to all databases.
-            (_, b"alldbs") => {}
-            (Some(selector), _) => selector.push(word),
-            (None, [b'#', ..]) => hashes.push(word),
-            (None, _) => rules.push(Rule::Plain(word)),
-        }
-        rules.extend(open.take_if(|_| closes).map(Rule::Selector));
-    }
-    hashes.sort();
-    open.is_none().then(|| (name, hashes.into_iter().map(Rule::Plain).chain(rules).collect()))
-}
 
 fn has(rules: &[Rule], word: &str) -> bool {
     rules.contains(&Rule::Plain(word.into()))
@@ -97,16 +42,15 @@ fn without_hashes(text: &str) -> String {
 }
 
 /// Returns the ACL users of one node.
-pub(super) async fn list(client: &mut Client, node: &str) -> Result<Users> {
+pub(super) async fn list(client: &mut Client, node: &str) -> Result<Listing> {
     let label = client.label(node);
     let reply =
         check_reply(client.call(node, 0, &resp::encode(&["ACL", "LIST"])).await?, "ACL LIST", &label)?;
-    let users: Option<Users> = reply.items().iter().map(|line| parse(line.bytes())).collect();
-    users.ok_or_else(|| Error::Refused(format!("{label} lists its users in an unknown form")))
+    Ok(Listing::parse(reply.items().iter().map(Reply::bytes)))
 }
 
 /// Returns the ACL users of each primary.
-async fn lists(source: &mut Client) -> Result<Vec<Users>> {
+async fn lists(source: &mut Client) -> Result<Vec<Listing>> {
     let mut all = Vec::new();
     for node in source.layout.serving() {
         all.push(list(source, &node).await?);
@@ -159,11 +103,20 @@ impl Writer<'_> {
         self.shared.notice(format!("warning: the ACL user {} {text}", name.escape_ascii()));
     }
 
-    async fn write_all(&mut self, lists: &[Users]) -> Result<()> {
-        let mut wanted: BTreeMap<&[u8], &Vec<Rule>> =
-            lists.iter().flatten().map(|(name, rules)| (&name[..], rules)).collect();
+    async fn write_all(&mut self, lists: &[Listing]) -> Result<()> {
+        if let Some(count @ 1..) = lists.iter().map(|list| list.other_lines).max() {
+            self.shared.notice(format!(
+                "warning: {count} lines of the source's ACL LIST are neither users nor roles, and are not copied"
+            ));
+        }
+        let mut wanted: BTreeMap<&[u8], &Definition> =
+            lists.iter().flat_map(|list| &list.users).map(|(name, rules)| (&name[..], rules)).collect();
         wanted.remove(DEFAULT);
-        if lists.iter().filter_map(|users| users.get(DEFAULT)).any(|rules| !is_open(rules)) {
+        if lists
+            .iter()
+            .filter_map(|list| list.users.get(DEFAULT))
+            .any(|rules| !rules.as_deref().is_ok_and(is_open))
+        {
             let text = "the source's default user has a password or restrictions, which are not copied; set the target's \
                         yourself, with requirepass or ACL SETUSER default";
             self.shared.notice(text.to_owned());
@@ -172,12 +125,19 @@ impl Writer<'_> {
             return Ok(());
         }
         let node = self.node();
-        let present = list(&mut self.target.client, &node).await?;
+        let present = list(&mut self.target.client, &node).await?.users;
         let login = self.shared.options.target.user.as_deref().map(str::as_bytes);
         let mut copied = 0;
-        for (&name, &rules) in &wanted {
+        for (&name, &definition) in &wanted {
+            let rules = match definition {
+                Ok(rules) => rules,
+                Err(why) => {
+                    self.warn(name, &format!("is not copied: {why}; create it at the target"));
+                    continue;
+                }
+            };
             let is_ours = self.target.state.owns(Id::of_user(name)) && login != Some(name);
-            if lists.iter().any(|users| users.get(name) != Some(rules)) {
+            if lists.iter().any(|list| list.users.get(name) != Some(definition)) {
                 self.warn(name, "is not copied: the source's primaries disagree about it; make them agree");
             } else if present.contains_key(name) && !is_ours {
                 self.warn(name, "is not copied: the target has its own; ACL DELUSER there makes room for it");
@@ -276,16 +236,6 @@ impl Writer<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_line_is_split_into_rules_and_selectors_whatever_its_patterns_end_in() {
-        let line = b"user a on #2 #1 ~a) alldbs -@all (~b) &c alldbs -@all +set +x.y) (resetchannels -@all)";
-        let (name, rules) = parse(line).unwrap();
-        let arguments: Vec<_> = rules.iter().map(|rule| rule.argument(&[b"+x.y".to_vec()])).collect();
-        assert_eq!(name, b"a");
-        assert_eq!(arguments.join(&b','), b"#1,#2,on,~a),-@all,(~b) &c -@all +set),(resetchannels -@all)");
-        assert_eq!((parse(b"user a (~b"), parse(b"OK")), (None, None));
-    }
 
     #[test]
     fn a_quoted_hash_is_hidden_even_if_it_is_cut_off() {

@@ -30,6 +30,20 @@ pub trait Node {
     /// Returns the active feature level.
     fn level(&self) -> Level;
 
+    /// Fails if the feature level is below `needed`. `what` names the feature in the error, in the plural.
+    fn require_level(&self, needed: Level, what: &str) -> Outcome {
+        if self.level() >= needed {
+            Ok(())
+        } else {
+            Err(Error::err(format!("{what} need feature level {needed}")))
+        }
+    }
+
+    /// Returns whether the node announces at least this major and minor version of Redis to its clients.
+    fn announces_redis(&self, _version: (u32, u32)) -> bool {
+        false
+    }
+
     /// Returns whether the command comes from an append-only file, and so has succeeded on the server that logged it.
     fn is_replaying(&self) -> bool {
         false

@@ -66,7 +66,8 @@ pub fn write_value(value: AnyValue<'_>, out: &mut Vec<u8>) {
     match data_type.provider {
         Provider::Server { .. } => data_type.operations.write_rdb(stored, out),
         Provider::Module { writes, .. } => {
-            output::number(out, TypeId::new(data_type.name, writes).0);
+            let version = data_type.operations.rdb_version(stored).unwrap_or(writes);
+            output::number(out, TypeId::new(data_type.name, version).0);
             data_type.operations.write_rdb(stored, out);
             module::write_end(out);
         }

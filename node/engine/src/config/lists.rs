@@ -5,7 +5,7 @@ use super::{Config, Key, Kind, Row, Value};
 
 /// Settings that are lists: each occurrence in the configuration adds one line to the value. CONFIG GET does
 /// not show them.
-const LISTS: [&str; 2] = ["rename-command", "user"];
+const LISTS: [&str; 3] = ["rename-command", "role", "user"];
 
 /// Directives that take more than one argument, in addition to those in `LISTS`.
 const SEVERAL_WORDS: [&str; 11] = [

@@ -180,6 +180,7 @@ rows! {
         Requirepass "requirepass": Kind::Secret, "", Node, Running, "Password of the default user on this node; empty means none";
         Aclfile "aclfile": Kind::Text, "", Node, Start, "File with ACL users, read at startup and by ACL LOAD; a relative path starts at the data directory";
         User "user": Kind::Secret, "", Node, Start, "Name and rules of an ACL user, one entry per user. A cluster applies these entries only if it has never had users";
+        Role "role": Kind::Secret, "", Node, Start, "Name and rules of an ACL role of Valkey, one entry per role. Its rules are added to each `user` entry that names it with `role=`";
         RenameCommand "rename-command": Kind::Secret, "", Node, Start, "A command and the name that clients must use for it, one entry per command; an empty name removes the command";
         AclPubsubDefault "acl-pubsub-default": one_of(&["resetchannels", "allchannels"]), "resetchannels", Node, Running, "Default channel permissions of an ACL user or selector created through this node";
         AcllogMaxLen "acllog-max-len": SIZE, "128", Node, Running, "Maximum number of entries in ACL LOG";
@@ -240,7 +241,7 @@ rows! {
         TlsSessionCacheSize "tls-session-cache-size": Kind::Int { min: 0, max: INT_MAX }, "20480", Node, Running, "Number of cached TLS sessions, 262144 at most; 0 means that maximum";
         TlsSessionCacheTimeout "tls-session-cache-timeout": SECONDS, "300" in "s", Node, Running, "How long a TLS session can be resumed";
         Daemonize "daemonize": Kind::Fixed("the process stays in the foreground"), "no", Node, Start, "The process stays in the foreground";
-        AnnouncedRedisVersion "announced-redis-version": Kind::Checked(version), "7.2.4", Node, Running, "Redis version that HELLO and INFO report, as X.Y.Z; it changes only the error of FT.DROPINDEX for a missing index. Client-side caching in redis-py needs 7.4.0";
+        AnnouncedRedisVersion "announced-redis-version": Kind::Checked(version), "7.2.4", Node, Running, "Redis version that HELLO and INFO report, as X.Y.Z; it changes only the error of FT.DROPINDEX for a missing index, and from 8.12.0 adds `cell_size` to every CMS.INFO. Client-side caching in redis-py needs 7.4.0";
         FollowerModules "follower-modules": Kind::YesNo, "no", Node, Running, "Whether the Redis or Valkey servers that follow this shard by PSYNC have the modules for JSON, suggestions, vector sets and the probabilistic types";
         EnableDebugCommand "enable-debug-command": DEBUG, "no", Node, Start, "Which clients may run DEBUG: none, local ones, or all";
         BusyReplyThreshold "busy-reply-threshold" | "lua-time-limit": SIZE, "5000" in "ms", Node, Running, "Run time of a script after which commands that wait for it get the error BUSY; 0 lets them wait";

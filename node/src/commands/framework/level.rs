@@ -59,7 +59,13 @@ pub(crate) fn require(
 /// is TRYAGAIN, which cluster clients retry. The code is ERR if an upgrade is unfinished, and in a script or a
 /// transaction, which may already have written and must not be retried.
 #[cold]
-fn level_too_low(core: &NodeCore, within: Within, level: Level, needed: Level, what: &str) -> Error {
+pub(super) fn level_too_low(
+    core: &NodeCore,
+    within: Within,
+    level: Level,
+    needed: Level,
+    what: &str,
+) -> Error {
     let fact = format!("{what} need feature level {needed}, but the cluster is at level {level}");
     if !is_new_cluster(&core.engine.topology(), level) {
         return Error::err(format!("{fact}: finish its upgrade first"));

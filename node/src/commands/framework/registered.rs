@@ -68,7 +68,7 @@ pub(super) fn call(
     args: Args<'_>,
 ) -> Outcome {
     let Ctx { core, session, out, data, within, .. } = ctx;
-    let mut node = NodeServices { core, session, is_import: level::is_import(data) };
+    let mut node = NodeServices { core, session, within: *within, is_import: level::is_import(data) };
     let mut keys = CommandKeys { core, data, within: *within, data_type };
     (command.run)(&mut Context { out, data: Data(&mut keys), node: &mut node }, args)
 }
@@ -127,6 +127,7 @@ impl Keyspace for CommandKeys<'_, '_> {
 struct NodeServices<'c> {
     core: &'c NodeCore,
     session: &'c mut Session,
+    within: Within,
     is_import: bool,
 }
 
@@ -137,6 +138,18 @@ impl Node for NodeServices<'_> {
 
     fn level(&self) -> Level {
         if self.is_import { Level::NEWEST } else { self.core.lanes().open_batch().level() }
+    }
+
+    fn require_level(&self, needed: Level, what: &str) -> Outcome {
+        match self.level() {
+            level if level >= needed => Ok(()),
+            level => Err(level::level_too_low(self.core, self.within, level, needed, what)),
+        }
+    }
+
+    fn announces_redis(&self, (major, minor): (u32, u32)) -> bool {
+        let announced = self.core.config().text(Setting::AnnouncedRedisVersion);
+        announced.split('.').map_while(|number| number.parse::<u32>().ok()).ge([major, minor])
     }
 
     fn is_replaying(&self) -> bool {

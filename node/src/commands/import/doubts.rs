@@ -1,11 +1,11 @@
-//! Names the keys whose replay may differ from the original, because releases disagree on a logged command and the file
-//! does not say which release wrote it.
+//! Names the keys whose replay may differ from the original, because releases or settings disagree on a logged command
+//! and the file does not say which of them wrote it.
 
 use super::Importer;
 use crate::commands::{Args, Spec};
 use capstan_node_store::object::{Collection, Value};
 use capstan_node_store::registered::Registered;
-use capstan_type_json::depends_on_corrections;
+use capstan_type_json::{depends_on_corrections, depends_on_deep_paths};
 
 impl Importer<'_> {
     /// Records the keys that a command, which is about to run, may change in another way than on its server.
@@ -29,8 +29,10 @@ impl Importer<'_> {
                 ("ft.sugadd", _) => args.float(3).is_ok_and(|score| score as f32 == 0.0),
                 // Redis 7 keeps the key of an emptied dictionary, and its expiry.
                 ("ft.sugdel", _) => registered.is_some_and(|dictionary| dictionary.len() <= 1),
-                (name, _) => (registered.zip(args.get(at as usize + 1)))
-                    .is_some_and(|(document, path)| depends_on_corrections(name, document, path)),
+                (name, _) => (registered.zip(args.get(at as usize + 1))).is_some_and(|(document, path)| {
+                    depends_on_corrections(name, document, path)
+                        || depends_on_deep_paths(name, document, path)
+                }),
             };
             if is_doubtful {
                 self.result.doubtful_keys.note(key.bytes, spec.name.to_ascii_uppercase());

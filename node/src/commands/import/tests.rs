@@ -99,6 +99,18 @@ fn key_whose_module_command_cannot_be_replayed_is_named_and_left_out() {
         (r#"JSON.SET k $ {"a":1}; JSON.DEL k $.a; JSON.SET k $.b 2"#, "'k' (JSON.DEL has emptied its root"),
         (&format!("BF.INSERT k NONSCALING ITEMS {}", numbers(200)), "'k' (BF.INSERT fails here: "),
         ("CF.RESERVE k 131072 EXPANSION 32768; CF.INSERT k ITEMS a a a a a", "'k' (CF.INSERT fails here: "),
+        ("JSON.SET k $ {}; JSON.MSET k $.a.b 1", "'k' (JSON.MSET fails here: a path lacks an object"),
+        (
+            "JSON.SET k $ [{}]; JSON.ARRAPPEND k $[*].a 1",
+            "'k' (JSON.ARRAPPEND fails here: it changes nothing",
+        ),
+        (
+            "JSON.SET k $ [{}]; JSON.NUMINCRBY k $[*].a 1",
+            "'k' (JSON.NUMINCRBY fails here: it changes nothing",
+        ),
+        ("JSON.SET k $ [1]; JSON.SET k $.a.b 1", "'k' (JSON.SET fails here: it changes nothing"),
+        ("JSON.SET k $ [1]; JSON.DEL k $.a", "'k' (JSON.DEL fails here: it changes nothing"),
+        ("PHSET k app FIELDS 1 to main; PHPATHDEL k other", "'k' (a path hash of Valkey)"),
         ("BF.LOAD k x; BF.MADD k a b", "'k' (a Bloom filter of Valkey)"),
         (
             "JSON.SET k $ 1; JSON.SET k $ 2 NEWER-OPTION; JSON.DEL k $.a; JSON.DEL k $.b",
@@ -151,6 +163,27 @@ fn json_writes_of_an_older_redis_are_replayed_or_named() {
     assert!(filled.unknown.is_empty(), "{}", filled.unknown);
     assert_eq!(filled.doubtful_keys.to_string(), "'several' (JSON.MSET)");
     assert!(node.run_line("JSON.GET date").contains("2027"));
+}
+
+#[test]
+fn json_writes_that_created_their_paths_are_replayed() {
+    let lines = r#"JSON.SET k $.a.b.c 5; JSON.MERGE k $.a.m.n {}; JSON.ARRAPPEND k $.l.x 1 2; JSON.ARRINSERT k .l.y 0 3;
+        JSON.NUMINCRBY k $.n 4; JSON.STRAPPEND k $.s.t "u"; JSON.SET k $.l.x[0] {}; JSON.SET k $.l.x[0].p.q 6 NX"#;
+    let (mut node, filled) = load(b"", lines).unwrap();
+    assert_eq!(format!("{}{}", filled.unknown, filled.doubtful_keys), "");
+    let expected =
+        r#"{"a":{"b":{"c":5},"m":{"n":{}}},"l":{"x":[{"p":{"q":6}},2],"y":[3]},"n":4,"s":{"t":"u"}}"#;
+    let found = node.run(&[b"JSON.GET", b"k"]);
+    assert_eq!(String::from_utf8_lossy(&found).lines().nth(1), Some(expected));
+    assert!(node.run_line("JSON.SET k $.by.client 1").starts_with("$-1"));
+}
+
+#[test]
+fn keys_whose_replay_depends_on_a_setting_or_an_overflow_are_named() {
+    let lines = r#"JSON.SET some $ [{"c":1},{}]; JSON.SET some $[*].c 7; JSON.SET all $ [{"c":1},2]; JSON.SET all $[*].c 7;
+        CMS.INITBYDIM full 1 1; CMS.INCRBY full a 4294967296"#;
+    let (_, filled) = load(b"", lines).unwrap();
+    assert_eq!(filled.doubtful_keys.to_string(), "'full' (CMS.INCRBY), 'some' (JSON.SET)");
 }
 
 #[test]

@@ -162,7 +162,7 @@ impl<'a> Change<'a> {
             Self::Key(KeyChange::ClearDatabase | KeyChange::SwapDatabases { .. }) => Level::PLAIN_GROUPS,
             Self::Key(KeyChange::Bookmark(_)) => Level::STANDBY,
             Self::Stream(_) => Level::STREAMS,
-            Self::Registered(change) => change.data_type.level,
+            Self::Registered(change) => change.level(),
             Self::Key(KeyChange::Preallocate(room)) => room.value_type.level(),
             Self::Key(_) | Self::Text(_) | Self::Hash(_) | Self::List(_) | Self::Set(_) | Self::Zset(_) => {
                 Level::FIRST

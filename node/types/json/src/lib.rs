@@ -25,7 +25,7 @@ mod text;
 mod tree;
 mod value;
 
-pub use commands::depends_on_corrections;
+pub use commands::{depends_on_corrections, depends_on_deep_paths, lacks_parent};
 
 use capstan_node_datatype::{Descriptor, Level, Module, Provider, Samples, erased};
 

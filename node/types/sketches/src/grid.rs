@@ -49,6 +49,11 @@ impl<const CELL: usize> Shape<CELL> {
         self.cells() * CELL
     }
 
+    /// Returns the same dimensions for cells of one byte, which are within the limits too.
+    pub(crate) fn with_byte_cells(self) -> Shape<1> {
+        Shape { width: self.width, depth: self.depth }
+    }
+
     /// Returns the index of the cell of `item` in each row.
     pub(crate) fn indexes(self, item: &[u8]) -> impl Iterator<Item = u32> {
         (0..self.depth).map(move |row| row * self.width + murmur2::murmur2(item, row) % self.width)
@@ -74,7 +79,11 @@ impl<const CELL: usize> Shape<CELL> {
     }
 
     pub(crate) fn read_rdb(input: &mut Input<'_>) -> Result<Self, FormatError> {
-        let (width, depth) = (module::read_unsigned(input)?, module::read_unsigned(input)?);
+        Self::stored(module::read_unsigned(input)?, module::read_unsigned(input)?)
+    }
+
+    /// Checks the dimensions that an RDB form gives.
+    pub(crate) fn stored(width: u64, depth: u64) -> Result<Self, FormatError> {
         if width == 0 || depth == 0 {
             return Err(FormatError::Corrupt("a sketch has no counters"));
         }

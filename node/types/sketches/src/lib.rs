@@ -18,5 +18,5 @@ pub use top_k::TOP_K;
 
 use capstan_node_datatype::{Module, Provider};
 
-const PROVIDER: Provider =
-    Provider::Module { module: Module { name: "bf", version: 80800 }, writes: 0, reads: 0..=0 };
+const MODULE: Module = Module { name: "bf", version: 80800 };
+const PROVIDER: Provider = Provider::Module { module: MODULE, writes: 0, reads: 0..=0 };

@@ -169,7 +169,7 @@ pub(crate) fn before_rewrite(core: &NodeCore) {
     if core.engine.mode == Mode::Emulated && acl.file().is_none() {
         let written = |users| file::write_setting(&table.add_default_user(users, &acl.catalog));
         let all = file::write_setting(&table.users);
-        if !file::read_setting(&config.text(Key::User), &acl.reader())
+        if !file::read_setting(&config.text(Key::User), &config.text(Key::Role), &acl.reader())
             .is_ok_and(|users| written(users) == all)
         {
             // Omit the default user's line if it only repeats `requirepass`. That line would keep the current

@@ -1,5 +1,6 @@
 //! The commands that change arrays: JSON.ARRAPPEND, ARRINSERT, ARRPOP and ARRTRIM.
 
+use super::deep_paths::create_in_replay;
 use super::update::{Update, last_result, reply_lengths};
 use super::{integer_arg, missing_path_or, parse_value, path_arg};
 use crate::change::{Action, Event};
@@ -33,6 +34,7 @@ fn parse_elements(node: &dyn Node, args: Args<'_>, first: usize) -> Result<Vec<u
 
 pub(super) fn arrappend(ctx: &mut Context<'_>, args: Args<'_>) -> Outcome {
     let (update, elements) = (array_update(args, Event::ArrAppend)?, parse_elements(ctx.node, args, 3)?);
+    create_in_replay(ctx, update.key, update.path, Some(EMPTY_ARRAY))?;
     let lengths = update.run(ctx, |plan, location, array| {
         plan.push(location, Action::Append(&elements))?;
         Ok(array.array_len().unwrap_or(0) + args.len() - 3)
@@ -43,6 +45,9 @@ pub(super) fn arrappend(ctx: &mut Context<'_>, args: Args<'_>) -> Outcome {
 pub(super) fn arrinsert(ctx: &mut Context<'_>, args: Args<'_>) -> Outcome {
     let update = array_update(args, Event::ArrInsert)?;
     let (index, elements) = (integer_arg(args, 3)?, parse_elements(ctx.node, args, 4)?);
+    if index == 0 {
+        create_in_replay(ctx, update.key, update.path, Some(EMPTY_ARRAY))?;
+    }
     let lengths = update.run(ctx, |plan, location, array| {
         let len = array.array_len().unwrap_or(0);
         if index.unsigned_abs() > len as u64 {

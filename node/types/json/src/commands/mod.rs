@@ -5,6 +5,7 @@
 //! almost every command, and some have no code.
 
 mod arrays;
+mod deep_paths;
 mod delete;
 mod get;
 mod inspect;
@@ -16,6 +17,7 @@ mod set;
 mod update;
 mod work;
 
+pub use deep_paths::{depends_on_deep_paths, lacks_parent};
 pub use replay::depends_on_corrections;
 pub(crate) use rows::ROWS;
 

@@ -1,6 +1,7 @@
 //! The commands that change numbers, strings and booleans: JSON.NUMINCRBY, NUMMULTBY, NUMPOWBY, STRAPPEND and
 //! TOGGLE.
 
+use super::deep_paths::create_in_replay;
 use super::update::{Update, last_result, reply_lengths};
 use super::{bare_error, count_or_null, missing_path_or, parse_operand, path_arg, wrong_path_type};
 use crate::change::{Action, Event};
@@ -44,6 +45,9 @@ impl Arithmetic {
         let accepts = |value: Json<'_>| matches!(value.shape(), Shape::Number(_));
         // An invalid operand is an error only if there is a number to change.
         let operand = parse_operand(args.at(3));
+        if self.event == Event::NumIncrBy && ctx.node.is_replaying() {
+            create_in_replay(ctx, args.key(0), path, Some(&parse_operand(b"0")?))?;
+        }
         let update = Update { key: args.key(0), path, event: self.event, accepts };
         let results = update.run(ctx, |plan, location, value| {
             let operand = packed::shape(operand.as_ref().map_err(Error::clone)?);
@@ -123,6 +127,9 @@ pub(super) fn strappend(ctx: &mut Context<'_>, args: Args<'_>) -> Outcome {
         Some(suffix) => (path_arg(args, 2)?, parse_operand(suffix)),
         None => (PathText::LEGACY_ROOT, parse_operand(args.at(2))),
     };
+    if ctx.node.is_replaying() {
+        create_in_replay(ctx, args.key(0), path, Some(&parse_operand(br#""""#)?))?;
+    }
     let accepts = |value: Json<'_>| matches!(value.shape(), Shape::String(_));
     let update = Update { key: args.key(0), path, event: Event::StrAppend, accepts };
     let lengths = update.run(ctx, |plan, location, value| {

@@ -1,5 +1,6 @@
 //! The commands that store values: JSON.SET, MSET and MERGE.
 
+use super::deep_paths::create_in_replay;
 use super::plan::{Plan, Targets, room};
 use super::update::{plan_each, write};
 use super::{bare_error, parse_value, path_arg, reword_wrong_type, wrong_arity};
@@ -84,6 +85,9 @@ pub(super) fn set(ctx: &mut Context<'_>, args: Args<'_>) -> Outcome {
     let is_stored = if path.is_root() {
         set_root(ctx, key, value, options.condition)?
     } else {
+        if options.condition != Condition::IfPresent {
+            create_in_replay(ctx, key, path, None)?;
+        }
         write(ctx, key, Event::Set, IfMissing::Ignore, |root, plan| {
             plan_set(root, path, &value?, options.condition, plan)?;
             Ok(!plan.is_empty())
@@ -221,6 +225,7 @@ pub(super) fn merge(ctx: &mut Context<'_>, args: Args<'_>) -> Outcome {
     let (key, path) = (args.key(0), path_arg(args, 2)?);
     (4..args.len()).step_by(2).try_for_each(|at| check_format(args, at))?;
     let patch = parse_value(ctx.node, args.at(3));
+    create_in_replay(ctx, key, path, None)?;
     let (is_stored, is_changed) = write(ctx, key, Event::Merge, IfMissing::Create, |root, plan| {
         let has_match = plan_merge(root, path, &patch?, plan)?;
         Ok((has_match || !plan.is_empty(), !plan.is_empty()))

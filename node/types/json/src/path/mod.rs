@@ -59,6 +59,20 @@ impl<'a> Path<'a> {
         self.0.iter().all(|selector| matches!(selector, Selector::Name(_) | Selector::Index(_)))
     }
 
+    /// Splits the path into the single names at its end and the path before them.
+    pub(crate) fn into_start_and_names(mut self) -> (Self, Vec<Cow<'a, str>>) {
+        let mut names = Vec::new();
+        while let Some(Selector::Name(name)) = self.0.pop_if(|last| matches!(last, Selector::Name(_))) {
+            names.push(name);
+        }
+        names.reverse();
+        (self, names)
+    }
+
+    pub(crate) fn is_root(&self) -> bool {
+        self.0.is_empty()
+    }
+
     /// Splits the path into the path of an object and the name of a member, if it ends with a single name.
     pub(crate) fn into_parent_and_name(mut self) -> Option<(Self, Cow<'a, str>)> {
         if let Selector::Name(name) = self.0.pop()? { Some((self, name)) } else { None }

@@ -1,19 +1,22 @@
 //! Count-min sketches, and their connection to the node. A position is the index of a counter.
 //!
-//! The RDB form is the width, the depth, the total and a string with the counters.
+//! The RDB form is the width, the depth, the total and a string with the counters. Version 1 has the cell size
+//! before that string, and is written only if the size is not the default.
 
 mod change;
 mod commands;
+mod counters;
 
-use crate::grid::{Grid, Shape};
+use crate::grid::Shape;
 use capstan_node_datatype::checksum::in_order;
 use capstan_node_datatype::memory::Relocator;
 use capstan_node_datatype::rdb::input::Input;
 use capstan_node_datatype::rdb::{FormatError, module};
 use capstan_node_datatype::{
-    DataType, Descriptor, Done, Level, NoCommand, Place, Samples, SendCommand, Stored, erased,
+    DataType, Descriptor, Done, Level, NoCommand, Place, Provider, Samples, SendCommand, Stored, erased,
 };
 use change::Change;
+use counters::{CellSize, Counters};
 use std::ops::Range;
 
 pub static COUNT_MIN: Descriptor = Descriptor {
@@ -25,7 +28,7 @@ pub static COUNT_MIN: Descriptor = Descriptor {
     encoding: "raw",
     group: "cms",
     category: "@cms",
-    provider: crate::PROVIDER,
+    provider: Provider::Module { module: crate::MODULE, writes: 0, reads: 0..=SIZED_RDB_VERSION },
     is_known_to_valkey: false,
     commands: commands::ROWS,
     samples: Samples {
@@ -36,37 +39,51 @@ pub static COUNT_MIN: Descriptor = Descriptor {
     operations: erased::operations::<CountMin>(),
 };
 
-const COUNTER_BYTES: usize = size_of::<u32>();
-type Counters = Grid<COUNTER_BYTES>;
+/// The encoding version that states the cell size.
+const SIZED_RDB_VERSION: u16 = 1;
 
 #[derive(Debug, Clone)]
 struct CountMin {
-    /// A counter stops at `u32::MAX`.
     counters: Counters,
-    /// The sum of all increments, which wraps around.
+    /// The sum of all increments. It wraps around with the default cell size, and fits an i64 with any other.
     total: u64,
 }
 
+/// Returns whether a sketch with cells of `size` can have this total and these counts.
+fn is_in_range(size: CellSize, total: u64, mut counts: impl Iterator<Item = u64>) -> bool {
+    size == CellSize::DEFAULT || i64::try_from(total).is_ok() && counts.all(|count| count <= size.count_max())
+}
+
 impl CountMin {
-    fn estimate(&self, item: &[u8]) -> u32 {
-        self.counters.cells_of(item).map(|(_, counter)| u32::from_le_bytes(counter)).min().unwrap_or(0)
+    fn estimate(&self, item: &[u8]) -> u64 {
+        self.counters.counts_of(item).map(|(_, count)| count).min().unwrap_or(0)
+    }
+
+    fn has_default_cells(&self) -> bool {
+        self.counters.size() == CellSize::DEFAULT
     }
 
     /// Returns the change that counts `item` another `increment` times, and the item's estimate after it.
+    ///
+    /// A counter of the default size stops at its maximum. With any other size, an overflow gives `None`.
     fn plan_increment<'a>(
         &self,
         item: &'a [u8],
         increment: u64,
         writes: &'a mut Vec<u8>,
-    ) -> (Change<'a>, u32) {
-        let (step, mut estimate) = (u32::try_from(increment).unwrap_or(u32::MAX), u32::MAX);
-        self.counters.begin_writes(writes);
-        for (index, counter) in self.counters.cells_of(item) {
-            let count = u32::from_le_bytes(counter).saturating_add(step);
-            Counters::push_write(writes, index, count.to_le_bytes());
-            estimate = estimate.min(count);
+    ) -> Option<(Change<'a>, u64)> {
+        let (size, total) = (self.counters.size(), self.total.wrapping_add(increment));
+        let (mut estimate, mut highest) = (size.count_max(), 0);
+        writes.clear();
+        writes.reserve(self.counters.layout().shape.depth() as usize * size.write_bytes());
+        for (index, count) in self.counters.counts_of(item) {
+            let count = count.saturating_add(increment);
+            writes.extend_from_slice(&index.to_le_bytes());
+            size.push(writes, count.min(size.count_max()));
+            (estimate, highest) = (estimate.min(count), highest.max(count));
         }
-        (Change::Increment { item, increment, total: self.total.wrapping_add(increment), writes }, estimate)
+        let change = Change::Increment { size, item, increment, total, writes };
+        is_in_range(size, total, std::iter::once(highest)).then_some((change, estimate))
     }
 
     /// Stores the total that goes with a change to the counters, which had the result `done`.
@@ -89,7 +106,19 @@ impl DataType for CountMin {
     }
 
     fn len(sketch: Option<&Self>) -> usize {
-        sketch.map_or(0, |sketch| sketch.counters.shape().cells().div_ceil(32))
+        sketch.map_or(0, |sketch| sketch.counters.as_bytes().len().div_ceil(128))
+    }
+
+    fn level(sketch: Option<&Self>) -> Level {
+        if sketch.is_none_or(Self::has_default_cells) { Level::SKETCHES } else { Level::SKETCH_CELL_SIZES }
+    }
+
+    fn level_of_op(op: u8) -> Level {
+        if op < change::SIZED_CREATE { Level::SKETCHES } else { Level::SKETCH_CELL_SIZES }
+    }
+
+    fn rdb_version(sketch: Option<&Self>) -> Option<u16> {
+        (!sketch?.has_default_cells()).then_some(SIZED_RDB_VERSION)
     }
 
     fn memory(&self) -> usize {
@@ -109,30 +138,44 @@ impl DataType for CountMin {
         Change::decode(op, bytes)
     }
 
+    fn is_valid(change: Change<'_>) -> bool {
+        match change {
+            Change::Create(_) => true,
+            Change::Increment { size, total, writes, .. } => {
+                is_in_range(size, total, size.written_counts(writes))
+            }
+            Change::Run { size, total, run, .. } => is_in_range(size, total, size.counts(run)),
+        }
+    }
+
     fn creates(change: Change<'_>) -> bool {
         matches!(change, Change::Create(_))
     }
 
     fn apply(mut place: Place<'_, Self>, change: Change<'_>) -> Done {
         let done = match change {
-            Change::Create(shape) => {
-                place.set_large(Self { counters: Grid::zeroed(shape), total: 0 });
-                Some(Done::Added)
+            Change::Create(layout) => Counters::zeroed(layout).map(|counters| {
+                place.set_large(Self { counters, total: 0 });
+                Done::Added
+            }),
+            Change::Increment { size, total, writes, .. } => {
+                place.large_mut().filter(|sketch| sketch.counters.size() == size).and_then(|sketch| {
+                    sketch.counters.apply_writes(writes)?;
+                    Some(sketch.set_total(total, Done::Changed))
+                })
             }
-            Change::Increment { total, writes, .. } => place.large_mut().and_then(|sketch| {
-                sketch.counters.apply_writes(writes)?;
-                Some(sketch.set_total(total, Done::Changed))
-            }),
-            Change::Run { start, total, run } => place.large_mut().and_then(|sketch| {
-                let done = sketch.counters.apply_run(start, run)?;
-                Some(sketch.set_total(total, done))
-            }),
+            Change::Run { size, start, total, run } => {
+                place.large_mut().filter(|sketch| sketch.counters.size() == size).and_then(|sketch| {
+                    let done = sketch.counters.apply_run(start, run)?;
+                    Some(sketch.set_total(total, done))
+                })
+            }
         };
         done.unwrap_or(Done::Nothing)
     }
 
     fn end(sketch: Option<&Self>) -> u64 {
-        sketch.map_or(0, |sketch| sketch.counters.shape().cells() as u64)
+        sketch.map_or(0, |sketch| sketch.counters.layout().shape.cells() as u64)
     }
 
     fn describe(
@@ -143,33 +186,58 @@ impl DataType for CountMin {
     ) -> Option<u64> {
         let Self { counters, total } = sketch?;
         if indexes.start == 0 {
-            each(Change::Create(counters.shape()));
+            each(Change::Create(counters.layout()));
         }
-        counters.describe(indexes, bytes, |start, run| each(Change::Run { start, total: *total, run }))
+        let size = counters.size();
+        counters.describe(indexes, bytes, |start, run| each(Change::Run { size, start, total: *total, run }))
     }
 
     fn write_rdb(sketch: Option<&Self>, out: &mut Vec<u8>) {
         let Some(sketch) = sketch else { return };
-        sketch.counters.shape().write_rdb(out);
+        sketch.counters.layout().shape.write_rdb(out);
         module::write_unsigned(out, sketch.total);
-        sketch.counters.write_rdb(out);
+        if !sketch.has_default_cells() {
+            module::write_unsigned(out, sketch.counters.size() as u64);
+        }
+        module::write_text(out, sketch.counters.as_bytes());
     }
 
-    fn read_rdb(input: &mut Input<'_>, _: u16, mut place: Place<'_, Self>) -> Result<(), FormatError> {
+    fn read_rdb(input: &mut Input<'_>, version: u16, mut place: Place<'_, Self>) -> Result<(), FormatError> {
         let (shape, total) = (Shape::read_rdb(input)?, module::read_unsigned(input)?);
-        place.set_large(Self { counters: Grid::read_rdb(input, shape)?, total });
+        let size = if version < SIZED_RDB_VERSION {
+            CellSize::DEFAULT
+        } else {
+            CellSize::new(module::read_unsigned(input)?)
+                .ok_or(FormatError::Corrupt("a sketch's cell size is not 1, 2, 4 or 8"))?
+        };
+        let counters = Counters::read_rdb(input, shape, size)?;
+        if !is_in_range(size, total, size.counts(counters.as_bytes())) {
+            return Err(FormatError::Corrupt("a sketch has a count above 2^63 - 1"));
+        }
+        place.set_large(Self { counters, total });
         Ok(())
     }
 
     fn commands(change: Change<'_>, key: &[u8], send: SendCommand<'_>) -> Result<(), NoCommand> {
         match change {
-            Change::Create(shape) => {
-                let [width, depth] = [shape.width(), shape.depth()].map(|number| number.to_string());
-                send(&[b"CMS.INITBYDIM", key, width.as_bytes(), depth.as_bytes()]);
+            Change::Create(layout) => {
+                let numbers = [layout.shape.width(), layout.shape.depth(), layout.size as u64];
+                let [width, depth, size] = numbers.map(|number| number.to_string());
+                let words: [&[u8]; 6] = [
+                    b"CMS.INITBYDIM",
+                    key,
+                    width.as_bytes(),
+                    depth.as_bytes(),
+                    b"CELL_SIZE",
+                    size.as_bytes(),
+                ];
+                send(if layout.size == CellSize::DEFAULT { &words[..4] } else { &words });
             }
-            Change::Increment { item, increment, writes, .. } => {
-                // Redis answers with an error once all counters of an item are full.
-                if Counters::split_writes(writes).all(|(_, counter)| counter == u32::MAX.to_le_bytes()) {
+            Change::Increment { size, item, increment, writes, .. } => {
+                // Redis answers with an error once all counters of an item are full, and from 8.12 if one overflows.
+                if size == CellSize::DEFAULT
+                    && size.written_counts(writes).any(|count| count == size.count_max())
+                {
                     return Err(NoCommand);
                 }
                 send(&[b"CMS.INCRBY", key, item, itoa::Buffer::new().format(increment).as_bytes()]);
@@ -180,9 +248,11 @@ impl DataType for CountMin {
     }
 
     fn checksum(sketch: Option<&Self>) -> u64 {
+        // The cell size follows from the dimensions and the length of the counters.
         sketch.map_or(0, |Self { counters, total }| {
-            let header = [counters.shape().width(), counters.shape().depth(), *total].map(u64::to_le_bytes);
-            in_order([header.as_flattened(), counters.cells().as_flattened()])
+            let shape = counters.layout().shape;
+            let header = [shape.width(), shape.depth(), *total].map(u64::to_le_bytes);
+            in_order([header.as_flattened(), counters.as_bytes()])
         })
     }
 }

@@ -5,8 +5,12 @@ use crate::{COUNT_MIN, T_DIGEST, TOP_K};
 use capstan_node_datatype::Descriptor;
 use capstan_type_testkit::{OwnedChange, OwnedValue, Sandbox};
 
-static SAMPLES: [(&Descriptor, &str); 3] =
-    [(&COUNT_MIN, count_min::DUMP), (&TOP_K, top_k::DUMP), (&T_DIGEST, t_digest::DUMP)];
+static SAMPLES: [(&Descriptor, &str); 4] = [
+    (&COUNT_MIN, count_min::DUMP),
+    (&TOP_K, top_k::DUMP),
+    (&T_DIGEST, t_digest::DUMP),
+    (&COUNT_MIN, count_min::SIZED_DUMP),
+];
 
 /// Larger values would only slow the fuzzer down.
 const CHECKED_BYTES_MAX: usize = 16 << 10;
@@ -32,7 +36,7 @@ fn sketch_effects() {
         let mut value = Some(load(data_type, dump));
         for effect in effects.split(|byte| *byte == 0xfe) {
             let [op, bytes @ ..] = effect else { continue };
-            let change = OwnedChange { data_type, op: data_type.ops.start() + op % 4, bytes: bytes.to_vec() };
+            let change = OwnedChange { data_type, op: data_type.ops.start() + op % 8, bytes: bytes.to_vec() };
             if change.borrowed().is_valid() {
                 change.apply_to(&mut value);
                 let _ = change.borrowed().commands(b"key", &mut |_| ());
