@@ -40,7 +40,7 @@ const SERVER_GROUPS: &[Group] = &[
     ),
     (
         "Security",
-        "secret-file requirepass protected-mode user acl* auth-timeout rename-command enable-debug-command",
+        "secret-file requirepass protected-mode user role acl* auth-timeout rename-command enable-debug-command",
     ),
     (TLS, "tls-*"),
     (

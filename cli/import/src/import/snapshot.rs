@@ -6,9 +6,9 @@ use crate::selection::{Key, Selection};
 use crate::values::Dump;
 use crate::{Error, Result, unix_ms};
 use capstan_node_store::hash::Hasher;
+use capstan_node_store::rdb::crc64;
 use capstan_node_store::rdb::file::{RdbFileError, RdbItem, RdbReader};
 use capstan_node_store::rdb::redis_indexes::{self, Index};
-use capstan_node_store::rdb::{self, crc64};
 use capstan_proto::search_index::{self, Catalog};
 use std::io::Read;
 use std::path::Path;
@@ -22,8 +22,6 @@ const HEAD: usize = 9;
 const SELECT_DB: u8 = 0xfe;
 /// The opcode of the record that protects the next key from eviction.
 const NO_EVICT: u8 = 241;
-/// The types of hashes whose field names are in an earlier record, so that their own record is no payload.
-const TEMPLATE_REFERENCES: [u8; 2] = [30, 32];
 
 /// A group of keys that were read from a snapshot, with their values.
 #[derive(Default)]
@@ -46,8 +44,6 @@ struct Record<'a> {
 enum Content {
     /// A key, with its expiry time.
     Key(Key, Option<u64>),
-    /// A key whose record is no payload, with its expiry time and a payload for its value.
-    ConvertedKey(Key, Option<u64>, Vec<u8>),
     /// The search indexes of Redis or Valkey.
     SearchIndexes,
     /// The encoded search indexes of Capstan.
@@ -75,12 +71,6 @@ fn read_records(path: &Path, mut visit: impl FnMut(Record<'_>) -> Result<bool>) 
         let mut content = Content::Other;
         let step = reading.step(&window[at..], |it| {
             content = match it {
-                RdbItem::Key(entry)
-                    if window.get(at).is_some_and(|form| TEMPLATE_REFERENCES.contains(form)) =>
-                {
-                    let key = Key::new(entry.db(), entry.key());
-                    Content::ConvertedKey(key, entry.expires().map(|at| at.0), rdb::payload::write(&entry))
-                }
                 RdbItem::Key(entry) => {
                     Content::Key(Key::new(entry.db(), entry.key()), entry.expires().map(|at| at.0))
                 }
@@ -119,23 +109,16 @@ pub(super) fn split(
 ) -> Result<()> {
     let (mut batch, mut is_next_protected) = (Batch::default(), false);
     read_records(path, |Record { bytes, content, version, is_last }| {
-        is_next_protected |= bytes == [NO_EVICT];
-        let found = match content {
-            Content::Key(key, expires) => Some((key, expires, None)),
-            Content::ConvertedKey(key, expires, payload) => Some((key, expires, Some(payload))),
-            Content::SearchIndexes | Content::Catalog(_) | Content::Other => None,
-        };
-        if let Some((key, expires, converted)) = found {
+        if let Content::Key(key, expires) = content {
             let is_protected = std::mem::take(&mut is_next_protected);
             batch.read += 1;
             if selection.has(key.db, &key.name) {
-                let payload = converted
-                    .or_else(|| payload(bytes, version))
-                    .ok_or_else(|| damaged(RdbFileError::NotRdb))?;
-                batch.bytes += payload.len() + key.name.len();
-                batch.items.push((key, Some(Dump { payload: payload.into(), expires, is_protected })));
+                let payload = payload(bytes, version).ok_or_else(|| damaged(RdbFileError::NotRdb))?.into();
+                batch.bytes += bytes.len();
+                batch.items.push((key, Some(Dump { payload, expires, is_protected })));
             }
         }
+        is_next_protected |= bytes == [NO_EVICT];
         let is_due = batch.read >= BATCH_KEYS as u64 || batch.bytes >= BATCH_BYTES || is_last;
         Ok(!is_due || deliver(std::mem::take(&mut batch)))
     })
@@ -155,7 +138,7 @@ pub(super) fn search_indexes(path: &Path) -> Option<SavedIndexes> {
         indexes = match record.content {
             Content::SearchIndexes => redis_indexes::from_record(record.bytes).map(SavedIndexes::Redis),
             Content::Catalog(bytes) => search_index::decode(&bytes).ok().map(SavedIndexes::Capstan),
-            Content::Key(..) | Content::ConvertedKey(..) => return Ok(false),
+            Content::Key(..) => return Ok(false),
             Content::Other => return Ok(record.bytes.first() != Some(&SELECT_DB)),
         };
         Ok(false)
@@ -195,27 +178,13 @@ fn length(bytes: &[u8]) -> Option<(usize, &[u8])> {
 }
 
 #[test]
-fn templates_are_resolved_and_the_mark_belongs_to_the_next_key() {
-    use capstan_node_store::object::Value;
-    let records: [&[u8]; 6] = [
-        b"REDIS0017\xf2\x01\x01\x04name",
-        b"\xfe\x00",
-        b"\xf1\x20\x04hash\x01\x03ann",
-        b"\x00\x05plain\x01v",
-        b"\xff",
-        &[0; 8],
-    ];
-    let (file, mut items) = (tempfile::NamedTempFile::new().unwrap(), Vec::new());
-    std::fs::write(&file, records.concat()).unwrap();
-    split(file.path(), &Selection::default(), |batch| {
-        items.extend(batch.items.into_iter().filter_map(|(_, dump)| dump));
+fn protection_belongs_to_the_next_key_only() {
+    let (file, mut marks) = (tempfile::NamedTempFile::new().unwrap(), Vec::new());
+    std::fs::write(&file, b"REDIS0017\xfe\0\xf1\0\x04kept\x01v\0\x05plain\x01v\xff\0\0\0\0\0\0\0\0").unwrap();
+    let collect = |batch: Batch| {
+        marks.extend(batch.items.into_iter().filter_map(|(_, dump)| dump).map(|dump| dump.is_protected));
         true
-    })
-    .unwrap();
-    assert_eq!(Vec::from_iter(items.iter().map(|dump| dump.is_protected)), [true, false]);
-    let place = rdb::decode::TargetKey { db: 0, key: b"hash", hasher: &Hasher::seeded(1) };
-    let entry = rdb::payload::read(&items[0].payload, place).unwrap();
-    assert!(
-        matches!(Value::of(&entry), Value::Hash(hash) if hash.field(b"name").is_some_and(|it| it.value == b"ann"))
-    );
+    };
+    split(file.path(), &Selection::default(), collect).unwrap();
+    assert_eq!(marks, [true, false]);
 }

@@ -29,6 +29,7 @@ impl Row {
             Kind::Int { .. } | Kind::PowerOfTwo { .. } | Kind::Floored { .. } => unit.to_owned(),
             Kind::Memory { .. } | Kind::Maxmemory => "BYTES".to_owned(),
             Kind::Secret if self.key == Key::RenameCommand => "COMMAND NEW-NAME".to_owned(),
+            Kind::Secret if self.key == Key::Role => "NAME RULES".to_owned(),
             Kind::Secret => "PASSWORD".to_owned(),
             Kind::Text | Kind::Checked(_) | Kind::OutputLimits => {
                 let named = [
