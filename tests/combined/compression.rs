@@ -129,11 +129,11 @@ fn nearly_full_node_restarts_from_its_wal_or_its_dump_in_little_more_memory() {
 #[test]
 #[ignore = "slow"]
 fn data_that_compresses_worse_after_a_restart_is_kept_and_the_node_takes_writes() {
-    for policy in ["allkeys-lru", "noeviction"] {
+    for (policy, percent) in [("allkeys-lru", 200), ("noeviction", 108)] {
         let mut site = Site::standalone_with(policy, "yes", &FLAGS);
         // The limit is higher than after the restart, which has the effect of a worse dictionary.
         assert_eq!(ask(site.primary(0), "CONFIG SET maxmemory 0"), "+OK");
-        let records = Records::fill(&site, &[108]);
+        let records = Records::fill(&site, &[percent]);
         restart(&mut site);
         assert!(info(site.primary(0), "compression_tolerated_bytes") > 0);
         records.assert_whole(&site);

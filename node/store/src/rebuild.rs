@@ -168,6 +168,11 @@ pub fn level(entry: &StoredEntry) -> Level {
     let of_value = match field_expiry::earliest(entry) {
         Some(_) if entry.kind() == Kind::Set => Level::SET_MEMBER_EXPIRY,
         Some(_) => Level::HASH_FIELD_EXPIRY,
+        None if entry.kind() == Kind::Registered
+            && let Value::Registered(value) = Value::of(&entry.expanded()) =>
+        {
+            value.level()
+        }
         None => ValueType::of(entry).level(),
     };
     if entry.is_protected() { of_value.max(Level::PROTECTED_KEYS) } else { of_value }

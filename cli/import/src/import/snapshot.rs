@@ -20,6 +20,8 @@ const BATCH_BYTES: usize = 4 << 20;
 const HEAD: usize = 9;
 /// The opcode of the record that precedes the keys of a database.
 const SELECT_DB: u8 = 0xfe;
+/// The opcode of the record that protects the next key from eviction.
+const NO_EVICT: u8 = 241;
 
 /// A group of keys that were read from a snapshot, with their values.
 #[derive(Default)]
@@ -120,18 +122,20 @@ pub(super) fn split(
     selection: &Selection,
     mut deliver: impl FnMut(Batch) -> bool,
 ) -> Result<()> {
-    let mut batch = Batch::default();
+    let (mut batch, mut is_next_protected) = (Batch::default(), false);
     read_records(path, |Record { bytes, content, rewritten, version, is_last }| {
         if let Content::Key(key, expires) = content {
+            let is_protected = std::mem::take(&mut is_next_protected);
             batch.read += 1;
             if selection.has(key.db, &key.name) {
                 let payload = rewritten
                     .or_else(|| payload(bytes, version))
                     .ok_or_else(|| damaged(RdbFileError::NotRdb))?;
                 batch.bytes += payload.len();
-                batch.items.push((key, Some(Dump { payload: payload.into(), expires })));
+                batch.items.push((key, Some(Dump { payload: payload.into(), expires, is_protected })));
             }
         }
+        is_next_protected |= bytes == [NO_EVICT];
         let is_due = batch.read >= BATCH_KEYS as u64 || batch.bytes >= BATCH_BYTES || is_last;
         Ok(!is_due || deliver(std::mem::take(&mut batch)))
     })
@@ -188,4 +192,16 @@ fn length(bytes: &[u8]) -> Option<(usize, &[u8])> {
     };
     let (low, rest) = rest.split_at_checked(count)?;
     Some((low.iter().fold(usize::from(high), |len, byte| len << 8 | usize::from(*byte)), rest))
+}
+
+#[test]
+fn protection_belongs_to_the_next_key_only() {
+    let (file, mut marks) = (tempfile::NamedTempFile::new().unwrap(), Vec::new());
+    std::fs::write(&file, b"REDIS0017\xfe\0\xf1\0\x04kept\x01v\0\x05plain\x01v\xff\0\0\0\0\0\0\0\0").unwrap();
+    let collect = |batch: Batch| {
+        marks.extend(batch.items.into_iter().filter_map(|(_, dump)| dump).map(|dump| dump.is_protected));
+        true
+    };
+    split(file.path(), &Selection::default(), collect).unwrap();
+    assert_eq!(marks, [true, false]);
 }

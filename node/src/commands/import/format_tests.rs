@@ -1,10 +1,10 @@
-//! Tests that load snapshots of Dragonfly and files of newer servers from a directory. The samples of the last test
-//! are in the subdirectory `newer` of the directory that `RDB_SAMPLES` names.
+//! Tests that load snapshots of Dragonfly and files of newer servers from a directory. The last test also reads
+//! the samples in the subdirectory `newer` of the directory that `RDB_SAMPLES` names.
 
 use crate::commands::import;
-use crate::commands::test_harness::TestNode;
+use crate::commands::test_harness::{self, TestNode};
 use capstan_node_engine::persistence::import::sources::Source;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 type Files<'a> = &'a [(&'a str, &'a [u8])];
 
@@ -116,13 +116,27 @@ fn inline_update_is_replayed_or_stops_the_load() {
 }
 
 #[test]
-fn samples_of_newer_servers_have_their_documented_contents() {
-    let Some(dir) = std::env::var_os("RDB_SAMPLES").map(|dir| PathBuf::from(dir).join("newer")) else {
-        return;
-    };
-    if !dir.is_dir() {
-        return;
-    }
+fn files_with_newer_values_have_their_documented_contents() {
+    // Set `s` has `a` until 2100, and `b`. The string `k` is protected, and the AOF protects `s`.
+    let deadline = 4_102_444_800_000_u64.to_le_bytes();
+    let records =
+        [&b"REDIS0017\x23\x01s"[..], &deadline, b"\x02\x01\x01a\x00\x01b\xf1\x00\x01k\x01v\xff", &[0; 8]];
+    let logged = b"*4\r\n$5\r\nBLESS\r\n$3\r\nSET\r\n$1\r\ns\r\n$8\r\nNO-EVICT\r\n";
+    let mut node =
+        start(&[("appendonly.aof", &[&records.concat()[..], logged].concat())], "dump.rdb").unwrap();
+    test_harness::check(
+        &mut node,
+        &[
+            "SEXPIRETIME s MEMBERS 2 a b => 4102444800 -1",
+            "BLESS GET k => NO-EVICT",
+            "BLESS GET s => NO-EVICT",
+        ],
+    );
+    let samples = std::env::var_os("RDB_SAMPLES").map(|dir| PathBuf::from(dir).join("newer"));
+    samples.filter(|dir| dir.is_dir()).into_iter().for_each(|dir| check_samples(&dir));
+}
+
+fn check_samples(dir: &Path) {
     let read = |name: &str| std::fs::read(dir.join(name)).expect(name);
     let check = |files: Files<'_>, checks: &[(&str, &str)]| {
         let mut node = start(files, "dump.rdb").unwrap();
@@ -167,6 +181,19 @@ fn samples_of_newer_servers_have_their_documented_contents() {
         ("constructed/valkey-v81-lz4", &plain),
         ("constructed/valkey-v81-zstd", &plain),
         ("constructed/dragonfly-types", &dragonfly),
+        (
+            "constructed/redis-v17-set-expiry",
+            &[
+                ("SEXPIRETIME small MEMBERS 1 a", ":4102444800"),
+                ("SEXPIRETIME table MEMBERS 1 c", ":4102444801"),
+                ("SCARD table", ":3"),
+            ],
+        ),
+        (
+            "constructed/redis-v17-noevict",
+            &[("BLESS GET kept", "NO-EVICT"), ("EXPIRETIME kept", ":4102444800")],
+        ),
+        ("constructed/redis-v17-count-min-1", &[("CMS.QUERY cms any", ":5")]),
     ] {
         let bytes = read(&format!("{name}.rdb"));
         check(&[("dump.rdb", &bytes)], checks);

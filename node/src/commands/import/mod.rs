@@ -218,7 +218,7 @@ impl Importer<'_> {
         }
         let row = self.ctx.table.command(args.at(0));
         let row = row
-            .filter(|row| row.spec.name == "xgroup")
+            .filter(|row| matches!(row.spec.name, "xgroup" | "bless"))
             .and_then(|row| self.ctx.table.subcommand(row, args.at(1)))
             .or(row);
         if let Some(spec) = row.map(|command| command.spec).filter(writes) {

@@ -172,7 +172,7 @@ impl<'a> Change<'a> {
             Self::Key(KeyChange::Protect { .. }) => Level::PROTECTED_KEYS,
             Self::Set(set::Change::Expire { .. }) => Level::SET_MEMBER_EXPIRY,
             Self::Stream(_) => Level::STREAMS,
-            Self::Registered(change) => change.data_type.level,
+            Self::Registered(change) => change.level(),
             Self::Key(KeyChange::Preallocate(room)) => room.value_type.level(),
             Self::Key(_) | Self::Text(_) | Self::Hash(_) | Self::List(_) | Self::Set(_) | Self::Zset(_) => {
                 Level::FIRST

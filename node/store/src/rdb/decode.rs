@@ -44,6 +44,9 @@ pub(crate) fn value(
             CollectionBuilder::new(place).list(form, input)
         }
         form::SET | form::SET_INTEGERS | form::SET_LISTPACK => CollectionBuilder::new(place).set(form, input),
+        form::SET_EXPIRING_LISTPACK | form::SET_EXPIRING => {
+            CollectionBuilder::new(place).expiring_set(form, input)
+        }
         form::HASH | form::HASH_ZIPMAP | form::HASH_ZIPLIST | form::HASH_LISTPACK => {
             CollectionBuilder::new(place).hash(form, input)
         }
@@ -153,6 +156,36 @@ impl CollectionBuilder<'_, Set> {
                 for item in listpack::open(&input.text()?)? {
                     self.add(set::Change::Add { member: item?.text(&mut itoa::Buffer::new()) })?;
                 }
+            }
+        }
+        self.finish()
+    }
+
+    fn add_member(&mut self, member: &[u8], deadline: Option<UnixMs>) -> Result<(), FormatError> {
+        self.add(set::Change::Add { member })?;
+        // A deadline of 0 is raised for the same reason as that of a field.
+        if let Some(at) = deadline.map(|at| at.clamp(UnixMs(1), hash::DEADLINE_MAX)) {
+            Set::change(&mut self.entry, self.hasher, set::Change::Expire { member, at: Some(at) });
+        }
+        Ok(())
+    }
+
+    /// Decodes a set whose members may expire.
+    fn expiring_set(mut self, form: u8, input: &mut Input<'_>) -> Result<Entry, FormatError> {
+        let earliest = u64::from_le_bytes(input.array()?);
+        let mut add = |member: &[u8], at: Option<u64>| match at.map(UnixMs) {
+            Some(at) if at > hash::DEADLINE_MAX => Err(INVALID_EXPIRY),
+            deadline => self.add_member(member, deadline),
+        };
+        if form == form::SET_EXPIRING_LISTPACK {
+            each_pair(listpack::open(&input.text()?)?, |member, at| {
+                let Item::Integer(at @ 0..) = at else { return Err(INVALID_EXPIRY) };
+                add(member.text(&mut itoa::Buffer::new()), Some(at.unsigned_abs()).filter(|at| *at != 0))
+            })?;
+        } else {
+            for _ in 0..input.count()? {
+                let at = input.number()?.checked_sub(1).map(|distance| earliest.saturating_add(distance));
+                add(&input.text()?, at)?;
             }
         }
         self.finish()
@@ -315,10 +348,7 @@ pub(super) fn set_with_deadlines(
     place: TargetKey<'_>,
     members: &[(impl AsRef<[u8]>, Option<UnixMs>)],
 ) -> Result<Entry, FormatError> {
-    if members.iter().any(|(_, deadline)| deadline.is_some()) {
-        return Err(FormatError::Foreign(super::Foreign::Unsupported("a set with expiring members")));
-    }
     let mut builder = CollectionBuilder::<Set>::new(place);
-    members.iter().try_for_each(|(member, _)| builder.add(set::Change::Add { member: member.as_ref() }))?;
+    members.iter().try_for_each(|(member, deadline)| builder.add_member(member.as_ref(), *deadline))?;
     builder.finish()
 }

@@ -8,7 +8,8 @@ use super::MemoryBudget;
 use crate::config::Key;
 use std::sync::atomic::Ordering::Relaxed;
 
-/// The tolerated excess is at most `maxmemory` divided by this number, and at most what compression saves.
+/// Data that has yet to arrive may exceed `maxmemory` by that limit divided by this number, and at most by what
+/// compression saves.
 const TOLERANCE_DIVISOR: usize = 4;
 /// Until the first dictionary has been applied, the node also tolerates half of `maxmemory`, up to this many bytes.
 const UNCOMPRESSED_BYTES_MAX: usize = 64 << 20;
@@ -47,16 +48,18 @@ impl MemoryBudget {
         self.lanes.memory().saturating_sub(self.usual_threshold(limit))
     }
 
-    /// Returns the most that the node can tolerate with the keys that it has now, including those of shadows.
+    /// Returns the excess that the node grants in advance with the keys that it has now, including those of shadows.
     pub(super) fn tolerance_max(&self) -> usize {
         let compression = self.lanes.compression();
         let saved_bytes = if compression.is_on() { compression.stats().saved_bytes } else { 0 };
         saved_bytes.min(self.limit().unwrap_or(0) / TOLERANCE_DIVISOR)
     }
 
-    /// Raises the tolerance to its maximum, for data that comes from a file or from another node.
+    /// Tolerates all data that has come from a file or from another node, and some more.
     pub fn tolerate_copied_data(&self) {
-        self.tolerated_bytes.store(self.tolerance_max(), Relaxed);
+        let limit = self.limit().filter(|_| self.lanes.compression().is_on());
+        let arrived_bytes = limit.map_or(0, |limit| self.excess_over(limit));
+        self.tolerated_bytes.store(arrived_bytes + self.tolerance_max(), Relaxed);
     }
 
     /// Lowers the tolerance to the present excess, once all data has arrived.
@@ -64,9 +67,8 @@ impl MemoryBudget {
         if self.placing_bytes.load(Relaxed) != 0 {
             return;
         }
-        let needed_bytes = |limit| self.excess_over(limit).min(limit / TOLERANCE_DIVISOR);
         let limit = self.limit().filter(|_| self.lanes.compression().is_on());
-        self.tolerated_bytes.fetch_min(limit.map_or(0, needed_bytes), Relaxed);
+        self.tolerated_bytes.fetch_min(limit.map_or(0, |limit| self.excess_over(limit)), Relaxed);
     }
 
     /// Returns whether data should arrive more slowly, because it cannot be compressed yet and may fill the node.

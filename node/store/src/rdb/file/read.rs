@@ -2,8 +2,8 @@
 
 use super::{
     AUX, DATABASE, END, EXPIRES, EXPIRES_SECONDS, FREQUENCY, FUNCTIONS, HASH_TEMPLATE, HEADER_BYTES, IDLE,
-    INLINE_UPDATE, MODULE_AUX, REDIS, SIZES, SLOT_IMPORT, SLOT_INFO, SearchDefinition, VALKEY, dragonfly,
-    inline,
+    INLINE_UPDATE, MODULE_AUX, NO_EVICT, REDIS, SIZES, SLOT_IMPORT, SLOT_INFO, SearchDefinition, VALKEY,
+    dragonfly, inline,
 };
 use crate::Entry;
 use crate::hash::Hasher;
@@ -151,6 +151,7 @@ pub(super) struct NextKey {
     pub(super) db: u8,
     expires: Option<UnixMs>,
     active_times: Option<Vec<u8>>,
+    is_protected: bool,
 }
 
 impl NextKey {
@@ -259,6 +260,7 @@ impl<'h> RdbReader<'h> {
                 if expires.is_some() {
                     entry.set_expires(expires);
                 }
+                entry.set_protected(self.next.is_protected);
                 visit(RdbItem::Key(entry));
             }
             Err(FormatError::Foreign(what)) => {
@@ -268,7 +270,7 @@ impl<'h> RdbReader<'h> {
                 return Err(RdbFileError::Key { at, key: key.into(), fault });
             }
         }
-        (self.next.expires, self.has_keys) = (None, true);
+        (self.next.expires, self.next.is_protected, self.has_keys) = (None, false, true);
         Ok(())
     }
 
@@ -291,6 +293,10 @@ impl<'h> RdbReader<'h> {
                 inline::read(input, &mut self.inline_db, visit)
             }
             HASH_TEMPLATE if self.dialect.has_templates() => self.dialect.templates.define(input),
+            NO_EVICT if self.dialect.origin == Origin::Redis => {
+                self.next.is_protected = true;
+                Ok(())
+            }
             form::KEY_METADATA => skip::key_metadata(input),
             SLOT_INFO => (0..3).try_for_each(|_| input.number().map(drop)),
             FUNCTIONS => input.text().map(|source| visit(RdbItem::Functions(&source))),
