@@ -3,7 +3,7 @@
 
 use capstan_node_resp::Error;
 use capstan_node_store::Entry;
-use capstan_node_store::object::{Collection, List, Set, Value, Zset, list, set, zset};
+use capstan_node_store::object::{Collection, Hash, List, Set, Value, Zset, hash, list, set, zset};
 use capstan_proto::env::UnixMs;
 
 /// Returns the entry's value as a string.
@@ -22,6 +22,11 @@ fn of<T: Collection>(found: Option<&Entry>) -> Result<Option<T::View<'_>>, Error
         Some(entry) => T::of(Value::of(entry)).map(Some).ok_or(Error::WrongType),
         None => Ok(None),
     }
+}
+
+#[inline]
+pub(crate) fn hash(found: Option<&Entry>) -> Result<Option<hash::View<'_>>, Error> {
+    of::<Hash>(found)
 }
 
 #[inline]
