@@ -36,6 +36,8 @@ enum Kind {
     String,
     Hash,
     List,
+    /// A set whose members expire.
+    Set,
     Document(Format),
     Registered(&'static Recipe),
 }
@@ -47,6 +49,8 @@ pub(crate) struct Entry {
     version: u32,
     bytes: usize,
     expires: bool,
+    /// Only the operator writes and checks this.
+    pub(crate) is_protected: bool,
 }
 
 pub(crate) fn command(words: &[&str]) -> Command {
@@ -64,6 +68,13 @@ impl Entry {
         Self { kind, ..Self::plain(random) }
     }
 
+    /// Like [`Self::small`], but may also draw a set with expiring members, and may protect the key from eviction.
+    pub(crate) fn small_or_newer(random: &mut SmallRng) -> Self {
+        let small = Self::small(random);
+        let kind = if random.random_bool(0.1) { Kind::Set } else { small.kind };
+        Self { kind, is_protected: random.random_bool(0.3), ..small }
+    }
+
     /// Draws a small value that a Redis without modules can store.
     pub(crate) fn built_in(random: &mut SmallRng) -> Self {
         let plain = Self::plain(random);
@@ -73,7 +84,13 @@ impl Entry {
     /// Draws a value of about a kilobyte that has no indexed field.
     fn plain(random: &mut SmallRng) -> Self {
         let kind = [Kind::String, Kind::String, Kind::Hash, Kind::List][random.random_range(0..4)];
-        Self { kind, version: random.random(), bytes: 2 * ELEMENT_BYTES, expires: random.random_bool(0.6) }
+        Self {
+            kind,
+            version: random.random(),
+            bytes: 2 * ELEMENT_BYTES,
+            expires: random.random_bool(0.6),
+            is_protected: false,
+        }
     }
 
     /// Draws a value that is large enough to be copied in parts and freed in the background.
@@ -89,7 +106,7 @@ impl Entry {
     /// Returns an upper estimate of the memory that the key and its index entries take, in bytes.
     pub(crate) fn memory_bytes(&self) -> usize {
         match self.kind {
-            Kind::String | Kind::Hash | Kind::List => self.bytes + self.bytes / 4 + 100,
+            Kind::String | Kind::Hash | Kind::List | Kind::Set => self.bytes + self.bytes / 4 + 100,
             Kind::Document(Format::Hash) => 2600,
             Kind::Document(Format::Json) => 700,
             Kind::Registered(_) => 1000,
@@ -122,6 +139,8 @@ impl Entry {
             ],
             Kind::Document(Format::Json) => vec![documents::json(self.version)],
             Kind::Registered(recipe) => self.fill_in(recipe.reply, ""),
+            // The deadline of its member, which is also the member's name.
+            Kind::Set => vec![(EXPIRY_BASE_MS + u64::from(self.version)).to_string()],
             Kind::Hash | Kind::List => {
                 (0..self.bytes / ELEMENT_BYTES).map(|index| element(index, ELEMENT_BYTES)).collect()
             }
@@ -139,6 +158,7 @@ impl Entry {
         commands.extend(match self.kind {
             Kind::String => write("SET", elements),
             Kind::List => write("RPUSH", elements),
+            Kind::Set => write("SADDEX", command(&["PXAT", &elements[0], "MEMBERS", "1", &elements[0]])),
             Kind::Hash => {
                 write("HSET", elements.into_iter().flat_map(|it| [it[..4].to_owned(), it]).collect())
             }
@@ -157,6 +177,7 @@ impl Entry {
         let value = match self.kind {
             Kind::String => command(&["MGET", name]),
             Kind::Hash => command(&["HVALS", name]),
+            Kind::Set => command(&["SPEXPIRETIME", name, "MEMBERS", "1", &self.elements()[0]]),
             Kind::List => command(&["LRANGE", name, "0", "-1"]),
             Kind::Document(Format::Hash) => command(&["HMGET", name, "text", "tag", "vector"]),
             Kind::Document(Format::Json) => command(&["JSON.GET", name]),

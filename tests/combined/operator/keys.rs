@@ -48,7 +48,7 @@ impl Keys {
 
     /// Gives a key a new value of any type.
     fn write(&mut self, key: &Key) {
-        let entry = Entry::small(&mut self.random);
+        let entry = Entry::small_or_newer(&mut self.random);
         self.store(key, entry);
         self.known.insert(key.clone());
     }
@@ -65,6 +65,8 @@ impl Keys {
         if commands[1][0] == "SET" {
             commands.remove(0);
         }
+        let subcommand = if entry.is_protected { "SET" } else { "CLEAR" };
+        commands.push(command(&["BLESS", subcommand, &key.name, "NO-EVICT"]));
         let error = self.client.call(key.database, &commands).iter().find_map(Value::error);
         assert_eq!(error, None, "a write of {} (slot {}) fails", key.name, key.slot());
         self.model.insert(key.clone(), entry);
@@ -130,7 +132,11 @@ impl Keys {
             let exists = self.client.call(key.database, &[command(&["EXISTS", &key.name])]);
             return (exists[0].integer() != Some(0)).then(|| format!("{name} was deleted, but exists"));
         };
-        let replies = self.client.call(key.database, &entry.reads(&key.name));
+        let reads = [&entry.reads(&key.name)[..], &[command(&["BLESS", "GET", &key.name])]].concat();
+        let replies = self.client.call(key.database, &reads);
+        if replies[2].items().is_some_and(|flags| flags.is_empty() == entry.is_protected) {
+            return Some(format!("{name} has the flags {:?}, and is not {entry:?}", replies[2]));
+        }
         (!entry.matches(&replies[0], &replies[1])).then(|| match replies[1].integer() {
             Some(-2) => format!("{name} is missing"),
             _ => format!(
