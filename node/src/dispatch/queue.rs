@@ -75,6 +75,8 @@ pub(super) fn take_conditions<'a>(
     conditions::check_syntax(call.args).map_err(|error| call::discarded(&error))?;
     if let Some(multi) = &mut session.multi {
         multi.conditions = Some(call.args.to_owned());
+        // The conditions read keys, whatever the queue does.
+        multi.flags.remove(Flags::LOADING);
     }
     Ok(Some(Call { keys: &[], ..*call }))
 }

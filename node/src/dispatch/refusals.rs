@@ -86,6 +86,9 @@ fn check_replica(core: &NodeCore, session: &Session, spec: &Spec, args: Args<'_>
     let own = flags_of(spec, args);
     let (mut any, mut all) = (own, own);
     if let Some(multi) = session.multi.as_ref().filter(|_| spec.flags.contains(Flags::EXEC)) {
+        if multi.conditions.is_some() {
+            all.remove(Flags::STALE);
+        }
         for (command, args) in &multi.queue {
             let flags = flags_of(command.spec, args.args());
             (any, all) = (any | flags, all & flags);

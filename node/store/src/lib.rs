@@ -362,6 +362,10 @@ impl<'a> Data<'a> {
     /// Applies and logs a change to `key`.
     #[inline]
     pub fn apply(&mut self, key: Key<'_>, change: Change<'_>) {
+        if matches!(change, Change::Text(_)) && self.lane(key.slot).protected_count(key.slot).expiring > 0 {
+            // Remove the key if it has expired, so that the new value does not inherit its protection.
+            self.peek(key);
+        }
         if !self.touches {
             return self.apply_untouched(key, change);
         }

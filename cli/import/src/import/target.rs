@@ -31,6 +31,8 @@ pub(super) struct Target {
     unsupported: u64,
     /// How often the target has refused the mark of BLESS in this run.
     unprotected: u64,
+    /// Whether this run has protected any key, so that a key that is copied again may have an outdated mark.
+    has_protected_keys: bool,
     write_commands: WriteCommands,
 }
 
@@ -58,6 +60,7 @@ impl Target {
             left_out: HashSet::new(),
             unsupported: 0,
             unprotected: 0,
+            has_protected_keys: false,
             write_commands,
         })
     }
@@ -78,7 +81,7 @@ impl Target {
         let requests = items.iter().map(|(key, dump)| self.request(key, dump.as_ref())).collect();
         let replies = self.client.run(requests).await?;
         let (mut released, mut stale, mut failure) = (Vec::new(), Vec::new(), None);
-        let (mut written, mut deleted, mut protected) = (0, 0, Vec::new());
+        let (mut written, mut deleted, mut protected, mut evictable) = (0, 0, Vec::new(), Vec::new());
         for ((key, dump), reply) in items.iter().zip(replies) {
             match (reply, dump) {
                 (Reply::Error(why), _) => {
@@ -92,7 +95,11 @@ impl Target {
                     failure = failure.or(outcome.err());
                 }
                 (_, Some(dump)) => {
-                    protected.extend(dump.is_protected.then_some(key));
+                    if dump.is_protected {
+                        protected.push(key);
+                    } else if self.has_protected_keys && !new.contains(&Id::of_key(key)) {
+                        evictable.push(key);
+                    }
                     written += 1;
                     self.state.skipped.remove(key);
                 }
@@ -107,6 +114,8 @@ impl Target {
         }
         self.state.release(&released).await?;
         self.protect(&protected).await?;
+        // An error means that the key has expired, or that the target has no marks.
+        self.client.run(self.bless_requests(b"CLEAR", &evictable)).await?;
         if !self.unconfirmed.is_empty() {
             for (key, _) in items.iter().filter(|(key, _)| self.state.owns(Id::of_key(key))) {
                 self.unconfirmed.remove(key);
@@ -120,14 +129,19 @@ impl Target {
         failure.map_or(Ok(()), Err)
     }
 
-    /// Gives `keys` the mark of BLESS, which RESTORE has removed. It follows the last retry of their RESTORE.
+    fn bless_requests(&self, subcommand: &[u8], keys: &[&Key]) -> Vec<Request> {
+        let request = |key: &&Key| {
+            let command = resp::encode::<&[u8]>(&[b"BLESS", subcommand, &key.name, NO_EVICT]);
+            Request::new(self.shared.options.selection.target_db(key.db), &key.name, command)
+        };
+        keys.iter().map(request).collect()
+    }
+
+    /// Protects `keys` from eviction. Their payloads do not have the mark, and RESTORE leaves it as it is.
     async fn protect(&mut self, keys: &[&Key]) -> Result<()> {
-        let selection = &self.shared.options.selection;
-        let requests = keys.iter().map(|key| {
-            let command = resp::encode::<&[u8]>(&[b"BLESS", b"SET", &key.name, NO_EVICT]);
-            Request::new(selection.target_db(key.db), &key.name, command)
-        });
-        for (key, reply) in keys.iter().zip(self.client.run(requests.collect()).await?) {
+        self.has_protected_keys |= !keys.is_empty();
+        let (selection, requests) = (&self.shared.options.selection, self.bless_requests(b"SET", keys));
+        for (key, reply) in keys.iter().zip(self.client.run(requests).await?) {
             let Reply::Error(why) = reply else { continue };
             // The key may have expired already.
             if self.client.exist(std::iter::once((selection.target_db(key.db), &*key.name))).await? == [false]

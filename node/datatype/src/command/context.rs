@@ -44,6 +44,11 @@ pub trait Node {
         false
     }
 
+    /// Returns whether the command is replayed from the log of a server that may create the missing objects of a JSON path.
+    fn replays_deep_paths(&self) -> bool {
+        false
+    }
+
     /// Returns whether the command comes from an append-only file, and so has succeeded on the server that logged it.
     fn is_replaying(&self) -> bool {
         false

@@ -152,6 +152,10 @@ impl Node for NodeServices<'_> {
         announced.split('.').map_while(|number| number.parse::<u32>().ok()).ge([major, minor])
     }
 
+    fn replays_deep_paths(&self) -> bool {
+        self.is_import && !self.session.log_predates_deep_paths
+    }
+
     fn is_replaying(&self) -> bool {
         self.is_import
     }

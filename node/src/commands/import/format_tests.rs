@@ -116,6 +116,15 @@ fn inline_update_is_replayed_or_stops_the_load() {
 }
 
 #[test]
+fn json_write_without_effect_in_a_log_of_valkey_creates_nothing() {
+    let base = b"REDIS0011\xfa\x0avalkey-ver\x058.1.0\xff\0\0\0\0\0\0\0\0";
+    let commands = b"*4\r\n$8\r\nJSON.SET\r\n$1\r\nk\r\n$1\r\n$\r\n$2\r\n{}\r\n\
+        *4\r\n$14\r\nJSON.NUMINCRBY\r\n$1\r\nk\r\n$3\r\n$.n\r\n$1\r\n5\r\n";
+    let mut node = start(&[("appendonly.aof", &[&base[..], commands].concat())], "dump.rdb").unwrap();
+    test_harness::check(&mut node, &["JSON.GET k => {}"]);
+}
+
+#[test]
 fn files_with_newer_values_have_their_documented_contents() {
     // Set `s` has `a` until 2100, and `b`. The string `k` is protected, and the AOF protects `s`.
     let deadline = 4_102_444_800_000_u64.to_le_bytes();

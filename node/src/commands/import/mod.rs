@@ -98,23 +98,27 @@ struct Importer<'a> {
     result: ImportResult,
 }
 
-/// Imports the items produced by `read` into an empty node. Returns the import's result and the return value
-/// of `read`. A sharded cluster takes only database 0. Blocking.
+/// Like [`fill_databases`], with all databases and a session as for a current server.
+#[cfg(test)]
 pub(super) fn fill<T, E>(
     core: &NodeCore,
     read: impl FnOnce(&Hasher, Visitor<'_>) -> Result<T, E>,
 ) -> Result<(ImportResult, T), E> {
-    fill_databases(core, core.config().databases(), read)
+    fill_databases(core, core.config().databases(), Session::default(), read)
 }
 
-/// Like [`fill`], but takes the keys of the first `databases` databases.
+/// Imports the items produced by `read` into an empty node. Returns the import's result and the return value
+/// of `read`. A sharded cluster takes only database 0. Blocking.
+///
+/// It takes the keys of the first `databases` databases. `session` replays the commands.
 fn fill_databases<T, E>(
     core: &NodeCore,
     databases: u64,
+    session: Session,
     read: impl FnOnce(&Hasher, Visitor<'_>) -> Result<T, E>,
 ) -> Result<(ImportResult, T), E> {
     let hasher = core.lanes().lock(0).hasher().clone();
-    let session = &mut Session { is_import: true, ..Session::default() };
+    let session = &mut Session { is_import: true, ..session };
     let (out, now) = (&mut Reply::over(Vec::new(), Resp::Two), UnixMs(0));
     let data = Data::new(core.lanes(), Locked::Many(core.lanes().lock_several(|_| true)), 0, now);
     let ctx = Ctx { core, table: table(), session, out, data, now, within: Within::Exec, earlier_batch: 0 };
@@ -421,7 +425,7 @@ fn counts_from_now(spec: &Spec, args: Args<'_>) -> bool {
     match spec.name {
         "expire" | "pexpire" | "setex" | "psetex" | "hexpire" | "hpexpire" | "sexpire" | "spexpire" => true,
         "set" | "msetex" => has(3, "EX") || has(3, "PX"),
-        "getex" | "hgetex" => has(2, "EX") || has(2, "PX"),
+        "getex" | "hgetex" | "saddex" => has(2, "EX") || has(2, "PX"),
         "restore" | "restore-asking" => !has(4, "ABSTTL"),
         // Consumers that a stream command creates or uses get the current time as their last-seen time.
         _ => spec.group == Group::Stream,
@@ -433,11 +437,10 @@ pub(crate) fn load(core: &NodeCore, source: &Source) -> Result<(), StartError> {
     let (from, began) = (source.path(), core.now());
     core.disk.begin_loading(source.bytes()?);
     let read = |hasher: &Hasher, show: Visitor<'_>| source.read(hasher, show);
-    let (filled, torn) = if source.has_pinned_keys() {
-        fill_databases(core, core.engine.databases() as u64, read)?
-    } else {
-        fill(core, read)?
-    };
+    let databases =
+        if source.has_pinned_keys() { core.engine.databases() as u64 } else { core.config().databases() };
+    let session = Session { log_predates_deep_paths: source.predates_deep_paths(), ..Session::default() };
+    let (filled, torn) = fill_databases(core, databases, session, read)?;
     crate::commands::framework::level::check_imported(core, source)?;
     versions::assign(&core.engine, source);
     torn.iter().for_each(|torn| tracing::warn!("{torn}"));

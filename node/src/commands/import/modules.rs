@@ -37,7 +37,9 @@ impl Importer<'_> {
                 && !has_insert_option(args, "CAPACITY")
                 && !self.has_key(args.at(1));
         }
-        if spec.name == "json.mset" && self.mset_may_create_objects(args) {
+        // Valkey also logs JSON writes that have changed nothing.
+        let has_deep_paths = !self.ctx.session.log_predates_deep_paths;
+        if spec.name == "json.mset" && has_deep_paths && self.mset_may_create_objects(args) {
             return self.replace_changed_keys(spec, args, &format!("JSON.MSET fails here: {MISSING_PARENT}"));
         }
         let deletes_part = matches!(spec.name, "json.del" | "json.forget")
@@ -59,6 +61,7 @@ impl Importer<'_> {
                 }
                 None
             }
+            Ok(()) if !has_deep_paths => None,
             Ok(()) if deletes_part && self.ctx.out.bytes() == b":0\r\n" => Some(NO_EFFECT.to_owned()),
             Ok(()) => has_changed_no_json(spec.name, self.ctx.out.bytes()).then(|| NO_EFFECT.to_owned()),
         };

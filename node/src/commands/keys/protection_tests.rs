@@ -41,6 +41,16 @@ fn mark_lasts_as_long_as_its_key_and_follows_a_copy_or_a_rename() {
 }
 
 #[test]
+fn new_value_does_not_inherit_the_mark_of_an_expired_key() {
+    for write in ["SET {t}kept 2 => +OK", "MSET {t}kept 2 => +OK", "INCR {t}kept => 1"] {
+        let mut node = with_protected();
+        check(&mut node, &["PEXPIRE {t}kept 5 => 1"]);
+        node.now.0 += 5;
+        check(&mut node, &[write, "BLESS GET {t}kept =>"]);
+    }
+}
+
+#[test]
 fn bless_needs_a_key_and_its_flag() {
     check(
         &mut with_protected(),

@@ -1,9 +1,9 @@
 //! The edit of a value of a registered type.
 
 use super::{Edit, WrongType};
+use crate::Data;
 use crate::effect::{Change, Effect};
 use crate::registered::Registered;
-use crate::{Data, StoredEntry};
 use capstan_node_datatype::command::{AnyEdit, EditBody, IfMissing, Outcome};
 use capstan_node_datatype::erased::{AnyChange, AnyValue};
 use capstan_node_datatype::{Descriptor, Done};
@@ -53,7 +53,7 @@ impl Data<'_> {
 }
 
 impl RegisteredEdit<'_, '_> {
-    /// Logs the whole value or its expiry. An empty value needs neither, because it is about to be deleted.
+    /// Logs the whole value, or its expiry and protection. An empty value needs neither, because it is about to be deleted.
     fn log_for_followers(&mut self) {
         let is_empty = self.value().is_none_or(AnyValue::is_empty);
         let Some((bucket, _)) = self.edit.bucket.filter(|_| !is_empty) else { return };
@@ -62,9 +62,10 @@ impl RegisteredEdit<'_, '_> {
         }
         let (db, key) = (self.edit.data.db, self.edit.key);
         let lane = self.edit.data.lane(key.slot);
-        let expires = lane.slot(key.slot).table().get_bucket(bucket).and_then(StoredEntry::expires);
-        if expires.is_some() {
-            lane.log.record(&Effect { slot: key.slot, db, key: key.bytes, change: Change::expire(expires) });
+        let Some(entry) = lane.slot(key.slot).table().get_bucket(bucket) else { return };
+        let expiry = entry.expires().map(|at| Change::expire(Some(at)));
+        for change in expiry.into_iter().chain(entry.is_protected().then_some(Change::protect(true))) {
+            lane.log.record(&Effect { slot: key.slot, db, key: key.bytes, change });
         }
     }
 }

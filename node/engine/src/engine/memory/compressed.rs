@@ -8,8 +8,9 @@ use super::MemoryBudget;
 use crate::config::Key;
 use std::sync::atomic::Ordering::Relaxed;
 
-/// Data that has yet to arrive may exceed `maxmemory` by that limit divided by this number, and at most by what
-/// compression saves.
+/// The excess of compressed data that has arrived is tolerated up to this many times `maxmemory`.
+const ARRIVED_EXCESS_FACTOR: usize = 3;
+/// The excess that is granted in advance is at most `maxmemory` divided by this number, and at most what compression saves.
 const TOLERANCE_DIVISOR: usize = 4;
 /// Until the first dictionary has been applied, the node also tolerates half of `maxmemory`, up to this many bytes.
 const UNCOMPRESSED_BYTES_MAX: usize = 64 << 20;
@@ -55,11 +56,14 @@ impl MemoryBudget {
         saved_bytes.min(self.limit().unwrap_or(0) / TOLERANCE_DIVISOR)
     }
 
-    /// Tolerates all data that has come from a file or from another node, and some more.
+    /// Tolerates the data that has come from a file or from another node, and some more.
     pub fn tolerate_copied_data(&self) {
-        let limit = self.limit().filter(|_| self.lanes.compression().is_on());
-        let arrived_bytes = limit.map_or(0, |limit| self.excess_over(limit));
-        self.tolerated_bytes.store(arrived_bytes + self.tolerance_max(), Relaxed);
+        let granted_bytes = self.tolerance_max();
+        // Without a saving, compression cannot be the cause of an excess.
+        let limit = self.limit().filter(|_| granted_bytes > 0);
+        let arrived_bytes =
+            limit.map_or(0, |limit| self.excess_over(limit).min(limit.saturating_mul(ARRIVED_EXCESS_FACTOR)));
+        self.tolerated_bytes.store(arrived_bytes + granted_bytes, Relaxed);
     }
 
     /// Lowers the tolerance to the present excess, once all data has arrived.

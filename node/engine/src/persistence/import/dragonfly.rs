@@ -4,7 +4,7 @@
 //! `NAME` contains the time, so a directory may have many snapshots.
 
 use super::reading::Unreadable;
-use super::sources::{aux_field, may_exist, names, read_prefix};
+use super::sources::{aux_field, long_aux_field, may_exist, names, read_prefix};
 use crate::persistence::dump;
 use capstan_node_store::rdb::file::{self, DRAGONFLY_FIELD};
 use std::cmp::Reverse;
@@ -102,7 +102,7 @@ impl Snapshot {
             if aux_field(&path, "snapshot-id").zip(id.as_ref()).is_some_and(|(own, id)| own != *id) {
                 return Err(wrong(&path, "belongs to another snapshot"));
             }
-            if number(aux_field(&path, "shard-id")).is_some_and(|own: usize| own != shard) {
+            if number(long_aux_field(&path, "shard-id")).is_some_and(|own: usize| own != shard) {
                 return Err(wrong(&path, "holds another shard than its name says"));
             }
             files.push(path);
@@ -124,7 +124,8 @@ pub(super) fn other_snapshots(dump: &Path) -> Vec<PathBuf> {
     };
     let files = names(dir).unwrap_or_default().into_iter().map(|name| dir.join(name)).filter(is_of_dragonfly);
     let ranked = files.map(|path| {
-        let is_named = Snapshot::of(&path).is_some_and(|it| dump.ends_with(it.name));
+        let is_named = Snapshot::of(&path).is_some_and(|it| dump.ends_with(it.name))
+            || path.file_stem() == dump.file_name();
         Reverse((is_named, number::<u64>(aux_field(&path, "ctime")), main_file(&path)))
     });
     let mut seen = BTreeSet::from([own]);

@@ -89,6 +89,22 @@ pub(super) fn choose(own: WalContents, all: &[Source]) -> Option<&Source> {
     }
 }
 
+/// Leaves out the snapshots of Dragonfly that `dump` does not name, if the node has a WAL or a dump of its own. Earlier
+/// releases ignored such files, so they may be far older than the node's data.
+fn without_outdated_snapshots(mut all: Vec<Source>, dump: &Path, own: WalContents) -> Vec<Source> {
+    let has_own_data = matches!(own, WalContents::Empty | WalContents::Keys)
+        || all.iter().any(|source| !source.is_foreign());
+    all.retain(|source| {
+        let is_outdated = has_own_data && matches!(source, Source::Dump(path) if path != dump);
+        if is_outdated {
+            let path = source.path().display();
+            tracing::warn!("{path} is not read, because the node has run here before: to load it, copy it into an empty directory");
+        }
+        !is_outdated
+    });
+    all
+}
+
 /// The result of the import at startup.
 #[derive(Debug, Default)]
 pub(crate) struct ImportOutcome {
@@ -114,7 +130,7 @@ pub(crate) fn read(
     let Some(dump) = saving::path(core).filter(|_| !core.engine.env.disk.inline()) else {
         return Ok(ImportOutcome::default());
     };
-    let all = Source::all(dump.clone());
+    let all = without_outdated_snapshots(Source::all(dump.clone()), &dump, own);
     let ours = all.last().filter(|source| !source.is_foreign());
     let stamp = ours.map(|dump| Stamp::new(&aux_field(dump.path(), dump::LOG_FIELD).unwrap_or_default()));
     let age = stamp.as_ref().map(|stamp| match (stamp.age(core), end) {

@@ -60,6 +60,8 @@ pub struct Session {
     pub scripts: ScriptState,
     /// The keys under WATCH.
     pub watched: Watched,
+    /// Set while the session replays the append-only file of a server that cannot create the missing objects of a JSON path.
+    pub log_predates_deep_paths: bool,
     /// What HIMPORT PREPARE has defined.
     pub fieldsets: fieldsets::Fieldsets,
     /// The CLIENT TRACKING state, if tracking is on.

@@ -26,9 +26,9 @@ const HASH_TEMPLATE: u8 = 242;
 const INLINE_UPDATE: u8 = 242;
 /// Valkey only: the name and the slots of a slot import in progress. Redis uses this byte for
 /// [`super::form::KEY_METADATA`].
-/// Marks the next key as protected from eviction.
-const NO_EVICT: u8 = 241;
 const SLOT_IMPORT: u8 = 243;
+/// Redis only: the next key is protected from eviction.
+const NO_EVICT: u8 = 241;
 /// Slot statistics: three numbers.
 const SLOT_INFO: u8 = 244;
 /// The auxiliary field with the definitions of search indexes. Redis and Valkey ignore it.

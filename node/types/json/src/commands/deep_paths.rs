@@ -35,7 +35,7 @@ pub(super) fn create_in_replay(
     path: PathText<'_>,
     initial: Option<&[u8]>,
 ) -> Outcome {
-    if !ctx.node.is_replaying() {
+    if !ctx.node.replays_deep_paths() {
         return Ok(());
     }
     let (start, names) = path.parse()?.into_start_and_names();

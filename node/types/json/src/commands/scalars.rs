@@ -45,7 +45,7 @@ impl Arithmetic {
         let accepts = |value: Json<'_>| matches!(value.shape(), Shape::Number(_));
         // An invalid operand is an error only if there is a number to change.
         let operand = parse_operand(args.at(3));
-        if self.event == Event::NumIncrBy && ctx.node.is_replaying() {
+        if self.event == Event::NumIncrBy && ctx.node.replays_deep_paths() {
             create_in_replay(ctx, args.key(0), path, Some(&parse_operand(b"0")?))?;
         }
         let update = Update { key: args.key(0), path, event: self.event, accepts };
@@ -127,7 +127,7 @@ pub(super) fn strappend(ctx: &mut Context<'_>, args: Args<'_>) -> Outcome {
         Some(suffix) => (path_arg(args, 2)?, parse_operand(suffix)),
         None => (PathText::LEGACY_ROOT, parse_operand(args.at(2))),
     };
-    if ctx.node.is_replaying() {
+    if ctx.node.replays_deep_paths() {
         create_in_replay(ctx, args.key(0), path, Some(&parse_operand(br#""""#)?))?;
     }
     let accepts = |value: Json<'_>| matches!(value.shape(), Shape::String(_));

@@ -207,9 +207,12 @@ fn subtract(
     let (Some(estimate), Some(total)) = (lowest.checked_sub(amount), sketch.total.checked_sub(amount)) else {
         return Err(bare_error("CMS: INCRBY underflow"));
     };
+    // A full counter of the default size has lost its excess, so lowering it would undercount other items.
+    let full_count = sketch.has_default_cells().then(|| size.count_max());
+    let estimate = if Some(lowest) == full_count { lowest } else { estimate };
     for (index, count) in counts {
         buffer.clear();
-        size.push(buffer, count - amount);
+        size.push(buffer, if Some(count) == full_count { count } else { count - amount });
         edit.apply(Change::Run { size, start: index.into(), total, run: buffer });
     }
     Ok(estimate)

@@ -420,9 +420,10 @@ impl MigrateJob {
         }
         for number in due {
             target.line().await?;
-            match target.line().await?.first() {
-                Some(b':') => self.set_progress(number, Progress::Arrived),
-                Some(_) | None => self.fail(Error::err(NOT_PROTECTED)),
+            match &target.line().await?[..] {
+                // The key may have expired at the target already.
+                b":0" | b":1" | b"-ERR no such key" => self.set_progress(number, Progress::Arrived),
+                _ => self.fail(Error::err(NOT_PROTECTED)),
             }
         }
         Ok(())
