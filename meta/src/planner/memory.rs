@@ -50,9 +50,15 @@ impl Memory {
     /// not reported. The size is the replica's own, because a restarted primary reports none.
     #[must_use]
     pub fn is_too_small_to_succeed(self, primary: Option<Self>) -> bool {
-        let needed_bytes = match primary {
-            Some(primary) => self.used_bytes.min(primary.limit_bytes.unwrap_or(u64::MAX)),
-            None => self.used_bytes - self.used_bytes / EXCESS_DIVISOR,
+        let without_excess = |used_bytes: u64| used_bytes - used_bytes / EXCESS_DIVISOR;
+        let needed_bytes = match primary.map(|it| (it.used_bytes, it.limit_bytes.unwrap_or(u64::MAX))) {
+            // The primary is about to evict keys itself.
+            Some((used_bytes, limit_bytes)) if without_excess(used_bytes) > limit_bytes => {
+                self.used_bytes.min(limit_bytes)
+            }
+            // The same keys may take more than the primary's limit here, as when only the primary compresses them.
+            Some((_, limit_bytes)) => self.used_bytes.min(limit_bytes).max(without_excess(self.used_bytes)),
+            None => without_excess(self.used_bytes),
         };
         !fits(needed_bytes, self.limit_bytes)
     }
@@ -127,6 +133,8 @@ mod tests {
             (SMALL, Some(LARGE), true),
             (SMALL, Some(memory(0, None)), true),
             (SMALL, None, true),
+            (SMALL, Some(memory(900, Some(1000))), true),
+            (SMALL, Some(SMALL), false),
             (memory(900, Some(1000)), Some(LARGE), false),
             (memory(3000, None), Some(LARGE), false),
             (memory(1100, Some(995)), Some(memory(1100, Some(1000))), false),
