@@ -3,10 +3,18 @@
 use crate::model::command;
 use crate::site::{Site, info, send};
 use capstan_proto::slot::Slot;
+use capstan_tests::ports::local;
 use capstan_tests::wait::until;
+use capstan_tests::wire::tell;
 
 const WANTED_BYTES: usize = 64 << 20;
 const KEYS: usize = 1000;
+
+/// Starts the node at `port`, and waits until it has loaded its data.
+fn start(site: &mut Site, port: u16) {
+    site.start_node(port);
+    until("the node has loaded", || tell(local(port), "DBSIZE").is_ok_and(|reply| reply.starts_with(':')));
+}
 
 #[test]
 #[ignore = "slow"]
@@ -26,20 +34,20 @@ fn primary_keeps_its_earlier_limit_through_restarts_until_the_change_is_confirme
     for change in ["settings set maxmemory 7mb --yes", "settings unset maxmemory --yes"] {
         site.stop_node(nodes[0]);
         site.run(change);
-        site.start_node(nodes[0]);
+        start(&mut site, nodes[0]);
         for _ in 0..2 {
             send(nodes[0], 0, &[command(&["SET", "{tag}0", &value])]);
             let keys = send(nodes[0], 0, &[command(&["DBSIZE"])])[0].integer();
             assert_eq!((keys, info(nodes[0], "maxmemory")), (Some(KEYS as i64), WANTED_BYTES), "{change}");
             site.stop_node(nodes[0]);
-            site.start_node(nodes[0]);
+            start(&mut site, nodes[0]);
         }
         until("check names the node", || site.try_run("check").1.contains("nobody has confirmed"));
     }
 
     site.run("settings unset maxmemory --yes");
     site.stop_node(nodes[0]);
-    site.start_node(nodes[0]);
+    start(&mut site, nodes[0]);
     send(nodes[0], 0, &[command(&["GET", "{tag}0"])]);
     assert_eq!(info(nodes[0], "maxmemory"), 6 << 20);
 }
