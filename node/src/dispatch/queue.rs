@@ -10,7 +10,7 @@ use crate::commands::framework::invoke::open_slot;
 use crate::commands::framework::lookup::Command;
 use crate::commands::framework::session::Session;
 use crate::commands::framework::work;
-use crate::commands::keys::sort_needs_all_lanes;
+use crate::commands::keys::{move_replaces, sort_needs_all_lanes};
 use crate::commands::server::transaction::conditions;
 use crate::commands::{Flags, Spec};
 use crate::core::NodeCore;
@@ -30,6 +30,10 @@ pub(super) fn push(
     now: Now,
     wait_policy: WaitPolicy,
 ) -> Result<(), Refused> {
+    if command.spec.name == "move" {
+        // As in Redis, surplus arguments discard the transaction.
+        move_replaces(call.args)?;
+    }
     route(core, session, command.spec, call, now, wait_policy)?;
     let most = core.config().size(Key::ClientQueryBufferLimit);
     let args = call.args.to_owned();

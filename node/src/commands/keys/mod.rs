@@ -26,6 +26,7 @@ pub(crate) mod transfer;
 
 pub(crate) use expiry_rows::ROWS as EXPIRY_ROWS;
 pub(crate) use protection::ROWS as PROTECTION_ROWS;
+pub(crate) use rename::move_replaces;
 pub(crate) use rows::ROWS;
 pub(crate) use scan::slots::ROWS as CLUSTERSCAN_ROWS;
 pub(crate) use sort::needs_all_lanes as sort_needs_all_lanes;

@@ -92,14 +92,18 @@ pub(super) fn copy(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     Ok(())
 }
 
+/// Returns whether a MOVE has the option REPLACE. Any other surplus argument gets the error of Redis, which lacks it.
+pub(crate) fn move_replaces(args: Args<'_>) -> Result<bool, Error> {
+    match args.len() {
+        3 => Ok(false),
+        4 if args.is(3, "REPLACE") => Ok(true),
+        _ => Err(Error::WrongArity("move".into())),
+    }
+}
+
 /// `MOVE key db [REPLACE]`
 pub(super) fn move_key(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
-    let replaces = match args.len() {
-        3 => false,
-        4 if args.is(3, "REPLACE") => true,
-        4 => return Err(Error::Syntax),
-        _ => return Err(Error::WrongArity("move".into())),
-    };
+    let replaces = move_replaces(args)?;
     if ctx.core.engine.is_sharded {
         return Err(Error::err("MOVE is not allowed in cluster mode"));
     }
@@ -150,7 +154,7 @@ mod tests {
             ("MOVE k 1 REPLACE", ":0"),
             ("SET k new EX 100", "+OK"),
             ("MOVE k 1", ":0"),
-            ("MOVE k 1 NOW", "-ERR syntax"),
+            ("MOVE k 1 NOW", "-ERR wrong number"),
             ("MOVE k 1 REPLACE", ":1"),
             ("SELECT 1", "+OK"),
             ("GET k", "new"),
