@@ -40,7 +40,7 @@ pub trait Node {
     }
 
     /// Returns whether the node announces at least this major and minor version of Redis to its clients.
-    fn announces_redis(&self, _version: (u32, u32)) -> bool {
+    fn announces_redis(&self, _major: u32, _minor: u32) -> bool {
         false
     }
 

@@ -147,7 +147,7 @@ impl Node for NodeServices<'_> {
         }
     }
 
-    fn announces_redis(&self, (major, minor): (u32, u32)) -> bool {
+    fn announces_redis(&self, major: u32, minor: u32) -> bool {
         let announced = self.core.config().text(Setting::AnnouncedRedisVersion);
         announced.split('.').map_while(|number| number.parse::<u32>().ok()).ge([major, minor])
     }

@@ -235,7 +235,8 @@ fn info(ctx: &mut Context<'_>, args: Args<'_>) -> Outcome {
         ("cell_size", size as u64),
     ];
     // Clients that were written for an older Redis, such as go-redis, fail at a field that they do not know.
-    let shows_size = size != CellSize::DEFAULT || ctx.node.announces_redis(CELL_SIZE_RELEASE);
+    let (major, minor) = CELL_SIZE_RELEASE;
+    let shows_size = size != CellSize::DEFAULT || ctx.node.announces_redis(major, minor);
     let fields = if shows_size { &fields[..] } else { &fields[..3] };
     ctx.out.map(fields.len());
     write_fields(ctx.out, fields);
