@@ -153,7 +153,7 @@ impl Node for NodeServices<'_> {
     }
 
     fn replays_deep_paths(&self) -> bool {
-        self.is_import && !self.session.log_predates_deep_paths
+        self.is_import && !self.session.replays_valkey
     }
 
     fn is_replaying(&self) -> bool {

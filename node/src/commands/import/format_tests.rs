@@ -125,6 +125,22 @@ fn json_write_without_effect_in_a_log_of_valkey_creates_nothing() {
 }
 
 #[test]
+fn deep_json_write_after_the_dump_of_an_older_redis_is_replayed_or_named() {
+    let log = |name: &str| {
+        let commands = format!(
+            "*4\r\n$8\r\nJSON.SET\r\n$1\r\nk\r\n$1\r\n$\r\n$2\r\n{{}}\r\n\
+             *4\r\n${}\r\n{name}\r\n$1\r\nk\r\n$5\r\n$.a.b\r\n$1\r\n5\r\n",
+            name.len()
+        );
+        [&b"REDIS0012\xfa\x09redis-ver\x058.8.0\xff\0\0\0\0\0\0\0\0"[..], commands.as_bytes()].concat()
+    };
+    let mut node = start(&[("appendonly.aof", &log("JSON.SET"))], "dump.rdb").unwrap();
+    test_harness::check(&mut node, &["JSON.GET k $.a.b => [5]"]);
+    let why = refusal(&[("appendonly.aof", &log("JSON.MSET"))]);
+    assert!(why.contains("'k' (JSON.MSET fails here") && why.contains("BGREWRITEAOF"), "{why}");
+}
+
+#[test]
 fn files_with_newer_values_have_their_documented_contents() {
     // Set `s` has `a` until 2100, and `b`. The string `k` is protected, and the AOF protects `s`.
     let deadline = 4_102_444_800_000_u64.to_le_bytes();

@@ -439,7 +439,7 @@ pub(crate) fn load(core: &NodeCore, source: &Source) -> Result<(), StartError> {
     let read = |hasher: &Hasher, show: Visitor<'_>| source.read(hasher, show);
     let databases =
         if source.has_pinned_keys() { core.engine.databases() as u64 } else { core.config().databases() };
-    let session = Session { log_predates_deep_paths: source.predates_deep_paths(), ..Session::default() };
+    let session = Session { replays_valkey: source.is_of_valkey(), ..Session::default() };
     let (filled, torn) = fill_databases(core, databases, session, read)?;
     crate::commands::framework::level::check_imported(core, source)?;
     versions::assign(&core.engine, source);

@@ -37,10 +37,15 @@ impl Importer<'_> {
                 && !has_insert_option(args, "CAPACITY")
                 && !self.has_key(args.at(1));
         }
-        // Valkey also logs JSON writes that have changed nothing.
-        let has_deep_paths = !self.ctx.session.log_predates_deep_paths;
-        if spec.name == "json.mset" && has_deep_paths && self.mset_may_create_objects(args) {
-            return self.replace_changed_keys(spec, args, &format!("JSON.MSET fails here: {MISSING_PARENT}"));
+        if spec.name == "json.mset" && self.mset_may_create_objects(args) {
+            if !self.ctx.session.replays_valkey {
+                return self.replace_changed_keys(
+                    spec,
+                    args,
+                    &format!("JSON.MSET fails here: {MISSING_PARENT}"),
+                );
+            }
+            args.keys().for_each(|key| self.result.doubtful_keys.note(key.bytes, "JSON.MSET"));
         }
         let deletes_part = matches!(spec.name, "json.del" | "json.forget")
             && args.get(2).is_some_and(|path| !is_root(path))
@@ -61,9 +66,16 @@ impl Importer<'_> {
                 }
                 None
             }
-            Ok(()) if !has_deep_paths => None,
-            Ok(()) if deletes_part && self.ctx.out.bytes() == b":0\r\n" => Some(NO_EFFECT.to_owned()),
-            Ok(()) => has_changed_no_json(spec.name, self.ctx.out.bytes()).then(|| NO_EFFECT.to_owned()),
+            Ok(()) => {
+                let reply = self.ctx.out.bytes();
+                let has_no_effect =
+                    (deletes_part && reply == b":0\r\n") || has_changed_no_json(spec.name, reply);
+                // Valkey also logs JSON writes that have changed nothing, but Redis may have continued its files.
+                if has_no_effect && self.ctx.session.replays_valkey {
+                    self.result.doubtful_keys.note(args.at(1), spec.name.to_ascii_uppercase());
+                }
+                (has_no_effect && !self.ctx.session.replays_valkey).then(|| NO_EFFECT.to_owned())
+            }
         };
         let failed_there_too =
             |why: &str| why.contains(FILTER_IS_FULL) && !self.has_filter_of_unknown_capacity;

@@ -80,20 +80,12 @@ impl Source {
             && Stamp::new(&aux_field(self.path(), dump::LOG_FIELD).unwrap_or_default()).is_written_by(node)
     }
 
-    /// Returns whether the source begins with a dump of Valkey, or of a Redis before 8.12. Those servers cannot create the
-    /// missing objects of a JSON path.
+    /// Returns whether the source begins with a dump of Valkey. The release in a dump of Redis says nothing about the
+    /// commands after it, because an upgraded server appends to the same files.
     #[must_use]
-    pub fn predates_deep_paths(&self) -> bool {
-        /// Development builds of Redis 8.12 call themselves 8.11.
-        const DEEP_PATHS_VERSION: [u32; 2] = [8, 11];
-        let Some(base) = self.files().ok().and_then(|files| files.into_iter().next()) else { return false };
-        let is_older = |version: Vec<u8>| {
-            String::from_utf8_lossy(&version)
-                .split('.')
-                .map_while(|part| part.parse::<u32>().ok())
-                .lt(DEEP_PATHS_VERSION)
-        };
-        aux_field(&base, "valkey-ver").is_some() || aux_field(&base, "redis-ver").is_some_and(is_older)
+    pub fn is_of_valkey(&self) -> bool {
+        self.files()
+            .is_ok_and(|files| files.first().is_some_and(|base| aux_field(base, "valkey-ver").is_some()))
     }
 
     /// Returns the entries of the data directory that make up this source.

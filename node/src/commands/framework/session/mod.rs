@@ -60,8 +60,8 @@ pub struct Session {
     pub scripts: ScriptState,
     /// The keys under WATCH.
     pub watched: Watched,
-    /// Set while the session replays the append-only file of a server that cannot create the missing objects of a JSON path.
-    pub log_predates_deep_paths: bool,
+    /// Set while the session replays the files of Valkey, which also logs JSON writes that have changed nothing.
+    pub replays_valkey: bool,
     /// What HIMPORT PREPARE has defined.
     pub fieldsets: fieldsets::Fieldsets,
     /// The CLIENT TRACKING state, if tracking is on.
