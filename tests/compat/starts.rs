@@ -76,6 +76,50 @@ pub(crate) fn appending(dir: &Path) -> [&str; 6] {
     ["--dir", dir.to_str().expect("a name"), "--appendonly", "yes", "--appendfsync", "always"]
 }
 
+/// Writes a snapshot of Dragonfly with the key `k` to `NAME.rdb`.
+fn write_snapshot(dir: &Path, name: &str) {
+    let bytes = b"REDIS0009\xfa\x06df-ver\x0adf-v1.40.0\x00\x01k\x01v\xff\0\0\0\0\0\0\0\0";
+    std::fs::write(dir.join(format!("{name}.rdb")), bytes).expect("written");
+}
+
+#[test]
+fn snapshot_beside_an_empty_wal_is_set_aside_unless_it_is_named() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let keys = |name: &str| {
+        let node =
+            capstan_node_in(dir.path(), &[LOGGED, ["--dbfilename", name]].concat()).expect("it starts");
+        ask(node.address(), "DBSIZE")
+    };
+    assert_eq!(keys("dump.rdb"), ":0");
+    write_snapshot(dir.path(), "old");
+    assert_eq!(keys("dump.rdb"), ":0");
+    assert!(dir.path().join("old.rdb.unread-1").exists() && !dir.path().join("old.rdb").exists());
+    write_snapshot(dir.path(), "wanted");
+    assert_eq!(keys("wanted"), ":1");
+}
+
+#[test]
+fn snapshot_is_not_loaded_for_a_mistyped_name() {
+    let dir = tempfile::tempdir().expect("a directory");
+    write_snapshot(dir.path(), "wanted");
+    let start = |name: &str| capstan_node_in(dir.path(), &[LOGGED, ["--dbfilename", name]].concat());
+    let why = start("wnated").err().expect("a refusal").to_string();
+    assert!(why.contains("wnated does not exist") && why.contains("wanted.rdb"), "{why}");
+    assert_eq!(ask(start("wanted").expect("it starts").address(), "DBSIZE"), ":1");
+}
+
+#[test]
+fn empty_node_names_the_dump_that_it_does_not_read() {
+    let (dir, name) = (tempfile::tempdir().expect("a directory"), "dump-2023-05-01T10:00:00.rdb");
+    std::fs::write(dir.path().join(name), b"REDIS0009\x00\x01k\x01v\xff\0\0\0\0\0\0\0\0").expect("written");
+    let node = capstan_node_in(dir.path(), &LOGGED).expect("it starts");
+    assert!(
+        wait_until(LIMIT, || node.output().contains(&format!("{name} is not read"))),
+        "{}",
+        node.output()
+    );
+}
+
 /// Commands that Redis rewrites before it logs them.
 const LATER: &str = "SPOP largeset 5; INCRBYFLOAT number 0.5; EXPIRE hash 5000; BLPOP list 1; MULTI; LPUSH list x; ZINCRBY zset 2 a; EXEC; \
     SORT ints STORE sorted; SETEX later 9000 x; EVAL redis.call('SADD','scripted',1,2) 0; COPY zset copied; MOVE copied 3; SELECT 3; SET far 1";

@@ -111,6 +111,27 @@ impl Snapshot {
     }
 }
 
+/// Returns whether `dump` is the file `path`, or the name of the snapshot to which that file belongs.
+pub(super) fn is_named(path: &Path, dump: &Path) -> bool {
+    path == dump
+        || path.file_stem() == dump.file_name()
+        || Snapshot::of(path).is_some_and(|it| dump.ends_with(it.name))
+}
+
+/// Returns the RDB files beside `dump` that name neither Dragonfly nor Capstan as their writer. A snapshot of an early
+/// Dragonfly is such a file, but so is an operator's copy of an old dump of Redis.
+pub(super) fn unmarked_dumps(dump: &Path) -> Vec<PathBuf> {
+    let dir = parent(dump);
+    let others = names(dir)
+        .unwrap_or_default()
+        .into_iter()
+        .filter(|name| name.ends_with(".rdb") && !dump.ends_with(name));
+    others
+        .map(|name| dir.join(name))
+        .filter(|path| !is_ours(path) && aux_field(path, DRAGONFLY_FIELD).is_none())
+        .collect()
+}
+
 /// Returns the snapshots in the directory of `dump`, except the one that `dump` is or belongs to. Each is named by
 /// its summary or its only file. The one whose name is that of `dump` comes first, and the others from new to old.
 pub(super) fn other_snapshots(dump: &Path) -> Vec<PathBuf> {
@@ -124,9 +145,7 @@ pub(super) fn other_snapshots(dump: &Path) -> Vec<PathBuf> {
     };
     let files = names(dir).unwrap_or_default().into_iter().map(|name| dir.join(name)).filter(is_of_dragonfly);
     let ranked = files.map(|path| {
-        let is_named = Snapshot::of(&path).is_some_and(|it| dump.ends_with(it.name))
-            || path.file_stem() == dump.file_name();
-        Reverse((is_named, number::<u64>(aux_field(&path, "ctime")), main_file(&path)))
+        Reverse((is_named(&path, dump), number::<u64>(aux_field(&path, "ctime")), main_file(&path)))
     });
     let mut seen = BTreeSet::from([own]);
     let ranked = BTreeSet::from_iter(ranked).into_iter().map(|Reverse((_, _, path))| path);

@@ -26,6 +26,8 @@ use std::sync::atomic::Ordering::Relaxed;
 
 /// Highest number that `free_name` appends to a file name in search of an unused one.
 const NAME_SUFFIX_MAX: u32 = 1000;
+/// The default of `dbfilename`, with which the node loads the newest snapshot of Dragonfly.
+const DEFAULT_DUMP_NAME: &str = "dump.rdb";
 
 /// Why the files in the data directory prevent the node from starting.
 #[derive(Debug, thiserror::Error)]
@@ -51,6 +53,11 @@ pub enum ImportError {
     /// There are both files of another server and a Capstan dump, and it is unknown which is newer.
     #[error("both {0} and {1} may be the data: take one of the two away")]
     Either(PathBuf, PathBuf),
+    /// `dbfilename` names no file, and the directory has a snapshot of Dragonfly under another name.
+    #[error(
+        "{0} does not exist, but the snapshot {1} does: name it with --dbfilename, or take its files away to start without its data"
+    )]
+    OtherName(PathBuf, PathBuf),
 }
 
 impl From<ImportError> for DiskError {
@@ -89,20 +96,27 @@ pub(super) fn choose(own: WalContents, all: &[Source]) -> Option<&Source> {
     }
 }
 
-/// Leaves out the snapshots of Dragonfly that `dump` does not name, if the node has a WAL or a dump of its own. Earlier
-/// releases ignored such files, so they may be far older than the node's data.
-fn without_outdated_snapshots(mut all: Vec<Source>, dump: &Path, own: WalContents) -> Vec<Source> {
-    let has_own_data = matches!(own, WalContents::Empty | WalContents::Keys)
-        || all.iter().any(|source| !source.is_foreign());
-    all.retain(|source| {
-        let is_outdated = has_own_data && matches!(source, Source::Dump(path) if path != dump);
-        if is_outdated {
-            let path = source.path().display();
-            tracing::warn!("{path} is not read, because the node has run here before: to load it, copy it into an empty directory");
+/// Removes from `all` and returns the snapshots of Dragonfly that `dump` does not name, if the node has a WAL or a dump
+/// of its own. Earlier releases ignored such files, so they may be far older than the node's data.
+///
+/// Fails if such a snapshot would be loaded although the operator has asked for another name.
+fn take_outdated_snapshots(
+    all: &mut Vec<Source>,
+    dump: &Path,
+    own: WalContents,
+) -> Result<Vec<Source>, ImportError> {
+    let is_unnamed =
+        |source: &Source| matches!(source, Source::Dump(path) if !dragonfly::is_named(path, dump));
+    if matches!(own, WalContents::Empty | WalContents::Keys) || all.iter().any(|source| !source.is_foreign())
+    {
+        return Ok(all.extract_if(.., |source| is_unnamed(source)).collect());
+    }
+    match all.first() {
+        Some(first) if is_unnamed(first) && !dump.ends_with(DEFAULT_DUMP_NAME) => {
+            Err(ImportError::OtherName(dump.to_owned(), first.path().to_owned()))
         }
-        !is_outdated
-    });
-    all
+        Some(_) | None => Ok(Vec::new()),
+    }
 }
 
 /// The result of the import at startup.
@@ -130,7 +144,8 @@ pub(crate) fn read(
     let Some(dump) = saving::path(core).filter(|_| !core.engine.env.disk.inline()) else {
         return Ok(ImportOutcome::default());
     };
-    let all = without_outdated_snapshots(Source::all(dump.clone()), &dump, own);
+    let mut all = Source::all(dump.clone());
+    let outdated = take_outdated_snapshots(&mut all, &dump, own)?;
     let ours = all.last().filter(|source| !source.is_foreign());
     let stamp = ours.map(|dump| Stamp::new(&aux_field(dump.path(), dump::LOG_FIELD).unwrap_or_default()));
     let age = stamp.as_ref().map(|stamp| match (stamp.age(core), end) {
@@ -156,7 +171,19 @@ pub(crate) fn read(
         }
         chosen = None;
     }
+    if chosen.is_none() && own != WalContents::Keys {
+        for path in dragonfly::unmarked_dumps(&dump) {
+            tracing::warn!("{} is not read: to load it, name it with --dbfilename", path.display());
+        }
+    }
     let mut aside = Vec::new();
+    for snapshot in &outdated {
+        tracing::warn!(
+            "{} is not read, because the node has run here before: to load it, copy its files into an empty directory, under their original names",
+            snapshot.path().display()
+        );
+        aside.extend(snapshot.entries().into_iter().map(|path| (path, "unread")));
+    }
     for other in all.iter().filter(|source| source.is_foreign() && chosen != Some(source)) {
         let first = chosen.map_or(log, Source::path).display();
         tracing::warn!("{} is not read: {first} comes first", other.path().display());
