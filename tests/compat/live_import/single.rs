@@ -20,6 +20,20 @@ fn arrives(target: &Server, script: &str, wanted: &str) {
 }
 
 #[test]
+fn resumed_import_clears_an_outdated_mark() {
+    let (source, target) = (node(), node());
+    let job = Job::new(source.address(), target.address());
+    // The last run would stop if it took the BLESS CLEAR of the second one for the write of a client.
+    for (script, marks) in
+        [("SET k 1; BLESS SET k NO-EVICT", 1), ("BLESS CLEAR k NO-EVICT", 0), ("SET k 2", 0)]
+    {
+        run(&source, script);
+        job.import(&["--once"]);
+        assert!(run(&target, "INFO everything").contains(&format!("blessed_keys:{marks}")), "{script}");
+    }
+}
+
+#[test]
 #[ignore = "needs Redis and Valkey"]
 fn every_type_arrives_from_each_server_by_either_kind_of_transfer() {
     let servers =

@@ -408,6 +408,7 @@ impl Import {
         target.state.save(&checkpoint).await?;
         checkpoint.usage.check(&shared.options)?;
         let (fetcher, anchors) = (Fetcher::new(&mut source).await?, HashMap::new());
+        target.has_protected_keys = has_resumed && fetcher.marks != crate::values::Marks::Absent;
         let copier = Copier {
             shared: shared.clone(),
             source,

@@ -31,8 +31,9 @@ pub(super) struct Target {
     unsupported: u64,
     /// How often the target has refused the mark of BLESS in this run.
     unprotected: u64,
-    /// Whether this run has protected any key, so that a key that is copied again may have an outdated mark.
-    has_protected_keys: bool,
+    /// Whether this run or an earlier one may have protected a key, so that a key that is copied again may have an
+    /// outdated mark.
+    pub(super) has_protected_keys: bool,
     write_commands: WriteCommands,
 }
 

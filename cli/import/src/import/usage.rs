@@ -17,7 +17,8 @@ use std::collections::BTreeSet;
 
 /// The write commands that an import or a slot migration at the target uses, which do not count as client
 /// writes.
-const NON_CLIENT_WRITES: [&str; 6] = ["restore", "unlink", "migrate", "restore-asking", "bless", "bless|set"];
+const NON_CLIENT_WRITES: [&str; 7] =
+    ["restore", "unlink", "migrate", "restore-asking", "bless", "bless|set", "bless|clear"];
 /// The same for the commands that define function libraries and search indexes.
 const DEFINITION_PREFIXES: [&str; 3] = ["function", "ft.", "_ft."];
 /// The commands with this prefix define nothing: they change suggestion dictionaries, which are keys.
