@@ -7,10 +7,11 @@ use super::import::sources::Source;
 use super::{Persistence, maintenance};
 use crate::config::{Key, Mode};
 use crate::log::wal::error::DiskError;
-use capstan_proto::search_index::{self, Catalog, Conflict};
+use capstan_proto::search_index::{self, Catalog, Conflict, IndexChange};
 use parking_lot::Mutex;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 pub(super) const NAME: &str = "search-indexes";
 
@@ -106,6 +107,27 @@ pub fn imported(core: &Persistence, encoded: Option<&[u8]>, source: &Source) -> 
         Mode::Cluster => warn_of_skipped(core, &found),
     }
     Ok(())
+}
+
+/// Adds the indexes of another server to those of a standalone node, which stay as they are. Blocking.
+pub fn add_foreign(core: &Persistence, found: &Catalog) -> Result<(), ChangeError> {
+    if found.is_empty() || core.engine.mode == Mode::Cluster {
+        warn_of_skipped(core, found);
+        return Ok(());
+    }
+    change(core, &|catalog| {
+        for row in found.iter() {
+            if catalog.get(&row.name) != Some(row)
+                && let Err(why) = catalog.apply(&IndexChange::Create(Arc::clone(row)))
+            {
+                tracing::warn!(
+                    "the search index '{}' is skipped ({why}): create it with FT.CREATE",
+                    row.name
+                );
+            }
+        }
+        Ok(())
+    })
 }
 
 fn warn_of_skipped(core: &Persistence, found: &Catalog) {

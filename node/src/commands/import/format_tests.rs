@@ -22,9 +22,12 @@ fn file(fields: &[(&str, &str)], records: &[u8]) -> Vec<u8> {
 
 /// Loads what a new node would choose in a directory with `files`.
 fn start(files: Files<'_>, dbfilename: &str) -> Result<TestNode, String> {
+    load_into(TestNode::new(), files, dbfilename)
+}
+
+fn load_into(node: TestNode, files: Files<'_>, dbfilename: &str) -> Result<TestNode, String> {
     let dir = tempfile::tempdir().unwrap();
     files.iter().for_each(|(name, bytes)| std::fs::write(dir.path().join(name), bytes).unwrap());
-    let node = TestNode::new();
     let sources = Source::all(dir.path().join(dbfilename));
     import::load(&node.core, sources.first().expect("a source")).map_err(|why| why.to_string())?;
     Ok(node)
@@ -96,6 +99,20 @@ fn index_definitions_of_dragonfly_are_translated() {
         v AS v VECTOR HNSW 8 DIM 2 DISTANCE_METRIC L2 INITIAL_CAP 1000 TYPE FLOAT32";
     assert_eq!(String::from_utf8(row.parts[0].join(&b' ')).unwrap(), wanted);
     assert_eq!(row.synonyms[&b"g"[..]], [b"auto".to_vec(), b"car".to_vec()].into());
+}
+
+#[test]
+fn indexes_of_dragonfly_leave_those_of_the_node_unchanged() {
+    let load = |node: TestNode, names: [&str; 2], kind: &str| {
+        let [first, second] = names.map(|name| format!("{name} ON HASH SCHEMA f AS f {kind}"));
+        let summary = file(&[("search-index", &first), ("search-index", &second), ("shard-count", "1")], b"");
+        load_into(node, &[("d-summary.dfs", &summary), ("d-0000.dfs", &file(&[], b""))], "dump.rdb").unwrap()
+    };
+    let node = load(load(TestNode::new(), ["both", "own"], "TEXT"), ["both", "theirs"], "TAG");
+    let catalog = node.core.engine.indexes.catalog();
+    let kinds =
+        catalog.iter().map(|row| format!("{} {}", row.name, row.parts[0].last().unwrap().escape_ascii()));
+    assert_eq!(Vec::from_iter(kinds), ["both TEXT", "own TEXT", "theirs TAG"]);
 }
 
 #[test]

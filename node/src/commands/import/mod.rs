@@ -40,7 +40,7 @@ use crate::core::NodeCore;
 use capstan_node_engine::persistence::import::ImportError as StartError;
 use capstan_node_engine::persistence::import::reading::{Item, Visitor};
 use capstan_node_engine::persistence::import::sources::Source;
-use capstan_node_engine::persistence::versions;
+use capstan_node_engine::persistence::{search_indexes, versions};
 use capstan_node_resp::key::{Key, KeyAt};
 use capstan_node_resp::{Error, Reply, Resp};
 use capstan_node_store::hash::Hasher;
@@ -452,14 +452,11 @@ pub(crate) fn load(core: &NodeCore, source: &Source) -> Result<(), StartError> {
         unknown => tracing::warn!("skipped because of leave-out-unknown: {unknown}"),
     }
     capstan_node_engine::persistence::libraries::imported(&core.disk, &filled.libraries, source)?;
-    let translated =
-        Some(&filled.dragonfly_indexes).filter(|it| !it.is_empty()).map(capstan_proto::search_index::encode);
-    capstan_node_engine::persistence::search_indexes::imported(
-        &core.disk,
-        filled.search_indexes.or(translated).as_deref(),
-        source,
-    )
-    .map_err(|why| StartError::Unknown(from.to_owned(), why))?;
+    search_indexes::imported(&core.disk, filled.search_indexes.as_deref(), source)
+        .and_then(|()| {
+            search_indexes::add_foreign(&core.disk, &filled.dragonfly_indexes).map_err(|why| why.to_string())
+        })
+        .map_err(|why| StartError::Unknown(from.to_owned(), why))?;
     let took = core.now().since(began);
     tracing::info!(
         keys = filled.keys,
