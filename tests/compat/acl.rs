@@ -213,3 +213,16 @@ fn failed_logins_are_throttled_and_unauthenticated_clients_dropped() {
     assert_eq!(guesser.0.reply().expect_err("closed").kind(), std::io::ErrorKind::UnexpectedEof);
     assert_eq!(admin.ask("PING"), "+PONG");
 }
+
+#[test]
+fn conditions_of_exec_need_permission_to_read_their_keys() {
+    let node = capstan_node(&[]).expect("a node");
+    let ask = |lines: &str| crate::starts::ask(node.address(), lines);
+    assert_eq!(ask("ACL SETUSER u on nopass +@all ~count %R~read %W~write"), "+OK");
+    let exec = |conditions: &str| ask(&format!("AUTH u any; MULTI; INCR count; EXEC {conditions}"));
+    for conditions in ["NX hidden", "XX hidden", "IFEQ write 1", "NX read IFNE hidden 1"] {
+        let replies = exec(conditions);
+        assert!(replies.contains("NOPERM"), "{conditions}: {replies}");
+    }
+    assert_eq!(exec("NX read IFNE read hidden"), "+OK;+OK;+QUEUED;*1\r\n:1");
+}

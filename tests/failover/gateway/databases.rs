@@ -23,11 +23,13 @@ fn texts(list: &Value) -> Vec<String> {
     items.iter().filter_map(Value::text).collect()
 }
 
-fn scan(client: &mut Talk) -> Vec<String> {
+/// Returns all keys that `command` finds. Its word `CURSOR` stands for the cursor.
+fn scan(client: &mut Talk, command: &str) -> Vec<String> {
     let (mut keys, mut cursor) = (Vec::new(), "0".to_owned());
     loop {
-        let reply = client.0.call(&["SCAN", &cursor, "COUNT", "25"]).expect("a reply");
-        let Some([next, found]) = reply.items() else { panic!("SCAN {cursor}: {reply:?}") };
+        let line = command.replace("CURSOR", &cursor);
+        let reply = client.0.call(&Vec::from_iter(line.split(' '))).expect("a reply");
+        let Some([next, found]) = reply.items() else { panic!("{line}: {reply:?}") };
         keys.extend(texts(found));
         cursor = next.text().expect("a cursor");
         if cursor == "0" {
@@ -46,9 +48,24 @@ fn assert_has_exactly(client: &mut Talk, keys: &[String]) {
     assert_eq!(client.ask("DBSIZE"), format!(":{}", keys.len()));
     let listed = texts(&client.0.call(&["KEYS", "*"]).expect("a reply"));
     assert_eq!(sorted(listed), sorted(keys.to_vec()), "KEYS");
-    assert_eq!(sorted(scan(client)), sorted(keys.to_vec()), "SCAN");
+    assert_eq!(sorted(scan(client, "SCAN CURSOR COUNT 25")), sorted(keys.to_vec()), "SCAN");
     let random = client.ask("RANDOMKEY");
     assert!(keys.contains(&random) || keys.is_empty() && random.is_empty(), "RANDOMKEY: {random}");
+}
+
+pub(super) fn assert_bless_scan_covers_all_shards(node: u16) {
+    let (mut client, mut pinned, keys) = (connect(node), connect_to_database(node, 1), spread_keys());
+    write(&mut client, &keys);
+    expect(&mut pinned, &[("SET pinned 1", "+OK"), ("BLESS SET pinned NO-EVICT", ":1")]);
+    let mut protected = Vec::from_iter(keys.into_iter().step_by(2));
+    protected.iter().for_each(|key| assert_eq!(client.ask(&format!("BLESS SET {key} NO-EVICT")), ":1"));
+    let mut found = scan(&mut client, "BLESS SCAN CURSOR NO-EVICT COUNT 5");
+    found.sort();
+    protected.sort();
+    assert_eq!(found, protected);
+    assert_eq!(scan(&mut pinned, "BLESS SCAN CURSOR NO-EVICT"), ["pinned"]);
+    expect_error(&mut client, "BLESS SCAN 0 FOREVER", &["syntax error"]);
+    expect(&mut client, &[("FLUSHALL", "+OK")]);
 }
 
 pub(super) fn assert_whole_database_commands_cover_all_shards(node: u16) {

@@ -139,4 +139,5 @@ fn sharded_cluster_answers_like_one_standalone_server() {
     pinned::assert_databases_are_isolated(node);
     pinned::assert_any_keys_work_together(node);
     databases::assert_whole_database_commands_cover_all_shards(node);
+    databases::assert_bless_scan_covers_all_shards(node);
 }

@@ -73,3 +73,17 @@ fn info_has_the_average_time_to_live_of_each_database() {
     let lines = "db0:keys=3,expires=2,avg_ttl=1500\r\ndb2:keys=1,expires=1,avg_ttl=200\r\n";
     assert!(info.contains(lines), "{info}");
 }
+
+#[test]
+fn node_that_is_full_of_protected_keys_answers_oom_until_a_mark_is_cleared() {
+    let value = "v".repeat(1000);
+    for policy in ["allkeys-random", "allkeys-lru", "volatile-ttl"] {
+        let mut bench = Bench::with_settings(&[("maxmemory", "1mb"), ("maxmemory-policy", policy)]);
+        let write = |i: u32| format!("MULTI\nSET k{i} {value} EX 1000\nBLESS SET k{i} NO-EVICT\nEXEC\n");
+        let keys = (0..2000).find(|i| bench.say(&write(*i)).contains("OOM")).expect(policy);
+        assert!(bench.say("SET more 1\n").starts_with("-OOM"), "{policy}");
+        assert_eq!(bench.say("DBSIZE\n"), format!(":{keys}\r\n"), "{policy}");
+        (0..keys).for_each(|i| bench.write(&format!("BLESS CLEAR k{i} NO-EVICT\n")));
+        bench.write("SET more 1\n");
+    }
+}
