@@ -10,8 +10,17 @@ type Files<'a> = &'a [(&'a str, &'a [u8])];
 
 /// Returns a zero-padded file of Dragonfly.
 fn file(fields: &[(&str, &str)], records: &[u8]) -> Vec<u8> {
+    file_of("df-v1.40.0", fields, records)
+}
+
+/// Returns a file of a release of Dragonfly that marks neither summaries nor shards.
+fn older_file(records: &[u8]) -> Vec<u8> {
+    file_of("df-v1.25.0", &[], records)
+}
+
+fn file_of(release: &str, fields: &[(&str, &str)], records: &[u8]) -> Vec<u8> {
     let mut bytes = b"REDIS0009".to_vec();
-    for (name, value) in [("df-ver", "df-v1.40.0")].iter().chain(fields) {
+    for (name, value) in [("df-ver", release)].iter().chain(fields) {
         bytes.push(0xfa);
         for text in [name, value] {
             capstan_node_datatype::rdb::output::plain(&mut bytes, text.as_bytes());
@@ -79,9 +88,37 @@ fn snapshot_with_a_missing_or_misplaced_file_is_refused() {
 
 #[test]
 fn renamed_summary_or_shard_is_refused() {
-    let ([shard, _], older_summary) = (shards(), file(&[], b""));
+    let ([shard, _], older_summary) = (shards(), older_file(b""));
     for bytes in [summary(), shard, older_summary] {
         assert!(refusal(&[("dump.rdb", &bytes)]).contains("only a part of a snapshot"));
+    }
+}
+
+#[test]
+fn empty_rdb_file_of_a_release_that_marks_its_summaries_loads() {
+    assert_eq!(start(&[("dump.rdb", &file(&[], b""))], "dump.rdb").unwrap().run_line("EXISTS a"), ":0\\r\\n");
+}
+
+#[test]
+fn keys_of_an_older_snapshot_show_a_missing_or_renamed_shard() {
+    let records = [0, 1, 2].map(|shard| {
+        let keys = (100..400).map(|number| format!("k{number}"));
+        let own = keys.filter(|key| xxhash_rust::xxh64::xxh64(key.as_bytes(), 120_577_240_643) % 3 == shard);
+        Vec::from_iter(own.flat_map(|key| format!("\x00\x04{key}\x01v").into_bytes()))
+    });
+    let (summary, [first, second, third]) = (older_file(b""), records.each_ref().map(|it| older_file(it)));
+    let files: Files<'_> = &[
+        ("d-summary.dfs", &summary),
+        ("d-0000.dfs", &first),
+        ("d-0001.dfs", &second),
+        ("d-0002.dfs", &third),
+    ];
+    assert!(refusal(&files[..3]).contains("one of 3 shards, but the file of shard 2 is missing"));
+    assert!(refusal(&[("dump.rdb", &second)]).contains("only a part of a snapshot"));
+    for whole in
+        [start(files, "dump.rdb"), start(&[("dump.rdb", &older_file(&records.concat()))], "dump.rdb")]
+    {
+        assert_eq!(whole.unwrap().run_line("EXISTS k100 k250 k399"), ":3\\r\\n");
     }
 }
 

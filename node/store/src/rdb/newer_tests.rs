@@ -258,6 +258,12 @@ fn incomplete_parts_and_blocks_are_refused() {
 }
 
 #[test]
+fn older_graph_without_nodes_may_end_a_block() {
+    let file = whole(&[DRAGONFLY, b"\xca", &text(&lz4(b"\xde\x03i:v\x00")), PLAIN]);
+    assert_eq!(lines(&file).unwrap(), ["0/plain: v"]);
+}
+
+#[test]
 fn compressed_file_is_followed_by_its_plain_rest_and_refused_if_cut() {
     let contents = PLAIN.repeat(30_000);
     for (codec, frame) in [(1, lz4(&contents)), (2, zstandard(&contents))] {

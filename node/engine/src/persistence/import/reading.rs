@@ -92,8 +92,8 @@ pub struct Window<'s, R: Read> {
     file: Decompressed<R>,
     /// Number of bytes of the file that were reported as progress.
     reported_bytes: u64,
-    /// Whether all other files of a snapshot of Dragonfly are read too.
-    is_in_snapshot: bool,
+    /// The number of shard files, if all other files of a snapshot of Dragonfly are read too.
+    shard_files: Option<u64>,
     bytes: Vec<u8>,
     /// Number of leading `bytes` that have been parsed.
     consumed: usize,
@@ -109,7 +109,7 @@ impl<'s, R: Read> Window<'s, R> {
             visit: show,
             file,
             reported_bytes: 0,
-            is_in_snapshot: false,
+            shard_files: None,
             bytes: Vec::new(),
             consumed: 0,
             offset: 0,
@@ -137,9 +137,9 @@ impl<'s, R: Read> Window<'s, R> {
         Ok(read > 0)
     }
 
-    /// Reads one of the files of a snapshot of Dragonfly.
-    pub(super) fn snapshot_part(&mut self, hasher: &Hasher) -> Result<(), Unreadable> {
-        self.is_in_snapshot = true;
+    /// Reads one of the files of a snapshot of Dragonfly that has `shard_files` besides its summary.
+    pub(super) fn snapshot_part(&mut self, hasher: &Hasher, shard_files: u64) -> Result<(), Unreadable> {
+        self.shard_files = Some(shard_files);
         self.dump(hasher)
     }
 
@@ -156,7 +156,7 @@ impl<'s, R: Read> Window<'s, R> {
             if let Some(why) = refusal {
                 return Err(Unreadable::InlineUpdate(self.offset, why));
             }
-            if reading.is_snapshot_part() && !self.is_in_snapshot {
+            if reading.is_snapshot_part() && self.shard_files.is_none() {
                 return Err(Unreadable::SnapshotPart);
             }
             match step {
@@ -165,7 +165,13 @@ impl<'s, R: Read> Window<'s, R> {
                 Err(trouble) => return Err(trouble.into()),
             }
         }
-        Ok(self.file.finish_frame()?)
+        match (reading.shards_min(), self.shard_files) {
+            (2.., None) => Err(Unreadable::SnapshotPart),
+            (shards, Some(files)) if shards > files => Err(Unreadable::Snapshot(format!(
+                "its keys are those of one of {shards} shards, but the file of shard {files} is missing"
+            ))),
+            _ => Ok(self.file.finish_frame()?),
+        }
     }
 
     /// Reads an append-only file. If it ends with an incomplete command or transaction, as after a crash,

@@ -113,7 +113,9 @@ impl Source {
     pub fn read(&self, hasher: &Hasher, visit: Visitor<'_>) -> Result<Option<String>, ImportError> {
         let mut torn: Option<(PathBuf, u64)> = None;
         let is_snapshot = Snapshot::of(self.path()).is_some();
-        for path in self.files()? {
+        let files = self.files()?;
+        let shard_files = files.len().saturating_sub(1) as u64;
+        for path in files {
             if let Some((before, offset)) = torn {
                 return Err(ImportError::File(before, Unreadable::Commands(offset)));
             }
@@ -122,7 +124,7 @@ impl Source {
             match !matches!(self, Self::AppendOnly(_))
                 || path.extension().is_some_and(|ending| ending == "rdb")
             {
-                _ if is_snapshot => window.snapshot_part(hasher).map_err(error_in(&path))?,
+                _ if is_snapshot => window.snapshot_part(hasher, shard_files).map_err(error_in(&path))?,
                 true => window.dump(hasher).map_err(error_in(&path))?,
                 false => {
                     torn = window

@@ -6,6 +6,7 @@
 
 use super::compressed::{Codec, Frame};
 use super::read::NextKey;
+use super::shards::ShardCount;
 use super::{DATABASE, EXPIRES, RdbFileError, RdbItem, RdbReader};
 use crate::rdb::FormatError;
 use crate::rdb::input::Input;
@@ -15,6 +16,9 @@ use std::ops::RangeInclusive;
 
 /// The auxiliary field with the release of Dragonfly.
 pub const DRAGONFLY_FIELD: &str = "df-ver";
+
+/// The first release that is known to write the number of shards into a summary.
+const MARKED_SUMMARY_RELEASE: [u32; 2] = [1, 40];
 
 pub(super) const OPCODES: RangeInclusive<u8> = 200..=240;
 const ZSTANDARD_BLOCK: u8 = 201;
@@ -57,6 +61,9 @@ struct SplitKey {
 pub(super) struct State {
     /// Whether the file has a record that only the files of a snapshot with several files have.
     is_snapshot_part: bool,
+    /// Whether the release that wrote the file would have marked it, if it were a summary.
+    marks_summaries: bool,
+    pub(super) shard_count: ShardCount,
     is_in_block: bool,
     split_keys: BTreeMap<u32, SplitKey>,
     /// The total size of the parts so far.
@@ -64,15 +71,27 @@ pub(super) struct State {
 }
 
 impl RdbReader<'_> {
-    /// Returns whether the records so far show that this is only one file of a snapshot of Dragonfly. An older
-    /// summary has no mark, so every file of Dragonfly without a key counts as one.
+    /// Returns whether the records so far show that this is only one file of a snapshot of Dragonfly. The summary of
+    /// an older release has no mark, so every file of such a release without a key counts as one.
     pub const fn is_snapshot_part(&self) -> bool {
-        self.dragonfly.is_snapshot_part
-            || (self.dialect.names_dragonfly && self.has_ended() && !self.has_keys)
+        let may_be_summary = self.dialect.names_dragonfly && !self.dragonfly.marks_summaries;
+        self.dragonfly.is_snapshot_part || (may_be_summary && self.has_ended() && !self.has_keys)
+    }
+
+    /// Returns the number of shards of the Dragonfly that wrote the file, if its keys are those of one shard, and
+    /// otherwise 1. Call this at the end of the file.
+    pub fn shards_min(&self) -> u64 {
+        self.dragonfly.shard_count.at_least()
     }
 
     pub(super) fn dragonfly_field(&mut self, name: &[u8], value: &[u8], visit: &mut impl FnMut(RdbItem<'_>)) {
-        self.dialect.names_dragonfly |= name == DRAGONFLY_FIELD.as_bytes();
+        if name == DRAGONFLY_FIELD.as_bytes() {
+            let release = String::from_utf8_lossy(value);
+            let numbers =
+                release.trim_start_matches("df-v").split('.').map_while(|it| it.parse::<u32>().ok());
+            self.dragonfly.marks_summaries = numbers.ge(MARKED_SUMMARY_RELEASE);
+            self.dialect.names_dragonfly = true;
+        }
         match name {
             _ if !self.dialect.may_be_dragonfly() => {}
             b"search-index" => visit(RdbItem::DragonflySearch(SearchDefinition::Index(value))),
@@ -95,7 +114,7 @@ impl RdbReader<'_> {
             ZSTANDARD_BLOCK => self.block(Codec::Zstandard, &input.text().map_err(between)?, visit),
             LZ4_BLOCK => self.block(Codec::Lz4, &input.text().map_err(between)?, visit),
             KEY_FLAGS => skip_key_flags(input).map_err(between),
-            VECTOR_GRAPH => skip_vector_graph(input).map_err(between),
+            VECTOR_GRAPH => self.skip_vector_graph(input).map_err(between),
             DOCUMENT_NUMBERS => skip_document_numbers(input).map_err(between),
             KEY_PART => {
                 let (id, len) = (word(input).map_err(between)?, word(input).map_err(between)?);
@@ -103,6 +122,26 @@ impl RdbReader<'_> {
             }
             unknown => Err(between(FormatError::UnknownType(unknown))),
         }
+    }
+
+    fn skip_vector_graph(&self, input: &mut Input<'_>) -> Result<(), FormatError> {
+        let (_index, first) = (input.text()?, input.number()?);
+        // Newer releases write an entry point before the number of nodes, which then is never zero. In older ones, the
+        // number is followed by the zero id of the first node, or, if there is no node, by an opcode or the
+        // end of a block.
+        let has_entry_point = match input.rest().first() {
+            Some(byte) => matches!(byte, 1..0xc0),
+            None if self.dragonfly.is_in_block => false,
+            None => return Err(FormatError::Truncated),
+        };
+        for _ in 0..if has_entry_point { input.number()? } else { first } {
+            let _ids = input.take(size_of::<u32>() + size_of::<u64>())?;
+            for _level in 0..=word(input)? {
+                let links = word(input)? as usize;
+                input.take(links.saturating_mul(size_of::<u32>()))?;
+            }
+        }
+        Ok(())
     }
 
     const fn corrupt(&self, why: &'static str) -> RdbFileError {
@@ -232,19 +271,4 @@ fn skip_key_flags(input: &mut Input<'_>) -> Result<(), FormatError> {
 fn skip_document_numbers(input: &mut Input<'_>) -> Result<(), FormatError> {
     let (_shard, _index) = (input.number()?, input.text()?);
     (0..input.count()?).try_for_each(|_| input.text().and_then(|_| input.number()).map(drop))
-}
-
-fn skip_vector_graph(input: &mut Input<'_>) -> Result<(), FormatError> {
-    let (_index, first) = (input.text()?, input.number()?);
-    // Newer releases write an entry point before the number of nodes, which then is never zero. In older ones, the
-    // number is followed by the zero id of the first node, or by an opcode if there is no node.
-    let has_entry_point = matches!(input.rest().first().ok_or(FormatError::Truncated)?, 1..0xc0);
-    for _ in 0..if has_entry_point { input.number()? } else { first } {
-        let _ids = input.take(size_of::<u32>() + size_of::<u64>())?;
-        for _level in 0..=word(input)? {
-            let links = word(input)? as usize;
-            input.take(links.saturating_mul(size_of::<u32>()))?;
-        }
-    }
-    Ok(())
 }

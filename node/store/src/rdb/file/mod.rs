@@ -7,6 +7,7 @@ mod compressed;
 mod dragonfly;
 mod inline;
 mod read;
+mod shards;
 mod write;
 
 pub use compressed::{COMPRESSED_MAGIC, Decompressed};

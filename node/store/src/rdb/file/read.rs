@@ -270,6 +270,9 @@ impl<'h> RdbReader<'h> {
                 return Err(RdbFileError::Key { at, key: key.into(), fault });
             }
         }
+        if self.dialect.may_be_dragonfly() {
+            self.dragonfly.shard_count.note(&key);
+        }
         (self.next.expires, self.next.is_protected, self.has_keys) = (None, false, true);
         Ok(())
     }
