@@ -244,3 +244,67 @@ fn inspect_takes_single_files_too() {
     Damage::Flipped.done_to(&top.path().join("dump/dump.rdb"));
     assert_eq!(inspect("dump/dump.rdb").status.code(), Some(1));
 }
+
+/// A file of each newer format without a checksum, so that damage reaches its decoder. The second element of a pair is
+/// the offset of a byte that holds a length or a count.
+const NEWER_FILES: [(&[u8], usize); 8] = [
+    // A hash template.
+    (b"REDIS0015\xf2\x07\x02\x03age\x04name\x20\x01b\x07\x0241\x03bob\xff\0\0\0\0\0\0\0\0", 11),
+    // A Roaring bitmap.
+    (
+        b"REDIS0017\x21\x01b\x01\x1e\x01\0\0\0\0\0\0\0\0\0\0\0\x3a\x30\0\0\x01\0\0\0\0\0\0\0\x10\0\0\0\x03\0\xff\0\0\0\0\0\0\0\0",
+        13,
+    ),
+    // A count-min sketch of version 1.
+    (
+        b"REDIS0017\x07\x03cms\x81\x08\xc4\xa4\xf96\x0f\x10\x01\x02\x01\x02\x02\x02\x05\x02\x04\x05\x08\x05\0\0\0\x05\0\0\0\0\
+          \xff\0\0\0\0\0\0\0\0",
+        32,
+    ),
+    // Valkey's LZ4 and Zstandard.
+    (b"VCS\x01\x01\0\x01\x04\"M\x18d@\xa7\x1d\0\0\x80VALKEY081\xfe\0\0\x05plain\x01v\xff\0\0\0\0\0\0\0\0\0\0\0\0@\xc6,\x1a", 14),
+    (b"VCS\x01\x02\0\x01(\xb5/\xfd\x04X\xe9\0\0VALKEY081\xfe\0\0\x05plain\x01v\xff\0\0\0\0\0\0\0\0\x9b\xd9~\x91", 12),
+    // Dragonfly's compressed block, key in parts, and hash with expiring fields.
+    (
+        b"REDIS0009\xca&\x04\"M\x18l@\x0b\0\0\0\0\0\0\0|\x0b\0\0\x80\xfe\0\0\x05plain\x01v\0\0\0\0Vn>\xfa\xff\0\0\0\0\0\0\0\0",
+        10,
+    ),
+    (b"REDIS0009\xe0\x01\0\0\0\x06\0\0\0\x02\x01s\x02\x01a\xe0\x01\0\0\0\x02\0\0\0\x01b\xff\0\0\0\0\0\0\0\0", 14),
+    (b"REDIS0009\x1f\x01h\x01\x01f\x011\xc0\xff\xff\0\0\0\0\0\0\0\0", 12),
+];
+
+/// Runs `capstan inspect` with at most 256 MiB of memory on a directory that has each of `files` as the only shard of a
+/// snapshot, which may have any format. Returns the exit code and the output.
+fn inspect_in_little_memory(files: &[Vec<u8>]) -> (Option<i32>, String) {
+    let dir = tempfile::tempdir().expect("a directory");
+    for (number, bytes) in files.iter().enumerate() {
+        let summary = b"REDIS0009\xfa\x0bshard-count\x011\xff\0\0\0\0\0\0\0\0";
+        std::fs::write(dir.path().join(format!("{number}-summary.dfs")), summary).expect("written");
+        std::fs::write(dir.path().join(format!("{number}-0000.dfs")), bytes).expect("written");
+    }
+    let mut command = utility("sh");
+    command.args(["-c", "ulimit -d 262144 && exec \"$@\"", "-"]).arg(capstan_binary().expect("built"));
+    let output = command.arg("inspect").arg(dir.path()).output_in_time().expect("it runs");
+    (output.status.code(), String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned())
+}
+
+#[test]
+fn damaged_files_of_newer_servers_are_refused_in_little_memory() {
+    for (file, count_at) in NEWER_FILES {
+        let (code, output) = inspect_in_little_memory(&[file.to_vec()]);
+        assert!(code == Some(0) && output.contains("1 keys"), "{}: {output}", file.escape_ascii());
+
+        let with_huge_number = |at: usize| [&file[..at], b"\x80\x7f\xff\xff\xff", &file[at + 1..]].concat();
+        let mut refused = Vec::from_iter((0..file.len()).map(|len| file[..len].to_vec()));
+        refused.push(with_huge_number(count_at));
+        let (code, output) = inspect_in_little_memory(&refused);
+        let errors = output.matches("Put another copy").count();
+        assert!(code == Some(1) && errors == refused.len(), "{}: {output}", file.escape_ascii());
+
+        // Damage within a key or a value cannot be noticed, but no damage may abort the process.
+        let flipped = |at: usize| [&file[..at], &[!file[at]], &file[at + 1..]].concat();
+        let damaged = Vec::from_iter((0..file.len()).flat_map(|at| [with_huge_number(at), flipped(at)]));
+        let (code, output) = inspect_in_little_memory(&damaged);
+        assert!(code == Some(1) && !output.contains("panicked"), "{}: {output}", file.escape_ascii());
+    }
+}
