@@ -29,7 +29,7 @@ pub(crate) async fn run(core: Arc<NodeCore>) {
         if compression.is_training_due() {
             let shared = Arc::clone(engine);
             let training = move || shared.lanes.compression().train(TrainingReason::Routine);
-            let Some(()) = Offload::of(&engine.env).run(training).await else { return };
+            let Some(_) = Offload::of(&engine.env).run(training).await else { return };
         }
         let (began, was_converting) = (core.now(), converter.is_converting());
         let progress = work(engine, &mut converter);

@@ -66,6 +66,12 @@ impl Shadow {
         self.keys
     }
 
+    /// Returns the bytes of the keys and their tables.
+    #[must_use]
+    pub fn occupied(&self) -> usize {
+        self.lanes.iter().flat_map(Lane::slots).map(|(_, table)| table.occupied()).sum()
+    }
+
     /// Applies an effect from the log, if the copy of its slot has started. Earlier effects are ignored,
     /// because the copied keys will include them.
     #[inline]

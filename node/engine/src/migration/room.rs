@@ -130,9 +130,7 @@ impl<'a> Room<'a> {
 
     /// Returns the share of the reservation that `bytes` of uncompressed keys take up.
     pub(super) fn with_indexes(&self, bytes: usize) -> u64 {
-        let (stored_bytes, saved_bytes) =
-            (self.engine.lanes.memory().max(1), self.engine.lanes.compression().stats().saved_bytes);
-        let stored_share = stored_bytes as f64 / (stored_bytes + saved_bytes) as f64;
+        let stored_share = self.engine.memory.stored_share();
         (bytes as f64 * stored_share * self.expected_bytes() as f64 / self.key_bytes.max(1) as f64) as u64
     }
 
@@ -146,7 +144,7 @@ impl<'a> Room<'a> {
         }
         if staging.is_exceeded(0) && self.engine.lanes.compression().is_on() {
             let (lanes, slots) = (Arc::clone(&self.engine.lanes), self.slots.clone());
-            Offload::of(&self.engine.env).run(move || lanes.compress_arrived(slots.slots())).await;
+            Offload::of(&self.engine.env).run(move || lanes.compress_arrived(&slots)).await;
         }
         let is_exceeded = staging.is_exceeded(0);
         if is_exceeded && self.may_evict {

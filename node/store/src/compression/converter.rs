@@ -1,14 +1,15 @@
 //! Brings the stored keys into line with the setting and the newest dictionary, in short steps under one lane's lock.
 
+use super::goal::Goal;
 use super::sample::compressible_value;
-use super::{Compression, Dictionary, TrainingReason};
+use super::{Compression, DICTIONARIES_MAX, TrainingReason};
 use crate::compaction::Progress;
 use crate::lane::Lane;
 use crate::lanes::Lanes;
 use crate::raw::StoredEntry;
 use crate::shadow::Shadow;
+use crate::slot_set::SlotSet;
 use capstan_base::slot::Slot;
-use std::sync::Weak;
 use std::sync::atomic::Ordering::Relaxed;
 
 /// A step ends when it has converted values of this many bytes, which takes about 100 microseconds.
@@ -17,29 +18,6 @@ const STEP_BYTES: usize = 16 << 10;
 const BUCKET_BYTES: usize = 16;
 /// While memory is plentiful, another walk waits for one idle step for each of this many steps that the last took.
 const STEPS_PER_IDLE_STEP: usize = 50;
-
-/// What a walk makes of the entries.
-#[derive(Debug)]
-struct Goal {
-    is_on: bool,
-    newest: Option<Weak<Dictionary>>,
-    /// Its entries are converted even if that makes them larger.
-    retiring: Option<Weak<Dictionary>>,
-}
-
-impl Goal {
-    fn of(compression: &Compression) -> Self {
-        Self {
-            is_on: compression.is_on(),
-            newest: compression.newest_dictionary(),
-            retiring: compression.dictionary_to_retire(),
-        }
-    }
-}
-
-fn is_compressed_with(entry: &StoredEntry, dictionary: Option<&Weak<Dictionary>>) -> bool {
-    entry.dictionary().zip(dictionary).is_some_and(|(own, other)| std::ptr::eq(own, other.as_ptr()))
-}
 
 /// Where a walk continues within a slot.
 #[derive(Debug, Clone, Copy, Default)]
@@ -51,33 +29,45 @@ struct SlotCursor {
 
 impl Lane {
     /// Converts the entry in `bucket`, and returns the bytes that it has processed.
-    fn convert_bucket(&mut self, slot: Slot, bucket: usize, goal: &Goal, may_grow: bool) -> usize {
+    fn convert_bucket(&mut self, slot: Slot, bucket: usize, goal: &mut Goal, may_grow: bool) -> usize {
         let entry = self.slots[slot.index() >> self.shift].entries.get_bucket(bucket);
-        let Some(stored) =
-            entry.filter(|entry| !goal.is_on || !is_compressed_with(entry, goal.newest.as_ref()))
-        else {
-            return 0;
-        };
+        let Some(stored) = entry.filter(|entry| !goal.is_met_by(entry)) else { return 0 };
         let (len, was_compressed) = (stored.inline_len(), stored.is_compressed());
-        let must_convert = may_grow && (!goal.is_on || is_compressed_with(stored, goal.retiring.as_ref()));
-        let compressed = if goal.is_on {
+        if !goal.is_on {
+            if was_compressed && may_grow {
+                self.expand_compressed(slot, bucket);
+            }
+            return if was_compressed { len } else { 0 };
+        }
+        let compressed = {
             let entry = stored.expanded();
             let Some(value) = compressible_value(&entry) else { return 0 };
-            match goal.newest {
-                Some(_) => self.compression.shared.compress(&entry, value),
-                None => self.compression.sample_and_compress(&entry),
+            let compressed = self.compression.shared.compress(&entry, value);
+            let new_bytes =
+                compressed.as_ref().map_or_else(|| stored.expanded_bytes(), StoredEntry::allocated);
+            match (new_bytes.saturating_sub(stored.allocated()), goal.older_dictionary_of(stored)) {
+                // A value that an older dictionary serves better is left out, or dictionaries could take turns forever.
+                (0, _) => self.compression.sample(value),
+                (_, Some(older)) if older.is_retiring && may_grow => {}
+                (growth_bytes, Some(older)) => {
+                    older.advantage_bytes += growth_bytes;
+                    return len;
+                }
+                (_, None) => {
+                    // Values that are left from before compression was turned off train its first dictionary.
+                    if goal.newest.is_none() {
+                        self.compression.sample(value);
+                    }
+                    return len;
+                }
             }
-        } else {
-            None
+            compressed
         };
         match compressed {
-            Some(compressed) if must_convert || compressed.allocated() <= stored.allocated() => {
-                self.change_form(slot, bucket, compressed);
-            }
-            None if must_convert && was_compressed => self.expand_compressed(slot, bucket),
-            Some(_) | None => {}
+            Some(compressed) => self.change_form(slot, bucket, compressed),
+            None => self.expand_compressed(slot, bucket),
         }
-        if goal.is_on || was_compressed { len } else { 0 }
+        len
     }
 
     /// Converts the entries of `slot` from `cursor` on, while `budget_bytes` lasts.
@@ -85,7 +75,7 @@ impl Lane {
         &mut self,
         slot: Slot,
         cursor: &mut SlotCursor,
-        goal: &Goal,
+        goal: &mut Goal,
         may_grow: bool,
         budget_bytes: &mut usize,
     ) -> Progress {
@@ -129,7 +119,8 @@ impl Walk {
                 (self.lane, self.slot) = (self.lane + 1, 0);
                 return;
             };
-            let progress = lane.convert_slot(slot, &mut self.cursor, &self.goal, has_room, &mut budget_bytes);
+            let progress =
+                lane.convert_slot(slot, &mut self.cursor, &mut self.goal, has_room, &mut budget_bytes);
             self.slot += usize::from(progress == Progress::Done);
         }
     }
@@ -164,6 +155,10 @@ impl Converter {
             if walk.goal.newest.is_some() {
                 compression.awaits_first_conversion.store(false, Relaxed);
             }
+            if has_room && walk.goal.retire_dictionaries(compression) {
+                walk.lane = 0;
+                return Progress::More;
+            }
             compression.needs_compaction.fetch_or(walk.has_new_goal && walk.goal.newest.is_some(), Relaxed);
             (self.idle_steps_left, self.walk) = (walk.steps / STEPS_PER_IDLE_STEP, None);
             return Progress::More;
@@ -194,30 +189,51 @@ impl Converter {
     }
 }
 
+/// Trains dictionaries and calls `convert` for each, until the values that it samples yield no better one. Returns the last
+/// goal. Blocking.
+fn convert_until_stable(compression: &Compression, mut convert: impl FnMut(&mut Goal)) -> Goal {
+    compression.train(TrainingReason::OutOfMemory);
+    let mut goal = Goal::of(compression);
+    for _ in 0..if goal.is_on { DICTIONARIES_MAX } else { 0 } {
+        convert(&mut goal);
+        if !compression.train(TrainingReason::OutOfMemory) {
+            break;
+        }
+        goal = Goal::of(compression);
+    }
+    goal
+}
+
 impl Lanes {
-    /// Trains a dictionary, and recompresses the keys in `slots` that it shrinks. Blocking.
-    pub fn compress_arrived(&self, slots: impl Iterator<Item = Slot>) {
-        self.compression().train(TrainingReason::OutOfMemory);
-        let goal = Goal::of(self.compression());
-        for slot in slots.filter(|_| goal.is_on && goal.newest.is_some()) {
-            let mut cursor = SlotCursor::default();
-            loop {
-                let (mut lane, mut budget_bytes) = (self.lock(self.of(slot)), STEP_BYTES);
-                if lane.convert_slot(slot, &mut cursor, &goal, false, &mut budget_bytes) == Progress::Done {
-                    break;
+    /// Trains dictionaries, and recompresses the keys in `slots` that they shrink. Blocking.
+    pub fn compress_arrived(&self, slots: &SlotSet) {
+        convert_until_stable(self.compression(), |goal| {
+            for slot in slots.slots() {
+                let mut cursor = SlotCursor::default();
+                loop {
+                    let (mut lane, mut budget_bytes) = (self.lock(self.of(slot)), STEP_BYTES);
+                    if lane.convert_slot(slot, &mut cursor, goal, false, &mut budget_bytes) == Progress::Done
+                    {
+                        break;
+                    }
                 }
             }
-        }
+        });
     }
 }
 
 impl Shadow {
-    /// Trains a dictionary, and recompresses the shadow's keys that it shrinks. Blocking.
+    /// Trains dictionaries, and recompresses the shadow's keys so that they take the least memory. Blocking.
     pub fn compress(&mut self, compression: &Compression) {
-        compression.train(TrainingReason::OutOfMemory);
-        let (goal, mut budget_bytes) = (Goal::of(compression), usize::MAX);
-        for slot in Slot::all().filter(|_| goal.is_on && goal.newest.is_some()) {
-            self.lane(slot).convert_slot(slot, &mut SlotCursor::default(), &goal, false, &mut budget_bytes);
+        let mut convert = |goal: &mut Goal| {
+            let mut budget_bytes = usize::MAX;
+            for slot in Slot::all() {
+                self.lane(slot).convert_slot(slot, &mut SlotCursor::default(), goal, true, &mut budget_bytes);
+            }
+        };
+        let mut goal = convert_until_stable(compression, &mut convert);
+        if goal.retire_dictionaries(compression) {
+            convert(&mut goal);
         }
     }
 }

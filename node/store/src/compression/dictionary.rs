@@ -1,7 +1,8 @@
 //! Zstandard with a trained dictionary. A frame is stored without its headers, which follow from two lengths.
 
+use super::sample::Values;
 use crate::lanes::memory::MemorySum;
-use crate::raw::StoredEntry;
+use crate::raw::{StoredEntry, dictionary_header};
 use std::cell::RefCell;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
@@ -12,8 +13,6 @@ const LEVEL: i32 = 3;
 const MAGIC: [u8; 4] = zstd_safe::MAGICNUMBER.to_le_bytes();
 /// Where a trained dictionary has its id. With an id of 0, frames omit it.
 const ID_BYTES: std::ops::Range<usize> = 4..8;
-/// A dictionary has this fraction of the bytes from which it is trained.
-const SAMPLE_TO_DICTIONARY_RATIO: usize = 14;
 /// A value is compressed only if that saves this fraction of it, and at least `SAVING_BYTES_MIN`.
 const SAVING_DIVISOR: usize = 8;
 const SAVING_BYTES_MIN: usize = 16;
@@ -114,25 +113,28 @@ impl Dictionary {
 /// newest dictionary has them.
 pub(super) struct Compressor {
     tables: CDict<'static>,
+    /// The content of the dictionary, from which the next one begins.
+    pub(super) content: Vec<u8>,
     pub(super) dictionary: Arc<Dictionary>,
     charge: Charge,
 }
 
 impl Compressor {
-    /// Trains a dictionary on `values`, which is the concatenation of values with the given `lengths`. Blocking.
-    pub(super) fn train(values: &[u8], lengths: &[usize]) -> Option<Self> {
-        crate::raw::system_heap::return_large_blocks();
-        let mut trained = Vec::with_capacity(values.len() / SAMPLE_TO_DICTIONARY_RATIO);
-        match zstd_safe::train_from_buffer(&mut trained, values, lengths) {
-            Ok(_) => trained.get_mut(ID_BYTES)?.fill(0),
-            // The values are too uniform for training. Any text can serve as a dictionary, after a byte that no trained
-            // one begins with.
-            Err(_) => trained = [&[0], values.get(..*lengths.first()?)?].concat(),
-        }
+    /// Makes a dictionary of `content`, with entropy tables that suit `values`. Blocking.
+    pub(super) fn new(content: Vec<u8>, values: &Values) -> Option<Self> {
+        let trained = match dictionary_header::with_header(&content, &values.bytes, &values.lengths, LEVEL) {
+            Some(mut trained) => {
+                trained.get_mut(ID_BYTES)?.fill(0);
+                trained
+            }
+            // The values are too uniform for such tables. Any text can serve as a dictionary, after a byte that no header
+            // begins with.
+            None => [&[0], &content[..]].concat(),
+        };
         let (tables, expanding) = (CDict::try_create(&trained, LEVEL)?, DDict::try_create(&trained)?);
         let charge = Charge::new(expanding.sizeof());
         let dictionary = Arc::new(Dictionary { tables: expanding, saved_bytes: AtomicUsize::new(0), charge });
-        Some(Self { charge: Charge::new(tables.sizeof()), tables, dictionary })
+        Some(Self { charge: Charge::new(tables.sizeof() + content.len()), tables, content, dictionary })
     }
 
     /// Makes the tables count as used memory. Those of a rejected dictionary must cause no eviction.

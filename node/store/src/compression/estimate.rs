@@ -34,7 +34,7 @@ impl Lanes {
                 }
             }
         }
-        let Some(compressor) = sample.is_usable().then(|| sample.train()).flatten() else {
+        let Some(compressor) = sample.is_usable().then(|| sample.extend(&[])).flatten() else {
             return 0;
         };
         let saved_share =

@@ -50,14 +50,18 @@ impl LaneCompression {
     }
 
     #[inline(never)]
-    pub(super) fn sample_and_compress(&mut self, entry: &Entry) -> Option<StoredEntry> {
+    fn sample_and_compress(&mut self, entry: &Entry) -> Option<StoredEntry> {
         let value = compressible_value(entry)?;
+        self.sample(value);
+        self.shared.compress(entry, value)
+    }
+
+    pub(super) fn sample(&mut self, value: &[u8]) {
         self.unsampled_values += 1;
         if self.unsampled_values >= self.shared.sampling_interval.load(Relaxed) {
             self.unsampled_values = 0;
             self.shared.add_to_sample(value);
         }
-        self.shared.compress(entry, value)
     }
 }
 

@@ -4,7 +4,8 @@
 //! entry as it is. An edit expands the entry in place until it is no longer among the lane's latest edits (`lane.rs`).
 //!
 //! Some of the written values form a sample. Whenever that is full, a thread that may block judges the dictionary by it,
-//! and trains a better one if the data has changed or grown. A [`Converter`] then applies that to the stored keys.
+//! and extends it if the data has changed or grown (`content.rs`). A [`Converter`] then applies the new dictionary to the
+//! stored keys. An older dictionary stays only while it saves more memory than it takes (`goal.rs`).
 //!
 //! # Invariants
 //!
@@ -12,9 +13,11 @@
 //!   nothing is logged. So scans, copies, WATCH and replicas cannot notice it.
 //! * The converter makes an entry larger only while the node has room.
 
+mod content;
 mod converter;
 mod dictionary;
 mod estimate;
+mod goal;
 mod lane;
 mod sample;
 
@@ -33,7 +36,7 @@ use std::sync::{Arc, Weak};
 use tokio::sync::Notify;
 
 /// The maximum number of dictionaries that have entries.
-const DICTIONARIES_MAX: usize = 8;
+const DICTIONARIES_MAX: usize = 16;
 /// The sampling interval grows by one for each of this many bytes that the node stores, so that a sample fills whenever
 /// about a quarter of the data has been written.
 const BYTES_PER_SAMPLING_STEP: usize = 4 << 20;
@@ -42,8 +45,10 @@ const SAMPLING_INTERVAL_MAX: usize = 64;
 /// `GROWTH_FACTOR`.
 const RATIO_CHANGE_MIN: f64 = 0.1;
 const GROWTH_FACTOR: usize = 4;
-/// A new dictionary must reduce the size of the test values to this fraction.
-const IMPROVED_RATIO_MAX: f64 = 0.95;
+/// New content must reduce the size of the test values to this fraction.
+const EXTENDED_RATIO_MAX: f64 = 0.95;
+/// New entropy tables for the same content must reduce it to this fraction.
+const RETUNED_RATIO_MAX: f64 = 0.9;
 
 /// The state of compression that all lanes of a node share, including those of its shadows.
 pub struct Compression {
@@ -82,6 +87,16 @@ pub struct Compression {
 struct Training {
     ratio: f64,
     stored_bytes: usize,
+    /// Whether it has added to the content of a dictionary. The next sample may then add more.
+    has_extended: bool,
+}
+
+/// A dictionary that is better than the newest one.
+struct Candidate {
+    compressor: Compressor,
+    /// The share of their bytes that the test values keep with it.
+    ratio: f64,
+    has_new_content: bool,
 }
 
 /// Why training is requested.
@@ -227,19 +242,19 @@ impl Compression {
     }
 
     /// Uses the sample if it is ready, and trains a better dictionary if the data needs one. If compression has been turned
-    /// off, drops what training has left instead. Blocking.
-    pub fn train(&self, reason: TrainingReason) {
+    /// off, drops what training has left instead. Returns whether there is a new dictionary. Blocking.
+    pub fn train(&self, reason: TrainingReason) -> bool {
         if reason == TrainingReason::Routine && self.must_forget_training.swap(false, Relaxed) {
             self.forget_training();
         }
         if !self.is_on() || reason == TrainingReason::Routine && !self.is_sample_full.load(Relaxed) {
-            return;
+            return false;
         }
         let mut last_training = self.last_training.lock();
         let sample = {
             let mut sample = self.sample.lock();
             if !(sample.is_full() || reason == TrainingReason::OutOfMemory && sample.is_usable()) {
-                return;
+                return false;
             }
             self.is_sample_full.store(true, Relaxed);
             std::mem::take(&mut *sample)
@@ -249,28 +264,49 @@ impl Compression {
         let ratio = current_ratio.unwrap_or_else(|| sample.ratio_without_dictionary());
         let is_due = last_training.is_none_or(|last| {
             reason == TrainingReason::OutOfMemory
+                || last.has_extended
                 || (ratio / last.ratio - 1.0).abs() >= RATIO_CHANGE_MIN
                 || stored_bytes / GROWTH_FACTOR >= last.stored_bytes
         });
+        let mut is_adopted = false;
         if is_due {
-            let candidate = sample.train().map(|compressor| (sample.ratio_with(&compressor), compressor));
-            match candidate
-                .filter(|(new_ratio, _)| *new_ratio <= current_ratio.unwrap_or(1.0) * IMPROVED_RATIO_MAX)
-            {
-                Some((ratio, compressor)) => {
-                    if self.adopt(compressor) {
-                        *last_training = Some(Training { ratio, stored_bytes });
+            match self.candidate(&sample, current_ratio.unwrap_or(1.0)) {
+                Some(Candidate { compressor, ratio, has_new_content }) => {
+                    is_adopted = self.adopt(compressor);
+                    if is_adopted {
+                        *last_training =
+                            Some(Training { ratio, stored_bytes, has_extended: has_new_content });
                     }
                 }
-                None => *last_training = Some(Training { ratio, stored_bytes }),
+                None => *last_training = Some(Training { ratio, stored_bytes, has_extended: false }),
             }
         }
         if self.compressor.read().is_none() {
             self.awaits_first_conversion.store(false, Relaxed);
         }
-        let interval = (stored_bytes / BYTES_PER_SAMPLING_STEP).clamp(1, SAMPLING_INTERVAL_MAX);
+        let interval = match is_adopted && last_training.is_some_and(|last| last.has_extended) {
+            true => 1,
+            false => (stored_bytes / BYTES_PER_SAMPLING_STEP).clamp(1, SAMPLING_INTERVAL_MAX),
+        };
         self.sampling_interval.store(interval, Relaxed);
         self.is_sample_full.store(false, Relaxed);
+        is_adopted
+    }
+
+    /// Returns a dictionary with which `sample` is clearly smaller than `current_ratio`. Blocking.
+    fn candidate(&self, sample: &Sample, current_ratio: f64) -> Option<Candidate> {
+        let content = self.compressor.read().as_ref().map(|compressor| compressor.content.clone());
+        let judged = |compressor: Option<Compressor>, has_new_content| {
+            compressor.map(|it| Candidate { ratio: sample.ratio_with(&it), compressor: it, has_new_content })
+        };
+        let extended = judged(sample.extend(content.as_deref().unwrap_or_default()), true);
+        // New content must not get the credit for its entropy tables, or useless text would displace useful text.
+        let retuned = judged(content.and_then(|content| sample.retune(content)), false);
+        let ratio_to_beat =
+            retuned.as_ref().map_or(current_ratio, |retuned| retuned.ratio.min(current_ratio));
+        extended
+            .filter(|extended| extended.ratio <= ratio_to_beat * EXTENDED_RATIO_MAX)
+            .or_else(|| retuned.filter(|retuned| retuned.ratio <= current_ratio * RETUNED_RATIO_MAX))
     }
 
     /// Compresses new values with `compressor` from now on. Returns `false` if there are too many dictionaries.
@@ -294,14 +330,6 @@ impl Compression {
     /// Returns the dictionary with which new values are compressed.
     fn newest_dictionary(&self) -> Option<Weak<Dictionary>> {
         self.compressor.read().as_ref().map(|compressor| Arc::downgrade(&compressor.dictionary))
-    }
-
-    /// Returns the dictionary that must lose its entries, if any: the older one that saves least.
-    fn dictionary_to_retire(&self) -> Option<Weak<Dictionary>> {
-        let dictionaries = self.dictionaries.lock();
-        let (_newest, older) =
-            dictionaries.split_last().filter(|_| self.must_retire_dictionary.load(Relaxed))?;
-        older.iter().min_by_key(|dictionary| dictionary.upgrade().map(|it| it.saved_bytes())).cloned()
     }
 
     /// Drops the sample and the compressor, which hold fragments of values. Blocking.

@@ -1,5 +1,6 @@
 //! The values from which a dictionary is trained and judged, and which values are worth compressing at all.
 
+use super::content;
 use super::dictionary::{self, Compressor};
 use crate::field_expiry;
 use crate::raw::Entry;
@@ -14,8 +15,6 @@ const SAMPLE_BYTES: usize = 1 << 20;
 const SAMPLE_VALUES: usize = 4000;
 /// A smaller sample trains no useful dictionary.
 const SAMPLE_BYTES_MIN: usize = 128 << 10;
-/// Only the beginning of a longer value is sampled.
-const SAMPLED_BYTES_MAX: usize = 8 << 10;
 /// One value in this many is kept from training, to judge the dictionary.
 const VALUES_PER_TEST_VALUE: usize = 8;
 /// Random data has about 57 distinct bytes among 64, and text rarely more than 40.
@@ -42,10 +41,27 @@ fn looks_random(value: &[u8]) -> bool {
     })
 }
 
+/// Concatenated values, as Zstandard takes them for training.
 #[derive(Debug, Default)]
-struct Values {
-    bytes: Vec<u8>,
-    lengths: Vec<usize>,
+pub(super) struct Values {
+    pub(super) bytes: Vec<u8>,
+    pub(super) lengths: Vec<usize>,
+}
+
+impl Values {
+    pub(super) fn push(&mut self, value: &[u8]) {
+        if self.bytes.is_empty() {
+            // Pages that stay unused are not resident, whereas growing would leave freed blocks behind.
+            self.bytes.reserve(SAMPLE_BYTES + VALUE_BYTES_MAX);
+        }
+        self.bytes.extend_from_slice(value);
+        self.lengths.push(value.len());
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = &[u8]> {
+        let mut rest = &self.bytes[..];
+        self.lengths.iter().filter_map(move |len| rest.split_off(..*len))
+    }
 }
 
 /// A bounded number of values.
@@ -61,13 +77,7 @@ impl Sample {
         if !self.is_full() {
             let is_test_value = self.len().is_multiple_of(VALUES_PER_TEST_VALUE);
             let values = if is_test_value { &mut self.test } else { &mut self.training };
-            let value = &value[..value.len().min(SAMPLED_BYTES_MAX)];
-            if !is_test_value && values.bytes.is_empty() {
-                // Pages that stay unused are not resident, whereas growing would leave freed blocks behind.
-                values.bytes.reserve(SAMPLE_BYTES + SAMPLED_BYTES_MAX);
-            }
-            values.bytes.extend_from_slice(value);
-            values.lengths.push(value.len());
+            values.push(value);
         }
     }
 
@@ -87,16 +97,19 @@ impl Sample {
         self.bytes() >= SAMPLE_BYTES_MIN
     }
 
-    /// Blocking.
-    pub(super) fn train(&self) -> Option<Compressor> {
-        Compressor::train(&self.training.bytes, &self.training.lengths)
+    /// Returns a compressor with `content` and what that lacks for these values. Blocking.
+    pub(super) fn extend(&self, content: &[u8]) -> Option<Compressor> {
+        Compressor::new(content::extended(content, &self.training)?, &self.training)
+    }
+
+    /// Returns a compressor with `content`, whose entropy tables suit these values. Blocking.
+    pub(super) fn retune(&self, content: Vec<u8>) -> Option<Compressor> {
+        Compressor::new(content, &self.training)
     }
 
     /// Returns the share of their bytes that the test values keep with `compressor`.
     pub(super) fn ratio_with(&self, compressor: &Compressor) -> f64 {
-        let mut rest = &self.test.bytes[..];
-        let values = self.test.lengths.iter().filter_map(|len| rest.split_off(..*len));
-        self.ratio_of(values.map(|value| compressor.stored_len(value)).sum())
+        self.ratio_of(self.test.iter().map(|value| compressor.stored_len(value)).sum())
     }
 
     /// Returns the share of their bytes that the test values keep if they are compressed together.

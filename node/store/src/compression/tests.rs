@@ -179,20 +179,91 @@ fn random_values_get_no_dictionary_and_uniform_ones_do() {
 fn dictionaries_follow_the_data_and_stay_bounded() {
     let lanes = trained();
     for nature in 1..=DICTIONARIES_MAX as u64 + 1 {
-        // The second sample gets the place that the first has freed.
-        for _ in 0..if nature < DICTIONARIES_MAX as u64 { 1 } else { 2 } {
-            lanes.compression().sampling_interval.store(1, Relaxed);
-            *lanes.compression().sample.lock() = Sample::default();
-            fill(&lanes, nature);
-            convert(&lanes, true);
-        }
+        lanes.compression().sampling_interval.store(1, Relaxed);
+        *lanes.compression().sample.lock() = Sample::default();
+        fill(&lanes, nature);
+        convert(&lanes, true);
         let key = format!("{{0}}{nature}:0");
         let key = key_of(&lanes, &key);
         let bytes = lanes.lock(lanes.of(key.slot)).find(0, key).map(StoredEntry::allocated);
         assert!(bytes < Some(record(nature, 0).len() / 2), "nature {nature}: {bytes:?}");
         assert!(lanes.compression().stats().dictionaries <= DICTIONARIES_MAX);
+        let content_len = lanes.compression().compressor.read().as_ref().map(|it| it.content.len());
+        assert!(content_len <= Some(content::CONTENT_BYTES_MAX));
     }
     assert_accounts_match(&lanes);
+}
+
+/// The kinds of [`page`] together have far more common text than one training adds to a dictionary.
+const PAGE_KINDS: u64 = 4;
+const PAGES_PER_KIND: u64 = 3000;
+
+/// Returns about 1,000 bytes, nearly all of which come from one of the 50 templates of `kind`.
+fn page(kind: u64, number: u64) -> Vec<u8> {
+    let template = kind * 50 + mixed(number) % 50;
+    let text = Iterator::map(0..70, |index| format!("{:x}", mixed(template * 100 + index)));
+    format!("{number} {} {}", text.collect::<String>(), mixed(number)).into_bytes()
+}
+
+fn write_page(lanes: &Lanes, kind: u64, number: u64) {
+    apply(lanes, &format!("{{{}}}{kind}:{number}", number % 9), Change::set(&page(kind, number), None));
+    lanes.compression().train(TrainingReason::Routine);
+}
+
+fn entry_bytes(lanes: &Lanes) -> usize {
+    memory(lanes) - lanes.compression().stats().dictionary_bytes
+}
+
+#[test]
+fn several_kinds_of_values_take_about_the_same_memory_in_any_order_and_after_rewrites() {
+    let (in_turn, mixed_up) = (lanes(true), lanes(true));
+    for kind in 0..PAGE_KINDS {
+        (0..PAGES_PER_KIND).for_each(|number| write_page(&in_turn, kind, number));
+        convert(&in_turn, true);
+    }
+    (0..PAGES_PER_KIND * PAGE_KINDS).for_each(|at| write_page(&mixed_up, at % PAGE_KINDS, at / PAGE_KINDS));
+    convert(&mixed_up, true);
+    let (bytes, mixed_up_bytes) = (entry_bytes(&in_turn), entry_bytes(&mixed_up));
+    assert!(bytes < (PAGE_KINDS * PAGES_PER_KIND) as usize * page(0, 0).len() / 6, "{bytes}");
+    assert!(mixed_up_bytes < bytes / 4 * 5, "{mixed_up_bytes} for {bytes}");
+    assert_eq!([&in_turn, &mixed_up].map(|lanes| lanes.compression().stats().dictionaries), [1, 1]);
+
+    // These are too few for another training.
+    (0..500).for_each(|number| write_page(&in_turn, 0, number));
+    assert!(entry_bytes(&in_turn) < bytes / 50 * 51, "{} for {bytes}", entry_bytes(&in_turn));
+    assert_accounts_match(&in_turn);
+}
+
+#[test]
+fn shadow_finds_a_dictionary_for_all_kinds_of_its_values() {
+    let lanes = lanes(true);
+    let (mut shadow, mut plain_bytes) = (crate::shadow::Shadow::of(&lanes), 0);
+    for at in 0..PAGES_PER_KIND * PAGE_KINDS {
+        let (key, value) = (at.to_string(), page(at % PAGE_KINDS, at / PAGE_KINDS));
+        let slot = Slot::of_key(key.as_bytes());
+        shadow.lane(slot).apply(&Effect {
+            slot,
+            db: 0,
+            key: key.as_bytes(),
+            change: Change::set(&value, None),
+        });
+        plain_bytes += value.len();
+    }
+    shadow.compress(lanes.compression());
+    let bytes: usize = Slot::all().map(|slot| shadow.lane(slot).slot(slot).bytes()).sum();
+    assert!(bytes < plain_bytes / 6, "{bytes} for {plain_bytes}");
+    assert_eq!(lanes.compression().stats().dictionaries, 1);
+}
+
+#[test]
+fn long_values_get_a_dictionary_after_one_mebibyte() {
+    let lanes = lanes(true);
+    let text = Iterator::map(0..4000, |index| format!("{:x}", mixed(index))).collect::<String>();
+    for number in 0..20 {
+        apply(&lanes, &format!("{{0}}{number}"), Change::set(format!("{number}{text}").as_bytes(), None));
+    }
+    convert(&lanes, true);
+    assert!(entry_bytes(&lanes) < 20 * text.len() / 4, "{}", entry_bytes(&lanes));
 }
 
 #[test]

@@ -37,6 +37,7 @@ use capstan_node_resp::key::same;
 use std::alloc::{Layout, alloc, handle_alloc_error};
 use std::ptr::NonNull;
 
+pub(crate) mod dictionary_header;
 mod fetch;
 mod header;
 #[cfg(not(miri))]

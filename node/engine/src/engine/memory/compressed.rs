@@ -90,6 +90,12 @@ impl MemoryBudget {
             .is_none_or(|limit| self.lanes.memory() + EXPANSION_MARGIN_BYTES <= self.usual_threshold(limit))
     }
 
+    /// Returns the share of its uncompressed size that the data takes.
+    pub(crate) fn stored_share(&self) -> f64 {
+        let stored_bytes = self.lanes.memory().max(1);
+        stored_bytes as f64 / (stored_bytes + self.lanes.compression().stats().saved_bytes) as f64
+    }
+
     /// Returns the bytes by which the data would grow without compression.
     #[must_use]
     pub fn growth_without_compression(&self) -> usize {
