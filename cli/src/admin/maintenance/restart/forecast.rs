@@ -178,7 +178,7 @@ fn excess_findings<'a>(
         );
         let subject = Subject::Setting("maxmemory".to_owned());
         Some(Finding::new(Kind::RestartExceedsMaxmemory, subject, printable(&what)).advise(
-            "correct the flag, variable or file that gives maxmemory or maxmemory-policy. If you intend the change, make it first with \
+            "correct the flag, variable or file that gives maxmemory, maxmemory-policy or value-compression. If you intend the change, make it first with \
              `capstan settings set`, which asks before it evicts keys",
         ))
     });

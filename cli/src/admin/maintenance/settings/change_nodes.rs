@@ -103,7 +103,7 @@ pub(super) async fn run(
 
     let mut round = Round { is_wanted: obstacle.is_none(), ..Round::default() };
     round.ask(&inspector, nodes, question.clone()).await;
-    round.require_valid(&view, row, &question.value)?;
+    round.require_valid(&view, row, &question)?;
     if round.is_wanted {
         // The answers describe a change that is saved in the nodes' files.
         round
@@ -178,7 +178,7 @@ pub(in crate::admin) async fn validate_wanted(
 ) -> Result<Vec<String>, Ended> {
     let mut round = Round { is_wanted: true, ..Round::default() };
     round.ask(inspector, nodes, question.clone()).await;
-    round.require_valid(view, row, &question.value)?;
+    round.require_valid(view, row, &question)?;
     let mut warnings = [round.warnings(), round.unvalidated_risks(view, row, &question.value)].concat();
     for (node, answer) in round.answers.iter().filter(|(_, answer)| !answer.overridden_by.is_empty()) {
         warnings.push((*node, format!("{} overrides the value of {}", answer.overridden_by, row.name)));
@@ -299,7 +299,12 @@ impl Round {
     }
 
     /// Fails if the user may not change settings, or if a node has refused the value.
-    fn require_valid(&self, view: &View, row: &Row, value: &str) -> Result<(), Ended> {
+    fn require_valid(
+        &self,
+        view: &View,
+        row: &Row,
+        question: &v1::SettingChangeQuestion,
+    ) -> Result<(), Ended> {
         let mut refusals = Vec::new();
         for (node, failure) in &self.failures {
             match failure {
@@ -311,8 +316,11 @@ impl Round {
         if refusals.is_empty() {
             return Ok(());
         }
-        let (name, value, lines) = (row.name, output::printable(value), missed_lines(&refusals));
-        Err(Ended::refused(format!("nothing was done: {name} cannot be set to '{value}' on:{lines}")))
+        let change = match question.to_own_value {
+            true => "cannot return to the node's own value".to_owned(),
+            false => format!("cannot be set to '{}'", output::printable(&question.value)),
+        };
+        Err(Ended::refused(format!("nothing was done: {} {change} on:{}", row.name, missed_lines(&refusals))))
     }
 
     /// Returns the warnings that need confirmation. A replica's counts even if its primary has the value
