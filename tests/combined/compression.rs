@@ -193,3 +193,34 @@ fn nearly_full_cluster_keeps_every_key_through_a_full_sync_a_migration_and_a_res
     site.run(&format!("backup restore {backup} --replace --yes"));
     records.assert_whole(&site);
 }
+
+#[test]
+#[ignore = "slow"]
+fn standby_takes_a_large_slot_that_fits_only_when_compressed_and_refuses_one_that_does_not() {
+    let source = Site::cluster_with("noeviction", "async", &["--maxmemory", "0"]);
+    let standby = Site::cluster_with("allkeys-lru", "async", &FLAGS);
+    // The first slot takes about 8 MB when compressed, and the second 22 MB.
+    let slots = [("{b}", 22_000), ("{a}", 60_000)];
+    let read_all = |tag: &str, count| {
+        let reads = Vec::from_iter((0..count).map(|number| command(&["GET", &format!("{tag}{number}")])));
+        let replies = send(standby.primary(shard_of(&standby, tag)), 0, &reads);
+        assert!(replies.iter().enumerate().all(|(number, reply)| reply.text() == Some(record(0, number))));
+    };
+    for (shard, (tag, count)) in slots.into_iter().enumerate() {
+        assert_eq!([&source, &standby].map(|site| shard_of(site, tag)), [shard; 2]);
+        let write = |number| command(&["SET", &format!("{tag}{number}"), &record(0, number)]);
+        send(source.primary(shard), 0, &Vec::from_iter((0..count).map(write)));
+    }
+    let has_all_keys = |shard: usize| ask(standby.primary(shard), "DBSIZE") == format!(":{}", slots[shard].1);
+    standby.run(&format!("standby follow {} --yes --no-wait", local(source.primary(0))));
+    until("the smaller slot has arrived", || has_all_keys(0));
+    until("the standby names its limit", || standby.try_run("standby").1.contains("maxmemory"));
+    assert_eq!(ask(standby.primary(1), "DBSIZE"), ":0");
+
+    assert_eq!(ask(standby.primary(1), &format!("CONFIG SET maxmemory {}", 3 * MAXMEMORY_BYTES)), "+OK");
+    until("the larger slot has arrived", || has_all_keys(1));
+    until("the standby serves reads", || !ask(standby.primary(0), "GET {b}0").starts_with('-'));
+    until("the standby serves reads", || !ask(standby.primary(1), "GET {a}0").starts_with('-'));
+    slots.into_iter().for_each(|(tag, count)| read_all(tag, count));
+    standby.assert_no_evictions();
+}

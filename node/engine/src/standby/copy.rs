@@ -11,7 +11,7 @@ use capstan_node_store::{Access, SlotTable};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// A copy takes no further slot once its slots occupy this many bytes.
+/// A copy takes no further slot once its slots would occupy this many bytes without compression.
 pub(super) const COPY_BYTES: usize = 2 << 20;
 
 pub(super) struct SlotCopy<'a> {
@@ -35,6 +35,7 @@ impl<'a> SlotCopy<'a> {
         candidates: &SlotSet,
         bytes_max: usize,
     ) -> Option<Self> {
+        let bytes_max = ((bytes_max as f64 * engine.memory.stored_share()) as usize).max(1);
         let (mut slots, mut bytes) = (SlotSet::default(), 0);
         for number in BTreeSet::from_iter(candidates.slots().map(|slot| engine.lanes.of(slot))) {
             with_lane(&engine.lanes, number, |lane| {

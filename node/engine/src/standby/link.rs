@@ -1,7 +1,8 @@
 //! The standby's side of one link: applies each commit together with its bookmark (rule `bookmark-with-data`).
 //!
 //! A copy stays encoded in memory until it is complete, and then replaces its slots in one batch. The old keys are
-//! served until then, so a promotion never finds a partly copied value.
+//! served until then, so a promotion never finds a partly copied value. A node that compresses values keeps a large copy in
+//! a shadow instead, where it is compressed.
 //!
 //! A node that is full ends its links. It goes on once the source's present data fits, with a new copy if the writes
 //! in between do not.
@@ -9,19 +10,19 @@
 //! A plain group has transactions over all slots, so it must not replace them one by one. It builds a shadow,
 //! and swaps that in. Its log cannot express the swap, so its replicas get a full sync.
 
+use super::commit::{Commit, check_effects, effects_in};
+use super::copy::COPY_BYTES;
 use super::copy_buffer::CopyBuffer;
 use super::follower::{FollowError, Follower};
 use super::{POLL_INTERVAL, occupied_bytes, read_slot_set, watermark, write_slot_set};
-use crate::bookmarks::coverage::{self, Bookmark};
+use crate::bookmarks::coverage::Bookmark;
 use crate::bookmarks::origins::{self, SlotOrigin};
 use crate::engine::offload::Offload;
 use bytes::Bytes;
 use capstan_node_store::bookmarks::BookmarkId;
 use capstan_node_store::compression::TrainingReason;
-use capstan_node_store::effect::KeyChange;
 use capstan_node_store::shadow::Shadow;
 use capstan_node_store::slot_set::SlotSet;
-use capstan_node_store::{Change, Data, Effect, Lane, Lanes, codec};
 use capstan_proto::call_token::CallToken;
 use capstan_proto::ids::ShardId;
 use capstan_proto::pairing::read_position;
@@ -30,6 +31,19 @@ use capstan_proto::rules::Rule;
 use capstan_proto::slot::Slot;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
+
+/// With compression, a copy moves into a shadow when it has this many encoded bytes.
+const ENCODED_BYTES_MAX: usize = 4 * COPY_BYTES;
+/// A copy that did not fit when compressed is tried again once the room for each announced byte has grown by this factor.
+const TRIAL_FACTOR: f64 = 1.1;
+
+/// A copy that fits only if this node compresses it better than the source does.
+#[derive(Debug, Clone, Copy)]
+struct Trial {
+    announced_bytes: usize,
+    /// The memory of the slots that it replaces.
+    replaced_bytes: usize,
+}
 
 /// One link of a standby's primary. After an error, it must be dropped.
 #[allow(missing_debug_implementations)]
@@ -46,31 +60,12 @@ pub struct Link {
     /// The effects of the present copy that are not in `shadow`.
     copy: CopyBuffer,
     shadow: Option<Shadow>,
+    trial: Option<Trial>,
     /// The batch of this node's log that contains the previous copy, or 0.
     copy_batch: u64,
     copied_slots: u64,
     /// The memory that the node used when the link began, if that was too much although the source's data fitted.
     overfull_bytes: Option<usize>,
-}
-
-/// A validated commit.
-struct Commit {
-    source: ShardId,
-    id: BookmarkId,
-    /// The link's bookmark before and after the commit.
-    before: Bookmark,
-    after: Bookmark,
-    effects: Bytes,
-    /// The slots that `effects` change, and those that leave.
-    touched: SlotSet,
-    left: SlotSet,
-    /// The slots whose keys from `source` a copy from any shard may now replace.
-    replaceable: SlotSet,
-    /// The copy that ends with this commit, and the slots that it replaces.
-    copy: Vec<Bytes>,
-    joined: SlotSet,
-    /// Whether the link follows any slot after the commit. Otherwise its bookmark is deleted.
-    follows_any: bool,
 }
 
 impl Link {
@@ -139,6 +134,7 @@ impl Link {
                 effects,
                 copy,
                 shadow,
+                trial: None,
                 copy_batch,
                 copied_slots,
                 overfull_bytes: None,
@@ -179,8 +175,11 @@ impl Link {
         if commit.has_diverged {
             self.follower.set_keys_aside(Some(&self.origins)).await?;
         }
-        if update.is_copy_of_all {
+        let compresses = self.follower.core.engine.lanes.compression().is_on();
+        let is_large = compresses && self.copy.len() > ENCODED_BYTES_MAX;
+        if update.is_copy_of_all || is_large || self.trial.is_some() || self.shadow.is_some() {
             self.fill_shadow().await?;
+            self.judge_trial(commit.ends_copy).await?;
         }
         let (ends_copy, commit) = (commit.ends_copy, self.validate(&commit)?);
         if ends_copy {
@@ -192,6 +191,7 @@ impl Link {
         (self.bookmark, self.copied_slots) =
             (commit.after, self.copied_slots + u64::from(commit.joined.count()));
         match self.shadow.take_if(|_| ends_copy) {
+            shadow if !update.is_copy_of_all => self.apply(Commit { shadow, ..commit }).await?,
             // A slot has left during the copy, and the source begins again.
             Some(_) if commit.joined != self.follower.slots => return Err(FollowError::Displaced),
             Some(shadow) => self.swap_in(shadow, commit).await?,
@@ -256,17 +256,57 @@ impl Link {
         Err(FollowError::Memory { limit })
     }
 
-    /// Fails if `commit` announces a copy that is larger than the slots which it replaces, and the growth would
-    /// exceed the memory limit.
+    /// Returns `maxmemory`, and the most bytes that a copy may take if it replaces `replaced_bytes`.
+    fn room_for_copy(&self, replaced_bytes: usize) -> Option<(usize, usize)> {
+        let (limit, bytes_max) = self.memory_limits()?;
+        let free_bytes = bytes_max.saturating_sub(self.follower.core.engine.memory.counted());
+        Some((limit, free_bytes.saturating_add(replaced_bytes)))
+    }
+
+    /// Fails if `commit` announces a copy for which there is no room, unless compression may make it fit.
     async fn admit_copy(&mut self, commit: &v1::LinkCommit) -> Result<(), FollowError> {
-        let Some((limit, bytes_max)) = self.memory_limits().filter(|_| commit.begun_bytes > 0) else {
+        if commit.begun_bytes == 0 || self.memory_limits().is_none() {
             return Ok(());
-        };
+        }
         let engine = &self.follower.core.engine;
         let replaced_bytes = occupied_bytes(engine, &read_slot_set(&commit.begun)?).await;
-        let growth = usize::try_from(commit.begun_bytes).unwrap_or(usize::MAX).saturating_sub(replaced_bytes);
-        let fits = growth == 0 || engine.memory.counted().saturating_add(growth) <= bytes_max;
-        fits.then_some(()).ok_or(FollowError::Memory { limit })
+        let announced_bytes = usize::try_from(commit.begun_bytes).unwrap_or(usize::MAX);
+        let room = self.room_for_copy(replaced_bytes).filter(|(_, room_bytes)| announced_bytes > *room_bytes);
+        let Some((limit, room_bytes)) = room else { return Ok(()) };
+        let failed_share = self.follower.failed_trials.lock().get(&self.source).copied().unwrap_or(0.0);
+        let may_fit = engine.lanes.compression().is_on()
+            && room_bytes as f64 / announced_bytes as f64 > failed_share * TRIAL_FACTOR;
+        self.trial = may_fit.then_some(Trial { announced_bytes, replaced_bytes });
+        may_fit.then_some(()).ok_or(FollowError::Memory { limit })
+    }
+
+    /// Fails if the copy is on trial, and has outgrown its room even with the best dictionary.
+    async fn judge_trial(&mut self, ends_copy: bool) -> Result<(), FollowError> {
+        let Some(trial) = self.trial else { return Ok(()) };
+        self.trial.take_if(|_| ends_copy);
+        if self.overflowed_room(trial).is_some() {
+            let (engine, mut shadow) = (Arc::clone(&self.follower.core.engine), self.shadow.take());
+            let compressing = Offload::of(&engine.env).run(move || {
+                shadow.iter_mut().for_each(|shadow| shadow.compress(engine.lanes.compression()));
+                shadow
+            });
+            self.shadow = compressing.await.ok_or(FollowError::Stopped)?;
+        }
+        if let Some((limit, room_bytes)) = self.overflowed_room(trial) {
+            let share = room_bytes as f64 / trial.announced_bytes as f64;
+            self.follower.failed_trials.lock().insert(self.source, share);
+            return Err(FollowError::Memory { limit });
+        }
+        if ends_copy {
+            self.follower.failed_trials.lock().remove(&self.source);
+        }
+        Ok(())
+    }
+
+    /// Returns [`Self::room_for_copy`] if the shadow is larger than that.
+    fn overflowed_room(&self, trial: Trial) -> Option<(usize, usize)> {
+        let bytes = self.shadow.as_ref().map_or(0, Shadow::occupied);
+        self.room_for_copy(trial.replaced_bytes).filter(|(_, room_bytes)| bytes > *room_bytes)
     }
 
     async fn fill_shadow(&mut self) -> Result<(), FollowError> {
@@ -326,6 +366,7 @@ impl Link {
             left,
             replaceable,
             copy,
+            shadow: None,
             joined,
             follows_any,
         })
@@ -384,106 +425,4 @@ impl Link {
         }
         Err(FollowError::Stopped)
     }
-}
-
-impl Commit {
-    /// Applies the commit, or nothing of it.
-    fn apply(self, follower: &Follower, data: &mut Data<'_>) -> Result<(), FollowError> {
-        for part in &self.copy {
-            check_effects(part, data.lanes())?;
-        }
-        let bookmarks = coverage::bookmarks_in(data.lane(Slot::FIRST), follower.scope);
-        // An earlier link to the same shard may have applied a commit after this one was opened.
-        let is_outdated = bookmarks.get(&self.id).is_some_and(|stored| *stored != self.before);
-        if is_outdated
-            || follower.displaced.lock().contains(&self.id)
-            || self.touched.slots().any(|slot| data.lane(slot).bookmark_of(slot) != Some(self.id))
-        {
-            return Err(FollowError::Displaced);
-        }
-        effects_in(&self.effects).for_each(|effect| apply_effect(data.lane(effect.slot), &effect));
-        if !self.left.is_empty() {
-            let unfollowed = Bookmark { as_of_ms: self.before.as_of_ms, ..Bookmark::default() };
-            follower.add_bookmark(data, unfollowed, &self.left);
-        }
-        self.update_origins(follower, data.lane(Slot::FIRST));
-        let copied = self.copy.iter().flat_map(|part| effects_in(part));
-        for effect in copied.filter(|effect| self.joined.has(effect.slot)) {
-            apply_effect(data.lane(effect.slot), &effect);
-        }
-        for slot in self.joined.slots() {
-            let is_followed = |id: &BookmarkId| bookmarks.get(id).is_some_and(|it| it.source.is_some());
-            let other = data.lane(slot).bookmark_of(slot).filter(|id| *id != self.id).filter(is_followed);
-            follower.displaced.lock().extend(other);
-            data.lane(slot).cover(slot, self.id);
-        }
-        if follower.core.engine.env.rules.on(Rule::BookmarkWithData) {
-            data.lane(Slot::FIRST).set_bookmark(self.id, &self.stored_bookmark(follower));
-        }
-        Ok(())
-    }
-
-    /// Records the origin of the slots that leave, and deletes that of the slots that are replaceable or replaced.
-    fn update_origins(&self, follower: &Follower, lane: &mut Lane) {
-        if let Some((shard, position)) = self.after.source.filter(|_| !self.left.is_empty()) {
-            let record =
-                SlotOrigin { shard, position, loss_bound: self.after.loss_bound, slots: self.left.clone() };
-            record.store(lane, follower.new_bookmark_id(), follower.scope);
-        }
-        if !(self.replaceable.is_empty() && self.joined.is_empty()) {
-            origins::remove_slots(lane, follower.scope, |record| {
-                let mut removed = self.joined.clone();
-                if record.shard == self.source {
-                    removed.add_all(&self.replaceable);
-                }
-                removed
-            });
-        }
-    }
-
-    /// Returns the value of the link's bookmark after the commit. An empty value deletes it.
-    fn stored_bookmark(&self, follower: &Follower) -> Vec<u8> {
-        if self.follows_any { self.after.encode(follower.scope) } else { Vec::new() }
-    }
-}
-
-fn apply_effect(lane: &mut Lane, effect: &Effect<'_>) {
-    let is_on_slot = matches!(
-        effect.change,
-        Change::Key(KeyChange::Clear | KeyChange::ClearDatabase | KeyChange::SwapDatabases { .. })
-    );
-    // The source sends these changes for every slot that may have keys. Skipping empty slots keeps them out of the
-    // log.
-    if !(is_on_slot && lane.slot(effect.slot).is_empty()) {
-        lane.apply(effect);
-    }
-}
-
-/// Checks that `bytes` are effects on keys that `lanes` can store, and returns their slots.
-fn check_effects(mut bytes: &[u8], lanes: &Lanes) -> Result<SlotSet, FollowError> {
-    let mut slots = SlotSet::default();
-    while !bytes.is_empty() {
-        let effect;
-        (effect, bytes) = codec::decode(bytes)?;
-        lanes.layout().check(&effect)?;
-        if lanes.home(effect.db).is_some() && lanes.open_batch().level() < lanes.layout().level(effect.db) {
-            return Err(FollowError::PinnedDatabase(effect.db));
-        }
-        if let Change::Key(KeyChange::Version(_) | KeyChange::Marker { .. } | KeyChange::Bookmark(_)) =
-            effect.change
-        {
-            return Err(FollowError::Unexpected("an effect that belongs to its own shard"));
-        }
-        slots.add(effect.slot);
-    }
-    Ok(slots)
-}
-
-/// Iterates over effects that [`check_effects`] has accepted.
-fn effects_in(mut bytes: &[u8]) -> impl Iterator<Item = Effect<'_>> {
-    std::iter::from_fn(move || {
-        let effect;
-        (effect, bytes) = codec::decode(bytes).ok()?;
-        Some(effect)
-    })
 }

@@ -10,6 +10,7 @@
 //! * [`Link`] applies the messages of one link, each commit as one batch of the standby's own log. Before a copy
 //!   replaces keys that the source may have lost, they are set aside (`replacing.rs`).
 
+mod commit;
 mod copy;
 mod copy_buffer;
 mod follower;
