@@ -83,7 +83,7 @@ fn write_snapshot(dir: &Path, name: &str) {
 }
 
 #[test]
-fn snapshot_beside_an_empty_wal_is_set_aside_unless_it_is_named() {
+fn snapshot_beside_an_empty_wal_is_set_aside_unless_its_file_is_named() {
     let dir = tempfile::tempdir().expect("a directory");
     let keys = |name: &str| {
         let node =
@@ -92,10 +92,10 @@ fn snapshot_beside_an_empty_wal_is_set_aside_unless_it_is_named() {
     };
     assert_eq!(keys("dump.rdb"), ":0");
     write_snapshot(dir.path(), "old");
-    assert_eq!(keys("dump.rdb"), ":0");
+    assert_eq!(keys("old"), ":0");
     assert!(dir.path().join("old.rdb.unread-1").exists() && !dir.path().join("old.rdb").exists());
     write_snapshot(dir.path(), "wanted");
-    assert_eq!(keys("wanted"), ":1");
+    assert_eq!(keys("wanted.rdb"), ":1");
 }
 
 #[test]

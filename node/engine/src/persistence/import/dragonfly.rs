@@ -112,7 +112,7 @@ impl Snapshot {
 }
 
 /// Returns whether `dump` is the file `path`, or the name of the snapshot to which that file belongs.
-pub(super) fn is_named(path: &Path, dump: &Path) -> bool {
+pub(super) fn matches_dbfilename(path: &Path, dump: &Path) -> bool {
     path == dump
         || path.file_stem() == dump.file_name()
         || Snapshot::of(path).is_some_and(|it| dump.ends_with(it.name))
@@ -145,7 +145,7 @@ pub(super) fn other_snapshots(dump: &Path) -> Vec<PathBuf> {
     };
     let files = names(dir).unwrap_or_default().into_iter().map(|name| dir.join(name)).filter(is_of_dragonfly);
     let ranked = files.map(|path| {
-        Reverse((is_named(&path, dump), number::<u64>(aux_field(&path, "ctime")), main_file(&path)))
+        Reverse((matches_dbfilename(&path, dump), number::<u64>(aux_field(&path, "ctime")), main_file(&path)))
     });
     let mut seen = BTreeSet::from([own]);
     let ranked = BTreeSet::from_iter(ranked).into_iter().map(|Reverse((_, _, path))| path);

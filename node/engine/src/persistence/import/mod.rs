@@ -96,26 +96,24 @@ pub(super) fn choose(own: WalContents, all: &[Source]) -> Option<&Source> {
     }
 }
 
-/// Removes from `all` and returns the snapshots of Dragonfly that `dump` does not name, if the node has a WAL or a dump
+/// Removes from `all` and returns the snapshots of Dragonfly other than the file `dump`, if the node has a WAL or a dump
 /// of its own. Earlier releases ignored such files, so they may be far older than the node's data.
-///
-/// Fails if such a snapshot would be loaded although the operator has asked for another name.
-fn take_outdated_snapshots(
-    all: &mut Vec<Source>,
-    dump: &Path,
-    own: WalContents,
-) -> Result<Vec<Source>, ImportError> {
-    let is_unnamed =
-        |source: &Source| matches!(source, Source::Dump(path) if !dragonfly::is_named(path, dump));
-    if matches!(own, WalContents::Empty | WalContents::Keys) || all.iter().any(|source| !source.is_foreign())
-    {
-        return Ok(all.extract_if(.., |source| is_unnamed(source)).collect());
-    }
-    match all.first() {
-        Some(first) if is_unnamed(first) && !dump.ends_with(DEFAULT_DUMP_NAME) => {
-            Err(ImportError::OtherName(dump.to_owned(), first.path().to_owned()))
+fn take_outdated_snapshots(all: &mut Vec<Source>, dump: &Path, own: WalContents) -> Vec<Source> {
+    let has_own_data = matches!(own, WalContents::Empty | WalContents::Keys)
+        || all.iter().any(|source| !source.is_foreign());
+    all.extract_if(.., |source| has_own_data && matches!(source, Source::Dump(path) if path != dump))
+        .collect()
+}
+
+/// Fails if the `first` source is a snapshot of Dragonfly, although the operator has asked for another name.
+fn check_snapshot_name(first: Option<&Source>, dump: &Path) -> Result<(), ImportError> {
+    match first {
+        Some(Source::Dump(path))
+            if !dragonfly::matches_dbfilename(path, dump) && !dump.ends_with(DEFAULT_DUMP_NAME) =>
+        {
+            Err(ImportError::OtherName(dump.to_owned(), path.clone()))
         }
-        Some(_) | None => Ok(Vec::new()),
+        Some(_) | None => Ok(()),
     }
 }
 
@@ -145,7 +143,8 @@ pub(crate) fn read(
         return Ok(ImportOutcome::default());
     };
     let mut all = Source::all(dump.clone());
-    let outdated = take_outdated_snapshots(&mut all, &dump, own)?;
+    let outdated = take_outdated_snapshots(&mut all, &dump, own);
+    check_snapshot_name(all.first(), &dump)?;
     let ours = all.last().filter(|source| !source.is_foreign());
     let stamp = ours.map(|dump| Stamp::new(&aux_field(dump.path(), dump::LOG_FIELD).unwrap_or_default()));
     let age = stamp.as_ref().map(|stamp| match (stamp.age(core), end) {
@@ -179,7 +178,7 @@ pub(crate) fn read(
     let mut aside = Vec::new();
     for snapshot in &outdated {
         tracing::warn!(
-            "{} is not read, because the node has run here before: to load it, copy its files into an empty directory, under their original names",
+            "{} is not read, because this directory already has a WAL or a dump of Capstan: to load it, copy its files into an empty directory, under their original names",
             snapshot.path().display()
         );
         aside.extend(snapshot.entries().into_iter().map(|path| (path, "unread")));

@@ -165,7 +165,7 @@ impl<'s, R: Read> Window<'s, R> {
                 Err(trouble) => return Err(trouble.into()),
             }
         }
-        match (reading.shards_min(), self.shard_files) {
+        match (reading.inferred_shards(), self.shard_files) {
             (2.., None) => Err(Unreadable::SnapshotPart),
             (shards, Some(files)) if shards > files => Err(Unreadable::Snapshot(format!(
                 "its keys are those of one of {shards} shards, but the file of shard {files} is missing"

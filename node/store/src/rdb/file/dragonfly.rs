@@ -80,7 +80,7 @@ impl RdbReader<'_> {
 
     /// Returns the number of shards of the Dragonfly that wrote the file, if its keys are those of one shard, and
     /// otherwise 1. Call this at the end of the file.
-    pub fn shards_min(&self) -> u64 {
+    pub fn inferred_shards(&self) -> u64 {
         self.dragonfly.shard_count.at_least()
     }
 
