@@ -2,7 +2,7 @@
 
 use super::goal::Goal;
 use super::sample::compressible_value;
-use super::{Compression, DICTIONARIES_MAX, TrainingReason};
+use super::{Compression, TrainingReason};
 use crate::compaction::Progress;
 use crate::lane::Lane;
 use crate::lanes::Lanes;
@@ -18,6 +18,8 @@ const STEP_BYTES: usize = 16 << 10;
 const BUCKET_BYTES: usize = 16;
 /// While memory is plentiful, another walk waits for one idle step for each of this many steps that the last took.
 const STEPS_PER_IDLE_STEP: usize = 50;
+/// The most dictionaries that are tried on arriving data that does not fit.
+const ROUNDS_MAX: usize = 16;
 
 /// Where a walk continues within a slot.
 #[derive(Debug, Clone, Copy, Default)]
@@ -46,11 +48,13 @@ impl Lane {
             let new_bytes =
                 compressed.as_ref().map_or_else(|| stored.expanded_bytes(), StoredEntry::allocated);
             match (new_bytes.saturating_sub(stored.allocated()), goal.older_dictionary_of(stored)) {
-                // A value that an older dictionary serves better is left out, or dictionaries could take turns forever.
+                // Each sample would ask for another walk, as long as no dictionary can be added.
+                (0, _) if self.compression.shared.must_retire_dictionary.load(Relaxed) => {}
+                // Only values that the newest dictionary does not enlarge are sampled, or two could take turns forever.
                 (0, _) => self.compression.sample(value),
                 (_, Some(older)) if older.is_retiring && may_grow => {}
                 (growth_bytes, Some(older)) => {
-                    older.advantage_bytes += growth_bytes;
+                    older.keep_entry(growth_bytes);
                     return len;
                 }
                 (_, None) => {
@@ -155,7 +159,7 @@ impl Converter {
             if walk.goal.newest.is_some() {
                 compression.awaits_first_conversion.store(false, Relaxed);
             }
-            if has_room && walk.goal.retire_dictionaries(compression) {
+            if has_room && walk.goal.choose_retiring(compression) {
                 walk.lane = 0;
                 return Progress::More;
             }
@@ -189,19 +193,20 @@ impl Converter {
     }
 }
 
-/// Trains dictionaries and calls `convert` for each, until the values that it samples yield no better one. Returns the last
-/// goal. Blocking.
-fn convert_until_stable(compression: &Compression, mut convert: impl FnMut(&mut Goal)) -> Goal {
-    compression.train(TrainingReason::OutOfMemory);
-    let mut goal = Goal::of(compression);
-    for _ in 0..if goal.is_on { DICTIONARIES_MAX } else { 0 } {
-        convert(&mut goal);
-        if !compression.train(TrainingReason::OutOfMemory) {
+/// Trains dictionaries and calls `convert` for each, until the values that it samples yield no better one. Returns the goal
+/// of the last call. Blocking.
+fn convert_until_stable(compression: &Compression, mut convert: impl FnMut(&mut Goal)) -> Option<Goal> {
+    let mut last_goal = None;
+    for _ in 0..ROUNDS_MAX {
+        let has_new_dictionary = compression.train(TrainingReason::OutOfMemory);
+        let mut goal = Goal::of(compression);
+        if !goal.is_on || last_goal.is_some() && !has_new_dictionary {
             break;
         }
-        goal = Goal::of(compression);
+        convert(&mut goal);
+        last_goal = Some(goal);
     }
-    goal
+    last_goal
 }
 
 impl Lanes {
@@ -231,8 +236,9 @@ impl Shadow {
                 self.lane(slot).convert_slot(slot, &mut SlotCursor::default(), goal, true, &mut budget_bytes);
             }
         };
-        let mut goal = convert_until_stable(compression, &mut convert);
-        if goal.retire_dictionaries(compression) {
+        if let Some(mut goal) = convert_until_stable(compression, &mut convert)
+            && goal.choose_retiring(compression)
+        {
             convert(&mut goal);
         }
     }

@@ -34,7 +34,7 @@ impl Lanes {
                 }
             }
         }
-        let Some(compressor) = sample.is_usable().then(|| sample.extend(&[])).flatten() else {
+        let Some(compressor) = sample.is_usable().then(|| sample.train_extended(&[])).flatten() else {
             return 0;
         };
         let saved_share =

@@ -1,6 +1,7 @@
-//! What a walk over the stored keys makes of them, and which older dictionaries it empties.
+//! The goal of a walk, which is one pass over the stored keys: the dictionary that they get, and the older ones that it
+//! retires by converting all their entries.
 
-use super::{Compression, Dictionary};
+use super::{Compression, DICTIONARIES_MAX, Dictionary};
 use crate::raw::StoredEntry;
 use std::sync::Weak;
 use std::sync::atomic::Ordering::Relaxed;
@@ -15,10 +16,27 @@ pub(super) struct Goal {
 #[derive(Debug)]
 pub(super) struct OlderDictionary {
     dictionary: Weak<Dictionary>,
-    /// The bytes by which the entries that the walk has left to it would be larger with the newest dictionary.
-    pub(super) advantage_bytes: usize,
+    /// The number of entries that the walk has left to it.
+    entries: usize,
+    /// The bytes by which those would be larger with the newest dictionary.
+    saved_over_newest_bytes: usize,
     /// Whether its entries are converted even if that makes them larger.
     pub(super) is_retiring: bool,
+}
+
+impl OlderDictionary {
+    /// Records that the walk leaves an entry to this dictionary, because the newest would add `growth_bytes`.
+    pub(super) const fn keep_entry(&mut self, growth_bytes: usize) {
+        self.entries += 1;
+        self.saved_over_newest_bytes += growth_bytes;
+    }
+
+    /// Returns whether converting the entries that the walk has met would free more memory than it takes.
+    fn is_wasteful(&self) -> bool {
+        let has_no_other_entries = self.dictionary.strong_count() <= self.entries;
+        has_no_other_entries
+            && self.dictionary.upgrade().is_some_and(|it| self.saved_over_newest_bytes < it.bytes())
+    }
 }
 
 fn is_compressed_with(entry: &StoredEntry, dictionary: &Weak<Dictionary>) -> bool {
@@ -30,7 +48,12 @@ impl Goal {
         let newest = compression.newest_dictionary();
         let older = (compression.dictionaries.lock().iter())
             .filter(|dictionary| newest.as_ref().is_some_and(|newest| !newest.ptr_eq(dictionary)))
-            .map(|it| OlderDictionary { dictionary: it.clone(), advantage_bytes: 0, is_retiring: false })
+            .map(|it| OlderDictionary {
+                dictionary: it.clone(),
+                entries: 0,
+                saved_over_newest_bytes: 0,
+                is_retiring: false,
+            })
             .collect();
         Self { is_on: compression.is_on(), newest, older }
     }
@@ -48,18 +71,19 @@ impl Goal {
         self.older.iter_mut().find(|older| is_compressed_with(entry, &older.dictionary))
     }
 
-    /// After a walk, retires the older dictionaries that take more memory than they save, and the least useful one if a
-    /// new one waits for its place. Returns whether the walk must be repeated for them, which it does only once.
-    pub(super) fn retire_dictionaries(&mut self, compression: &Compression) -> bool {
+    /// After a walk, marks the older dictionaries that take more memory than they save, and the least useful one if a new
+    /// one waits for its place. Returns whether the walk must be repeated for them, which it is only once.
+    pub(super) fn choose_retiring(&mut self, compression: &Compression) -> bool {
         if !self.compresses() || self.older.iter().any(|older| older.is_retiring) {
             return false;
         }
         self.older.retain(|older| older.dictionary.strong_count() > 0);
-        self.older.sort_by_key(|older| older.advantage_bytes);
-        let needs_place = compression.must_retire_dictionary.load(Relaxed);
+        self.older.sort_by_key(|older| older.saved_over_newest_bytes);
+        let is_at_dictionary_limit = self.older.len() + 1 >= DICTIONARIES_MAX;
+        let must_free_one = compression.must_retire_dictionary.fetch_and(is_at_dictionary_limit, Relaxed)
+            && is_at_dictionary_limit;
         for (rank, older) in self.older.iter_mut().enumerate() {
-            let bytes = older.dictionary.upgrade().map_or(0, |dictionary| dictionary.bytes());
-            older.is_retiring = older.advantage_bytes < bytes || needs_place && rank == 0;
+            older.is_retiring = older.is_wasteful() || must_free_one && rank == 0;
         }
         self.older.iter().any(|older| older.is_retiring)
     }

@@ -299,9 +299,9 @@ impl Compression {
         let judged = |compressor: Option<Compressor>, has_new_content| {
             compressor.map(|it| Candidate { ratio: sample.ratio_with(&it), compressor: it, has_new_content })
         };
-        let extended = judged(sample.extend(content.as_deref().unwrap_or_default()), true);
-        // New content must not get the credit for its entropy tables, or useless text would displace useful text.
-        let retuned = judged(content.and_then(|content| sample.retune(content)), false);
+        let extended = judged(sample.train_extended(content.as_deref().unwrap_or_default()), true);
+        // Only the gain from new text counts, and not that from its entropy tables, or useless text would displace useful text.
+        let retuned = judged(content.and_then(|content| sample.train_tables(content)), false);
         let ratio_to_beat =
             retuned.as_ref().map_or(current_ratio, |retuned| retuned.ratio.min(current_ratio));
         extended

@@ -98,12 +98,12 @@ impl Sample {
     }
 
     /// Returns a compressor with `content` and what that lacks for these values. Blocking.
-    pub(super) fn extend(&self, content: &[u8]) -> Option<Compressor> {
+    pub(super) fn train_extended(&self, content: &[u8]) -> Option<Compressor> {
         Compressor::new(content::extended(content, &self.training)?, &self.training)
     }
 
     /// Returns a compressor with `content`, whose entropy tables suit these values. Blocking.
-    pub(super) fn retune(&self, content: Vec<u8>) -> Option<Compressor> {
+    pub(super) fn train_tables(&self, content: Vec<u8>) -> Option<Compressor> {
         Compressor::new(content, &self.training)
     }
 
