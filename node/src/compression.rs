@@ -68,8 +68,10 @@ fn work(engine: &Engine, converter: &mut Converter) -> Progress {
 
 fn review_tolerance(core: &NodeCore) {
     let engine = &core.engine;
-    if engine.mode == Mode::Cluster && engine.role() != Role::Primary || engine.is_following() {
+    if engine.mode == Mode::Cluster && engine.role() != Role::Primary {
         engine.memory.tolerate_copied_data();
+    } else if engine.is_following() {
+        engine.memory.tolerate_followed_data();
     } else if !core.disk.is_loading() && core.replication.unfinished_index().is_none() {
         engine.memory.reduce_tolerance();
     }

@@ -80,8 +80,8 @@ pub struct Follower {
     pub(super) displaced: Mutex<BTreeSet<BookmarkId>>,
     /// For each of the source's shards whose link waits for memory, how many bytes less its slots occupy at the source.
     pub(super) savings: Mutex<BTreeMap<ShardId, usize>>,
-    /// For each of the source's shards whose copy did not fit when compressed, the room that it had for each announced byte.
-    pub(super) failed_trials: Mutex<BTreeMap<ShardId, f64>>,
+    /// For each of the source's shards whose copy did not fit when compressed, the ratio of its room to its announced size.
+    pub(super) failed_room_ratios: Mutex<BTreeMap<ShardId, f64>>,
     /// The source's shards to copy again, because replaying their log would exceed `maxmemory`.
     pub(super) needing_copy: Mutex<BTreeSet<ShardId>>,
     /// This cluster's `losses` when the follower was created.
@@ -113,7 +113,7 @@ impl Follower {
             slots: view.topology().slot_set_of(shard.id),
             displaced: Mutex::default(),
             savings: Mutex::default(),
-            failed_trials: Mutex::default(),
+            failed_room_ratios: Mutex::default(),
             needing_copy: Mutex::default(),
             losses: pairing.losses,
             versions: view.topology().slot_versions.of(shard.id),

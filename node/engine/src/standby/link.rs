@@ -1,4 +1,4 @@
-//! The standby's side of one link: applies each commit together with its bookmark (rule `bookmark-with-data`).
+//! The standby's side of one link: buffers and checks each commit, and admits copies. `commit.rs` applies them.
 //!
 //! A copy stays encoded in memory until it is complete, and then replaces its slots in one batch. The old keys are
 //! served until then, so a promotion never finds a partly copied value. A node that compresses values keeps a large copy in
@@ -34,15 +34,23 @@ use std::sync::atomic::Ordering::SeqCst;
 
 /// With compression, a copy moves into a shadow when it has this many encoded bytes.
 const ENCODED_BYTES_MAX: usize = 4 * COPY_BYTES;
-/// A copy that did not fit when compressed is tried again once the room for each announced byte has grown by this factor.
-const TRIAL_FACTOR: f64 = 1.1;
+/// A copy that did not fit when compressed is tried again once the ratio of its room to its announced size has
+/// grown by this factor.
+const RETRY_ROOM_FACTOR: f64 = 1.1;
 
 /// A copy that fits only if this node compresses it better than the source does.
 #[derive(Debug, Clone, Copy)]
-struct Trial {
+struct TentativeCopy {
     announced_bytes: usize,
     /// The memory of the slots that it replaces.
     replaced_bytes: usize,
+}
+
+/// The memory that a copy may take.
+struct CopyRoom {
+    bytes: usize,
+    /// `maxmemory`.
+    limit: usize,
 }
 
 /// One link of a standby's primary. After an error, it must be dropped.
@@ -60,7 +68,7 @@ pub struct Link {
     /// The effects of the present copy that are not in `shadow`.
     copy: CopyBuffer,
     shadow: Option<Shadow>,
-    trial: Option<Trial>,
+    tentative: Option<TentativeCopy>,
     /// The batch of this node's log that contains the previous copy, or 0.
     copy_batch: u64,
     copied_slots: u64,
@@ -134,7 +142,7 @@ impl Link {
                 effects,
                 copy,
                 shadow,
-                trial: None,
+                tentative: None,
                 copy_batch,
                 copied_slots,
                 overfull_bytes: None,
@@ -177,12 +185,16 @@ impl Link {
         }
         let compresses = self.follower.core.engine.lanes.compression().is_on();
         let is_large = compresses && self.copy.len() > ENCODED_BYTES_MAX;
-        if update.is_copy_of_all || is_large || self.trial.is_some() || self.shadow.is_some() {
+        if update.is_copy_of_all || is_large || self.tentative.is_some() || self.shadow.is_some() {
             self.fill_shadow().await?;
-            self.judge_trial(commit.ends_copy).await?;
+        }
+        if let Some(tentative) = self.tentative {
+            self.check_tentative_copy(tentative).await?;
         }
         let (ends_copy, commit) = (commit.ends_copy, self.validate(&commit)?);
         if ends_copy {
+            self.tentative = None;
+            self.follower.failed_room_ratios.lock().remove(&self.source);
             self.follower.wait_or_set_aside(self.source, &commit.joined).await?;
         }
         let changes_coverage = ends_copy
@@ -245,7 +257,8 @@ impl Link {
         let counted = self.follower.core.engine.memory.counted();
         let is_full = !update.effects.is_empty() && counted > bytes_max;
         // Encoded effects repeat their key, so they can be several times as large as the value that they build.
-        let is_buffer_too_large = (self.effects.len() + self.copy.len()) / 4 > bytes_max;
+        let shadow_bytes = self.shadow.as_ref().map_or(0, Shadow::occupied);
+        let is_buffer_too_large = (self.effects.len() + self.copy.len() + shadow_bytes) / 4 > bytes_max;
         if !is_full && !is_buffer_too_large {
             self.overfull_bytes.take_if(|_| counted <= limit);
             return Ok(());
@@ -256,11 +269,12 @@ impl Link {
         Err(FollowError::Memory { limit })
     }
 
-    /// Returns `maxmemory`, and the most bytes that a copy may take if it replaces `replaced_bytes`.
-    fn room_for_copy(&self, replaced_bytes: usize) -> Option<(usize, usize)> {
+    /// Returns the room for a copy that replaces `replaced_bytes`, if the copy's `bytes` exceed it.
+    fn room_if_exceeded(&self, bytes: usize, replaced_bytes: usize) -> Option<CopyRoom> {
         let (limit, bytes_max) = self.memory_limits()?;
         let free_bytes = bytes_max.saturating_sub(self.follower.core.engine.memory.counted());
-        Some((limit, free_bytes.saturating_add(replaced_bytes)))
+        Some(CopyRoom { limit, bytes: free_bytes.saturating_add(replaced_bytes) })
+            .filter(|room| bytes > room.bytes)
     }
 
     /// Fails if `commit` announces a copy for which there is no room, unless compression may make it fit.
@@ -271,42 +285,36 @@ impl Link {
         let engine = &self.follower.core.engine;
         let replaced_bytes = occupied_bytes(engine, &read_slot_set(&commit.begun)?).await;
         let announced_bytes = usize::try_from(commit.begun_bytes).unwrap_or(usize::MAX);
-        let room = self.room_for_copy(replaced_bytes).filter(|(_, room_bytes)| announced_bytes > *room_bytes);
-        let Some((limit, room_bytes)) = room else { return Ok(()) };
-        let failed_share = self.follower.failed_trials.lock().get(&self.source).copied().unwrap_or(0.0);
+        let Some(room) = self.room_if_exceeded(announced_bytes, replaced_bytes) else { return Ok(()) };
+        let failed_ratio = self.follower.failed_room_ratios.lock().get(&self.source).copied().unwrap_or(0.0);
         let may_fit = engine.lanes.compression().is_on()
-            && room_bytes as f64 / announced_bytes as f64 > failed_share * TRIAL_FACTOR;
-        self.trial = may_fit.then_some(Trial { announced_bytes, replaced_bytes });
-        may_fit.then_some(()).ok_or(FollowError::Memory { limit })
+            && room.bytes as f64 / announced_bytes as f64 > failed_ratio * RETRY_ROOM_FACTOR;
+        self.tentative = may_fit.then_some(TentativeCopy { announced_bytes, replaced_bytes });
+        may_fit.then_some(()).ok_or(FollowError::Memory { limit: room.limit })
     }
 
-    /// Fails if the copy is on trial, and has outgrown its room even with the best dictionary.
-    async fn judge_trial(&mut self, ends_copy: bool) -> Result<(), FollowError> {
-        let Some(trial) = self.trial else { return Ok(()) };
-        self.trial.take_if(|_| ends_copy);
-        if self.overflowed_room(trial).is_some() {
-            let (engine, mut shadow) = (Arc::clone(&self.follower.core.engine), self.shadow.take());
+    /// Fails if the shadow of `tentative` has outgrown its room even with the best dictionary.
+    async fn check_tentative_copy(&mut self, tentative: TentativeCopy) -> Result<(), FollowError> {
+        let exceeded_room = |link: &Self| {
+            link.room_if_exceeded(link.shadow.as_ref().map_or(0, Shadow::occupied), tentative.replaced_bytes)
+        };
+        let engine = Arc::clone(&self.follower.core.engine);
+        // The keys would be expanded as they leave the shadow.
+        if let Some(limit) = engine.memory.limit().filter(|_| !engine.lanes.compression().is_on()) {
+            return Err(FollowError::Memory { limit });
+        }
+        if exceeded_room(self).is_some() {
+            let mut shadow = self.shadow.take();
             let compressing = Offload::of(&engine.env).run(move || {
                 shadow.iter_mut().for_each(|shadow| shadow.compress(engine.lanes.compression()));
                 shadow
             });
             self.shadow = compressing.await.ok_or(FollowError::Stopped)?;
         }
-        if let Some((limit, room_bytes)) = self.overflowed_room(trial) {
-            let share = room_bytes as f64 / trial.announced_bytes as f64;
-            self.follower.failed_trials.lock().insert(self.source, share);
-            return Err(FollowError::Memory { limit });
-        }
-        if ends_copy {
-            self.follower.failed_trials.lock().remove(&self.source);
-        }
-        Ok(())
-    }
-
-    /// Returns [`Self::room_for_copy`] if the shadow is larger than that.
-    fn overflowed_room(&self, trial: Trial) -> Option<(usize, usize)> {
-        let bytes = self.shadow.as_ref().map_or(0, Shadow::occupied);
-        self.room_for_copy(trial.replaced_bytes).filter(|(_, room_bytes)| bytes > *room_bytes)
+        let Some(room) = exceeded_room(self) else { return Ok(()) };
+        let ratio = room.bytes as f64 / tentative.announced_bytes as f64;
+        self.follower.failed_room_ratios.lock().insert(self.source, ratio);
+        Err(FollowError::Memory { limit: room.limit })
     }
 
     async fn fill_shadow(&mut self) -> Result<(), FollowError> {

@@ -66,6 +66,15 @@ impl MemoryBudget {
         self.tolerated_bytes.store(arrived_bytes + granted_bytes, Relaxed);
     }
 
+    /// Like [`Self::tolerate_copied_data`], but tolerates no more of what has arrived since, because a standby can wait.
+    pub fn tolerate_followed_data(&self) {
+        let granted_bytes = self.tolerance_max();
+        let excess_bytes = self.limit().map_or(0, |limit| self.excess_over(limit));
+        let tolerated_bytes =
+            self.tolerated_bytes.load(Relaxed).clamp(granted_bytes, granted_bytes + excess_bytes);
+        self.tolerated_bytes.store(if granted_bytes > 0 { tolerated_bytes } else { 0 }, Relaxed);
+    }
+
     /// Lowers the tolerance to the present excess, once all data has arrived.
     pub fn reduce_tolerance(&self) {
         if self.placing_bytes.load(Relaxed) != 0 {
