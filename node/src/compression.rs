@@ -28,8 +28,13 @@ pub(crate) async fn run(core: Arc<NodeCore>) {
     loop {
         if compression.is_training_due() {
             let shared = Arc::clone(engine);
-            let training = move || shared.lanes.compression().train(TrainingReason::Routine);
-            let Some(_) = Offload::of(&engine.env).run(training).await else { return };
+            let training = move || {
+                shared.lanes.compression().train(TrainingReason::Routine);
+                // Training leaves a few MiB of free pages, which this thread may never use again.
+                Heap::collect_own_pages();
+                shared.lanes.give_memory_back();
+            };
+            let Some(()) = Offload::of(&engine.env).run(training).await else { return };
         }
         let (began, was_converting) = (core.now(), converter.is_converting());
         let progress = work(engine, &mut converter);

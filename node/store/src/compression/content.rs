@@ -40,6 +40,7 @@ fn lacking_text(content: &[u8], values: &Values) -> Values {
     let known: hashbrown::HashSet<&[u8; MATCH_BYTES], foldhash::fast::FixedState> =
         content.array_windows().step_by(INDEX_STRIDE).collect();
     let (mut lacking, mut text) = (Values::default(), Vec::new());
+    lacking.bytes.reserve(values.bytes.len());
     for value in values.iter() {
         let mut known_until = 0;
         text.clear();

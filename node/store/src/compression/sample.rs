@@ -50,10 +50,6 @@ pub(super) struct Values {
 
 impl Values {
     pub(super) fn push(&mut self, value: &[u8]) {
-        if self.bytes.is_empty() {
-            // Pages that stay unused are not resident, whereas growing would leave freed blocks behind.
-            self.bytes.reserve(SAMPLE_BYTES + VALUE_BYTES_MAX);
-        }
         self.bytes.extend_from_slice(value);
         self.lengths.push(value.len());
     }
@@ -77,6 +73,10 @@ impl Sample {
         if !self.is_full() {
             let is_test_value = self.len().is_multiple_of(VALUES_PER_TEST_VALUE);
             let values = if is_test_value { &mut self.test } else { &mut self.training };
+            if !is_test_value && values.bytes.is_empty() {
+                // Pages that stay unused are not resident, whereas growing would leave freed blocks behind.
+                values.bytes.reserve(SAMPLE_BYTES + VALUE_BYTES_MAX);
+            }
             values.push(value);
         }
     }
