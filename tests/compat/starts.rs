@@ -109,6 +109,16 @@ fn snapshot_is_not_loaded_for_a_mistyped_name() {
 }
 
 #[test]
+fn snapshot_is_not_loaded_again_when_the_flag_that_chose_it_is_dropped() {
+    let dir = tempfile::tempdir().expect("a directory");
+    write_snapshot(dir.path(), "wanted");
+    let start = |name: &str| capstan_node_in(dir.path(), &["--appendonly", "no", "--dbfilename", name]);
+    assert_eq!(ask(start("wanted").expect("it starts").address(), "SAVE"), "+OK");
+    let why = start("dump.rdb").err().expect("a refusal").to_string();
+    assert!(why.contains("wanted is a dump that Capstan has saved"), "{why}");
+}
+
+#[test]
 fn empty_node_names_the_dump_that_it_does_not_read() {
     let (dir, name) = (tempfile::tempdir().expect("a directory"), "dump-2023-05-01T10:00:00.rdb");
     std::fs::write(dir.path().join(name), b"REDIS0009\x00\x01k\x01v\xff\0\0\0\0\0\0\0\0").expect("written");

@@ -118,6 +118,24 @@ pub(super) fn matches_dbfilename(path: &Path, dump: &Path) -> bool {
         || Snapshot::of(path).is_some_and(|it| dump.ends_with(it.name))
 }
 
+/// Returns a dump of Capstan beside `dump` that has the name of one of `snapshots`. The flag `--dbfilename` that chooses a
+/// snapshot also names the node's own dump.
+pub(super) fn dump_named_after<'a>(
+    snapshots: impl Iterator<Item = &'a Path> + Clone,
+    dump: &Path,
+) -> Option<PathBuf> {
+    let files = names(parent(dump)).unwrap_or_default().into_iter().map(|name| parent(dump).join(name));
+    let is_named_after_one =
+        |file: &PathBuf| snapshots.clone().any(|snapshot| matches_dbfilename(snapshot, file));
+    files.filter(is_named_after_one).find(|file| is_ours(file))
+}
+
+/// Returns a file beside `dump` that belongs to a snapshot which Dragonfly was still writing.
+pub(super) fn unfinished_file(dump: &Path) -> Option<PathBuf> {
+    let name = names(parent(dump)).unwrap_or_default().into_iter().find(|name| name.ends_with(".dfs.tmp"))?;
+    Some(parent(dump).join(name))
+}
+
 /// Returns the RDB files beside `dump` that name neither Dragonfly nor Capstan as their writer. A snapshot of an early
 /// Dragonfly is such a file, but so is an operator's copy of an old dump of Redis.
 pub(super) fn unmarked_dumps(dump: &Path) -> Vec<PathBuf> {

@@ -55,9 +55,14 @@ pub enum ImportError {
     Either(PathBuf, PathBuf),
     /// `dbfilename` names no file, and the directory has a snapshot of Dragonfly under another name.
     #[error(
-        "{0} does not exist, but the snapshot {1} does: name it with --dbfilename, or take its files away to start without its data"
+        "{0} does not exist, but the snapshot {1} does: drop --dbfilename to load the newest snapshot, name this one with it, or take its files away to start without its data"
     )]
     OtherName(PathBuf, PathBuf),
+    /// A snapshot of Dragonfly would be loaded, but the node has saved a dump under the name of a snapshot.
+    #[error(
+        "{0} is a dump that Capstan has saved after it loaded a snapshot: name it with --dbfilename, or take it away to load a snapshot again"
+    )]
+    SavedUnderSnapshotName(PathBuf),
 }
 
 impl From<ImportError> for DiskError {
@@ -105,15 +110,16 @@ fn take_outdated_snapshots(all: &mut Vec<Source>, dump: &Path, own: WalContents)
         .collect()
 }
 
-/// Fails if the `first` source is a snapshot of Dragonfly, although the operator has asked for another name.
-fn check_snapshot_name(first: Option<&Source>, dump: &Path) -> Result<(), ImportError> {
-    match first {
-        Some(Source::Dump(path))
-            if !dragonfly::matches_dbfilename(path, dump) && !dump.ends_with(DEFAULT_DUMP_NAME) =>
-        {
-            Err(ImportError::OtherName(dump.to_owned(), path.clone()))
-        }
-        Some(_) | None => Ok(()),
+/// Fails if the first of `all` is a snapshot of Dragonfly, although the operator has asked for another name, now or at an
+/// earlier start.
+fn check_snapshot_name(all: &[Source], dump: &Path) -> Result<(), ImportError> {
+    let Some(Source::Dump(first)) = all.first().filter(|first| first.path() != dump) else { return Ok(()) };
+    if let Some(saved) = dragonfly::dump_named_after(all.iter().map(Source::path), dump) {
+        return Err(ImportError::SavedUnderSnapshotName(saved));
+    }
+    match dragonfly::matches_dbfilename(first, dump) || dump.ends_with(DEFAULT_DUMP_NAME) {
+        true => Ok(()),
+        false => Err(ImportError::OtherName(dump.to_owned(), first.clone())),
     }
 }
 
@@ -144,7 +150,7 @@ pub(crate) fn read(
     };
     let mut all = Source::all(dump.clone());
     let outdated = take_outdated_snapshots(&mut all, &dump, own);
-    check_snapshot_name(all.first(), &dump)?;
+    check_snapshot_name(&all, &dump)?;
     let ours = all.last().filter(|source| !source.is_foreign());
     let stamp = ours.map(|dump| Stamp::new(&aux_field(dump.path(), dump::LOG_FIELD).unwrap_or_default()));
     let age = stamp.as_ref().map(|stamp| match (stamp.age(core), end) {
@@ -174,6 +180,9 @@ pub(crate) fn read(
         for path in dragonfly::unmarked_dumps(&dump) {
             tracing::warn!("{} is not read: to load it, name it with --dbfilename", path.display());
         }
+    }
+    if let Some(path) = dragonfly::unfinished_file(&dump).filter(|_| own != WalContents::Keys) {
+        tracing::warn!("{} is not read, because Dragonfly has not finished that snapshot", path.display());
     }
     let mut aside = Vec::new();
     for snapshot in &outdated {

@@ -66,7 +66,9 @@ const fn advice(trouble: &RdbFileError) -> &'static str {
         true => {
             "A server newer than Redis 8.12 and Valkey 9.2 may have written it: copy its keys with a client. Otherwise put another copy in its place"
         }
-        false => "Put another copy in its place, or take it away to start without its data",
+        false => {
+            "Put another copy in its place, or take it away, with any other files of its snapshot, to start without its data"
+        }
     }
 }
 
