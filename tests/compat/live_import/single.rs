@@ -20,6 +20,15 @@ fn arrives(target: &Server, script: &str, wanted: &str) {
 }
 
 #[test]
+fn replaced_key_loses_a_mark_that_it_lacks_at_the_source() {
+    let (source, target) = (node(), node());
+    run(&source, "SET k 1");
+    run(&target, "SET k 0; BLESS SET k NO-EVICT");
+    Job::new(source.address(), target.address()).import(&["--once", "--on-conflict", "replace"]);
+    assert!(run(&target, "INFO everything").contains("blessed_keys:0"));
+}
+
+#[test]
 fn resumed_import_clears_an_outdated_mark() {
     let (source, target) = (node(), node());
     let job = Job::new(source.address(), target.address());

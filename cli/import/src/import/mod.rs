@@ -408,7 +408,8 @@ impl Import {
         target.state.save(&checkpoint).await?;
         checkpoint.usage.check(&shared.options)?;
         let (fetcher, anchors) = (Fetcher::new(&mut source).await?, HashMap::new());
-        target.has_protected_keys = has_resumed && fetcher.marks != crate::values::Marks::Absent;
+        let may_have_marks = has_resumed || shared.options.conflict == Conflict::Replace;
+        target.has_protected_keys = may_have_marks && fetcher.marks == crate::values::Marks::Readable;
         let copier = Copier {
             shared: shared.clone(),
             source,

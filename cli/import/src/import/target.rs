@@ -31,8 +31,7 @@ pub(super) struct Target {
     unsupported: u64,
     /// How often the target has refused the mark of BLESS in this run.
     unprotected: u64,
-    /// Whether this run or an earlier one may have protected a key, so that a key that is copied again may have an
-    /// outdated mark.
+    /// Whether a key that the import overwrites may be protected at the target, although it is not at the source.
     pub(super) has_protected_keys: bool,
     write_commands: WriteCommands,
 }
@@ -81,6 +80,7 @@ impl Target {
         self.state.claim(&new).await?;
         let requests = items.iter().map(|(key, dump)| self.request(key, dump.as_ref())).collect();
         let replies = self.client.run(requests).await?;
+        let may_replace = self.shared.options.conflict == Conflict::Replace;
         let (mut released, mut stale, mut failure) = (Vec::new(), Vec::new(), None);
         let (mut written, mut deleted, mut protected, mut evictable) = (0, 0, Vec::new(), Vec::new());
         for ((key, dump), reply) in items.iter().zip(replies) {
@@ -98,7 +98,7 @@ impl Target {
                 (_, Some(dump)) => {
                     if dump.is_protected {
                         protected.push(key);
-                    } else if self.has_protected_keys && !new.contains(&Id::of_key(key)) {
+                    } else if self.has_protected_keys && (may_replace || !new.contains(&Id::of_key(key))) {
                         evictable.push(key);
                     }
                     written += 1;
