@@ -125,6 +125,7 @@ pub(crate) async fn answer(core: &Control) -> v1::StandbyAnswer {
         now_ms,
         keys: engine.lanes.by_database().iter().map(|database| database.keys).sum(),
         maxmemory: engine.memory.limit().unwrap_or(0) as u64,
+        compresses_values: engine.lanes.compression().is_on(),
         slots,
         links: links(core),
         lacks_link: !core.standby.links.cover(&slots_to_serve(core), |record| &record.wanted),

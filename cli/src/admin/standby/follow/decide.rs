@@ -190,7 +190,7 @@ fn check_empty(view: &View, answers: &Answers) -> Result<(), String> {
 }
 
 /// Fails if a shard's part of the source's data exceeds the `maxmemory` of one of its nodes. The bytes of each
-/// entry of `sizes` count as evenly spread over its slots.
+/// entry of `sizes` count as evenly spread over its slots. A node that compresses values finds out by itself.
 fn check_size(view: &View, answers: &Answers, sizes: &[v1::SlotBytes]) -> Result<(), String> {
     let mut needed = BTreeMap::new();
     for size in sizes {
@@ -204,6 +204,7 @@ fn check_size(view: &View, answers: &Answers, sizes: &[v1::SlotBytes]) -> Result
         let bytes = needed.get(&shard.id).map_or(0, |bytes: &f64| *bytes as u64);
         for node in std::iter::once(&shard.primary).chain(&shard.replicas) {
             if let Some(Ok(answer)) = answers.get(node)
+                && !answer.compresses_values
                 && (1..bytes).contains(&answer.maxmemory)
             {
                 return Err(format!(
@@ -352,6 +353,12 @@ mod tests {
         };
         assert_eq!((with(0), with(16 << 20)), (Ok(Start::Pair), Ok(Start::Pair)));
         assert_refused(with(15 << 20), "is too small");
+        let mut answers = with_keys(0);
+        answers.insert(
+            REPLICA,
+            Ok(v1::StandbyAnswer { maxmemory: 1, compresses_values: true, ..Default::default() }),
+        );
+        assert_eq!(decide(&unpaired(), &answers, &source), Ok(Start::Pair));
     }
 
     #[test]

@@ -87,6 +87,10 @@ pub(super) async fn run(mut client: Client, flags: &FollowArgs, args: &StandbyAr
     }
     lines.print(&said);
     let view = wait_for_copy(&mut client, &inspector, Duration::from_secs(flags.wait), json).await?;
+    if start == Start::Continue {
+        // The copy may be old, because a link has ended since.
+        ask::report(&inspector, &view).await.problems().iter().for_each(|problem| lines.print(problem));
+    }
     let said = match start {
         Start::AcceptLoss => {
             "the standby serves its old data until it is replaced; `capstan standby` shows the lag"
