@@ -123,6 +123,7 @@ pub struct Counters {
     /// No key or hash field in the slots that this node serves expires before this time.
     earliest_deadline: Count,
     pub(super) protected_keys: Count,
+    pub(super) protected_bytes: Count,
     databases: Box<[DatabaseCounters]>,
 }
 
@@ -158,9 +159,20 @@ impl Count {
 impl Counters {
     pub(super) fn new(databases: usize) -> Self {
         let databases = (0..databases).map(|_| Default::default()).collect();
-        let (hits, misses, expired, expired_fields, evicted, protected_keys) = Default::default();
+        let (hits, misses, expired, expired_fields, evicted, protected_keys, protected_bytes) =
+            Default::default();
         let earliest_deadline = Count(Deadline::NEVER.0.into());
-        Self { hits, misses, expired, expired_fields, evicted, earliest_deadline, protected_keys, databases }
+        Self {
+            hits,
+            misses,
+            expired,
+            expired_fields,
+            evicted,
+            earliest_deadline,
+            protected_keys,
+            protected_bytes,
+            databases,
+        }
     }
 
     /// Counts a read that found its key.

@@ -8,12 +8,13 @@ use crate::{Change, Data, Lane, Lanes};
 use capstan_base::slot::Slot;
 use capstan_node_resp::key::Key;
 
-/// The numbers of protected keys in a slot.
+/// The numbers of protected keys in a slot, and their size.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct ProtectedCount {
     pub keys: u32,
     /// The part of `keys` that has an expiry.
     pub expiring: u32,
+    bytes: u64,
 }
 
 /// The counts of one lane.
@@ -22,6 +23,7 @@ pub(crate) struct ProtectedCounts {
     /// In the order of [`Lane::slots`].
     slots: Box<[ProtectedCount]>,
     keys: u64,
+    bytes: u64,
 }
 
 impl Lane {
@@ -36,12 +38,15 @@ impl Lane {
     pub(crate) fn recount_protected(&mut self, slot: Slot, old: Footprint, new: Footprint) {
         if self.protected.slots.is_empty() {
             self.protected.slots = vec![ProtectedCount::default(); self.slots.len()].into();
+            self.memory.note_protected();
         }
         let is_expiring = |entry: Footprint| entry.is_protected && entry.expires.is_some();
-        let ProtectedCount { keys, expiring } = self.protected_count(slot);
+        let bytes_of = |entry: Footprint| if entry.is_protected { entry.bytes as u64 } else { 0 };
+        let ProtectedCount { keys, expiring, bytes } = self.protected_count(slot);
         let count = ProtectedCount {
             keys: keys + u32::from(new.is_protected) - u32::from(old.is_protected),
             expiring: expiring + u32::from(is_expiring(new)) - u32::from(is_expiring(old)),
+            bytes: bytes + bytes_of(new) - bytes_of(old),
         };
         self.set_protected_count(self.index_of(slot), count);
     }
@@ -55,12 +60,14 @@ impl Lane {
         if let Some(stored) = self.protected.slots.get_mut(index) {
             let old = std::mem::replace(stored, count);
             self.protected.keys = self.protected.keys + u64::from(count.keys) - u64::from(old.keys);
+            self.protected.bytes = self.protected.bytes + count.bytes - old.bytes;
             self.publish_protected();
         }
     }
 
     pub(crate) fn publish_protected(&self) {
         self.counters().protected_keys.set(self.protected.keys);
+        self.counters().protected_bytes.set(self.protected.bytes);
     }
 }
 
@@ -69,6 +76,16 @@ impl Lanes {
     #[must_use]
     pub fn protected_keys(&self) -> u64 {
         self.counters().map(|counters| counters.protected_keys.get()).sum()
+    }
+
+    /// Returns the bytes of protected keys, which no eviction can free.
+    #[must_use]
+    pub fn protected_bytes(&self) -> usize {
+        // Reading the counters of all lanes is too slow for every write.
+        if !self.has_had_protected_keys() {
+            return 0;
+        }
+        self.counters().map(|counters| counters.protected_bytes.get() as usize).sum()
     }
 }
 

@@ -174,7 +174,12 @@ fn room(core: &NodeCore, value_bytes: usize) -> usize {
     match policy(core.config()).map(|policy| policy.scope) {
         None => free,
         Some(Scope::Volatile) => free.max(limit / VOLATILE_SHARE_DIVISOR),
-        Some(Scope::AllKeys) => (limit - limit / HEADROOM_DIVISOR).saturating_sub(value_bytes),
+        Some(Scope::AllKeys) => {
+            let room_within = |bytes: usize| (bytes - bytes / HEADROOM_DIVISOR).saturating_sub(value_bytes);
+            let unprotected_bytes = limit.saturating_sub(core.lanes().protected_bytes());
+            // The value may itself be protected, and so count twice.
+            room_within(unprotected_bytes).max(free).min(room_within(limit))
+        }
     }
 }
 

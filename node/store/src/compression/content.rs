@@ -7,7 +7,7 @@ use super::sample::Values;
 use crate::raw::{dictionary_header, system_heap};
 
 /// The oldest content is dropped beyond this size. Zstandard's tables would find little of it.
-pub(super) const CONTENT_BYTES_MAX: usize = 768 << 10;
+pub(super) const CONTENT_BYTES_MAX: usize = 1 << 20;
 /// One training adds at most this fraction of its sample.
 const SAMPLE_TO_CONTENT_RATIO: usize = 14;
 /// It also adds at most this fraction of the text in the sample that the content lacks.

@@ -52,7 +52,7 @@ impl Lane {
                 (0, _) if self.compression.shared.must_retire_dictionary.load(Relaxed) => {}
                 // Only values that the newest dictionary does not enlarge are sampled, or two could take turns forever.
                 (0, _) => self.compression.sample(value),
-                (_, Some(older)) if older.is_retiring && may_grow => {}
+                (_, Some(older)) if older.is_retiring(may_grow) => {}
                 (growth_bytes, Some(older)) => {
                     older.keep_entry(growth_bytes);
                     return len;
@@ -109,18 +109,20 @@ struct Walk {
     /// The index among the lane's slots.
     slot: usize,
     cursor: SlotCursor,
+    /// The number of lanes that the walk has yet to finish.
+    lanes_left: usize,
     steps: usize,
     /// Whether the setting or the dictionary has changed, so that the walk replaces most entries.
     has_new_goal: bool,
 }
 
 impl Walk {
-    fn step(&mut self, lane: &mut Lane, has_room: bool) {
+    fn step(&mut self, lane: &mut Lane, lanes: usize, has_room: bool) {
         let mut budget_bytes = STEP_BYTES;
         self.steps += 1;
         while budget_bytes > 0 {
             let Some((slot, _)) = lane.slot_at(self.slot) else {
-                (self.lane, self.slot) = (self.lane + 1, 0);
+                (self.lane, self.slot, self.lanes_left) = ((self.lane + 1) % lanes, 0, self.lanes_left - 1);
                 return;
             };
             let progress =
@@ -149,27 +151,34 @@ impl Converter {
             self.walk.is_none() && (self.idle_steps_left == 0 || !compression.has_plenty_of_memory());
         let has_new_goal = compression.needs_conversion.swap(false, Relaxed);
         if has_new_goal || may_walk_again && compression.wants_another_walk.swap(false, Relaxed) {
-            let (goal, cursor) = (Goal::of(compression), SlotCursor::default());
-            self.walk = Some(Walk { goal, lane: 0, slot: 0, cursor, steps: 0, has_new_goal });
+            // A walk that is interrupted goes on from its place, so that its next sample has other values than the last.
+            let (lane, slot, cursor) =
+                self.walk.as_ref().map(|walk| (walk.lane, walk.slot, walk.cursor)).unwrap_or_default();
+            let (goal, lanes_left) =
+                (Goal::of(compression), lanes.count() + usize::from(self.walk.is_some()));
+            self.walk = Some(Walk { goal, lane, slot, cursor, lanes_left, steps: 0, has_new_goal });
+            compression.retirement_bytes.store(0, Relaxed);
         }
         let Some(walk) = self.walk.as_mut().filter(|walk| walk.goal.is_on || has_room) else {
             return self.compress_edited(lanes);
         };
-        if walk.lane == lanes.count() {
+        if walk.lanes_left == 0 {
             if walk.goal.newest.is_some() {
                 compression.awaits_first_conversion.store(false, Relaxed);
             }
-            if has_room && walk.goal.choose_retiring(compression) {
-                walk.lane = 0;
+            if walk.goal.choose_retiring(compression) {
+                compression.retirement_bytes.store(walk.goal.retirement_bytes(), Relaxed);
+                walk.lanes_left = lanes.count();
                 return Progress::More;
             }
+            compression.retirement_bytes.store(0, Relaxed);
             compression.needs_compaction.fetch_or(walk.has_new_goal && walk.goal.newest.is_some(), Relaxed);
             (self.idle_steps_left, self.walk) = (walk.steps / STEPS_PER_IDLE_STEP, None);
             return Progress::More;
         }
         // A lane that a long command holds is tried again at the next call.
         let Some(mut lane) = lanes.enter_briefly(walk.lane) else { return Progress::Done };
-        walk.step(&mut lane, has_room);
+        walk.step(&mut lane, lanes.count(), has_room);
         Progress::More
     }
 
@@ -193,36 +202,40 @@ impl Converter {
     }
 }
 
-/// Trains dictionaries and calls `convert` for each, until the values that it samples yield no better one. Returns the goal
-/// of the last call. Blocking.
-fn convert_until_stable(compression: &Compression, mut convert: impl FnMut(&mut Goal)) -> Option<Goal> {
-    let mut last_goal = None;
-    for _ in 0..ROUNDS_MAX {
-        let has_new_dictionary = compression.train(TrainingReason::OutOfMemory);
-        let mut goal = Goal::of(compression);
-        if !goal.is_on || last_goal.is_some() && !has_new_dictionary {
-            break;
+/// Walks over `slots` with `step`, and trains on the way, until a whole round yields no better dictionary. Returns the goal
+/// of that round. Blocking.
+fn convert_until_stable(
+    compression: &Compression,
+    slots: &[Slot],
+    mut step: impl FnMut(Slot, &mut SlotCursor, &mut Goal) -> Progress,
+) -> Goal {
+    compression.train(TrainingReason::OutOfMemory);
+    let (mut goal, mut cursor) = (Goal::of(compression), SlotCursor::default());
+    let (mut slots_left, mut rounds, mut index) = (slots.len(), 1, 0);
+    while goal.is_on && slots_left > 0 {
+        if step(slots[index], &mut cursor, &mut goal) == Progress::Done {
+            (index, slots_left) = ((index + 1) % slots.len(), slots_left - 1);
         }
-        convert(&mut goal);
-        last_goal = Some(goal);
+        if rounds < ROUNDS_MAX {
+            compression.train(if slots_left == 0 {
+                TrainingReason::OutOfMemory
+            } else {
+                TrainingReason::Routine
+            });
+            if goal.is_outdated(compression) {
+                (goal, slots_left, rounds) = (Goal::of(compression), slots.len() + 1, rounds + 1);
+            }
+        }
     }
-    last_goal
+    goal
 }
 
 impl Lanes {
     /// Trains dictionaries, and recompresses the keys in `slots` that they shrink. Blocking.
     pub fn compress_arrived(&self, slots: &SlotSet) {
-        convert_until_stable(self.compression(), |goal| {
-            for slot in slots.slots() {
-                let mut cursor = SlotCursor::default();
-                loop {
-                    let (mut lane, mut budget_bytes) = (self.lock(self.of(slot)), STEP_BYTES);
-                    if lane.convert_slot(slot, &mut cursor, goal, false, &mut budget_bytes) == Progress::Done
-                    {
-                        break;
-                    }
-                }
-            }
+        convert_until_stable(self.compression(), &Vec::from_iter(slots.slots()), |slot, cursor, goal| {
+            let (mut lane, mut budget_bytes) = (self.lock(self.of(slot)), STEP_BYTES);
+            lane.convert_slot(slot, cursor, goal, false, &mut budget_bytes)
         });
     }
 }
@@ -230,16 +243,16 @@ impl Lanes {
 impl Shadow {
     /// Trains dictionaries, and recompresses the shadow's keys so that they take the least memory. Blocking.
     pub fn compress(&mut self, compression: &Compression) {
-        let mut convert = |goal: &mut Goal| {
-            let mut budget_bytes = usize::MAX;
-            for slot in Slot::all() {
-                self.lane(slot).convert_slot(slot, &mut SlotCursor::default(), goal, true, &mut budget_bytes);
-            }
+        let mut step = |slot, cursor: &mut SlotCursor, goal: &mut Goal| {
+            let mut budget_bytes = STEP_BYTES;
+            self.lane(slot).convert_slot(slot, cursor, goal, true, &mut budget_bytes)
         };
-        if let Some(mut goal) = convert_until_stable(compression, &mut convert)
-            && goal.choose_retiring(compression)
-        {
-            convert(&mut goal);
+        let mut goal = convert_until_stable(compression, &Vec::from_iter(Slot::all()), &mut step);
+        if goal.choose_retiring(compression) {
+            for slot in Slot::all() {
+                let mut cursor = SlotCursor::default();
+                while step(slot, &mut cursor, &mut goal) == Progress::More {}
+            }
         }
     }
 }

@@ -20,11 +20,25 @@ pub(super) struct OlderDictionary {
     entries: usize,
     /// The bytes by which those would be larger with the newest dictionary.
     saved_over_newest_bytes: usize,
-    /// Whether its entries are converted even if that makes them larger.
-    pub(super) is_retiring: bool,
+    fate: Fate,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Fate {
+    /// It keeps the entries that it compresses better than the newest.
+    Kept,
+    /// It takes more memory than it saves, so all its entries are converted.
+    Wasteful,
+    /// A new dictionary waits for its place, so its entries are converted while the node has room.
+    Displaced,
 }
 
 impl OlderDictionary {
+    /// Returns whether its entries are converted even if that makes them larger.
+    pub(super) fn is_retiring(&self, has_room: bool) -> bool {
+        self.fate == Fate::Wasteful || self.fate == Fate::Displaced && has_room
+    }
+
     /// Records that the walk leaves an entry to this dictionary, because the newest would add `growth_bytes`.
     pub(super) const fn keep_entry(&mut self, growth_bytes: usize) {
         self.entries += 1;
@@ -52,7 +66,7 @@ impl Goal {
                 dictionary: it.clone(),
                 entries: 0,
                 saved_over_newest_bytes: 0,
-                is_retiring: false,
+                fate: Fate::Kept,
             })
             .collect();
         Self { is_on: compression.is_on(), newest, older }
@@ -61,6 +75,17 @@ impl Goal {
     /// Returns whether the walk compresses values, which it cannot before the first dictionary.
     const fn compresses(&self) -> bool {
         self.is_on && self.newest.is_some()
+    }
+
+    /// Returns whether there is another newest dictionary by now.
+    pub(super) fn is_outdated(&self, compression: &Compression) -> bool {
+        self.newest.as_ref().map(Weak::as_ptr) != compression.newest_dictionary().as_ref().map(Weak::as_ptr)
+    }
+
+    /// Returns the bytes by which the entries of wasteful dictionaries grow.
+    pub(super) fn retirement_bytes(&self) -> usize {
+        let wasteful = self.older.iter().filter(|older| older.fate == Fate::Wasteful);
+        wasteful.map(|older| older.saved_over_newest_bytes).sum()
     }
 
     pub(super) fn is_met_by(&self, entry: &StoredEntry) -> bool {
@@ -74,7 +99,7 @@ impl Goal {
     /// After a walk, marks the older dictionaries that take more memory than they save, and the least useful one if a new
     /// one waits for its place. Returns whether the walk must be repeated for them, which it is only once.
     pub(super) fn choose_retiring(&mut self, compression: &Compression) -> bool {
-        if !self.compresses() || self.older.iter().any(|older| older.is_retiring) {
+        if !self.compresses() || self.older.iter().any(|older| older.fate != Fate::Kept) {
             return false;
         }
         self.older.retain(|older| older.dictionary.strong_count() > 0);
@@ -83,8 +108,12 @@ impl Goal {
         let must_free_one = compression.must_retire_dictionary.fetch_and(is_at_dictionary_limit, Relaxed)
             && is_at_dictionary_limit;
         for (rank, older) in self.older.iter_mut().enumerate() {
-            older.is_retiring = older.is_wasteful() || must_free_one && rank == 0;
+            if older.is_wasteful() {
+                older.fate = Fate::Wasteful;
+            } else if must_free_one && rank == 0 {
+                older.fate = Fate::Displaced;
+            }
         }
-        self.older.iter().any(|older| older.is_retiring)
+        self.older.iter().any(|older| older.fate != Fate::Kept)
     }
 }

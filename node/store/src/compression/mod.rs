@@ -11,7 +11,7 @@
 //!
 //! * Compressing or expanding an entry changes its size and nothing else. It keeps its bucket and its access stamp, and
 //!   nothing is logged. So scans, copies, WATCH and replicas cannot notice it.
-//! * The converter makes an entry larger only while the node has room.
+//! * The converter makes an entry larger only while the node has room, or within [`Compression::retirement_bytes`].
 
 mod content;
 mod converter;
@@ -47,6 +47,10 @@ const RATIO_CHANGE_MIN: f64 = 0.1;
 const GROWTH_FACTOR: usize = 4;
 /// New content must reduce the size of the test values to this fraction.
 const EXTENDED_RATIO_MAX: f64 = 0.95;
+/// One sample extends a dictionary up to this many times.
+const EXTENSIONS_PER_SAMPLE: usize = 3;
+/// After an extension, this many samples in a row must yield no other. A single one may fail by chance.
+const EXTENSION_ATTEMPTS: usize = 3;
 /// New entropy tables for the same content must reduce it to this fraction.
 const RETUNED_RATIO_MAX: f64 = 0.9;
 
@@ -75,8 +79,10 @@ pub struct Compression {
     /// Whether a walk is due after the present one, because an edit has left a long value expanded, or a dictionary must
     /// be retired.
     wants_another_walk: AtomicBool,
-    /// Memory is plentiful while the node uses fewer bytes than this.
-    plentiful_below_bytes: AtomicUsize,
+    /// The bytes that the node can hold.
+    capacity_bytes: AtomicUsize,
+    /// The bytes by which entries may grow while a walk retires dictionaries that take more than that.
+    retirement_bytes: AtomicUsize,
     memory: Arc<MemorySum>,
     /// Notified when a [`Converter`] has new work.
     pub work_available: Notify,
@@ -87,8 +93,8 @@ pub struct Compression {
 struct Training {
     ratio: f64,
     stored_bytes: usize,
-    /// Whether it has added to the content of a dictionary. The next sample may then add more.
-    has_extended: bool,
+    /// The number of further samples on which an extension is tried, because an earlier one has led to one.
+    attempts_left: usize,
 }
 
 /// A dictionary that is better than the newest one.
@@ -139,7 +145,8 @@ impl Compression {
             must_retire_dictionary: AtomicBool::new(false),
             needs_conversion: AtomicBool::new(false),
             wants_another_walk: AtomicBool::new(false),
-            plentiful_below_bytes: AtomicUsize::new(0),
+            capacity_bytes: AtomicUsize::new(0),
+            retirement_bytes: AtomicUsize::new(0),
             memory,
             work_available: Notify::new(),
         }
@@ -161,12 +168,19 @@ impl Compression {
 
     /// Sets the bytes that the node can hold. While it uses less than half of them, some work is deferred.
     pub fn set_capacity(&self, bytes: usize) {
-        self.plentiful_below_bytes.store(bytes / 2, Relaxed);
+        self.capacity_bytes.store(bytes, Relaxed);
     }
 
     #[must_use]
     pub fn has_plenty_of_memory(&self) -> bool {
-        self.memory.total() < self.plentiful_below_bytes.load(Relaxed)
+        self.memory.total() < self.capacity_bytes.load(Relaxed) / 2
+    }
+
+    /// Returns the bytes by which the data may grow briefly, before a dictionary that takes more is freed.
+    #[inline]
+    #[must_use]
+    pub fn retirement_bytes(&self) -> usize {
+        self.retirement_bytes.load(Relaxed)
     }
 
     pub(crate) fn request_conversion(&self) {
@@ -242,19 +256,19 @@ impl Compression {
     }
 
     /// Uses the sample if it is ready, and trains a better dictionary if the data needs one. If compression has been turned
-    /// off, drops what training has left instead. Returns whether there is a new dictionary. Blocking.
-    pub fn train(&self, reason: TrainingReason) -> bool {
+    /// off, drops what training has left instead. Blocking.
+    pub fn train(&self, reason: TrainingReason) {
         if reason == TrainingReason::Routine && self.must_forget_training.swap(false, Relaxed) {
             self.forget_training();
         }
         if !self.is_on() || reason == TrainingReason::Routine && !self.is_sample_full.load(Relaxed) {
-            return false;
+            return;
         }
         let mut last_training = self.last_training.lock();
         let sample = {
             let mut sample = self.sample.lock();
             if !(sample.is_full() || reason == TrainingReason::OutOfMemory && sample.is_usable()) {
-                return false;
+                return;
             }
             self.is_sample_full.store(true, Relaxed);
             std::mem::take(&mut *sample)
@@ -264,33 +278,31 @@ impl Compression {
         let ratio = current_ratio.unwrap_or_else(|| sample.ratio_without_dictionary());
         let is_due = last_training.is_none_or(|last| {
             reason == TrainingReason::OutOfMemory
-                || last.has_extended
+                || last.attempts_left > 0
                 || (ratio / last.ratio - 1.0).abs() >= RATIO_CHANGE_MIN
                 || stored_bytes / GROWTH_FACTOR >= last.stored_bytes
         });
-        let mut is_adopted = false;
         if is_due {
-            match self.candidate(&sample, current_ratio.unwrap_or(1.0)) {
-                Some(Candidate { compressor, ratio, has_new_content }) => {
-                    is_adopted = self.adopt(compressor);
-                    if is_adopted {
-                        *last_training =
-                            Some(Training { ratio, stored_bytes, has_extended: has_new_content });
-                    }
+            let attempts_left = last_training.map_or(0, |last| last.attempts_left.saturating_sub(1));
+            let mut training = Training { ratio, stored_bytes, attempts_left };
+            if let Some(candidate) = self.candidate(&sample, current_ratio.unwrap_or(1.0)) {
+                // If the dictionary finds no place, the ratios differ, so that the next sample is tried too.
+                training.ratio = candidate.ratio;
+                if self.adopt(candidate.compressor) && candidate.has_new_content {
+                    training.attempts_left = EXTENSION_ATTEMPTS;
                 }
-                None => *last_training = Some(Training { ratio, stored_bytes, has_extended: false }),
             }
+            *last_training = Some(training);
         }
         if self.compressor.read().is_none() {
             self.awaits_first_conversion.store(false, Relaxed);
         }
-        let interval = match is_adopted && last_training.is_some_and(|last| last.has_extended) {
+        let interval = match last_training.is_some_and(|last| last.attempts_left > 0) {
             true => 1,
             false => (stored_bytes / BYTES_PER_SAMPLING_STEP).clamp(1, SAMPLING_INTERVAL_MAX),
         };
         self.sampling_interval.store(interval, Relaxed);
         self.is_sample_full.store(false, Relaxed);
-        is_adopted
     }
 
     /// Returns a dictionary with which `sample` is clearly smaller than `current_ratio`. Blocking.
@@ -299,14 +311,23 @@ impl Compression {
         let judged = |compressor: Option<Compressor>, has_new_content| {
             compressor.map(|it| Candidate { ratio: sample.ratio_with(&it), compressor: it, has_new_content })
         };
-        let extended = judged(sample.train_extended(content.as_deref().unwrap_or_default()), true);
         // Only the gain from new text counts, and not that from its entropy tables, or useless text would displace useful text.
-        let retuned = judged(content.and_then(|content| sample.train_tables(content)), false);
+        let retuned = judged(content.clone().and_then(|content| sample.train_tables(content)), false);
         let ratio_to_beat =
             retuned.as_ref().map_or(current_ratio, |retuned| retuned.ratio.min(current_ratio));
-        extended
-            .filter(|extended| extended.ratio <= ratio_to_beat * EXTENDED_RATIO_MAX)
-            .or_else(|| retuned.filter(|retuned| retuned.ratio <= current_ratio * RETUNED_RATIO_MAX))
+        // Writers may be waiting for the first dictionary.
+        let extensions_max = if content.is_some() { EXTENSIONS_PER_SAMPLE } else { 1 };
+        let (content, mut best) = (content.unwrap_or_default(), None::<Candidate>);
+        for _ in 0..extensions_max {
+            let (content, ratio) = best
+                .as_ref()
+                .map_or((&content, ratio_to_beat), |best| (&best.compressor.content, best.ratio));
+            match judged(sample.train_extended(content), true) {
+                Some(extended) if extended.ratio <= ratio * EXTENDED_RATIO_MAX => best = Some(extended),
+                Some(_) | None => break,
+            }
+        }
+        best.or_else(|| retuned.filter(|retuned| retuned.ratio <= current_ratio * RETUNED_RATIO_MAX))
     }
 
     /// Compresses new values with `compressor` from now on. Returns `false` if there are too many dictionaries.

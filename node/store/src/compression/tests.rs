@@ -31,6 +31,7 @@ fn lanes(is_on: bool) -> Lanes {
     let lanes = Lanes::new(2, 1, 7);
     lanes.set_access(|_| Access::Mine);
     lanes.compression().set_on(is_on);
+    lanes.compression().set_capacity(usize::MAX);
     lanes
 }
 
@@ -162,6 +163,28 @@ fn long_edited_values_are_left_to_the_converter_only_while_memory_is_plentiful()
 }
 
 #[test]
+fn long_edited_value_does_not_stay_expanded_on_a_small_node_that_is_nearly_full() {
+    let lanes = trained();
+    lanes.compression().set_capacity(memory(&lanes));
+    apply(&lanes, "{0}long", Change::write(0, &record(0, 0).repeat(200)));
+    apply(&lanes, "{0}0:0", Change::write(3, b"x"));
+    assert_eq!(["{0}long", "{0}0:0"].map(|key| is_compressed(&lanes, key)), [true, false]);
+}
+
+#[test]
+fn bytes_of_protected_keys_follow_their_compression() {
+    let lanes = trained();
+    apply(&lanes, "{0}0:0", Change::protect(true));
+    let compressed_bytes = lanes.protected_bytes();
+    apply(&lanes, "{0}0:0", Change::write(3, b"x"));
+    assert!(0 < compressed_bytes && compressed_bytes < lanes.protected_bytes() / 2);
+    convert(&lanes, true);
+    assert!(lanes.protected_bytes() < record(0, 0).len());
+    apply(&lanes, "{0}0:0", Change::DELETE);
+    assert_eq!(lanes.protected_bytes(), 0);
+}
+
+#[test]
 fn random_values_get_no_dictionary_and_uniform_ones_do() {
     let lanes = lanes(true);
     let random =
@@ -222,7 +245,7 @@ fn several_kinds_of_values_take_about_the_same_memory_in_any_order_and_after_rew
         convert(&in_turn, true);
     }
     (0..PAGES_PER_KIND * PAGE_KINDS).for_each(|at| write_page(&mixed_up, at % PAGE_KINDS, at / PAGE_KINDS));
-    convert(&mixed_up, true);
+    convert(&mixed_up, false);
     let (bytes, mixed_up_bytes) = (entry_bytes(&in_turn), entry_bytes(&mixed_up));
     assert!(bytes < (PAGE_KINDS * PAGES_PER_KIND) as usize * page(0, 0).len() / 6, "{bytes}");
     assert!(mixed_up_bytes < bytes / 4 * 5, "{mixed_up_bytes} for {bytes}");

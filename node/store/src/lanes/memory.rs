@@ -8,7 +8,7 @@ use crate::reclaim::Reclaimer;
 use crate::usage::Usage;
 use capstan_base::time::UnixMs;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, Ordering::Acquire, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicI64, Ordering::Acquire, Ordering::Relaxed};
 
 /// Without a memory limit, a lane adds the change in its memory use to the node's total once that change
 /// reaches this many bytes.
@@ -43,11 +43,13 @@ pub(crate) struct MemorySum {
     /// The bytes used, in total for each [`Account`].
     bytes: [AtomicI64; 2],
     step: AtomicI64,
+    has_had_protected_keys: AtomicBool,
 }
 
 impl Default for MemorySum {
     fn default() -> Self {
-        Self { bytes: Default::default(), step: AtomicI64::new(STEP_UNLIMITED) }
+        let (bytes, has_had_protected_keys) = Default::default();
+        Self { bytes, step: AtomicI64::new(STEP_UNLIMITED), has_had_protected_keys }
     }
 }
 
@@ -86,6 +88,10 @@ impl LaneMemory {
         }
     }
 
+    pub(crate) fn note_protected(&self) {
+        self.sum.has_had_protected_keys.store(true, Relaxed);
+    }
+
     #[inline(never)]
     pub(crate) fn report(&mut self) {
         for (sum, unreported) in self.sum.bytes.iter().zip(&mut self.unreported).filter(|(_, it)| **it != 0) {
@@ -121,6 +127,10 @@ impl Lanes {
     #[must_use]
     pub fn compression(&self) -> &Compression {
         &self.shared.compression
+    }
+
+    pub(crate) fn has_had_protected_keys(&self) -> bool {
+        self.shared.memory.has_had_protected_keys.load(Relaxed)
     }
 
     /// Returns the bytes used by keys and indexes. Lanes report with a delay, so the result can be off by

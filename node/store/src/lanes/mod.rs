@@ -197,6 +197,7 @@ impl Drop for LaneGuard<'_> {
     fn drop(&mut self) {
         self.lane.watchers.tracked.release();
         let _ = self.settle();
+        self.lane.end_edits();
         self.lane.set_holder(Holder::default());
         if self.long_queue.is_some() | self.is_kept.get() {
             self.end_long();

@@ -35,7 +35,7 @@ impl MemoryBudget {
         } else {
             0
         };
-        self.tolerated_bytes.load(Relaxed) + uncompressed
+        self.tolerated_bytes.load(Relaxed) + uncompressed + self.lanes.compression().retirement_bytes()
     }
 
     /// Returns the bytes by which the data is above the usual eviction threshold, and is tolerated there.

@@ -220,14 +220,16 @@ impl MemoryBudget {
     /// Returns the memory that `incoming` may take, or `None` if there is no limit.
     ///
     /// Incoming data must fit beside the existing keys. The exception is a migration to a node with an
-    /// `allkeys` policy, which may use the whole limit: such a node is usually full, and evicts its own keys
+    /// `allkeys` policy, which may use all that protected keys leave: such a node is usually full, and evicts its own keys
     /// to make room. A restore gets no such exception, because it may still be refused after keys were
     /// evicted for it.
     #[must_use]
     pub fn room_for(&self, incoming: Incoming) -> Option<Headroom> {
         let limit = self.limit()?;
         let (total, kept_bytes) = match incoming {
-            Incoming::Slots { .. } if self.evicts_any_key() => (limit, 0),
+            Incoming::Slots { staged_bytes } if self.evicts_any_key() => {
+                (limit, self.lanes.protected_bytes().saturating_sub(staged_bytes))
+            }
             Incoming::Slots { staged_bytes } => (limit, self.lanes.memory().saturating_sub(staged_bytes)),
             Incoming::SlotsWithoutEviction { staged_bytes } => {
                 (self.usual_threshold(limit), self.lanes.memory().saturating_sub(staged_bytes))

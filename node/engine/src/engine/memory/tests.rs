@@ -123,3 +123,17 @@ fn restored_keys_stay_until_a_write_evicts_more_data_arrives_or_the_limit_change
         assert!(budget.needs_background_eviction());
     }
 }
+
+#[test]
+fn migration_cannot_count_on_evicting_protected_keys() {
+    let (budget, slot) = (budget("allkeys-lru"), Slot::of_key(b"own"));
+    fill(&budget, "own", 80);
+    let mut lane = budget.lanes.lock(budget.lanes.of(slot));
+    for number in 0..lane.slot(slot).len() / 2 {
+        let key = format!("{{own}}{number}");
+        lane.apply(&Effect { slot, db: 0, key: key.as_bytes(), change: Change::protect(true) });
+    }
+    drop(lane);
+    let percent = free_percent(&budget, Incoming::Slots { staged_bytes: 0 });
+    assert!((60..=61).contains(&percent), "{percent}");
+}
