@@ -28,6 +28,8 @@ pub(crate) struct Dump {
     pub(crate) expires: Option<u64>,
     /// Whether BLESS protects the key from eviction.
     pub(crate) is_protected: bool,
+    /// Not set if the server's ACL forbids BLESS GET.
+    pub(crate) is_mark_known: bool,
 }
 
 impl Dump {
@@ -191,7 +193,12 @@ impl Fetcher {
         let (Reply::Text(payload), Reply::Integer(time @ -1..)) = (payload, expiry) else { return None };
         let base = if self.expiry_command == "PTTL" { unix_ms() } else { 0 };
         let expires = u64::try_from(*time).ok().map(|time| base.saturating_add(time));
-        Some(Dump { payload: payload.clone(), expires, is_protected })
+        Some(Dump {
+            payload: payload.clone(),
+            expires,
+            is_protected,
+            is_mark_known: self.marks != Marks::Forbidden,
+        })
     }
 }
 
@@ -241,7 +248,7 @@ mod tests {
     fn type_of_another_server_is_told_from_ours_by_its_version() {
         let name = |form, version| {
             let payload = [&[form, 0, version, 0][..], &[0; 8]].concat().into();
-            Dump { payload, expires: None, is_protected: false }.foreign_type()
+            Dump { payload, expires: None, is_protected: false, is_mark_known: true }.foreign_type()
         };
         assert_eq!(
             [name(23, 81), name(36, 17)],

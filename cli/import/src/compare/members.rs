@@ -77,7 +77,7 @@ mod tests {
     fn dump(body: &[u8]) -> Dump {
         let mut payload = [body, &[17, 0]].concat();
         payload.extend(capstan_node_store::rdb::crc64::update(0, &payload).to_le_bytes());
-        Dump { payload: payload.into(), expires: None, is_protected: false }
+        Dump { payload: payload.into(), expires: None, is_protected: false, is_mark_known: true }
     }
 
     /// Returns a set with `a`, which expires at `time`, and `b`.

@@ -408,8 +408,8 @@ impl Import {
         target.state.save(&checkpoint).await?;
         checkpoint.usage.check(&shared.options)?;
         let (fetcher, anchors) = (Fetcher::new(&mut source).await?, HashMap::new());
-        let may_have_marks = has_resumed || shared.options.conflict == Conflict::Replace;
-        target.has_protected_keys = may_have_marks && fetcher.marks == crate::values::Marks::Readable;
+        let overwrites_keys = has_resumed || shared.options.conflict == Conflict::Replace;
+        target.may_have_outdated_marks = overwrites_keys && fetcher.marks == crate::values::Marks::Readable;
         let copier = Copier {
             shared: shared.clone(),
             source,

@@ -49,7 +49,12 @@ mod tests {
 
     fn among(sizes: &[usize]) -> Option<SlowKey> {
         let item = |bytes: &usize| {
-            let dump = Dump { payload: vec![0; *bytes].into(), expires: None, is_protected: false };
+            let dump = Dump {
+                payload: vec![0; *bytes].into(),
+                expires: None,
+                is_protected: false,
+                is_mark_known: true,
+            };
             (Key::new(0, format!("k{bytes}").as_bytes()), Some(dump))
         };
         SlowKey::among(&Vec::from_iter(sizes.iter().map(item)))

@@ -132,7 +132,10 @@ pub(super) fn split(
                     .or_else(|| payload(bytes, version))
                     .ok_or_else(|| damaged(RdbFileError::NotRdb))?;
                 batch.bytes += payload.len();
-                batch.items.push((key, Some(Dump { payload: payload.into(), expires, is_protected })));
+                batch.items.push((
+                    key,
+                    Some(Dump { payload: payload.into(), expires, is_protected, is_mark_known: true }),
+                ));
             }
         }
         is_next_protected |= bytes == [NO_EVICT];

@@ -32,7 +32,7 @@ pub(super) struct Target {
     /// How often the target has refused the mark of BLESS in this run.
     unprotected: u64,
     /// Whether a key that the import overwrites may be protected at the target, although it is not at the source.
-    pub(super) has_protected_keys: bool,
+    pub(super) may_have_outdated_marks: bool,
     write_commands: WriteCommands,
 }
 
@@ -60,7 +60,7 @@ impl Target {
             left_out: HashSet::new(),
             unsupported: 0,
             unprotected: 0,
-            has_protected_keys: false,
+            may_have_outdated_marks: false,
             write_commands,
         })
     }
@@ -98,7 +98,10 @@ impl Target {
                 (_, Some(dump)) => {
                     if dump.is_protected {
                         protected.push(key);
-                    } else if self.has_protected_keys && (may_replace || !new.contains(&Id::of_key(key))) {
+                    } else if self.may_have_outdated_marks
+                        && dump.is_mark_known
+                        && (may_replace || !new.contains(&Id::of_key(key)))
+                    {
                         evictable.push(key);
                     }
                     written += 1;
@@ -115,7 +118,7 @@ impl Target {
         }
         self.state.release(&released).await?;
         self.protect(&protected).await?;
-        // An error means that the key has expired, or that the target has no marks.
+        // An error means that the key has expired, or that the target lacks or forbids BLESS.
         self.client.run(self.bless_requests(b"CLEAR", &evictable)).await?;
         if !self.unconfirmed.is_empty() {
             for (key, _) in items.iter().filter(|(key, _)| self.state.owns(Id::of_key(key))) {
@@ -140,7 +143,7 @@ impl Target {
 
     /// Protects `keys` from eviction. Their payloads do not have the mark, and RESTORE leaves it as it is.
     async fn protect(&mut self, keys: &[&Key]) -> Result<()> {
-        self.has_protected_keys |= !keys.is_empty();
+        self.may_have_outdated_marks |= !keys.is_empty();
         let (selection, requests) = (&self.shared.options.selection, self.bless_requests(b"SET", keys));
         for (key, reply) in keys.iter().zip(self.client.run(requests).await?) {
             let Reply::Error(why) = reply else { continue };
