@@ -118,7 +118,7 @@ pub(super) fn matches_dbfilename(path: &Path, dump: &Path) -> bool {
         || Snapshot::of(path).is_some_and(|it| dump.ends_with(it.name))
 }
 
-/// Returns a dump of Capstan beside `dump` that has the name of one of `snapshots`. The flag `--dbfilename` that chooses a
+/// Returns a dump of Capstan beside `dump` that has the name of one of `snapshots`, or may have replaced one. The flag `--dbfilename` that chooses a
 /// snapshot also names the node's own dump.
 pub(super) fn dump_named_after<'a>(
     snapshots: impl Iterator<Item = &'a Path> + Clone,
@@ -127,7 +127,9 @@ pub(super) fn dump_named_after<'a>(
     let files = names(parent(dump)).unwrap_or_default().into_iter().map(|name| parent(dump).join(name));
     let is_named_after_one =
         |file: &PathBuf| snapshots.clone().any(|snapshot| matches_dbfilename(snapshot, file));
-    files.filter(is_named_after_one).find(|file| is_ours(file))
+    let may_have_replaced_one =
+        |file: &PathBuf| file.extension().is_some_and(|ending| ending == "rdb" || ending == "dfs");
+    files.filter(|file| is_named_after_one(file) || may_have_replaced_one(file)).find(|file| is_ours(file))
 }
 
 /// Returns a file beside `dump` that belongs to a snapshot which Dragonfly was still writing.

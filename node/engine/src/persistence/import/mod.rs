@@ -60,7 +60,7 @@ pub enum ImportError {
     OtherName(PathBuf, PathBuf),
     /// A snapshot of Dragonfly would be loaded, but the node has saved a dump under the name of a snapshot.
     #[error(
-        "{0} is a dump that Capstan has saved after it loaded a snapshot: name it with --dbfilename, or take it away to load a snapshot again"
+        "{0} is a dump that Capstan has saved, and may be newer than the snapshot beside it: name it with --dbfilename, or take it away to load the snapshot"
     )]
     SavedUnderSnapshotName(PathBuf),
 }
