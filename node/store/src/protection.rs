@@ -14,7 +14,7 @@ pub struct ProtectedCount {
     pub keys: u32,
     /// The part of `keys` that has an expiry.
     pub expiring: u32,
-    bytes: u64,
+    pub bytes: u64,
 }
 
 /// The counts of one lane.

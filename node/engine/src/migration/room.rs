@@ -8,9 +8,11 @@ use crate::engine::Engine;
 use crate::engine::lane_lock::with_lane;
 use crate::engine::memory::{Incoming, Staging};
 use crate::engine::offload::Offload;
+use capstan_node_store::Lane;
 use capstan_node_store::slot_set::SlotSet;
 use capstan_proto::migration::Migration;
 use capstan_proto::search_index::Catalog;
+use capstan_proto::slot::Slot;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -106,7 +108,10 @@ impl<'a> Room<'a> {
             (self.staged_key_bytes().await + estimate_indexes(self.engine, &self.slots).await) as usize;
         let incoming = match forbids_eviction {
             true => Incoming::SlotsWithoutEviction { staged_bytes },
-            false => Incoming::Slots { staged_bytes },
+            false => {
+                let protected = self.sum_staged(|lane, slot| lane.protected_count(slot).bytes).await;
+                Incoming::Slots { staged_bytes, staged_protected_bytes: protected as usize }
+            }
         };
         let Some(room) = memory.room_for(incoming) else { return Ok(()) };
         let bytes = self.expected_bytes();
@@ -179,9 +184,13 @@ impl<'a> Room<'a> {
     }
 
     async fn staged_key_bytes(&self) -> u64 {
+        self.sum_staged(|lane, slot| lane.slot(slot).occupied() as u64).await
+    }
+
+    async fn sum_staged(&self, bytes_of: fn(&Lane, Slot) -> u64) -> u64 {
         let (lanes, mut bytes) = (&self.engine.lanes, 0);
         for slot in self.slots.slots() {
-            bytes += with_lane(lanes, lanes.of(slot), |lane| lane.slot(slot).occupied()).await as u64;
+            bytes += with_lane(lanes, lanes.of(slot), |lane| bytes_of(lane, slot)).await;
         }
         bytes
     }

@@ -41,7 +41,8 @@ const RETRY_ROOM_FACTOR: f64 = 1.1;
 /// A copy that fits only if this node compresses it better than the source does.
 #[derive(Debug, Clone, Copy)]
 struct TentativeCopy {
-    announced_bytes: usize,
+    /// The ratio of its room to its announced size when it began.
+    room_ratio: f64,
     /// The memory of the slots that it replaces.
     replaced_bytes: usize,
 }
@@ -256,8 +257,9 @@ impl Link {
         let Some((limit, bytes_max)) = self.memory_limits() else { return Ok(()) };
         let counted = self.follower.core.engine.memory.counted();
         let is_full = !update.effects.is_empty() && counted > bytes_max;
-        // Encoded effects repeat their key, so they can be several times as large as the value that they build.
         let shadow_bytes = self.shadow.as_ref().map_or(0, Shadow::occupied);
+        // This only ends a copy that grows without end. Encoded effects repeat their key, so they can be several times as
+        // large as the value that they build.
         let is_buffer_too_large = (self.effects.len() + self.copy.len() + shadow_bytes) / 4 > bytes_max;
         if !is_full && !is_buffer_too_large {
             self.overfull_bytes.take_if(|_| counted <= limit);
@@ -287,9 +289,9 @@ impl Link {
         let announced_bytes = usize::try_from(commit.begun_bytes).unwrap_or(usize::MAX);
         let Some(room) = self.room_if_exceeded(announced_bytes, replaced_bytes) else { return Ok(()) };
         let failed_ratio = self.follower.failed_room_ratios.lock().get(&self.source).copied().unwrap_or(0.0);
-        let may_fit = engine.lanes.compression().is_on()
-            && room.bytes as f64 / announced_bytes as f64 > failed_ratio * RETRY_ROOM_FACTOR;
-        self.tentative = may_fit.then_some(TentativeCopy { announced_bytes, replaced_bytes });
+        let room_ratio = room.bytes as f64 / announced_bytes as f64;
+        let may_fit = engine.lanes.compression().is_on() && room_ratio > failed_ratio * RETRY_ROOM_FACTOR;
+        self.tentative = may_fit.then_some(TentativeCopy { room_ratio, replaced_bytes });
         may_fit.then_some(()).ok_or(FollowError::Memory { limit: room.limit })
     }
 
@@ -299,7 +301,7 @@ impl Link {
             link.room_if_exceeded(link.shadow.as_ref().map_or(0, Shadow::occupied), tentative.replaced_bytes)
         };
         let engine = Arc::clone(&self.follower.core.engine);
-        // The keys would be expanded as they leave the shadow.
+        // If compression has been turned off, the keys would be expanded as they leave the shadow.
         if let Some(limit) = engine.memory.limit().filter(|_| !engine.lanes.compression().is_on()) {
             return Err(FollowError::Memory { limit });
         }
@@ -312,8 +314,7 @@ impl Link {
             self.shadow = compressing.await.ok_or(FollowError::Stopped)?;
         }
         let Some(room) = exceeded_room(self) else { return Ok(()) };
-        let ratio = room.bytes as f64 / tentative.announced_bytes as f64;
-        self.follower.failed_room_ratios.lock().insert(self.source, ratio);
+        self.follower.failed_room_ratios.lock().insert(self.source, tentative.room_ratio);
         Err(FollowError::Memory { limit: room.limit })
     }
 

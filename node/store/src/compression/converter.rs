@@ -48,7 +48,7 @@ impl Lane {
             let new_bytes =
                 compressed.as_ref().map_or_else(|| stored.expanded_bytes(), StoredEntry::allocated);
             match (new_bytes.saturating_sub(stored.allocated()), goal.older_dictionary_of(stored)) {
-                // Each sample would ask for another walk, as long as no dictionary can be added.
+                // Nothing is sampled while no dictionary can be added, because each sample would ask for another walk.
                 (0, _) if self.compression.shared.must_retire_dictionary.load(Relaxed) => {}
                 // Only values that the newest dictionary does not enlarge are sampled, or two could take turns forever.
                 (0, _) => self.compression.sample(value),
@@ -157,9 +157,9 @@ impl Converter {
             let (goal, lanes_left) =
                 (Goal::of(compression), lanes.count() + usize::from(self.walk.is_some()));
             self.walk = Some(Walk { goal, lane, slot, cursor, lanes_left, steps: 0, has_new_goal });
-            compression.retirement_bytes.store(0, Relaxed);
         }
         let Some(walk) = self.walk.as_mut().filter(|walk| walk.goal.is_on || has_room) else {
+            compression.retirement_bytes.store(0, Relaxed);
             return self.compress_edited(lanes);
         };
         if walk.lanes_left == 0 {

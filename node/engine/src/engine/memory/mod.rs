@@ -42,6 +42,8 @@ pub enum Incoming {
         /// Bytes that an earlier attempt has already copied into these slots. The new attempt replaces that
         /// data.
         staged_bytes: usize,
+        /// The part of `staged_bytes` that belongs to protected keys.
+        staged_protected_bytes: usize,
     },
     /// The slots of a migration for which no key may be evicted.
     SlotsWithoutEviction {
@@ -227,10 +229,10 @@ impl MemoryBudget {
     pub fn room_for(&self, incoming: Incoming) -> Option<Headroom> {
         let limit = self.limit()?;
         let (total, kept_bytes) = match incoming {
-            Incoming::Slots { staged_bytes } if self.evicts_any_key() => {
-                (limit, self.lanes.protected_bytes().saturating_sub(staged_bytes))
+            Incoming::Slots { staged_protected_bytes, .. } if self.evicts_any_key() => {
+                (limit, self.lanes.protected_bytes().saturating_sub(staged_protected_bytes))
             }
-            Incoming::Slots { staged_bytes } => (limit, self.lanes.memory().saturating_sub(staged_bytes)),
+            Incoming::Slots { staged_bytes, .. } => (limit, self.lanes.memory().saturating_sub(staged_bytes)),
             Incoming::SlotsWithoutEviction { staged_bytes } => {
                 (self.usual_threshold(limit), self.lanes.memory().saturating_sub(staged_bytes))
             }

@@ -39,6 +39,10 @@ fn fill(budget: &MemoryBudget, tag: &str, percent: usize) {
     budget.lanes.settle_memory(LIMIT as u64);
 }
 
+const fn slots(staged_bytes: usize) -> Incoming {
+    Incoming::Slots { staged_bytes, staged_protected_bytes: 0 }
+}
+
 fn free_percent(budget: &MemoryBudget, incoming: Incoming) -> usize {
     (budget.room_for(incoming).expect("a limit").free_bytes * 100).div_ceil(LIMIT)
 }
@@ -67,8 +71,8 @@ fn slots_must_fit_beside_the_keys_that_a_cache_cannot_evict() {
         fill(&budget, "staged", 25);
         let staged_bytes = budget.counted();
         fill(&budget, "own", 40);
-        assert_eq!(free_percent(&budget, Incoming::Slots { staged_bytes: 0 }), first, "{policy}");
-        assert_eq!(free_percent(&budget, Incoming::Slots { staged_bytes }), again, "{policy}");
+        assert_eq!(free_percent(&budget, slots(0)), first, "{policy}");
+        assert_eq!(free_percent(&budget, slots(staged_bytes)), again, "{policy}");
     }
 }
 
@@ -134,6 +138,7 @@ fn migration_cannot_count_on_evicting_protected_keys() {
         lane.apply(&Effect { slot, db: 0, key: key.as_bytes(), change: Change::protect(true) });
     }
     drop(lane);
-    let percent = free_percent(&budget, Incoming::Slots { staged_bytes: 0 });
+    fill(&budget, "staged", 30);
+    let percent = free_percent(&budget, slots(LIMIT * 30 / 100));
     assert!((60..=61).contains(&percent), "{percent}");
 }
