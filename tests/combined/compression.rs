@@ -224,3 +224,20 @@ fn standby_takes_a_large_slot_that_fits_only_when_compressed_and_refuses_one_tha
     slots.into_iter().for_each(|(tag, count)| read_all(tag, count));
     standby.assert_no_evictions();
 }
+
+#[test]
+#[ignore = "slow"]
+fn many_kinds_of_records_take_about_the_same_memory_after_a_restart() {
+    const KINDS: usize = 400;
+    let mut site = Site::standalone_with("noeviction", "no", &FLAGS);
+    // The kinds begin one after another, and together have 480 KB of common text.
+    let mut records =
+        Records { all: Vec::from_iter((0..20_000).map(|number| ((number / 10 % KINDS) as u64, number))) };
+    records.all.sort_by_key(|(nature, _)| nature / 100);
+    assert_eq!(ask(site.primary(0), "CONFIG SET maxmemory 0"), "+OK");
+    send(site.primary(0), 0, &Vec::from_iter(records.all.iter().map(Records::write)));
+    until("the records fit", || counted_bytes(site.primary(0)) < MAXMEMORY_BYTES / 100 * 95);
+    restart(&mut site);
+    until("the records fit again", || counted_bytes(site.primary(0)) < MAXMEMORY_BYTES / 100 * 95);
+    records.assert_whole(&site);
+}

@@ -5,55 +5,104 @@
 
 use super::sample::Values;
 use crate::raw::{dictionary_header, system_heap};
+use foldhash::fast::FixedState;
+use std::hash::BuildHasher;
 
 /// The oldest content is dropped beyond this size. Zstandard's tables would find little of it.
 pub(super) const CONTENT_BYTES_MAX: usize = 1 << 20;
-/// One training adds at most this fraction of its sample.
+/// The frequent text of a sample is at most this fraction of it.
 const SAMPLE_TO_CONTENT_RATIO: usize = 14;
-/// It also adds at most this fraction of the text in the sample that the content lacks.
+/// It is also at most this fraction of the text in the sample that the content lacks.
 const LACKING_TO_CONTENT_RATIO: usize = 4;
+/// A value is new if the content lacks at least this fraction of it.
+const NEW_VALUE_DIVISOR: usize = 4;
 /// Text is known if the content has this many of its bytes in a row.
 const MATCH_BYTES: usize = 16;
-/// Only every other position of the content is indexed, which halves the index and shortens a match by a byte at most.
-const INDEX_STRIDE: usize = 2;
+/// One position in this many is indexed, so a match may seem a few bytes shorter than it is.
+const INDEX_STRIDE: usize = 4;
 
-/// Returns `content` followed by the most frequent text of `values` that it lacks, or `None` if it lacks nothing.
-/// Blocking.
-pub(super) fn extended(content: &[u8], values: &Values) -> Option<Vec<u8>> {
-    let filtered = (!content.is_empty()).then(|| lacking_text(content, values));
-    let lacking = filtered.as_ref().unwrap_or(values);
-    let added_bytes_max =
-        (values.bytes.len() / SAMPLE_TO_CONTENT_RATIO).min(lacking.bytes.len() / LACKING_TO_CONTENT_RATIO);
-    let mut trained = Vec::with_capacity(added_bytes_max);
-    system_heap::return_large_blocks();
-    let added = match zstd_safe::train_from_buffer(&mut trained, &lacking.bytes, &lacking.lengths) {
-        Ok(_) => dictionary_header::content_of(&trained)?,
-        // The values are too few or too uniform for training.
-        Err(_) => lacking.iter().next()?,
-    };
-    let dropped_len = (content.len() + added.len()).saturating_sub(CONTENT_BYTES_MAX);
-    Some([content.get(dropped_len..)?, added].concat())
+/// Which text of a sample is added to a dictionary.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Addition {
+    /// The pieces that Zstandard finds most often.
+    FrequentText,
+    /// Each value that resembles no earlier one. This suits many templates, of which each is rare in a sample.
+    NewValues,
 }
 
-/// Returns `values` without the text that `content` has.
-fn lacking_text(content: &[u8], values: &Values) -> Values {
-    let known: hashbrown::HashSet<&[u8; MATCH_BYTES], foldhash::fast::FixedState> =
-        content.array_windows().step_by(INDEX_STRIDE).collect();
-    let (mut lacking, mut text) = (Values::default(), Vec::new());
-    lacking.bytes.reserve(values.bytes.len());
-    for value in values.iter() {
-        let mut known_until = 0;
-        text.clear();
+/// The hashes of pieces of text.
+#[derive(Default)]
+struct KnownText(hashbrown::HashSet<u32, FixedState>);
+
+impl KnownText {
+    fn hash(piece: &[u8; MATCH_BYTES]) -> u32 {
+        FixedState::default().hash_one(u128::from_ne_bytes(*piece)) as u32
+    }
+
+    fn add(&mut self, text: &[u8]) {
+        self.0.extend(text.array_windows().step_by(INDEX_STRIDE).map(Self::hash));
+    }
+
+    /// Returns `value` without the known text.
+    fn lacking_in(&self, value: &[u8]) -> Vec<u8> {
+        let (mut lacking, mut known_until) = (Vec::new(), 0);
         for (position, byte) in value.iter().enumerate() {
-            if value[position..].first_chunk::<MATCH_BYTES>().is_some_and(|window| known.contains(&window)) {
+            if value[position..].first_chunk().is_some_and(|piece| self.0.contains(&Self::hash(piece))) {
                 known_until = position + MATCH_BYTES;
             } else if position >= known_until {
-                text.push(*byte);
+                lacking.push(*byte);
             }
         }
-        if text.len() >= MATCH_BYTES {
-            lacking.push(&text);
+        lacking
+    }
+}
+
+/// Returns the text of `values` that `addition` selects among what `content` lacks, or `None` if there is none. Blocking.
+pub(super) fn text_to_add(content: &[u8], values: &Values, addition: Addition) -> Option<Vec<u8>> {
+    let mut known = KnownText::default();
+    known.add(content);
+    match addition {
+        Addition::FrequentText if content.is_empty() => frequent_text(values, values.bytes.len()),
+        Addition::FrequentText => frequent_text(&lacking_text(known, values), values.bytes.len()),
+        Addition::NewValues => Some(new_values(known, values)).filter(|text| !text.is_empty()),
+    }
+}
+
+/// Returns `content` followed by `added`, without its oldest text if that is too long.
+pub(super) fn extended(content: &[u8], added: &[u8]) -> Vec<u8> {
+    let mut extended = [content, added].concat();
+    extended.drain(..extended.len().saturating_sub(CONTENT_BYTES_MAX));
+    extended
+}
+
+fn lacking_text(known: KnownText, values: &Values) -> Values {
+    let mut lacking = Values::default();
+    lacking.bytes.reserve(values.bytes.len());
+    let texts = values.iter().map(move |value| known.lacking_in(value));
+    texts.filter(|text| text.len() >= MATCH_BYTES).for_each(|text| lacking.push(&text));
+    lacking
+}
+
+fn frequent_text(lacking: &Values, sample_bytes: usize) -> Option<Vec<u8>> {
+    let bytes_max =
+        (sample_bytes / SAMPLE_TO_CONTENT_RATIO).min(lacking.bytes.len() / LACKING_TO_CONTENT_RATIO);
+    let mut trained = Vec::with_capacity(bytes_max);
+    system_heap::return_large_blocks();
+    match zstd_safe::train_from_buffer(&mut trained, &lacking.bytes, &lacking.lengths) {
+        Ok(_) => dictionary_header::content_of(&trained).map(Vec::from),
+        // The values are too few or too uniform for training.
+        Err(_) => lacking.iter().next().map(Vec::from),
+    }
+}
+
+fn new_values(mut known: KnownText, values: &Values) -> Vec<u8> {
+    let mut text = Vec::new();
+    for value in values.iter() {
+        let lacking = known.lacking_in(value);
+        if lacking.len() >= value.len() / NEW_VALUE_DIVISOR {
+            known.add(value);
+            text.extend(lacking);
         }
     }
-    lacking
+    text
 }

@@ -1,5 +1,6 @@
 //! Estimates what compression would save, from a sample of the stored keys.
 
+use super::content::Addition;
 use super::sample::{Sample, compressible_value};
 use crate::lanes::Lanes;
 use capstan_base::slot::{SLOTS, Slot};
@@ -34,7 +35,12 @@ impl Lanes {
                 }
             }
         }
-        let Some(compressor) = sample.is_usable().then(|| sample.train_extended(&[])).flatten() else {
+        if !sample.is_usable() {
+            return 0;
+        }
+        let sample = sample.split();
+        let content = sample.text_to_add(&[], Addition::FrequentText);
+        let Some(compressor) = content.and_then(|content| sample.train_tables(content)) else {
             return 0;
         };
         let saved_share =

@@ -13,6 +13,7 @@
 //!   nothing is logged. So scans, copies, WATCH and replicas cannot notice it.
 //! * The converter makes an entry larger only while the node has room, or within [`Compression::retirement_bytes`].
 
+mod candidate;
 mod content;
 mod converter;
 mod dictionary;
@@ -28,6 +29,7 @@ pub(crate) use sample::VALUE_BYTES_MIN;
 
 use crate::lanes::memory::MemorySum;
 use crate::raw::{Entry, StoredEntry};
+use candidate::Candidate;
 use dictionary::Compressor;
 use parking_lot::{Mutex, RwLock};
 use sample::Sample;
@@ -45,14 +47,8 @@ const SAMPLING_INTERVAL_MAX: usize = 64;
 /// `GROWTH_FACTOR`.
 const RATIO_CHANGE_MIN: f64 = 0.1;
 const GROWTH_FACTOR: usize = 4;
-/// New content must reduce the size of the test values to this fraction.
-const EXTENDED_RATIO_MAX: f64 = 0.95;
-/// One sample extends a dictionary up to this many times.
-const EXTENSIONS_PER_SAMPLE: usize = 3;
 /// After an extension, this many samples in a row must yield no other. A single one may fail by chance.
 const EXTENSION_ATTEMPTS: usize = 3;
-/// New entropy tables for the same content must reduce it to this fraction.
-const RETUNED_RATIO_MAX: f64 = 0.9;
 
 /// The state of compression that all lanes of a node share, including those of its shadows.
 pub struct Compression {
@@ -93,16 +89,8 @@ pub struct Compression {
 struct Training {
     ratio: f64,
     stored_bytes: usize,
-    /// The number of further samples on which an extension is tried, because an earlier one has led to one.
+    /// The number of further samples on which an extension is tried, whatever their ratio.
     attempts_left: usize,
-}
-
-/// A dictionary that is better than the newest one.
-struct Candidate {
-    compressor: Compressor,
-    /// The share of their bytes that the test values keep with it.
-    ratio: f64,
-    has_new_content: bool,
 }
 
 /// Why training is requested.
@@ -273,6 +261,7 @@ impl Compression {
             self.is_sample_full.store(true, Relaxed);
             std::mem::take(&mut *sample)
         };
+        let sample = sample.split();
         let stored_bytes = self.memory.total();
         let current_ratio = self.compressor.read().as_ref().map(|compressor| sample.ratio_with(compressor));
         let ratio = current_ratio.unwrap_or_else(|| sample.ratio_without_dictionary());
@@ -283,9 +272,14 @@ impl Compression {
                 || stored_bytes / GROWTH_FACTOR >= last.stored_bytes
         });
         if is_due {
-            let attempts_left = last_training.map_or(0, |last| last.attempts_left.saturating_sub(1));
+            let attempts_left = last_training.map_or(0, |last| {
+                // The test values may be the first of a new kind, which only the next sample has enough of.
+                let has_got_worse = ratio >= last.ratio * (1.0 + RATIO_CHANGE_MIN) && last.attempts_left == 0;
+                if has_got_worse { 1 } else { last.attempts_left.saturating_sub(1) }
+            });
             let mut training = Training { ratio, stored_bytes, attempts_left };
-            if let Some(candidate) = self.candidate(&sample, current_ratio.unwrap_or(1.0)) {
+            let content = self.compressor.read().as_ref().map(|compressor| compressor.content.clone());
+            if let Some(candidate) = Candidate::find(&sample, content, current_ratio.unwrap_or(1.0)) {
                 // If the dictionary finds no place, the ratios differ, so that the next sample is tried too.
                 training.ratio = candidate.ratio;
                 if self.adopt(candidate.compressor) && candidate.has_new_content {
@@ -303,31 +297,6 @@ impl Compression {
         };
         self.sampling_interval.store(interval, Relaxed);
         self.is_sample_full.store(false, Relaxed);
-    }
-
-    /// Returns a dictionary with which `sample` is clearly smaller than `current_ratio`. Blocking.
-    fn candidate(&self, sample: &Sample, current_ratio: f64) -> Option<Candidate> {
-        let content = self.compressor.read().as_ref().map(|compressor| compressor.content.clone());
-        let judged = |compressor: Option<Compressor>, has_new_content| {
-            compressor.map(|it| Candidate { ratio: sample.ratio_with(&it), compressor: it, has_new_content })
-        };
-        // Only the gain from new text counts, and not that from its entropy tables, or useless text would displace useful text.
-        let retuned = judged(content.clone().and_then(|content| sample.train_tables(content)), false);
-        let ratio_to_beat =
-            retuned.as_ref().map_or(current_ratio, |retuned| retuned.ratio.min(current_ratio));
-        // Writers may be waiting for the first dictionary.
-        let extensions_max = if content.is_some() { EXTENSIONS_PER_SAMPLE } else { 1 };
-        let (content, mut best) = (content.unwrap_or_default(), None::<Candidate>);
-        for _ in 0..extensions_max {
-            let (content, ratio) = best
-                .as_ref()
-                .map_or((&content, ratio_to_beat), |best| (&best.compressor.content, best.ratio));
-            match judged(sample.train_extended(content), true) {
-                Some(extended) if extended.ratio <= ratio * EXTENDED_RATIO_MAX => best = Some(extended),
-                Some(_) | None => break,
-            }
-        }
-        best.or_else(|| retuned.filter(|retuned| retuned.ratio <= current_ratio * RETUNED_RATIO_MAX))
     }
 
     /// Compresses new values with `compressor` from now on. Returns `false` if there are too many dictionaries.

@@ -1,6 +1,6 @@
 //! The values from which a dictionary is trained and judged, and which values are worth compressing at all.
 
-use super::content;
+use super::content::{self, Addition};
 use super::dictionary::{self, Compressor};
 use crate::field_expiry;
 use crate::raw::Entry;
@@ -62,44 +62,49 @@ impl Values {
 
 /// A bounded number of values.
 #[derive(Debug, Default)]
-pub(super) struct Sample {
-    training: Values,
-    test: Values,
-}
+pub(super) struct Sample(Values);
 
 impl Sample {
     /// Adds `value`, unless the sample is full.
     pub(super) fn add(&mut self, value: &[u8]) {
         if !self.is_full() {
-            let is_test_value = self.len().is_multiple_of(VALUES_PER_TEST_VALUE);
-            let values = if is_test_value { &mut self.test } else { &mut self.training };
-            if !is_test_value && values.bytes.is_empty() {
+            if self.0.bytes.is_empty() {
                 // Pages that stay unused are not resident, whereas growing would leave freed blocks behind.
-                values.bytes.reserve(SAMPLE_BYTES + VALUE_BYTES_MAX);
+                self.0.bytes.reserve(SAMPLE_BYTES + VALUE_BYTES_MAX);
             }
-            values.push(value);
+            self.0.push(value);
         }
     }
 
-    const fn len(&self) -> usize {
-        self.training.lengths.len() + self.test.lengths.len()
-    }
-
-    const fn bytes(&self) -> usize {
-        self.training.bytes.len() + self.test.bytes.len()
-    }
-
     pub(super) const fn is_full(&self) -> bool {
-        self.bytes() >= SAMPLE_BYTES || self.len() >= SAMPLE_VALUES
+        self.0.bytes.len() >= SAMPLE_BYTES || self.0.lengths.len() >= SAMPLE_VALUES
     }
 
     pub(super) const fn is_usable(&self) -> bool {
-        self.bytes() >= SAMPLE_BYTES_MIN
+        self.0.bytes.len() >= SAMPLE_BYTES_MIN
     }
 
-    /// Returns a compressor with `content` and what that lacks for these values. Blocking.
-    pub(super) fn train_extended(&self, content: &[u8]) -> Option<Compressor> {
-        Compressor::new(content::extended(content, &self.training)?, &self.training)
+    /// Keeps the last values for the test. Neighbours resemble each other, so test values from among the others would
+    /// favour a dictionary that suits only this sample.
+    pub(super) fn split(self) -> SplitSample {
+        let Self(mut training) = self;
+        let count = training.lengths.len();
+        let lengths = training.lengths.split_off(count - count.div_ceil(VALUES_PER_TEST_VALUE));
+        let bytes = training.bytes.split_off(training.lengths.iter().sum());
+        SplitSample { training, test: Values { bytes, lengths } }
+    }
+}
+
+/// The values from which a dictionary is trained, and those by which it is judged.
+pub(super) struct SplitSample {
+    training: Values,
+    test: Values,
+}
+
+impl SplitSample {
+    /// See [`content::text_to_add`].
+    pub(super) fn text_to_add(&self, content: &[u8], addition: Addition) -> Option<Vec<u8>> {
+        content::text_to_add(content, &self.training, addition)
     }
 
     /// Returns a compressor with `content`, whose entropy tables suit these values. Blocking.

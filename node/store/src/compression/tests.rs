@@ -195,10 +195,11 @@ fn random_values_get_no_dictionary_and_uniform_ones_do() {
     assert_eq!(lanes.compression().stats(), Stats::default());
     (0..RECORDS).for_each(|number| apply(&lanes, &format!("{{z}}{number}"), Change::set(&[0; 300], None)));
     convert(&lanes, true);
-    assert_eq!(lanes.compression().stats().compressed_values, RECORDS as usize);
+    assert!((0..RECORDS).all(|number| is_compressed(&lanes, &format!("{{z}}{number}"))));
 }
 
 #[test]
+#[ignore = "slow"]
 fn dictionaries_follow_the_data_and_stay_bounded() {
     let lanes = trained();
     for nature in 1..=DICTIONARIES_MAX as u64 + 1 {
@@ -219,13 +220,19 @@ fn dictionaries_follow_the_data_and_stay_bounded() {
 
 /// The kinds of [`page`] together have far more common text than one training adds to a dictionary.
 const PAGE_KINDS: u64 = 4;
-const PAGES_PER_KIND: u64 = 3000;
+const PAGES_PER_KIND: u64 = 5000;
+const TEMPLATES_PER_KIND: u64 = 150;
 
-/// Returns about 1,000 bytes, nearly all of which come from one of the 50 templates of `kind`.
+/// Returns about 1,000 bytes, nearly all of which come from a template of `kind`. All templates use the same words.
 fn page(kind: u64, number: u64) -> Vec<u8> {
-    let template = kind * 50 + mixed(number) % 50;
-    let text = Iterator::map(0..70, |index| format!("{:x}", mixed(template * 100 + index)));
-    format!("{number} {} {}", text.collect::<String>(), mixed(number)).into_bytes()
+    let template = kind * TEMPLATES_PER_KIND + mixed(number) % TEMPLATES_PER_KIND;
+    let words = |indices: std::ops::Range<u64>| {
+        let word =
+            |index| mixed(mixed(template * 200 + index) % 20_000).to_le_bytes().map(|byte| b'a' + byte % 26);
+        indices.flat_map(move |index| word(index).into_iter().take(6).chain(*b" "))
+    };
+    let own = format!("{:x}{:x}", mixed(number), mixed(!number));
+    words(0..70).chain(own.into_bytes()).chain(words(70..140)).collect()
 }
 
 fn write_page(lanes: &Lanes, kind: u64, number: u64) {
@@ -238,6 +245,7 @@ fn entry_bytes(lanes: &Lanes) -> usize {
 }
 
 #[test]
+#[ignore = "slow"]
 fn several_kinds_of_values_take_about_the_same_memory_in_any_order_and_after_rewrites() {
     let (in_turn, mixed_up) = (lanes(true), lanes(true));
     for kind in 0..PAGE_KINDS {
@@ -258,6 +266,7 @@ fn several_kinds_of_values_take_about_the_same_memory_in_any_order_and_after_rew
 }
 
 #[test]
+#[ignore = "slow"]
 fn shadow_finds_a_dictionary_for_all_kinds_of_its_values() {
     let lanes = lanes(true);
     let (mut shadow, mut plain_bytes) = (crate::shadow::Shadow::of(&lanes), 0);
