@@ -57,7 +57,7 @@ impl KnownText {
     }
 }
 
-/// Returns the text of `values` that `addition` selects among what `content` lacks, or `None` if there is none. Blocking.
+/// Returns the text of `values` that `addition` selects for `content`, or `None` if there is none. Blocking.
 pub(super) fn text_to_add(content: &[u8], values: &Values, addition: Addition) -> Option<Vec<u8>> {
     let mut known = KnownText::default();
     known.add(content);
@@ -98,10 +98,10 @@ fn frequent_text(lacking: &Values, sample_bytes: usize) -> Option<Vec<u8>> {
 fn new_values(mut known: KnownText, values: &Values) -> Vec<u8> {
     let mut text = Vec::new();
     for value in values.iter() {
-        let lacking = known.lacking_in(value);
-        if lacking.len() >= value.len() / NEW_VALUE_DIVISOR {
+        if known.lacking_in(value).len() >= value.len() / NEW_VALUE_DIVISOR {
             known.add(value);
-            text.extend(lacking);
+            // With its known pieces too, so that a similar value needs few references.
+            text.extend_from_slice(value);
         }
     }
     text
