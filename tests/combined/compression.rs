@@ -137,6 +137,11 @@ fn data_that_compresses_worse_after_a_restart_is_kept_and_the_node_takes_writes(
         restart(&mut site);
         assert!(info(site.primary(0), "compression_tolerated_bytes") > 0);
         records.assert_whole(&site);
+        // An edit expands its value for a while.
+        let edit =
+            |number: usize| command(&["SETRANGE", &format!("key:{}", 2 * number), "0", &record(0, 0)[..8]]);
+        send(site.primary(0), 0, &Vec::from_iter((0..1000).map(edit)));
+        records.assert_whole(&site);
         assert_eq!(ask(site.primary(0), "FLUSHALL SYNC"), "+OK");
         until("nothing is tolerated", || info(site.primary(0), "compression_tolerated_bytes") == 0);
     }
@@ -199,8 +204,11 @@ fn nearly_full_cluster_keeps_every_key_through_a_full_sync_a_migration_and_a_res
 fn standby_takes_a_large_slot_that_fits_only_when_compressed_and_refuses_one_that_does_not() {
     let source = Site::cluster_with("noeviction", "async", &["--maxmemory", "0"]);
     let standby = Site::cluster_with("allkeys-lru", "async", &FLAGS);
-    // The first slot takes about 8 MB when compressed, and the second 22 MB.
-    let slots = [("{b}", 22_000), ("{a}", 60_000)];
+    // Each slot takes 48 MB, and about 8 MB when compressed.
+    let slots = [("{b}", 30_000), ("{a}", 30_000)];
+    let set_limit =
+        |bytes| assert_eq!(ask(standby.primary(1), &format!("CONFIG SET maxmemory {bytes}")), "+OK");
+    set_limit(MAXMEMORY_BYTES / 4);
     let read_all = |tag: &str, count| {
         let reads = Vec::from_iter((0..count).map(|number| command(&["GET", &format!("{tag}{number}")])));
         let replies = send(standby.primary(shard_of(&standby, tag)), 0, &reads);
@@ -213,12 +221,12 @@ fn standby_takes_a_large_slot_that_fits_only_when_compressed_and_refuses_one_tha
     }
     let has_all_keys = |shard: usize| ask(standby.primary(shard), "DBSIZE") == format!(":{}", slots[shard].1);
     standby.run(&format!("standby follow {} --yes --no-wait", local(source.primary(0))));
-    until("the smaller slot has arrived", || has_all_keys(0));
+    until("the first slot has arrived", || has_all_keys(0));
     until("the standby names its limit", || standby.try_run("standby").1.contains("maxmemory"));
     assert_eq!(ask(standby.primary(1), "DBSIZE"), ":0");
 
-    assert_eq!(ask(standby.primary(1), &format!("CONFIG SET maxmemory {}", 3 * MAXMEMORY_BYTES)), "+OK");
-    until("the larger slot has arrived", || has_all_keys(1));
+    set_limit(MAXMEMORY_BYTES);
+    until("the second slot has arrived", || has_all_keys(1));
     until("the standby serves reads", || !ask(standby.primary(0), "GET {b}0").starts_with('-'));
     until("the standby serves reads", || !ask(standby.primary(1), "GET {a}0").starts_with('-'));
     slots.into_iter().for_each(|(tag, count)| read_all(tag, count));

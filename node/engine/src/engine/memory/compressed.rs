@@ -12,6 +12,8 @@ use std::sync::atomic::Ordering::Relaxed;
 const ARRIVED_EXCESS_FACTOR: usize = 3;
 /// The excess that is granted in advance is at most `maxmemory` divided by this number, and at most what compression saves.
 const TOLERANCE_DIVISOR: usize = 4;
+/// While an excess is tolerated, so is `maxmemory` divided by this number, because edited values are expanded for a while.
+const EDITING_DIVISOR: usize = 64;
 /// Until the first dictionary has been applied, the node also tolerates half of `maxmemory`, up to this many bytes.
 const UNCOMPRESSED_BYTES_MAX: usize = 64 << 20;
 /// Expanding values stops this many bytes below the eviction threshold, which is more than one step adds.
@@ -75,13 +77,16 @@ impl MemoryBudget {
         self.tolerated_bytes.store(if granted_bytes > 0 { tolerated_bytes } else { 0 }, Relaxed);
     }
 
-    /// Lowers the tolerance to the present excess, once all data has arrived.
+    /// Lowers the tolerance to little more than the present excess, once all data has arrived.
     pub fn reduce_tolerance(&self) {
         if self.placing_bytes.load(Relaxed) != 0 {
             return;
         }
         let limit = self.limit().filter(|_| self.lanes.compression().is_on());
-        self.tolerated_bytes.fetch_min(limit.map_or(0, |limit| self.excess_over(limit)), Relaxed);
+        let with_room_for_edits = |limit: usize| {
+            (self.lanes.memory() + limit / EDITING_DIVISOR).saturating_sub(self.usual_threshold(limit))
+        };
+        self.tolerated_bytes.fetch_min(limit.map_or(0, with_room_for_edits), Relaxed);
     }
 
     /// Returns whether data should arrive more slowly, because it cannot be compressed yet and may fill the node.
