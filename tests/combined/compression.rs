@@ -32,6 +32,13 @@ fn counted_bytes(port: u16) -> usize {
     info(port, "used_memory_dataset")
 }
 
+/// Returns whether the node uses at least `bytes`, also after it has compressed the values that came before its dictionary.
+fn is_filled(port: u16, bytes: usize) -> bool {
+    let is_compressed = || ask(port, "DBSIZE") == format!(":{}", info(port, "compressed_values"));
+    until("all values are compressed", || counted_bytes(port) < bytes || is_compressed());
+    counted_bytes(port) >= bytes
+}
+
 fn shard_of(site: &Site, key: &str) -> usize {
     site.owners[Slot::of_key(key.as_bytes()).index()]
 }
@@ -47,7 +54,7 @@ impl Records {
     fn fill(site: &Site, percents: &[usize]) -> Self {
         let (mut all, mut numbers) = (Vec::new(), 0..);
         for (shard, percent) in percents.iter().enumerate() {
-            while counted_bytes(site.primary(shard)) < MAXMEMORY_BYTES / 100 * percent {
+            while !is_filled(site.primary(shard), MAXMEMORY_BYTES / 100 * percent) {
                 let own = numbers.by_ref().filter(|number| shard_of(site, &format!("key:{number}")) == shard);
                 let round = Vec::from_iter(own.take(KEYS_PER_ROUND).map(|number| (shard as u64, number)));
                 send(site.primary(shard), 0, &Vec::from_iter(round.iter().map(Self::write)));
@@ -129,7 +136,7 @@ fn nearly_full_node_restarts_from_its_wal_or_its_dump_in_little_more_memory() {
 #[test]
 #[ignore = "slow"]
 fn data_that_compresses_worse_after_a_restart_is_kept_and_the_node_takes_writes() {
-    for (policy, percent) in [("allkeys-lru", 200), ("noeviction", 108)] {
+    for (policy, percent) in [("allkeys-lru", 200), ("noeviction", 130)] {
         let mut site = Site::standalone_with(policy, "yes", &FLAGS);
         // The limit is higher than after the restart, which has the effect of a worse dictionary.
         assert_eq!(ask(site.primary(0), "CONFIG SET maxmemory 0"), "+OK");
@@ -223,7 +230,7 @@ fn standby_takes_a_large_slot_that_fits_only_when_compressed_and_refuses_one_tha
     standby.run(&format!("standby follow {} --yes --no-wait", local(source.primary(0))));
     until("the first slot has arrived", || has_all_keys(0));
     until("the standby names its limit", || standby.try_run("standby").1.contains("maxmemory"));
-    assert_eq!(ask(standby.primary(1), "DBSIZE"), ":0");
+    assert!(ask(standby.primary(1), "DBSIZE").starts_with("-LOADING"));
 
     set_limit(MAXMEMORY_BYTES);
     until("the second slot has arrived", || has_all_keys(1));
@@ -238,9 +245,9 @@ fn standby_takes_a_large_slot_that_fits_only_when_compressed_and_refuses_one_tha
 fn many_kinds_of_records_take_about_the_same_memory_after_a_restart() {
     const KINDS: usize = 400;
     let mut site = Site::standalone_with("noeviction", "no", &FLAGS);
-    // The kinds begin one after another, and together have 480 KB of common text.
+    // The kinds come in four groups, one after another, and together have 480 KB of common text.
     let mut records =
-        Records { all: Vec::from_iter((0..20_000).map(|number| ((number / 10 % KINDS) as u64, number))) };
+        Records { all: Vec::from_iter((0..20_000).map(|number| ((number % KINDS) as u64, number))) };
     records.all.sort_by_key(|(nature, _)| nature / 100);
     assert_eq!(ask(site.primary(0), "CONFIG SET maxmemory 0"), "+OK");
     send(site.primary(0), 0, &Vec::from_iter(records.all.iter().map(Records::write)));

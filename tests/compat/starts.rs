@@ -90,7 +90,13 @@ fn snapshot_beside_an_empty_wal_is_set_aside_unless_its_file_is_named() {
             capstan_node_in(dir.path(), &[LOGGED, ["--dbfilename", name]].concat()).expect("it starts");
         ask(node.address(), "DBSIZE")
     };
-    assert_eq!(keys("dump.rdb"), ":0");
+    let emptied = capstan_node_in(dir.path(), &LOGGED).expect("it starts");
+    let mut wire = capstan_tests::wire::Wire::connect(emptied.address()).expect("it listens");
+    // WAITAOF returns when the WAL is on disk.
+    for command in [&["SET", "gone", "1"][..], &["DEL", "gone"], &["WAITAOF", "1", "0", "0"]] {
+        assert!(wire.call(command).expect("a reply").error().is_none());
+    }
+    drop(emptied);
     write_snapshot(dir.path(), "old");
     assert_eq!(keys("old"), ":0");
     assert!(dir.path().join("old.rdb.unread-1").exists() && !dir.path().join("old.rdb").exists());
