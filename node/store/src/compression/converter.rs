@@ -159,7 +159,7 @@ impl Converter {
             self.walk = Some(Walk { goal, lane, slot, cursor, lanes_left, steps: 0, has_new_goal });
         }
         let Some(walk) = self.walk.as_mut().filter(|walk| walk.goal.is_on || has_room) else {
-            compression.retirement_bytes.store(0, Relaxed);
+            compression.conversion_bytes.store(0, Relaxed);
             return self.compress_edited(lanes);
         };
         if walk.lanes_left == 0 {
@@ -167,11 +167,11 @@ impl Converter {
                 compression.awaits_first_conversion.store(false, Relaxed);
             }
             if walk.goal.choose_retiring(compression) {
-                compression.retirement_bytes.store(walk.goal.retirement_bytes(), Relaxed);
+                compression.conversion_bytes.fetch_add(walk.goal.retirement_bytes(), Relaxed);
                 walk.lanes_left = lanes.count();
                 return Progress::More;
             }
-            compression.retirement_bytes.store(0, Relaxed);
+            compression.conversion_bytes.store(0, Relaxed);
             compression.needs_compaction.fetch_or(walk.has_new_goal && walk.goal.newest.is_some(), Relaxed);
             (self.idle_steps_left, self.walk) = (walk.steps / STEPS_PER_IDLE_STEP, None);
             return Progress::More;

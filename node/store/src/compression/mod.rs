@@ -11,7 +11,7 @@
 //!
 //! * Compressing or expanding an entry changes its size and nothing else. It keeps its bucket and its access stamp, and
 //!   nothing is logged. So scans, copies, WATCH and replicas cannot notice it.
-//! * The converter makes an entry larger only while the node has room, or within [`Compression::retirement_bytes`].
+//! * The converter makes an entry larger only while the node has room, or within [`Compression::conversion_bytes`].
 
 mod candidate;
 mod content;
@@ -77,8 +77,8 @@ pub struct Compression {
     wants_another_walk: AtomicBool,
     /// The bytes that the node can hold.
     capacity_bytes: AtomicUsize,
-    /// The bytes by which entries may grow while a walk retires dictionaries that take more than that.
-    retirement_bytes: AtomicUsize,
+    /// See [`Self::conversion_bytes`].
+    conversion_bytes: AtomicUsize,
     memory: Arc<MemorySum>,
     /// Notified when a [`Converter`] has new work.
     pub work_available: Notify,
@@ -134,7 +134,7 @@ impl Compression {
             needs_conversion: AtomicBool::new(false),
             wants_another_walk: AtomicBool::new(false),
             capacity_bytes: AtomicUsize::new(0),
-            retirement_bytes: AtomicUsize::new(0),
+            conversion_bytes: AtomicUsize::new(0),
             memory,
             work_available: Notify::new(),
         }
@@ -164,11 +164,12 @@ impl Compression {
         self.memory.total() < self.capacity_bytes.load(Relaxed) / 2
     }
 
-    /// Returns the bytes by which the data may grow briefly, before a dictionary that takes more is freed.
+    /// Returns the bytes that the present conversion needs before it has saved them: those of new dictionaries, and those
+    /// by which entries grow before a wasteful dictionary is freed. No key may be evicted for them.
     #[inline]
     #[must_use]
-    pub fn retirement_bytes(&self) -> usize {
-        self.retirement_bytes.load(Relaxed)
+    pub fn conversion_bytes(&self) -> usize {
+        self.conversion_bytes.load(Relaxed)
     }
 
     pub(crate) fn request_conversion(&self) {
@@ -311,6 +312,11 @@ impl Compression {
         }
         dictionaries.push(Arc::downgrade(&compressor.dictionary));
         drop(dictionaries);
+        let replaced_bytes = self.compressor.read().as_ref().map_or(0, Compressor::bytes);
+        let added_bytes = (compressor.bytes() + compressor.dictionary.bytes()).saturating_sub(replaced_bytes);
+        // Earlier dictionaries of this conversion may have been freed.
+        let earlier_bytes = self.conversion_bytes().min(self.stats().dictionary_bytes);
+        self.conversion_bytes.store(earlier_bytes + added_bytes, Relaxed);
         compressor.count_in(&self.memory);
         let _freed_without_the_lock = self.compressor.write().replace(compressor);
         self.request_conversion();

@@ -122,6 +122,18 @@ fn stored_keys_shrink_when_turned_on_and_return_to_their_size_when_turned_off() 
 }
 
 #[test]
+fn new_dictionary_is_allowed_for_until_the_keys_are_converted() {
+    let lanes = lanes(true);
+    fill(&lanes, 0);
+    let bytes_before = memory(&lanes);
+    lanes.compression().train(TrainingReason::Routine);
+    assert!(memory(&lanes) > bytes_before);
+    assert_eq!(memory(&lanes) - lanes.compression().conversion_bytes(), bytes_before);
+    convert(&lanes, false);
+    assert_eq!(lanes.compression().conversion_bytes(), 0);
+}
+
+#[test]
 fn read_leaves_the_value_compressed() {
     let lanes = trained();
     let (key, before) = (key_of(&lanes, "{0}0:0"), memory(&lanes));

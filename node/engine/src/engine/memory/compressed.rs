@@ -12,7 +12,7 @@ use std::sync::atomic::Ordering::Relaxed;
 const ARRIVED_EXCESS_FACTOR: usize = 3;
 /// The excess that is granted in advance is at most `maxmemory` divided by this number, and at most what compression saves.
 const TOLERANCE_DIVISOR: usize = 4;
-/// While an excess is tolerated, so is `maxmemory` divided by this number, because edited values are expanded for a while.
+/// While an excess is tolerated, so is this fraction of the data, because edited values are expanded for a while.
 const EDITING_DIVISOR: usize = 64;
 /// Until the first dictionary has been applied, the node also tolerates half of `maxmemory`, up to this many bytes.
 const UNCOMPRESSED_BYTES_MAX: usize = 64 << 20;
@@ -37,7 +37,7 @@ impl MemoryBudget {
         } else {
             0
         };
-        self.tolerated_bytes.load(Relaxed) + uncompressed + self.lanes.compression().retirement_bytes()
+        self.tolerated_bytes.load(Relaxed) + uncompressed + self.lanes.compression().conversion_bytes()
     }
 
     /// Returns the bytes by which the data is above the usual eviction threshold, and is tolerated there.
@@ -84,7 +84,8 @@ impl MemoryBudget {
         }
         let limit = self.limit().filter(|_| self.lanes.compression().is_on());
         let with_room_for_edits = |limit: usize| {
-            (self.lanes.memory() + limit / EDITING_DIVISOR).saturating_sub(self.usual_threshold(limit))
+            let bytes = self.lanes.memory();
+            (bytes + bytes / EDITING_DIVISOR).saturating_sub(self.usual_threshold(limit))
         };
         self.tolerated_bytes.fetch_min(limit.map_or(0, with_room_for_edits), Relaxed);
     }
