@@ -149,6 +149,16 @@ fn a_value_that_eviction_cannot_make_room_for_is_refused() {
 }
 
 #[test]
+fn a_value_that_does_not_fit_beside_the_protected_keys_is_refused() {
+    let (mut node, create) = (limited_node("allkeys-lru"), "CMS.INITBYDIM second 150000 1");
+    node.run_line("CMS.INITBYDIM first 150000 1");
+    node.run_line("BLESS SET first NO-EVICT");
+    assert!(node.run_line(create).starts_with("-OOM"));
+    node.run_line("BLESS CLEAR first NO-EVICT");
+    assert_eq!(node.run_line(create), "+OK\\r\\n");
+}
+
+#[test]
 fn restore_refuses_a_filter_beyond_maxmemory() {
     let mut source = TestNode::new();
     source.run_line("CF.RESERVE filter 2000000");

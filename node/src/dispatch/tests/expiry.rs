@@ -87,13 +87,3 @@ fn node_that_is_full_of_protected_keys_answers_oom_until_a_mark_is_cleared() {
         bench.write("SET more 1\n");
     }
 }
-
-#[test]
-fn large_filter_is_refused_if_it_does_not_fit_beside_the_protected_keys() {
-    let mut bench = Bench::with_settings(&[("maxmemory", "4mb"), ("maxmemory-policy", "allkeys-lru")]);
-    let reserve = "BF.RESERVE filter 0.001 1000000\n";
-    bench.write("SETRANGE large 3000000 x\nBLESS SET large NO-EVICT\n");
-    assert!(bench.say(reserve).starts_with("-OOM"));
-    bench.write("BLESS CLEAR large NO-EVICT\n");
-    assert_eq!(bench.say(reserve), "+OK\r\n");
-}
