@@ -136,7 +136,7 @@ fn nearly_full_node_restarts_from_its_wal_or_its_dump_in_little_more_memory() {
 #[test]
 #[ignore = "slow"]
 fn data_that_compresses_worse_after_a_restart_is_kept_and_the_node_takes_writes() {
-    for (policy, percent) in [("allkeys-lru", 200), ("noeviction", 130)] {
+    for (policy, percent) in [("allkeys-lru", 500), ("noeviction", 130)] {
         let mut site = Site::standalone_with(policy, "yes", &FLAGS);
         // The limit is higher than after the restart, which has the effect of a worse dictionary.
         assert_eq!(ask(site.primary(0), "CONFIG SET maxmemory 0"), "+OK");

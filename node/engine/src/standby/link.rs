@@ -41,8 +41,10 @@ const RETRY_ROOM_FACTOR: f64 = 1.1;
 /// A copy that fits only if this node compresses it better than the source does.
 #[derive(Debug, Clone, Copy)]
 struct TentativeCopy {
-    /// The ratio of its room to its announced size when it began.
-    room_ratio: f64,
+    /// Its room when it began.
+    room_bytes: usize,
+    /// Its size on the source.
+    announced_bytes: usize,
     /// The memory of the slots that it replaces.
     replaced_bytes: usize,
 }
@@ -258,8 +260,8 @@ impl Link {
         let counted = self.follower.core.engine.memory.counted();
         let is_full = !update.effects.is_empty() && counted > bytes_max;
         let shadow_bytes = self.shadow.as_ref().map_or(0, Shadow::occupied);
-        // This only ends a copy that grows without end. Encoded effects repeat their key, so they can be several times as
-        // large as the value that they build.
+        // The limit of the buffers is generous, because encoded effects repeat their key, and so can be several times as
+        // large as the value that they build. It is meant for a copy that never stops growing.
         let is_buffer_too_large = (self.effects.len() + self.copy.len() + shadow_bytes) / 4 > bytes_max;
         if !is_full && !is_buffer_too_large {
             self.overfull_bytes.take_if(|_| counted <= limit);
@@ -291,7 +293,8 @@ impl Link {
         let failed_ratio = self.follower.failed_room_ratios.lock().get(&self.source).copied().unwrap_or(0.0);
         let room_ratio = room.bytes as f64 / announced_bytes as f64;
         let may_fit = engine.lanes.compression().is_on() && room_ratio > failed_ratio * RETRY_ROOM_FACTOR;
-        self.tentative = may_fit.then_some(TentativeCopy { room_ratio, replaced_bytes });
+        self.tentative =
+            may_fit.then_some(TentativeCopy { room_bytes: room.bytes, announced_bytes, replaced_bytes });
         may_fit.then_some(()).ok_or(FollowError::Memory { limit: room.limit })
     }
 
@@ -314,7 +317,9 @@ impl Link {
             self.shadow = compressing.await.ok_or(FollowError::Stopped)?;
         }
         let Some(room) = exceeded_room(self) else { return Ok(()) };
-        self.follower.failed_room_ratios.lock().insert(self.source, tentative.room_ratio);
+        // The room may have shrunk since the copy began, or have grown by the tolerance that the shadow itself brings.
+        let room_ratio = room.bytes.min(tentative.room_bytes) as f64 / tentative.announced_bytes as f64;
+        self.follower.failed_room_ratios.lock().insert(self.source, room_ratio);
         Err(FollowError::Memory { limit: room.limit })
     }
 

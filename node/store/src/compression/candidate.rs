@@ -6,8 +6,9 @@ use super::sample::SplitSample;
 
 /// New content must reduce the size of the test values to this fraction.
 const EXTENDED_RATIO_MAX: f64 = 0.95;
-/// It must do so again for each further this many bytes, because all content takes memory and slows compression down.
-const BYTES_PER_GAIN: usize = 96 << 10;
+/// A longer addition than this must achieve that reduction once for each portion of this size, because all content takes
+/// memory and slows compression down.
+const PORTION_BYTES: usize = 96 << 10;
 /// New entropy tables for the same content must reduce it to this fraction.
 const RETUNED_RATIO_MAX: f64 = 0.9;
 /// Either must also save this fraction of their uncompressed size, to be worth converting all keys.
@@ -26,8 +27,8 @@ impl Candidate {
         Some(Self { ratio: sample.ratio_with(&compressor), compressor, has_new_content })
     }
 
-    /// Returns a dictionary with which `sample` is clearly smaller than `current_ratio`, which it has with the dictionary
-    /// of `content`. Blocking.
+    /// Returns a dictionary that compresses `sample` clearly better than the newest dictionary, whose text is `content`
+    /// and whose ratio is `current_ratio`. Blocking.
     pub(super) fn find(sample: &SplitSample, content: Option<Vec<u8>>, current_ratio: f64) -> Option<Self> {
         let Some(content) = content else {
             // Writers may be waiting for the first dictionary, so only one is tried.
@@ -59,8 +60,8 @@ impl Candidate {
     ) -> Option<(Self, f64)> {
         let added = sample.text_to_add(content, addition)?;
         let candidate = Self::new(sample, content::extended(content, &added), true)?;
-        let gains = (added.len() as f64 / BYTES_PER_GAIN as f64).max(1.0);
-        let penalised_ratio = candidate.ratio / EXTENDED_RATIO_MAX.powf(gains);
+        let portions = (added.len() as f64 / PORTION_BYTES as f64).max(1.0);
+        let penalised_ratio = candidate.ratio / EXTENDED_RATIO_MAX.powf(portions);
         (penalised_ratio <= ratio_to_beat).then_some((candidate, penalised_ratio))
     }
 }

@@ -266,24 +266,22 @@ impl Compression {
         let stored_bytes = self.memory.total();
         let current_ratio = self.compressor.read().as_ref().map(|compressor| sample.ratio_with(compressor));
         let ratio = current_ratio.unwrap_or_else(|| sample.ratio_without_dictionary());
-        let is_due = last_training.is_none_or(|last| {
-            reason == TrainingReason::OutOfMemory
-                || last.attempts_left > 0
-                || (ratio / last.ratio - 1.0).abs() >= RATIO_CHANGE_MIN
-                || stored_bytes / GROWTH_FACTOR >= last.stored_bytes
-        });
-        if is_due {
-            let attempts_left = last_training.map_or(0, |last| {
-                // The test values may be the first of a new kind, which only the next sample has enough of.
-                let has_got_worse = ratio >= last.ratio * (1.0 + RATIO_CHANGE_MIN) && last.attempts_left == 0;
-                if has_got_worse { 1 } else { last.attempts_left.saturating_sub(1) }
-            });
+        let has_changed =
+            last_training.is_none_or(|last| (ratio / last.ratio - 1.0).abs() >= RATIO_CHANGE_MIN);
+        let has_grown = last_training.is_some_and(|last| stored_bytes / GROWTH_FACTOR >= last.stored_bytes);
+        let attempts_left = last_training.map_or(0, |last| last.attempts_left);
+        if has_changed || has_grown || attempts_left > 0 || reason == TrainingReason::OutOfMemory {
+            // After a change, the test values may be the first of a new kind, which only the next sample has enough of.
+            let attempts_left = attempts_left.saturating_sub(1).max(has_changed.into());
             let mut training = Training { ratio, stored_bytes, attempts_left };
             let content = self.compressor.read().as_ref().map(|compressor| compressor.content.clone());
             if let Some(candidate) = Candidate::find(&sample, content, current_ratio.unwrap_or(1.0)) {
-                // If the dictionary finds no place, the ratios differ, so that the next sample is tried too.
-                training.ratio = candidate.ratio;
-                if self.adopt(candidate.compressor) && candidate.has_new_content {
+                // A dictionary that has found no place is tried again too, once an older one has been retired.
+                let is_adopted = self.adopt(candidate.compressor);
+                if is_adopted {
+                    training.ratio = candidate.ratio;
+                }
+                if candidate.has_new_content || !is_adopted {
                     training.attempts_left = EXTENSION_ATTEMPTS;
                 }
             }
@@ -310,17 +308,30 @@ impl Compression {
             self.wants_another_walk.store(true, Relaxed);
             return false;
         }
-        dictionaries.push(Arc::downgrade(&compressor.dictionary));
-        drop(dictionaries);
+        // The dictionaries that this conversion has added before may have been freed since.
+        let all_bytes: usize = dictionaries.iter().filter_map(Weak::upgrade).map(|it| it.bytes()).sum();
         let replaced_bytes = self.compressor.read().as_ref().map_or(0, Compressor::bytes);
-        let added_bytes = (compressor.bytes() + compressor.dictionary.bytes()).saturating_sub(replaced_bytes);
-        // Earlier dictionaries of this conversion may have been freed.
-        let earlier_bytes = self.conversion_bytes().min(self.stats().dictionary_bytes);
-        self.conversion_bytes.store(earlier_bytes + added_bytes, Relaxed);
+        let allowed_bytes = self.conversion_bytes().min(all_bytes + replaced_bytes);
+        let added_bytes = compressor.bytes() + compressor.dictionary.bytes();
+        dictionaries.push(Arc::downgrade(&compressor.dictionary));
+        // Both compressors count as used memory until the old one has been dropped.
+        self.conversion_bytes.store(allowed_bytes + added_bytes, Relaxed);
         compressor.count_in(&self.memory);
-        let _freed_without_the_lock = self.compressor.write().replace(compressor);
+        let replaced = self.compressor.write().replace(compressor);
+        drop(replaced);
+        self.conversion_bytes.fetch_sub(replaced_bytes.min(added_bytes), Relaxed);
         self.request_conversion();
         true
+    }
+
+    /// Resets [`Self::conversion_bytes`], unless a new dictionary still waits for its conversion.
+    fn end_conversion(&self) {
+        // `adopt` holds this lock until it has requested that conversion.
+        if let Some(_dictionaries) = self.dictionaries.try_lock()
+            && !self.needs_conversion.load(Relaxed)
+        {
+            self.conversion_bytes.store(0, Relaxed);
+        }
     }
 
     /// Returns the dictionary with which new values are compressed.

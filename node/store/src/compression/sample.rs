@@ -25,7 +25,9 @@ const RANDOM_DISTINCT_BYTES_MIN: u32 = 48;
 pub(super) fn compressible_value(entry: &Entry) -> Option<&[u8]> {
     let value =
         entry.inline_value().filter(|value| (VALUE_BYTES_MIN..=VALUE_BYTES_MAX).contains(&value.len()))?;
-    (field_expiry::earliest(entry).is_none() && !looks_random(value)).then_some(value)
+    let is_read_in_place =
+        field_expiry::earliest(entry).is_some() || crate::labels::has_labels_or_links(entry);
+    (!is_read_in_place && !looks_random(value)).then_some(value)
 }
 
 /// Returns whether 64 bytes after the first quarter of `value`, and as many before the last, look encrypted or

@@ -134,6 +134,32 @@ fn new_dictionary_is_allowed_for_until_the_keys_are_converted() {
 }
 
 #[test]
+fn allowance_for_a_dictionary_outlasts_a_walk_that_ends_before_its_conversion() {
+    let lanes = trained();
+    fill(&lanes, 1);
+    let bytes_before = memory(&lanes);
+    lanes.compression().train(TrainingReason::OutOfMemory);
+    lanes.compression().end_conversion();
+    assert!(memory(&lanes) > bytes_before);
+    assert_eq!(memory(&lanes) - lanes.compression().conversion_bytes(), bytes_before);
+}
+
+#[test]
+fn kind_of_value_that_begins_among_the_first_test_values_gets_a_dictionary() {
+    let lanes = lanes(true);
+    // Each of the first values has a nature of its own, so that no dictionary from them suits the test values.
+    for number in 0..3 * RECORDS {
+        let nature = if number < 3500 { 1 + number } else { 0 };
+        apply(&lanes, &format!("{{0}}{number}"), Change::set(&record(nature, number), None));
+        lanes.compression().train(TrainingReason::Routine);
+    }
+    let key = format!("{{0}}{}", 3 * RECORDS - 1);
+    let key = key_of(&lanes, &key);
+    let stored_bytes = lanes.lock(lanes.of(key.slot)).find(0, key).expect("the key exists").allocated();
+    assert!(stored_bytes < record(0, 0).len() / 2, "{stored_bytes} bytes");
+}
+
+#[test]
 fn read_leaves_the_value_compressed() {
     let lanes = trained();
     let (key, before) = (key_of(&lanes, "{0}0:0"), memory(&lanes));

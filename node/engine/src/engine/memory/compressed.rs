@@ -8,11 +8,9 @@ use super::MemoryBudget;
 use crate::config::Key;
 use std::sync::atomic::Ordering::Relaxed;
 
-/// The excess of compressed data that has arrived is tolerated up to this many times `maxmemory`.
-const ARRIVED_EXCESS_FACTOR: usize = 3;
 /// The excess that is granted in advance is at most `maxmemory` divided by this number, and at most what compression saves.
 const TOLERANCE_DIVISOR: usize = 4;
-/// While an excess is tolerated, so is this fraction of the data, because edited values are expanded for a while.
+/// Data that has arrived keeps room for this fraction of its size, because edited values are expanded for a while.
 const EDITING_DIVISOR: usize = 64;
 /// Until the first dictionary has been applied, the node also tolerates half of `maxmemory`, up to this many bytes.
 const UNCOMPRESSED_BYTES_MAX: usize = 64 << 20;
@@ -63,8 +61,7 @@ impl MemoryBudget {
         let granted_bytes = self.tolerance_max();
         // Without a saving, compression cannot be the cause of an excess.
         let limit = self.limit().filter(|_| granted_bytes > 0);
-        let arrived_bytes =
-            limit.map_or(0, |limit| self.excess_over(limit).min(limit.saturating_mul(ARRIVED_EXCESS_FACTOR)));
+        let arrived_bytes = limit.map_or(0, |limit| self.excess_over(limit));
         self.tolerated_bytes.store(arrived_bytes + granted_bytes, Relaxed);
     }
 

@@ -118,9 +118,9 @@ pub(super) fn matches_dbfilename(path: &Path, dump: &Path) -> bool {
         || Snapshot::of(path).is_some_and(|it| dump.ends_with(it.name))
 }
 
-/// Returns a dump of Capstan beside `dump` that has the name of one of `snapshots`, or may have replaced one. The flag `--dbfilename` that chooses a
-/// snapshot also names the node's own dump.
-pub(super) fn dump_named_after<'a>(
+/// Returns a file beside `dump` that Capstan has saved after an earlier start from one of `snapshots`. That is possible
+/// because the flag `--dbfilename`, which chooses a snapshot, also names the node's own dump.
+pub(super) fn find_own_dump<'a>(
     snapshots: impl Iterator<Item = &'a Path> + Clone,
     dump: &Path,
 ) -> Option<PathBuf> {

@@ -58,11 +58,11 @@ pub enum ImportError {
         "{0} does not exist, but the snapshot {1} does: drop --dbfilename to load the newest snapshot, name this one with it, or take its files away to start without its data"
     )]
     OtherName(PathBuf, PathBuf),
-    /// A snapshot of Dragonfly would be loaded, but the node has saved a dump under the name of a snapshot.
+    /// A snapshot of Dragonfly would be loaded, but the node has saved its own dump in the same directory.
     #[error(
         "{0} is a dump that Capstan has saved, and may be newer than the snapshot beside it: name it with --dbfilename, or take it away to load the snapshot"
     )]
-    SavedUnderSnapshotName(PathBuf),
+    OwnDumpBesideSnapshot(PathBuf),
 }
 
 impl From<ImportError> for DiskError {
@@ -114,8 +114,8 @@ fn take_outdated_snapshots(all: &mut Vec<Source>, dump: &Path, own: WalContents)
 /// earlier start.
 fn check_snapshot_name(all: &[Source], dump: &Path) -> Result<(), ImportError> {
     let Some(Source::Dump(first)) = all.first().filter(|first| first.path() != dump) else { return Ok(()) };
-    if let Some(saved) = dragonfly::dump_named_after(all.iter().map(Source::path), dump) {
-        return Err(ImportError::SavedUnderSnapshotName(saved));
+    if let Some(saved) = dragonfly::find_own_dump(all.iter().map(Source::path), dump) {
+        return Err(ImportError::OwnDumpBesideSnapshot(saved));
     }
     match dragonfly::matches_dbfilename(first, dump) || dump.ends_with(DEFAULT_DUMP_NAME) {
         true => Ok(()),
