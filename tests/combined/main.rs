@@ -17,6 +17,7 @@ mod index_memory;
 mod model;
 mod operator;
 mod registered;
+mod rules;
 mod search_memory;
 mod searches;
 mod site;

@@ -11,6 +11,8 @@ use std::collections::BTreeMap;
 
 /// Size of an element of a collection, in bytes.
 const ELEMENT_BYTES: usize = 450;
+/// The duration of a bucket of a rule, in milliseconds.
+pub(crate) const BUCKET_MS: u32 = 3;
 pub(crate) const COMPRESSIBLE_BYTES: usize = 8 << 10;
 /// The earliest expiry time, in Unix milliseconds. No key of the model expires during a run.
 const EXPIRY_BASE_MS: u64 = 9_000_000_000_000;
@@ -40,6 +42,10 @@ enum Kind {
     Set,
     Document(Format),
     Registered(&'static Recipe),
+    /// A time series with a rule. `version` is its number of samples, each of which has its number as time and value.
+    RuleSource,
+    /// The destination of that rule, which has the same `version`.
+    RuleSums,
 }
 
 /// A value and its expiry time, both derived from `version`.
@@ -55,6 +61,14 @@ pub(crate) struct Entry {
 
 pub(crate) fn command(words: &[&str]) -> Command {
     words.iter().map(|word| (*word).to_owned()).collect()
+}
+
+/// Returns the numbers and strings of a reply, at any depth.
+fn texts_of(value: &Value) -> Vec<String> {
+    match value.items() {
+        Some(items) => items.iter().flat_map(texts_of).collect(),
+        None => Vec::from_iter(value.integer().map(|it| it.to_string()).or_else(|| value.text())),
+    }
 }
 
 impl Entry {
@@ -103,13 +117,24 @@ impl Entry {
         Self { kind: Kind::String, bytes: COMPRESSIBLE_BYTES, ..Self::plain(random) }
     }
 
+    /// Returns the source and the destination of a rule after `samples` samples.
+    pub(crate) fn rule_pair(samples: u32) -> [Self; 2] {
+        [Kind::RuleSource, Kind::RuleSums]
+            .map(|kind| Self { kind, version: samples, bytes: 0, expires: false, is_protected: false })
+    }
+
+    /// Returns the number of samples in the source, if the entry is either end of a rule.
+    pub(crate) fn rule_samples(&self) -> Option<u32> {
+        matches!(self.kind, Kind::RuleSource | Kind::RuleSums).then_some(self.version)
+    }
+
     /// Returns an upper estimate of the memory that the key and its index entries take, in bytes.
     pub(crate) fn memory_bytes(&self) -> usize {
         match self.kind {
             Kind::String | Kind::Hash | Kind::List | Kind::Set => self.bytes + self.bytes / 4 + 100,
             Kind::Document(Format::Hash) => 2600,
             Kind::Document(Format::Json) => 700,
-            Kind::Registered(_) => 1000,
+            Kind::Registered(_) | Kind::RuleSource | Kind::RuleSums => 1000,
         }
     }
 
@@ -139,6 +164,11 @@ impl Entry {
             ],
             Kind::Document(Format::Json) => vec![documents::json(self.version)],
             Kind::Registered(recipe) => self.fill_in(recipe.reply, ""),
+            Kind::RuleSource => (0..self.version).flat_map(|time| [time; 2]).map(|it| it.to_string()).collect(),
+            Kind::RuleSums => {
+                let bucket = |start: u32| [start, (start..self.version.min(start + BUCKET_MS)).sum()];
+                (0..self.version).step_by(BUCKET_MS as usize).flat_map(bucket).map(|it| it.to_string()).collect()
+            }
             // The deadline of its member, which is also the member's name.
             Kind::Set => vec![(EXPIRY_BASE_MS + u64::from(self.version)).to_string()],
             Kind::Hash | Kind::List => {
@@ -167,6 +197,7 @@ impl Entry {
             }
             Kind::Document(Format::Json) => write("JSON.SET", command(&["$", &elements[0]])),
             Kind::Registered(recipe) => recipe.writes.iter().map(|line| self.fill_in(line, name)).collect(),
+            Kind::RuleSource | Kind::RuleSums => unreachable!("the two keys of a rule are written together"),
         });
         commands.extend(self.expiry_ms().map(|at| command(&["PEXPIREAT", name, &at.to_string()])));
         commands
@@ -182,14 +213,13 @@ impl Entry {
             Kind::Document(Format::Hash) => command(&["HMGET", name, "text", "tag", "vector"]),
             Kind::Document(Format::Json) => command(&["JSON.GET", name]),
             Kind::Registered(recipe) => self.fill_in(recipe.read, name),
+            Kind::RuleSource | Kind::RuleSums => command(&["TS.RANGE", name, "-", "+", "LATEST"]),
         };
         [value, command(&["PEXPIRETIME", name])]
     }
 
     pub(crate) fn matches(&self, value: &Value, expiry: &Value) -> bool {
-        let text = |item: &Value| item.integer().map(|it| it.to_string()).or_else(|| item.text());
-        let mut elements: Vec<String> =
-            value.items().unwrap_or(std::slice::from_ref(value)).iter().filter_map(text).collect();
+        let mut elements = texts_of(value);
         if self.kind == Kind::Hash {
             elements.sort();
         }

@@ -61,6 +61,12 @@ pub(crate) const RECIPES: &[Recipe] = &[
         read: "FT.SUGGET <key> e",
         reply: "e<n>",
     },
+    Recipe {
+        type_name: "TSDB-TYPE",
+        writes: &["TS.ADD <key> 1 <n>.25 LABELS kind single", "TS.ADD <key> 2 -1"],
+        read: "TS.RANGE <key> - +",
+        reply: "1 <n>.25 2 -1",
+    },
 ];
 
 #[test]

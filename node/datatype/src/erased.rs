@@ -1,9 +1,12 @@
 //! The node's view of a [`DataType`]: the same operations on encoded changes and on values of any type. A
 //! type's own code needs only [`operations`] from here.
 
+use crate::command::selection::Label;
+use crate::command::{Data, Outcome};
 use crate::memory::{Relocator, allocation_size};
-use crate::rdb::FormatError;
 use crate::rdb::input::Input;
+use crate::rdb::{FormatError, Owner};
+use crate::resp::key::Key;
 use crate::{DataType, Descriptor, Done, Level, NoCommand, Place, SendCommand, Stored};
 use std::any::Any;
 use std::fmt::Debug;
@@ -142,6 +145,24 @@ impl<'a> AnyValue<'a> {
         self.data_type.operations.checksum(self.stored)
     }
 
+    /// See [`DataType::links`].
+    pub fn links(self, each: &mut dyn FnMut(&'a [u8])) {
+        self.data_type.operations.links(self.stored, each);
+    }
+
+    /// Returns whether the value has a link to `key`.
+    #[must_use]
+    pub fn has_link_to(self, key: &[u8]) -> bool {
+        let mut is_found = false;
+        self.links(&mut |linked| is_found |= linked == key);
+        is_found
+    }
+
+    /// See [`DataType::labels`].
+    pub fn labels(self, each: &mut dyn FnMut(Label<'a>)) {
+        self.data_type.operations.labels(self.stored, each);
+    }
+
     /// See [`DataType::digest`].
     pub fn digest(self, append: &mut dyn FnMut(&[u8])) {
         self.data_type.operations.digest(self.stored, append);
@@ -195,6 +216,18 @@ impl<'a> AnyChange<'a> {
         self.data_type.operations.commands(self, key, send)
     }
 
+    /// See [`DataType::changes_labels`].
+    #[must_use]
+    pub fn changes_labels(self) -> bool {
+        self.data_type.operations.changes_labels(self.op)
+    }
+
+    /// See [`DataType::wakes_readers`].
+    #[must_use]
+    pub fn wakes_readers(self) -> bool {
+        self.data_type.operations.wakes_readers(self)
+    }
+
     /// See [`DataType::event`].
     #[must_use]
     pub fn event(self) -> Option<&'static str> {
@@ -220,7 +253,7 @@ pub trait Operations: Sync {
     ) -> Option<u64>;
     fn checksum(&self, value: AnyStored<'_>) -> u64;
     fn digest(&self, value: AnyStored<'_>, append: &mut dyn FnMut(&[u8]));
-    fn write_rdb(&self, value: AnyStored<'_>, out: &mut Vec<u8>);
+    fn write_rdb(&self, value: AnyStored<'_>, owner: Owner<'_>, out: &mut Vec<u8>);
     fn read_rdb(&self, input: &mut Input<'_>, version: u16, into: &mut dyn Holder)
     -> Result<(), FormatError>;
     fn is_valid(&self, change: AnyChange<'_>) -> bool;
@@ -228,6 +261,11 @@ pub trait Operations: Sync {
     fn apply(&self, holder: &mut dyn Holder, change: AnyChange<'_>) -> Done;
     fn commands(&self, change: AnyChange<'_>, key: &[u8], send: SendCommand<'_>) -> Result<(), NoCommand>;
     fn event(&self, change: AnyChange<'_>) -> Option<&'static str>;
+    fn wakes_readers(&self, change: AnyChange<'_>) -> bool;
+    fn links<'a>(&self, value: AnyStored<'a>, each: &mut dyn FnMut(&'a [u8]));
+    fn follow_rename(&self, data: &mut Data<'_>, from: &[u8], to: Key<'_>) -> Outcome;
+    fn labels<'a>(&self, value: AnyStored<'a>, each: &mut dyn FnMut(Label<'a>));
+    fn changes_labels(&self, op: u8) -> bool;
 }
 
 /// Returns the operations of `T`, for its [`Descriptor`].
@@ -283,8 +321,8 @@ impl<T: DataType> Operations for OperationsOf<T> {
         T::digest(T::view(value.downcast()), append);
     }
 
-    fn write_rdb(&self, value: AnyStored<'_>, out: &mut Vec<u8>) {
-        T::write_rdb(T::view(value.downcast()), out);
+    fn write_rdb(&self, value: AnyStored<'_>, owner: Owner<'_>, out: &mut Vec<u8>) {
+        T::write_rdb(T::view(value.downcast()), owner, out);
     }
 
     fn read_rdb(
@@ -315,5 +353,25 @@ impl<T: DataType> Operations for OperationsOf<T> {
 
     fn event(&self, change: AnyChange<'_>) -> Option<&'static str> {
         T::event(T::decode(change.op, change.bytes)?)
+    }
+
+    fn wakes_readers(&self, change: AnyChange<'_>) -> bool {
+        T::decode(change.op, change.bytes).is_some_and(T::wakes_readers)
+    }
+
+    fn links<'a>(&self, value: AnyStored<'a>, each: &mut dyn FnMut(&'a [u8])) {
+        T::links(T::view(value.downcast()), each);
+    }
+
+    fn follow_rename(&self, data: &mut Data<'_>, from: &[u8], to: Key<'_>) -> Outcome {
+        T::follow_rename(data, from, to)
+    }
+
+    fn labels<'a>(&self, value: AnyStored<'a>, each: &mut dyn FnMut(Label<'a>)) {
+        T::labels(T::view(value.downcast()), each);
+    }
+
+    fn changes_labels(&self, op: u8) -> bool {
+        T::changes_labels(op)
     }
 }

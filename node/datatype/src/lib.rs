@@ -21,9 +21,12 @@ pub use capstan_node_resp::{self as resp, numbers};
 pub use descriptor::{Descriptor, Module, Provider, Samples};
 pub use stored::{Place, Stored};
 
+use command::selection::Label;
+use command::{Data, Outcome};
 use memory::Relocator;
-use rdb::FormatError;
 use rdb::input::Input;
+use rdb::{FormatError, Owner};
+use resp::key::Key;
 use std::fmt::Debug;
 use std::ops::Range;
 
@@ -135,7 +138,7 @@ pub trait DataType: Clone + Debug + Send + Sync + 'static {
 
     /// Appends the value in the RDB format. For a module's type, that is the parts between the module's id
     /// and the end marker (see [`rdb::module`]).
-    fn write_rdb(view: Self::View<'_>, out: &mut Vec<u8>);
+    fn write_rdb(view: Self::View<'_>, owner: Owner<'_>, out: &mut Vec<u8>);
 
     /// Reads what [`Self::write_rdb`] or another server wrote into the blank `place`. `version` is the
     /// encoding version in a module's id, or 0. The input is untrusted.
@@ -148,6 +151,34 @@ pub trait DataType: Clone + Debug + Send + Sync + 'static {
     /// Returns the keyspace event that a replica raises for `change`, if any.
     fn event(_: Self::Change<'_>) -> Option<&'static str> {
         None
+    }
+
+    /// Returns whether `change` may give a blocked reader of its key something to return.
+    fn wakes_readers(_: Self::Change<'_>) -> bool {
+        false
+    }
+
+    /// Calls `each` with the names of the keys to which the value has a link. They are in the value's database.
+    ///
+    /// A link counts only while the value at its other end has a link back, so deleting, replacing or evicting a key
+    /// need not change any other. A command with [`command::Flags::LINKED`] can reach the linked keys, and MIGRATE
+    /// moves them together.
+    fn links<'a>(_: Self::View<'a>, _each: &mut dyn FnMut(&'a [u8])) {}
+
+    /// Updates both ends of the links of the value at `to`, which RENAME has just moved there from the key `from`.
+    /// RENAME has checked that [`Data::linked`] succeeds for each link.
+    fn follow_rename(_: &mut Data<'_>, _from: &[u8], _to: Key<'_>) -> Outcome {
+        Ok(())
+    }
+
+    /// Calls `each` with the labels by which a [`command::selection::Selection`] finds the value. The node indexes them,
+    /// so [`Self::memory`] must include [`command::selection::index_bytes`].
+    fn labels<'a>(_: Self::View<'a>, _each: &mut dyn FnMut(Label<'a>)) {}
+
+    /// Returns whether a change with the op code `op` may change the labels.
+    #[must_use]
+    fn changes_labels(_op: u8) -> bool {
+        false
     }
 
     /// Returns a checksum that does not depend on the value's layout in memory. Backups store it, so it must

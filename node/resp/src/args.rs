@@ -109,7 +109,7 @@ impl<'a> Args<'a> {
         }
     }
 
-    pub fn keys(self) -> impl ExactSizeIterator<Item = Key<'a>> {
+    pub fn keys(self) -> impl ExactSizeIterator<Item = Key<'a>> + Clone {
         (0..self.keys.len()).map(move |n| self.key(n))
     }
 

@@ -4,7 +4,7 @@
 
 use crate::commands::framework::invoke::locks::{self, Now, Refused, WaitReason};
 use crate::commands::framework::session::Session;
-use crate::commands::{Flags, Group, Spec};
+use crate::commands::{Flags, Spec};
 use crate::core::NodeCore;
 use capstan_node_resp::key::KeyAt;
 use capstan_node_store::{Access, Locked, WaitPolicy};
@@ -17,7 +17,7 @@ pub(super) static READ: Spec = Spec { flags: Flags::READONLY, ..Spec::DEFAULT };
 pub(super) fn of(core: &NodeCore, session: &Session, spec: &Spec) -> Option<Slot> {
     let is_database_wide = spec.flags.contains(Flags::WHOLE_NODE)
         && spec.flags.intersects(Flags::READONLY.union(Flags::WRITE))
-        && spec.group != Group::Search;
+        && !spec.asks_all_shards();
     session
         .anchor(core)
         .filter(|_| spec.flags.contains(Flags::SCRIPT) || is_database_wide && core.engine.is_sharded)

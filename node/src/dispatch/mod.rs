@@ -11,6 +11,7 @@ pub(crate) mod chunk;
 mod execute;
 pub mod input;
 pub(crate) mod link;
+mod lock;
 pub(crate) mod prefetch;
 mod queue;
 mod refusals;

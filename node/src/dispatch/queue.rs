@@ -6,7 +6,7 @@
 use super::{anchor, script};
 use crate::commands::framework::invoke::call::{self, Call};
 use crate::commands::framework::invoke::locks::{self, LaneSet, Now, Refused, WaitReason};
-use crate::commands::framework::invoke::open_slot;
+use crate::commands::framework::invoke::{links, open_slot};
 use crate::commands::framework::lookup::Command;
 use crate::commands::framework::session::Session;
 use crate::commands::framework::work;
@@ -123,10 +123,14 @@ pub(super) fn lock<'c>(
     now: &mut Now,
     wait_policy: WaitPolicy,
 ) -> Result<Locked<'c>, Refused> {
-    if session.multi.as_ref().is_none_or(|multi| multi.aborted) {
+    let Some(multi) = session.multi.as_ref().filter(|multi| !multi.aborted) else {
         return Ok(Locked::nothing(wait_policy));
+    };
+    let mut locked = locks::claim_set(core, &lanes(core, session), wait_policy)?;
+    if links::may_need_lanes(core, multi.flags) {
+        let keys = multi.queue.iter().flat_map(|(_, args)| args.args().keys());
+        locked = links::add_lanes(core, locked, keys, wait_policy)?;
     }
-    let locked = locks::claim_set(core, &lanes(core, session), wait_policy)?;
     now.renew(core, wait_policy);
     // The transaction is run, paused or refused as a whole.
     check(core, session, &locked, *now)?;

@@ -12,6 +12,8 @@ pub(crate) enum Merge {
     First,
     /// An array with one value for each key. Holds the number of the part that has each key.
     Values(Vec<u16>),
+    /// Like `Values`, for a write that can fail for single keys. The error of a part is the result of each of its keys.
+    Results(Vec<u16>),
     /// The sum of integers. In arrays, the integers at each position are added.
     Count,
     /// Like `Count`, but takes the smallest integer instead of the sum.
@@ -46,20 +48,10 @@ impl Merge {
                 out.error(&partial(&frames::error_text(error).unwrap_or_default()));
                 return true;
             }
+            (Self::Results(part_of_key), _) if success.is_some() => write_by_key(part_of_key, replies, out),
             (_, Some(error)) => out.raw(error),
             (Self::First | Self::AllWritten, None) => out.raw(first),
-            (Self::Values(part_of_key), None) => {
-                let mut values = Vec::from_iter(replies.iter().map(|reply| frames::elements(reply)));
-                out.array(part_of_key.len());
-                for part in part_of_key {
-                    match values.get_mut(usize::from(*part)).and_then(Iterator::next) {
-                        Some(value) => out.raw(value),
-                        None => {
-                            out.error(&capstan_node_resp::Error::err("a node has answered for too few keys"))
-                        }
-                    }
-                }
-            }
+            (Self::Values(part_of_key) | Self::Results(part_of_key), None) => write_by_key(part_of_key, replies, out),
             (Self::Count | Self::DeletedCount, None) => fold(replies, i64::saturating_add, out),
             (Self::Minimum, None) => fold(replies, i64::min, out),
             (Self::Maximum, None) => fold(replies, i64::max, out),
@@ -79,6 +71,19 @@ impl Merge {
             }
         }
         false
+    }
+}
+
+/// Writes the elements of `replies` in the order of their keys.
+fn write_by_key(part_of_key: &[u16], replies: &[&[u8]], out: &mut Reply) {
+    let mut parts = Vec::from_iter(replies.iter().map(|reply| (*reply, frames::elements(reply))));
+    out.array(part_of_key.len());
+    for part in part_of_key {
+        let part = parts.get_mut(usize::from(*part));
+        match part.and_then(|(reply, values)| if frames::is_error(reply) { Some(*reply) } else { values.next() }) {
+            Some(value) => out.raw(value),
+            None => out.error(&capstan_node_resp::Error::err("a node has answered for too few keys")),
+        }
     }
 }
 
@@ -115,6 +120,13 @@ mod tests {
     fn values_return_to_the_order_of_their_keys() {
         let replies = ["*2\r\n$1\r\na\r\n$-1\r\n", "*1\r\n$1\r\nb\r\n"];
         assert_eq!(merged(Merge::Values(vec![0, 1, 0]), &replies), "*3\r\n$1\r\na\r\n$1\r\nb\r\n$-1\r\n");
+    }
+
+    #[test]
+    fn error_of_a_part_is_the_result_of_each_of_its_keys() {
+        let (results, error) = (Merge::Results(vec![0, 1, 0]), "-OOM full\r\n");
+        assert_eq!(merged(results.clone(), &[error, "*1\r\n:7\r\n"]), format!("*3\r\n{error}:7\r\n{error}"));
+        assert_eq!(merged(results, &[error, error]), error);
     }
 
     #[test]

@@ -58,7 +58,7 @@ impl Pipeline {
         mut merge: Merge,
         is_silent: bool,
     ) {
-        let width = if spec.name == "mset" { 2 } else { 1 };
+        let width = if let [first, second, ..] = keys { (second.arg - first.arg) as usize } else { 1 };
         let mut by_slot = BTreeMap::<Slot, (u16, Vec<usize>)>::new();
         for key in keys {
             let at = key.arg as usize;
@@ -71,7 +71,7 @@ impl Pipeline {
             let kind = PartKind { target: Target::Slot(*slot), commands: 1, is_repeatable, may_wait: false };
             self.batch.add(kind, |out| wire::encode_command(positions.iter().map(|at| args.at(*at)), out));
         }
-        if let Merge::Values(part_of_key) = &mut merge {
+        if let Merge::Values(part_of_key) | Merge::Results(part_of_key) = &mut merge {
             part_of_key.extend(keys.iter().filter_map(|key| Some(by_slot.get(&key.slot)?.0)));
         }
         self.end_command(merge, is_silent);

@@ -302,4 +302,6 @@ impl Level {
     pub const SET_MEMBER_EXPIRY: Self = Self::ELEVENTH;
     /// Keys that BLESS protects from eviction.
     pub const PROTECTED_KEYS: Self = Self::ELEVENTH;
+    /// Time series, and the messages with which nodes select them by their labels.
+    pub const TIME_SERIES: Self = Self::ELEVENTH;
 }

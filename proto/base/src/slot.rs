@@ -27,6 +27,8 @@ pub struct Slot(u16);
 impl Slot {
     /// The slot with number 0.
     pub const FIRST: Self = Self(0);
+    /// The slot with the highest number.
+    pub const LAST: Self = Self(SLOTS - 1);
 
     /// Returns the slot with this number, or `None` if the number is out of range.
     #[must_use]

@@ -20,7 +20,7 @@ pub(super) struct Client {
     ports: Vec<u16>,
     connections: BTreeMap<u16, Wire>,
     /// Whether the nodes form a plain group. The client then has to find the primary itself.
-    is_plain: bool,
+    pub(super) is_plain: bool,
 }
 
 impl Client {

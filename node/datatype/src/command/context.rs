@@ -1,6 +1,7 @@
 //! What the function of a command can reach: the reply, its keys, and a few services of the node.
 
 use super::Outcome;
+use super::blocking::{CannotBlock, Wait};
 use crate::erased::{AnyChange, AnyValue};
 use crate::memory::allocation_size;
 use crate::{DataType, Descriptor, Done, Level};
@@ -24,8 +25,14 @@ pub trait Node {
     /// replicas get the same result.
     fn random(&mut self) -> u64;
 
+    /// Returns the time of the command, in milliseconds since the Unix epoch.
+    fn unix_ms(&self) -> u64;
+
     /// Returns by how many bytes a value may grow within `maxmemory`, if it now uses `value_bytes`.
     fn room(&self, value_bytes: usize) -> usize;
+
+    /// Blocks the client on the command's key once the command has returned, which it must do without a reply.
+    fn block(&mut self, wait: Wait) -> Result<(), CannotBlock>;
 
     /// Returns the active feature level.
     fn level(&self) -> Level;
@@ -86,6 +93,9 @@ pub trait Keyspace {
     /// Like [`Self::read`], but counts nothing.
     fn peek(&mut self, key: Key<'_>) -> Result<Option<AnyValue<'_>>, Error>;
 
+    /// See [`Data::linked`].
+    fn linked<'k>(&mut self, from: Key<'_>, name: &'k [u8]) -> Result<Option<Key<'k>>, Error>;
+
     /// Runs `body` on the value of `key`, unless it has another type than `data_type`.
     fn edit(
         &mut self,
@@ -130,6 +140,16 @@ impl Data<'_> {
     #[inline]
     pub fn peek<T: DataType>(&mut self, key: Key<'_>) -> Result<Option<T::View<'_>>, Error> {
         view_of::<T>(self.0.peek(key)?)
+    }
+
+    /// Returns the key `name`, to which the value of `from` has a link, or `None` if that key is missing or out of a
+    /// link's reach. The caller must check that its value links back. Only for a command with
+    /// [`super::Flags::LINKED`].
+    ///
+    /// Fails if the key may be on another node because its slot is migrating. So a write calls this for all links
+    /// before its first change.
+    pub fn linked<'k>(&mut self, from: Key<'_>, name: &'k [u8]) -> Result<Option<Key<'k>>, Error> {
+        self.0.linked(from, name)
     }
 
     /// Runs `body`, which may change the value of `key`. If the value is empty afterwards, the key is deleted.

@@ -51,6 +51,9 @@ bitflags::bitflags! {
         /// Runs a script, which may touch keys that it does not declare, and may write unless it is
         /// `READONLY`.
         const SCRIPT = 1 << 31;
+        /// May use the keys to which the values of its keys have links, so their lanes are locked too. Not reported to
+        /// clients.
+        const LINKED = 1 << 29;
         /// Sent by servers rather than clients. COMMAND DOCS reports this flag, but COMMAND INFO does not.
         const SYSTEM = 1 << 28;
     }

@@ -2,9 +2,11 @@
 //! describe their flags, keys and arguments with the same types.
 
 mod arg;
+pub mod blocking;
 mod context;
 mod flags;
 pub mod key_specs;
+pub mod selection;
 pub mod work;
 
 pub use arg::{Arg, ArgKind};
@@ -43,6 +45,8 @@ pub struct Command {
     /// Estimates the command's work on one key, if that can be large.
     pub work: Option<work::Work>,
     pub run: fn(&mut Context<'_>, Args<'_>) -> Outcome,
+    /// For a command that selects keys by their labels, the function that is called instead of `run`.
+    pub select: Option<selection::Parse>,
 }
 
 impl Command {
@@ -59,5 +63,6 @@ impl Command {
         examples: &[],
         work: None,
         run: |_, _| Err(Error::Syntax),
+        select: None,
     };
 }

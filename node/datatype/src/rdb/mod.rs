@@ -51,6 +51,22 @@ impl std::fmt::Display for Foreign {
     }
 }
 
+/// The key whose value is written.
+#[derive(Debug, Clone, Copy)]
+pub struct Owner<'a> {
+    pub key: &'a [u8],
+    pub links: Links,
+}
+
+/// Whether the RDB form of a value has its links to other keys (see [`crate::DataType::links`]).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Links {
+    /// The linked keys go to the same place, as in a file.
+    Kept,
+    /// The value travels alone, as in the reply to DUMP.
+    Omitted,
+}
+
 /// Returns the type byte of the values of `data_type`.
 #[must_use]
 pub const fn form_of(data_type: &Descriptor) -> u8 {
@@ -61,14 +77,14 @@ pub const fn form_of(data_type: &Descriptor) -> u8 {
 }
 
 /// Appends `value`, without its type byte.
-pub fn write_value(value: AnyValue<'_>, out: &mut Vec<u8>) {
+pub fn write_value(value: AnyValue<'_>, owner: Owner<'_>, out: &mut Vec<u8>) {
     let AnyValue { data_type, stored } = value;
     match data_type.provider {
-        Provider::Server { .. } => data_type.operations.write_rdb(stored, out),
+        Provider::Server { .. } => data_type.operations.write_rdb(stored, owner, out),
         Provider::Module { writes, .. } => {
             let version = data_type.operations.rdb_version(stored).unwrap_or(writes);
             output::number(out, TypeId::new(data_type.name, version).0);
-            data_type.operations.write_rdb(stored, out);
+            data_type.operations.write_rdb(stored, owner, out);
             module::write_end(out);
         }
     }

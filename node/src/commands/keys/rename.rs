@@ -3,13 +3,14 @@
 //! Renaming or moving does not copy the value, but gives its entry a new key. Any existing destination is
 //! replaced in the same step.
 
-use crate::commands::framework::registered::check_room_for;
+use crate::commands::framework::invoke::links;
+use crate::commands::framework::registered::{check_room_for, follow_rename};
 use crate::commands::{Args, Ctx, Outcome};
 use capstan_node_resp::Error;
 use capstan_node_resp::key::Key;
 use capstan_node_store::events::Class;
 use capstan_node_store::object::ValueType;
-use capstan_node_store::{Change, Data, StoredEntry};
+use capstan_node_store::{Change, StoredEntry};
 
 /// `RENAME key newkey`
 pub(super) fn rename(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
@@ -18,7 +19,7 @@ pub(super) fn rename(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
         return Err(Error::NoSuchKey);
     }
     if from.bytes != to.bytes {
-        rename_key(&mut ctx.data, from, to);
+        rename_key(ctx, from, to)?;
     }
     ctx.out.ok();
     Ok(())
@@ -32,18 +33,25 @@ pub(super) fn renamenx(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     }
     let renames = from.bytes != to.bytes && ctx.data.peek(to).is_none();
     if renames {
-        rename_key(&mut ctx.data, from, to);
+        rename_key(ctx, from, to)?;
     }
     ctx.out.int(i64::from(renames));
     Ok(())
 }
 
-fn rename_key(data: &mut Data<'_>, from: Key<'_>, to: Key<'_>) {
+fn rename_key(ctx: &mut Ctx<'_>, from: Key<'_>, to: Key<'_>) -> Outcome {
+    let data = &mut ctx.data;
+    let linked_names = links::names(data, from);
+    for name in &linked_names {
+        links::find(ctx.core, data, from, name)?;
+    }
     let old_kind = data.notify_replaced(to);
     data.rename(from, data.db(), to);
     data.notify(Class::GENERIC, "rename_from", from);
     data.notify(Class::GENERIC, "rename_to", to);
     data.notify_overwritten(to, old_kind);
+    let linked_type = (!linked_names.is_empty()).then(|| data.peek(to).and_then(|it| ValueType::of(it).descriptor()));
+    linked_type.flatten().map_or(Ok(()), |data_type| follow_rename(ctx, data_type, from.bytes, to))
 }
 
 /// `COPY source destination [DB destination-db] [REPLACE]`

@@ -163,7 +163,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "rename",
         arity: 3,
-        flags: Flags::WRITE,
+        flags: Flags::WRITE.union(Flags::LINKED),
         keys: Keys::of(&[KeySpec::at(1, KeyUse::TAKES), KeySpec::at(2, KeyUse::REPLACES)]),
         complexity: "O(n), n = elements of the value",
         summary: "Renames a key, overwriting any key that has the new name",
@@ -175,7 +175,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "renamenx",
         arity: 3,
-        flags: Flags::WRITE.union(Flags::FAST),
+        flags: Flags::WRITE.union(Flags::FAST).union(Flags::LINKED),
         keys: Keys::of(&[KeySpec::at(1, KeyUse::TAKES), KeySpec::at(2, KeyUse::CREATES)]),
         complexity: "O(n), n = elements of the value",
         summary: "Renames a key unless the new name already exists",

@@ -8,7 +8,7 @@ use super::listpack::{self, ListpackBuilder};
 use super::{form, intset, output, stream};
 use crate::Entry;
 use crate::object::{PACKED_ELEMENTS_MAX, PACKED_TEXT_MAX, Value, hash, list, set, zset};
-use capstan_node_datatype::rdb::{form_of, write_value};
+use capstan_node_datatype::rdb::{Links, Owner, form_of, write_value};
 use capstan_node_resp::numbers::double;
 use capstan_node_resp::numbers::text::parse_int;
 
@@ -73,7 +73,7 @@ pub(crate) fn entry(entry: &Entry, key: Option<&[u8]>, out: &mut Vec<u8>) {
         }
         Value::Registered(value) => {
             begin(form_of(value.data_type), out);
-            write_value(value, out);
+            write_value(value, Owner { key: entry.key(), links: Links::Kept }, out);
         }
         Value::Stream(it) => {
             let form = stream::oldest_form(it);
@@ -84,6 +84,13 @@ pub(crate) fn entry(entry: &Entry, key: Option<&[u8]>, out: &mut Vec<u8>) {
             }
         }
     }
+}
+
+/// Like [`entry`] without a key, but a value of a registered type loses its links to other keys.
+pub(crate) fn entry_without_links(entry: &Entry, out: &mut Vec<u8>) {
+    let Value::Registered(value) = Value::of(entry) else { return self::entry(entry, None, out) };
+    out.push(form_of(value.data_type));
+    write_value(value, Owner { key: entry.key(), links: Links::Omitted }, out);
 }
 
 /// Appends the type byte, the key and the value, for a file of Valkey 9.

@@ -33,6 +33,15 @@ pub fn write(entry: &Entry) -> Vec<u8> {
     out
 }
 
+/// Like [`write()`], but without links to other keys. This is the reply to DUMP.
+#[must_use]
+pub fn write_without_links(entry: &Entry) -> Vec<u8> {
+    let mut out = Vec::new();
+    encode::entry_without_links(entry, &mut out);
+    seal(&mut out);
+    out
+}
+
 /// Like [`write()`], but a stream loses the tokens of idempotent XADD, which Valkey and older Redis cannot
 /// load.
 #[must_use]

@@ -4,8 +4,8 @@ use crate::rdb;
 use crate::value::{Array, Change};
 use capstan_node_datatype::checksum::{in_any_order, in_order};
 use capstan_node_datatype::memory::Relocator;
-use capstan_node_datatype::rdb::FormatError;
 use capstan_node_datatype::rdb::input::Input;
+use capstan_node_datatype::rdb::{FormatError, Owner};
 use capstan_node_datatype::{DataType, Descriptor, Done, NoCommand, Place, SendCommand, Stored};
 use std::ops::Range;
 
@@ -77,7 +77,7 @@ impl DataType for Array {
         array.describe((indexes.start, indexes.end.saturating_sub(1)), bytes, each)
     }
 
-    fn write_rdb(array: &Self, out: &mut Vec<u8>) {
+    fn write_rdb(array: &Self, _: Owner<'_>, out: &mut Vec<u8>) {
         rdb::write(array, out);
     }
 

@@ -7,6 +7,7 @@ use crate::tree::{Document, PACKED_BYTES_MAX, REPACK_BYTES};
 use crate::value::Json;
 use crate::{JSON, follower, packed, rdb};
 use capstan_node_datatype::memory::Relocator;
+use capstan_node_datatype::rdb::Owner;
 use capstan_node_datatype::rdb::input::Input;
 use capstan_node_datatype::rdb::{FormatError, crc64};
 use capstan_node_datatype::{DataType, Descriptor, Done, NoCommand, Place, SendCommand, Stored};
@@ -87,7 +88,7 @@ impl DataType for Document {
         None
     }
 
-    fn write_rdb(root: Option<Json<'_>>, out: &mut Vec<u8>) {
+    fn write_rdb(root: Option<Json<'_>>, _: Owner<'_>, out: &mut Vec<u8>) {
         rdb::write(root, out);
     }
 

@@ -8,8 +8,8 @@ use crate::dictionary::{Dictionary, LEN_MAX};
 use crate::rdb;
 use capstan_node_datatype::checksum::{in_any_order, in_order};
 use capstan_node_datatype::memory::Relocator;
-use capstan_node_datatype::rdb::FormatError;
 use capstan_node_datatype::rdb::input::Input;
+use capstan_node_datatype::rdb::{FormatError, Owner};
 use capstan_node_datatype::{DataType, Descriptor, Done, NoCommand, Place, SendCommand, Stored};
 use std::ops::Range;
 
@@ -96,7 +96,7 @@ impl DataType for Dictionary {
         None
     }
 
-    fn write_rdb(dictionary: Option<&Self>, out: &mut Vec<u8>) {
+    fn write_rdb(dictionary: Option<&Self>, _: Owner<'_>, out: &mut Vec<u8>) {
         dictionary.into_iter().for_each(|dictionary| rdb::write(dictionary, out));
     }
 

@@ -4,6 +4,7 @@
 //! [`conformance`] checks the rest of the contract of `DataType`.
 #![forbid(unsafe_code)]
 
+mod blocked;
 pub mod conformance;
 mod sandbox;
 mod value;

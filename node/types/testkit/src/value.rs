@@ -65,8 +65,14 @@ impl OwnedValue {
     /// Returns what [`Self::from_rdb`] reads.
     #[must_use]
     pub fn to_rdb(&self) -> Vec<u8> {
+        self.to_rdb_of(rdb::Owner { key: b"key", links: rdb::Links::Kept })
+    }
+
+    /// Like [`Self::to_rdb`], for a type whose RDB form depends on `owner`.
+    #[must_use]
+    pub fn to_rdb_of(&self, owner: rdb::Owner<'_>) -> Vec<u8> {
         let mut bytes = vec![rdb::form_of(self.data_type)];
-        rdb::write_value(self.borrowed(), &mut bytes);
+        rdb::write_value(self.borrowed(), owner, &mut bytes);
         bytes
     }
 

@@ -9,8 +9,8 @@ use crate::set::{Element, VectorSet};
 use crate::shape::Quantization;
 use capstan_node_datatype::checksum::{in_any_order, in_order};
 use capstan_node_datatype::memory::Relocator;
-use capstan_node_datatype::rdb::FormatError;
 use capstan_node_datatype::rdb::input::Input;
+use capstan_node_datatype::rdb::{FormatError, Owner};
 use capstan_node_datatype::{DataType, Descriptor, Done, NoCommand, Place, SendCommand, Stored};
 use std::ops::Range;
 
@@ -137,7 +137,7 @@ impl DataType for VectorSet {
         None
     }
 
-    fn write_rdb(set: Option<&Self>, out: &mut Vec<u8>) {
+    fn write_rdb(set: Option<&Self>, _: Owner<'_>, out: &mut Vec<u8>) {
         set.into_iter().for_each(|set| rdb::write(set, out));
     }
 

@@ -46,7 +46,7 @@ impl LaneSet {
     }
 
     /// Iterates over the lanes in ascending order.
-    fn iter(&self) -> impl Iterator<Item = usize> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = usize> {
         self.0.into_iter().enumerate().flat_map(|(word, mut lanes)| {
             std::iter::from_fn(move || {
                 let lowest = (lanes != 0).then(|| lanes.trailing_zeros() as usize)?;

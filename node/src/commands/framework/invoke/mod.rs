@@ -5,6 +5,7 @@ pub(crate) mod account;
 pub(crate) mod call;
 pub(crate) mod following;
 pub(crate) mod hotkeys;
+pub(crate) mod links;
 pub(crate) mod locks;
 mod monitor;
 pub(crate) mod open_slot;

@@ -6,7 +6,7 @@ use capstan_node_store::rdb::payload;
 /// `DUMP key`
 pub(super) fn dump(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     match ctx.data.read(args.key(0)) {
-        Some(entry) => ctx.out.bulk(&payload::write(entry)),
+        Some(entry) => ctx.out.bulk(&payload::write_without_links(entry)),
         None => ctx.out.null(),
     }
     Ok(())

@@ -49,7 +49,7 @@ pub(crate) static ROWS: &[Spec] = &[
     Spec {
         name: "migrate",
         arity: -6,
-        flags: Flags::WRITE,
+        flags: Flags::WRITE.union(Flags::LINKED),
         keys: Keys::of(&[
             KeySpec::new(
                 KeyPositions::Chosen { advertised: Advertised::At(3), find: migrate::single_key },

@@ -18,7 +18,8 @@ impl Run<'_, '_> {
     ) -> Result<(), Error> {
         let is_pinned = self.ctx.core.lanes().home(self.ctx.session.db).is_some();
         if spec.flags.contains(Flags::WHOLE_NODE) && spec.name != "info" {
-            let is_of_database = matches!(spec.name, "dbsize" | "keys" | "scan" | "randomkey" | "flushdb");
+            let is_of_database = matches!(spec.name, "dbsize" | "keys" | "scan" | "randomkey" | "flushdb")
+                || spec.selects_by_labels();
             return match is_of_database {
                 true if is_pinned => Ok(()),
                 true => Err(refusal(

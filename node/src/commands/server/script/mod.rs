@@ -9,6 +9,7 @@ mod admin;
 mod confined;
 mod find;
 pub(crate) mod info;
+mod lane_wait;
 mod lanes;
 pub(crate) mod long;
 pub(crate) mod reach;

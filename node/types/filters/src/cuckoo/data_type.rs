@@ -6,8 +6,8 @@ use super::{Cuckoo, rdb};
 use crate::command::send_chunk;
 use capstan_node_datatype::command::work::BYTES_PER_ELEMENT;
 use capstan_node_datatype::memory::Relocator;
-use capstan_node_datatype::rdb::FormatError;
 use capstan_node_datatype::rdb::input::Input;
+use capstan_node_datatype::rdb::{FormatError, Owner};
 use capstan_node_datatype::{DataType, Descriptor, Done, NoCommand, Place, SendCommand, Stored};
 use std::ops::Range;
 
@@ -80,7 +80,7 @@ impl DataType for Cuckoo {
         filter.layers.describe(positions, bytes, |position, bytes| each(Change::Chunk { position, bytes }))
     }
 
-    fn write_rdb(filter: &Self, out: &mut Vec<u8>) {
+    fn write_rdb(filter: &Self, _: Owner<'_>, out: &mut Vec<u8>) {
         rdb::write(filter, out);
     }
 

@@ -202,6 +202,7 @@ pub(crate) static ROWS: &[Command] = &[
         examples: &["JSON.MSET <key> $.count <n> <key>:other $.added [<n>]"],
         work: Some(work::mset),
         run: set::mset,
+        ..Command::DEFAULT
     },
     Command {
         name: "json.numincrby",

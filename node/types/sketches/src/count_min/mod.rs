@@ -10,6 +10,7 @@ mod counters;
 use crate::grid::Shape;
 use capstan_node_datatype::checksum::in_order;
 use capstan_node_datatype::memory::Relocator;
+use capstan_node_datatype::rdb::Owner;
 use capstan_node_datatype::rdb::input::Input;
 use capstan_node_datatype::rdb::{FormatError, module};
 use capstan_node_datatype::{
@@ -192,7 +193,7 @@ impl DataType for CountMin {
         counters.describe(indexes, bytes, |start, run| each(Change::Run { size, start, total: *total, run }))
     }
 
-    fn write_rdb(sketch: Option<&Self>, out: &mut Vec<u8>) {
+    fn write_rdb(sketch: Option<&Self>, _: Owner<'_>, out: &mut Vec<u8>) {
         let Some(sketch) = sketch else { return };
         sketch.counters.layout().shape.write_rdb(out);
         module::write_unsigned(out, sketch.total);

@@ -9,8 +9,8 @@ mod rows;
 
 use capstan_node_datatype::checksum::in_order;
 use capstan_node_datatype::memory::{Relocator, allocation_size};
-use capstan_node_datatype::rdb::FormatError;
 use capstan_node_datatype::rdb::input::Input;
+use capstan_node_datatype::rdb::{FormatError, Owner};
 use capstan_node_datatype::{
     DataType, Descriptor, Done, Level, NoCommand, Place, Samples, SendCommand, Stored, erased,
 };
@@ -109,7 +109,7 @@ impl DataType for Digest {
         None
     }
 
-    fn write_rdb(digest: Option<&Self>, out: &mut Vec<u8>) {
+    fn write_rdb(digest: Option<&Self>, _: Owner<'_>, out: &mut Vec<u8>) {
         if let Some(digest) = digest {
             rdb::write(digest, out);
         }

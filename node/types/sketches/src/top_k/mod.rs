@@ -11,8 +11,8 @@ mod sketch;
 
 use capstan_node_datatype::checksum::in_order;
 use capstan_node_datatype::memory::Relocator;
-use capstan_node_datatype::rdb::FormatError;
 use capstan_node_datatype::rdb::input::Input;
+use capstan_node_datatype::rdb::{FormatError, Owner};
 use capstan_node_datatype::{
     DataType, Descriptor, Done, Level, NoCommand, Place, Samples, SendCommand, Stored, erased,
 };
@@ -145,7 +145,7 @@ impl DataType for TopK {
         sketch.buckets.describe(indexes, bytes, |start, run| each(Change::Run { start, run }))
     }
 
-    fn write_rdb(sketch: Option<&Self>, out: &mut Vec<u8>) {
+    fn write_rdb(sketch: Option<&Self>, _: Owner<'_>, out: &mut Vec<u8>) {
         if let Some(sketch) = sketch {
             rdb::write(sketch, out);
         }

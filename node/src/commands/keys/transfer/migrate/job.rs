@@ -2,6 +2,8 @@
 //! read.
 
 use super::MigrateArgs;
+use super::key::{MigratingKey, Progress};
+use super::linked::{self, LinkedNames};
 use super::part::{Destination, Packed, Part, protecting_commands};
 use crate::clients::deferred_reply::Answer;
 use crate::clients::outgoing::{Target, TargetIoError, count_promotable_replicas, refusal};
@@ -16,7 +18,6 @@ use capstan_node_store::moving::{self, KeyTransfer};
 use capstan_node_store::object::Kind;
 use capstan_node_store::watch::Watched;
 use capstan_node_store::{Access, Data, StoredEntry};
-use capstan_proto::env::UnixMs;
 use capstan_proto::ids::NodeId;
 use capstan_proto::slot::Slot;
 use std::collections::BTreeMap;
@@ -34,45 +35,10 @@ const CRASHED: &str = "internal error: keys that were sent may also still be on 
 /// Dropping a `MigrateJob` with more keys than this takes too long for a worker thread.
 const INLINE_DROP_KEYS_MAX: usize = 1024;
 
-/// A key that is being migrated.
-struct MigratingKey {
-    key: Box<[u8]>,
-    slot: Slot,
-    hash: u64,
-    expires: Option<UnixMs>,
-    is_protected: bool,
-    /// Detects changes to the key after it was read.
-    watched: Watched,
-    progress: Progress,
-}
-
-/// How far a key has got.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Progress {
-    /// The key was not sent, or the target has refused it.
-    OnlyHere,
-    /// The key was sent, and may have arrived.
-    Sent,
-    /// The target has acknowledged the key.
-    Arrived,
-    Removed,
-}
-
 /// What MIGRATE replies, and when.
 pub(super) struct Outcome {
     pub(super) failure: Option<Error>,
     pub(super) conditions: ReplyConditions,
-}
-
-impl MigratingKey {
-    /// Returns whether the key may exist both here and on the target.
-    const fn is_doubtful(&self) -> bool {
-        matches!(self.progress, Progress::Sent | Progress::Arrived)
-    }
-
-    fn key(&self) -> Key<'_> {
-        Key { bytes: &self.key, slot: self.slot, hash: self.hash }
-    }
 }
 
 /// The state of one MIGRATE command. Dropping it releases the writers that wait for its keys.
@@ -113,6 +79,7 @@ impl MigrateJob {
         order: MigrateArgs,
         data: &mut Data<'_>,
         keys: &[Key<'_>],
+        linked: &LinkedNames,
     ) -> Box<Self> {
         let transfer = KeyTransfer::new(core.now().after(order.timeout.min(moving::WAIT_MAX)));
         let mut slots = BTreeMap::new();
@@ -129,6 +96,7 @@ impl MigrateJob {
             hash: key.hash,
             expires: None,
             is_protected: false,
+            is_linked: linked.contains(key.bytes),
             watched: Watched::default(),
             progress: Progress::OnlyHere,
         };
@@ -195,6 +163,8 @@ impl MigrateJob {
     pub(super) fn remove(&mut self, data: &mut Data<'_>) -> bool {
         let (now, mut unchanged, mut all) = (data.now(), Vec::new(), true);
         let is_binding = self.transfer.is_binding();
+        let mut has_linked_key_left = (self.migrating_keys.iter())
+            .any(|it| it.is_linked && it.progress != Progress::Arrived && data.peek(it.key()).is_some());
         for migrating_key in self.migrating_keys.iter_mut().filter(|it| it.progress == Progress::Arrived) {
             let kind = data.peek(migrating_key.key()).map(StoredEntry::kind);
             // No command changes a key during a binding transfer. Its fields or members expire at the target too.
@@ -203,9 +173,10 @@ impl MigrateJob {
                 unchanged.push(migrating_key);
             } else if kind.is_some() || !is_binding && migrating_key.expires.is_none_or(|at| at > now) {
                 all = false;
+                has_linked_key_left |= migrating_key.is_linked;
             }
         }
-        for migrating_key in unchanged {
+        for migrating_key in unchanged.into_iter().filter(|it| !(it.is_linked && has_linked_key_left)) {
             self.core.key_moves.delete(data, migrating_key.key());
             migrating_key.progress = Progress::Removed;
         }
@@ -259,18 +230,23 @@ impl MigrateJob {
     async fn begin_key_move(&self, target: Option<NodeId>) -> Result<Option<KeyMove>, Error> {
         let (Some(node), [(slot, _)], true) = (target, &self.slots[..], self.may_move_within_cluster())
         else {
-            return Ok(None);
+            return self.check_may_leave_cluster().map(|()| None);
         };
         let begun = self.core.key_moves.begin(*slot, node, self.order.timeout).await;
         let key_move = begun.map_err(|error| Error::err(error.to_string()))?;
-        if key_move.is_some() {
-            self.transfer.bind(*slot);
-            // A write or another MIGRATE may have passed before the transfer became binding.
-            if self.transfer.is_past_time_limit(self.core.now()) {
-                return Err(Error::Custom(CONNECT_TIMEOUT.into()));
-            }
+        if key_move.is_none() {
+            return self.check_may_leave_cluster().map(|()| None);
+        }
+        self.transfer.bind(*slot);
+        // A write or another MIGRATE may have passed before the transfer became binding.
+        if self.transfer.is_past_time_limit(self.core.now()) {
+            return Err(Error::Custom(CONNECT_TIMEOUT.into()));
         }
         Ok(key_move)
+    }
+
+    fn check_may_leave_cluster(&self) -> Result<(), Error> {
+        self.migrating_keys.iter().find(|it| it.is_linked).map_or(Ok(()), |it| Err(linked::refusal(&it.key)))
     }
 
     /// Moves or copies the keys to a server that cannot reconcile them: one outside this cluster, or any below feature

@@ -24,6 +24,8 @@
 //!   server.
 
 mod job;
+mod key;
+mod linked;
 mod part;
 #[cfg(test)]
 mod tests;
@@ -133,13 +135,21 @@ impl MigrateArgs {
 /// password] [KEYS key ...]`
 pub(super) fn migrate(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let order = MigrateArgs::read(args)?;
-    let there: Vec<Key<'_>> = args.keys().filter(|key| ctx.data.read(*key).is_some()).collect();
+    let mut there: Vec<Key<'_>> = args.keys().filter(|key| ctx.data.read(*key).is_some()).collect();
     if there.is_empty() {
         ctx.out.simple("NOKEY");
         return Ok(());
     }
     let core = ctx.core.me.upgrade().filter(|_| ctx.within.may_wait()).ok_or(Error::NotInMulti)?;
-    let mut job = MigrateJob::begin(core, order, &mut ctx.data, &there);
+    let linked = linked::find(&core, &mut ctx.data, &there);
+    if let Some(key) = there.iter().find(|key| linked.contains(key.bytes)) {
+        if order.copy || !core.engine.is_sharded {
+            return Err(linked::refusal(key.bytes));
+        }
+        there.retain(|key| !linked.contains(key.bytes));
+        there.extend(linked.iter().map(|name| linked::key_named(&ctx.data, name)));
+    }
+    let mut job = MigrateJob::begin(core, order, &mut ctx.data, &there, &linked);
     // A node that does not own the slot must first ask the target which of its keys are outdated.
     let first = (job.is_owner() || !job.may_move_within_cluster()).then(|| job.next_part(&mut ctx.data));
     ctx.session.later = Some(DeferredReply::new(OnDisconnect::Continue, job.run(first)));
