@@ -18,6 +18,7 @@ mod renames;
 mod resp;
 mod search;
 mod selection;
+mod series;
 mod values;
 mod walk;
 

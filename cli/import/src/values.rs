@@ -28,7 +28,7 @@ pub(crate) struct Dump {
     pub(crate) expires: Option<u64>,
     /// Whether BLESS protects the key from eviction.
     pub(crate) is_protected: bool,
-    /// Not set if the server's ACL forbids BLESS GET.
+    /// Whether `is_protected` could be read. It cannot if the server's ACL forbids BLESS GET.
     pub(crate) is_mark_known: bool,
 }
 
@@ -48,6 +48,16 @@ impl Dump {
             _ => None,
         }
     }
+}
+
+/// When a key expires.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Expiry {
+    /// In milliseconds since the Unix epoch.
+    At(u64),
+    Never,
+    /// The key does not exist.
+    Gone,
 }
 
 /// Whether the marks of BLESS can be read from a server.
@@ -184,15 +194,32 @@ impl Fetcher {
         Ok(dumps)
     }
 
+    /// Reads only the expiry times of `keys`.
+    pub(crate) async fn expiries(&self, client: &mut Client, keys: &[Key]) -> Result<Vec<Expiry>> {
+        let command = |key: &Key| resp::encode(&[self.expiry_command.as_bytes(), &key.name]);
+        let requests = keys.iter().map(|key| Request::new(key.db, &key.name, command(key)));
+        Ok(client.run(requests.collect()).await?.iter().map(|reply| self.expiry(reply)).collect())
+    }
+
+    /// Interprets the reply to `expiry_command`. An error counts as a missing key.
+    fn expiry(&self, reply: &Reply) -> Expiry {
+        let Reply::Integer(time @ -1..) = reply else { return Expiry::Gone };
+        let base = if self.expiry_command == "PTTL" { unix_ms() } else { 0 };
+        u64::try_from(*time).map_or(Expiry::Never, |time| Expiry::At(base.saturating_add(time)))
+    }
+
     /// Combines the replies to [`Self::commands`]. Returns `None` if one shows no key, since it may have been
     /// created or deleted between them.
     pub(crate) fn dump(&self, replies: &[Reply]) -> Option<Dump> {
         let [mark @ .., expiry, payload] = replies else { return None };
         let is_protected =
             mark.iter().flat_map(Reply::items).any(|flag| flag.bytes().eq_ignore_ascii_case(NO_EVICT));
-        let (Reply::Text(payload), Reply::Integer(time @ -1..)) = (payload, expiry) else { return None };
-        let base = if self.expiry_command == "PTTL" { unix_ms() } else { 0 };
-        let expires = u64::try_from(*time).ok().map(|time| base.saturating_add(time));
+        let Reply::Text(payload) = payload else { return None };
+        let expires = match self.expiry(expiry) {
+            Expiry::At(ms) => Some(ms),
+            Expiry::Never => None,
+            Expiry::Gone => return None,
+        };
         Some(Dump {
             payload: payload.clone(),
             expires,

@@ -9,6 +9,7 @@ mod losses;
 mod manners;
 mod memory;
 mod renames;
+mod series;
 mod single;
 mod slow_key;
 mod users;

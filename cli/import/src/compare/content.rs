@@ -38,6 +38,10 @@ pub enum Kind {
     Protection,
     /// The consumer groups of a stream, or their pending entries, differ.
     Groups,
+    /// The compaction rules of a time series, or its source, differ.
+    Rules,
+    /// The open bucket of a compaction rule differs.
+    OpenBucket,
     /// The payloads differ, and their type cannot be decoded.
     Opaque,
     /// The key kept changing during the rechecks.
@@ -56,6 +60,8 @@ impl std::fmt::Display for Kind {
             Self::MemberTtl => "the expiry times of members differ",
             Self::Protection => "only one side protects the key from eviction",
             Self::Groups => "the consumer groups differ",
+            Self::Rules => "the compaction rules differ",
+            Self::OpenBucket => "the open bucket of a compaction rule differs",
             Self::Opaque => "the DUMP payloads differ, and their type cannot be decoded",
             Self::Changing => "kept changing, and was never equal",
         })

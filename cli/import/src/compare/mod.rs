@@ -7,6 +7,7 @@
 mod content;
 mod indexes;
 mod members;
+mod rules;
 
 pub use content::Kind;
 pub(crate) use content::is_same_value;
@@ -15,6 +16,7 @@ pub use indexes::{IndexDifference, IndexKind, IndexReport};
 use crate::client::Client;
 use crate::id::Id;
 use crate::selection::Key;
+use crate::series::is_series;
 use crate::values::{Dump, Fetcher, Marks, fetch_pairs};
 use crate::walk::{self, Page, Walk};
 use crate::{Endpoint, Result, Selection, Work, now, unix_ms};
@@ -179,10 +181,19 @@ impl Comparison<'_> {
             let pairs = fetch_pairs(sides, left.as_slice().iter().map(|it| &it.key), selection).await?;
             let time = unix_ms();
             let ignores_marks = [here.marks, there.marks].contains(&Marks::Forbidden);
+            let are_series =
+                |pair: &[Option<Dump>; 2]| pair.iter().all(|it| it.as_ref().is_some_and(is_series));
+            let series = pairs.iter().zip(left.as_slice()).filter(|(pair, _)| are_series(pair));
+            let series = Vec::from_iter(series.map(|(_, suspect)| suspect.key.clone()));
+            let sides = [&mut self.source, &mut self.target];
+            let mut of_rules = rules::differences(sides, &series, selection).await?.into_iter();
             for (mut pair, suspect) in pairs.into_iter().zip(left.by_ref()) {
+                let of_rules = if are_series(&pair) { of_rules.next().flatten() } else { None };
                 pair.iter_mut().flatten().for_each(|dump| dump.is_protected &= !ignores_marks);
                 let [ours, theirs] = pair;
-                if let Some(kind) = content::difference(ours.as_ref(), theirs.as_ref(), time, tolerance) {
+                if let Some(kind) =
+                    content::difference(ours.as_ref(), theirs.as_ref(), time, tolerance).or(of_rules)
+                {
                     let seen =
                         [ours, theirs].map(|dump: Option<Dump>| dump.as_ref().map_or(1, content::hash));
                     let stable_for = if seen == suspect.seen { suspect.stable_for + 1 } else { 0 };

@@ -3,6 +3,7 @@
 
 use super::changes::{self, Change};
 use super::indexes::Unreported;
+use super::series::{SeriesWork, Touch};
 use crate::resp;
 use crate::selection::{Key, Selection};
 use crate::{Error, Result};
@@ -18,6 +19,9 @@ use std::sync::Arc;
 const BYTES_MAX: usize = 512 << 20;
 /// The memory that an item uses in addition to its key or command.
 const ITEM_BYTES: usize = 64;
+
+/// Maximum number of keys in `Backlog::series`.
+const SERIES_MAX: usize = 1_000_000;
 
 /// A position in the replication stream of a Redis or Valkey primary.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -54,6 +58,7 @@ pub(super) struct Work {
     pub(super) functions: bool,
     pub(super) replays: Vec<Replay>,
     pub(super) changed: HashSet<Key>,
+    pub(super) series: SeriesWork,
     /// A replica has taken over at the source, and may lack writes that were read from its predecessor.
     pub(super) has_failed_over: bool,
     bytes: usize,
@@ -88,6 +93,8 @@ pub(super) struct Backlog {
     /// Large keys, whose commands are queued and replayed at the target instead of copying the whole value
     /// again.
     pub(super) large: HashSet<Key>,
+    /// Keys that are probably time series. A new expiry time does not make the import copy them whole.
+    pub(super) series: HashSet<Key>,
     /// What the snapshots and the streams have told about search indexes.
     pub(super) unreported: Unreported,
 }
@@ -120,7 +127,14 @@ impl Backlog {
         };
         if db.is_none()
             && selection.database.is_none()
-            && matches!(change, Change::Keys(_) | Change::Replayable(_))
+            && matches!(
+                change,
+                Change::Keys(_)
+                    | Change::Replayable(_)
+                    | Change::Samples(_)
+                    | Change::NewRule(_)
+                    | Change::Expiry(_)
+            )
         {
             return Err(Error::Refused(
                 "the source writes to a database beyond 255; choose one with --db".into(),
@@ -140,6 +154,27 @@ impl Backlog {
                     self.mark(key);
                 }
             }
+            (Change::Samples(samples), Some(db)) => {
+                for (name, touch) in samples.into_iter().filter(|(name, _)| selection.has(db, name)) {
+                    self.touch(Key::new(db, name), touch);
+                }
+            }
+            (Change::Expiry(name), Some(db)) if selection.has(db, name) => {
+                let key = Key::new(db, name);
+                if !self.series.contains(&key) {
+                    self.mark(key);
+                } else if self.work.series.expiries.insert(key) {
+                    self.work.bytes += name.len() + ITEM_BYTES;
+                }
+            }
+            (Change::NewRule(name), Some(db)) if selection.has(db, name) => {
+                self.work.series.new_destinations.insert(Key::new(db, name));
+                self.mark(Key::new(db, name));
+            }
+            // Reading the rules of the source shows that the selection lacks a destination.
+            (Change::NewRule(_), Some(db)) if selection.has(db, words[1]) => {
+                self.mark(Key::new(db, words[1]))
+            }
             (Change::Keys(keys), _) => {
                 let selected = keys.into_iter().filter(|(db, name)| selection.has(*db, name));
                 selected.for_each(|(db, name)| self.mark(Key::new(db, name)));
@@ -153,12 +188,35 @@ impl Backlog {
                 self.work.rescan.extend(ranges.into_iter().flatten().filter_map(Slot::new));
             }
             (Change::Functions, _) => self.work.functions = true,
-            (Change::Replayable(_) | Change::Unknown | Change::Nothing, _) => {}
+            (
+                Change::Replayable(_)
+                | Change::Samples(_)
+                | Change::NewRule(_)
+                | Change::Expiry(_)
+                | Change::Unknown
+                | Change::Nothing,
+                _,
+            ) => {}
         }
         Ok(())
     }
 
+    fn touch(&mut self, key: Key, touch: Touch) {
+        if !self.work.series.touched.contains_key(&key) {
+            self.work.bytes += key.name.len() + ITEM_BYTES;
+            self.note_series(&key);
+        }
+        self.work.bytes += self.work.series.touched.entry(key).or_default().add(touch);
+    }
+
+    pub(super) fn note_series(&mut self, key: &Key) {
+        if self.series.len() < SERIES_MAX && !self.series.contains(key) {
+            self.series.insert(key.clone());
+        }
+    }
+
     fn mark(&mut self, key: Key) {
+        self.series.remove(&key);
         let bytes = key.name.len() + ITEM_BYTES;
         if self.work.changed.insert(key) {
             self.work.bytes += bytes;
@@ -227,6 +285,25 @@ mod tests {
         assert_eq!(Vec::from_iter(backlog.work.replays.iter().map(|replay| replay.offset)), [25]);
         assert_eq!(lag(&backlog.positions, &[("a".into(), 40)]), Some(5));
         assert_eq!(lag(&backlog.positions, &[("a".into(), 0), ("b".into(), 0)]), None);
+    }
+
+    #[test]
+    fn samples_and_expiry_times_do_not_make_a_series_be_copied_whole() {
+        let mut backlog = backlog();
+        let lines = [
+            "TS.MADD s 1 1 t 2 2",
+            "PEXPIREAT s 5",
+            "PEXPIREAT plain 5",
+            "TS.CREATERULE s d AGGREGATION sum 9",
+        ];
+        for (at, line) in (10..).zip(lines) {
+            let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
+            backlog.add(&"a".into(), &words, at..at + 1, &Selection::default()).unwrap();
+        }
+        let Work { changed, series, .. } = backlog.work;
+        assert_eq!(changed, [Key::new(0, b"plain"), Key::new(0, b"d")].into());
+        assert_eq!((series.touched.len(), series.expiries), (2, [Key::new(0, b"s")].into()));
+        assert_eq!(series.new_destinations, [Key::new(0, b"d")].into());
     }
 
     #[test]

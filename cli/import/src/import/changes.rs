@@ -4,6 +4,7 @@
 //! every argument counts as a key. Delivery counts of pending stream entries can change without a replicated
 //! command; `pending.rs` handles them.
 
+use super::series::Touch;
 use crate::resp::number;
 use capstan_node_resp::args::Args;
 use capstan_node_resp::key::Span;
@@ -23,6 +24,12 @@ pub(super) enum Change<'a> {
     /// One key, changed by a command that can be replayed at the target: it has the same result on any server
     /// with the same value.
     Replayable(&'a [u8]),
+    /// Samples of these time series, and of their destinations.
+    Samples(Vec<(&'a [u8], Touch)>),
+    /// The expiry time of this key.
+    Expiry(&'a [u8]),
+    /// A compaction rule with this destination was created.
+    NewRule(&'a [u8]),
     /// Later commands apply to this database. `None` if its number is above 255.
     Select(Option<u8>),
     /// Keys were deleted without being named.
@@ -46,7 +53,14 @@ pub(super) fn of<'a>(words: &[&'a [u8]], db: u8) -> Change<'a> {
     let is = |at: usize, word: &str| args.get(at).is_some_and(|it| it.eq_ignore_ascii_case(word.as_bytes()));
     let replayable = |at: usize| args.get(at).map_or(Change::Nothing, |key| Change::Replayable(key));
     let has = |word: &str| (1..args.len()).any(|at| is(at, word));
-    match &name.to_ascii_uppercase()[..] {
+    let name = name.to_ascii_uppercase();
+    if let Some(samples) = Touch::of(&name, args) {
+        return Change::Samples(samples);
+    }
+    match &name[..] {
+        // A copy of the destination brings the rule up to date. One of the source would lose its other rules' state.
+        b"TS.CREATERULE" => args.get(1).map_or(Change::Nothing, |key| Change::NewRule(key)),
+        b"TS.DELETERULE" => keys(1, 1, 1),
         // With ACKED, Redis may stop at a chunk that has pending entries. And it replicates `MINID ~ ID` as `MINID =` with
         // another id, which with DELREF does not trim the same entries.
         b"XADD" | b"XTRIM" if has("ACKED") || has("MINID") && has("=") && has("DELREF") => keys(0, 1, 1),
@@ -55,6 +69,9 @@ pub(super) fn of<'a>(words: &[&'a [u8]], db: u8) -> Change<'a> {
         | b"LREM" | b"LTRIM" | b"LINSERT" | b"SADD" | b"SREM" | b"ZADD" | b"ZINCRBY" | b"ZREM"
         | b"ZPOPMIN" | b"ZPOPMAX" | b"ZREMRANGEBYRANK" | b"ZREMRANGEBYSCORE" | b"XADD" | b"XDEL"
         | b"XTRIM" | b"XACK" | b"XCLAIM" => replayable(0),
+        b"EXPIRE" | b"PEXPIRE" | b"EXPIREAT" | b"PEXPIREAT" | b"PERSIST" => {
+            args.first().map_or(Change::Nothing, |key| Change::Expiry(key))
+        }
         b"XGROUP" => replayable(1),
         // The other writes of modules are not replayed. A top-k draws random numbers, Redis compresses a t-digest
         // on reads, CF.INSERT reports a full filter as -1, and JSON's paths and numbers differ between servers.
@@ -67,9 +84,8 @@ pub(super) fn of<'a>(words: &[&'a [u8]], db: u8) -> Change<'a> {
         b"EVAL" if is(1, "1") => keys(2, 1, 1),
         b"EVAL" | b"EVALSHA" if !is(1, "0") => keys(2, 1, usize::MAX),
         b"SET" | b"SETNX" | b"SETEX" | b"PSETEX" | b"GETSET" | b"INCR" | b"DECR" | b"INCRBY" | b"DECRBY"
-        | b"EXPIRE" | b"PEXPIRE" | b"EXPIREAT" | b"PEXPIREAT" | b"PERSIST" | b"RESTORE"
-        | b"RESTORE-ASKING" | b"PFADD" | b"GEOADD" | b"HSETEX" | b"HPEXPIREAT" | b"HPERSIST" | b"XSETID"
-        | b"ZREMRANGEBYLEX" => keys(0, 1, 1),
+        | b"RESTORE" | b"RESTORE-ASKING" | b"PFADD" | b"GEOADD" | b"HSETEX" | b"HPEXPIREAT" | b"HPERSIST"
+        | b"XSETID" | b"ZREMRANGEBYLEX" => keys(0, 1, 1),
         b"SADDEX" | b"SEXPIRE" | b"SPEXPIRE" | b"SEXPIREAT" | b"SPEXPIREAT" | b"SPERSIST" | b"BITCONVERT"
         | b"PHSET" | b"PHMSET" | b"PHDEL" | b"PHPATHDEL" => keys(0, 1, 1),
         b"BITROAROP" | b"BLESS" | b"HIMPORT" => keys(1, 1, 1),
@@ -197,6 +213,8 @@ mod tests {
             ("ARMSET a 0 x 1 y", &[(1, "a")]),
             ("JSON.SET a $.b 1", &[(1, "a")]),
             ("json.mset a $ 1 b $ 2", &[(1, "a"), (1, "b")]),
+            ("TS.DELETERULE a b", &[(1, "b")]),
+            ("TS.ALTER a RETENTION 5", &[(1, "a")]),
             ("TOPK.ADD a x", &[(1, "a")]),
             ("TDIGEST.ADD a 1", &[(1, "a")]),
             ("XTRIM s MINID = 1-0 ACKED", &[(1, "s")]),
@@ -218,7 +236,7 @@ mod tests {
         assert_eq!(change("FT.SUGADD key 😀 1"), Change::Keys(vec![(1, &b"key"[..])]));
         assert_eq!(change("SELECT 256"), Change::Select(None));
         assert_eq!(
-            [change("bf.madd f a b"), change("TS.ADD t 1 1")],
+            [change("bf.madd f a b"), change("GRAPH.QUERY g q")],
             [Change::Replayable(b"f"), Change::Unknown]
         );
     }
@@ -249,11 +267,12 @@ mod tests {
         for example in writes.flat_map(|command| command.examples) {
             let line = example.replace("<n>", "1");
             let named = match change(&line) {
-                Change::Replayable(key) => vec![(1, key)],
+                Change::Replayable(key) | Change::NewRule(key) => vec![(1, key)],
+                Change::Samples(samples) => samples.into_iter().map(|(key, _)| (1, key)).collect(),
                 Change::Keys(keys) => keys,
                 other => panic!("{line}: {other:?}"),
             };
-            assert!(named.iter().any(|(_, key)| key.starts_with(b"<key>")), "{line}");
+            assert!(named.iter().any(|(_, key)| key.windows(4).any(|part| part == b"<key")), "{line}");
         }
     }
 }

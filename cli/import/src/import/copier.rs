@@ -6,6 +6,7 @@
 use super::backlog::Work;
 use super::large::Anchor;
 use super::memory::{MemoryGuard, Sample};
+use super::series::Series;
 use super::slow_key::SlowKey;
 use super::state::Runs;
 use super::target::Target;
@@ -44,6 +45,7 @@ pub(super) struct Copier {
     /// `None` if the target may evict keys.
     pub(super) memory: Option<MemoryGuard>,
     pub(super) anchors: HashMap<Key, Anchor>,
+    pub(super) series: Series,
     pub(super) indexes: indexes::Seen,
     /// How long the source took to dump large keys in the last round.
     pub(super) large_dumps_took: Duration,
@@ -52,7 +54,12 @@ pub(super) struct Copier {
 }
 
 impl Copier {
-    /// Executes `work`. Returns the keys that were read from the source individually.
+    /// Returns whether this run may send commands that the target counts like the writes of clients.
+    pub(super) fn may_replay(&self) -> bool {
+        !self.anchors.is_empty() || self.series.sends_commands
+    }
+
+    /// Executes `work`, except for its part on time series. Returns the keys that were read from the source individually.
     pub(super) async fn apply(&mut self, mut work: Work) -> Result<Vec<Key>> {
         if work.is_bulk() {
             self.anchors.clear();
@@ -151,6 +158,7 @@ impl Copier {
             let foreign =
                 batch.items.extract_if(.., |(key, _)| layout.owner(Slot::of_key(&key.name)) != Some(primary));
             let foreign: Vec<Key> = foreign.map(|(key, _)| key).collect();
+            self.series.note_loaded(&batch.items);
             self.write(batch.items).await?;
             self.copy(&foreign, false).await?;
             self.shared.progress.lock().read += batch.read;
@@ -188,6 +196,7 @@ impl Copier {
         began: BootInstant,
     ) -> Result<()> {
         let large = SlowKey::among(&items);
+        self.series.note_dumped(&items);
         self.write(items).await?;
         if let Some(mut large) = large {
             large.took = now().since(began);

@@ -119,7 +119,7 @@ impl Follower {
         {
             let mut progress = shared.progress.lock();
             progress.lag_bytes = heads.and_then(|heads| backlog::lag(&self.checkpoint.positions, &heads));
-            progress.pending = (work.changed.len() + work.replays.len()) as u64;
+            progress.pending = (work.changed.len() + work.replays.len() + work.series.touched.len()) as u64;
         }
         self.is_all_unconfirmed |= !work.rescan.is_empty() || work.sweep;
         let keys = self.apply(work).await?;
@@ -143,11 +143,28 @@ impl Follower {
         if work.is_bulk() && self.copier.usage.was_complete {
             self.check_usage().await?;
         }
-        if !self.copier.anchors.is_empty() && !self.saved.1.usage.may_replay {
-            self.save().await?;
-        }
-        let applied = self.copier.apply(work).await;
+        let applied = self.copy(work).await;
         self.end_if_in_use(applied).await
+    }
+
+    /// Executes `work`. Returns the keys that were read from the source individually.
+    async fn copy(&mut self, mut work: Work) -> Result<Vec<Key>> {
+        self.save_before_replays().await?;
+        self.copier.recall_rules().await?;
+        let series = std::mem::take(&mut work.series);
+        self.copier.series.add_destinations(&series, &mut work.changed);
+        let mut keys = self.copier.apply(work).await?;
+        if self.copier.series.is_due(&series) {
+            self.copier.series.sends_commands = true;
+            self.save_before_replays().await?;
+            keys.extend(self.copier.update_series(series).await?);
+        }
+        Ok(keys)
+    }
+
+    /// Tells a later run not to take the commands that follow for the writes of clients.
+    async fn save_before_replays(&mut self) -> Result<()> {
+        if self.copier.may_replay() && !self.saved.1.usage.may_replay { self.save().await } else { Ok(()) }
     }
 
     /// Fails if clients have started to write to the target. Otherwise returns whether the target may have
@@ -189,7 +206,7 @@ impl Follower {
             // Stop expecting the replayed commands in the target's write counts: a lost primary will never
             // report them.
             self.copier.usage.replays = 0;
-            let copied = self.copier.apply(Work::full_copy()).await;
+            let copied = self.copy(Work::full_copy()).await;
             self.end_if_in_use(copied).await?;
         }
         self.copier.check_memory().await?;
@@ -205,12 +222,14 @@ impl Follower {
         }
         while !self.check_target().await? {}
         self.copier.usage.was_complete = true;
-        self.save().await
+        self.copier.warn_of_open_buckets().await?;
+        self.end().await
     }
 
     /// Saves the progress for the last time in this run. No command may be sent to the target afterwards.
     pub(super) async fn end(&mut self) -> Result<()> {
         self.copier.anchors.clear();
+        self.copier.series.sends_commands = false;
         self.save().await
     }
 
@@ -224,7 +243,8 @@ impl Follower {
             let counted = self.copier.checked.1.get(node).filter(|run| run.id == old.id);
             old.writes = counted.map_or(old.writes, |run| run.writes);
         }
-        self.checkpoint.usage.may_replay = !self.copier.anchors.is_empty();
+        self.checkpoint.usage.may_replay = self.copier.may_replay();
+        self.checkpoint.has_rules = self.copier.series.has_rules;
         if self.checkpoint != self.saved.1 || self.copier.target.state.skipped.is_unsaved() {
             self.copier.target.state.save(&self.checkpoint).await?;
         }
@@ -288,6 +308,7 @@ impl Follower {
             self.copier.shared.backlog.lock().work.indexes = true;
             self.complete().await?;
         }
+        self.copier.warn_of_open_buckets().await?;
         self.end().await
     }
 
@@ -305,6 +326,7 @@ impl Follower {
             self.pending_streams = Some(small);
             self.copy_pending_streams(all).await?;
             self.complete().await?;
+            self.copier.warn_of_open_buckets().await?;
         }
         // A Capstan source does not replicate changes of its search indexes.
         self.copier.shared.backlog.lock().work.indexes = true;

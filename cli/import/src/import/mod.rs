@@ -12,7 +12,7 @@
 //! A key is read with DUMP and written with RESTORE, so a command may span the target's shards or be unknown
 //! to it. The source serves one DUMP for each changed key and round, and the target's keys are consistent
 //! with each other only once the source is idle or paused. A DUMP can see a write before the stream has it,
-//! so recent keys are read again after a failover of the source.
+//! so recent keys are read again after a failover of the source. `series` adds what time series need.
 //!
 //! Replaying every command would need an offset stored atomically with each write, in each of the target's
 //! slots. The target would also have to accept every command of every source version, and stop expiring keys
@@ -30,6 +30,7 @@ mod large;
 mod link;
 mod memory;
 mod pending;
+mod series;
 mod skipped;
 mod slow_key;
 mod snapshot;
@@ -163,7 +164,8 @@ pub struct Progress {
     pub written: u64,
     /// The number of keys deleted at the target.
     pub deleted: u64,
-    /// Commands of the source that were replayed at the target, to avoid copying a large key again.
+    /// Commands of the source that were replayed at the target, to avoid copying a large key again, and
+    /// those that have changed samples of a time series.
     pub replayed: u64,
     /// Keys and libraries that the target already had, and kept.
     pub kept: u64,
@@ -420,6 +422,7 @@ impl Import {
             target,
             memory,
             anchors,
+            series: series::Series::resume(&checkpoint),
             indexes: indexes::Seen::default(),
             large_dumps_took: Duration::ZERO,
             slowest: None,

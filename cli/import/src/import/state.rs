@@ -54,6 +54,9 @@ pub(super) struct Checkpoint {
     /// What the source has told about its search indexes only in snapshots and replication streams.
     #[serde(default)]
     pub(super) search: Unreported,
+    /// Whether the import has met a compaction rule of a time series.
+    #[serde(default)]
+    pub(super) has_rules: bool,
 }
 
 /// A sample of one target primary. Comparing two samples shows whether it still has the writes that it

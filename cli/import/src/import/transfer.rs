@@ -113,7 +113,7 @@ async fn replicate(
         let Until::Cutover(cutover) = shared.options.until else { return Ok(Outcome::CaughtUp) };
         let began = now();
         if let Some(paused) = follower.cut_over(cutover).await? {
-            announce_omissions(&follower.copier);
+            announce_omissions(&mut follower.copier).await;
             return Ok(Outcome::CutOver(paused));
         }
         let slowest = follower.copier.slowest.as_ref();
@@ -131,8 +131,10 @@ async fn replicate(
     Err(Error::Refused(message).into())
 }
 
-fn announce_omissions(copier: &Copier) {
-    let omissions = [copier.target.state.skipped.omissions(), copier.indexes.omissions.clone()].concat();
+async fn announce_omissions(copier: &mut Copier) {
+    let of_series = copier.series_omissions().await;
+    let omissions =
+        [copier.target.state.skipped.omissions(), of_series, copier.indexes.omissions.clone()].concat();
     if !omissions.is_empty() {
         (copier.shared.on_event)(Event::LeftOut(omissions));
     }

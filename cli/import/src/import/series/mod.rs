@@ -1,0 +1,179 @@
+//! Keeps time series current, with their compaction rules and the rules' open buckets.
+//!
+//! A series is not copied whole for a new sample. The stream only tells the times that have changed (`touched`), and
+//! `samples` makes the target equal to the source at those times. Unlike a replay, that can be repeated after any
+//! failure, needs no offsets, and does not depend on the source's clock or default settings.
+//!
+//! A snapshot brings rules with their open buckets, and the target continues them as it gets the samples. Its results
+//! may differ from the source's in rounding, so the destinations are then compared with the source's too.
+//!
+//! A DUMP payload has no rules, so `rules` creates them again, and has the target compute their open buckets from the
+//! samples. That is wrong if the rule is younger than its bucket, or if retention has removed some of the bucket's
+//! samples. No command reads a bucket's state, so `buckets` can only report that.
+
+mod buckets;
+mod expiry;
+mod rules;
+mod samples;
+mod touched;
+
+pub(super) use touched::{Touch, Touched};
+
+use super::copier::Copier;
+use crate::client::{Request, Retries};
+use crate::resp::Reply;
+use crate::selection::Key;
+use crate::series::{self, BATCH_KEYS, TYPE_NAME};
+use crate::values::Dump;
+use crate::walk::Walk;
+use crate::{Error, Result};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+
+/// What the replication streams say about series in one round.
+#[derive(Default)]
+pub(super) struct SeriesWork {
+    pub(super) touched: HashMap<Key, Touched>,
+    /// The series whose expiry times have changed.
+    pub(super) expiries: HashSet<Key>,
+    /// The destinations of new rules. Such a rule begins without an open bucket.
+    pub(super) new_destinations: HashSet<Key>,
+}
+
+/// What the import knows about series.
+#[derive(Default)]
+pub(super) struct Series {
+    /// The selected destinations of each series that has had rules, when it was last read.
+    destinations: HashMap<Key, Vec<Key>>,
+    /// Keys that were copied with DUMP or deleted, and so have lost their rules at the target.
+    unlinked: HashSet<Key>,
+    /// Series whose rules at the target are probably right, but have not been checked.
+    unchecked: HashSet<Key>,
+    /// The sources whose open buckets may differ at the target.
+    doubtful: BTreeSet<Key>,
+    /// A sentence about each rule that `--skip-unsupported` leaves out, by its destination.
+    left_out: BTreeMap<Key, String>,
+    /// How many warnings about such rules this run has printed.
+    warnings: usize,
+    /// Whether this run or an earlier one has met a rule.
+    pub(super) has_rules: bool,
+    has_recalled: bool,
+    /// Whether this run sends commands on series, which the target counts like the writes of clients.
+    pub(super) sends_commands: bool,
+}
+
+impl Series {
+    pub(super) fn resume(saved: &super::state::Checkpoint) -> Self {
+        Self { has_rules: saved.has_rules, has_recalled: !saved.has_rules, ..Self::default() }
+    }
+
+    /// Records that `items`, which were read with DUMP, are written to the target.
+    pub(super) fn note_dumped(&mut self, items: &[(Key, Option<Dump>)]) {
+        for (key, dump) in items {
+            if dump.as_ref().is_some_and(series::is_series)
+                || self.destinations.contains_key(key)
+                || self.left_out.contains_key(key)
+            {
+                self.unlinked.insert(key.clone());
+            }
+        }
+    }
+
+    /// Records that `items`, which are from a snapshot, are written to the target.
+    pub(super) fn note_loaded(&mut self, items: &[(Key, Option<Dump>)]) {
+        let found = items.iter().filter(|(_, dump)| dump.as_ref().is_some_and(series::is_series));
+        self.unchecked.extend(found.map(|(key, _)| key.clone()));
+    }
+
+    /// Adds to `changed` the destinations of its keys that have got samples. Once such a key is deleted at the target, a
+    /// resumed import could not find them.
+    pub(super) fn add_destinations(&self, work: &SeriesWork, changed: &mut HashSet<Key>) {
+        for (key, destinations) in work.touched.keys().filter_map(|key| self.destinations.get_key_value(key))
+        {
+            if changed.contains(key) {
+                changed.extend(destinations.iter().cloned());
+            }
+        }
+    }
+
+    pub(super) fn is_due(&self, work: &SeriesWork) -> bool {
+        !(work.touched.is_empty()
+            && work.expiries.is_empty()
+            && self.unlinked.is_empty()
+            && self.unchecked.is_empty())
+    }
+}
+
+impl Copier {
+    /// Finds the rules that an earlier run has written to the target. Does nothing after its first call.
+    pub(super) async fn recall_rules(&mut self) -> Result<()> {
+        if self.series.has_recalled {
+            return Ok(());
+        }
+        let mut walk = Walk::of_type(self.shared.options.selection.reversed(), TYPE_NAME);
+        while let Some(mut keys) = self.next_at_target(&mut walk).await? {
+            keys.retain(|key| self.target.owns(key));
+            for keys in keys.chunks(BATCH_KEYS) {
+                let at_target = self.at_target(keys);
+                for (key, info) in keys.iter().zip(series::infos(&mut self.target.client, &at_target).await?)
+                {
+                    self.set_destinations(key, &info.unwrap_or_default().rules);
+                }
+            }
+            self.series.unchecked.extend(keys);
+        }
+        self.series.has_recalled = true;
+        Ok(())
+    }
+
+    /// Completes a round whose whole keys have been copied. Returns the keys that were read from the source.
+    pub(super) async fn update_series(&mut self, work: SeriesWork) -> Result<Vec<Key>> {
+        // Rules come first, so that a new one gets the samples that have followed it.
+        let mut read = self.restore_rules(&work.new_destinations).await?;
+        let mut failed = HashSet::new();
+        read.extend(work.expiries.iter().cloned());
+        self.copy_expiries(work.expiries, &mut failed).await?;
+        read.extend(self.copy_samples(work.touched, &mut failed).await?);
+        self.copy(&Vec::from_iter(failed), false).await?;
+        read.extend(self.restore_rules(&HashSet::new()).await?);
+        Ok(read)
+    }
+
+    fn set_destinations(&mut self, source: &Key, rules: &[series::Rule]) {
+        let selected =
+            rules.iter().filter(|rule| self.shared.options.selection.has(source.db, &rule.destination));
+        let destinations = Vec::from_iter(selected.map(|rule| Key::new(source.db, &rule.destination)));
+        if destinations.is_empty() {
+            self.series.destinations.remove(source);
+        } else {
+            let mut backlog = self.shared.backlog.lock();
+            destinations.iter().chain([source]).for_each(|key| backlog.note_series(key));
+            self.series.destinations.insert(source.clone(), destinations);
+        }
+    }
+
+    /// Returns `key` with the number that its database has at the target.
+    fn key_at_target(&self, key: &Key) -> Key {
+        Key::new(self.shared.options.selection.target_db(key.db), &key.name)
+    }
+
+    fn at_target(&self, keys: &[Key]) -> Vec<Key> {
+        keys.iter().map(|key| self.key_at_target(key)).collect()
+    }
+
+    /// Sends each of `writes` to the target once, and returns its error, if any.
+    async fn send_writes(&mut self, writes: &[Request]) -> Vec<Option<Error>> {
+        self.usage.replays += writes.len() as u64;
+        let failure = |result: Result<Reply>| {
+            result.and_then(|reply| crate::client::check_reply(reply, "a command", "the target")).err()
+        };
+        self.target.client.run_once(writes).await.into_iter().map(failure).collect()
+    }
+
+    /// Waits for the target if `error` is transient. Returns whether it is.
+    async fn await_target(&mut self, retries: &mut Retries, error: &Error) -> Result<bool> {
+        if let Error::Refused(_) = error {
+            return Ok(false);
+        }
+        self.target.client.recover(retries, error.clone()).await.map(|()| true)
+    }
+}
