@@ -84,6 +84,12 @@ impl Role {
         &[Access::Replica],
     ];
 
+    /// Returns the accesses with which a node has this role for a slot.
+    #[must_use]
+    pub const fn accesses(&self) -> &'static [Access] {
+        Self::ACCESSES[self.position()]
+    }
+
     const fn position(&self) -> usize {
         match self {
             Self::Owner => 0,

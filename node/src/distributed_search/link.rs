@@ -1,7 +1,8 @@
 //! The connections on which nodes ask each other for their parts of a search.
 //!
 //! A connection carries one question at a time, and is kept for the next. Closing it cancels the question. A message
-//! is its length as a little-endian `u32`, a format byte, and the bincode of a [`Question`], a [`CursorRequest`] or a result.
+//! is its length as a little-endian `u32`, a format byte, and the bincode of a [`Question`], a [`CursorRequest`], a
+//! question by labels, or a result.
 
 use super::Search;
 use super::forward::CursorRequest;
@@ -27,6 +28,8 @@ use tokio::time::timeout;
 const FORMAT: u8 = 1;
 /// Takes the place of [`FORMAT`] in a [`CursorRequest`].
 const CURSOR_FORMAT: u8 = 2;
+/// Takes the place of [`FORMAT`] in a question by labels.
+pub(super) const LABELS_FORMAT: u8 = 3;
 /// The maximum number of connections to one node. Further questions wait. The long ones that run or wait there leave
 /// some connections for short ones.
 const CONNECTIONS_MAX: usize = WAITING_MAX + 2 * LONG_TURNS_MAX;
@@ -113,7 +116,7 @@ impl Link {
     }
 }
 
-fn encode(value: &impl Serialize) -> Result<Vec<u8>, Failure> {
+pub(super) fn encode(value: &impl Serialize) -> Result<Vec<u8>, Failure> {
     encode_in(FORMAT, value)
 }
 
@@ -135,29 +138,52 @@ impl Search {
         part: Part,
         job: &Arc<Job>,
     ) -> io::Result<Result<Answer, Failure>> {
-        let (peer, deadline) = (self.links.peer(node), job.deadline);
-        let _permit = peer.permits.acquire().await;
-        let link = self.link_to(node, &peer).await?;
         let key_bytes =
             if let Role::Target { counted_keys } = &part.role { size_of_val(&counted_keys[..]) } else { 0 };
         let bytes = query.command.bytes() + key_bytes;
         let (index, query_hash) = (query.schema.name.clone(), query.schema.query_hash());
-        let timeout_us = deadline.since(self.engine.now()).as_micros() as u64;
-        let question =
-            Question { index, query_hash, command: Command::clone(&query.command), part, timeout_us };
-        let message = match self
-            .work(deadline, Box::new(move |pace| pace.count_bytes(bytes).and_then(|()| encode(&question))))
-            .await
-        {
-            Ok(message) => message,
-            Err(failure) => return Ok(Err(failure)),
-        };
-        let reserve = &|bytes| job.reserve(bytes);
+        let command = Command::clone(&query.command);
+        let question = |timeout_us| Question { index, query_hash, command, part, timeout_us };
         if !query.command.is_profiled() {
-            return self.exchange(&peer, link, &message, deadline, reserve).await;
+            return self.ask_in_format(node, FORMAT, bytes, job, question).await;
         }
-        let profiled = self.exchange(&peer, link, &message, deadline, reserve).await?;
+        let profiled = self.ask_in_format(node, FORMAT, bytes, job, question).await?;
         Ok(profiled.map(|(answer, profile)| Answer { profile, ..answer }))
+    }
+
+    /// Sends a question of about `bytes` to `node`, and returns its answer. `question` gets the microseconds that are
+    /// left once a connection is free. The caller limits the wait.
+    pub(super) async fn ask_in_format<Q: Serialize + Send + 'static, A: DeserializeOwned + Send + 'static>(
+        &self,
+        node: NodeId,
+        format: u8,
+        bytes: usize,
+        job: &Arc<Job>,
+        question: impl FnOnce(u64) -> Q + Send,
+    ) -> io::Result<Result<A, Failure>> {
+        let (peer, deadline) = (self.links.peer(node), job.deadline);
+        let _permit = peer.permits.acquire().await;
+        let link = self.link_to(node, &peer).await?;
+        let question = question(deadline.since(self.engine.now()).as_micros() as u64);
+        let encode =
+            move |pace: &Pace<'_>| pace.count_bytes(bytes).and_then(|()| encode_in(format, &question));
+        match self.work(deadline, Box::new(encode)).await {
+            Ok(message) => self.exchange(&peer, link, &message, deadline, &|bytes| job.reserve(bytes)).await,
+            Err(failure) => Ok(Err(failure)),
+        }
+    }
+
+    /// Decodes a question of another node.
+    pub(super) async fn decode_question<Q: DeserializeOwned + Send + 'static>(
+        &self,
+        format: u8,
+        message: BytesMut,
+    ) -> Result<Q, Failure> {
+        let decode = move |pace: &Pace<'_>| {
+            pace.count_bytes(message.len())?;
+            codec::decode(format, &message).map_err(|error| malformed(&error))
+        };
+        self.work(self.engine.now().after(SILENCE_MAX), Box::new(decode)).await
     }
 
     /// Sends `request` to `node`. The result is `None` if that has no such cursor. The caller limits the wait.
@@ -239,12 +265,11 @@ impl Search {
             };
             return self.work(self.engine.now().after(SILENCE_MAX), Box::new(encode)).await;
         }
-        let decode = move |pace: &Pace<'_>| {
-            pace.count_bytes(message.len())?;
-            codec::decode(FORMAT, &message).map_err(|error| malformed(&error))
-        };
+        if message.first() == Some(&LABELS_FORMAT) {
+            return Box::pin(self.respond_by_labels(message)).await;
+        }
         let Question { index, query_hash, command, part, timeout_us } =
-            self.work(began.after(SILENCE_MAX), Box::new(decode)).await?;
+            self.decode_question(FORMAT, message).await?;
         let deadline = began.after(Duration::from_micros(timeout_us).min(Query::TIMEOUT_MAX));
         let schema = match &command {
             Command::DeleteDropped(parts) => Some(Schema::parse(&index, parts)?),

@@ -2,7 +2,7 @@
 //! design.
 //!
 //! [`gather`] asks the shards, [`link`] carries the questions to other nodes, and [`shard`] answers them
-//! under the lease. [`scheduler`] decides which long searches run.
+//! under the lease. [`scheduler`] decides which long searches run. [`labels`] runs the queries by labels with the same parts.
 //! A search that is short and local completes in the first poll of its future.
 
 pub(crate) mod cursors;
@@ -11,6 +11,7 @@ mod export;
 pub(crate) mod forward;
 mod gather;
 pub(crate) mod hybrid;
+pub(crate) mod labels;
 mod link;
 mod profile;
 pub(crate) mod scheduler;

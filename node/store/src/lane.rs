@@ -20,6 +20,7 @@ use super::effect::{Change, Effect, KeyChange, NodeWide};
 use super::entries::Entries;
 use super::expiry::{Deadline, DeadlineIndex};
 use super::hash::Hasher;
+use super::labels::LabelIndex;
 use super::lanes::memory::{LaneMemory, Shared};
 use super::log::LockedEffects;
 use super::moving::Moving;
@@ -144,6 +145,7 @@ pub struct Lane {
     pub(super) stamper: Stamper,
     pub(super) deadlines: DeadlineIndex,
     pub(super) protected: ProtectedCounts,
+    pub(super) labels: LabelIndex,
     /// How many steps of removing expired keys the current command must perform, in return for the expiring
     /// data that it has added; see [`super::expiry`].
     pub(super) expiry_debt: usize,
@@ -180,6 +182,7 @@ impl Lane {
             node_wide_changes: 0,
             deadlines: DeadlineIndex::default(),
             protected: ProtectedCounts::default(),
+            labels: LabelIndex::default(),
             expiry_debt: 0,
             allocated_bytes: 0,
             is_renaming: false,
@@ -423,6 +426,7 @@ impl Lane {
         std::mem::swap(&mut self.deadlines, &mut other.deadlines);
         std::mem::swap(&mut self.protected, &mut other.protected);
         self.publish_protected();
+        std::mem::swap(&mut self.labels, &mut other.labels);
         std::mem::swap(&mut self.bookmarks, &mut other.bookmarks);
         // Running snapshots follow the old tables, and get them when `other` is emptied.
         std::mem::swap(&mut self.captures, &mut other.captures);

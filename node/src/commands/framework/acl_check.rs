@@ -19,6 +19,7 @@ use crate::core::NodeCore;
 use capstan_node_engine::config::Key;
 use capstan_node_resp::Error;
 use capstan_proto::env::BootInstant;
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 /// Why a command is refused. For a key or a channel, `at` is the index of the argument.
@@ -246,6 +247,19 @@ pub(crate) fn may_read_any_key(ctx: &Ctx<'_>, args: Args<'_>) -> bool {
     ctx.table.command(args.at(0)).is_some_and(|command| {
         user.all_selectors()
             .any(|selector| selector.reads_all_keys() && check_selector(selector, command, args).is_ok())
+    })
+}
+
+/// Returns a test of whether the connection's user may read a key with the command in `args`, or `None` if it may read
+/// all keys. A single ACL selector must allow both the command and the key.
+pub(crate) fn readable_keys(ctx: &Ctx<'_>, args: Args<'_>) -> Option<impl Fn(&[u8]) -> bool + use<>> {
+    let user = Arc::clone(ctx.session.login.user.as_ref().filter(|_| !may_read_any_key(ctx, args))?);
+    let command = ctx.table.command(args.at(0));
+    let allows = |selector| command.is_some_and(|command| check_selector(selector, command, args).is_ok());
+    let allows_command = Vec::from_iter(user.all_selectors().map(allows));
+    Some(move |key: &[u8]| {
+        let mut selectors = user.all_selectors().zip(&allows_command);
+        selectors.any(|(selector, allows_command)| *allows_command && selector.allows_key(key, Access::READ))
     })
 }
 

@@ -124,6 +124,18 @@ impl Spec {
 }
 
 impl Spec {
+    /// Returns whether the command selects keys by their labels.
+    #[must_use]
+    pub const fn selects_by_labels(&self) -> bool {
+        matches!(self.run, Handler::Registered(_, Command { select: Some(_), .. }))
+    }
+
+    /// Returns whether the node that gets the command answers for all shards.
+    #[must_use]
+    pub fn asks_all_shards(&self) -> bool {
+        self.group == Group::Search || self.selects_by_labels()
+    }
+
     /// Returns whether a call with `argc` arguments has no subcommand, and this container command allows
     /// that, as COMMAND does.
     #[must_use]

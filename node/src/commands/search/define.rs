@@ -5,6 +5,7 @@
 
 use crate::acl::selector::Access;
 use crate::clients::deferred_reply::{Answer, DeferredReply, OnDisconnect};
+use crate::commands::framework::queries;
 use crate::commands::framework::{acl_check, level};
 use crate::commands::{Args, Ctx, Outcome};
 use crate::control::admin::{AdminError, MetaRequest};
@@ -159,7 +160,7 @@ fn drop_with_keys(ctx: &mut Ctx<'_>, args: Args<'_>, row: Arc<IndexRow>) -> Outc
         let is_done = search.finished_deletions.contains(&row) && indexes.catalog().get(&row.name).is_none();
         if is_done { Ok(()) } else { outcome }
     });
-    super::query::time_until_reply(ctx, args, began);
+    queries::time_until_reply(ctx, args, began);
     Ok(())
 }
 
@@ -274,6 +275,6 @@ pub(crate) fn drop_all_for_flush(ctx: &mut Ctx<'_>) -> Outcome {
     if engine.mode == Mode::Cluster || engine.indexes.catalog().is_empty() || level::is_import(&ctx.data) {
         return Ok(());
     }
-    super::block_holding_lanes(ctx, |ctx| search_indexes::replace(&ctx.core.disk, &Catalog::default()))
+    queries::block_holding_lanes(ctx, |ctx| search_indexes::replace(&ctx.core.disk, &Catalog::default()))
         .map_err(refused)
 }

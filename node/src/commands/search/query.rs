@@ -1,9 +1,7 @@
 //! FT.SEARCH, FT.AGGREGATE, FT.HYBRID, FT.PROFILE, FT.TAGVALS, FT.CURSOR and FT.INFO.
 
 use crate::acl::selector::Access;
-use crate::clients::deferred_reply::{Answer, DeferredReply, OnDisconnect};
-use crate::commands::framework::invoke::account::TimedCall;
-use crate::commands::framework::invoke::replica;
+use crate::commands::framework::queries::{self, defer};
 use crate::commands::framework::{acl_check, level};
 use crate::commands::{Args, Ctx, Outcome};
 use crate::distributed_search::Caller;
@@ -13,16 +11,10 @@ use crate::distributed_search::hybrid::GatheredSide;
 use capstan_node_engine::config::{Key, Mode};
 use capstan_node_live_indexes::{Command, Failure, Pace, Profiled, Query, Schema};
 use capstan_node_resp::{Error, Resp};
-use capstan_proto::env::{BootInstant, BoxFuture};
 use capstan_proto::level::Level;
 use capstan_proto::search_index::Arguments;
 use capstan_search_engine::{Side, limits};
 use std::sync::Arc;
-use std::task::{Context, Poll, Waker};
-use std::time::Duration;
-
-/// After a search of this length, a pipeline lets the other connections of its worker thread run.
-const YIELD_AFTER: Duration = Duration::from_micros(200);
 
 /// `FT.SEARCH index query [options]`
 pub(super) fn search(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
@@ -119,10 +111,7 @@ fn run(ctx: &mut Ctx<'_>, args: Args<'_>, command: Command) -> Outcome {
     let core = ctx.core;
     let schema = core.engine.indexes.schema(args.at(1))?;
     acl_check::permit_prefixes(ctx, args, &schema.definition.prefixes, Access::READ)?;
-    let reads_replica = core.engine.is_in_plain_group()
-        && replica::is_replica(core)
-        && core.engine.view().has_complete_copy()
-        && !core.replication.is_too_stale(core.now());
+    let reads_replica = queries::reads_replica(core);
     let reads_all_keys = acl_check::may_access_prefixes(ctx, args, &[Vec::new()], Access::READ);
     let caller = Caller {
         resp: ctx.out.resp(),
@@ -145,34 +134,8 @@ fn run(ctx: &mut Ctx<'_>, args: Args<'_>, command: Command) -> Outcome {
         return run_holding_lanes(ctx, &schema, &Arc::new(command), &caller);
     }
     let began = core.now();
-    let mut reply = Box::pin(Arc::clone(&core.search).run(schema, command, caller, began));
-    match reply.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
-        Poll::Ready(reply) => {
-            ctx.session.scripts.must_yield |= core.now().since(began) > YIELD_AFTER;
-            ctx.out.raw(&reply?);
-        }
-        Poll::Pending => defer(ctx, args, began, reply),
-    }
-    Ok(())
-}
-
-/// Sends `reply` once it is ready. The time since `began` counts as that of the command.
-fn defer(
-    ctx: &mut Ctx<'_>,
-    args: Args<'_>,
-    began: BootInstant,
-    reply: BoxFuture<'static, Result<Vec<u8>, Failure>>,
-) {
-    let answer = async { Answer::without_data(reply.await.map(Some).map_err(Error::from)) };
-    ctx.session.later = Some(DeferredReply::new(OnDisconnect::Cancel, answer));
-    time_until_reply(ctx, args, began);
-}
-
-/// Makes the time from `began` until the deferred reply count as that of the command.
-pub(super) fn time_until_reply(ctx: &mut Ctx<'_>, args: Args<'_>, began: BootInstant) {
-    let command = ctx.table.command(args.at(0));
-    ctx.session.timed_call =
-        command.map(|command| Box::new(TimedCall { command, args: args.to_owned(), began }));
+    let reply = Box::pin(Arc::clone(&core.search).run(schema, command, caller, began));
+    queries::reply_or_defer(ctx, args, began, reply)
 }
 
 /// Searches inside a transaction or script. It holds all lanes, and the search sees its earlier writes.
@@ -199,7 +162,7 @@ fn run_holding_lanes(
     };
     let pace = &Pace::on_worker();
     let reply = match Query::parse(schema, command, pace).and_then(|query| reply_to(query, ctx, pace)) {
-        Err(Failure::Stopped) => super::block_holding_lanes(ctx, |ctx| {
+        Err(Failure::Stopped) => queries::block_holding_lanes(ctx, |ctx| {
             let query = Query::parse(schema, command, &Pace::Until(&|| false))?;
             let timeout = core.search.timeout_of(&query);
             reply_to(query, ctx, &Pace::Until(&|| core.now().since(began) >= timeout))

@@ -66,8 +66,10 @@ pub(crate) fn recount(lane: &mut Lane, location: KeyLocation<'_>, old: Footprint
 }
 
 impl Lane {
-    /// Takes an entry that was removed from its table directly out of the counts of expiring and protected keys.
+    /// Takes an entry that was removed from its table directly out of the counts of expiring and protected keys, and out
+    /// of the index of labels.
     pub(crate) fn uncount_removed(&mut self, slot: Slot, entry: &StoredEntry) {
+        self.unindex_labels(slot, entry);
         if entry.expires().is_some() {
             self.recount_expiry(slot, entry.db(), entry.expires(), None);
         }
@@ -125,7 +127,7 @@ pub(crate) fn set_at(
     if let Some(entry) = found.and_then(|at| lane.use_entry(location.slot, at, touches)) {
         let old = Footprint::of(entry);
         if old.bytes >= Garbage::BACKGROUND_BYTES_MIN
-            || entry.kind() == Kind::Stream
+            || matches!(entry.kind(), Kind::Stream | Kind::Registered)
             || is_owed
             || may_compress
         {
@@ -146,6 +148,7 @@ pub(crate) fn set_at(
 /// Inserts an entry for a key that does not exist, and returns its bucket.
 pub(crate) fn insert(lane: &mut Lane, location: KeyLocation<'_>, mut entry: StoredEntry) -> usize {
     lane.stamper.create(&mut entry);
+    lane.index_labels(location.slot, &entry);
     let share = Footprint::of(&entry);
     if let Some(step) = lane.slot(location.slot).entries.resize_before_insert(location.hash) {
         lane.resize_table(location.slot, step);
@@ -176,6 +179,9 @@ fn put_stored(lane: &mut Lane, location: KeyLocation<'_>, mut entry: StoredEntry
     }
     let found = find(lane, location).inspect(|at| lane.inherit_stamp(location.slot, *at, &mut entry));
     let claim = found.and_then(|at| lane.captures.claim(lane.index_of(location.slot), at));
+    if found.is_some() {
+        lane.index_labels(location.slot, &entry);
+    }
     let Some(there) = found.and_then(|at| lane.slot_mut(location.slot).entries.get_bucket_mut(at)) else {
         insert(lane, location, entry);
         return;
@@ -186,6 +192,7 @@ fn put_stored(lane: &mut Lane, location: KeyLocation<'_>, mut entry: StoredEntry
     let new = Footprint::of(&entry);
     let gone = std::mem::replace(there, entry);
     let old = Footprint::of(&gone);
+    lane.unindex_labels(location.slot, &gone);
     nudge_readers(lane, location, &gone);
     recount(lane, location, old, new);
     if old.bytes >= Garbage::BACKGROUND_BYTES_MIN {
@@ -206,11 +213,11 @@ fn discard(lane: &Lane, entry: StoredEntry, claim: Option<Claim>) {
     }
 }
 
-/// If `entry` is a stream, wakes the clients blocked on the key in XREAD or XREADGROUP. This is done here
-/// because a stream can also appear or disappear without a client's command, for example through replication.
+/// If `entry` is a stream or of a registered type, wakes the clients blocked reading the key. This is done here
+/// because a value can also appear or disappear without a client's command, for example through replication.
 #[inline]
 fn nudge_readers(lane: &Lane, location: KeyLocation<'_>, entry: &StoredEntry) {
-    if entry.kind() == Kind::Stream {
+    if matches!(entry.kind(), Kind::Stream | Kind::Registered) {
         lane.waiting.nudge(location.db, location.key);
     }
 }
@@ -236,6 +243,18 @@ pub(crate) fn note_rename(lane: &mut Lane, slot: Slot) {
 }
 
 pub(super) fn write(lane: &mut Lane, location: KeyLocation<'_>, offset: usize, bytes: &[u8]) {
+    // The string may replace a value with labels.
+    let is_registered = |at: &usize| {
+        let entry = lane.slot(location.slot).entries.get_bucket(*at);
+        entry.is_some_and(|entry| entry.kind() == Kind::Registered)
+    };
+    match lane.has_labels().then(|| find(lane, location)).flatten().filter(is_registered) {
+        Some(at) => lane.relabel(location.slot, at, |lane| write_text(lane, location, offset, bytes)),
+        None => write_text(lane, location, offset, bytes),
+    }
+}
+
+fn write_text(lane: &mut Lane, location: KeyLocation<'_>, offset: usize, bytes: &[u8]) {
     if let Some(entry) = edited_entry(lane, location) {
         let old = Footprint::of(entry);
         entry.write(offset, bytes);
@@ -271,6 +290,19 @@ pub(super) fn protect(lane: &mut Lane, location: KeyLocation<'_>, is_protected: 
 /// Applies a change to a collection. Like every effect, it cannot fail: adding to a value of another type
 /// replaces that value, and removing from a missing one does nothing.
 pub(super) fn change<T: Collection>(lane: &mut Lane, location: KeyLocation<'_>, change: T::Change<'_>) {
+    let accepts = |at: &usize| {
+        let entry = lane.slot(location.slot).entries.get_bucket(*at);
+        entry.is_some_and(|entry| T::accepts(&entry.expanded(), change))
+    };
+    match T::changes_labels(change).then(|| find(lane, location)).flatten().filter(accepts) {
+        Some(at) => lane.relabel(location.slot, at, |lane| change_value::<T>(lane, location, change)),
+        None => change_value::<T>(lane, location, change),
+    }
+}
+
+/// Like [`change`], but does not index the labels that change in place.
+#[inline]
+fn change_value<T: Collection>(lane: &mut Lane, location: KeyLocation<'_>, change: T::Change<'_>) {
     let hasher = lane.hasher.clone();
     match edited_entry(lane, location) {
         Some(entry) if T::accepts(entry, change) => {
@@ -309,7 +341,11 @@ fn remove(lane: &mut Lane, location: KeyLocation<'_>, bucket: usize) -> Option<S
     if let Some(step) = lane.slot(location.slot).entries.resize_after_removal() {
         lane.resize_table(location.slot, step);
     }
+    lane.unindex_labels(location.slot, &entry);
     nudge_readers(lane, location, &entry);
+    if entry.kind() == Kind::Registered {
+        lane.waiting.all(location.db, location.key).for_each(|waiter| waiter.note_removal());
+    }
     if let Some(database) = lane.count_mut(location.slot, location.db) {
         database.keys -= 1;
     }

@@ -116,6 +116,12 @@ pub trait Collection {
     /// Gives the empty collection in `entry` the form that a number of distinct elements will need.
     fn reserve(_: &mut Entry, _: &Hasher, _element_count: usize) {}
 
+    /// Returns whether `change` may change the labels by which the lane indexes the value.
+    #[inline]
+    fn changes_labels(_: Self::Change<'_>) -> bool {
+        false
+    }
+
     /// Returns whether this change, when a command makes it, counts as a modification of the key for WATCH.
     #[inline]
     fn is_watched(_: Self::Change<'_>) -> bool {

@@ -3,8 +3,10 @@
 
 use super::Garbage;
 use crate::entries::Entries;
+use crate::labels::Tree;
 use crate::object::Object;
 use crate::raw::StoredEntry;
+use capstan_node_datatype::command::selection::INDEX_ENTRY_BYTES;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
@@ -37,6 +39,7 @@ enum Piece {
     /// One value. A writer that helps the reclaim thread frees it whole or not at all.
     One(StoredEntry),
     Many(Batch),
+    Labels(<Tree as IntoIterator>::IntoIter),
 }
 
 /// Entries that can be freed a few at a time.
@@ -57,6 +60,7 @@ impl Piece {
     fn new(garbage: Garbage) -> Self {
         match garbage {
             Garbage::Entry(entry) => Self::One(entry),
+            Garbage::Labels(tree) => Self::Labels(tree.into_iter()),
             Garbage::Entries { entries, bytes } => {
                 let objects = entries.len() as u64;
                 Self::Many(Batch { entries: Box::new(entries.into_iter()), bytes, objects })
@@ -74,6 +78,7 @@ impl Piece {
         match self {
             Self::One(entry) => (entry.allocated(), 1),
             Self::Many(batch) => (batch.bytes, batch.objects),
+            Self::Labels(_) => (0, 0),
         }
     }
 }
@@ -118,6 +123,7 @@ impl Backlog {
             match piece {
                 Piece::One(entry) => free_entry(entry),
                 Piece::Many(batch) => in_steps(batch.entries, free_entry),
+                Piece::Labels(postings) => in_steps(postings, drop),
             }
             self.record_freed(bytes, objects);
         }
@@ -130,6 +136,13 @@ impl Backlog {
             match piece {
                 Piece::One(entry) => self.record_freed(entry.allocated(), 1),
                 Piece::Many(batch) => budget = budget.saturating_sub(self.free_part(batch, budget)),
+                Piece::Labels(mut postings) => {
+                    let freed = postings.by_ref().take(budget.div_ceil(INDEX_ENTRY_BYTES)).count();
+                    budget = budget.saturating_sub(freed * INDEX_ENTRY_BYTES);
+                    if postings.len() > 0 {
+                        self.queue.lock().pieces.push_front(Piece::Labels(postings));
+                    }
+                }
             }
         }
     }

@@ -39,6 +39,8 @@ pub enum Garbage {
         /// The total memory of the tables and their entries.
         bytes: usize,
     },
+    /// A part of the index of labels. Its memory is counted with the entries that had the labels.
+    Labels(crate::labels::Tree),
 }
 
 impl Garbage {

@@ -54,6 +54,11 @@ impl Collection for Registered {
         change.creates()
     }
 
+    #[inline]
+    fn changes_labels(change: AnyChange<'_>) -> bool {
+        change.changes_labels()
+    }
+
     fn blank(db: u8, key: &[u8], change: AnyChange<'_>) -> Entry {
         blank(change.data_type, db, key, None)
     }

@@ -1,0 +1,1 @@
+//! Compares the index with a scan of all entries.
