@@ -43,7 +43,7 @@ fn the_list_of_missing_commands_is_complete_and_true() {
 fn missing_features_are_unknown_commands_with_a_reason() {
     let node = capstan_node(&[]).expect("it starts");
     for (name, reason) in [
-        ("TS.ADD", "modules"),
+        ("GRAPH.QUERY", "modules"),
         ("ft.spellcheck", "search command"),
         ("BACKUP", "capstan backup"),
         ("GCRA", "rate limiters"),

@@ -172,10 +172,10 @@ fn node_loads_every_redis_file_format_and_redis_loads_its_dump() {
 #[test]
 fn a_value_of_a_module_is_refused_by_its_key_unless_it_is_to_be_left_out() {
     let dump = [&b"REDIS0009\x07\x06events\x05\0\0\x05plain\x011\xff"[..], &[0; 8]].concat();
-    let log = [encode(&["TS.ADD", "events", "1", "1"]), encode(&["SET", "plain", "1"])].concat();
+    let log = [encode(&["GRAPH.QUERY", "events", "1", "1"]), encode(&["SET", "plain", "1"])].concat();
     for (name, bytes, what) in [
         ("dump.rdb", dump, "a value of module type AAAAAAAAA version 5"),
-        ("appendonly.aof", log, "the value of a module, written by TS.ADD"),
+        ("appendonly.aof", log, "the value of a module, written by GRAPH.QUERY"),
     ] {
         let ours = tempfile::tempdir().expect("a directory");
         std::fs::write(ours.path().join(name), bytes).expect("written");

@@ -102,7 +102,7 @@ pub(crate) struct ImportArgs {
     /// How to read the source
     #[arg(long, value_enum, default_value = "auto")]
     pub(crate) method: Method,
-    /// Leave out values that the target cannot store, such as time series
+    /// Leave out values that the target cannot store, such as the path hashes of Valkey
     #[arg(long)]
     pub(crate) skip_unsupported: bool,
     /// Ignore this unknown command in the replication stream, because it changes no keys; may be repeated

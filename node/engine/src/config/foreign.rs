@@ -166,8 +166,7 @@ impl Directive {
 }
 
 fn listed() -> impl Iterator<Item = Directive> {
-    let of_modules =
-        modules::settings().map(|name| Directive { name, shown: None, omission: modules::FIXED_SETTING });
+    let of_modules = modules::settings().map(|(name, omission)| Directive { name, shown: None, omission });
     let in_groups = GROUPS.iter().flat_map(|&(omission, names)| {
         names.split(", ").map(move |item| match item.split_once('=') {
             Some((name, value)) => Directive { name, shown: Some(value), omission },

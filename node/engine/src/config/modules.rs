@@ -4,16 +4,18 @@
 use super::foreign::Omission;
 
 /// The names of the files that provide each module in Redis and Valkey, as [`stem`] returns them.
-const FILES: [(&str, &[&str]); 4] = [
+const FILES: [(&str, &[&str]); 5] = [
     ("ReJSON", &["json", "redisjson", "rejson", "valkeyjson"]),
     ("bf", &["bloom", "rebloom", "redisbloom", "valkeybloom"]),
     ("search", &["redisearch", "search", "valkeysearch"]),
+    // Valkey's module for time series has another format and other commands.
+    ("timeseries", &["redistimeseries"]),
     ("vectorset", &["vset"]),
 ];
 
 pub(super) const NOT_BUILT_IN: Omission = Omission::Unsafe(
-    "modules cannot be loaded, and only those for JSON, search, vector sets and the probabilistic types are built in. \
-     Remove the line if no client needs this module's commands or keys",
+    "modules cannot be loaded, and only those for JSON, search, vector sets, the probabilistic types and Redis' \
+     time series are built in. Remove the line if no client needs this module's commands or keys",
 );
 
 /// The settings of the built-in modules in Redis 8 and Valkey, with Capstan's fixed values.
@@ -30,18 +32,48 @@ const DEFAULTS: [(&str, &str); 10] = [
     ("json.max-path-limit", "128"),
 ];
 
-pub(super) const FIXED_SETTING: Omission = Omission::Unsafe(
+/// The settings of Redis 8 that give new time series their defaults, with Capstan's fixed values.
+const SERIES_DEFAULTS: [(&str, &str); 5] = [
+    ("ts-chunk-size-bytes", "4096"),
+    ("ts-duplicate-policy", "block"),
+    ("ts-ignore-max-time-diff", "0"),
+    ("ts-ignore-max-val-diff", "0"),
+    ("ts-retention-policy", "0"),
+];
+/// The setting with the rules that Redis gives to each new series. It is empty by default.
+const COMPACTION_POLICY: &str = "ts-compaction-policy";
+/// The settings for time series that change no result. `ts-encoding` concerns only the series of a compaction policy.
+const SERIES_TUNING: [&str; 2] = ["ts-encoding", "ts-num-threads"];
+
+const FIXED_SERIES_SETTING: Omission = Omission::Unsafe(
+    "time series have only the default of this setting. Remove the line; TS.CREATE, TS.ADD and TS.ALTER take \
+     RETENTION, DUPLICATE_POLICY, IGNORE and CHUNK_SIZE",
+);
+const NO_COMPACTION_POLICY: Omission = Omission::Unsafe(
+    "new time series get no compaction rules by default. Remove the line, and create the rules with TS.CREATERULE",
+);
+
+const FIXED_SETTING: Omission = Omission::Unsafe(
     "the built-in modules have only the default of this setting. Remove the line; BF.RESERVE and CF.RESERVE \
      take sizes and error rates",
 );
 
-/// Returns the names of the modules' settings.
-pub(super) fn settings() -> impl Iterator<Item = &'static str> {
-    DEFAULTS.iter().map(|(name, _)| *name)
+/// Returns the names of the modules' settings, each with the consequence of ignoring another value than its default.
+pub(super) fn settings() -> impl Iterator<Item = (&'static str, Omission)> {
+    (DEFAULTS.iter().map(|(name, _)| (*name, FIXED_SETTING)))
+        .chain(SERIES_DEFAULTS.iter().map(|(name, _)| (*name, FIXED_SERIES_SETTING)))
+        .chain([(COMPACTION_POLICY, NO_COMPACTION_POLICY)])
+        .chain(SERIES_TUNING.map(|name| (name, Omission::Harmless(""))))
 }
 
 pub(super) fn is_default(name: &str, value: &str) -> bool {
-    DEFAULTS.contains(&(name, value))
+    // CONFIG REWRITE of Redis writes a fraction, as in `0.000000`.
+    let is_same = |default: &str| {
+        default.eq_ignore_ascii_case(value)
+            || value.parse::<f64>().is_ok_and(|number| default.parse() == Ok(number))
+    };
+    name == COMPACTION_POLICY && value.is_empty()
+        || DEFAULTS.iter().chain(&SERIES_DEFAULTS).any(|(known, default)| *known == name && is_same(default))
 }
 
 /// Returns the consequence of ignoring `loadmodule` with `value`: a path, which may contain spaces, and the
@@ -53,8 +85,8 @@ pub(super) fn omission(value: &str) -> Omission {
         (false, _) => NOT_BUILT_IN,
         (true, None) => Omission::Harmless("the module's types and commands are built in"),
         (true, Some(_)) => Omission::Unsafe(
-            "a built-in module takes no arguments. Remove them, and give sizes and error rates to BF.RESERVE \
-             or CF.RESERVE",
+            "a built-in module takes no arguments. Remove them, and give their values to the commands that \
+             create keys, such as BF.RESERVE, CF.RESERVE, TS.CREATE and TS.CREATERULE",
         ),
     }
 }
@@ -81,6 +113,7 @@ mod tests {
             "rejson.so",
             "/opt/redis stack/lib/redisbloom.so",
             "./modules/libjson.so",
+            "/usr/local/lib/redis/modules/redistimeseries.so",
             "libvalkey_bloom.dylib",
             "/usr/lib64/valkey/modules/bloom.so",
             "redisbloom.Linux-x86_64.2.8.2.so",
@@ -92,7 +125,8 @@ mod tests {
                 "{path}"
             );
         }
-        for value in ["", "redistimeseries.so", "/rejson.so/other.so", "other.so rejson.so", "myjson.so"] {
+        for value in ["", "libvalkey_timeseries.so", "/rejson.so/other.so", "other.so rejson.so", "myjson.so"]
+        {
             assert_eq!(omission(value), NOT_BUILT_IN, "{value}");
         }
     }
@@ -104,6 +138,24 @@ mod tests {
             ["0.01", "0.001"].map(|rate| directive.omission(rate)),
             [Omission::Harmless(""), FIXED_SETTING]
         );
+    }
+
+    #[test]
+    fn a_setting_for_time_series_is_ignored_only_if_that_changes_no_data() {
+        let omission = |name, value| crate::config::foreign::find(name).unwrap().omission(value);
+        let harmless = [
+            ("ts-duplicate-policy", "BLOCK"),
+            ("ts-ignore-max-val-diff", "0.000000"),
+            (COMPACTION_POLICY, ""),
+            ("ts-num-threads", "16"),
+            ("ts-encoding", "uncompressed"),
+        ];
+        for (name, value) in harmless.into_iter().chain(SERIES_DEFAULTS) {
+            assert_eq!(omission(name, value), Omission::Harmless(""), "{name}");
+        }
+        assert_eq!(omission("ts-duplicate-policy", "last"), FIXED_SERIES_SETTING);
+        assert_eq!(omission("ts-retention-policy", "1000"), FIXED_SERIES_SETTING);
+        assert_eq!(omission(COMPACTION_POLICY, "max:1m:1h"), NO_COMPACTION_POLICY);
     }
 
     #[test]

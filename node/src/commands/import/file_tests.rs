@@ -92,11 +92,12 @@ fn sort_in_a_file_accepts_the_numbers_of_older_servers() {
 
 #[test]
 fn unsupported_keys_are_reported_by_their_final_names() {
-    let lines = "TS.ADD gone 1 1; DEL gone; TS.ADD s 1 1; RENAME s t; SELECT 99; SET far 1; FLUSHDB";
+    let lines =
+        "GRAPH.QUERY gone 1 1; DEL gone; GRAPH.QUERY s 1 1; RENAME s t; SELECT 99; SET far 1; FLUSHDB";
     let (filled, _) = read(&mut TestNode::new(), &commands(lines)).unwrap();
     assert_eq!(
         (filled.keys, &*filled.unknown.to_string()),
-        (0, "'far' (in database 99), 't' (the value of a module, written by TS.ADD)")
+        (0, "'far' (in database 99), 't' (the value of a module, written by GRAPH.QUERY)")
     );
 }
 

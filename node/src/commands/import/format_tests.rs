@@ -294,5 +294,6 @@ fn check_samples(dir: &Path) {
         refusal(&[("dump.rdb", &read("constructed/valkey-v81-path-hash.rdb"))])
             .contains("'routes' (a path hash")
     );
-    assert!(refusal(&[("dump.rdb", &read("own/timeseries-1.12.2.rdb"))]).contains("TSDB-TYPE"));
+    let series = start(&[("dump.rdb", &read("own/timeseries-1.12.2.rdb"))], "dump.rdb").unwrap();
+    super::series_tests::check_sample(series, &read("own/timeseries-1.12.2.json"));
 }

@@ -9,7 +9,7 @@
 //! Commands that Capstan implements run as they would for a client. The other commands that Redis 8.8 and
 //! Valkey 9.1 log are replayed by [`newer`], [`fields`] and [`slots`]. A server logs only commands that took
 //! effect, so a condition on a whole command is not checked again. [`modules`] has the exceptions for the commands of
-//! modules, and [`doubts`] names the keys whose result depends on the release that wrote the file.
+//! modules, [`series`] those for time series, and [`doubts`] names the keys whose result depends on the release that wrote the file.
 //!
 //! A replay can differ slightly from the original. A geo search with COUNT may break a tie in distance
 //! differently, stored distances may differ in their last bits, and PFADD uses this node's
@@ -29,6 +29,9 @@ mod libraries;
 mod modules;
 mod newer;
 mod report;
+mod series;
+#[cfg(test)]
+mod series_tests;
 mod slots;
 #[cfg(test)]
 mod tests;
@@ -141,6 +144,7 @@ fn fill_databases<T, E>(
         importer.expire_fields(slot, now);
         importer.sweep(slot, now);
     }
+    importer.report_all_split_rules();
     Ok((importer.result, read_result))
 }
 
@@ -298,6 +302,9 @@ impl Importer<'_> {
         self.ctx.now = if counts_from_now(spec, args) { self.ctx.core.engine.wall_time() } else { UnixMs(0) };
         self.ctx.out.truncate(0);
         self.note_doubts(spec, args);
+        if matches!(spec.name, "rename" | "renamenx") {
+            self.report_split_rules(args.at(1));
+        }
         if matches!(spec.group, Group::Registered(data_type) if data_type.module().is_some()) {
             self.run_module_command(spec, args);
             return Ok(());

@@ -27,6 +27,9 @@ pub(super) const EMPTIED_ROOT: &str =
 impl Importer<'_> {
     /// Runs a write command of a built-in module.
     pub(super) fn run_module_command(&mut self, spec: &Spec, args: Args<'_>) {
+        if spec.name.starts_with("ts.") {
+            return self.run_series_command(spec, args);
+        }
         if spec.name == "bf.insert" {
             // Valkey logs the creation of a filter with the option SEED.
             if has_insert_option(args, "SEED") {

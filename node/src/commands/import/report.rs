@@ -12,6 +12,7 @@ const LISTED_KEYS_MAX: usize = 100;
 pub(super) enum Remedy {
     Rewrite,
     Databases,
+    RuleSlots,
 }
 
 /// A bounded list of keys for a report, each with a remark.
@@ -39,6 +40,9 @@ impl UnsupportedKeys {
         let remedies = self.remedies.iter().map(|remedy| match remedy {
             Remedy::Rewrite => {
                 "First run BGREWRITEAOF on the server that wrote the files and take the new files, which have only the current values. "
+            }
+            Remedy::RuleSlots => {
+                "In a sharded cluster, the two keys of a compaction rule need the same hash tag. RENAME them on the server that wrote the files, run BGREWRITEAOF or SAVE there, and take the new files. A key that is named only for its rule is loaded in any case, but the rule has no effect. "
             }
             Remedy::Databases => {
                 "To keep the keys of another database, start a standalone node with enough --databases, or MOVE them to database 0 there. From that node, `capstan import` through a gateway port copies the databases 1 to 15 into a cluster. "

@@ -67,7 +67,7 @@ fn advice_lists_lossless_remedies_first() {
     for (lines, first) in [
         ("RESTORE r 0 unreadable", "First run BGREWRITEAOF"),
         ("SELECT 99; SET far 1", "To keep the keys of another database"),
-        ("TS.ADD a 1 1", "With --leave-out-unknown yes"),
+        ("GRAPH.QUERY a 1 1", "With --leave-out-unknown yes"),
     ] {
         assert!(load(b"", lines).unwrap().1.unknown.advice().starts_with(first), "{lines}");
     }
