@@ -40,8 +40,8 @@ pub(crate) struct Args {
     /// Scale factor for the number of operations in each run.
     #[arg(long, global = true, default_value_t = 1.0)]
     pub(crate) scale: f64,
-    /// For `redis-benchmark`, `memory`, `failovers`, `types`, `modules`, `search`, `applications`,
-    /// `security` and `gateway`: measure only the figures whose name contains this text.
+    /// For `redis-benchmark`, `memory`, `failovers`, `types`, `modules`, `time-series`, `search`,
+    /// `applications`, `security` and `gateway`: measure only the figures whose name contains this text.
     #[arg(long, global = true, default_value = "")]
     pub(crate) only: String,
     /// Directory for NAME.json, which has every run with the versions and the hardware, and for NAME.svg.
@@ -98,6 +98,13 @@ pub(crate) enum Scenario {
     Modules {
         /// Command line of a Redis with the JSON and Bloom modules, with `{port}` in place of its port.
         /// Without it, `--redis` is the peer if it has them.
+        #[arg(long)]
+        peer: Option<String>,
+    },
+    /// Time series: server CPU per write and per query, and resident bytes per sample and per series.
+    TimeSeries {
+        /// Command line of a Redis with the time series module, with `{port}` in place of its port. Without
+        /// it, `--redis` is the peer if it has the module.
         #[arg(long)]
         peer: Option<String>,
     },

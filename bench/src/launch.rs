@@ -79,6 +79,7 @@ fn all_scenarios() -> Vec<Scenario> {
         Scenario::Types { everysec: false, elements: types::ELEMENTS },
         Scenario::Types { everysec: true, elements: types::ELEMENTS },
         Scenario::Modules { peer: None },
+        Scenario::TimeSeries { peer: None },
         Scenario::Applications,
         Scenario::Security,
         Scenario::Strict,
@@ -134,6 +135,7 @@ fn measure(args: &Args, kinds: [&Kind; 2], scenario: Scenario) -> io::Result<boo
         }
         Scenario::Types { everysec, elements } => every_type(args, kinds, everysec, elements),
         Scenario::Modules { peer } => module_types(args, kinds, peer.as_deref()),
+        Scenario::TimeSeries { peer } => time_series(args, kinds, peer.as_deref()),
         Scenario::Search { peer, copies } => search_index(args, kinds[0], &peer, copies),
         Scenario::Vectors(options) => vector_graphs(args, kinds, &options),
         Scenario::Applications => for_applications(args, kinds),
@@ -345,6 +347,12 @@ fn module_types(args: &Args, kinds: [&Kind; 2], peer: Option<&str>) -> io::Resul
     let (rounds, scale, only) = (args.rounds, args.scale, args.only.as_str());
     let (servers, rows) = modules::Plan { kinds, peer, rounds, scale, only }.run()?;
     finish(args, "modules", servers, rows)
+}
+
+fn time_series(args: &Args, kinds: [&Kind; 2], peer: Option<&str>) -> io::Result<bool> {
+    let (rounds, scale, only) = (args.rounds, args.scale, args.only.as_str());
+    let (servers, rows) = modules::Plan { kinds, peer, rounds, scale, only }.time_series()?;
+    finish(args, "time-series", servers, rows)
 }
 
 fn for_applications(args: &Args, kinds: [&Kind; 2]) -> io::Result<bool> {

@@ -29,7 +29,8 @@ pub(crate) fn run(args: &Args, kinds: [&Kind; 2]) -> io::Result<()> {
     rows.extend(tails::run(&both, &plan, &mut say)?);
     drop(running);
     rows.extend(smoke_of_standalone(&with_valkey(args, kinds))?);
-    rows.extend(modules::Plan { kinds, peer: None, rounds: 1, scale: 0.01, only: "" }.run()?.1);
+    let plan = modules::Plan { kinds, peer: None, rounds: 1, scale: 0.01, only: "" };
+    rows.extend([plan.run()?.1, plan.time_series()?.1].concat());
     for expiry in [false, true] {
         rows.extend(one_slot::Plan { keys: 21_000, expiry }.run(&with_valkey(args, kinds), 1)?.1);
     }

@@ -1,7 +1,9 @@
 //! Compares JSON and Bloom filters with those of a Redis that has the modules: CPU per command at pipeline
-//! 16, and memory per document.
+//! 16, and memory per document. [`time_series`] does the same for time series.
 
 mod documents;
+mod samples;
+mod time_series;
 
 use super::CONNECTIONS;
 use super::applications::cpu_row;
@@ -18,6 +20,8 @@ use std::io;
 
 const CPU: Topic = ("cpu", "Server CPU per JSON or filter command at pipeline 16, in µs");
 const MEMORY: Topic = ("memory", "Resident bytes per JSON document");
+/// Commands that need the JSON and Bloom modules.
+const PROBES: &[&[&str]] = &[&["JSON.SET", "ready", "$", "true"], &["BF.EXISTS", "missing", "item"]];
 const PIPELINE: usize = 16;
 /// Number of different commands that a load cycles through.
 const VARIANTS: usize = 61;
@@ -65,16 +69,19 @@ fn words(words: &[&str]) -> Vec<String> {
     words.iter().copied().map(String::from).collect()
 }
 
-fn has_modules(server: &Server) -> io::Result<bool> {
+/// Fails unless the server answers all of `probes` without an error.
+fn accepts(server: &Server, probes: &[&[&str]]) -> io::Result<()> {
     let mut admin = server.admin()?;
-    let replies = admin.pipeline(&[["JSON.GET", "missing", "$"], ["BF.EXISTS", "missing", "item"]])?;
-    Ok(replies.iter().all(|reply| reply.error().is_none()))
+    probes.iter().try_for_each(|probe| match admin.call(probe)?.error() {
+        None => Ok(()),
+        Some(error) => Err(io::Error::other(format!("{} is refused: {error}", probe[0]))),
+    })
 }
 
 impl Plan<'_> {
     /// Measures.
     pub(crate) fn run(&self) -> io::Result<(Vec<Configuration>, Vec<Row>)> {
-        let running = self.start_all()?;
+        let running = self.start_all(PROBES)?;
         let servers = servers::of(&running);
         if servers.len() == 1 {
             say("NO PEER: Redis has no JSON and Bloom modules, so there are no ratios. Use --peer.".into());
@@ -88,19 +95,16 @@ impl Plan<'_> {
         Ok((configurations, [rows, growth].concat()))
     }
 
-    /// Starts Capstan, and the peer if there is one with modules.
-    fn start_all(&self) -> io::Result<Vec<Running>> {
+    /// Starts Capstan, and the peer if there is one that accepts the commands `probes`.
+    fn start_all(&self, probes: &[&[&str]]) -> io::Result<Vec<Running>> {
         let capstan = self.kinds[0].start()?;
-        let mut admin = capstan.server.admin()?;
         // A new cluster needs a moment to raise its feature level.
-        try_until(READY_TIMEOUT, "JSON.SET is refused", || admin.ok(&["JSON.SET", "ready", "$", "true"]))?;
+        try_until(READY_TIMEOUT, "Capstan is not ready", || accepts(&capstan.server, probes))?;
         let peer = self.peer.map_or_else(|| self.kinds[1].start(), Running::from_command_line)?;
-        match (has_modules(&peer.server)?, self.peer) {
-            (true, _) => Ok(vec![capstan, peer]),
-            (false, None) => Ok(vec![capstan]),
-            (false, Some(line)) => {
-                Err(io::Error::other(format!("`{line}` lacks JSON.GET or BF.EXISTS: load both modules")))
-            }
+        match (accepts(&peer.server, probes), self.peer) {
+            (Ok(()), _) => Ok(vec![capstan, peer]),
+            (Err(_), None) => Ok(vec![capstan]),
+            (Err(error), Some(line)) => Err(io::Error::other(format!("`{line}` lacks a module: {error}"))),
         }
     }
 
@@ -139,7 +143,7 @@ impl Plan<'_> {
 
     /// Measures memory and CPU for one size, on fresh servers.
     fn documents(&self, size: &Size) -> io::Result<Vec<Row>> {
-        let running = self.start_all()?;
+        let running = self.start_all(PROBES)?;
         let (servers, count) = (servers::of(&running), self.scaled(size.documents));
         let named = |name: &str| format!("{name}, {}", size.label);
         let bytes = servers.iter().map(|server| Ok(vec![store(server, size, count)? / count as f64]));
