@@ -113,6 +113,11 @@ impl Sample {
         f64::from_bits(self.bits)
     }
 
+    /// Returns whether TS.ADD accepts the value. An overflow can leave an infinite one in a series.
+    pub(crate) fn can_be_added(&self) -> bool {
+        !self.value().is_infinite()
+    }
+
     /// Returns the time and the value as arguments of TS.ADD.
     pub(crate) fn arguments(self) -> [String; 2] {
         [self.time.to_string(), format!("{:e}", self.value())]
@@ -132,7 +137,7 @@ pub(crate) async fn read(
 ) -> Result<Vec<Option<Reply>>> {
     let label = format!("the {}", client.endpoint.name);
     let check = |reply| match reply {
-        Reply::Error(why) if why.starts_with("WRONGTYPE") || why.contains("key does not exist") => Ok(None),
+        Reply::Error(why) if why.contains("WRONGTYPE") || why.contains("key does not exist") => Ok(None),
         reply => check_reply(reply, name, &label).map(Some),
     };
     client.run(requests).await?.into_iter().map(check).collect()

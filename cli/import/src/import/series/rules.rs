@@ -73,7 +73,9 @@ fn creations(
         request("TS.ALTER", source, &[b"IGNORE", time.as_bytes(), value.as_bytes()])
     };
     let mut writes = Vec::from_iter(rules.iter().take(open_count).map(create));
-    if let Some([time, value]) = last.filter(|_| open_count > 0).map(Sample::arguments) {
+    if let Some([time, value]) =
+        last.filter(|last| open_count > 0 && last.can_be_added()).map(Sample::arguments)
+    {
         writes.extend(present.ignore.as_ref().map(|_| ignore(["0", "0"])));
         writes.push(request(
             "TS.ADD",

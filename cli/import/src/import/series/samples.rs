@@ -18,6 +18,17 @@ const BATCH_RANGES: usize = 128;
 /// How many samples of a destination are compared on each side of a changed range. A sample changes its own bucket,
 /// closes the one before, and through a time-weighted average changes both neighbours, however far away they are.
 const NEIGHBOURS: usize = 3;
+/// Redis looks for these options of TS.RANGE in every argument, so it misreads the command for a key with such a name.
+const RANGE_OPTIONS: [&str; 8] = [
+    "AGGREGATION",
+    "ALIGN",
+    "BUCKETTIMESTAMP",
+    "COUNT",
+    "EMPTY",
+    "FILTER_BY_TS",
+    "FILTER_BY_VALUE",
+    "LATEST",
+];
 
 /// A range of one series.
 #[derive(Clone)]
@@ -61,7 +72,8 @@ fn edits(wanted: &[Sample], present: &[Sample]) -> Vec<Edit> {
     deletions.chain(writes).collect()
 }
 
-/// Reads up to `count` samples of each window with the command `name`. Gives `None` for a key that is no series.
+/// Reads up to `count` samples of each window with the command `name`. Gives `None` for a key that is no series,
+/// or that cannot be read in this way.
 async fn read(
     client: &mut Client,
     name: &str,
@@ -69,12 +81,16 @@ async fn read(
     count: usize,
 ) -> Result<Vec<Option<Vec<Sample>>>> {
     let count = count.to_string();
-    let requests = windows.iter().map(|Window { key, times }| {
+    let is_readable = |window: &&Window| {
+        !RANGE_OPTIONS.iter().any(|name| name.as_bytes().eq_ignore_ascii_case(&window.key.name))
+    };
+    let requests = windows.iter().filter(is_readable).map(|Window { key, times }| {
         let [from, to] = [times.start(), times.end()].map(i64::to_string);
         request(name, key, &[from.as_bytes(), to.as_bytes(), b"COUNT", count.as_bytes()])
     });
-    let replies = series::read(client, name, requests.collect()).await?;
-    Ok(replies.into_iter().map(|reply| reply?.items().iter().map(Sample::parse).collect()).collect())
+    let mut replies = series::read(client, name, requests.collect()).await?.into_iter();
+    let replies = windows.iter().map(|window| if is_readable(&window) { replies.next()? } else { None });
+    Ok(replies.map(|reply| reply?.items().iter().map(Sample::parse).collect()).collect())
 }
 
 fn windows_of(touched: &HashMap<Key, Touched>) -> impl Iterator<Item = Window> {
