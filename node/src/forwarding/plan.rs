@@ -72,6 +72,8 @@ pub(crate) enum Task {
     Wait,
     /// A blocking XREAD from the end of streams in this slot.
     ReadNewEntries(Slot),
+    /// A blocking TS.READ from the end of a series in this slot.
+    ReadNewSamples(Slot),
     Watch(Slot),
     /// An EXEC after WATCH. Holds the encoded transaction.
     WatchedExec(PartKind, Vec<u8>),
@@ -283,6 +285,9 @@ impl Planner<'_> {
             Route::Slot(slot) if reads_new_entries(spec, args) => {
                 return Ok(Some(Task::ReadNewEntries(slot)));
             }
+            Route::Slot(slot) if reads_new_samples(spec, args) => {
+                return Ok(Some(Task::ReadNewSamples(slot)));
+            }
             Route::Slot(slot) => {
                 batch.may_block |= route::may_block(spec, args);
                 // A script always takes an exclusive link: it may be slow, and cannot change links once it has started.
@@ -441,6 +446,11 @@ impl Planner<'_> {
         }
         tracking::end_caching(self.session);
     }
+}
+
+/// Returns whether a command is a blocking TS.READ whose start depends on when it runs.
+fn reads_new_samples(spec: &Spec, args: Args<'_>) -> bool {
+    spec.name == "ts.read" && route::may_block(spec, args) && matches!(args.at(2), b"$" | b"+")
 }
 
 /// Returns whether a command is a blocking XREAD whose start depends on when it runs.

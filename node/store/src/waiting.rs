@@ -18,9 +18,11 @@ pub trait Waiter: std::any::Any + std::fmt::Debug + Send + Sync {
     }
     /// Returns `true` until the client has been answered.
     fn is_waiting(&self) -> bool;
-    /// Asks a client that is blocked in XREAD or XREADGROUP to check its keys again soon. Called with a lane
+    /// Asks a client that is blocked in a read, such as XREAD, to check its keys again soon. Called with a lane
     /// locked.
     fn nudge(&self) {}
+    /// Reports that the key has been removed, and had a value of a registered type. Called with a lane locked.
+    fn note_removal(&self) {}
 }
 
 /// The blocked clients, by database and key.
@@ -54,6 +56,12 @@ impl Ready {
 }
 
 impl Waiting {
+    /// Returns whether no client is blocked on any key of the lane.
+    #[inline]
+    pub(crate) const fn is_empty(&self) -> bool {
+        self.by_key.is_none()
+    }
+
     /// Returns whether any client is blocked on `key`.
     #[inline]
     #[must_use]
@@ -68,12 +76,12 @@ impl Waiting {
         by_key.and_then(|by_key| by_key.get(&(db, key.into()))).into_iter().flatten()
     }
 
-    /// Asks the stream readers that are blocked on `key` to check their keys again.
+    /// Asks the readers that are blocked on `key` to check their keys again.
     pub(crate) fn nudge(&self, db: u8, key: &[u8]) {
         self.all(db, key).for_each(|waiter| waiter.nudge());
     }
 
-    /// Asks all blocked stream readers to check their keys again.
+    /// Asks all blocked readers to check their keys again.
     pub(crate) fn nudge_all(&self) {
         self.by_key.iter().flat_map(|by_key| by_key.values()).flatten().for_each(|waiter| waiter.nudge());
     }

@@ -12,6 +12,7 @@
 //! (`Within::may_wait`).
 
 pub mod counts;
+pub mod last_read;
 pub mod readers;
 mod serving;
 
@@ -79,7 +80,7 @@ pub struct Waiter {
     wanted: Wanted,
     terms: EndConditions,
     reply_slot: Mutex<ReplySlot>,
-    /// Notified to make a client that is blocked in XREAD or XREADGROUP check its keys again.
+    /// Notified to make a client that is blocked in a read, such as XREAD, check its keys again.
     nudged: Notify,
 }
 
@@ -116,6 +117,13 @@ impl waiting::Waiter for Waiter {
 
     fn nudge(&self) {
         self.nudged.notify_one();
+    }
+
+    fn note_removal(&self) {
+        // A nudge is not enough: the key may exist again by the time that the reader checks it.
+        if self.wanted.kind == Kind::Registered {
+            self.dismiss(Ok(()));
+        }
     }
 }
 

@@ -1,4 +1,4 @@
-//! Clients that are blocked in XREAD and XREADGROUP.
+//! Clients that are blocked in XREAD, XREADGROUP, or a read of a registered type.
 //!
 //! They differ from clients that pop in two ways. Each reader has its own condition, so a new entry is
 //! offered to all of them. And a reader can become ready without a command on this node: when a replica
@@ -13,18 +13,18 @@ use capstan_node_engine::engine::outbox::ReplyConditions;
 use capstan_node_engine::view::route::{self, KeyPresence, Refusal};
 use capstan_node_engine::view::slot_pause::PauseAction;
 use capstan_node_resp::key::Key;
-use capstan_node_resp::{Error, Reply};
+use capstan_node_resp::{Error, Reply, Resp};
 use capstan_node_store::object::Kind;
 use capstan_node_store::waiting::{self, Ready};
-use capstan_node_store::{Access, Data, Locked};
-use capstan_proto::env::BootInstant;
+use capstan_node_store::{Access, Data, LaneGuard, Locked};
+use capstan_proto::env::{BootInstant, BoxFuture};
 use std::sync::Arc;
 use std::time::Duration;
 
 /// The delay before a reader retries a key that it could not check.
-const RETRY_DELAY: Duration = Duration::from_millis(5);
+pub(super) const RETRY_DELAY: Duration = Duration::from_millis(5);
 
-/// The parameters of a blocking stream read.
+/// The parameters of a blocking read.
 #[allow(missing_debug_implementations)]
 pub struct Reader {
     /// How to serve the blocked client. `wanted.attempt` must handle a key of any type, and a missing key.
@@ -47,25 +47,41 @@ pub fn wait<'k>(
     client: Recipient,
     data: &mut Data<'_>,
     keys: impl Iterator<Item = Key<'k>>,
-    Reader { wanted, writes, every, is_paused, timeout }: Reader,
+    reader: Reader,
 ) -> DeferredReply {
-    let terms = super::EndConditions { has_timeout: timeout.is_some(), ends_without_key: writes };
+    let (_, answer) = begin(engine, blocking, client, data, keys, reader);
+    DeferredReply::new(OnDisconnect::Cancel, answer)
+}
+
+/// Enqueues a reader. Returns its poller, and the future that runs the poller until the wait ends.
+pub(super) fn begin<'k>(
+    engine: &Arc<Engine>,
+    blocking: &Arc<Blocking>,
+    client: Recipient,
+    data: &mut Data<'_>,
+    keys: impl Iterator<Item = Key<'k>>,
+    Reader { wanted, writes, every, is_paused, timeout }: Reader,
+) -> (Arc<KeyPoller>, BoxFuture<'static, Answer>) {
+    let ends_without_key = writes || wanted.kind == Kind::Registered;
+    let terms = super::EndConditions { has_timeout: timeout.is_some(), ends_without_key };
     let (place, receiver) = enqueue(&engine.lanes, blocking, client, data, keys, wanted, terms);
-    let looking =
-        KeyPoller { engine: Arc::clone(engine), waiter: Arc::clone(&place.waiter), writes, is_paused };
-    DeferredReply::new(OnDisconnect::Cancel, async move {
+    let waiter = Arc::clone(&place.waiter);
+    let poller = Arc::new(KeyPoller { engine: Arc::clone(engine), waiter, writes, is_paused });
+    let looking = Arc::clone(&poller);
+    let answer = Box::pin(async move {
         tokio::select! {
             biased;
             answer = until_served(place, receiver, timeout) => answer,
             never = looking.run(every) => match never {},
         }
-    })
+    });
+    (poller, answer)
 }
 
-/// Tries to serve each client that is blocked reading the stream `ready`, in arrival order.
-pub(super) fn serve_key(data: &mut Data<'_>, ready: &Ready, served: &mut Vec<PendingAnswer>) {
+/// Tries to serve each client that is blocked reading `ready`, which has a value of type `kind`, in arrival order.
+pub(super) fn serve_key(data: &mut Data<'_>, ready: &Ready, kind: Kind, served: &mut Vec<PendingAnswer>) {
     let key = ready.key();
-    let readers = data.lane(key.slot).waiting.all(ready.db, key.bytes).filter(|it| it.kind() == Kind::Stream);
+    let readers = data.lane(key.slot).waiting.all(ready.db, key.bytes).filter(|it| it.kind() == kind);
     let readers: Vec<Arc<Waiter>> = readers.cloned().filter_map(|it| Arc::downcast(it).ok()).collect();
     for waiter in &readers {
         served.extend(offer(data, waiter, key));
@@ -93,9 +109,15 @@ fn offer(data: &mut Data<'_>, waiter: &Waiter, key: Key<'_>) -> Option<PendingAn
     Some((sender, reply))
 }
 
-/// Checks the keys of a client that is blocked in XREAD or XREADGROUP, when notified of a change or at an
-/// interval.
-struct KeyPoller {
+/// Whether this node answers for a reader's key.
+pub(super) enum KeyState {
+    Local,
+    /// The key is missing from a MIGRATING slot. Holds the result of [`KeyPoller::redirection`].
+    Migrated(Option<Error>),
+}
+
+/// Checks the keys of a blocked reader, when notified of a change or at an interval.
+pub(super) struct KeyPoller {
     engine: Arc<Engine>,
     waiter: Arc<Waiter>,
     writes: bool,
@@ -103,15 +125,23 @@ struct KeyPoller {
 }
 
 impl KeyPoller {
-    async fn run(self, every: Option<Duration>) -> ! {
+    pub(super) fn keys(&self) -> impl Iterator<Item = Key<'_>> {
+        let keys = self.waiter.keys.iter();
+        keys.map(|own| Key { bytes: &own.key, slot: own.slot, hash: self.engine.lanes.hash(&own.key) })
+    }
+
+    pub(super) fn resp(&self) -> Resp {
+        self.waiter.client.resp
+    }
+
+    async fn run(&self, every: Option<Duration>) -> ! {
         loop {
             let nudged = self.waiter.nudged.notified();
             match every {
                 Some(every) => _ = tokio::time::timeout(every, nudged).await,
                 None => nudged.await,
             }
-            for own in &self.waiter.keys {
-                let key = Key { bytes: &own.key, slot: own.slot, hash: self.engine.lanes.hash(&own.key) };
+            for key in Vec::from_iter(self.keys()) {
                 while self.poll_key(key).is_none() {
                     tokio::time::sleep(RETRY_DELAY).await;
                 }
@@ -120,13 +150,31 @@ impl KeyPoller {
         }
     }
 
-    /// Tries to serve the reader from one key, after the checks of slot and lease that a command makes under
-    /// the lane lock (rule `check-under-lane-lock`). Returns `None` if that is not possible now and should be
-    /// retried.
+    /// Tries to serve the reader from one key. Returns `None` if that is not possible now and should be retried.
     fn poll_key(&self, key: Key<'_>) -> Option<()> {
-        let (engine, lanes) = (&*self.engine, &*self.engine.lanes);
         waiting::Waiter::is_waiting(&*self.waiter).then_some(())?;
-        let lane = lanes.enter(lanes.of(key.slot)).ok()?;
+        let lane = self.engine.lanes.enter(self.engine.lanes.of(key.slot)).ok()?;
+        let (due, conditions) = self.with_key(lane, key, |data, state| match state {
+            KeyState::Local => Some(offer(data, &self.waiter, key)),
+            KeyState::Migrated(Some(error)) => Some(Some((self.waiter.claim()?, Err(error)))),
+            KeyState::Migrated(None) => Some(None),
+        })?;
+        if let Some((sender, reply)) = due? {
+            // Sending fails only if the client has disconnected.
+            let _ = sender.send(Answer { reply: reply.map(Some), conditions });
+        }
+        Some(())
+    }
+
+    /// Runs `body` on `lane`, which holds `key`, after the checks of slot and lease that a command makes there (rule
+    /// `check-under-lane-lock`). Returns its result and the conditions of a reply, or `None` if a check has failed.
+    pub(super) fn with_key<T>(
+        &self,
+        lane: LaneGuard<'_>,
+        key: Key<'_>,
+        body: impl FnOnce(&mut Data<'_>, KeyState) -> T,
+    ) -> Option<(T, ReplyConditions)> {
+        let (engine, lanes) = (&*self.engine, &*self.engine.lanes);
         let now = engine.serving.now(engine.env.clock.as_ref());
         let access = lane.slot(key.slot).access();
         let under_lease = access.serves_reads() && engine.serving.covers(now) && !lane.is_stale();
@@ -144,27 +192,20 @@ impl KeyPoller {
         if !self.writes {
             data.keep_expired();
         }
-        let due = if access == Access::Migrating && data.peek(key).is_none() {
+        let state = if access == Access::Migrating && data.peek(key).is_none() {
             let redirection = self.redirection(&mut data, key);
             // The slot is changing its owner or state, so the redirection may be outdated.
             let is_stale = data.locked().all().any(|lane| lane.is_stale());
             if is_stale || engine.pauses.action_for_slot(now, Some(key.slot)) == PauseAction::Wait {
                 return None;
             }
-            match redirection {
-                Some(error) => Some((self.waiter.claim()?, Err(error))),
-                None => None,
-            }
+            KeyState::Migrated(redirection)
         } else {
-            offer(&mut data, &self.waiter, key)
+            KeyState::Local
         };
+        let result = body(&mut data, state);
         let batch = data.release().batch;
-        let conditions = ReplyConditions { batch, under_lease, tenure: engine.serving.tenure(now) };
-        if let Some((sender, reply)) = due {
-            // Sending fails only if the client has disconnected.
-            let _ = sender.send(Answer { reply: reply.map(Some), conditions });
-        }
-        Some(())
+        Some((result, ReplyConditions { batch, under_lease, tenure: engine.serving.tenure(now) }))
     }
 
     /// Returns the redirection or other error that a new command would get, given that the key `missing` is
@@ -174,10 +215,7 @@ impl KeyPoller {
     /// Returns `None` for an XREAD that can go on waiting for its other streams.
     fn redirection(&self, data: &mut Data<'_>, missing: Key<'_>) -> Option<Error> {
         let (keys, slot) = (&self.waiter.keys, missing.slot);
-        let some_here = keys.iter().any(|own| {
-            data.peek(Key { bytes: &own.key, slot: own.slot, hash: self.engine.lanes.hash(&own.key) })
-                .is_some()
-        });
+        let some_here = self.keys().any(|key| data.peek(key).is_some());
         let found = KeyPresence { some_here, some_missing: true, are_several: keys.len() > 1 };
         let view = self.engine.view();
         let refusal = route::decide_open(&view, slot, Access::Migrating, found, false).err()?;

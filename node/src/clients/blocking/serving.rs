@@ -51,8 +51,8 @@ fn serve_key(data: &mut Data<'_>, ready: &Ready, served: &mut Vec<PendingAnswer>
     let key = ready.key();
     loop {
         let kind = data.peek(key).map(StoredEntry::kind)?;
-        if kind == Kind::Stream {
-            readers::serve_key(data, ready, served);
+        if matches!(kind, Kind::Stream | Kind::Registered) {
+            readers::serve_key(data, ready, kind, served);
             return None;
         }
         let list_len =

@@ -5,13 +5,17 @@
 
 use super::invoke::call::Within;
 use super::lookup::CommandTable;
+use super::registered_wait::ValueReader;
 use super::session::{Session, own_ip};
 use super::{Args, Outcome, acl_check};
+use crate::clients::blocking::last_read::{self, LastRead};
 use crate::clients::blocking::readers::{self, Reader};
 use crate::clients::blocking::{self, Recipient, ServeFn, Wanted};
 use crate::clients::{ClientKind, gateway_client_limit};
 use crate::core::NodeCore;
 use crate::gateway::wire::Stop;
+use capstan_node_datatype::Descriptor;
+use capstan_node_datatype::command::blocking::Wait;
 use capstan_node_engine::config::Key as Setting;
 use capstan_node_resp::key::Key;
 use capstan_node_resp::{Error, Reply};
@@ -20,6 +24,7 @@ use capstan_node_store::object::Kind;
 use capstan_node_store::raw::LENGTH_MAX;
 use capstan_node_store::usage::SplitMix64;
 use capstan_proto::env::UnixMs;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// What a data-type command can see and do. It borrows from a [`Ctx`](super::Ctx) for `'c`.
@@ -181,6 +186,36 @@ impl<'a> DataCtx<'_, 'a> {
         let (engine, blocking) = (&self.core.engine, &self.core.blocking);
         self.session.later =
             Some(readers::wait(engine, blocking, self.recipient(), self.data, args.keys(), reader));
+    }
+
+    /// Blocks the client until the value of the command's key, which is missing or of `data_type`, ends `wait`. Must
+    /// not be called inside a transaction.
+    pub(super) fn block_on_value(
+        &mut self,
+        args: Args<'_>,
+        data_type: &'static Descriptor,
+        wait: Wait,
+    ) -> Outcome {
+        let Some(timeout) = self.remaining_wait(wait.timeout) else { return Ok(()) };
+        let (key, mut empty_reply) = (args.key(0), Reply::over(Vec::new(), self.session.resp));
+        wait.reader.reply(None, &mut empty_reply)?;
+        let value_reader = ValueReader::new(data_type, wait.reader, self.data, key);
+        let attempt =
+            self.serve_if_connected(acl_check::guarded(self, args, Arc::clone(&value_reader).attempt()));
+        let reader = Reader {
+            wanted: Wanted { kind: Kind::Registered, list_len_min: 1, target: None, attempt },
+            writes: false,
+            every: None,
+            is_paused: Box::new(|_| false),
+            timeout,
+        };
+        let read = acl_check::guarded(self, args, Arc::clone(&value_reader).last_read());
+        let last =
+            LastRead { read, is_large: value_reader.is_large(), empty_reply: empty_reply.into_bytes() };
+        let (engine, blocking) = (&self.core.engine, &self.core.blocking);
+        self.session.later =
+            Some(last_read::wait(engine, blocking, self.recipient(), self.data, key, reader, last));
+        Ok(())
     }
 
     /// Returns what is left of the `timeout` of a command that is about to block. Returns `None` if the command must

@@ -47,6 +47,7 @@ impl Connection {
             })),
             Task::Wait => self.wait_for_writes(args.args()).await,
             Task::ReadNewEntries(slot) => self.read_new_entries(slot, args.args()).await,
+            Task::ReadNewSamples(slot) => self.read_new_samples(slot, args.args()).await,
             Task::Watch(slot) => self.watch(slot, args.args()).await,
             Task::WatchedExec(kind, transaction) => self.exec_watched(kind, &transaction).await,
         }
@@ -146,6 +147,30 @@ impl Connection {
                 (id, _) => id,
             };
         }
+        self.run_blocking_read(slot, words).await
+    }
+
+    /// Runs a blocking TS.READ with the timestamp that `$` or `+` stands for now, for the same reason.
+    async fn read_new_samples(&mut self, slot: Slot, args: Args<'_>) -> Result<Bytes, End> {
+        const CURSOR_AT: usize = 2;
+        let newest = self.ask_about_keys(&[b"TS.READ"], args, &[b"+"]).await?.pop().unwrap_or_default();
+        if frames::is_error(&newest) {
+            return Ok(newest);
+        }
+        let newest_time =
+            frames::elements(&newest).flat_map(frames::elements).next().and_then(frames::number);
+        let cursor =
+            newest_time.map_or(Some(0), |time| time.checked_add((args.at(CURSOR_AT) == b"$").into()));
+        // No sample can follow the highest timestamp, so `$` then needs no replacement.
+        let cursor = cursor.map(|cursor| cursor.to_string());
+        let mut words = Vec::from_iter(args.from(0));
+        if let Some((word, cursor)) = words.get_mut(CURSOR_AT).zip(cursor.as_ref()) {
+            *word = cursor.as_bytes();
+        }
+        self.run_blocking_read(slot, words).await
+    }
+
+    async fn run_blocking_read(&mut self, slot: Slot, words: Vec<&[u8]>) -> Result<Bytes, End> {
         let mut batch = self.new_batch();
         batch.may_block = true;
         batch.add(PartKind::query(Target::Slot(slot)), |out| wire::encode_command(words.into_iter(), out));
