@@ -67,6 +67,10 @@ fn blocked_clients_are_redirected_when_their_slot_migrates_key_by_key() {
     for key in [&moved, &left] {
         assert_eq!(ask(from, &format!("XGROUP CREATE {key} g 0 MKSTREAM")), "+OK");
     }
+    let series = key_in(7) + "series";
+    cluster.wait("time series are allowed", || ask(from, &format!("TS.CREATE {series}")) == "+OK");
+    let mut series_reader = Talk::to(from);
+    series_reader.say(&format!("TS.READ {series} $ BLOCK 0 1"));
     let mut clients = [
         format!("XREADGROUP GROUP g c BLOCK 0 STREAMS {moved} >"),
         format!("XREADGROUP GROUP g c BLOCK 0 CLAIM 10 STREAMS {moved} >"),
@@ -83,7 +87,7 @@ fn blocked_clients_are_redirected_when_their_slot_migrates_key_by_key() {
         client
     });
     let mut admin = Talk::to(from);
-    cluster.wait("all are blocked", || info_number(&mut admin, "blocked_clients") == 8);
+    cluster.wait("all are blocked", || info_number(&mut admin, "blocked_clients") == 9);
     open_slot(&cluster, ports);
 
     migrate(ports, &moved);
@@ -93,6 +97,8 @@ fn blocked_clients_are_redirected_when_their_slot_migrates_key_by_key() {
     assert_eq!(clients[0].ask(&format!("XLEN {left}")), ":0");
     migrate(ports, &left);
     assert_eq!(clients[4].hear(), asked);
+    migrate(ports, &series);
+    assert_eq!(series_reader.hear(), asked);
 
     assert_eq!([set_slot(to, "NODE", to), set_slot(from, "NODE", to)], ["+OK"; 2]);
     clients[5..].iter_mut().for_each(|client| assert_eq!(client.hear(), format!("-MOVED 7 127.0.0.1:{to}")));

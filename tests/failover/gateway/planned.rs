@@ -7,6 +7,7 @@ use super::{
 use crate::cluster::ClusterAdmin;
 use crate::talk::Talk;
 use capstan_proto::slot::Slot;
+use capstan_tests::wait::until;
 use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::time::Duration;
 
@@ -110,6 +111,34 @@ fn blocked_consumers_follow_their_keys_and_a_departed_one_takes_nothing() {
     assert_eq!(reading.hear(), "*1 *2 {b}stream *1 *2 2-1 *2 age new");
     expect(&mut producer, &[("LLEN {b}abandoned", ":1"), ("LLEN {b}list", ":1")]);
     expect(&mut popping, &[("BLPOP {b}empty 0.05", "*-1")]);
+}
+
+#[test]
+#[ignore = "slow"]
+fn blocked_reader_of_samples_keeps_its_cursor_through_a_failover_and_a_migration() {
+    let cluster = start(WITH_REPLICAS, &[]);
+    let [mut writer, mut reader] = [cluster.shard(2).replicas[0]; 2].map(connect);
+    until("time series are allowed", || writer.ask("TS.ADD {b}series 10 1") == ":10");
+    reader.say("TS.READ {b}series $ BLOCK 0 3");
+    await_blocked(cluster.shard(1).primary, 1);
+    expect(&mut writer, &[("TS.ADD {b}series 20 2", ":20")]);
+    fail_over(&cluster, 1);
+    await_blocked(cluster.shard(1).primary, 1);
+    expect(&mut writer, &[("TS.ADD {b}series 30 3", ":30")]);
+    move_slot(&cluster, Slot::of_key(b"b"));
+    await_blocked(cluster.shard(2).primary, 1);
+
+    let replica = cluster.shard(2).replicas[0];
+    let mut on_replica = Talk::to(replica);
+    expect(&mut on_replica, &[("READONLY", "+OK")]);
+    until("the replica serves the slot", || on_replica.ask("TS.READ {b}series +") == "*1 *2 :30 +3");
+    on_replica.say("TS.READ {b}series $ BLOCK 0 1");
+    await_blocked(replica, 1);
+
+    expect(&mut writer, &[("TS.ADD {b}series 40 4", ":40")]);
+    assert_eq!(reader.hear(), "*3 *2 :20 +2 *2 :30 +3 *2 :40 +4");
+    assert_eq!(on_replica.hear(), "*1 *2 :40 +4");
+    expect(&mut reader, &[("TS.READ {b}series + BLOCK 20 2", "*1 *2 :40 +4")]);
 }
 
 #[test]
