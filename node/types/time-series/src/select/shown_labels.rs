@@ -67,7 +67,11 @@ impl ShownLabels {
             Self::All => labels.iter().map(shown).collect(),
             Self::Selected(names) => Vec::from_iter(names.iter().map(|name| {
                 let similar = || labels.iter().find(|label| label.name.eq_ignore_ascii_case(name));
-                labels.iter().find(|label| label.name == name).or_else(similar).map_or((name, None), shown)
+                labels
+                    .iter()
+                    .find(|label| label.name == name)
+                    .or_else(similar)
+                    .map_or((&name[..], None), shown)
             })),
         }
     }
