@@ -42,6 +42,8 @@ fn the_effects_of_every_write_rebuild_its_data_and_no_read_records_any() {
         for example in command.examples {
             let ((mut node, creation), replica) = (with_samples_and_effects(data_type), TestNode::new());
             replica.replay(&creation);
+            command.example_setup.iter().for_each(|line| _ = run_sample(&mut node, line, KEY));
+            replica.replay(&node.take_effects());
             let reply = run_sample(&mut node, example, KEY);
             let applied = replica.replay(&node.take_effects());
             assert_eq!(applied > 0, command.flags.contains(Flags::WRITE), "{example}: {reply}");

@@ -42,6 +42,8 @@ pub struct Command {
     /// Command lines for the conformance tests (see [`crate::Samples`]). Each succeeds on the samples, and
     /// changes them if the command is a write.
     pub examples: &'static [&'static str],
+    /// Command lines that must run before an example, if the samples are not enough for it.
+    pub example_setup: &'static [&'static str],
     /// Estimates the command's work on one key, if that can be large.
     pub work: Option<work::Work>,
     pub run: fn(&mut Context<'_>, Args<'_>) -> Outcome,
@@ -61,6 +63,7 @@ impl Command {
         summary: "",
         args: &[],
         examples: &[],
+        example_setup: &[],
         work: None,
         run: |_, _| Err(Error::Syntax),
         select: None,

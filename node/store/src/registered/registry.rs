@@ -16,6 +16,7 @@ pub const TYPES: &[&Descriptor] = &[
     &capstan_type_sketches::T_DIGEST,
     &capstan_type_vector_set::VECTOR_SET,
     &capstan_type_suggestions::SUGGESTIONS,
+    &capstan_type_time_series::TIME_SERIES,
 ];
 
 /// The number of the first registered type.

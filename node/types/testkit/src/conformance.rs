@@ -68,6 +68,7 @@ fn examples_succeed_and_only_writes_change_data(data_type: &'static Descriptor) 
         assert!(!command.examples.is_empty(), "{} has no example", command.name);
         for example in command.examples {
             let mut sandbox = with_samples(data_type, 0);
+            command.example_setup.iter().for_each(|line| _ = sandbox.run_sample(line, KEY, 1000));
             let reply = sandbox.run_sample(example, KEY, 1000);
             assert!(!reply.is_empty() && !reply.starts_with(b"-"), "{example}: {}", reply.escape_ascii());
             assert_eq!(!sandbox.log().is_empty(), command.flags.contains(Flags::WRITE), "{example}");

@@ -1,0 +1,121 @@
+//! TS.CREATERULE and TS.DELETERULE, and the writes that rules make.
+
+use crate::aggregate::Grid;
+use crate::change::Change;
+use crate::compaction::{Compactor, Derived};
+use crate::errors::tsdb;
+use crate::linked::{self, Live};
+use crate::range::{parse_aggregation, parse_time};
+use crate::rule::{Links, OpenBucket, Rule};
+use crate::samples::Sample;
+use crate::series::Series;
+use capstan_node_datatype::command::{Args, Context, Data, Outcome};
+use capstan_node_datatype::resp::Error;
+use capstan_node_datatype::resp::key::Key;
+
+/// The maximum number of rules that commands may give one source.
+pub(crate) const RULES_MAX: usize = 256;
+
+pub(super) fn create(ctx: &mut Context<'_>, args: Args<'_>) -> Outcome {
+    if args.len() > 7 || !args.is(3, "AGGREGATION") {
+        return Err(Error::WrongArity("ts.createrule".into()));
+    }
+    let aggregation = parse_aggregation(args, 4)?;
+    let [aggregator] = aggregation.aggregators[..] else { return Err(tsdb("Unknown aggregation type")) };
+    let grid =
+        args.get(6).map_or(Some(0), parse_time).and_then(|at| Grid::new(aggregation.grid.duration_ms(), at));
+    let grid = grid.ok_or_else(|| tsdb("Couldn't parse alignTimestamp"))?;
+    let (source, destination) = (args.key(0), args.key(1));
+    if source.bytes == destination.bytes {
+        return Err(tsdb("the source key and destination key should be different"));
+    }
+    let mut links = Live::of(&mut ctx.data, source)?.links;
+    if links.source.is_some() {
+        return Err(tsdb("the source key already has a source rule"));
+    }
+    let other = Live::of(&mut ctx.data, destination)?.links;
+    if !other.rules.is_empty() {
+        return Err(tsdb("the destination key already has a dst rule"));
+    }
+    if other.source.is_some() {
+        return Err(tsdb("the destination key already has a src rule"));
+    }
+    if links.rules.len() >= RULES_MAX {
+        return Err(tsdb(format_args!("a series can have at most {RULES_MAX} rules")));
+    }
+    links.rules.push(Rule { destination: destination.bytes.into(), aggregator, grid, open: None });
+    linked::store(&mut ctx.data, source, &links)?;
+    linked::store(
+        &mut ctx.data,
+        destination,
+        &Links { source: Some(source.bytes.into()), rules: Vec::new() },
+    )?;
+    ctx.data.notify("ts.createrule:src", source);
+    ctx.data.notify("ts.createrule:dest", destination);
+    ctx.out.ok();
+    Ok(())
+}
+
+pub(super) fn delete(ctx: &mut Context<'_>, args: Args<'_>) -> Outcome {
+    let (source, destination) = (args.key(0), args.key(1));
+    let mut links = Live::of(&mut ctx.data, source)?.links;
+    if links.rules.extract_if(.., |rule| *rule.destination == *destination.bytes).count() == 0 {
+        return Err(tsdb("compaction rule does not exist"));
+    }
+    linked::edit_other_end(&mut ctx.data, source, destination.bytes, |links| links.source = None)?;
+    linked::store(&mut ctx.data, source, &links)?;
+    ctx.data.notify("ts.deleterule:src", source);
+    ctx.data.notify("ts.deleterule:dest", destination);
+    ctx.out.ok();
+    Ok(())
+}
+
+/// Updates the destinations and the open buckets after a change of the source at `key`, whose links are all live.
+/// `decide` also gets the newest timestamp of the destination.
+pub(super) fn compact(
+    data: &mut Data<'_>,
+    key: Key<'_>,
+    rules: Vec<Rule>,
+    decide: impl Fn(Compactor<'_>, Option<u64>) -> Vec<Derived>,
+) -> Outcome {
+    let mut open_buckets = Vec::new();
+    for mut rule in rules {
+        let last =
+            linked::other_end(data, key, &rule.destination)?.and_then(|(_, other)| other.samples.last());
+        let source = linked::peek(data, key)?;
+        for derived in decide(Compactor::new(source, &mut rule), last.map(|last| last.time)) {
+            let Some((destination, series)) = linked::other_end(data, key, &rule.destination)? else { break };
+            let Some(change) = change_for(series, derived) else { continue };
+            linked::apply(data, destination, change)?;
+            if matches!(change, Change::Put { .. }) {
+                data.notify("ts.add:dest", destination);
+            }
+        }
+        OpenBucket::encode(rule.open, &mut open_buckets);
+    }
+    if open_buckets.is_empty() {
+        Ok(())
+    } else {
+        linked::apply(data, key, Change::OpenBuckets(&open_buckets))
+    }
+}
+
+fn change_for(destination: &Series, derived: Derived) -> Option<Change<'static>> {
+    let sample = match derived {
+        Derived::Remove(times) => return Some(Change::Remove { from: *times.start(), to: *times.end() }),
+        Derived::Put(sample) => sample,
+        Derived::Update(sample) => destination.samples.get(sample.time).map(|_| sample)?,
+        // Storing the same value again undoes what a Redis follower has recomputed from the remaining samples.
+        Derived::Fill(sample) => {
+            Sample { value: destination.samples.get(sample.time).unwrap_or(sample.value), ..sample }
+        }
+    };
+    let oldest_kept =
+        destination.samples.last().map_or(0, |last| destination.settings.oldest_kept(last.time));
+    (sample.time >= oldest_kept).then(|| Change::put(destination, sample))
+}
+
+/// Returns at most how many samples the rules of `series` read to recompute their buckets at `time`.
+pub(super) fn samples_in_buckets(series: &Series, time: u64) -> usize {
+    series.rules().iter().map(|rule| series.samples.count_max(rule.grid.bucket(time).times())).sum()
+}

@@ -1,0 +1,212 @@
+//! Decides what a change of a source means for one rule: its new open bucket, and the changes to its destination.
+//!
+//! An appended sample updates the open bucket's accumulator. Any other change recomputes the buckets that it affects from
+//! the source's samples, but only those that are *complete*, because retention has dropped nothing that they depend on.
+//! An incomplete closed bucket keeps its aggregate, and an incomplete open one is amended.
+
+use crate::aggregate::{Accumulator, Aggregator, Bucket};
+use crate::range::Visible;
+use crate::rule::{OpenBucket, Rule};
+use crate::samples::{Direction, Sample, TIME_MAX};
+use crate::series::Series;
+use std::ops::{ControlFlow, RangeInclusive};
+
+/// A change to a destination.
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) enum Derived {
+    Put(Sample),
+    /// Stores the sample only if the destination has one at its timestamp.
+    Update(Sample),
+    /// Stores the sample only if the destination has none at its timestamp.
+    Fill(Sample),
+    Remove(RangeInclusive<u64>),
+}
+
+/// A sample that was stored in a source.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Written {
+    pub(crate) sample: Sample,
+    pub(crate) replaced: Option<f64>,
+    /// Whether the sample is newer than all others.
+    pub(crate) is_appended: bool,
+}
+
+pub(crate) struct Compactor<'a> {
+    /// The source after the change.
+    source: &'a Series,
+    rule: &'a mut Rule,
+    derived: Vec<Derived>,
+}
+
+impl<'a> Compactor<'a> {
+    pub(crate) const fn new(source: &'a Series, rule: &'a mut Rule) -> Self {
+        Self { source, rule, derived: Vec::new() }
+    }
+
+    /// `destination_last` is the newest timestamp of the destination.
+    pub(crate) fn after_put(mut self, written: Written, destination_last: Option<u64>) -> Vec<Derived> {
+        let Written { sample, replaced, is_appended } = written;
+        let bucket = self.rule.grid.bucket(sample.time);
+        let is_open = self.rule.open.is_some_and(|open| open.start == bucket.start);
+        // After TS.DEL, the newest bucket can be one that was closed before retention dropped some of its samples.
+        let stays_closed = !is_open && destination_last >= Some(bucket.start) && !self.is_complete(bucket);
+        if stays_closed || Some(bucket) != self.newest_bucket() {
+            self.recompute_closed(bucket);
+        } else if is_appended {
+            if !self.append(bucket, sample) {
+                return self.derived;
+            }
+        } else if is_open && !self.is_complete(bucket) {
+            let (before, after) =
+                (self.visible().number_before(sample.time), self.visible().number_after(sample.time));
+            self.rule
+                .open
+                .iter_mut()
+                .for_each(|open| open.accumulator.amend(before, replaced, sample, after));
+        } else {
+            self.reopen(bucket);
+        }
+        self.refresh_neighbours(bucket, bucket, &(sample.time..=sample.time));
+        self.derived
+    }
+
+    /// `times` ends at or before the sample that was the newest. [`can_remove`] has allowed it.
+    pub(crate) fn after_removal(mut self, times: &RangeInclusive<u64>) -> Vec<Derived> {
+        let (first, last) = (self.rule.grid.bucket(*times.start()), self.rule.grid.bucket(*times.end()));
+        let newest = self.newest_bucket();
+        let is_closed = |bucket: Bucket| newest.is_some_and(|newest| bucket.start < newest.start);
+        let mut emptied = first.start..=*last.times().end();
+        if is_closed(first) {
+            self.replace(first);
+            emptied = first.end..=*emptied.end();
+        }
+        if is_closed(last) && last != first {
+            self.replace(last);
+            emptied = *emptied.start()..=last.start - 1;
+        }
+        if !emptied.is_empty() {
+            self.derived.push(Derived::Remove(emptied));
+        }
+        match newest {
+            _ if is_closed(last) => {}
+            Some(newest) if newest.start >= self.source.trimmed_before => {
+                self.derived.push(Derived::Remove(newest.start..=newest.start));
+                self.reopen(newest);
+            }
+            Some(_) | None => self.rule.open = None,
+        }
+        self.refresh_neighbours(first, last, times);
+        self.derived
+    }
+
+    /// Returns whether the time-weighted average of an earlier bucket still lacks the line to `sample`.
+    fn append(&mut self, bucket: Bucket, sample: Sample) -> bool {
+        let aggregator = self.rule.aggregator;
+        let starting = |previous| Accumulator::starting(aggregator, bucket.start, previous);
+        let follows_nan = self.rule.open.is_some_and(|open| open.accumulator.count == 0);
+        let mut accumulator = match self.rule.open {
+            Some(open) if open.start == bucket.start => open.accumulator,
+            Some(mut open) if open.start < bucket.start => {
+                let previous = open.accumulator.newest();
+                let next = Some(sample).filter(|sample| !sample.value.is_nan());
+                open.accumulator.close(self.rule.grid.bucket(open.start).end, next);
+                self.derived.extend(open.sample().map(Derived::Put));
+                starting(previous)
+            }
+            // Redis can leave a bucket open after TS.DEL has emptied it.
+            Some(_) => {
+                self.reopen(bucket);
+                return false;
+            }
+            None => starting(None),
+        };
+        accumulator.add_sample(sample);
+        self.rule.open = Some(OpenBucket { start: bucket.start, accumulator });
+        follows_nan && !sample.value.is_nan()
+    }
+
+    /// Recomputes the time-weighted averages whose lines lead into `times`, outside the buckets `first` to `last`.
+    fn refresh_neighbours(&mut self, first: Bucket, last: Bucket, times: &RangeInclusive<u64>) {
+        if self.rule.aggregator != Aggregator::Twa {
+            return;
+        }
+        let before = self.visible().number_before(*times.start()).filter(|before| before.time < first.start);
+        let after = self.visible().number_after(*times.end());
+        // An open bucket that has only NaNs also remembers the last number before it.
+        let after = after.or(self.source.samples.last()).filter(|after| after.time >= last.end);
+        for neighbour in before.into_iter().chain(after) {
+            let bucket = self.rule.grid.bucket(neighbour.time);
+            if !self.is_complete(bucket) {
+                continue;
+            }
+            if self.rule.open.is_some_and(|open| open.start == bucket.start) {
+                self.reopen(bucket);
+            } else {
+                self.derived.extend(self.closed_sample(bucket).map(Derived::Update));
+            }
+        }
+    }
+
+    fn recompute_closed(&mut self, bucket: Bucket) {
+        if self.is_complete(bucket) {
+            self.replace(bucket);
+        } else {
+            self.derived.extend(self.closed_sample(bucket).map(Derived::Fill));
+        }
+    }
+
+    fn replace(&mut self, bucket: Bucket) {
+        let sample = self.closed_sample(bucket);
+        self.derived.push(sample.map_or(Derived::Remove(bucket.start..=bucket.start), Derived::Put));
+    }
+
+    fn reopen(&mut self, bucket: Bucket) {
+        let accumulator = accumulate(self.source, self.rule.aggregator, bucket);
+        self.rule.open = Some(OpenBucket { start: bucket.start, accumulator });
+    }
+
+    fn closed_sample(&self, bucket: Bucket) -> Option<Sample> {
+        let mut accumulator = accumulate(self.source, self.rule.aggregator, bucket);
+        if self.rule.aggregator == Aggregator::Twa {
+            accumulator.close(bucket.end, self.visible().number_after(bucket.end - 1));
+        }
+        OpenBucket { start: bucket.start, accumulator }.sample()
+    }
+
+    fn is_complete(&self, bucket: Bucket) -> bool {
+        let needs_previous = self.rule.aggregator == Aggregator::Twa && self.source.trimmed_before > 0;
+        bucket.start >= self.source.trimmed_before
+            && (!needs_previous || self.visible().number_before(bucket.start).is_some())
+    }
+
+    fn newest_bucket(&self) -> Option<Bucket> {
+        self.source.samples.last().map(|last| self.rule.grid.bucket(last.time))
+    }
+
+    fn visible(&self) -> Visible<'a> {
+        Visible::all(&self.source.samples)
+    }
+}
+
+/// Returns the state of an open bucket that has all the samples of `source` in `bucket`.
+pub(crate) fn accumulate(source: &Series, aggregator: Aggregator, bucket: Bucket) -> Accumulator {
+    let previous =
+        (aggregator == Aggregator::Twa).then(|| Visible::all(&source.samples).number_before(bucket.start));
+    let mut accumulator = Accumulator::starting(aggregator, bucket.start, previous.flatten());
+    source.samples.scan(bucket.times(), Direction::Forward, &mut |run| {
+        accumulator.add(run);
+        ControlFlow::Continue(())
+    });
+    accumulator
+}
+
+/// Returns whether the buckets of `rule` can be recomputed after the samples at `times` are removed from `source`.
+pub(crate) fn can_remove(source: &Series, rule: &Rule, times: &RangeInclusive<u64>) -> bool {
+    let (first, last) = (rule.grid.bucket(*times.start()), rule.grid.bucket(*times.end()));
+    let last_time = source.samples.last().map_or(0, |last| last.time);
+    let is_covered = |bucket: Bucket| {
+        times.contains(&bucket.start) && times.contains(&(bucket.end - 1).min(TIME_MAX).min(last_time))
+    };
+    first.start >= source.settings.oldest_kept(last_time)
+        && [first, last].into_iter().all(|bucket| bucket.start >= source.trimmed_before || is_covered(bucket))
+}

@@ -1,0 +1,67 @@
+//! The commands with which a Redis follower reproduces a change.
+//!
+//! A follower applies retention and rules by itself. It still gets each derived sample, after the sample of the source,
+//! which corrects the follower's own result where that differs.
+
+use crate::change::{Change, Definition};
+use crate::commands::definition::{is_keyword, is_valid_label};
+use crate::labels;
+use capstan_node_datatype::numbers::double;
+use capstan_node_datatype::{NoCommand, SendCommand};
+
+pub(crate) fn commands(change: Change<'_>, key: &[u8], send: SendCommand<'_>) -> Result<(), NoCommand> {
+    // Redis looks for an option's keyword in every argument, including the key.
+    if is_keyword(key) {
+        return Err(NoCommand);
+    }
+    match change {
+        Change::Create(definition) => return define(b"TS.CREATE", key, definition, send),
+        Change::Alter(definition) => return define(b"TS.ALTER", key, definition, send),
+        // TS.ADD refuses an infinite value, which an overflow can produce.
+        Change::Put { sample, .. } if sample.value.is_infinite() => return Err(NoCommand),
+        Change::Put { sample, follower_policy, .. } => {
+            let (time, value) = (sample.time.to_string(), double::text(sample.value));
+            send(&[
+                b"TS.ADD",
+                key,
+                time.as_bytes(),
+                &value,
+                b"ON_DUPLICATE",
+                follower_policy.name().as_bytes(),
+            ]);
+        }
+        Change::Remove { from, to } => {
+            send(&[b"TS.DEL", key, from.to_string().as_bytes(), to.to_string().as_bytes()])
+        }
+        Change::PutAll(_) | Change::Links(_) => return Err(NoCommand),
+        Change::OpenBuckets(_) => {}
+    }
+    Ok(())
+}
+
+fn define(
+    name: &[u8],
+    key: &[u8],
+    definition: Definition<'_>,
+    send: SendCommand<'_>,
+) -> Result<(), NoCommand> {
+    let (settings, labels) = (definition.settings, labels::decode(definition.labels));
+    if labels.clone().any(|label| !is_valid_label(label) || is_keyword(label.name) || is_keyword(label.value))
+    {
+        return Err(NoCommand);
+    }
+    let options = format!(
+        "RETENTION {} ENCODING {} CHUNK_SIZE {} DUPLICATE_POLICY {} IGNORE {} {:e} LABELS",
+        settings.retention_ms,
+        settings.encoding_name(),
+        settings.chunk_bytes,
+        settings.policy.name(),
+        settings.ignore_ms,
+        settings.ignore_difference,
+    );
+    let mut words = vec![name, key];
+    words.extend(options.split(' ').map(str::as_bytes));
+    words.extend(labels.flat_map(|label| [label.name, label.value]));
+    send(&words);
+    Ok(())
+}

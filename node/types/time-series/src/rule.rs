@@ -1,0 +1,106 @@
+//! Compaction rules, and the links that they make between a source and its destinations.
+
+use crate::aggregate::{Accumulator, Aggregator, Grid};
+use crate::fields::{read_bytes, read_flag, read_number, write_bytes, write_number};
+use crate::samples::Sample;
+use capstan_node_datatype::memory::allocation_size;
+use capstan_node_datatype::rdb::input::Input;
+
+/// The bucket of the source's newest sample, which the destination does not have yet.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct OpenBucket {
+    pub(crate) start: u64,
+    pub(crate) accumulator: Accumulator,
+}
+
+impl OpenBucket {
+    /// Returns the aggregate so far, unless the bucket has no value that the aggregator counts.
+    pub(crate) fn sample(&self) -> Option<Sample> {
+        self.accumulator.result().map(|value| Sample { time: self.start, value })
+    }
+
+    pub(crate) fn encode(open: Option<Self>, out: &mut Vec<u8>) {
+        out.push(open.is_some().into());
+        if let Some(open) = open {
+            write_number(out, open.start);
+            open.accumulator.encode(out);
+        }
+    }
+}
+
+#[derive(Debug, Clone)]
+pub(crate) struct Rule {
+    pub(crate) destination: Box<[u8]>,
+    pub(crate) aggregator: Aggregator,
+    pub(crate) grid: Grid,
+    /// `None` until the rule has seen a sample.
+    pub(crate) open: Option<OpenBucket>,
+}
+
+impl Rule {
+    /// Sets the open bucket to what [`OpenBucket::encode`] wrote. Changes nothing if the input is malformed.
+    pub(crate) fn decode_open(&mut self, input: &mut Input<'_>) -> Option<()> {
+        self.open = if read_flag(input)? {
+            let start = read_number(input)?;
+            Some(OpenBucket { start, accumulator: Accumulator::decode(self.aggregator, input)? })
+        } else {
+            None
+        };
+        Some(())
+    }
+
+    /// Appends everything but the open bucket.
+    pub(crate) fn encode_definition(&self, out: &mut Vec<u8>) {
+        write_bytes(out, &self.destination);
+        write_number(out, self.aggregator as u64);
+        write_number(out, self.grid.duration_ms());
+        write_number(out, self.grid.alignment());
+    }
+
+    fn decode(input: &mut Input<'_>) -> Option<Self> {
+        let destination = read_bytes(input)?.into();
+        let aggregator = Aggregator::from_number(read_number(input)?)?;
+        let grid = Grid::new(read_number(input)?, read_number(input)?)?;
+        let mut rule = Self { destination, aggregator, grid, open: None };
+        rule.decode_open(input).map(|()| rule)
+    }
+}
+
+/// The keys that a series names. A link counts only while the series at its other end names this one.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Links {
+    pub(crate) source: Option<Box<[u8]>>,
+    pub(crate) rules: Vec<Rule>,
+}
+
+impl Links {
+    pub(crate) fn encoded(&self) -> Vec<u8> {
+        let mut out = vec![self.source.is_some().into()];
+        self.source.iter().for_each(|source| write_bytes(&mut out, source));
+        for rule in &self.rules {
+            rule.encode_definition(&mut out);
+            OpenBucket::encode(rule.open, &mut out);
+        }
+        out
+    }
+
+    pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
+        let (mut input, mut rules) = (Input::new(bytes), Vec::new());
+        let source = if read_flag(&mut input)? { Some(read_bytes(&mut input)?.into()) } else { None };
+        while !input.rest().is_empty() {
+            rules.push(Rule::decode(&mut input)?);
+        }
+        rules.shrink_to_fit();
+        Some(Self { source, rules })
+    }
+
+    pub(crate) fn names(&self) -> impl Iterator<Item = &[u8]> {
+        self.source.as_deref().into_iter().chain(self.rules.iter().map(|rule| &*rule.destination))
+    }
+
+    /// Returns the bytes allocated, including the box that holds the links.
+    pub(crate) fn memory(&self) -> usize {
+        let names: usize = self.names().map(|name| allocation_size(name.len())).sum();
+        allocation_size(size_of::<Self>()) + allocation_size(size_of_val(self.rules.as_slice())) + names
+    }
+}
