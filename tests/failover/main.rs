@@ -64,6 +64,7 @@ mod gateway;
 mod hash_fields;
 mod holders;
 mod key_moves;
+mod labels;
 mod load;
 mod marks;
 mod matrix;

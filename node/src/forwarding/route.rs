@@ -88,6 +88,8 @@ fn with_keys(spec: &Spec, args: Args<'_>, context: RouteContext) -> Route {
         "del" | "unlink" => Route::Split(Merge::DeletedCount),
         "mset" if args.len().is_multiple_of(2) => Route::Refused(Error::WrongArity(spec.name.into())),
         "mset" => Route::Split(Merge::AllWritten),
+        "ts.madd" if args.len() % 3 != 1 => Route::Refused(Error::WrongArity(spec.name.into())),
+        "ts.madd" => Route::Split(Merge::Results(Vec::new())),
         "sunion" | "sinter" | "sdiff" | "pfcount" => Route::Algebra,
         "sunioncard" | "sintercard" | "sdiffcard" => Route::Algebra,
         "zunion" | "zinter" | "zdiff" | "zintercard" => Route::Algebra,
@@ -160,7 +162,8 @@ pub(super) fn is_repeatable(spec: &Spec) -> bool {
 /// Returns whether a command may block until one of its keys changes.
 pub(super) fn may_block(spec: &Spec, args: Args<'_>) -> bool {
     spec.flags.contains(Flags::BLOCKING)
-        && (spec.group != Group::Stream || (1..args.len()).any(|at| args.is(at, "BLOCK")))
+        && (!matches!(spec.group, Group::Stream | Group::Registered(_))
+            || (1..args.len()).any(|at| args.is(at, "BLOCK")))
 }
 
 #[cfg(test)]
@@ -218,7 +221,7 @@ mod tests {
             let uses_data = spec.flags.intersects(Flags::WRITE | Flags::READONLY | Flags::SCRIPT)
                 && !matches!(name.as_str(), "lolwut" | "memory|usage");
             assert!(!uses_data || !matches!(route, Route::Local | Route::Anywhere), "{name}");
-            if spec.flags.contains(Flags::WHOLE_NODE) && spec.group != Group::Search {
+            if spec.flags.contains(Flags::WHOLE_NODE) && !spec.asks_all_shards() {
                 assert!(matches!(route, Route::Database | Route::Info | Route::Refused(_)), "{name}");
             }
         }

@@ -31,6 +31,7 @@ mod holder;
 pub mod huge_pages;
 pub mod indexing;
 mod key_filter;
+pub mod labels;
 pub mod lane;
 pub mod lanes;
 pub mod log;

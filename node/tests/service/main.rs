@@ -3,6 +3,7 @@
 
 mod abandoned;
 mod aggregations;
+mod blocked_samples;
 mod blocking;
 mod cluster_of_one;
 mod disk;
@@ -12,6 +13,7 @@ mod eviction;
 mod gated;
 mod held;
 mod kill;
+mod labels;
 mod latency;
 mod metrics_port;
 mod modules;

@@ -6,6 +6,7 @@
 mod commands;
 mod databases;
 mod failures;
+mod labels;
 mod messages;
 mod newer;
 mod pinned;

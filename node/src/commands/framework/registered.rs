@@ -1,11 +1,13 @@
 //! Runs the commands of the registered data types, whose crates know neither the node nor the store.
 
 use super::invoke::call::Within;
+use super::invoke::links;
 use super::session::Session;
 use super::table::{Group, Handler, Spec};
 use super::{Args, Ctx, Outcome, level, work};
 use crate::core::NodeCore;
 use capstan_node_datatype::Descriptor;
+use capstan_node_datatype::command::blocking::{CannotBlock, Wait};
 use capstan_node_datatype::command::{self, Command, Context, Data, EditBody, IfMissing, Keyspace, Node};
 use capstan_node_datatype::erased::AnyValue;
 use capstan_node_engine::config::Key as Setting;
@@ -18,6 +20,7 @@ use capstan_node_store::events::Class;
 use capstan_node_store::eviction::Scope;
 use capstan_node_store::object::{Collection, Value, ValueType};
 use capstan_node_store::registered::{Registered, TYPES};
+use capstan_proto::env::UnixMs;
 use capstan_proto::level::Level;
 
 /// With a `volatile-*` policy it is unknown how much eviction can free. A command may count on `maxmemory`
@@ -48,6 +51,7 @@ fn row(data_type: &'static Descriptor, command: &'static Command) -> Spec {
         complexity,
         summary,
         args,
+        tips: if command.select.is_some() { &["dont_cache"] } else { &[] },
         work: command.work.map(|_| estimate as work::Work),
         run: Handler::Registered(data_type, command),
         ..Spec::DEFAULT
@@ -67,10 +71,32 @@ pub(super) fn call(
     command: &Command,
     args: Args<'_>,
 ) -> Outcome {
-    let Ctx { core, session, out, data, within, .. } = ctx;
-    let mut node = NodeServices { core, session, within: *within, is_import: level::is_import(data) };
+    if let Some(parse) = command.select {
+        return super::selecting::run(ctx, parse, args);
+    }
+    let Ctx { core, session, out, data, within, now, .. } = ctx;
+    let mut node = NodeServices {
+        core,
+        session,
+        within: *within,
+        is_import: level::is_import(data),
+        now: *now,
+        wait: None,
+    };
     let mut keys = CommandKeys { core, data, within: *within, data_type };
-    (command.run)(&mut Context { out, data: Data(&mut keys), node: &mut node }, args)
+    (command.run)(&mut Context { out, data: Data(&mut keys), node: &mut node }, args)?;
+    node.wait.map_or(Ok(()), |wait| ctx.narrow().block_on_value(args, data_type, wait))
+}
+
+/// Updates the links of the value at `to`, which RENAME has just moved there from the key `from`.
+pub(crate) fn follow_rename(
+    ctx: &mut Ctx<'_>,
+    data_type: &'static Descriptor,
+    from: &[u8],
+    to: Key<'_>,
+) -> Outcome {
+    let mut keys = CommandKeys { core: ctx.core, data: &mut ctx.data, within: ctx.within, data_type };
+    data_type.operations.follow_rename(&mut Data(&mut keys), from, to)
 }
 
 fn registered_value(found: Option<&Entry>) -> Result<Option<AnyValue<'_>>, Error> {
@@ -92,6 +118,10 @@ impl Keyspace for CommandKeys<'_, '_> {
 
     fn peek(&mut self, key: Key<'_>) -> Result<Option<AnyValue<'_>>, Error> {
         registered_value(self.data.peek_value(key))
+    }
+
+    fn linked<'k>(&mut self, from: Key<'_>, name: &'k [u8]) -> Result<Option<Key<'k>>, Error> {
+        links::find(self.core, self.data, from, name)
     }
 
     fn edit(
@@ -129,11 +159,26 @@ struct NodeServices<'c> {
     session: &'c mut Session,
     within: Within,
     is_import: bool,
+    now: UnixMs,
+    /// The wait that begins when the command has returned.
+    wait: Option<Wait>,
 }
 
 impl Node for NodeServices<'_> {
     fn random(&mut self) -> u64 {
         self.session.random_seed(self.core)
+    }
+
+    fn block(&mut self, wait: Wait) -> Result<(), CannotBlock> {
+        if !self.within.may_wait() {
+            return Err(CannotBlock);
+        }
+        self.wait = Some(wait);
+        Ok(())
+    }
+
+    fn unix_ms(&self) -> u64 {
+        self.now.0
     }
 
     fn level(&self) -> Level {

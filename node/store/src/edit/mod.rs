@@ -270,8 +270,11 @@ impl<T: Collection> Edit<'_, '_, T> {
         }
         let Some((at, _)) = self.bucket else { return Done::Nothing };
         let hasher = lane.hasher.clone();
-        let Some(entry) = places::entry_mut(lane, key.slot, at) else { return Done::Nothing };
-        let done = T::change(entry, &hasher, change);
+        let apply = |lane: &mut Lane| {
+            let entry = places::entry_mut(lane, key.slot, at);
+            entry.map_or(Done::Nothing, |entry| T::change(entry, &hasher, change))
+        };
+        let done = if T::changes_labels(change) { lane.relabel(key.slot, at, apply) } else { apply(lane) };
         if done != Done::Nothing {
             self.changed |= T::is_watched(change);
             let change = T::wrap(change);
@@ -283,7 +286,7 @@ impl<T: Collection> Edit<'_, '_, T> {
             {
                 lane.owe_deadlines(1);
             }
-            self.may_unblock |= change.may_unblock();
+            self.may_unblock |= !lane.waiting.is_empty() && change.may_unblock();
         }
         done
     }

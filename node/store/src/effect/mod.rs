@@ -183,9 +183,10 @@ impl<'a> Change<'a> {
     /// Returns whether this change may unblock a waiting client (BLPOP and similar commands).
     #[inline]
     #[must_use]
-    pub const fn may_unblock(&self) -> bool {
+    pub fn may_unblock(&self) -> bool {
         match self {
             Self::Stream(change) => change.wakes_readers(),
+            Self::Registered(change) => change.wakes_readers(),
             Self::List(list::Change::Push { .. } | list::Change::Insert { .. })
             | Self::Zset(zset::Change::Set { .. })
             | Self::Key(KeyChange::Put { .. } | KeyChange::Rename { .. }) => true,
@@ -205,7 +206,6 @@ impl<'a> Change<'a> {
             | Self::Hash(_)
             | Self::List(list::Change::Pop { .. } | list::Change::Set { .. } | list::Change::Remove { .. })
             | Self::Set(_)
-            | Self::Registered(_)
             | Self::Zset(zset::Change::Remove { .. }) => false,
         }
     }
@@ -296,7 +296,12 @@ pub fn apply(lane: &mut Lane, hash: u64, effect: &Effect<'_>) {
         Change::List(change) => places::change::<List>(lane, location, change),
         Change::Set(change) => places::change::<Set>(lane, location, change),
         Change::Zset(change) => places::change::<Zset>(lane, location, change),
-        Change::Registered(change) => places::change::<Registered>(lane, location, change),
+        Change::Registered(change) => {
+            places::change::<Registered>(lane, location, change);
+            if lane.waiting.has_waiters(effect.db, effect.key) && change.wakes_readers() {
+                lane.waiting.nudge(effect.db, effect.key);
+            }
+        }
         Change::Stream(change) => {
             places::change::<Stream>(lane, location, change);
             // Wake the clients blocked in XREAD. On a primary the writing command serves them, but a replica
@@ -342,13 +347,14 @@ fn flush_all(lane: &mut Lane) {
     // As in Redis, a watched key counts as changed only if it existed before the flush.
     lane.watchers.touch_where(|db, key| key_exists(lane, db, key));
     lane.leave_accounts();
+    lane.clear_labels_except(&[]);
     drop_tables(lane, 0..lane.slots.len());
     lane.clear_deadlines();
     lane.databases.fill(DatabaseCount::default());
     lane.staged.fill(DatabaseCount::default());
 }
 
-/// Frees the tables at `indices` in the background. The caller corrects the lane's accounts, counts and deadlines.
+/// Frees the tables at `indices` in the background. The caller corrects the lane's accounts, counts, deadlines and labels.
 fn drop_tables(lane: &mut Lane, indices: impl Iterator<Item = usize>) {
     let mut gone = Vec::new();
     let mut bytes = 0;
@@ -379,6 +385,7 @@ pub(super) fn clear_slot(lane: &mut Lane, slot: Slot) {
         lane.watchers.unreported.add_cleared(slot);
     }
     lane.waiting.nudge_all();
+    lane.clear_slot_labels(slot);
     let counts = lane.counts_in(slot);
     let table = lane.slot_mut(slot);
     table.is_freed = table.access == Access::Replica;
@@ -427,6 +434,9 @@ fn flush_db(lane: &mut Lane, db: u8) {
     let is_unmixed =
         |slot: &Slot| db == 0 && lane.layout == Databases::Pinned && lane.pinned_count(*slot).is_none();
     let (unmixed, mixed): (Vec<Slot>, Vec<Slot>) = lane.slots().map(|(slot, _)| slot).partition(is_unmixed);
+    if !unmixed.is_empty() {
+        lane.clear_labels_except(&mixed);
+    }
     let shift = lane.shift;
     drop_tables(lane, unmixed.iter().map(|slot| slot.index() >> shift));
     unmixed.into_iter().for_each(|slot| lane.clear_slot_deadlines(slot));
