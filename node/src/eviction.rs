@@ -105,9 +105,11 @@ fn evict(
     let evictor = evictor.get_or_insert_with(|| Evictor::new(core.lanes()));
     let (clock, began) = (&core.engine.env.clock, core.now());
     let samples = core.config().size(Key::MaxmemorySamples) as usize;
-    let target = goal - (goal / MARGIN_DIVISOR).min(MARGIN_BYTES_MAX);
-    let mut request = Request { policy, samples, target, wall: clock.wall(), boot: began };
+    let mut request = Request { policy, samples, target: 0, wall: clock.wall(), boot: began };
     let progress = loop {
+        // The threshold rises when another thread adds a dictionary of compression.
+        let goal = goal.max(core.engine.memory.eviction_threshold());
+        request.target = goal - (goal / MARGIN_DIVISOR).min(MARGIN_BYTES_MAX);
         // Called for each key under its lane's lock. It checks the lease against the current time, which
         // needs no clock read if the lease has no end.
         let may_write = || {

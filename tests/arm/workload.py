@@ -75,6 +75,7 @@ def writes_to_group(rng: random.Random, round_number: int, group: str) -> Iterat
         yield "XADD", f"{group}stream", f"{round_number + 1}-{index}", "name", name, "number", numbers[index]
         yield "GEOADD", f"{group}places", rng.uniform(13, 14), rng.uniform(52, 53), name
         yield "FT.SUGADD", f"{group}suggestions", name, rng.uniform(1, 9)
+        yield "TS.ADD", f"{group}series", round_number * 1000 + index, round(rng.uniform(1, 9), index % 20)
         for quantisation in ["NOQUANT", "Q8", "BIN"]:
             yield "VADD", f"{group}vectors:{quantisation}", "FP32", vector(rng), name, quantisation
     yield "XREADGROUP", "GROUP", "group", "reader", "COUNT", 5, "STREAMS", f"{group}stream", ">"
@@ -110,6 +111,8 @@ def reads(rng: random.Random) -> Iterator[Command]:
         yield "XPENDING", f"{group}stream", "group"
         yield "GEOSEARCH", f"{group}places", "FROMLONLAT", 13.5, 52.5, "BYBOX", 50, 50, "km", "ASC", "WITHDIST", "WITHCOORD"
         yield "FT.SUGGET", f"{group}suggestions", "r", "WITHSCORES"
+        yield "TS.RANGE", f"{group}series", "-", "+"
+        yield "TS.RANGE", f"{group}series", "-", "+", "AGGREGATION", "avg,std.s,twa", 25
         for quantisation in ["NOQUANT", "Q8"]:
             yield "VSIM", f"{group}vectors:{quantisation}", "FP32", vector(rng), "WITHSCORES", "TRUTH"
         yield "VCARD", f"{group}vectors:BIN"

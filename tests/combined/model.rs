@@ -119,8 +119,13 @@ impl Entry {
 
     /// Returns the source and the destination of a rule after `samples` samples.
     pub(crate) fn rule_pair(samples: u32) -> [Self; 2] {
-        [Kind::RuleSource, Kind::RuleSums]
-            .map(|kind| Self { kind, version: samples, bytes: 0, expires: false, is_protected: false })
+        [Kind::RuleSource, Kind::RuleSums].map(|kind| Self {
+            kind,
+            version: samples,
+            bytes: 0,
+            expires: false,
+            is_protected: false,
+        })
     }
 
     /// Returns the number of samples in the source, if the entry is either end of a rule.
@@ -164,10 +169,16 @@ impl Entry {
             ],
             Kind::Document(Format::Json) => vec![documents::json(self.version)],
             Kind::Registered(recipe) => self.fill_in(recipe.reply, ""),
-            Kind::RuleSource => (0..self.version).flat_map(|time| [time; 2]).map(|it| it.to_string()).collect(),
+            Kind::RuleSource => {
+                (0..self.version).flat_map(|time| [time; 2]).map(|it| it.to_string()).collect()
+            }
             Kind::RuleSums => {
                 let bucket = |start: u32| [start, (start..self.version.min(start + BUCKET_MS)).sum()];
-                (0..self.version).step_by(BUCKET_MS as usize).flat_map(bucket).map(|it| it.to_string()).collect()
+                (0..self.version)
+                    .step_by(BUCKET_MS as usize)
+                    .flat_map(bucket)
+                    .map(|it| it.to_string())
+                    .collect()
             }
             // The deadline of its member, which is also the member's name.
             Kind::Set => vec![(EXPIRY_BASE_MS + u64::from(self.version)).to_string()],

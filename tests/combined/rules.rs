@@ -58,7 +58,7 @@ fn rule_reaches_another_lane_from_commands_transactions_and_scripts_and_after_re
 
 #[test]
 fn writers_whose_rules_cross_the_same_lanes_lose_no_sample() {
-    let site = Site::standalone_with("noeviction", "no", &["--threads", "2"]);
+    let site = Site::standalone_with("noeviction", "no", &["--worker-threads", "2"]);
     let port = site.primary(0);
     let pairs = [["{a}raw", "{b}sums"], ["{b}raw", "{a}sums"]];
     std::thread::scope(|scope| {

@@ -60,7 +60,7 @@ impl LongCall {
             false => LaneSet::of(core, self.args.key_positions()),
         };
         let may_need_all = flags.contains(Flags::WHOLE_NODE)
-            || links::may_need_lanes(core, flags)
+            || links::may_need_lanes(core, session.multi.as_ref().map_or(flags, |multi| multi.flags))
             || self.command.is_some_and(|command| sort_needs_all_lanes(core, command.spec, self.args.args()));
         if may_need_all || lanes.are_several() { &core.multi_lane_permits } else { &core.long_permits }
     }

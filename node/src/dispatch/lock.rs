@@ -27,7 +27,10 @@ pub(super) fn lock(
             Some(slot) => anchor::lock(core, session, routed, slot, now, wait_policy)?,
             None => (lock_keyless(core, session, spec, now, wait_policy)?, Access::Mine),
         },
-        [key] if !takes_all_lanes(core, spec, call, wait_policy) && !links::may_need_lanes(core, spec.flags) => {
+        [key]
+            if !takes_all_lanes(core, spec, call, wait_policy)
+                && !links::may_need_lanes(core, spec.flags) =>
+        {
             let held = core.lanes().claim(core.lanes().of(key.slot), wait_policy)?;
             now.renew(core, wait_policy);
             let access = locks::may_touch(core, session, routed, &held, key, *now)?;

@@ -51,7 +51,9 @@ impl Merge {
             (Self::Results(part_of_key), _) if success.is_some() => write_by_key(part_of_key, replies, out),
             (_, Some(error)) => out.raw(error),
             (Self::First | Self::AllWritten, None) => out.raw(first),
-            (Self::Values(part_of_key) | Self::Results(part_of_key), None) => write_by_key(part_of_key, replies, out),
+            (Self::Values(part_of_key) | Self::Results(part_of_key), None) => {
+                write_by_key(part_of_key, replies, out)
+            }
             (Self::Count | Self::DeletedCount, None) => fold(replies, i64::saturating_add, out),
             (Self::Minimum, None) => fold(replies, i64::min, out),
             (Self::Maximum, None) => fold(replies, i64::max, out),
@@ -80,7 +82,9 @@ fn write_by_key(part_of_key: &[u16], replies: &[&[u8]], out: &mut Reply) {
     out.array(part_of_key.len());
     for part in part_of_key {
         let part = parts.get_mut(usize::from(*part));
-        match part.and_then(|(reply, values)| if frames::is_error(reply) { Some(*reply) } else { values.next() }) {
+        match part
+            .and_then(|(reply, values)| if frames::is_error(reply) { Some(*reply) } else { values.next() })
+        {
             Some(value) => out.raw(value),
             None => out.error(&capstan_node_resp::Error::err("a node has answered for too few keys")),
         }

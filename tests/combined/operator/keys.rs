@@ -33,7 +33,8 @@ pub(super) struct Keys {
 
 impl Keys {
     pub(super) fn filled(client: Client, random: SmallRng) -> Self {
-        let mut keys = Self { model: Model::new(), known: BTreeSet::new(), rules: Vec::new(), client, random };
+        let mut keys =
+            Self { model: Model::new(), known: BTreeSet::new(), rules: Vec::new(), client, random };
         (0..SPREAD_KEYS).for_each(|number| keys.write(&key(format!("key:{number}"))));
         for database in PINNED_DATABASES {
             (0..PINNED_KEYS).for_each(|number| keys.write(&Key { database, name: format!("key:{number}") }));
@@ -41,7 +42,11 @@ impl Keys {
         for number in 0..SPREAD_RULES {
             // Only a sharded cluster needs the two keys in one slot, and a pinned database has a single slot.
             let database = if number < 2 { PINNED_DATABASES[number] } else { 0 };
-            let tag = if keys.client.is_plain || database != 0 { number.to_string() } else { format!("{{{number}}}") };
+            let tag = if keys.client.is_plain || database != 0 {
+                number.to_string()
+            } else {
+                format!("{{{number}}}")
+            };
             let rule = ["raw", "sum"].map(|name| Key { database, name: format!("{tag}{name}") });
             keys.add_rule(rule.clone());
             keys.write(&rule[0]);
@@ -158,7 +163,8 @@ impl Keys {
         for database in [0, PINNED_DATABASES[0]] {
             let reply = self.client.call(database, &[command(&["TS.QUERYINDEX", "kind=rule"])]).remove(0);
             let found = reply.items().map(|names| Vec::from_iter(names.iter().filter_map(Value::text)));
-            let series = self.model.iter().filter(|(key, it)| key.database == database && it.rule_samples().is_some());
+            let series =
+                self.model.iter().filter(|(key, it)| key.database == database && it.rule_samples().is_some());
             assert_eq!(found, Some(series.map(|(key, _)| key.name.clone()).collect()), "{when}: {reply:?}");
         }
     }

@@ -25,6 +25,7 @@ use capstan_node_store::compression::TrainingReason;
 use capstan_node_store::databases::Misplaced;
 use capstan_node_store::effect::{KeyChange, TextChange};
 use capstan_node_store::object::{Preallocation, ValueType};
+use capstan_node_store::registered::SplitLink;
 use capstan_node_store::shadow::Shadow;
 use capstan_node_store::slot_set::SlotSet;
 use capstan_node_store::{Change, Effect, SlotTable, Written, codec, rebuild};
@@ -52,6 +53,8 @@ pub(super) struct Restoring {
     position: Position,
     /// The size in bytes of the largest string or element received from the backup so far.
     largest_write_bytes: usize,
+    /// A link of the backup that this cluster cannot follow. Set by the first call of `put`.
+    split_link: Option<SplitLink>,
     /// Holds eviction back while the keys are written into their slots. Set by the first call of `put`.
     placing: Option<Placing>,
     /// Excludes a second restore, which would leave a mix of both backups. Dropped last, after the shadow and
@@ -86,6 +89,7 @@ impl Restoring {
             keys_written: 0,
             position: Position::default(),
             largest_write_bytes: 0,
+            split_link: None,
             placing: None,
             _alone,
         })
@@ -150,7 +154,15 @@ impl Restoring {
 
     pub(super) fn progress(&self, core: &Backups) -> Reply {
         let done = self.remaining.is_empty();
-        let load = done.then(|| excess_warning(core)).flatten().unwrap_or_default().into_bytes();
+        let lost_rules = self.split_link.iter().map(|link| {
+            format!(
+                "{link}, so it has ended, like any other such rule: create the rules again on keys with the same hash \
+                 tag, or restore into a plain group"
+            )
+        });
+        let warnings =
+            done.then(|| Vec::from_iter(excess_warning(core).into_iter().chain(lost_rules)).join("; "));
+        let load = warnings.unwrap_or_default().into_bytes();
         Reply { done, keys: self.keys_written, position: self.position, payload: load, ..Reply::default() }
     }
 
@@ -170,6 +182,9 @@ impl Restoring {
         let putting = run_blocking(core, move |core| {
             if self.placing.is_none() {
                 self.order_slots(core);
+                let mut slots = self.remaining.iter().filter(|_| core.engine.is_sharded);
+                self.split_link =
+                    slots.find_map(|slot| self.shadow.lane(*slot).slot(*slot).split_links(*slot).pop());
                 self.placing = Some(core.engine.memory.begin_placing(self.bytes()));
                 self.indexes = TrialIndexes::default();
             }

@@ -78,7 +78,7 @@ pub async fn start_with(core: &Arc<Persistence>, replacement: Option<Replacement
         let opened = Offload::of(&core.engine.env)
             .run(move || match replacement {
                 Some(replacement) => open_replaced(&of, &at, replacement),
-                None => open(&of, &at),
+                None => open(&of, &at).and_then(|outcome| check_links(&of).map(|()| outcome)),
             })
             .await;
         let failed = || DiskError::Refused("loading the data has failed".into());
@@ -92,6 +92,19 @@ pub async fn start_with(core: &Arc<Persistence>, replacement: Option<Replacement
     core.engine.memory.tolerate_copied_data();
     core.opened();
     Ok(())
+}
+
+/// Fails if a node of a sharded cluster has loaded the WAL of a standalone node, with a link that it cannot follow. An
+/// import of other files reports such links itself. Blocking.
+fn check_links(core: &Persistence) -> Result<(), DiskError> {
+    let was_standalone = core.engine.is_sharded && core.recovered().is_some_and(|log| log.shard.is_none());
+    match was_standalone.then(|| core.engine.lanes.find_split_link()).flatten() {
+        None => Ok(()),
+        Some(link) => Err(DiskError::Refused(format!(
+            "{link}, which a sharded cluster does not allow: start this node without --meta, and RENAME the keys of each \
+             rule so that they have the same hash tag"
+        ))),
+    }
 }
 
 /// Returns the shard that this node was the primary of, and the epoch, according to its saved cluster state.

@@ -2,7 +2,7 @@
 //! list, for the command reference.
 
 /// Command prefixes (the part before the dot) of the modules of Redis or Valkey that are not built in.
-const MODULES: [&str; 2] = ["GRAPH", "TS"];
+const MODULES: [&str; 1] = ["GRAPH"];
 /// The commands of Valkey 9.2 for path hashes.
 const PATH_HASH_COMMANDS: [&str; 12] = [
     "PHDEL",

@@ -50,7 +50,8 @@ fn rename_key(ctx: &mut Ctx<'_>, from: Key<'_>, to: Key<'_>) -> Outcome {
     data.notify(Class::GENERIC, "rename_from", from);
     data.notify(Class::GENERIC, "rename_to", to);
     data.notify_overwritten(to, old_kind);
-    let linked_type = (!linked_names.is_empty()).then(|| data.peek(to).and_then(|it| ValueType::of(it).descriptor()));
+    let linked_type =
+        (!linked_names.is_empty()).then(|| data.peek(to).and_then(|it| ValueType::of(it).descriptor()));
     linked_type.flatten().map_or(Ok(()), |data_type| follow_rename(ctx, data_type, from.bytes, to))
 }
 

@@ -159,7 +159,7 @@ impl Converter {
             self.walk = Some(Walk { goal, lane, slot, cursor, lanes_left, steps: 0, has_new_goal });
         }
         let Some(walk) = self.walk.as_mut().filter(|walk| walk.goal.is_on || has_room) else {
-            compression.end_conversion();
+            compression.reset_conversion_bytes();
             return self.compress_edited(lanes);
         };
         if walk.lanes_left == 0 {
@@ -171,7 +171,7 @@ impl Converter {
                 walk.lanes_left = lanes.count();
                 return Progress::More;
             }
-            compression.end_conversion();
+            compression.reset_conversion_bytes();
             compression.needs_compaction.fetch_or(walk.has_new_goal && walk.goal.newest.is_some(), Relaxed);
             (self.idle_steps_left, self.walk) = (walk.steps / STEPS_PER_IDLE_STEP, None);
             return Progress::More;

@@ -91,6 +91,9 @@ struct Training {
     stored_bytes: usize,
     /// The number of further samples on which an extension is tried, whatever their ratio.
     attempts_left: usize,
+    /// Whether the next sample is tried too, but at the usual interval. After a change of the ratio, the test values may
+    /// be the first of a new kind. A dictionary may also have found no place.
+    is_inconclusive: bool,
 }
 
 /// Why training is requested.
@@ -269,20 +272,19 @@ impl Compression {
         let has_changed =
             last_training.is_none_or(|last| (ratio / last.ratio - 1.0).abs() >= RATIO_CHANGE_MIN);
         let has_grown = last_training.is_some_and(|last| stored_bytes / GROWTH_FACTOR >= last.stored_bytes);
-        let attempts_left = last_training.map_or(0, |last| last.attempts_left);
-        if has_changed || has_grown || attempts_left > 0 || reason == TrainingReason::OutOfMemory {
-            // After a change, the test values may be the first of a new kind, which only the next sample has enough of.
-            let attempts_left = attempts_left.saturating_sub(1).max(has_changed.into());
-            let mut training = Training { ratio, stored_bytes, attempts_left };
+        let is_continued = last_training.is_some_and(|last| last.attempts_left > 0 || last.is_inconclusive);
+        if has_changed || has_grown || is_continued || reason == TrainingReason::OutOfMemory {
+            let attempts_left = last_training.map_or(0, |last| last.attempts_left.saturating_sub(1));
+            let mut training = Training { ratio, stored_bytes, attempts_left, is_inconclusive: has_changed };
             let content = self.compressor.read().as_ref().map(|compressor| compressor.content.clone());
             if let Some(candidate) = Candidate::find(&sample, content, current_ratio.unwrap_or(1.0)) {
-                // A dictionary that has found no place is tried again too, once an older one has been retired.
-                let is_adopted = self.adopt(candidate.compressor);
-                if is_adopted {
+                if self.adopt(candidate.compressor) {
                     training.ratio = candidate.ratio;
-                }
-                if candidate.has_new_content || !is_adopted {
-                    training.attempts_left = EXTENSION_ATTEMPTS;
+                    if candidate.has_new_content {
+                        training.attempts_left = EXTENSION_ATTEMPTS;
+                    }
+                } else {
+                    training.is_inconclusive = true;
                 }
             }
             *last_training = Some(training);
@@ -308,14 +310,15 @@ impl Compression {
             self.wants_another_walk.store(true, Relaxed);
             return false;
         }
-        // The dictionaries that this conversion has added before may have been freed since.
-        let all_bytes: usize = dictionaries.iter().filter_map(Weak::upgrade).map(|it| it.bytes()).sum();
+        let dictionary_bytes: usize =
+            dictionaries.iter().filter_map(Weak::upgrade).map(|it| it.bytes()).sum();
         let replaced_bytes = self.compressor.read().as_ref().map_or(0, Compressor::bytes);
-        let allowed_bytes = self.conversion_bytes().min(all_bytes + replaced_bytes);
+        // What is left of the allowance for earlier dictionaries cannot exceed the dictionaries that still exist.
+        let carried_over_bytes = self.conversion_bytes().min(dictionary_bytes + replaced_bytes);
         let added_bytes = compressor.bytes() + compressor.dictionary.bytes();
         dictionaries.push(Arc::downgrade(&compressor.dictionary));
         // Both compressors count as used memory until the old one has been dropped.
-        self.conversion_bytes.store(allowed_bytes + added_bytes, Relaxed);
+        self.conversion_bytes.store(carried_over_bytes + added_bytes, Relaxed);
         compressor.count_in(&self.memory);
         let replaced = self.compressor.write().replace(compressor);
         drop(replaced);
@@ -325,7 +328,7 @@ impl Compression {
     }
 
     /// Resets [`Self::conversion_bytes`], unless a new dictionary still waits for its conversion.
-    fn end_conversion(&self) {
+    fn reset_conversion_bytes(&self) {
         // `adopt` holds this lock until it has requested that conversion.
         if let Some(_dictionaries) = self.dictionaries.try_lock()
             && !self.needs_conversion.load(Relaxed)

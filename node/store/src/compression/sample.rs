@@ -20,14 +20,14 @@ const VALUES_PER_TEST_VALUE: usize = 8;
 /// Random data has about 57 distinct bytes among 64, and text rarely more than 40.
 const RANDOM_DISTINCT_BYTES_MIN: u32 = 48;
 
-/// Returns the value of `entry` if compression may shrink it. A hash with expiring fields stays as it is, because
-/// every change of its table reads its earliest deadline.
+/// Returns the value of `entry` if compression may shrink it. A value with expiring fields, labels or links stays as it
+/// is, because the store itself reads those.
 pub(super) fn compressible_value(entry: &Entry) -> Option<&[u8]> {
     let value =
         entry.inline_value().filter(|value| (VALUE_BYTES_MIN..=VALUE_BYTES_MAX).contains(&value.len()))?;
-    let is_read_in_place =
+    let is_read_by_store =
         field_expiry::earliest(entry).is_some() || crate::labels::has_labels_or_links(entry);
-    (!is_read_in_place && !looks_random(value)).then_some(value)
+    (!is_read_by_store && !looks_random(value)).then_some(value)
 }
 
 /// Returns whether 64 bytes after the first quarter of `value`, and as many before the last, look encrypted or

@@ -139,7 +139,7 @@ fn allowance_for_a_dictionary_outlasts_a_walk_that_ends_before_its_conversion() 
     fill(&lanes, 1);
     let bytes_before = memory(&lanes);
     lanes.compression().train(TrainingReason::OutOfMemory);
-    lanes.compression().end_conversion();
+    lanes.compression().reset_conversion_bytes();
     assert!(memory(&lanes) > bytes_before);
     assert_eq!(memory(&lanes) - lanes.compression().conversion_bytes(), bytes_before);
 }

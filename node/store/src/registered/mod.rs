@@ -3,8 +3,10 @@
 //! They share [`Kind::Registered`] in an entry's header. A packed value begins with the number of its type,
 //! and a large one knows its type.
 
+mod links;
 mod registry;
 
+pub use links::SplitLink;
 pub(crate) use registry::by_op;
 pub use registry::{TYPES, by_number};
 

@@ -96,6 +96,18 @@ impl NodeCredentials {
         Ok(counts.iter().zip(slots).map(|(keys, slot)| keys + pinned.get(slot).unwrap_or(&0)).collect())
     }
 
+    /// Returns whether `node`, which serves or imports the slot of `key`, has that key.
+    async fn has_key(&self, view: &View, node: NodeId, key: &[u8]) -> Result<bool, NodeError> {
+        let mut connection = self.dial(view, node).await?;
+        connection.call(&[b"ASKING"]).await?;
+        connection.enqueue(&[b"EXISTS", key]);
+        match connection.read_reply().await? {
+            Ok(words) => Ok(words.concat() == b"1"),
+            Err(why) if why.starts_with("ASK ") => Ok(false),
+            Err(why) => Err(connection.failed(why)),
+        }
+    }
+
     /// Migrates all keys of an open slot from node `from` to node `to`. Fails if pinned keys stay behind.
     pub(super) async fn send(
         &self,
@@ -132,6 +144,13 @@ impl NodeCredentials {
                 Err(why) if !why.contains("BUSYKEY") => return Err(connection.failed(why)),
                 // BUSYKEY does not name the key, so continue one key at a time.
                 Err(_) if keys.len() > 1 => batch = 1,
+                // MIGRATE also sends the other keys of a compaction rule, and the duplicate may be one of those.
+                Err(_) if !self.has_key(view, to.id, first).await? => {
+                    let key = first.escape_ascii();
+                    return Err(connection.failed(format!(
+                        "the other node already has a key of the compaction rules of '{key}': delete one of its two copies"
+                    )));
+                }
                 Err(_) if duplicates == Duplicates::DropSource => {
                     connection.call(&[b"ASKING"]).await?;
                     connection.call(&[b"UNLINK", first]).await?;

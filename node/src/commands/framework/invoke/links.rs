@@ -14,8 +14,10 @@ use capstan_node_store::object::{Collection, Kind, Value};
 use capstan_node_store::registered::Registered;
 use capstan_node_store::{Busy, Data, Entry, Locked, StoredEntry, WaitPolicy};
 
-const MAY_HAVE_MOVED: &str = "TRYAGAIN The slot is migrating, and a key of a compaction rule is not on this node";
-const NOT_LOCKED: &str = "TRYAGAIN A key with compaction rules cannot be restored and used in one transaction";
+const MAY_HAVE_MOVED: &str = "TRYAGAIN The slot is migrating, and a key of a compaction rule is not on this node: if this lasts, run `capstan repair`";
+/// The error for a link whose lane is not held, because the link is newer than the start of the transaction.
+const NOT_LOCKED: &str =
+    "TRYAGAIN A key with compaction rules cannot be restored and used in one transaction";
 
 /// Returns whether a command with `flags` may need more lanes than those of its keys.
 #[inline]
@@ -92,7 +94,8 @@ pub(crate) fn find<'k>(
         return Ok(Some(key));
     }
     // MIGRATE cannot see the keys of a pinned database.
-    let may_have_moved = data.lane(key.slot).slot(key.slot).access().is_open() && lanes.home(data.db()).is_none();
+    let may_have_moved =
+        data.lane(key.slot).slot(key.slot).access().is_open() && lanes.home(data.db()).is_none();
     if may_have_moved { Err(Error::Custom(MAY_HAVE_MOVED.into())) } else { Ok(None) }
 }
 

@@ -163,7 +163,7 @@ impl MigrateJob {
     pub(super) fn remove(&mut self, data: &mut Data<'_>) -> bool {
         let (now, mut unchanged, mut all) = (data.now(), Vec::new(), true);
         let is_binding = self.transfer.is_binding();
-        let mut has_linked_key_left = (self.migrating_keys.iter())
+        let mut must_keep_linked_keys = (self.migrating_keys.iter())
             .any(|it| it.is_linked && it.progress != Progress::Arrived && data.peek(it.key()).is_some());
         for migrating_key in self.migrating_keys.iter_mut().filter(|it| it.progress == Progress::Arrived) {
             let kind = data.peek(migrating_key.key()).map(StoredEntry::kind);
@@ -173,10 +173,10 @@ impl MigrateJob {
                 unchanged.push(migrating_key);
             } else if kind.is_some() || !is_binding && migrating_key.expires.is_none_or(|at| at > now) {
                 all = false;
-                has_linked_key_left |= migrating_key.is_linked;
+                must_keep_linked_keys |= migrating_key.is_linked;
             }
         }
-        for migrating_key in unchanged.into_iter().filter(|it| !(it.is_linked && has_linked_key_left)) {
+        for migrating_key in unchanged.into_iter().filter(|it| !(it.is_linked && must_keep_linked_keys)) {
             self.core.key_moves.delete(data, migrating_key.key());
             migrating_key.progress = Progress::Removed;
         }
@@ -230,12 +230,12 @@ impl MigrateJob {
     async fn begin_key_move(&self, target: Option<NodeId>) -> Result<Option<KeyMove>, Error> {
         let (Some(node), [(slot, _)], true) = (target, &self.slots[..], self.may_move_within_cluster())
         else {
-            return self.check_may_leave_cluster().map(|()| None);
+            return self.check_has_no_links().map(|()| None);
         };
         let begun = self.core.key_moves.begin(*slot, node, self.order.timeout).await;
         let key_move = begun.map_err(|error| Error::err(error.to_string()))?;
         if key_move.is_none() {
-            return self.check_may_leave_cluster().map(|()| None);
+            return self.check_has_no_links().map(|()| None);
         }
         self.transfer.bind(*slot);
         // A write or another MIGRATE may have passed before the transfer became binding.
@@ -245,7 +245,7 @@ impl MigrateJob {
         Ok(key_move)
     }
 
-    fn check_may_leave_cluster(&self) -> Result<(), Error> {
+    fn check_has_no_links(&self) -> Result<(), Error> {
         self.migrating_keys.iter().find(|it| it.is_linked).map_or(Ok(()), |it| Err(linked::refusal(&it.key)))
     }
 

@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 /// The names of the keys that have a link to one another.
 pub(super) type LinkedNames = BTreeSet<Box<[u8]>>;
 
-/// Returns those of `keys` that have a link which counts, and all keys that such links lead to.
+/// Returns those of `keys` that have a mutual link, and all keys that such links lead to.
 pub(super) fn find(core: &NodeCore, data: &mut Data<'_>, keys: &[Key<'_>]) -> LinkedNames {
     let mut found = LinkedNames::new();
     let mut unvisited = Vec::new();
@@ -24,7 +24,13 @@ pub(super) fn find(core: &NodeCore, data: &mut Data<'_>, keys: &[Key<'_>]) -> Li
     found
 }
 
-fn visit(core: &NodeCore, data: &mut Data<'_>, key: Key<'_>, found: &mut LinkedNames, unvisited: &mut Vec<Box<[u8]>>) {
+fn visit(
+    core: &NodeCore,
+    data: &mut Data<'_>,
+    key: Key<'_>,
+    found: &mut LinkedNames,
+    unvisited: &mut Vec<Box<[u8]>>,
+) {
     for name in links::names(data, key) {
         // A linked key that has moved already does not keep this one here.
         let Ok(Some(other)) = links::find(core, data, key, &name) else { continue };
