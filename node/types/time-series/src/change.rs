@@ -45,7 +45,8 @@ pub(crate) enum Change<'a> {
     Put {
         sample: Sample,
         trim_before: u64,
-        /// The ON_DUPLICATE with which a Redis follower stores the sample.
+        /// The ON_DUPLICATE with which a Redis follower stores the sample. With [`Policy::Block`], the follower
+        /// first deletes any sample of its own at that timestamp.
         follower_policy: Policy,
     },
     /// Stores the samples in the result of [`packed::encode`].

@@ -14,6 +14,9 @@ use std::ops::{ControlFlow, RangeInclusive};
 /// A change to a destination.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum Derived {
+    /// Stores a bucket that an appended sample has closed.
+    Close(Sample),
+    /// Stores a recomputed bucket.
     Put(Sample),
     /// Stores the sample only if the destination has one at its timestamp.
     Update(Sample),
@@ -110,7 +113,7 @@ impl<'a> Compactor<'a> {
                 let previous = open.accumulator.newest();
                 let next = Some(sample).filter(|sample| !sample.value.is_nan());
                 open.accumulator.close(self.rule.grid.bucket(open.start).end, next);
-                self.derived.extend(open.sample().map(Derived::Put));
+                self.derived.extend(open.sample().map(Derived::Close));
                 starting(previous)
             }
             // Redis can leave a bucket open after TS.DEL has emptied it.

@@ -6,6 +6,7 @@
 use crate::change::{Change, Definition};
 use crate::commands::definition::{is_keyword, is_valid_label};
 use crate::labels;
+use crate::settings::Policy;
 use capstan_node_datatype::numbers::double;
 use capstan_node_datatype::{NoCommand, SendCommand};
 
@@ -21,6 +22,9 @@ pub(crate) fn commands(change: Change<'_>, key: &[u8], send: SendCommand<'_>) ->
         Change::Put { sample, .. } if sample.value.is_infinite() => return Err(NoCommand),
         Change::Put { sample, follower_policy, .. } => {
             let (time, value) = (sample.time.to_string(), double::text(sample.value));
+            if follower_policy == Policy::Block {
+                send(&[b"TS.DEL", key, time.as_bytes(), time.as_bytes()]);
+            }
             send(&[
                 b"TS.ADD",
                 key,

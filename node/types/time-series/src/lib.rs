@@ -23,6 +23,8 @@ mod samples;
 mod select;
 mod series;
 mod settings;
+#[cfg(test)]
+mod tests;
 
 use capstan_node_datatype::{Descriptor, Level, Module, Provider, Samples, erased};
 

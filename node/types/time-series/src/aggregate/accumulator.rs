@@ -4,7 +4,7 @@
 
 use super::{Aggregator, Area};
 use crate::fields::{read_double, read_flag, read_number, write_double, write_number};
-use crate::samples::{Run, Sample};
+use crate::samples::{Run, Sample, TIME_MAX};
 use capstan_node_datatype::rdb::input::Input;
 
 #[derive(Debug, Clone, Copy)]
@@ -182,7 +182,7 @@ impl Accumulator {
     }
 
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
-        write_number(out, self.count);
+        write_number(out, self.count.min(TIME_MAX));
         match self.state {
             State::Count => {}
             State::First(value) | State::Last(value) => write_double(out, value),

@@ -9,6 +9,7 @@ use crate::range::{parse_aggregation, parse_time};
 use crate::rule::{Links, OpenBucket, Rule};
 use crate::samples::Sample;
 use crate::series::Series;
+use crate::settings::Policy;
 use capstan_node_datatype::command::{Args, Context, Data, Outcome};
 use capstan_node_datatype::resp::Error;
 use capstan_node_datatype::resp::key::Key;
@@ -101,18 +102,30 @@ pub(super) fn compact(
 }
 
 fn change_for(destination: &Series, derived: Derived) -> Option<Change<'static>> {
+    let is_recomputed = !matches!(derived, Derived::Close(_));
     let sample = match derived {
         Derived::Remove(times) => return Some(Change::Remove { from: *times.start(), to: *times.end() }),
-        Derived::Put(sample) => sample,
+        Derived::Close(sample) | Derived::Put(sample) => sample,
         Derived::Update(sample) => destination.samples.get(sample.time).map(|_| sample)?,
         // Storing the same value again undoes what a Redis follower has recomputed from the remaining samples.
         Derived::Fill(sample) => {
             Sample { value: destination.samples.get(sample.time).unwrap_or(sample.value), ..sample }
         }
     };
-    let oldest_kept =
-        destination.samples.last().map_or(0, |last| destination.settings.oldest_kept(last.time));
-    (sample.time >= oldest_kept).then(|| Change::put(destination, sample))
+    let last = destination.samples.last();
+    if sample.time < last.map_or(0, |last| destination.settings.oldest_kept(last.time)) {
+        return None;
+    }
+    let mut change = Change::put(destination, sample);
+    // When Redis fills in a bucket after the newest one, it does not update the destination's last timestamp. TS.ADD
+    // would then store a second sample with the same timestamp.
+    if let Change::Put { follower_policy, .. } = &mut change
+        && is_recomputed
+        && last.is_none_or(|last| last.time < sample.time)
+    {
+        *follower_policy = Policy::Block;
+    }
+    Some(change)
 }
 
 /// Returns at most how many samples the rules of `series` read to recompute their buckets at `time`.

@@ -4,11 +4,9 @@ mod buckets;
 mod options;
 mod visible;
 
-#[allow(unused_imports)]
-pub(crate) use options::{
-    AGGREGATORS_MAX, Aggregation, BucketTime, Filter, Options, Parser, parse_aggregation, parse_aggregators,
-    parse_bounds, parse_time,
-};
+#[cfg(test)]
+pub(crate) use options::AGGREGATORS_MAX;
+pub(crate) use options::{Options, Parser, parse_aggregation, parse_aggregators, parse_bounds, parse_time};
 pub(crate) use visible::Visible;
 
 use crate::aggregate::Aggregator;

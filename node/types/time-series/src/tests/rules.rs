@@ -1,0 +1,175 @@
+//! Compaction rules: their links, and their buckets under retention.
+
+use super::{check_script, is_close, sandbox, series};
+use crate::TIME_SERIES;
+use crate::commands::rules::RULES_MAX;
+use capstan_node_datatype::rdb::{Links, Owner};
+use capstan_type_testkit::{OwnedValue, Sandbox};
+
+/// Returns a sandbox in which a rule aggregates `raw` into `out`, in buckets of 10 ms.
+fn with_rule(aggregator: &str) -> Sandbox {
+    let mut sandbox = sandbox();
+    let script = format!(
+        "TS.CREATE raw DUPLICATE_POLICY LAST\nTS.CREATE out\nTS.CREATERULE raw out AGGREGATION {aggregator} 10"
+    );
+    check_script(&mut sandbox, &script);
+    sandbox
+}
+
+#[test]
+fn rules_raise_the_events_of_redis() {
+    let mut sandbox = with_rule("sum");
+    assert_eq!(sandbox.events(), ["ts.createrule:src", "ts.createrule:dest"]);
+    check_script(&mut sandbox, "TS.ADD raw 1 1\nTS.INCRBY raw 1 TIMESTAMP 11");
+    assert_eq!(sandbox.events(), ["ts.add:dest", "ts.incrby"]);
+    check_script(&mut sandbox, "TS.DELETERULE raw out");
+    assert_eq!(sandbox.events(), ["ts.deleterule:src", "ts.deleterule:dest"]);
+}
+
+#[test]
+fn a_read_ignores_a_dead_link_and_a_write_drops_it() {
+    let replacements: [fn(&mut Sandbox); 3] = [
+        |sandbox| sandbox.set_value(b"out", None),
+        |sandbox| sandbox.set_string(b"out"),
+        |sandbox| {
+            sandbox.set_value(b"out", None);
+            sandbox.run_line("TS.CREATE out");
+        },
+    ];
+    for replace in replacements {
+        let mut sandbox = with_rule("sum");
+        sandbox.run_line("TS.ADD raw 1 1");
+        replace(&mut sandbox);
+        assert!(sandbox.run_line("TS.INFO raw").contains("+rules *0"));
+        check_script(&mut sandbox, "TS.ADD raw 11 1");
+        assert!(series(&sandbox, "raw").links.is_none());
+        assert!(sandbox.log().iter().all(|(key, _)| key == b"raw"));
+    }
+}
+
+#[test]
+fn a_destination_whose_source_is_gone_can_get_another() {
+    let mut sandbox = with_rule("sum");
+    sandbox.run_line("TS.ADD raw 1 1");
+    sandbox.set_value(b"raw", None);
+    check_script(
+        &mut sandbox,
+        "TS.GET out LATEST => *0\nTS.CREATE new\nTS.CREATERULE new out AGGREGATION max 5",
+    );
+}
+
+#[test]
+fn a_rule_survives_renaming_either_key() {
+    let mut sandbox = with_rule("sum");
+    sandbox.run_line("TS.ADD raw 1 1");
+    sandbox.rename(b"raw", b"source");
+    sandbox.rename(b"out", b"destination");
+    check_script(
+        &mut sandbox,
+        "TS.MADD source 2 2 source 11 7\nTS.RANGE destination - + LATEST => *2 *2 :0 +3 *2 :10 +7",
+    );
+}
+
+#[test]
+fn a_rename_over_the_linked_key_leaves_no_link() {
+    for (from, to) in [("raw", "out"), ("out", "raw")] {
+        let mut sandbox = with_rule("sum");
+        sandbox.rename(from.as_bytes(), to.as_bytes());
+        assert!(series(&sandbox, to).links.is_none());
+    }
+}
+
+#[test]
+fn a_rename_over_another_destination_keeps_only_the_renamed_rule() {
+    let mut sandbox = with_rule("sum");
+    check_script(&mut sandbox, "TS.CREATE max\nTS.CREATERULE raw max AGGREGATION max 10");
+    sandbox.rename(b"max", b"out");
+    assert!(sandbox.run_line("TS.INFO raw").contains("+rules *1 *4 $3 out :10 +MAX :0"));
+}
+
+#[test]
+fn dump_omits_links() {
+    let sandbox = with_rule("sum");
+    for key in [b"raw", b"out"] {
+        let payload = sandbox.value(key).unwrap().to_rdb_of(Owner { key, links: Links::Omitted });
+        let loaded = OwnedValue::from_rdb(&TIME_SERIES, &payload).unwrap();
+        assert!(loaded.borrowed().view::<crate::series::Series>().flatten().unwrap().links.is_none());
+    }
+}
+
+#[test]
+fn an_update_opens_the_newest_bucket_of_a_new_rule() {
+    check_script(
+        &mut sandbox(),
+        "TS.CREATE out
+         TS.ADD raw 11 1
+         TS.ADD raw 12 2
+         TS.CREATERULE raw out AGGREGATION sum 10
+         TS.GET out LATEST => *0
+         TS.ADD raw 12 2 ON_DUPLICATE FIRST
+         TS.GET out LATEST => *2 :10 +3",
+    );
+}
+
+#[test]
+fn a_closed_bucket_keeps_its_aggregate_once_retention_has_dropped_a_sample() {
+    check_script(
+        &mut with_rule("sum"),
+        "TS.ALTER raw RETENTION 8
+         TS.MADD raw 1 100 raw 7 1 raw 12 2 raw 8 1
+         TS.RANGE out - + => *1 *2 :0 +101
+         TS.DEL raw 10 + => :1
+         TS.MADD raw 9 1 raw 13 5
+         TS.RANGE out - + LATEST => *2 *2 :0 +101 *2 :10 +5",
+    );
+}
+
+#[test]
+fn an_open_bucket_is_amended_if_retention_has_dropped_a_sample() {
+    for aggregator in ["sum", "avg", "count", "first", "last", "max", "var.s", "twa", "countall"] {
+        let [trimmed, whole] = [4, 0].map(|retention| {
+            let mut sandbox = with_rule(aggregator);
+            check_script(&mut sandbox, &format!("TS.ALTER raw RETENTION {retention}"));
+            check_script(&mut sandbox, "TS.MADD raw 0 50 raw 5 1 raw 8 2 raw 6 7 raw 8 3 raw 6 -4");
+            sandbox.run_line("TS.GET out LATEST")
+        });
+        assert!(is_close(&trimmed, &whole), "{aggregator}: {trimmed}, {whole}");
+    }
+}
+
+#[test]
+fn a_bucket_that_retention_has_cut_cannot_be_deleted_in_part() {
+    let mut sandbox = with_rule("sum");
+    check_script(
+        &mut sandbox,
+        "TS.ALTER raw RETENTION 8\nTS.MADD raw 1 1 raw 7 1 raw 12 1\nTS.ALTER raw RETENTION 0",
+    );
+    assert!(sandbox.run_line("TS.DEL raw 7 7").contains("beyond the series retention"));
+    check_script(&mut sandbox, "TS.DEL raw 0 9 => :1\nTS.RANGE out - + => *0");
+}
+
+#[test]
+fn a_follower_deletes_a_back_filled_bucket_before_it_stores_it() {
+    let (mut sandbox, mut sent) = (with_rule("sum"), Vec::new());
+    check_script(&mut sandbox, "TS.ADD raw 25 1\nTS.ADD raw 15 2");
+    for (key, change) in sandbox.log() {
+        let mut send = |words: &[&[u8]]| sent.push(words.join(&b' ').escape_ascii().to_string());
+        change.as_ref().unwrap().borrowed().commands(key, &mut send).unwrap();
+    }
+    assert_eq!(
+        sent,
+        ["TS.ADD raw 15 2 ON_DUPLICATE last", "TS.DEL out 10 10", "TS.ADD out 10 2 ON_DUPLICATE block"]
+    );
+}
+
+#[test]
+fn a_source_has_a_limited_number_of_rules() {
+    let mut sandbox = with_rule("sum");
+    sandbox.checks_replica = false;
+    let mut add = |number: usize| {
+        sandbox.run_line(&format!("TS.CREATE {number}"));
+        sandbox.run_line(&format!("TS.CREATERULE raw {number} AGGREGATION min 5"))
+    };
+    assert!((1..RULES_MAX).all(|number| add(number) == "+OK"));
+    assert_eq!(add(0), "-ERR TSDB: a series can have at most 256 rules");
+}
