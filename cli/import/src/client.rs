@@ -158,6 +158,8 @@ pub(crate) struct Client {
     pub(crate) is_cluster: bool,
     /// Whether the endpoint is a plain group, whose primary is followed through failovers.
     pub(crate) is_plain_group: bool,
+    /// Whether the server is a sharded Capstan, or its gateway. A standalone Capstan can have `is_cluster` too.
+    pub(crate) is_sharded_capstan: bool,
     pub(crate) port: Port,
     /// The client of the nodes behind a gateway, if they have been reached.
     pub(crate) behind_gateway: Option<Box<Client>>,
@@ -180,6 +182,7 @@ impl Client {
             layout: Layout::single(seed),
             is_cluster: false,
             is_plain_group: false,
+            is_sharded_capstan: false,
             port: Port::Other,
             behind_gateway: None,
             skips_pinned: false,
@@ -207,7 +210,9 @@ impl Client {
         }
         self.is_cluster = resp::field(&info, "cluster_enabled") == Some("1");
         self.port = self.connections.get(&(seed.clone(), 0)).map_or(Port::Other, |line| line.port);
-        self.is_plain_group = !self.is_gateway() && resp::field(&info, PLAIN_GROUP_EPOCH).is_some();
+        let is_in_plain_group = resp::field(&info, PLAIN_GROUP_EPOCH).is_some();
+        self.is_plain_group = is_in_plain_group && !self.is_gateway();
+        self.is_sharded_capstan = self.port == Port::Sharded || self.is_gateway() && !is_in_plain_group;
         self.refresh().await?;
         if !self.layout.host_names.is_empty() {
             let reply = self.call(&seed, 0, &resp::encode(&["CLUSTER", "SLOTS"])).await?;

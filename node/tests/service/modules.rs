@@ -10,7 +10,7 @@ fn built_in_modules_are_reported_as_redis_reports_modules() {
     let modules = Vec::from_iter(listed.list().iter().map(|it| (it.get("name").string(), it.get("ver"))));
     assert_eq!(
         modules,
-        [("ReJSON", 80800), ("bf", 80800), ("search", 21005), ("vectorset", 1)]
+        [("ReJSON", 80800), ("bf", 80800), ("search", 21005), ("timeseries", 81000), ("vectorset", 1)]
             .map(|(name, version)| (name.to_owned(), Value::Integer(version)))
     );
     assert_eq!(client.ask("HELLO").get("modules"), listed);

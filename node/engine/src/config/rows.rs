@@ -242,7 +242,7 @@ rows! {
         TlsSessionCacheTimeout "tls-session-cache-timeout": SECONDS, "300" in "s", Node, Running, "How long a TLS session can be resumed";
         Daemonize "daemonize": Kind::Fixed("the process stays in the foreground"), "no", Node, Start, "The process stays in the foreground";
         AnnouncedRedisVersion "announced-redis-version": Kind::Checked(version), "7.2.4", Node, Running, "Redis version that HELLO and INFO report, as X.Y.Z; it changes only the error of FT.DROPINDEX for a missing index, and from 8.12.0 adds `cell_size` to every CMS.INFO. Client-side caching in redis-py needs 7.4.0";
-        FollowerModules "follower-modules": Kind::YesNo, "no", Node, Running, "Whether the Redis or Valkey servers that follow this shard by PSYNC have the modules for JSON, suggestions, vector sets and the probabilistic types";
+        FollowerModules "follower-modules": Kind::YesNo, "no", Node, Running, "Whether the Redis or Valkey servers that follow this shard by PSYNC have the modules for JSON, suggestions, time series, vector sets and the probabilistic types";
         EnableDebugCommand "enable-debug-command": DEBUG, "no", Node, Start, "Which clients may run DEBUG: none, local ones, or all";
         BusyReplyThreshold "busy-reply-threshold" | "lua-time-limit": SIZE, "5000" in "ms", Node, Running, "Run time of a script after which commands that wait for it get the error BUSY; 0 lets them wait";
         NotifyKeyspaceEvents "notify-keyspace-events": Kind::Checked(super::kind::event_classes), "", Node, Running, "Classes of keyspace events that this node publishes, as letters; empty for none";

@@ -19,7 +19,7 @@ pub(crate) struct Series {
 
 impl Series {
     pub(crate) fn new(settings: Settings, labels: Labels) -> Self {
-        Self { settings, labels, samples: Samples::default(), trimmed_before: 0, links: None }
+        Self { settings, labels, samples: Samples::new(settings.encoding), trimmed_before: 0, links: None }
     }
 
     /// Returns the key that the series names as its source. The link may be dead.

@@ -182,7 +182,7 @@ impl Copier {
     async fn admits(&mut self, source: &Key, destination: &Key) -> Result<bool> {
         let (selection, client) = (&self.shared.options.selection, &self.target.client);
         // A gateway keeps each database but 0 in one slot.
-        let is_sharded = client.is_cluster || client.is_gateway() && selection.target_db(source.db) == 0;
+        let is_sharded = client.is_sharded_capstan && selection.target_db(source.db) == 0;
         let keys = [source, destination];
         let obstacle = if !keys.iter().any(|key| self.target.owns(key)) {
             // The import has reported that it leaves out both keys.

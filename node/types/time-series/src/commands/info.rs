@@ -1,7 +1,7 @@
 //! TS.INFO. Its chunks are those of the RDB form, because samples are stored in other blocks.
 
 use crate::linked::{self, Live};
-use crate::rdb::chunks::{self, Encoding};
+use crate::rdb::chunks;
 use crate::reply;
 use crate::rule::Rule;
 use crate::series::Series;
@@ -9,8 +9,6 @@ use capstan_node_datatype::command::work::{self, Value};
 use capstan_node_datatype::command::{Args, Context, Outcome};
 use capstan_node_datatype::erased::Large;
 use capstan_node_datatype::resp::{Error, Reply, Resp};
-
-const UNCOMPRESSED_SAMPLE_BYTES: usize = 16;
 
 fn wants_chunks(args: Args<'_>) -> bool {
     args.len() == 3 && args.is(2, "DEBUG")
@@ -28,7 +26,7 @@ pub(super) fn info(ctx: &mut Context<'_>, args: Args<'_>) -> Outcome {
     out.map(if wants_chunks(args) { 16 } else { 14 });
     for (name, number) in [
         ("totalSamples", samples.len() as u64),
-        ("memoryUsage", reported_memory(series) as u64),
+        ("memoryUsage", series.total_memory() as u64),
         ("firstTimestamp", samples.first().map_or(0, |first| first.time)),
         ("lastTimestamp", samples.last().map_or(0, |last| last.time)),
         ("retentionTime", settings.retention_ms),
@@ -53,18 +51,6 @@ pub(super) fn info(ctx: &mut Context<'_>, args: Args<'_>) -> Outcome {
 
 pub(super) fn work(args: Args<'_>, value: &Value<'_>) -> usize {
     if wants_chunks(args) { work::all(args, value) } else { 0 }
-}
-
-/// Clients expect an uncompressed series to be larger than a compressed one, so its samples count with their size in the
-/// RDB form. MEMORY USAGE has the real size.
-fn reported_memory(series: &Series) -> usize {
-    match series.settings.encoding {
-        Encoding::Compressed => series.total_memory(),
-        Encoding::Uncompressed => {
-            let as_chunks = series.samples.len() * UNCOMPRESSED_SAMPLE_BYTES;
-            series.total_memory() + as_chunks.saturating_sub(series.samples.memory())
-        }
-    }
 }
 
 fn field<'r>(out: &'r mut Reply, name: &str) -> &'r mut Reply {

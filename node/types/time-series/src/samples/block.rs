@@ -1,6 +1,8 @@
-//! A sealed block: consecutive samples in their [`packed`] form, with their bounds.
+//! A sealed block: consecutive samples with their bounds. They are in their [`packed`] form, unless the series is
+//! uncompressed.
 
 use super::{Run, Sample, packed};
+use crate::rdb::chunks::Encoding;
 use capstan_node_datatype::memory::{Relocator, allocation_size};
 use std::ops::RangeInclusive;
 
@@ -25,6 +27,14 @@ impl Buffer {
     pub(super) fn new() -> Self {
         Self { times: [0; BLOCK_MAX], values: [0.0; BLOCK_MAX] }
     }
+
+    /// Takes at most [`BLOCK_MAX`] uncompressed samples.
+    fn fill(&mut self, samples: &[[[u8; 8]; 2]]) -> Run<'_> {
+        for (index, [time, value]) in samples.iter().enumerate() {
+            (self.times[index], self.values[index]) = (u64::from_ne_bytes(*time), f64::from_ne_bytes(*value));
+        }
+        Run { times: &self.times[..samples.len()], values: &self.values[..samples.len()] }
+    }
 }
 
 #[derive(Debug, Clone)]
@@ -32,39 +42,58 @@ pub(super) struct Block {
     pub(super) first: Sample,
     pub(super) last_time: u64,
     /// Number of samples. `bytes` can have further ones before them, which have been removed.
-    pub(super) len: usize,
+    len: u32,
+    encoding: Encoding,
     bytes: Box<[u8]>,
 }
 
 impl Block {
     /// Seals from one to [`BLOCK_MAX`] samples.
-    pub(super) fn new(samples: &[Sample]) -> Self {
+    pub(super) fn new(samples: &[Sample], encoding: Encoding) -> Self {
         let mut bytes = Vec::with_capacity(size_of_val(samples));
-        packed::encode(samples, &mut bytes);
+        match encoding {
+            Encoding::Compressed => packed::encode(samples, &mut bytes),
+            Encoding::Uncompressed => {
+                let words = samples.iter().flat_map(|sample| [sample.time, sample.value.to_bits()]);
+                words.for_each(|word| bytes.extend_from_slice(&word.to_ne_bytes()));
+            }
+        }
         let (first, last_time) = (samples[0], samples[samples.len() - 1].time);
         // Copied, because an allocation that shrinks in place keeps its size class.
-        Self { first, last_time, len: samples.len(), bytes: bytes.as_slice().into() }
+        Self { first, last_time, len: samples.len() as u32, encoding, bytes: bytes.as_slice().into() }
+    }
+
+    pub(super) const fn len(&self) -> usize {
+        self.len as usize
+    }
+
+    /// Removes the samples before `first`, after which `len` remain.
+    pub(super) const fn start_at(&mut self, first: Sample, len: usize) {
+        (self.first, self.len) = (first, len as u32);
     }
 
     /// Seals the first of `samples`: as many as fill a size class of the allocator, which would otherwise
     /// waste up to a fifth of the block.
-    pub(super) fn fitted(samples: &[Sample; BLOCK_MAX]) -> Self {
-        let whole = Self::new(samples);
+    pub(super) fn fitted(samples: &[Sample; BLOCK_MAX], encoding: Encoding) -> Self {
+        let whole = Self::new(samples, encoding);
         let (used, allocated) = (whole.bytes.len(), whole.memory());
         if allocated - used <= UNUSED_BYTES_MAX {
             return whole;
         }
         let smaller_class = allocated - (1 << ((allocated - 1).ilog2() - 2));
         let len = BLOCK_MAX * (smaller_class - FIT_MARGIN_BYTES) / used;
-        let shorter = Self::new(&samples[..len.max(FULL_MIN)]);
+        let shorter = Self::new(&samples[..len.max(FULL_MIN)], encoding);
         if shorter.memory() < allocated { shorter } else { whole }
     }
 
     pub(super) fn decode<'a>(&self, buffer: &'a mut Buffer) -> Run<'a> {
-        let run = packed::decode_into(&self.bytes, &mut buffer.times, &mut buffer.values);
+        let run = match self.encoding {
+            Encoding::Compressed => packed::decode_into(&self.bytes, &mut buffer.times, &mut buffer.values),
+            Encoding::Uncompressed => Some(buffer.fill(self.bytes.as_chunks().0.as_chunks().0)),
+        };
         debug_assert!(run.is_some(), "a sealed block is invalid");
         let run = run.unwrap_or(Run { times: &[], values: &[] });
-        run.slice(run.times.len().saturating_sub(self.len)..run.times.len())
+        run.slice(run.times.len().saturating_sub(self.len())..run.times.len())
     }
 
     pub(super) fn to_vec(&self) -> Vec<Sample> {

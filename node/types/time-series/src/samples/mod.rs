@@ -18,6 +18,7 @@ mod values;
 mod varint;
 mod write;
 
+use crate::rdb::chunks::Encoding;
 use capstan_node_datatype::memory::{Relocator, allocation_size};
 use sealed::Sealed;
 use std::ops::{Range, RangeInclusive};
@@ -74,6 +75,10 @@ pub(crate) struct Samples {
 }
 
 impl Samples {
+    pub(crate) fn new(encoding: Encoding) -> Self {
+        Self { sealed: Sealed::new(encoding), ..Self::default() }
+    }
+
     /// Takes constant time, as do `first`, `last` and `memory`.
     pub(crate) fn len(&self) -> usize {
         self.oldest.len() + self.sealed.len() + self.newest.len()

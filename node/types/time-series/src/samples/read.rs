@@ -27,7 +27,7 @@ impl Samples {
 
     /// Returns an upper bound of [`Self::count`], without decoding anything.
     pub(crate) fn count_max(&self, times: RangeInclusive<u64>) -> usize {
-        self.count_with(&times, |block| block.len)
+        self.count_with(&times, |block| block.len())
     }
 
     /// Counts the samples at `times`, and asks `count_part` about a block that reaches beyond them.
@@ -36,11 +36,11 @@ impl Samples {
             return 0;
         }
         let (blocks, indexes) = (self.sealed.blocks(), self.sealed.overlapping(times));
-        let count = |block: &Block| if block.is_within(times) { block.len } else { count_part(block) };
+        let count = |block: &Block| if block.is_within(times) { block.len() } else { count_part(block) };
         let sealed = if indexes.len() > blocks.len() / 2 + 1 {
             // Subtracting the other blocks is quicker, above all for a whole series.
             let others = blocks.range(..=indexes.start).chain(blocks.range(indexes.end - 1..));
-            let inner = self.sealed.len() - others.map(|block| block.len).sum::<usize>();
+            let inner = self.sealed.len() - others.map(|block| block.len()).sum::<usize>();
             count(&blocks[indexes.start]) + inner + count(&blocks[indexes.end - 1])
         } else {
             blocks.range(indexes).map(count).sum()

@@ -2,6 +2,7 @@
 
 use super::Sample;
 use super::block::{BLOCK_MAX, Block, Buffer, FULL_MIN};
+use crate::rdb::chunks::Encoding;
 use capstan_node_datatype::memory::{Relocator, allocation_size};
 use std::collections::VecDeque;
 use std::ops::{Range, RangeInclusive};
@@ -15,9 +16,14 @@ pub(super) struct Sealed {
     /// The sums of the samples and of the allocated bytes of `blocks`.
     len: usize,
     block_bytes: usize,
+    encoding: Encoding,
 }
 
 impl Sealed {
+    pub(super) fn new(encoding: Encoding) -> Self {
+        Self { encoding, ..Self::default() }
+    }
+
     pub(super) fn blocks(&self) -> &VecDeque<Block> {
         &self.blocks
     }
@@ -47,9 +53,9 @@ impl Sealed {
     pub(super) fn append(&mut self, samples: &[Sample]) {
         let end = self.blocks.len();
         let (mut start, mut total, mut is_carrying) = (end, samples.len(), true);
-        for (index, block) in self.blocks.iter().enumerate().rev().take_while(|(_, b)| b.len < FULL_MIN) {
-            is_carrying &= block.len <= total;
-            total += block.len;
+        for (index, block) in self.blocks.iter().enumerate().rev().take_while(|(_, b)| b.len() < FULL_MIN) {
+            is_carrying &= block.len() <= total;
+            total += block.len();
             if is_carrying || total >= BLOCK_MAX {
                 start = index;
             }
@@ -61,8 +67,11 @@ impl Sealed {
         merged.extend_from_slice(samples);
         let mut rest = merged.as_slice();
         while !rest.is_empty() {
-            let block = rest.first_chunk().map_or_else(|| Block::new(rest), Block::fitted);
-            rest = &rest[block.len..];
+            let block = match rest.first_chunk() {
+                Some(full) => Block::fitted(full, self.encoding),
+                None => Block::new(rest, self.encoding),
+            };
+            rest = &rest[block.len()..];
             self.insert(self.blocks.len(), block);
         }
     }
@@ -80,9 +89,9 @@ impl Sealed {
         let result = change(&mut samples);
         // Replacing a block in place spares moving all the others twice.
         if (1..=BLOCK_MAX).contains(&samples.len()) {
-            let new = Block::new(&samples);
+            let new = Block::new(&samples, self.encoding);
             let old = &mut self.blocks[index];
-            self.len = self.len - old.len + new.len;
+            self.len = self.len - old.len() + new.len();
             self.block_bytes = self.block_bytes - old.memory() + new.memory();
             *old = new;
         } else {
@@ -101,7 +110,7 @@ impl Sealed {
         let outside = |sample: &Sample| !times.contains(&sample.time);
         if end - start == 1 && !self.blocks[start].is_within(times) {
             self.edit(start, |samples| samples.retain(outside));
-            if self.blocks[start].len >= REMAINDER_MIN {
+            if self.blocks[start].len() >= REMAINDER_MIN {
                 return;
             }
         }
@@ -132,8 +141,8 @@ impl Sealed {
         let len = kept.len();
         match kept.next() {
             Some(first) => {
-                self.len -= block.len - len;
-                (block.first, block.len) = (first, len);
+                self.len -= block.len() - len;
+                block.start_at(first, len);
             }
             None => self.discard(0..1),
         }
@@ -167,7 +176,7 @@ impl Sealed {
 
     fn discard(&mut self, indexes: Range<usize>) {
         for block in self.blocks.drain(indexes) {
-            self.len -= block.len;
+            self.len -= block.len();
             self.block_bytes -= block.memory();
         }
         if self.blocks.capacity() > 4 * (self.blocks.len() + 2) {
@@ -180,7 +189,7 @@ impl Sealed {
         let count = samples.len().div_ceil(BLOCK_MAX);
         let bound = |part: usize| part * samples.len() / count;
         for part in 0..count {
-            self.insert(index + part, Block::new(&samples[bound(part)..bound(part + 1)]));
+            self.insert(index + part, Block::new(&samples[bound(part)..bound(part + 1)], self.encoding));
         }
     }
 
@@ -190,7 +199,7 @@ impl Sealed {
             let bytes = allocation_size((self.blocks.len() + 1) * size_of::<Block>());
             self.blocks.reserve_exact(bytes / size_of::<Block>() - self.blocks.len());
         }
-        self.len += block.len;
+        self.len += block.len();
         self.block_bytes += block.memory();
         self.blocks.insert(index, block);
     }

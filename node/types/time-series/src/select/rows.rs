@@ -74,7 +74,7 @@ pub(crate) const MRANGE: Command = Command {
 pub(crate) const MREVRANGE: Command = Command {
     name: "ts.mrevrange",
     since: "1.4.0",
-    summary: "Returns a range of samples of each time series that matches a filter, newest first",
+    summary: "Returns samples of each time series that matches a filter, newest first",
     examples: &["TS.MREVRANGE - + SELECTED_LABELS room COUNT 10 EXCLUDEEMPTY FILTER room=hall"],
     select: Some(|args| ranges::parse(args, Direction::Backward)),
     ..MRANGE
@@ -94,7 +94,7 @@ pub(crate) const QUERYLABELS: Command = Command {
     name: "ts.querylabels",
     arity: -2,
     since: "8.10.0",
-    summary: "Lists the labels of the time series that match a filter, or the values of one label",
+    summary: "Lists the labels of the matching time series, or the values of one label",
     args: &[
         Arg::one_of("listed", &[Arg::word("labels", "LABELS"), Arg::string("label").with_token("VALUES")]),
         FILTER.optional(),

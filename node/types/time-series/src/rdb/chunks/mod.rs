@@ -27,8 +27,9 @@ const INCONSISTENT: FormatError = FormatError::Corrupt("inconsistent chunk in a 
 const UNORDERED: FormatError =
     FormatError::Corrupt("timestamps of a time series are out of order or out of range");
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) enum Encoding {
+    #[default]
     Compressed,
     Uncompressed,
 }
@@ -79,7 +80,7 @@ fn write_as<C: Chunk>(samples: &Samples, capacity: usize, out: &mut Vec<u8>) {
 
 /// Reads the counted list of chunks.
 pub(crate) fn read(input: &mut Input<'_>, encoding: Encoding) -> Result<Samples, FormatError> {
-    let (mut samples, mut batch, mut time_min) = (Samples::default(), Vec::new(), 0);
+    let (mut samples, mut batch, mut time_min) = (Samples::new(encoding), Vec::new(), 0);
     let mut store = |sample: Sample| {
         if !(time_min..=TIME_MAX).contains(&sample.time) {
             return Err(UNORDERED);

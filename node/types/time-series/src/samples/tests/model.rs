@@ -1,6 +1,7 @@
 //! Compares the storage with a `BTreeMap` under random operations.
 
 use super::{SHAPES, Shape, appended, contents, exact, seeded, series};
+use crate::rdb::chunks::Encoding;
 use crate::samples::{Direction, LOOSE_MAX, Sample, Samples};
 use capstan_node_datatype::memory::Relocator;
 use rand::RngExt;
@@ -97,7 +98,8 @@ fn random_operations_agree_with_a_map() {
     for (seed, shape) in (0..).zip(SHAPES) {
         let mut rng = seeded(seed);
         let values = series(shape, 200, &mut rng);
-        let mut pair = Pair { samples: Samples::default(), model: BTreeMap::new(), values, rng };
+        let encoding = if rng.random_bool(0.2) { Encoding::Uncompressed } else { Encoding::Compressed };
+        let mut pair = Pair { samples: Samples::new(encoding), model: BTreeMap::new(), values, rng };
         for _ in 0..150 {
             pair.change();
             pair.compare();

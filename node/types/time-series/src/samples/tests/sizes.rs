@@ -10,7 +10,7 @@ fn bytes_per_sample(samples: &Samples) -> f64 {
 }
 
 fn assert_blocks_are_large(samples: &Samples) {
-    let lengths = Vec::from_iter(samples.sealed.blocks().iter().map(|block| block.len));
+    let lengths = Vec::from_iter(samples.sealed.blocks().iter().map(|block| block.len()));
     assert!(lengths.len() <= samples.len() / (BLOCK_MAX / 2) + 2, "{lengths:?}");
 }
 
