@@ -4,6 +4,7 @@
 //! a replica never compacts.
 
 use crate::fields::{read_double, read_flag, read_number, write_double, write_number};
+use crate::follower::FollowerPut;
 use crate::labels::{self, Labels};
 use crate::rdb::chunks::Encoding;
 use crate::rule::Links;
@@ -18,7 +19,7 @@ pub(crate) const OPS: RangeInclusive<u8> = 152..=167;
 pub(crate) const CREATE: u8 = 152;
 pub(crate) const ALTER: u8 = 153;
 const PUT: u8 = 154;
-const PUT_ALL: u8 = 155;
+pub(crate) const PUT_ALL: u8 = 155;
 const REMOVE: u8 = 156;
 const LINKS: u8 = 157;
 const OPEN_BUCKETS: u8 = 158;
@@ -45,9 +46,7 @@ pub(crate) enum Change<'a> {
     Put {
         sample: Sample,
         trim_before: u64,
-        /// The ON_DUPLICATE with which a Redis follower stores the sample. With [`Policy::Block`], the follower
-        /// first deletes any sample of its own at that timestamp.
-        follower_policy: Policy,
+        on_follower: FollowerPut,
     },
     /// Stores the samples in the result of [`packed::encode`].
     PutAll(&'a [u8]),
@@ -95,24 +94,24 @@ impl<'a> Change<'a> {
     /// Returns the change that stores `sample` in `series`, and applies its retention.
     pub(crate) fn put(series: &Series, sample: Sample) -> Self {
         // IGNORE applies only under the policy LAST. Then the follower gets another policy with the same result.
-        let follower_policy = match series.samples.last() {
-            Some(last) if !series.settings.ignores(last, sample) => Policy::Last,
-            Some(last) if sample.value < last.value => Policy::Min,
-            Some(_) => Policy::Max,
-            None => Policy::Last,
+        let on_follower = match series.samples.last() {
+            Some(last) if !series.settings.ignores(last, sample) => FollowerPut::Last,
+            Some(last) if sample.value < last.value => FollowerPut::Min,
+            Some(_) => FollowerPut::Max,
+            None => FollowerPut::Last,
         };
         let trim_before = series.trim_for(series.settings.oldest_kept(sample.time));
-        Self::Put { sample, trim_before, follower_policy }
+        Self::Put { sample, trim_before, on_follower }
     }
 
     pub(crate) fn encode(self, out: &mut Vec<u8>) -> u8 {
         match self {
             Self::Create(definition) | Self::Alter(definition) => definition.encode(out),
-            Self::Put { sample, trim_before, follower_policy } => {
+            Self::Put { sample, trim_before, on_follower } => {
                 out.reserve(PUT_BYTES_MAX);
                 write_number(out, sample.time);
                 write_double(out, sample.value);
-                out.push(follower_policy as u8);
+                out.push(on_follower as u8);
                 write_number(out, trim_before);
             }
             Self::Remove { from, to } => [from, to].into_iter().for_each(|time| write_number(out, time)),
@@ -138,7 +137,7 @@ impl<'a> Change<'a> {
             ALTER => Self::Alter(Definition::decode(input)?),
             PUT => Self::Put {
                 sample: Sample { time: read_number(input)?, value: read_double(input)? },
-                follower_policy: Policy::from_number(read_number(input)?)?,
+                on_follower: FollowerPut::from_number(read_number(input)?)?,
                 trim_before: read_number(input)?,
             },
             REMOVE => Self::Remove { from: read_number(input)?, to: read_number(input)? },

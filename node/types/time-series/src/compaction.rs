@@ -19,9 +19,9 @@ pub(crate) enum Derived {
     /// Stores a recomputed bucket.
     Put(Sample),
     /// Stores the sample only if the destination has one at its timestamp.
-    Update(Sample),
+    PutIfPresent(Sample),
     /// Stores the sample only if the destination has none at its timestamp.
-    Fill(Sample),
+    PutIfAbsent(Sample),
     Remove(RangeInclusive<u64>),
 }
 
@@ -61,7 +61,7 @@ impl<'a> Compactor<'a> {
             }
         } else if is_open && !self.is_complete(bucket) {
             let (before, after) =
-                (self.visible().number_before(sample.time), self.visible().number_after(sample.time));
+                (self.visible().non_nan_before(sample.time), self.visible().non_nan_after(sample.time));
             self.rule
                 .open
                 .iter_mut()
@@ -102,7 +102,8 @@ impl<'a> Compactor<'a> {
         self.derived
     }
 
-    /// Returns whether the time-weighted average of an earlier bucket still lacks the line to `sample`.
+    /// Adds `sample` to the open bucket, or closes that bucket and opens the one of `sample`. Returns whether the
+    /// time-weighted average of an earlier bucket still lacks the line to `sample`.
     fn append(&mut self, bucket: Bucket, sample: Sample) -> bool {
         let aggregator = self.rule.aggregator;
         let starting = |previous| Accumulator::starting(aggregator, bucket.start, previous);
@@ -133,8 +134,8 @@ impl<'a> Compactor<'a> {
         if self.rule.aggregator != Aggregator::Twa {
             return;
         }
-        let before = self.visible().number_before(*times.start()).filter(|before| before.time < first.start);
-        let after = self.visible().number_after(*times.end());
+        let before = self.visible().non_nan_before(*times.start()).filter(|before| before.time < first.start);
+        let after = self.visible().non_nan_after(*times.end());
         // An open bucket that has only NaNs also remembers the last number before it.
         let after = after.or(self.source.samples.last()).filter(|after| after.time >= last.end);
         for neighbour in before.into_iter().chain(after) {
@@ -145,7 +146,7 @@ impl<'a> Compactor<'a> {
             if self.rule.open.is_some_and(|open| open.start == bucket.start) {
                 self.reopen(bucket);
             } else {
-                self.derived.extend(self.closed_sample(bucket).map(Derived::Update));
+                self.derived.extend(self.closed_sample(bucket).map(Derived::PutIfPresent));
             }
         }
     }
@@ -154,7 +155,7 @@ impl<'a> Compactor<'a> {
         if self.is_complete(bucket) {
             self.replace(bucket);
         } else {
-            self.derived.extend(self.closed_sample(bucket).map(Derived::Fill));
+            self.derived.extend(self.closed_sample(bucket).map(Derived::PutIfAbsent));
         }
     }
 
@@ -171,7 +172,7 @@ impl<'a> Compactor<'a> {
     fn closed_sample(&self, bucket: Bucket) -> Option<Sample> {
         let mut accumulator = accumulate(self.source, self.rule.aggregator, bucket);
         if self.rule.aggregator == Aggregator::Twa {
-            accumulator.close(bucket.end, self.visible().number_after(bucket.end - 1));
+            accumulator.close(bucket.end, self.visible().non_nan_after(bucket.end - 1));
         }
         OpenBucket { start: bucket.start, accumulator }.sample()
     }
@@ -179,7 +180,7 @@ impl<'a> Compactor<'a> {
     fn is_complete(&self, bucket: Bucket) -> bool {
         let needs_previous = self.rule.aggregator == Aggregator::Twa && self.source.trimmed_before > 0;
         bucket.start >= self.source.trimmed_before
-            && (!needs_previous || self.visible().number_before(bucket.start).is_some())
+            && (!needs_previous || self.visible().non_nan_before(bucket.start).is_some())
     }
 
     fn newest_bucket(&self) -> Option<Bucket> {
@@ -194,7 +195,7 @@ impl<'a> Compactor<'a> {
 /// Returns the state of an open bucket that has all the samples of `source` in `bucket`.
 pub(crate) fn accumulate(source: &Series, aggregator: Aggregator, bucket: Bucket) -> Accumulator {
     let previous =
-        (aggregator == Aggregator::Twa).then(|| Visible::all(&source.samples).number_before(bucket.start));
+        (aggregator == Aggregator::Twa).then(|| Visible::all(&source.samples).non_nan_before(bucket.start));
     let mut accumulator = Accumulator::starting(aggregator, bucket.start, previous.flatten());
     source.samples.scan(bucket.times(), Direction::Forward, &mut |run| {
         accumulator.add(run);

@@ -1,5 +1,6 @@
 //! The errors that several commands share, with the texts of Redis.
 
+use capstan_node_datatype::command::Args;
 use capstan_node_datatype::resp::Error;
 
 /// Returns the error `ERR TSDB: text`.
@@ -10,6 +11,10 @@ pub(crate) fn tsdb(text: impl std::fmt::Display) -> Error {
 /// Returns the error `TSDB: text`. Redis omits the code `ERR` from a few errors.
 pub(crate) fn bare_tsdb(text: &str) -> Error {
     Error::Custom(format!("TSDB: {text}").into())
+}
+
+pub(crate) fn wrong_arity(args: Args<'_>) -> Error {
+    Error::WrongArity(String::from_utf8_lossy(args.at(0)).to_lowercase().into())
 }
 
 pub(crate) fn no_such_key() -> Error {

@@ -10,6 +10,32 @@ use crate::settings::Policy;
 use capstan_node_datatype::numbers::double;
 use capstan_node_datatype::{NoCommand, SendCommand};
 
+/// How a Redis follower stores a sample. The numbers are those of the stored form of [`Change::Put`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum FollowerPut {
+    /// Deletes any sample of its own at the timestamp, and then adds the new one.
+    DeleteFirst = 1,
+    /// Adds the sample with `ON_DUPLICATE LAST`. `Min` and `Max` likewise name the policy.
+    Last = 2,
+    Min = 4,
+    Max = 5,
+}
+
+impl FollowerPut {
+    pub(crate) fn from_number(number: u64) -> Option<Self> {
+        [Self::DeleteFirst, Self::Last, Self::Min, Self::Max].into_iter().find(|put| *put as u64 == number)
+    }
+
+    const fn policy(self) -> Policy {
+        match self {
+            Self::DeleteFirst => Policy::Block,
+            Self::Last => Policy::Last,
+            Self::Min => Policy::Min,
+            Self::Max => Policy::Max,
+        }
+    }
+}
+
 pub(crate) fn commands(change: Change<'_>, key: &[u8], send: SendCommand<'_>) -> Result<(), NoCommand> {
     // Redis looks for an option's keyword in every argument, including the key.
     if is_keyword(key) {
@@ -20,9 +46,9 @@ pub(crate) fn commands(change: Change<'_>, key: &[u8], send: SendCommand<'_>) ->
         Change::Alter(definition) => return define(b"TS.ALTER", key, definition, send),
         // TS.ADD refuses an infinite value, which an overflow can produce.
         Change::Put { sample, .. } if sample.value.is_infinite() => return Err(NoCommand),
-        Change::Put { sample, follower_policy, .. } => {
+        Change::Put { sample, on_follower, .. } => {
             let (time, value) = (sample.time.to_string(), double::text(sample.value));
-            if follower_policy == Policy::Block {
+            if on_follower == FollowerPut::DeleteFirst {
                 send(&[b"TS.DEL", key, time.as_bytes(), time.as_bytes()]);
             }
             send(&[
@@ -31,7 +57,7 @@ pub(crate) fn commands(change: Change<'_>, key: &[u8], send: SendCommand<'_>) ->
                 time.as_bytes(),
                 &value,
                 b"ON_DUPLICATE",
-                follower_policy.name().as_bytes(),
+                on_follower.policy().name().as_bytes(),
             ]);
         }
         Change::Remove { from, to } => {

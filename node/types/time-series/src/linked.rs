@@ -53,7 +53,7 @@ pub(crate) fn latest(data: &mut Data<'_>, key: Key<'_>) -> Result<Option<Sample>
 #[derive(Debug, Default)]
 pub(crate) struct Live {
     pub(crate) links: Links,
-    has_dropped: bool,
+    has_dead_links: bool,
 }
 
 impl Live {
@@ -78,12 +78,12 @@ impl Live {
                 links.rules.push(rule);
             }
         }
-        Ok(Self { has_dropped: links.names().count() < count, links })
+        Ok(Self { has_dead_links: links.names().count() < count, links })
     }
 
     /// Drops the dead links from the series at `key`.
     pub(crate) fn drop_dead(&self, data: &mut Data<'_>, key: Key<'_>) -> Outcome {
-        if self.has_dropped { store(data, key, &self.links) } else { Ok(()) }
+        if self.has_dead_links { store(data, key, &self.links) } else { Ok(()) }
     }
 }
 

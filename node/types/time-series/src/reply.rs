@@ -24,7 +24,7 @@ fn finite_text(out: &mut Reply, value: f64) {
     if value == 0.0 || (1.0..PLAIN_BELOW).contains(&value.abs()) {
         return out.simple(text.strip_suffix(".0").unwrap_or(text));
     }
-    // So has a larger integer, if all its digits are significant.
+    // A larger integer of up to 17 digits is also written without an exponent, unless it ends in a zero.
     if (PLAIN_BELOW..1e17).contains(&value.abs()) {
         let plain = value.to_string();
         return out.simple(&if plain.ends_with('0') { format!("{value:E}") } else { plain });
@@ -48,14 +48,15 @@ fn finite_text(out: &mut Reply, value: f64) {
     }
 }
 
-pub(crate) fn time(out: &mut Reply, time: u64) {
-    out.int(i64::try_from(time).unwrap_or(i64::MAX));
+/// Writes a timestamp, a duration or a count.
+pub(crate) fn unsigned(out: &mut Reply, number: u64) {
+    out.int(i64::try_from(number).unwrap_or(i64::MAX));
 }
 
 /// Writes a timestamp and its values as one array.
 pub(crate) fn row(out: &mut Reply, timestamp: u64, values: &[f64]) {
     out.array(1 + values.len());
-    time(out, timestamp);
+    unsigned(out, timestamp);
     values.iter().for_each(|number| value(out, *number));
 }
 
@@ -72,8 +73,8 @@ pub(crate) fn sample(out: &mut Reply, sample: Option<Sample>) {
     }
 }
 
-/// Writes the header of `len` labels: of a map, or in RESP2 of an array of pairs.
-pub(crate) fn labels_header(out: &mut Reply, len: usize) {
+/// Begins a map of `len` labels, series or groups. RESP2 has an array instead, with one element for each entry.
+pub(crate) fn map_header(out: &mut Reply, len: usize) {
     match out.resp() {
         Resp::Two => out.array(len),
         Resp::Three => out.map(len),
@@ -89,6 +90,6 @@ pub(crate) fn label(out: &mut Reply, name: &[u8], value: Option<&[u8]>) {
 }
 
 pub(crate) fn labels<'a>(out: &mut Reply, labels: impl Iterator<Item = Label<'a>> + Clone) {
-    labels_header(out, labels.clone().count());
+    map_header(out, labels.clone().count());
     labels.for_each(|Label { name, value }| label(out, name, Some(value)));
 }

@@ -4,6 +4,7 @@ use crate::labels::Labels;
 use crate::rule::{Links, Rule};
 use crate::samples::{Sample, Samples};
 use crate::settings::Settings;
+use capstan_node_datatype::erased::AnyValue;
 
 /// No sample is older than the retention allows: the change that makes one too old also drops it.
 #[derive(Debug, Clone)]
@@ -20,6 +21,11 @@ pub(crate) struct Series {
 impl Series {
     pub(crate) fn new(settings: Settings, labels: Labels) -> Self {
         Self { settings, labels, samples: Samples::new(settings.encoding), trimmed_before: 0, links: None }
+    }
+
+    /// Returns the series in `value`, unless that has another type or is blank.
+    pub(crate) fn of(value: AnyValue<'_>) -> Option<&Self> {
+        value.view::<Self>().flatten()
     }
 
     /// Returns the key that the series names as its source. The link may be dead.
@@ -53,10 +59,10 @@ impl Series {
         last.is_none_or(|last| last.time < sample.time).then_some(sample)
     }
 
-    /// Returns `oldest_kept` if a sample is older, and otherwise 0, so that most changes need not state a trim.
+    /// Returns the time just after the newest sample that is older than `oldest_kept`, or 0 if there is none. Trimming
+    /// at `oldest_kept` itself would make a bucket incomplete that has lost no sample.
     pub(crate) fn trim_for(&self, oldest_kept: u64) -> u64 {
-        let drops = oldest_kept > 0 && self.samples.first().is_some_and(|first| first.time < oldest_kept);
-        if drops { oldest_kept } else { 0 }
+        self.samples.time_before(oldest_kept).map_or(0, |newest_dropped| newest_dropped + 1)
     }
 
     /// Drops the samples before `time`.

@@ -1,6 +1,6 @@
 //! The settings of a series, and what they decide about a new sample.
 
-use crate::rdb::chunks::Encoding;
+use crate::rdb::chunks::{CHUNK_BYTES_MAX, CHUNK_BYTES_MIN, Encoding};
 use crate::samples::Sample;
 
 /// What happens to a sample whose timestamp exists. The numbers are those of the RDB form.
@@ -57,8 +57,9 @@ pub(crate) struct Settings {
     pub(crate) retention_ms: u64,
     pub(crate) ignore_ms: u64,
     pub(crate) ignore_difference: f64,
-    /// The size of a chunk in the RDB form. It has no effect in memory, nor has `encoding`.
+    /// The size of a chunk in the RDB form. It has no effect in memory.
     pub(crate) chunk_bytes: u32,
+    /// Whether the samples are compressed, both in memory and in the RDB form.
     pub(crate) encoding: Encoding,
     pub(crate) policy: Policy,
 }
@@ -72,11 +73,9 @@ impl Settings {
         encoding: Encoding::Compressed,
         policy: Policy::Block,
     };
-    pub(crate) const CHUNK_BYTES_MIN: u32 = 48;
-    pub(crate) const CHUNK_BYTES_MAX: u32 = 1 << 20;
 
     pub(crate) const fn is_chunk_size(bytes: u32) -> bool {
-        bytes.is_multiple_of(8) && Self::CHUNK_BYTES_MIN <= bytes && bytes <= Self::CHUNK_BYTES_MAX
+        bytes.is_multiple_of(8) && CHUNK_BYTES_MIN <= bytes as u64 && bytes as u64 <= CHUNK_BYTES_MAX
     }
 
     pub(crate) const fn encoding_name(&self) -> &'static str {

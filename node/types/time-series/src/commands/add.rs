@@ -4,21 +4,16 @@ use super::definition::WriteOptions;
 use super::rules;
 use crate::change::Change;
 use crate::compaction::Written;
-use crate::errors::{bare_tsdb, tsdb, with_err_code};
+use crate::errors::{bare_tsdb, tsdb, with_err_code, wrong_arity};
 use crate::linked::{self, Live};
-use crate::range::{SAMPLES_PER_ELEMENT, parse_time};
 use crate::reply;
 use crate::samples::{Sample, TIME_MAX};
 use crate::series::Series;
 use crate::settings::Policy;
-use capstan_node_datatype::command::work::Value;
 use capstan_node_datatype::command::{Args, Context, Data, IfMissing, Node, Outcome};
 use capstan_node_datatype::numbers::text::{parse_float, parse_int};
 use capstan_node_datatype::resp::Error;
 use capstan_node_datatype::resp::key::Key;
-
-/// The number of a TS.MADD's timestamps that the estimate of its work looks at. It runs once for each key.
-const ESTIMATED_TIMES_MAX: usize = 32;
 
 /// What a command asks to store.
 #[derive(Debug, Clone, Copy)]
@@ -176,13 +171,13 @@ pub(super) fn add(ctx: &mut Context<'_>, args: Args<'_>) -> Outcome {
     let request = Request::Add(parse_sample(args, 2, ctx.node)?, options.policy("ON_DUPLICATE")?);
     let time = store(&mut ctx.data, key, request, Some(options)).map_err(as_not_a_series)?;
     ctx.data.notify("ts.add", key);
-    reply::time(ctx.out, time);
+    reply::unsigned(ctx.out, time);
     Ok(())
 }
 
 pub(super) fn add_many(ctx: &mut Context<'_>, args: Args<'_>) -> Outcome {
     if args.len() % 3 != 1 {
-        return Err(Error::WrongArity("ts.madd".into()));
+        return Err(wrong_arity(args));
     }
     // The client repeats the whole command if a linked key is out of reach, so that must show before the first change.
     for key in args.keys() {
@@ -196,7 +191,7 @@ pub(super) fn add_many(ctx: &mut Context<'_>, args: Args<'_>) -> Outcome {
         match sample.and_then(|sample| store(&mut ctx.data, key, Request::Add(sample, None), None)) {
             Ok(time) => {
                 ctx.data.notify("ts.add", key);
-                reply::time(ctx.out, time);
+                reply::unsigned(ctx.out, time);
             }
             Err(error) => ctx.out.error(&as_not_a_series(error)),
         }
@@ -219,30 +214,6 @@ fn step(ctx: &mut Context<'_>, args: Args<'_>, sign: f64, event: &'static str) -
     let request = Request::Increment(Sample { time, value: sign * amount });
     let time = store(&mut ctx.data, key, request, Some(options)).map_err(with_err_code)?;
     ctx.data.notify(event, key);
-    reply::time(ctx.out, time);
+    reply::unsigned(ctx.out, time);
     Ok(())
-}
-
-/// Estimates the work of storing a sample at `time`. Only a late sample or an update makes the rules read samples.
-fn work_at(value: &Value<'_>, time: impl FnOnce(u64) -> Option<u64>) -> usize {
-    let Some(series) = value.view::<Series>().flatten().filter(|series| series.links.is_some()) else {
-        return 0;
-    };
-    let late = series.samples.last().and_then(|last| time(last.time).filter(|time| *time <= last.time));
-    let read = late.map_or(0, |time| rules::samples_in_buckets(series, time));
-    series.rules().len() + read / SAMPLES_PER_ELEMENT
-}
-
-pub(super) fn add_work(args: Args<'_>, value: &Value<'_>) -> usize {
-    work_at(value, |_| parse_time(args.get(2)?))
-}
-
-pub(super) fn add_many_work(args: Args<'_>, value: &Value<'_>) -> usize {
-    let times = (2..args.len()).step_by(3).take(ESTIMATED_TIMES_MAX);
-    work_at(value, |_| times.filter_map(|at| parse_time(args.at(at))).min())
-}
-
-/// Without TIMESTAMP, the clock may still show the time of the newest sample.
-pub(super) fn step_work(args: Args<'_>, value: &Value<'_>) -> usize {
-    work_at(value, |last| WriteOptions::new(args, 3).operand("TIMESTAMP").and_then(parse_time).or(Some(last)))
 }

@@ -1,7 +1,7 @@
 //! TS.CREATE and TS.ALTER, and the options with which other commands create a series.
 
 use crate::change::{Change, Definition};
-use crate::errors::{bare_tsdb, tsdb};
+use crate::errors::{bare_tsdb, tsdb, wrong_arity};
 use crate::labels::Labels;
 use crate::linked;
 use crate::rdb::chunks::Encoding;
@@ -103,11 +103,7 @@ impl<'a> WriteOptions<'a> {
             })?;
         }
         settings.encoding = match self.after("ENCODING") {
-            Some(at) if at == self.args.len() => {
-                return Err(Error::WrongArity(
-                    String::from_utf8_lossy(self.args.at(0)).to_lowercase().into(),
-                ));
-            }
+            Some(at) if at == self.args.len() => return Err(wrong_arity(self.args)),
             Some(at) if self.args.is(at, "COMPRESSED") => Encoding::Compressed,
             Some(at) if self.args.is(at, "UNCOMPRESSED") => Encoding::Uncompressed,
             Some(_) => return Err(tsdb("unknown ENCODING parameter")),

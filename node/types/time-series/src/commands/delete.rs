@@ -1,6 +1,6 @@
 //! TS.DEL.
 
-use super::rules;
+use super::{rules, write_work};
 use crate::change::Change;
 use crate::compaction::can_remove;
 use crate::errors::tsdb;
@@ -39,8 +39,9 @@ pub(super) fn work(args: Args<'_>, value: &Value<'_>) -> usize {
     let (Some(series), Ok(times)) = (value.view::<Series>().flatten(), parse_bounds(args, 2)) else {
         return 0;
     };
-    // The bucket before the range is reopened if the newest samples are removed.
-    let ends = [times.start().saturating_sub(1), *times.start(), *times.end()];
-    let read: usize = ends.into_iter().map(|time| rules::samples_in_buckets(series, time)).sum();
+    // The bucket of the sample before the range is reopened if the newest samples are removed.
+    let before = series.samples.time_before(*times.start()).filter(|_| !series.rules().is_empty());
+    let ends = before.into_iter().chain([*times.start(), *times.end()]);
+    let read: usize = ends.map(|time| write_work::samples_to_recompute(series, &(time..=time))).sum();
     read / SAMPLES_PER_ELEMENT + series.samples.count_max(times) / FREED_PER_ELEMENT
 }

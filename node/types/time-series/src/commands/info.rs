@@ -1,5 +1,6 @@
 //! TS.INFO. Its chunks are those of the RDB form, because samples are stored in other blocks.
 
+use crate::errors::wrong_arity;
 use crate::linked::{self, Live};
 use crate::rdb::chunks;
 use crate::reply;
@@ -8,7 +9,7 @@ use crate::series::Series;
 use capstan_node_datatype::command::work::{self, Value};
 use capstan_node_datatype::command::{Args, Context, Outcome};
 use capstan_node_datatype::erased::Large;
-use capstan_node_datatype::resp::{Error, Reply, Resp};
+use capstan_node_datatype::resp::{Reply, Resp};
 
 fn wants_chunks(args: Args<'_>) -> bool {
     args.len() == 3 && args.is(2, "DEBUG")
@@ -16,7 +17,7 @@ fn wants_chunks(args: Args<'_>) -> bool {
 
 pub(super) fn info(ctx: &mut Context<'_>, args: Args<'_>) -> Outcome {
     if args.len() > 3 {
-        return Err(Error::WrongArity("ts.info".into()));
+        return Err(wrong_arity(args));
     }
     let (key, out) = (args.key(0), &mut *ctx.out);
     linked::read(&mut ctx.data, key)?;
@@ -33,14 +34,14 @@ pub(super) fn info(ctx: &mut Context<'_>, args: Args<'_>) -> Outcome {
         ("chunkCount", chunks::count_estimate(samples, settings.encoding, settings.chunk_bytes.into())),
         ("chunkSize", settings.chunk_bytes.into()),
     ] {
-        reply::time(field(out, name), number);
+        reply::unsigned(field(out, name), number);
     }
     field(out, "chunkType").simple(settings.encoding_name());
     field(out, "duplicatePolicy").simple(settings.policy.name());
     reply::labels(field(out, "labels"), series.labels.iter());
     field(out, "sourceKey").bulk_or_null(links.source.as_deref());
     write_rules(field(out, "rules"), &links.rules);
-    reply::time(field(out, "ignoreMaxTimeDiff"), settings.ignore_ms);
+    reply::unsigned(field(out, "ignoreMaxTimeDiff"), settings.ignore_ms);
     field(out, "ignoreMaxValDiff").double(settings.ignore_difference);
     if wants_chunks(args) {
         field(out, "keySelfName").bulk(key.bytes);
@@ -59,7 +60,7 @@ fn field<'r>(out: &'r mut Reply, name: &str) -> &'r mut Reply {
 }
 
 fn write_rules(out: &mut Reply, rules: &[Rule]) {
-    reply::labels_header(out, rules.len());
+    reply::map_header(out, rules.len());
     for rule in rules {
         if out.resp() == Resp::Two {
             out.array(4);
@@ -68,9 +69,9 @@ fn write_rules(out: &mut Reply, rules: &[Rule]) {
             out.bulk(&rule.destination);
             out.array(3);
         }
-        reply::time(out, rule.grid.duration_ms());
+        reply::unsigned(out, rule.grid.duration_ms());
         out.simple(&rule.aggregator.name().to_ascii_uppercase());
-        reply::time(out, rule.grid.alignment());
+        reply::unsigned(out, rule.grid.alignment());
     }
 }
 
@@ -84,8 +85,8 @@ fn write_chunks(out: &mut Reply, series: &Series) {
         out.map(5);
         field(out, "startTimestamp").int(chunk.start_timestamp);
         field(out, "endTimestamp").int(chunk.end_timestamp);
-        reply::time(field(out, "samples"), chunk.samples);
-        reply::time(field(out, "size"), chunk.size);
+        reply::unsigned(field(out, "samples"), chunk.samples);
+        reply::unsigned(field(out, "size"), chunk.size);
         field(out, "bytesPerSample").double(chunk.bytes_per_sample);
     }
 }

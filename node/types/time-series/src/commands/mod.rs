@@ -9,6 +9,7 @@ mod joined;
 mod read;
 mod read_blocking;
 pub(crate) mod rules;
+mod write_work;
 
 use crate::samples::Direction;
 use arguments::{
@@ -89,7 +90,7 @@ const ADD: Command = Command {
         LABELS,
     ],
     examples: &["TS.ADD <key> <n>500 21.5 ON_DUPLICATE LAST", "TS.ADD <key> 1000 0.25 ON_DUPLICATE SUM"],
-    work: Some(add::add_work),
+    work: Some(write_work::add),
     run: add::add,
     ..Command::DEFAULT
 };
@@ -103,7 +104,7 @@ const MADD: Command = Command {
     summary: "Adds samples to existing time series",
     args: &[Arg::block("ktv", &[KEY, TIMESTAMP, VALUE]).multiple()],
     examples: &["TS.MADD <key> <n>250 1.5 <key>:other <n>250 -2"],
-    work: Some(add::add_many_work),
+    work: Some(write_work::add_many),
     run: add::add_many,
     ..Command::DEFAULT
 };
@@ -125,7 +126,7 @@ const INCRBY: Command = Command {
         LABELS,
     ],
     examples: &["TS.INCRBY <key> 2.5 TIMESTAMP 900000000"],
-    work: Some(add::step_work),
+    work: Some(write_work::step),
     run: add::increment,
     ..ADD
 };

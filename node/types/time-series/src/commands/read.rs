@@ -1,6 +1,6 @@
 //! TS.GET, TS.RANGE and TS.REVRANGE.
 
-use crate::errors::tsdb;
+use crate::errors::{tsdb, wrong_arity};
 use crate::range::{self, Options, Parser};
 use crate::samples::Direction;
 use crate::series::Series;
@@ -11,7 +11,7 @@ use capstan_node_datatype::resp::Error;
 
 pub(super) fn get(ctx: &mut Context<'_>, args: Args<'_>) -> Outcome {
     if args.len() > 3 {
-        return Err(Error::WrongArity("ts.get".into()));
+        return Err(wrong_arity(args));
     }
     let last = linked::read(&mut ctx.data, args.key(0))?.samples.last();
     let latest = match args.get(2) {

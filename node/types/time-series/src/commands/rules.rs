@@ -3,15 +3,14 @@
 use crate::aggregate::Grid;
 use crate::change::Change;
 use crate::compaction::{Compactor, Derived};
-use crate::errors::tsdb;
+use crate::errors::{tsdb, wrong_arity};
+use crate::follower::FollowerPut;
 use crate::linked::{self, Live};
 use crate::range::{parse_aggregation, parse_time};
 use crate::rule::{Links, OpenBucket, Rule};
 use crate::samples::Sample;
 use crate::series::Series;
-use crate::settings::Policy;
 use capstan_node_datatype::command::{Args, Context, Data, Outcome};
-use capstan_node_datatype::resp::Error;
 use capstan_node_datatype::resp::key::Key;
 
 /// The maximum number of rules that commands may give one source.
@@ -19,7 +18,7 @@ pub(crate) const RULES_MAX: usize = 256;
 
 pub(super) fn create(ctx: &mut Context<'_>, args: Args<'_>) -> Outcome {
     if args.len() > 7 || !args.is(3, "AGGREGATION") {
-        return Err(Error::WrongArity("ts.createrule".into()));
+        return Err(wrong_arity(args));
     }
     let aggregation = parse_aggregation(args, 4)?;
     let [aggregator] = aggregation.aggregators[..] else { return Err(tsdb("Unknown aggregation type")) };
@@ -106,9 +105,9 @@ fn change_for(destination: &Series, derived: Derived) -> Option<Change<'static>>
     let sample = match derived {
         Derived::Remove(times) => return Some(Change::Remove { from: *times.start(), to: *times.end() }),
         Derived::Close(sample) | Derived::Put(sample) => sample,
-        Derived::Update(sample) => destination.samples.get(sample.time).map(|_| sample)?,
+        Derived::PutIfPresent(sample) => destination.samples.get(sample.time).map(|_| sample)?,
         // Storing the same value again undoes what a Redis follower has recomputed from the remaining samples.
-        Derived::Fill(sample) => {
+        Derived::PutIfAbsent(sample) => {
             Sample { value: destination.samples.get(sample.time).unwrap_or(sample.value), ..sample }
         }
     };
@@ -119,16 +118,11 @@ fn change_for(destination: &Series, derived: Derived) -> Option<Change<'static>>
     let mut change = Change::put(destination, sample);
     // When Redis fills in a bucket after the newest one, it does not update the destination's last timestamp. TS.ADD
     // would then store a second sample with the same timestamp.
-    if let Change::Put { follower_policy, .. } = &mut change
+    if let Change::Put { on_follower, .. } = &mut change
         && is_recomputed
         && last.is_none_or(|last| last.time < sample.time)
     {
-        *follower_policy = Policy::Block;
+        *on_follower = FollowerPut::DeleteFirst;
     }
     Some(change)
-}
-
-/// Returns at most how many samples the rules of `series` read to recompute their buckets at `time`.
-pub(super) fn samples_in_buckets(series: &Series, time: u64) -> usize {
-    series.rules().iter().map(|rule| series.samples.count_max(rule.grid.bucket(time).times())).sum()
 }

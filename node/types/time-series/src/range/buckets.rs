@@ -98,9 +98,6 @@ struct Walk<'a> {
 
 impl<'a> Walk<'a> {
     fn new(visible: Visible<'a>, options: &'a Options, aggregation: &'a Aggregation, from: u64) -> Self {
-        let has = |aggregator| aggregation.aggregators.contains(&aggregator);
-        let may_report_empty = aggregation.reports_empty || options.width() > 1;
-        let needs_previous = has(Aggregator::Twa) || has(Aggregator::Last) && may_report_empty;
         let count = if options.direction == Direction::Forward { options.count } else { usize::MAX };
         let mut walk = Self {
             visible,
@@ -110,8 +107,8 @@ impl<'a> Walk<'a> {
             rows_max: count.min(VALUES_MAX / options.width() + 1),
             bucket: aggregation.grid.bucket(from),
             accumulators: aggregation.aggregators.iter().copied().map(Accumulator::new).collect(),
-            has_twa: has(Aggregator::Twa),
-            previous: needs_previous.then(|| visible.number_before(from)).flatten(),
+            has_twa: aggregation.aggregators.contains(&Aggregator::Twa),
+            previous: aggregation.needs_previous().then(|| visible.non_nan_before(from)).flatten(),
             next: None,
         };
         walk.enter(walk.bucket);
@@ -172,7 +169,7 @@ impl<'a> Walk<'a> {
         }
         let (start, end) = (self.bucket.start.max(self.options.from), self.bucket.end.min(self.options.to));
         let next = match upcoming.filter(|sample| !sample.value.is_nan()) {
-            None if self.has_twa => self.next_number(),
+            None if self.has_twa => self.next_non_nan(),
             known => known,
         };
         for accumulator in &mut self.accumulators {
@@ -196,10 +193,10 @@ impl<'a> Walk<'a> {
     }
 
     /// Returns the first number after the current bucket's part of the range.
-    fn next_number(&mut self) -> Option<Sample> {
+    fn next_non_nan(&mut self) -> Option<Sample> {
         let time = (self.bucket.end - 1).min(self.options.to);
         let known = self.next.filter(|next| next.is_none_or(|next| next.time > time));
-        *self.next.insert(known.unwrap_or_else(|| self.visible.number_after(time)))
+        *self.next.insert(known.unwrap_or_else(|| self.visible.non_nan_after(time)))
     }
 }
 

@@ -9,9 +9,8 @@ pub(crate) use options::AGGREGATORS_MAX;
 pub(crate) use options::{Options, Parser, parse_aggregation, parse_aggregators, parse_bounds, parse_time};
 pub(crate) use visible::Visible;
 
-use crate::aggregate::Aggregator;
 use crate::errors::tsdb;
-use crate::samples::{Direction, Sample};
+use crate::samples::{Blocks, Direction, Sample};
 use crate::series::Series;
 use capstan_node_datatype::resp::Error;
 use std::ops::ControlFlow;
@@ -56,7 +55,7 @@ impl Rows {
 
 /// Runs a query, and returns its rows in the query's direction. `latest` comes from [`Series::latest`].
 pub(crate) fn rows(series: &Series, latest: Option<Sample>, options: &Options) -> Result<Rows, Error> {
-    let visible = Visible { samples: &series.samples, latest, filter: &options.filter };
+    let visible = Visible { samples: &series.samples, latest, filter: &options.filter, blocks: Blocks::All };
     let rows = match &options.aggregation {
         _ if options.from > options.to => Rows::new(options.width()),
         Some(aggregation) => buckets::rows(visible, options, aggregation)?,
@@ -101,7 +100,7 @@ pub(crate) fn work(series: &Series, options: &Options) -> usize {
     let buckets = usize::try_from(span / aggregation.grid.duration_ms() + 2).unwrap_or(usize::MAX);
     let replied = if aggregation.reports_empty { buckets } else { buckets.min(in_range) };
     // The nearest sample that passes a filter may be anywhere.
-    let seeks_neighbours = aggregation.reports_empty || aggregation.aggregators.contains(&Aggregator::Twa);
+    let seeks_neighbours = aggregation.reports_empty || aggregation.needs_previous();
     let decoded = if is_filtered && seeks_neighbours { series.samples.len() } else { in_range };
     (replied.min(options.count).min(VALUES_MAX) + decoded / SAMPLES_PER_ELEMENT) * options.width()
 }

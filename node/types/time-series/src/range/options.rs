@@ -1,7 +1,7 @@
 //! The options that all range queries share.
 
 use crate::aggregate::{Aggregator, Grid};
-use crate::errors::tsdb;
+use crate::errors::{tsdb, wrong_arity};
 use crate::samples::{Direction, TIME_MAX};
 use capstan_node_datatype::command::Args;
 use capstan_node_datatype::numbers::text::{parse_float, parse_int};
@@ -28,6 +28,15 @@ pub(crate) struct Aggregation {
     pub(crate) grid: Grid,
     pub(crate) bucket_time: BucketTime,
     pub(crate) reports_empty: bool,
+}
+
+impl Aggregation {
+    /// Returns whether a bucket's value can depend on the last sample before the bucket.
+    pub(super) fn needs_previous(&self) -> bool {
+        let may_report_empty = self.reports_empty || self.aggregators.len() > 1;
+        self.aggregators.contains(&Aggregator::Twa)
+            || self.aggregators.contains(&Aggregator::Last) && may_report_empty
+    }
 }
 
 /// The conditions that a sample must meet, apart from the query's range.
@@ -117,10 +126,7 @@ impl<'a> Parser<'a> {
     /// Parses the option at `at`, and returns the position after it. Returns `None` for an unknown word.
     pub(crate) fn option(&mut self, at: usize) -> Result<Option<usize>, Error> {
         let args = self.args;
-        let operand = || {
-            let name = || String::from_utf8_lossy(args.at(0)).to_lowercase();
-            args.get(at + 1).ok_or_else(|| Error::WrongArity(name().into()))
-        };
+        let operand = || args.get(at + 1).ok_or_else(|| wrong_arity(args));
         let operands = if args.is(at, "LATEST") {
             self.options.wants_latest = true;
             0

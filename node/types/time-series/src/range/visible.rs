@@ -1,7 +1,7 @@
 //! The samples that a query sees: those of a series and its LATEST sample, as far as they pass the filter.
 
 use super::options::Filter;
-use crate::samples::{Direction, Run, Sample, Samples, TIME_MAX};
+use crate::samples::{Blocks, Direction, Run, Sample, Samples, TIME_MAX};
 use std::ops::{ControlFlow, RangeInclusive};
 
 static NO_FILTER: Filter = Filter { times: None, values: None };
@@ -12,11 +12,12 @@ pub(crate) struct Visible<'a> {
     /// Newer than all of `samples`.
     pub(super) latest: Option<Sample>,
     pub(super) filter: &'a Filter,
+    pub(super) blocks: Blocks,
 }
 
 impl<'a> Visible<'a> {
     pub(crate) fn all(samples: &'a Samples) -> Self {
-        Self { samples, latest: None, filter: &NO_FILTER }
+        Self { samples, latest: None, filter: &NO_FILTER, blocks: Blocks::All }
     }
 
     /// Like [`Samples::scan`].
@@ -61,12 +62,12 @@ impl<'a> Visible<'a> {
         each: &mut dyn FnMut(Run<'_>) -> ControlFlow<()>,
     ) {
         let Some(latest) = self.latest.filter(|latest| times.contains(&latest.time)) else {
-            return self.samples.scan(times, direction, each);
+            return self.samples.scan_in(self.blocks, times, direction, each);
         };
         let run = Run { times: &[latest.time], values: &[latest.value] };
         let mut flow = if direction == Direction::Backward { each(run) } else { ControlFlow::Continue(()) };
         if flow.is_continue() {
-            self.samples.scan(times, direction, &mut |run| {
+            self.samples.scan_in(self.blocks, times, direction, &mut |run| {
                 flow = each(run);
                 flow
             });
@@ -96,13 +97,18 @@ impl<'a> Visible<'a> {
     }
 
     /// Returns the last sample before `time` that is not NaN.
-    pub(crate) fn number_before(&self, time: u64) -> Option<Sample> {
-        self.find(0..=time.checked_sub(1)?, Direction::Backward, |value| !value.is_nan())
+    pub(crate) fn non_nan_before(&self, time: u64) -> Option<Sample> {
+        self.find_non_nan(0..=time.checked_sub(1)?, Direction::Backward)
     }
 
     /// Returns the first sample after `time` that is not NaN.
-    pub(crate) fn number_after(&self, time: u64) -> Option<Sample> {
+    pub(crate) fn non_nan_after(&self, time: u64) -> Option<Sample> {
         let from = time.checked_add(1).filter(|from| *from <= TIME_MAX)?;
-        self.find(from..=TIME_MAX, Direction::Forward, |value| !value.is_nan())
+        self.find_non_nan(from..=TIME_MAX, Direction::Forward)
+    }
+
+    /// Skips whole blocks of NaNs, so without a filter it decodes only a few blocks.
+    fn find_non_nan(&self, times: RangeInclusive<u64>, direction: Direction) -> Option<Sample> {
+        Self { blocks: Blocks::WithNonNan, ..*self }.find(times, direction, |value| !value.is_nan())
     }
 }

@@ -4,7 +4,6 @@ pub(crate) mod chunks;
 mod rule;
 
 use crate::aggregate::Aggregator;
-use crate::commands::rules::RULES_MAX;
 use crate::labels::Labels;
 use crate::rule::{Links, Rule};
 use crate::samples::{Direction, Sample, TIME_MAX};
@@ -79,14 +78,13 @@ fn read_number(input: &mut Input<'_>) -> Result<u64, FormatError> {
     Some(read_unsigned(input)?).filter(|number| *number <= TIME_MAX).ok_or(INVALID_SETTING)
 }
 
-/// Applies none of the limits of commands, so that every series of Redis loads. The input's size bounds all counts.
+/// Applies none of the limits of commands, so that every series of Redis loads. A count in the input
+/// reserves no memory, so a false one only runs into the input's end. But a byte of LZF can hold hundreds of samples.
 pub(crate) fn read(input: &mut Input<'_>, version: u16) -> Result<Series, FormatError> {
     let _key = read_text(input)?;
     let mut settings = Settings { retention_ms: read_number(input)?, ..Settings::DEFAULT };
     // Old releases accepted any size.
-    let chunk_bytes =
-        read_unsigned(input)?.clamp(Settings::CHUNK_BYTES_MIN.into(), Settings::CHUNK_BYTES_MAX.into());
-    settings.chunk_bytes = chunk_bytes.next_multiple_of(8) as u32;
+    settings.chunk_bytes = chunks::capacity(read_unsigned(input)?) as u32;
     if read_unsigned(input)? & UNCOMPRESSED != 0 {
         settings.encoding = Encoding::Uncompressed;
     }
@@ -108,13 +106,14 @@ pub(crate) fn read(input: &mut Input<'_>, version: u16) -> Result<Series, Format
     let rules = (0..read_unsigned(input)?).map(|_| rule::read(input, version));
     let mut rules = rules.collect::<Result<Vec<_>, _>>()?;
     series.samples = chunks::read(input, settings.encoding)?;
-    rules.iter_mut().take(RULES_MAX).for_each(|rule| rule::refine(rule, &series));
+    rule::refine(&mut rules, &series);
     // Of two rules for one destination, only the first could be found again.
     let mut destinations = std::collections::BTreeSet::new();
     rules.retain(|rule| destinations.insert(rule.destination.clone()));
     rules.shrink_to_fit();
     series.set_links(Links { source, rules });
-    // Redis drops only whole chunks, and hides the other samples that are too old.
+    // Redis drops only whole chunks, and hides the other samples that are too old. The RDB form does not say
+    // which samples were dropped earlier, so any time before the oldest that is kept may have had one.
     series.trim(series.samples.last().map_or(0, |last| settings.oldest_kept(last.time)));
     Ok(series)
 }

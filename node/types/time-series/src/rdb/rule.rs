@@ -2,6 +2,7 @@
 
 use super::{WITH_NAN, read_number};
 use crate::aggregate::{Accumulator, Aggregator, Area, Bucket, Grid, State};
+use crate::commands::rules::RULES_MAX;
 use crate::compaction::accumulate;
 use crate::rule::{OpenBucket, Rule};
 use crate::samples::{Sample, TIME_MAX};
@@ -14,6 +15,10 @@ use capstan_node_datatype::rdb::module::{
 
 /// The start of the open bucket of a rule that has seen no sample.
 const NO_BUCKET: u64 = u64::MAX;
+/// How often [`refine`] may read the whole series: once for each aggregator that keeps a variance.
+const REFINING_PASSES: usize = 4;
+/// The number of samples that [`refine`] may read, however short the series is.
+const REFINING_BUDGET_MIN: usize = 16_384;
 const INVALID_RULE: FormatError = FormatError::Corrupt("invalid compaction rule");
 
 pub(super) fn write(rule: &Rule, version: u16, out: &mut Vec<u8>) {
@@ -122,13 +127,21 @@ fn read_accumulator(
     Ok(Accumulator { aggregator, count: count.min(TIME_MAX), state })
 }
 
-/// Recomputes a variance from the samples of `source`, if that has exactly those that the rule has counted. The sum of
-/// squares in the RDB form has lost the precision of large values.
-pub(super) fn refine(rule: &mut Rule, source: &Series) {
-    if let Some(open @ OpenBucket { accumulator: Accumulator { state: State::Spread { .. }, .. }, .. }) =
-        &mut rule.open
-    {
-        let exact = accumulate(source, rule.aggregator, rule.grid.bucket(open.start));
+/// Recomputes each variance from the samples of `source`, if that has exactly those that the rule has counted. The sum of
+/// squares in the RDB form has lost the precision of large values. All rules share one budget of samples, and a rule
+/// that exceeds it keeps the loaded state.
+pub(super) fn refine(rules: &mut [Rule], source: &Series) {
+    let mut budget = source.samples.len().saturating_mul(REFINING_PASSES).max(REFINING_BUDGET_MIN);
+    for rule in rules.iter_mut().take(RULES_MAX) {
+        let Some(open) =
+            rule.open.as_mut().filter(|open| matches!(open.accumulator.state, State::Spread { .. }))
+        else {
+            continue;
+        };
+        let bucket = rule.grid.bucket(open.start);
+        let Some(rest) = budget.checked_sub(source.samples.count_max(bucket.times())) else { continue };
+        budget = rest;
+        let exact = accumulate(source, rule.aggregator, bucket);
         if exact.count == open.accumulator.count {
             open.accumulator = exact;
         }

@@ -43,6 +43,8 @@ pub(super) struct Block {
     pub(super) last_time: u64,
     /// Number of samples. `bytes` can have further ones before them, which have been removed.
     len: u32,
+    /// Whether a value was not NaN when the block was sealed.
+    pub(super) may_have_non_nan: bool,
     encoding: Encoding,
     bytes: Box<[u8]>,
 }
@@ -59,8 +61,16 @@ impl Block {
             }
         }
         let (first, last_time) = (samples[0], samples[samples.len() - 1].time);
+        let may_have_non_nan = samples.iter().any(|sample| !sample.value.is_nan());
         // Copied, because an allocation that shrinks in place keeps its size class.
-        Self { first, last_time, len: samples.len() as u32, encoding, bytes: bytes.as_slice().into() }
+        Self {
+            first,
+            last_time,
+            len: samples.len() as u32,
+            may_have_non_nan,
+            encoding,
+            bytes: bytes.as_slice().into(),
+        }
     }
 
     pub(super) const fn len(&self) -> usize {

@@ -9,6 +9,13 @@
 //! | The number of exceptions | varint |
 //! | The width of their high bits, only with exceptions | byte |
 //! | Their positions, their signed high bits, and all offsets | three arrays of [`bits`] |
+//!
+//! The column does not store its length. It has an offset for each integer, or for each delta, of which there is one
+//! fewer. A delta is an integer minus the one before it. A position is the index of an offset, counted from 0, in as
+//! many bits as the highest index needs. High bits are zigzag-coded, like a signed [`varint`]. Each array ends on a
+//! whole byte, and takes no bytes if its width is 0. No width exceeds 64.
+//!
+//! An integer or delta is `base + offset + (high bits << width)`. The high bits are 0 unless it is an exception.
 
 use super::{bits, varint};
 
@@ -16,9 +23,9 @@ const DELTAS: u8 = 0x80;
 /// Number of integers whose median stands for that of all.
 const MEDIAN_PROBES: usize = 9;
 
-/// A choice of base and width.
+/// How a column stores its integers: each as an offset of `width` bits from `base`.
 #[derive(Clone, Copy)]
-struct Frame {
+struct BaseAndWidth {
     base: u64,
     width: u32,
     /// The estimated size of the offsets and the exceptions.
@@ -26,8 +33,8 @@ struct Frame {
     has_exceptions: bool,
 }
 
-impl Frame {
-    /// Returns the narrowest frame without exceptions.
+impl BaseAndWidth {
+    /// Returns the narrowest choice without exceptions.
     fn around(numbers: impl Iterator<Item = u64>, count: usize) -> Self {
         let extend = |(min, max): (i64, i64), number: i64| (min.min(number), max.max(number));
         let (min, max) = numbers.map(u64::cast_signed).fold((i64::MAX, i64::MIN), extend);
@@ -35,7 +42,7 @@ impl Frame {
         Self { base: base.cast_unsigned(), width, cost_bits: count * width as usize, has_exceptions: false }
     }
 
-    /// Returns a frame that makes exceptions of the integers far from the median, if that saves space.
+    /// Returns a choice that makes exceptions of the integers far from the median, if that saves space.
     fn choose(numbers: &[u64]) -> Self {
         let count = numbers.len();
         let whole = Self::around(numbers.iter().copied(), count);
@@ -89,12 +96,12 @@ fn position_width(count: usize) -> u32 {
 
 /// Appends `numbers` or their deltas, whichever are smaller.
 pub(super) fn encode(numbers: &[u64], out: &mut Vec<u8>) {
-    let plain = Frame::choose(numbers);
+    let plain = BaseAndWidth::choose(numbers);
     if plain.cost_bits > 0 {
         let deltas = deltas(numbers);
-        let frame = Frame::choose(&deltas);
-        if frame.cost_bits < plain.cost_bits {
-            return write_deltas(numbers, &deltas, frame, out);
+        let choice = BaseAndWidth::choose(&deltas);
+        if choice.cost_bits < plain.cost_bits {
+            return write_deltas(numbers, &deltas, choice, out);
         }
     }
     out.push(plain.width as u8);
@@ -104,17 +111,17 @@ pub(super) fn encode(numbers: &[u64], out: &mut Vec<u8>) {
 /// Appends the deltas of `numbers`.
 pub(super) fn encode_ascending(numbers: &[u64], out: &mut Vec<u8>) {
     let deltas = deltas(numbers);
-    write_deltas(numbers, &deltas, Frame::choose(&deltas), out);
+    write_deltas(numbers, &deltas, BaseAndWidth::choose(&deltas), out);
 }
 
 fn deltas(numbers: &[u64]) -> Vec<u64> {
     numbers.array_windows().map(|[before, after]| after.wrapping_sub(*before)).collect()
 }
 
-fn write_deltas(numbers: &[u64], deltas: &[u64], frame: Frame, out: &mut Vec<u8>) {
-    out.push(frame.width as u8 | DELTAS);
+fn write_deltas(numbers: &[u64], deltas: &[u64], choice: BaseAndWidth, out: &mut Vec<u8>) {
+    out.push(choice.width as u8 | DELTAS);
     varint::write(varint::zigzag(numbers.first().copied().unwrap_or(0)), out);
-    frame.write(deltas, out);
+    choice.write(deltas, out);
 }
 
 /// An array of [`bits`].

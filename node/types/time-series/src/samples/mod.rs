@@ -1,5 +1,5 @@
 //! The samples of one series, in the order of their timestamps. No method's result depends on how they are
-//! divided into blocks, except `memory` and `count_max`.
+//! divided into blocks, except `memory`, `count_max`, `reaches_sealed` and `scan_in`.
 //!
 //! Most samples are in sealed blocks, which are compressed and must be encoded again for any change. The few
 //! at either end are loose, that is, uncompressed. So appends, updates of the last sample, retention and a
@@ -17,6 +17,8 @@ pub(crate) mod tests;
 mod values;
 mod varint;
 mod write;
+
+pub(crate) use read::Blocks;
 
 use crate::rdb::chunks::Encoding;
 use capstan_node_datatype::memory::{Relocator, allocation_size};
@@ -52,7 +54,7 @@ impl Run<'_> {
         Self { times: &self.times[indexes.clone()], values: &self.values[indexes] }
     }
 
-    /// Returns the part at `times`, which is not empty.
+    /// Returns the part at `times`. The range `times` must not be empty.
     fn within(self, times: &RangeInclusive<u64>) -> Self {
         let start = self.times.partition_point(|time| time < times.start());
         self.slice(start..self.times.partition_point(|time| time <= times.end()))
@@ -109,7 +111,7 @@ impl Samples {
     }
 }
 
-/// Returns the indexes of the `samples` at `times`, which is not empty.
+/// Returns the indexes of the `samples` at `times`. The range `times` must not be empty.
 fn indexes_at(samples: &[Sample], times: &RangeInclusive<u64>) -> Range<usize> {
     let start = samples.partition_point(|sample| sample.time < *times.start());
     start..samples.partition_point(|sample| sample.time <= *times.end())

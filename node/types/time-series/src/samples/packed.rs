@@ -1,6 +1,7 @@
 //! The compact form of a run of samples, in sealed blocks and in the log. It is a stored format: the number
 //! of samples as a [`varint`], and unless that is zero, the [`values`] and a [`column`](mod@column) of
-//! timestamps.
+//! timestamps. There are at most [`SAMPLES_MAX`] samples, and nothing follows them. The timestamps are in
+//! milliseconds, strictly ascending, and at most [`TIME_MAX`].
 
 use super::column::{self, Column};
 use super::{Run, Sample, TIME_MAX, values, varint};

@@ -6,7 +6,41 @@ use std::ops::{ControlFlow, RangeInclusive};
 
 type Visitor<'a> = dyn FnMut(Run<'_>) -> ControlFlow<()> + 'a;
 
+/// The sealed blocks that a scan decodes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Blocks {
+    All,
+    /// Skips the blocks that have only NaNs. Other NaNs are still passed on.
+    WithNonNan,
+}
+
 impl Samples {
+    /// Returns the newest timestamp before `time`. Decodes at most one block, and only if `time` lies within it.
+    pub(crate) fn time_before(&self, time: u64) -> Option<u64> {
+        self.first().filter(|first| first.time < time)?;
+        let loose = |samples: &[Sample]| Some(samples.iter().take_while(|it| it.time < time).last()?.time);
+        let blocks = self.sealed.blocks();
+        if blocks.front().is_none_or(|block| time <= block.first.time) {
+            return loose(&self.newest).or_else(|| loose(&self.oldest));
+        }
+        loose(&self.newest).or_else(|| {
+            let block = blocks.range(self.sealed.overlapping(&(0..=time - 1))).next_back()?;
+            if block.last_time < time {
+                return Some(block.last_time);
+            }
+            block.decode(&mut Buffer::new()).within(&(0..=time - 1)).times.last().copied()
+        })
+    }
+
+    /// Returns whether a sample at one of `times` may belong in a sealed block, which storing it would encode again.
+    pub(crate) fn reaches_sealed(&self, times: &RangeInclusive<u64>) -> bool {
+        let blocks = self.sealed.blocks();
+        blocks
+            .front()
+            .zip(blocks.back())
+            .is_some_and(|(first, last)| *times.start() <= last.last_time && first.first.time <= *times.end())
+    }
+
     pub(crate) fn get(&self, time: u64) -> Option<f64> {
         let last = self.last()?;
         if time >= last.time {
@@ -51,13 +85,24 @@ impl Samples {
     /// Calls `each` with the samples at `times`. The runs come in `direction`, and each is in ascending
     /// order.
     pub(crate) fn scan(&self, times: RangeInclusive<u64>, direction: Direction, each: &mut Visitor<'_>) {
+        self.scan_in(Blocks::All, times, direction, each);
+    }
+
+    /// Like [`Self::scan`], but may skip blocks.
+    pub(crate) fn scan_in(
+        &self,
+        wanted: Blocks,
+        times: RangeInclusive<u64>,
+        direction: Direction,
+        each: &mut Visitor<'_>,
+    ) {
         let (before, after) = match direction {
             Direction::Forward => (&self.oldest, &self.newest),
             Direction::Backward => (&self.newest, &self.oldest),
         };
         if !times.is_empty()
             && scan_loose(before, &times, each).is_continue()
-            && self.scan_sealed(&times, direction, each).is_continue()
+            && self.scan_sealed(wanted, &times, direction, each).is_continue()
         {
             _ = scan_loose(after, &times, each);
         }
@@ -65,14 +110,16 @@ impl Samples {
 
     fn scan_sealed(
         &self,
+        wanted: Blocks,
         times: &RangeInclusive<u64>,
         direction: Direction,
         each: &mut Visitor<'_>,
     ) -> ControlFlow<()> {
-        let mut blocks = self.sealed.blocks().range(self.sealed.overlapping(times));
+        let blocks = self.sealed.blocks().range(self.sealed.overlapping(times));
         if blocks.len() == 0 {
             return ControlFlow::Continue(());
         }
+        let mut blocks = blocks.filter(|block| wanted == Blocks::All || block.may_have_non_nan);
         let mut buffer = Buffer::new();
         let visit = |block: &Block| {
             let run = block.decode(&mut buffer);

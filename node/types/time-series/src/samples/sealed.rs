@@ -41,7 +41,7 @@ impl Sealed {
         self.blocks.partition_point(|block| block.last_time < time)
     }
 
-    /// Returns the indexes of the blocks whose bounds overlap `times`, which is not empty.
+    /// Returns the indexes of the blocks whose bounds overlap `times`. That range must not be empty.
     pub(super) fn overlapping(&self, times: &RangeInclusive<u64>) -> Range<usize> {
         self.index_of(*times.start())..self.blocks.partition_point(|block| block.first.time <= *times.end())
     }
@@ -101,7 +101,7 @@ impl Sealed {
         result
     }
 
-    /// Removes the samples at `times`, which is not empty.
+    /// Removes the samples at `times`. That range must not be empty.
     pub(super) fn remove(&mut self, times: &RangeInclusive<u64>) {
         let Range { mut start, mut end } = self.overlapping(times);
         if start == end {

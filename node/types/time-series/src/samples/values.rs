@@ -1,13 +1,15 @@
-//! Turns doubles into columns of integers, and back bit for bit. Two bytes, a form and its parameter, precede
-//! the columns.
+//! Turns doubles into [`column`](mod@column)s of integers, and back bit for bit. Two bytes, a form and its
+//! parameter, precede the columns. Each column has one integer for each value. Arithmetic on bits wraps.
 //!
-//! * [`DECIMAL`] has an exponent and two columns. A value is the integer in the first column divided by that
-//!   power of ten, as in ALP (Afroozeh et al., 2023). The second column is added to the quotient's bits. It
-//!   is mostly zero, and corrects whatever is not such a decimal: rounding errors of sums, NaN, -0.0.
-//! * [`BITS`] has the number of trailing zeros that all values share, and a column of their other bits. The
-//!   column's base removes the leading bits that they share.
-//! * [`SIGNED_BITS`] is the same with the sign moved to the lowest bit, so that values of both signs are
-//!   close.
+//! * Form 0, [`DECIMAL`], has an exponent of at most 18 and two columns. A value is the signed integer in the first
+//!   column, as a double, divided by that power of ten, as in ALP (Afroozeh et al., 2023). The second column is added
+//!   to the quotient's bits. It is mostly zero, and corrects whatever is not such a decimal: rounding errors of sums,
+//!   NaN, -0.0.
+//! * Form 1, [`BITS`], has a shift of at most 52, which is the number of trailing zeros that all values share, and one
+//!   column. A value's bits are `integer << shift`. The column's base removes the leading bits that they share.
+//! * Form 2, [`SIGNED_BITS`], also has a shift and one column. The sign is in an integer's lowest bit, so that values
+//!   of both signs are close, and the top bit is flipped. A value's bits are
+//!   `((integer ^ (1 << 63)) >> 1 << shift) | (integer << 63)`, where `>>` shifts in a zero.
 
 use super::column::{self, Column};
 use super::{Sample, bits, varint};

@@ -1,4 +1,5 @@
 //! Integers of variable length: seven bits in each byte, lowest first, with the top bit set if more follow.
+//! A varint has at most ten bytes. A signed varint is the varint of the integer's [`zigzag`] code.
 
 pub(super) fn write(mut number: u64, out: &mut Vec<u8>) {
     while number >= 0x80 {

@@ -3,7 +3,7 @@
 use super::row::RowReader;
 use super::shown_labels::{self, ShownLabels};
 use crate::aggregate::{Accumulator, Aggregator};
-use crate::errors::tsdb;
+use crate::errors::{tsdb, wrong_arity};
 use crate::range::Options;
 use crate::reply;
 use crate::samples::{Direction, Sample};
@@ -29,7 +29,7 @@ impl Grouping {
     /// Parses `GROUPBY label REDUCE reducer` at `at`, which must end the command.
     pub(super) fn parse(args: Args<'_>, at: usize) -> Result<Self, Error> {
         if args.len() != at + 4 || !args.is(at + 2, "REDUCE") {
-            return Err(Error::WrongArity(String::from_utf8_lossy(args.at(0)).to_lowercase().into()));
+            return Err(wrong_arity(args));
         }
         let reducer = Aggregator::from_name(args.at(at + 3))
             .filter(|reducer| !matches!(reducer, Aggregator::First | Aggregator::Last | Aggregator::Twa));
@@ -53,7 +53,7 @@ impl Grouping {
             group.keys.push(key);
             group.samples.extend(row.samples(1)?.map(|sample| sample.first_value()));
         }
-        super::begin_reply(out, groups.len());
+        reply::map_header(out, groups.len());
         for (value, Group { keys, samples }) in groups {
             super::begin_entry(out, &[&self.label, &b"="[..], value].concat(), 2);
             let (reducer, sources) = (self.reducer.name().as_bytes(), keys.join(&b','));

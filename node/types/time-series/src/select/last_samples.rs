@@ -3,6 +3,9 @@
 use super::filter::Filter;
 use super::row::{self, RowReader};
 use super::shown_labels::{self, ShownLabels};
+use crate::errors::wrong_arity;
+use crate::reply;
+use crate::series::Series;
 use capstan_node_datatype::command::selection::{FindLinked, Label, Row, Selection};
 use capstan_node_datatype::command::{Args, Outcome};
 use capstan_node_datatype::erased::AnyValue;
@@ -20,7 +23,7 @@ pub(super) fn mget(args: Args<'_>) -> Result<Box<dyn Selection>, Error> {
     let (mut shown, mut wants_latest, mut at) = (ShownLabels::None, false, 1);
     while !args.is(at, "FILTER") {
         if at >= args.len() {
-            return Err(Error::WrongArity("ts.mget".into()));
+            return Err(wrong_arity(args));
         }
         wants_latest |= args.is(at, "LATEST");
         at = shown.parse_option(args, at)?.unwrap_or(at + 1);
@@ -41,8 +44,8 @@ impl Selection for LastSamples {
         self.wants_latest
     }
 
-    fn work(&self, _: AnyValue<'_>) -> usize {
-        2
+    fn work(&self, value: AnyValue<'_>) -> usize {
+        2 + Series::of(value).map_or(0, |series| self.shown.work(series))
     }
 
     fn write_row(
@@ -52,7 +55,7 @@ impl Selection for LastSamples {
         linked: FindLinked<'_, '_>,
         out: &mut Vec<u8>,
     ) -> Outcome {
-        let series = super::series_of(value).ok_or(Error::WrongType)?;
+        let series = Series::of(value).ok_or(Error::WrongType)?;
         self.shown.put(value, out);
         let latest = self.wants_latest.then(|| super::latest(key, series, linked)).flatten();
         if let Some(sample) = latest.or_else(|| series.samples.last()) {
@@ -62,7 +65,7 @@ impl Selection for LastSamples {
     }
 
     fn reply(&self, rows: &[Row], out: &mut Reply) -> Outcome {
-        super::begin_reply(out, rows.len());
+        reply::map_header(out, rows.len());
         for Row { key, bytes } in rows {
             let mut row = RowReader(bytes);
             super::begin_entry(out, key, 0);

@@ -16,24 +16,11 @@ pub(crate) use rows::{MGET, MRANGE, MREVRANGE, QUERYINDEX, QUERYLABELS};
 use crate::samples::Sample;
 use crate::series::Series;
 use capstan_node_datatype::command::selection::FindLinked;
-use capstan_node_datatype::erased::AnyValue;
 use capstan_node_datatype::resp::{Reply, Resp};
-
-fn series_of(value: AnyValue<'_>) -> Option<&Series> {
-    value.view::<Series>().flatten()
-}
 
 /// Returns the open bucket of the rule whose destination is `series`, which is stored at `key`.
 fn latest(key: &[u8], series: &Series, linked: FindLinked<'_, '_>) -> Option<Sample> {
-    series.latest(key, series_of(linked(series.source()?)?)?)
-}
-
-/// Begins a reply with `len` series or groups.
-fn begin_reply(out: &mut Reply, len: usize) {
-    match out.resp() {
-        Resp::Two => out.array(len),
-        Resp::Three => out.map(len),
-    }
+    series.latest(key, Series::of(linked(series.source()?)?)?)
 }
 
 /// Begins the entry of one series or group. Its labels and its samples must follow, and between them in RESP3 as many

@@ -2,7 +2,7 @@
 
 use super::filter::Filter;
 use super::row::{self, RowReader};
-use crate::errors::tsdb;
+use crate::errors::{tsdb, wrong_arity};
 use capstan_node_datatype::command::selection::{FindLinked, Label, Row, Selection};
 use capstan_node_datatype::command::{Args, Outcome};
 use capstan_node_datatype::erased::AnyValue;
@@ -31,7 +31,7 @@ pub(super) fn query_labels(args: Args<'_>) -> Result<Box<dyn Selection>, Error> 
     let (listed, filter_at) = if args.is(1, "LABELS") {
         (Listed::LabelNames, 2)
     } else if args.is(1, "VALUES") {
-        let name = args.get(2).ok_or_else(|| Error::WrongArity("ts.querylabels".into()))?;
+        let name = args.get(2).ok_or_else(|| wrong_arity(args))?;
         (Listed::Values(name.to_vec()), 3)
     } else {
         return Err(tsdb("unknown subtype, must be one of LABELS|VALUES"));

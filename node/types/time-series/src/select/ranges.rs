@@ -6,7 +6,9 @@ use super::row::{self, RowReader};
 use super::shown_labels::{self, ShownLabels};
 use crate::errors::tsdb;
 use crate::range::{self, Options, Parser};
+use crate::reply;
 use crate::samples::Direction;
+use crate::series::Series;
 use capstan_node_datatype::command::selection::{FindLinked, Label, Row, Selection};
 use capstan_node_datatype::command::{Args, Outcome};
 use capstan_node_datatype::erased::AnyValue;
@@ -28,8 +30,9 @@ struct Ranges {
 pub(super) fn parse(args: Args<'_>, direction: Direction) -> Result<Box<dyn Selection>, Error> {
     let mut parser = Parser::new(args, 1, direction)?;
     let (mut shown, mut excludes_empty, mut at) = (ShownLabels::None, false, 3);
+    let last_filter_at = (at..args.len()).rfind(|at| args.is(*at, "FILTER"));
     while at < args.len() && !args.is(at, "FILTER") {
-        if args.is(at, "GROUPBY") && (at..args.len()).any(|later| args.is(later, "FILTER")) {
+        if args.is(at, "GROUPBY") && last_filter_at > Some(at) {
             return Err(tsdb("GROUPBY should always come after filter"));
         }
         excludes_empty |= args.is(at, "EXCLUDEEMPTY");
@@ -75,8 +78,8 @@ impl Selection for Ranges {
     }
 
     fn work(&self, value: AnyValue<'_>) -> usize {
-        super::series_of(value)
-            .map_or(0, |series| range::work(series, &self.options))
+        Series::of(value)
+            .map_or(0, |series| range::work(series, &self.options).saturating_add(self.shown.work(series)))
             .saturating_add(SERIES_WORK)
     }
 
@@ -89,7 +92,7 @@ impl Selection for Ranges {
         linked: FindLinked<'_, '_>,
         out: &mut Vec<u8>,
     ) -> Outcome {
-        let series = super::series_of(value).ok_or(Error::WrongType)?;
+        let series = Series::of(value).ok_or(Error::WrongType)?;
         let latest = self.options.wants_latest.then(|| super::latest(key, series, linked)).flatten();
         let samples = range::rows(series, latest, &self.options)?;
         match &self.grouping {
@@ -111,7 +114,7 @@ impl Selection for Ranges {
         }
         let aggregators = self.options.aggregation.as_ref().map_or(&[][..], |it| &it.aggregators);
         let included = rows.iter().filter(|row| !row.bytes.is_empty());
-        super::begin_reply(out, included.clone().count());
+        reply::map_header(out, included.clone().count());
         for Row { key, bytes } in included {
             let mut row = RowReader(bytes);
             super::begin_entry(out, key, 1);

@@ -48,7 +48,7 @@ impl RowSample<'_> {
 
     pub(super) fn reply(self, out: &mut Reply) {
         out.array(self.0.len());
-        reply::time(out, self.time());
+        reply::unsigned(out, self.time());
         self.0.iter().skip(1).for_each(|bits| reply::value(out, f64::from_le_bytes(*bits)));
     }
 }

@@ -1,6 +1,7 @@
 //! The rows of the commands that select series by their labels.
 
 use super::{last_samples, names, ranges};
+use crate::commands::arguments::{self, AGGREGATION, COUNT, FILTER_BY_TS, FILTER_BY_VALUE, FROM, TO};
 use crate::samples::Direction;
 use capstan_node_datatype::command::{Arg, Command, Flags, Keys};
 
@@ -11,32 +12,21 @@ const SELECTION: Command = Command {
     ..Command::DEFAULT
 };
 
-const LATEST: Arg = Arg::word("latest", "LATEST").since("1.8.0").optional();
+const LATEST: Arg = arguments::LATEST.since("1.8.0");
 const FILTER: Arg = Arg::string("filter-expression").with_token("FILTER").multiple();
 const SHOWN_LABELS: Arg = Arg::one_of(
     "labels",
     &[Arg::word("withlabels", "WITHLABELS"), Arg::string("label").with_token("SELECTED_LABELS").multiple()],
 )
 .optional();
-const AGGREGATION: Arg = Arg::block(
-    "aggregation",
-    &[
-        Arg::string("align").with_token("ALIGN").optional(),
-        Arg::string("aggregators").with_token("AGGREGATION"),
-        Arg::integer("bucket-duration"),
-        Arg::string("bucket-timestamp").with_token("BUCKETTIMESTAMP").optional(),
-        Arg::word("empty", "EMPTY").optional(),
-    ],
-)
-.optional();
 const RANGE_ARGS: &[Arg] = &[
-    Arg::string("from-timestamp"),
-    Arg::string("to-timestamp"),
+    FROM,
+    TO,
     LATEST,
-    Arg::integer("timestamp").with_token("FILTER_BY_TS").multiple().optional(),
-    Arg::block("values", &[Arg::string("min"), Arg::string("max")]).with_token("FILTER_BY_VALUE").optional(),
+    FILTER_BY_TS,
+    FILTER_BY_VALUE,
     SHOWN_LABELS,
-    Arg::integer("count").with_token("COUNT").optional(),
+    COUNT,
     AGGREGATION,
     Arg::word("excludeempty", "EXCLUDEEMPTY").since("8.10.0").optional(),
     FILTER,

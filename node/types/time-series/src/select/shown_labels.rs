@@ -3,6 +3,7 @@
 use super::row::{self, RowReader};
 use crate::errors::tsdb;
 use crate::reply;
+use crate::series::Series;
 use capstan_node_datatype::command::selection::Label;
 use capstan_node_datatype::command::{Args, Outcome};
 use capstan_node_datatype::erased::AnyValue;
@@ -10,6 +11,8 @@ use capstan_node_datatype::resp::{Error, Reply};
 
 /// The maximum number of names after SELECTED_LABELS.
 const SELECTED_MAX: usize = 128;
+/// The number of names that can be compared in the time of one element of work.
+const COMPARISONS_PER_ELEMENT: usize = 32;
 /// The options that end the names after SELECTED_LABELS.
 const ENDING_OPTIONS: [&str; 9] = [
     "FILTER",
@@ -76,6 +79,14 @@ impl ShownLabels {
         }
     }
 
+    /// Estimates the work of searching the labels of `series` for the selected names.
+    pub(super) fn work(&self, series: &Series) -> usize {
+        match self {
+            Self::None | Self::All => 0,
+            Self::Selected(names) => names.len() * series.labels.len() / COMPARISONS_PER_ELEMENT,
+        }
+    }
+
     /// Appends the shown labels of `series` to a row.
     pub(super) fn put(&self, series: AnyValue<'_>, out: &mut Vec<u8>) {
         let mut labels = Vec::new();
@@ -94,7 +105,7 @@ impl ShownLabels {
 /// Writes the labels that [`ShownLabels::put`] has put into `row`.
 pub(super) fn reply_from_row(row: &mut RowReader<'_>, out: &mut Reply) -> Outcome {
     let count = row.number()?;
-    reply::labels_header(out, count);
+    reply::map_header(out, count);
     for _ in 0..count {
         reply::label(out, row.text()?, row.optional_text()?);
     }
@@ -102,6 +113,6 @@ pub(super) fn reply_from_row(row: &mut RowReader<'_>, out: &mut Reply) -> Outcom
 }
 
 pub(super) fn reply_with_labels(out: &mut Reply, labels: &[ShownLabel<'_>]) {
-    reply::labels_header(out, labels.len());
+    reply::map_header(out, labels.len());
     labels.iter().for_each(|(name, value)| reply::label(out, name, *value));
 }

@@ -5,6 +5,7 @@ mod model;
 mod recorded;
 mod replies;
 mod rules;
+mod work;
 
 use crate::TIME_SERIES;
 use crate::series::Series;

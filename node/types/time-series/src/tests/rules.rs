@@ -112,7 +112,7 @@ fn an_update_opens_the_newest_bucket_of_a_new_rule() {
 }
 
 #[test]
-fn a_closed_bucket_keeps_its_aggregate_once_retention_has_dropped_a_sample() {
+fn a_closed_bucket_keeps_its_aggregate_once_retention_has_dead_links_a_sample() {
     check_script(
         &mut with_rule("sum"),
         "TS.ALTER raw RETENTION 8
@@ -125,7 +125,36 @@ fn a_closed_bucket_keeps_its_aggregate_once_retention_has_dropped_a_sample() {
 }
 
 #[test]
-fn an_open_bucket_is_amended_if_retention_has_dropped_a_sample() {
+fn a_bucket_is_recomputed_if_retention_has_dropped_only_older_samples() {
+    for (aggregator, writes, expected) in [
+        ("first", "raw 900 1 raw 1500 2 raw 1450 3", "+3"),
+        ("sum", "raw 900 1 raw 1950 2 raw 2010 3 raw 1950 7", "+7"),
+    ] {
+        check_script(
+            &mut sandbox(),
+            &format!(
+                "TS.CREATE raw RETENTION 100 DUPLICATE_POLICY LAST
+                 TS.CREATE out
+                 TS.CREATERULE raw out AGGREGATION {aggregator} 1000
+                 TS.MADD {writes}
+                 TS.RANGE out 1000 1000 LATEST => *1 *2 :1000 {expected}"
+            ),
+        );
+    }
+}
+
+#[test]
+fn a_loaded_series_assumes_that_retention_has_cut_its_oldest_bucket() {
+    let mut sandbox = with_rule("sum");
+    check_script(&mut sandbox, "TS.ALTER raw RETENTION 8\nTS.MADD raw 1 100 raw 7 1 raw 12 2");
+    let loaded = OwnedValue::from_rdb(&TIME_SERIES, &sandbox.value(b"raw").unwrap().to_rdb());
+    sandbox.set_value(b"raw", loaded.ok());
+    assert!(sandbox.run_line("TS.DEL raw 7 7").contains("beyond the series retention"));
+    check_script(&mut sandbox, "TS.ADD raw 8 1\nTS.RANGE out - + => *1 *2 :0 +101");
+}
+
+#[test]
+fn an_open_bucket_is_amended_if_retention_has_dead_links_a_sample() {
     for aggregator in ["sum", "avg", "count", "first", "last", "max", "var.s", "twa", "countall"] {
         let [trimmed, whole] = [4, 0].map(|retention| {
             let mut sandbox = with_rule(aggregator);

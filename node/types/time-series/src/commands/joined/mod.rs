@@ -5,7 +5,7 @@ mod tests;
 
 use super::arguments::{COUNT, FILTER_BY_TS, FILTER_BY_VALUE, FROM, KEY, LATEST, TO};
 use crate::aggregate::Aggregator;
-use crate::errors::{no_such_key, tsdb};
+use crate::errors::{no_such_key, tsdb, wrong_arity};
 use crate::range::{self, Options, Parser, Rows, VALUES_MAX, parse_aggregation, parse_aggregators};
 use crate::samples::Direction;
 use crate::series::Series;
@@ -102,7 +102,7 @@ fn parse_key_count(args: Args<'_>) -> Result<usize, Error> {
         parse_int(args.at(1)).and_then(|count| usize::try_from(count).ok()).filter(|count| *count > 0);
     let count = count.ok_or_else(|| tsdb("numkeys must be a positive integer"))?;
     if count > args.len().saturating_sub(4) {
-        return Err(Error::WrongArity(String::from_utf8_lossy(args.at(0)).to_lowercase().into()));
+        return Err(wrong_arity(args));
     }
     if count > KEYS_MAX {
         return Err(tsdb(format_args!("too many keys: the limit is {KEYS_MAX}")));
@@ -170,7 +170,7 @@ fn write_rows(out: &mut Reply, times: &[u64], results: &[Rows], width: usize) {
     out.array(times.len());
     for &time in times {
         out.array(2);
-        reply::time(out, time);
+        reply::unsigned(out, time);
         out.array(width);
         for (own_width, column) in &mut columns {
             match column.next_if(|(own_time, _)| *own_time == time) {
@@ -187,8 +187,12 @@ fn estimate(args: Args<'_>, value: &work::Value<'_>, direction: Direction) -> us
     if args.key_count().saturating_mul(args.len()) > work::LARGE {
         return work::LARGE;
     }
-    let (Ok(query), Some(Some(series))) = (Query::parse(args, direction), value.view::<Series>()) else {
+    let (Ok(mut query), Some(Some(series))) = (Query::parse(args, direction), value.view::<Series>()) else {
         return 0;
     };
+    // It is unknown which list of aggregators belongs to this series.
+    if let Some(aggregation) = &mut query.options.aggregation {
+        aggregation.aggregators = query.aggregators.concat();
+    }
     (range::work(series, &query.options) / query.options.width()).saturating_mul(query.width)
 }

@@ -4,7 +4,7 @@
 mod tests;
 
 use super::arguments::{KEY, TIMESTAMP};
-use crate::errors::bare_tsdb;
+use crate::errors::{bare_tsdb, wrong_arity};
 use crate::range::{self, Options, VALUES_MAX, parse_time};
 use crate::reply;
 use crate::samples::{Direction, TIME_MAX};
@@ -69,7 +69,7 @@ impl Request {
             } else if count_max_at.is_none() && args.is(at, "MAX_COUNT") && at + 1 < args.len() {
                 (count_max_at, at) = (Some(at + 1), at + 2);
             } else {
-                return Err(Error::WrongArity(READ.name.into()));
+                return Err(wrong_arity(args));
             }
         }
         let block = block_at.map(|at| parse_block(args, at)).transpose()?;
@@ -146,21 +146,17 @@ impl Read {
     }
 }
 
-fn series_of(value: AnyValue<'_>) -> Option<&Series> {
-    value.view::<Series>().flatten()
-}
-
 impl Reader for Read {
     fn is_ready(&self, value: AnyValue<'_>) -> bool {
-        series_of(value).is_some_and(|series| self.has_enough(series))
+        Series::of(value).is_some_and(|series| self.has_enough(series))
     }
 
     fn work(&self, value: AnyValue<'_>) -> usize {
-        series_of(value).map_or(0, |series| range::work(series, &self.options()))
+        Series::of(value).map_or(0, |series| range::work(series, &self.options()))
     }
 
     fn reply(&self, value: Option<AnyValue<'_>>, out: &mut Reply) -> Outcome {
-        self.write(value.and_then(series_of), out)
+        self.write(value.and_then(Series::of), out)
     }
 }
 
@@ -181,5 +177,5 @@ fn read(ctx: &mut Context<'_>, args: Args<'_>) -> Outcome {
 
 fn estimate(args: Args<'_>, value: &work::Value<'_>) -> usize {
     let (Ok(request), Some(value)) = (Request::parse(args), value.0) else { return 0 };
-    request.resolve(series_of(value)).work(value)
+    request.resolve(Series::of(value)).work(value)
 }

@@ -13,8 +13,8 @@ use capstan_node_datatype::rdb::module::{read_unsigned, write_unsigned};
 use std::ops::ControlFlow;
 
 /// The range of Redis' CHUNK_SIZE, which is also a multiple of eight.
-const CHUNK_BYTES_MIN: u64 = 48;
-const CHUNK_BYTES_MAX: u64 = 1 << 20;
+pub(crate) const CHUNK_BYTES_MIN: u64 = 48;
+pub(crate) const CHUNK_BYTES_MAX: u64 = 1 << 20;
 /// A chunk is padded to at most this size, so that a short series with a huge CHUNK_SIZE is quick to write.
 /// Redis accepts a chunk of any size, and starts the next one when it is full.
 const PADDED_BYTES_MAX: usize = 4096;
@@ -137,7 +137,8 @@ pub(crate) fn count_estimate(samples: &Samples, encoding: Encoding, chunk_bytes:
     (filled * samples.len() as f64 / ESTIMATE_SAMPLES as f64).ceil() as u64
 }
 
-fn capacity(chunk_bytes: u64) -> usize {
+/// Rounds `chunk_bytes` to a valid CHUNK_SIZE.
+pub(super) fn capacity(chunk_bytes: u64) -> usize {
     (chunk_bytes.clamp(CHUNK_BYTES_MIN, CHUNK_BYTES_MAX) as usize).next_multiple_of(8)
 }
 
