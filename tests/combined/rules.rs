@@ -57,6 +57,23 @@ fn rule_reaches_another_lane_from_commands_transactions_and_scripts_and_after_re
 }
 
 #[test]
+fn dump_keeps_the_exact_open_bucket_and_which_buckets_have_lost_samples() {
+    let mut site = Site::standalone("noeviction", "no");
+    let port = site.primary(0);
+    run(port, "TS.CREATE big RETENTION 1; TS.CREATE spread; TS.CREATERULE big spread AGGREGATION var.s 100");
+    run(port, "TS.MADD big 10 1800000001 big 20 1800000002 big 30 1800000003");
+    create_rule(port, "raw", "sums");
+    run(port, "TS.ALTER raw RETENTION 5; TS.MADD raw 9 1 raw 13 1");
+
+    site.stop_node(port);
+    site.start_node(port);
+    site.await_health();
+    assert_eq!(buckets(port, "spread"), ["1"]);
+    run(port, "TS.ADD raw 8 1");
+    assert_eq!(buckets(port, "sums"), ["2", "1"]);
+}
+
+#[test]
 fn writers_whose_rules_cross_the_same_lanes_lose_no_sample() {
     let site = Site::standalone_with("noeviction", "no", &["--worker-threads", "2"]);
     let port = site.primary(0);

@@ -256,6 +256,8 @@ pub trait Operations: Sync {
     fn write_rdb(&self, value: AnyStored<'_>, owner: Owner<'_>, out: &mut Vec<u8>);
     fn read_rdb(&self, input: &mut Input<'_>, version: u16, into: &mut dyn Holder)
     -> Result<(), FormatError>;
+    fn supplement(&self, value: AnyStored<'_>) -> Option<Vec<u8>>;
+    fn read_supplement(&self, into: &mut dyn Holder, bytes: &[u8]) -> Option<()>;
     fn is_valid(&self, change: AnyChange<'_>) -> bool;
     fn creates(&self, change: AnyChange<'_>) -> bool;
     fn apply(&self, holder: &mut dyn Holder, change: AnyChange<'_>) -> Done;
@@ -332,6 +334,14 @@ impl<T: DataType> Operations for OperationsOf<T> {
         into: &mut dyn Holder,
     ) -> Result<(), FormatError> {
         T::read_rdb(input, version, Place::new(into))
+    }
+
+    fn supplement(&self, value: AnyStored<'_>) -> Option<Vec<u8>> {
+        T::supplement(T::view(value.downcast()))
+    }
+
+    fn read_supplement(&self, into: &mut dyn Holder, bytes: &[u8]) -> Option<()> {
+        T::read_supplement(Place::new(into), bytes)
     }
 
     fn is_valid(&self, change: AnyChange<'_>) -> bool {

@@ -144,6 +144,18 @@ pub trait DataType: Clone + Debug + Send + Sync + 'static {
     /// encoding version in a module's id, or 0. The input is untrusted.
     fn read_rdb(input: &mut Input<'_>, version: u16, place: Place<'_, Self>) -> Result<(), FormatError>;
 
+    /// Returns the state that Redis' RDB form lacks or rounds, if there is any. It goes wherever the links go, in a
+    /// field that other servers ignore. The result is a stored format.
+    fn supplement(_: Self::View<'_>) -> Option<Vec<u8>> {
+        None
+    }
+
+    /// Applies the result of [`Self::supplement`] after [`Self::read_rdb`]. The input is untrusted. Returns `None`, and
+    /// changes nothing, if it does not match the value.
+    fn read_supplement(_: Place<'_, Self>, _bytes: &[u8]) -> Option<()> {
+        None
+    }
+
     /// Sends the commands with which a Redis server that has the same value at `key` reproduces `change`.
     /// They must not fail there, and have the key as their second word. Sends nothing if it returns an error.
     fn commands(change: Self::Change<'_>, key: &[u8], send: SendCommand<'_>) -> Result<(), NoCommand>;

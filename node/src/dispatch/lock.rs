@@ -1,4 +1,4 @@
-//! Chooses and locks the lanes of a command that has no shortcut, and checks that this node serves its keys.
+//! Chooses and locks the lanes of a command that misses the single-key fast path, and checks that this node serves its keys.
 
 use super::anchor;
 use crate::commands::framework::invoke::call::Call;

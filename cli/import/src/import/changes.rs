@@ -58,7 +58,8 @@ pub(super) fn of<'a>(words: &[&'a [u8]], db: u8) -> Change<'a> {
         return Change::Samples(samples);
     }
     match &name[..] {
-        // A copy of the destination brings the rule up to date. One of the source would lose its other rules' state.
+        // Copying the destination brings the rule up to date. Copying the rule's source would lose the state of its
+        // other rules.
         b"TS.CREATERULE" => args.get(1).map_or(Change::Nothing, |key| Change::NewRule(key)),
         b"TS.DELETERULE" => keys(1, 1, 1),
         // With ACKED, Redis may stop at a chunk that has pending entries. And it replicates `MINID ~ ID` as `MINID =` with

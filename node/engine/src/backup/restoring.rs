@@ -156,7 +156,7 @@ impl Restoring {
         let done = self.remaining.is_empty();
         let lost_rules = self.split_link.iter().map(|link| {
             format!(
-                "{link}, so it has ended, like any other such rule: create the rules again on keys with the same hash \
+                "{link}. Such rules have no effect in a sharded cluster: create them again on keys with the same hash \
                  tag, or restore into a plain group"
             )
         });

@@ -6,7 +6,7 @@
 
 use super::messages::{self, Answer};
 use super::{LabelQuery, check_rows_bytes, refused};
-use capstan_node_datatype::command::selection::Row;
+use capstan_node_datatype::command::selection::{Label, Row};
 use capstan_node_engine::services::Services;
 use capstan_node_live_indexes::{Failure, Pace, Role};
 use capstan_node_resp::key::Key;
@@ -20,12 +20,49 @@ use std::ops::RangeInclusive;
 
 /// The steps of a [`Pace`] for one step through the index of labels.
 const INDEX_STEPS: usize = 4;
-/// The steps for finding a candidate's value and checking its labels.
+/// The steps for finding a candidate's value. [`Matching`] counts those for checking its labels.
 const CANDIDATE_STEPS: usize = 40;
 /// The steps for one unit of `Selection::work`.
 const WORK_UNIT_STEPS: usize = 24;
 /// Steps through the index are counted in batches of this many, because counting may read the clock.
 const INDEX_BATCH: usize = 64;
+
+/// The number of comparisons of a label with a condition that take one step.
+const COMPARISONS_PER_STEP: usize = 2;
+/// Each this many bytes of a label count as a further comparison.
+const BYTES_PER_COMPARISON: usize = 64;
+/// No query has more conditions on labels, however many words it has.
+const CONDITIONS_MAX: usize = 128;
+/// Comparisons are counted in batches of at least this many, because counting may read the clock.
+const COMPARISON_BATCH: usize = 4096;
+
+/// Counts the work of checking labels, each of which may be compared with every word of the query.
+struct Matching<'a> {
+    pace: &'a Pace<'a>,
+    conditions: usize,
+    /// The comparisons that `pace` does not know of yet.
+    comparisons: usize,
+}
+
+impl<'a> Matching<'a> {
+    fn new(pace: &'a Pace<'a>, query_words: usize) -> Self {
+        Self { pace, conditions: query_words.min(CONDITIONS_MAX), comparisons: 0 }
+    }
+
+    const fn add(&mut self, label: Label<'_>) {
+        self.comparisons +=
+            self.conditions * (1 + (label.name.len() + label.value.len()) / BYTES_PER_COMPARISON);
+    }
+
+    /// Fails if the labels that have been added are too much work for the pace.
+    fn check(&mut self) -> Result<(), Failure> {
+        if self.comparisons < COMPARISON_BATCH { Ok(()) } else { self.finish() }
+    }
+
+    fn finish(&mut self) -> Result<(), Failure> {
+        count_steps(self.pace, std::mem::take(&mut self.comparisons) / COMPARISONS_PER_STEP)
+    }
+}
 
 /// The place of an entry while its lane is locked.
 #[derive(Clone, Copy)]
@@ -177,14 +214,21 @@ impl<'a> Scan<'a> {
             }
         }
         let (selection, mut work) = (&self.query.selection, 0_usize);
-        let mut places = self.find(lane, &self.query.required, &slots)?;
-        places.retain(|place| {
+        let mut matching = Matching::new(self.pace, self.query.args.args().len());
+        let mut places = Vec::new();
+        for place in self.find(lane, &self.query.required, &slots)? {
             let entry = place.entry(lane).filter(|entry| {
                 !Lane::has_expired(entry, self.now) && !self.excluded_keys.contains(entry.key())
             });
-            let value = entry.and_then(selectable_value).filter(|value| selection.selects(*value));
-            value.inspect(|value| work = work.saturating_add(selection.work(*value))).is_some()
-        });
+            let Some(value) = entry.and_then(selectable_value) else { continue };
+            value.labels(&mut |label| matching.add(label));
+            matching.check()?;
+            if selection.selects(value) {
+                work = work.saturating_add(selection.work(value));
+                places.push(place);
+            }
+        }
+        matching.finish()?;
         count_steps(self.pace, work.saturating_mul(WORK_UNIT_STEPS))?;
         Ok(places)
     }
@@ -232,6 +276,7 @@ impl<'a> Scan<'a> {
                 .selection
                 .write_row(entry.key(), value, &linked, &mut self.row_buffer)
                 .map_err(refused)?;
+            check_rows_bytes(self.answer_bytes + self.row_buffer.len())?;
             let row = Row { key: entry.key().to_vec(), bytes: self.row_buffer.clone() };
             // The estimate of the work cannot know the size of every row.
             self.pace.count_bytes(row.bytes.len())?;
@@ -250,4 +295,19 @@ impl<'a> Scan<'a> {
 
 fn count_steps(pace: &Pace<'_>, steps: usize) -> Result<(), Failure> {
     if pace.should_stop(steps) { Err(Failure::Stopped) } else { Ok(()) }
+}
+
+#[test]
+fn matching_leaves_a_worker_once_the_labels_are_too_much_work() {
+    let candidates_checked = |query_words, label_count| {
+        let pace = Pace::on_worker();
+        let mut matching = Matching::new(&pace, query_words);
+        let fits = |_: &usize| {
+            (0..label_count).for_each(|_| matching.add(Label { name: b"room", value: b"hall" }));
+            matching.check().is_ok()
+        };
+        (0..2000).take_while(fits).count()
+    };
+    assert_eq!(candidates_checked(6, 5), 2000);
+    assert_eq!(candidates_checked(101, 1024), 3);
 }

@@ -92,7 +92,7 @@ struct Training {
     /// The number of further samples on which an extension is tried, whatever their ratio.
     attempts_left: usize,
     /// Whether the next sample is tried too, but at the usual interval. After a change of the ratio, the test values may
-    /// be the first of a new kind. A dictionary may also have found no place.
+    /// be the first of a new kind. A dictionary may also have been rejected at `DICTIONARIES_MAX`.
     is_inconclusive: bool,
 }
 

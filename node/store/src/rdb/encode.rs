@@ -5,7 +5,7 @@
 
 use super::decode::{ONE_ELEMENT, PACKED};
 use super::listpack::{self, ListpackBuilder};
-use super::{form, intset, output, stream};
+use super::{form, intset, output, stream, supplement};
 use crate::Entry;
 use crate::object::{PACKED_ELEMENTS_MAX, PACKED_TEXT_MAX, Value, hash, list, set, zset};
 use capstan_node_datatype::rdb::{Links, Owner, form_of, write_value};
@@ -74,13 +74,16 @@ pub(crate) fn entry(entry: &Entry, key: Option<&[u8]>, out: &mut Vec<u8>) {
         Value::Registered(value) => {
             begin(form_of(value.data_type), out);
             write_value(value, Owner { key: entry.key(), links: Links::Kept }, out);
+            if key.is_none() {
+                out.extend(supplement::field(entry).unwrap_or_default());
+            }
         }
         Value::Stream(it) => {
             let form = stream::oldest_form(it);
             begin(form, out);
             stream::write(it, form, out);
             if key.is_none() {
-                out.extend(stream::activity::field(entry).unwrap_or_default());
+                out.extend(supplement::field(entry).unwrap_or_default());
             }
         }
     }

@@ -26,6 +26,7 @@ pub mod payload;
 pub mod redis_indexes;
 pub(crate) mod skip;
 mod stream;
+mod supplement;
 mod templates;
 #[cfg(test)]
 mod tests;

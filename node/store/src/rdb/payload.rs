@@ -4,7 +4,8 @@
 use super::decode::TargetKey;
 use super::dialect::Dialect;
 use super::input::Input;
-use super::{FormatError, Origin, VERSION, crc64, encode, form, output, skip, stream};
+use super::supplement::Supplement;
+use super::{FormatError, Origin, VERSION, crc64, encode, form, output, skip};
 use crate::Entry;
 
 /// Why a payload is rejected.
@@ -93,8 +94,8 @@ pub fn read(payload: &[u8], place: TargetKey<'_>) -> Result<Entry, PayloadError>
     }
     let mut decoded = Dialect::new(origin, version).value(input.byte()?, &mut input, place)?;
     let mut behind = input;
-    if behind.text().is_ok_and(|name| *name == *stream::activity::FIELD) {
-        stream::activity::restore(&mut decoded, &behind.text()?)?;
+    if let Some(supplement) = behind.text().ok().and_then(|name| Supplement::named(&name)) {
+        supplement(behind.text()?.into_owned()).restore(&mut decoded)?;
         input = behind;
     }
     if !input.rest().is_empty() {

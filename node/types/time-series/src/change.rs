@@ -23,6 +23,7 @@ pub(crate) const PUT_ALL: u8 = 155;
 const REMOVE: u8 = 156;
 const LINKS: u8 = 157;
 const OPEN_BUCKETS: u8 = 158;
+const TOUCH: u8 = 159;
 
 /// The size of the longest [`Change::Put`].
 const PUT_BYTES_MAX: usize = 27;
@@ -59,6 +60,9 @@ pub(crate) enum Change<'a> {
     Links(&'a [u8]),
     /// Sets the open bucket of each rule, in order, to what [`crate::rule::OpenBucket::encode`] wrote.
     OpenBuckets(&'a [u8]),
+    /// Says that the open bucket of a destination has changed, which its source stores. The destination then counts as
+    /// changed for WATCH and for client-side caches, and as used for eviction.
+    Touch,
 }
 
 impl<'a> Definition<'a> {
@@ -115,6 +119,7 @@ impl<'a> Change<'a> {
                 write_number(out, trim_before);
             }
             Self::Remove { from, to } => [from, to].into_iter().for_each(|time| write_number(out, time)),
+            Self::Touch => {}
             Self::PutAll(bytes) | Self::Links(bytes) | Self::OpenBuckets(bytes) => {
                 out.extend_from_slice(bytes)
             }
@@ -127,6 +132,7 @@ impl<'a> Change<'a> {
             Self::Remove { .. } => REMOVE,
             Self::Links(_) => LINKS,
             Self::OpenBuckets(_) => OPEN_BUCKETS,
+            Self::Touch => TOUCH,
         }
     }
 
@@ -143,6 +149,7 @@ impl<'a> Change<'a> {
             REMOVE => Self::Remove { from: read_number(input)?, to: read_number(input)? },
             PUT_ALL => return Some(Self::PutAll(bytes)),
             LINKS => return Some(Self::Links(bytes)),
+            TOUCH => Self::Touch,
             OPEN_BUCKETS => return Some(Self::OpenBuckets(bytes)),
             _ => return None,
         };
@@ -156,7 +163,7 @@ impl<'a> Change<'a> {
             }
             Self::PutAll(bytes) => packed::decode(bytes).is_some(),
             Self::Links(bytes) => Links::decode(bytes).is_some(),
-            Self::Put { .. } | Self::Remove { .. } | Self::OpenBuckets(_) => true,
+            Self::Put { .. } | Self::Remove { .. } | Self::OpenBuckets(_) | Self::Touch => true,
         }
     }
 
@@ -189,6 +196,7 @@ impl<'a> Change<'a> {
                 let Some(links) = Links::decode(bytes) else { return Done::Nothing };
                 series.set_links(links);
             }
+            Self::Touch => {}
             Self::OpenBuckets(bytes) => {
                 let Some(links) = &mut series.links else { return Done::Nothing };
                 let mut input = Input::new(bytes);

@@ -132,6 +132,14 @@ impl DataType for Series {
         rdb::read(input, version).map(|series| place.set_large(series))
     }
 
+    fn supplement(series: Option<&Self>) -> Option<Vec<u8>> {
+        rdb::supplement::write(series?)
+    }
+
+    fn read_supplement(mut place: Place<'_, Self>, bytes: &[u8]) -> Option<()> {
+        rdb::supplement::read(place.large_mut()?, bytes)
+    }
+
     fn commands(change: Change<'_>, key: &[u8], send: SendCommand<'_>) -> Result<(), NoCommand> {
         follower::commands(change, key, send)
     }
@@ -142,7 +150,7 @@ impl DataType for Series {
             Change::Alter(_) => Some("ts.alter"),
             Change::Put { .. } => Some("ts.add"),
             Change::Remove { .. } => Some("ts.del"),
-            Change::PutAll(_) | Change::Links(_) | Change::OpenBuckets(_) => None,
+            Change::PutAll(_) | Change::Links(_) | Change::OpenBuckets(_) | Change::Touch => None,
         }
     }
 

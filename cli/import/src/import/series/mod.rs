@@ -56,14 +56,15 @@ pub(super) struct Series {
     warnings: usize,
     /// Whether this run or an earlier one has met a rule.
     pub(super) has_rules: bool,
-    has_recalled: bool,
+    /// Whether this run knows the rules that earlier runs have written to the target.
+    knows_earlier_rules: bool,
     /// Whether this run sends commands on series, which the target counts like the writes of clients.
     pub(super) sends_commands: bool,
 }
 
 impl Series {
     pub(super) fn resume(saved: &super::state::Checkpoint) -> Self {
-        Self { has_rules: saved.has_rules, has_recalled: !saved.has_rules, ..Self::default() }
+        Self { has_rules: saved.has_rules, knows_earlier_rules: !saved.has_rules, ..Self::default() }
     }
 
     /// Records that `items`, which were read with DUMP, are written to the target.
@@ -106,7 +107,7 @@ impl Series {
 impl Copier {
     /// Finds the rules that an earlier run has written to the target. Does nothing after its first call.
     pub(super) async fn recall_rules(&mut self) -> Result<()> {
-        if self.series.has_recalled {
+        if self.series.knows_earlier_rules {
             return Ok(());
         }
         let mut walk = Walk::of_type(self.shared.options.selection.reversed(), TYPE_NAME);
@@ -121,7 +122,7 @@ impl Copier {
             }
             self.series.unchecked.extend(keys);
         }
-        self.series.has_recalled = true;
+        self.series.knows_earlier_rules = true;
         Ok(())
     }
 

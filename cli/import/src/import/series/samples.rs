@@ -152,8 +152,8 @@ impl Copier {
         Ok(())
     }
 
-    /// Copies the `touched` samples, after it has given a range to each end. Adds the series for which that does not
-    /// work to `failed`.
+    /// Copies the `touched` samples. For a series with `has_end`, those include all from the target's last sample
+    /// onwards. Adds the series that cannot be copied in this way to `failed`.
     async fn equalize(
         &mut self,
         touched: &mut HashMap<Key, Touched>,

@@ -1,8 +1,10 @@
 //! RESTORE: atomically sets a key to the value in a DUMP payload.
 
 use crate::commands::framework::registered::check_room_for;
-use crate::commands::framework::work::Value;
+use crate::commands::framework::work::{LARGE, Value};
 use crate::commands::{Args, Ctx, Outcome};
+use capstan_node_datatype::rdb::input::Input;
+use capstan_node_datatype::rdb::module::{self, Part};
 use capstan_node_engine::key_moves::Ticket;
 use capstan_node_resp::Error;
 use capstan_node_store::events::Class;
@@ -146,11 +148,34 @@ fn refused(refusal: PayloadError) -> Error {
 
 /// Estimates the work of RESTORE from the size of the payload.
 pub(super) fn work(args: Args<'_>, _: &Value<'_>) -> usize {
-    let payload = args.at(3);
+    payload_work(args.at(3))
+}
+
+fn payload_work(payload: &[u8]) -> usize {
     // Count each byte of a collection as one element, because an element may take as little as two bytes, or
     // less if elements repeat.
-    let is_text = payload.first() == Some(&form::TEXT);
-    if is_text { payload.len() / BYTES_PER_ELEMENT } else { payload.len() }
+    match payload.split_first() {
+        Some((&form::TEXT, _)) => payload.len() / BYTES_PER_ELEMENT,
+        Some((&module::FORM, value)) if payload.len() <= LARGE => payload.len().max(expanded_bytes(value)),
+        _ => payload.len(),
+    }
+}
+
+/// Returns the size of the strings in a module's value without LZF, up to the first that takes it beyond [`LARGE`].
+///
+/// A module may compress its strings itself, and the two ratios multiply. An expanded byte of a time series holds at
+/// most four samples, which cost about as much as one element.
+fn expanded_bytes(value: &[u8]) -> usize {
+    let (mut input, mut bytes) = (Input::new(value), 0);
+    let _type_id = input.number();
+    while bytes <= LARGE
+        && let Ok(Some(part)) = module::next_part(&mut input)
+    {
+        if let Part::Text(text) = part {
+            bytes += text.len();
+        }
+    }
+    bytes
 }
 
 #[cfg(test)]
@@ -191,6 +216,19 @@ mod tests {
         assert_eq!(restored(&mut node, &payload, "new", "1", "ABSTTL REPLACE"), "+OK", "it has expired");
         assert_eq!(node.run_line("EXISTS new"), ":0\\r\\n");
         assert_eq!(node.run_line("DUMP new"), "$-1\\r\\n");
+    }
+
+    #[test]
+    fn the_work_of_a_modules_payload_is_that_of_its_expanded_strings() {
+        // LZF for 1 + 264 * `references` zeros.
+        let payload = |references: u16| {
+            let lzf = [&[0, 0][..], &[0xe0, 0xff, 0].repeat(references.into())].concat();
+            let [short, long] =
+                [lzf.len() as u16, 1 + 264 * references].map(|len| (0x4000 | len).to_be_bytes());
+            [&[7, 0x81][..], &[1; 8], &[5, 0xc3], &short, &long, &lzf, &[0]].concat()
+        };
+        assert_eq!(super::payload_work(&payload(16)), 4225, "as large as one chunk of a time series");
+        assert_eq!(super::payload_work(&payload(60)), 15_841);
     }
 
     #[test]

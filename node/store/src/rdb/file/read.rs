@@ -10,7 +10,8 @@ use crate::hash::Hasher;
 use crate::rdb::decode::TargetKey;
 use crate::rdb::dialect::Dialect;
 use crate::rdb::input::Input;
-use crate::rdb::{Foreign, FormatError, Origin, crc64, form, skip, stream};
+use crate::rdb::supplement::Supplement;
+use crate::rdb::{Foreign, FormatError, Origin, crc64, form, skip};
 use capstan_base::slot::{Slot, SlotRange};
 use capstan_base::time::UnixMs;
 use capstan_node_resp::args::Args;
@@ -150,7 +151,7 @@ fn parse_header(bytes: &[u8]) -> Result<(Origin, u16), RdbFileError> {
 pub(super) struct NextKey {
     pub(super) db: u8,
     expires: Option<UnixMs>,
-    active_times: Option<Vec<u8>>,
+    supplement: Option<Supplement>,
     is_protected: bool,
 }
 
@@ -252,10 +253,10 @@ impl<'h> RdbReader<'h> {
         match self.dialect.value(form, input, place) {
             Err(FormatError::Corrupt(_)) if is_emptied => {}
             Ok(mut entry) => {
-                if let Some(times) = self.next.active_times.take() {
-                    // Ignore an error: another tool may have removed the stream from the file and left the
-                    // auxiliary field with its consumers' active times, which then precedes another key.
-                    let _ = stream::activity::restore(&mut entry, &times);
+                if let Some(supplement) = self.next.supplement.take() {
+                    // Ignore an error: another tool may have removed a key from the file and left its auxiliary
+                    // field, which then precedes another key.
+                    let _ = supplement.restore(&mut entry);
                 }
                 if expires.is_some() {
                     entry.set_expires(expires);
@@ -313,7 +314,7 @@ impl<'h> RdbReader<'h> {
                     visit(RdbItem::SearchIndexes(&fact));
                 }
                 self.dragonfly_field(&name, &fact, visit);
-                self.next.active_times = (*name == *stream::activity::FIELD).then(|| fact.into_owned());
+                self.next.supplement = Supplement::named(&name).map(|new| new(fact.into_owned()));
                 Ok(())
             }
             SIZES => (0..2).try_for_each(|_| input.number().map(drop)),

@@ -3,7 +3,7 @@
 use super::{AUX, DATABASE, END, EXPIRES, NO_EVICT, REDIS, VALKEY};
 use crate::Entry;
 use crate::rdb::Origin;
-use crate::rdb::{VERSION, crc64, encode, functions, output, stream};
+use crate::rdb::{VERSION, crc64, encode, functions, output, supplement};
 
 /// An incremental writer of an RDB file.
 #[derive(Debug)]
@@ -76,7 +76,7 @@ impl RdbWriter {
             out.push(DATABASE);
             output::number(out, db.into());
         }
-        if let Some(field) = stream::activity::field(entry) {
+        if let Some(field) = supplement::field(entry) {
             out.push(AUX);
             out.extend(field);
         }

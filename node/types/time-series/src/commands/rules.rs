@@ -80,8 +80,12 @@ pub(super) fn compact(
 ) -> Outcome {
     let mut open_buckets = Vec::new();
     for mut rule in rules {
-        let last =
-            linked::other_end(data, key, &rule.destination)?.and_then(|(_, other)| other.samples.last());
+        let Some((destination, series)) = linked::other_end(data, key, &rule.destination)? else {
+            OpenBucket::encode(rule.open, &mut open_buckets);
+            continue;
+        };
+        let last = series.samples.last();
+        linked::apply(data, destination, Change::Touch)?;
         let source = linked::peek(data, key)?;
         for derived in decide(Compactor::new(source, &mut rule), last.map(|last| last.time)) {
             let Some((destination, series)) = linked::other_end(data, key, &rule.destination)? else { break };

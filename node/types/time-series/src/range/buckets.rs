@@ -4,11 +4,16 @@
 //! With COUNT, a reverse query first looks for the oldest bucket that it needs.
 
 use super::options::{Aggregation, BucketTime, Options};
-use super::{Rows, VALUES_MAX, Visible, too_many_values};
+use super::{Rows, VALUES_MAX, Visible};
 use crate::aggregate::{Accumulator, Aggregator, Area, Bucket};
+use crate::errors::tsdb;
 use crate::samples::{Direction, Run, Sample, TIME_MAX};
 use capstan_node_datatype::resp::Error;
 use std::ops::{ControlFlow, RangeInclusive};
+
+/// The maximum number of values in a reply with EMPTY. It is lower than [`VALUES_MAX`], because two samples suffice for
+/// such a reply.
+const EMPTY_VALUES_MAX: usize = 1_000_000;
 
 pub(super) fn rows(
     visible: Visible<'_>,
@@ -51,8 +56,10 @@ fn times_with_empty_buckets(
     let (first_end, last_end) = (grid.bucket(from).end, grid.bucket(to).end);
     let buckets = (last_end - first_end) / duration + 1;
     let reported = buckets.min(options.count as u64);
-    if reported > (VALUES_MAX / options.width()) as u64 {
-        return Err(too_many_values());
+    if reported > (EMPTY_VALUES_MAX / options.width()) as u64 {
+        return Err(tsdb(format_args!(
+            "the reply with EMPTY would have more than {EMPTY_VALUES_MAX} values: use COUNT, longer buckets or a shorter range"
+        )));
     }
     if reported < buckets {
         match options.direction {

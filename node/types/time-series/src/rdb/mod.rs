@@ -2,6 +2,7 @@
 
 pub(crate) mod chunks;
 mod rule;
+pub(crate) mod supplement;
 
 use crate::aggregate::Aggregator;
 use crate::labels::Labels;

@@ -108,7 +108,7 @@ fn limits_are_named_in_their_errors() {
         (format!("TS.ALTER key LABELS{}", " a b".repeat(LABELS_MAX + 1)), "1024 labels"),
         (format!("TS.ALTER key LABELS a {}", "b".repeat(LABEL_BYTES_MAX)), "1048576 bytes"),
         (format!("TS.RANGE key - + AGGREGATION min{} 1", ",max".repeat(AGGREGATORS_MAX)), "limit is 16"),
-        ("TS.RANGE key - + AGGREGATION sum 1 EMPTY".to_owned(), "10000000 values"),
+        ("TS.RANGE key - + AGGREGATION sum 1 EMPTY".to_owned(), "1000000 values"),
     ] {
         let reply = sandbox.run_line(&line);
         assert!(reply.starts_with("-ERR TSDB: ") && reply.contains(limit), "{reply}");

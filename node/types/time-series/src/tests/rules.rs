@@ -27,6 +27,13 @@ fn rules_raise_the_events_of_redis() {
 }
 
 #[test]
+fn a_sample_in_the_open_bucket_counts_as_a_change_of_the_destination() {
+    let mut sandbox = with_rule("sum");
+    check_script(&mut sandbox, "TS.ADD raw 1 1");
+    assert!(sandbox.log().iter().any(|(key, _)| key == b"out"));
+}
+
+#[test]
 fn a_read_ignores_a_dead_link_and_a_write_drops_it() {
     let replacements: [fn(&mut Sandbox); 3] = [
         |sandbox| sandbox.set_value(b"out", None),
