@@ -41,7 +41,7 @@ impl Keys {
         }
         for number in 0..SPREAD_RULES {
             // Only a sharded cluster needs the two keys in one slot, and a pinned database has a single slot.
-            let database = if number < 2 { PINNED_DATABASES[number] } else { 0 };
+            let database = PINNED_DATABASES.get(number).copied().unwrap_or(0);
             let tag = if keys.client.is_plain || database != 0 {
                 number.to_string()
             } else {

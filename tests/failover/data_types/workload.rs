@@ -119,7 +119,9 @@ impl Workload {
         let Subject { key, lines, .. } = &self.subjects[index];
         let line = lines.choose(&mut self.rng).expect("the type has a write");
         let command = Samples::words(line, key, self.rng.random_range(NUMBERS));
-        let keys = keys_in(&command, key);
+        let mut keys = keys_in(&command, key);
+        // An example may have linked that key to the subject.
+        keys.push(format!("{key}:other"));
         let transaction =
             [vec![words("MULTI"), command], snapshot::queries(&keys), vec![words("EXEC")]].concat();
         let replies = pipeline(wire, &transaction).expect("the replies");

@@ -46,6 +46,8 @@ pub struct Command {
     pub example_setup: &'static [&'static str],
     /// Estimates the command's work on one key, if that can be large.
     pub work: Option<work::Work>,
+    /// Takes the place of `work` if each key has arguments of its own.
+    pub total_work: Option<work::TotalWork>,
     pub run: fn(&mut Context<'_>, Args<'_>) -> Outcome,
     /// For a command that selects keys by their labels, the function that is called instead of `run`.
     pub select: Option<selection::Parse>,
@@ -65,6 +67,7 @@ impl Command {
         examples: &[],
         example_setup: &[],
         work: None,
+        total_work: None,
         run: |_, _| Err(Error::Syntax),
         select: None,
     };

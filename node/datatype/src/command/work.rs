@@ -9,6 +9,9 @@ use crate::erased::AnyValue;
 /// Invalid arguments count as little work.
 pub type Work = fn(Args<'_>, &Value<'_>) -> usize;
 
+/// Like [`Work`], but called once for the whole command. Its second argument returns the value of the key with an index.
+pub type TotalWork = for<'v> fn(Args<'_>, &dyn Fn(usize) -> Value<'v>) -> usize;
+
 /// The number of elements that can be processed in about a millisecond.
 pub const LARGE: usize = 8192;
 

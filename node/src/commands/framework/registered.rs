@@ -52,7 +52,7 @@ fn row(data_type: &'static Descriptor, command: &'static Command) -> Spec {
         summary,
         args,
         tips: if command.select.is_some() { &["dont_cache"] } else { &[] },
-        work: command.work.map(|_| estimate as work::Work),
+        work: (command.work.is_some() || command.total_work.is_some()).then_some(estimate as work::Work),
         run: Handler::Registered(data_type, command),
         ..Spec::DEFAULT
     }
@@ -99,7 +99,7 @@ pub(crate) fn follow_rename(
     data_type.operations.follow_rename(&mut Data(&mut keys), from, to)
 }
 
-fn registered_value(found: Option<&Entry>) -> Result<Option<AnyValue<'_>>, Error> {
+pub(super) fn registered_value(found: Option<&Entry>) -> Result<Option<AnyValue<'_>>, Error> {
     found.map(|entry| Registered::of(Value::of(entry)).ok_or(Error::WrongType)).transpose()
 }
 

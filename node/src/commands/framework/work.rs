@@ -4,9 +4,11 @@
 //! command runs, and moves the command off the worker threads if it would take more than about a millisecond.
 //! A missing key, a wrong type or invalid arguments count as little work.
 
-use super::table::Group;
+use super::registered::registered_value;
+use super::table::{Group, Handler};
 use super::{Args, Flags, Spec};
-use capstan_node_datatype::command::work::BYTES_PER_ELEMENT;
+use capstan_node_datatype::command::Command;
+use capstan_node_datatype::command::work::{self as datatype_work, BYTES_PER_ELEMENT};
 use capstan_node_resp::key::Key;
 use capstan_node_resp::numbers::text::parse_int;
 use capstan_node_store::object::{self, Collection, Hash, PACKED_FIELDS_MAX};
@@ -84,6 +86,14 @@ fn field_searches(args: Args<'_>, value: &Value<'_>) -> usize {
 pub(crate) fn of<'l>(spec: &Spec, args: Args<'_>, db: u8, lane: impl Fn(Slot) -> Option<&'l Lane>) -> usize {
     if spec.flags.contains(Flags::LONG) || reads_files(spec, args) {
         return usize::MAX;
+    }
+    if let Handler::Registered(_, Command { total_work: Some(total_work), .. }) = spec.run {
+        let value_of = |index| {
+            let key = args.key(index);
+            let entry = lane(key.slot).and_then(|lane| lane.find(db, key)?.plain());
+            datatype_work::Value(registered_value(entry).ok().flatten())
+        };
+        return args.len().saturating_add(total_work(args, &value_of));
     }
     let work = spec.work.or(names_many_fields(spec, args).then_some(field_searches));
     let Some(work) = work else { return args.len() };

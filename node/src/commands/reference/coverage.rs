@@ -33,8 +33,8 @@ pub(super) fn sections() -> String {
         let reply = if is_refused { "An error" } else { "`ERR unknown command`" };
         page += &format!("| `{}` | {reply} | {reason} |\n", names.join("`, `"));
     }
-    page + "\nThe commands of other modules are not in that count. Those of JSON, search and the probabilistic types work, and are\n\
-            listed above. Other `FT.*` commands, `TS.*` and `GRAPH.*` get `ERR unknown command`, followed by the reason.\n"
+    page + "\nThe commands of other modules are not in that count. Those of JSON, search, time series and the probabilistic types work, and are\n\
+            listed above. Other `FT.*` commands and `GRAPH.*` get `ERR unknown command`, followed by the reason.\n"
         + include_str!("differences.md.in")
 }
 

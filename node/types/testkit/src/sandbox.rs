@@ -253,6 +253,11 @@ impl Sandbox {
             return self.keys.select(&*parse(args)?, out);
         }
         self.keys.follows_links = command.flags.contains(Flags::LINKED);
+        if let Some(total_work) = command.total_work {
+            total_work(args, &|index| {
+                capstan_node_datatype::command::work::Value(self.keys.value(args.key(index).bytes))
+            });
+        }
         if let Some(work) = command.work {
             for key in args.keys() {
                 work(args, &capstan_node_datatype::command::work::Value(self.keys.peek(key).ok().flatten()));

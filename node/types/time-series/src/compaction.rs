@@ -2,7 +2,8 @@
 //!
 //! An appended sample updates the open bucket's accumulator. Any other change recomputes the buckets that it affects from
 //! the source's samples, but only those that are *complete*, because retention has dropped nothing that they depend on.
-//! An incomplete closed bucket keeps its aggregate, and an incomplete open one is amended.
+//! An incomplete bucket is amended instead. If it is closed, that is possible only for some aggregators, and it otherwise
+//! keeps its aggregate.
 
 use crate::aggregate::{Accumulator, Aggregator, Bucket};
 use crate::range::Visible;
@@ -20,9 +21,36 @@ pub(crate) enum Derived {
     Put(Sample),
     /// Stores the sample only if the destination has one at its timestamp.
     PutIfPresent(Sample),
-    /// Stores the sample only if the destination has none at its timestamp.
-    PutIfAbsent(Sample),
+    /// Corrects the aggregate of an incomplete bucket. If the destination has none, stores `if_absent`.
+    Amend {
+        start: u64,
+        amendment: Amendment,
+        if_absent: Option<f64>,
+    },
     Remove(RangeInclusive<u64>),
+}
+
+/// What a late sample or an update does to an aggregate that cannot be recomputed.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub(crate) enum Amendment {
+    Add(f64),
+    AtMost(f64),
+    AtLeast(f64),
+    Set(f64),
+    /// The aggregate is still stored again, which undoes what a Redis follower has recomputed from the remaining samples.
+    Keep,
+}
+
+impl Amendment {
+    pub(crate) fn apply_to(self, aggregate: f64) -> f64 {
+        match self {
+            Self::Add(difference) => aggregate + difference,
+            Self::AtMost(value) => aggregate.min(value),
+            Self::AtLeast(value) => aggregate.max(value),
+            Self::Set(value) => value,
+            Self::Keep => aggregate,
+        }
+    }
 }
 
 /// A sample that was stored in a source.
@@ -54,7 +82,7 @@ impl<'a> Compactor<'a> {
         // After TS.DEL, the newest bucket can be one that was closed before retention dropped some of its samples.
         let stays_closed = !is_open && destination_last >= Some(bucket.start) && !self.is_complete(bucket);
         if stays_closed || Some(bucket) != self.newest_bucket() {
-            self.recompute_closed(bucket);
+            self.update_closed(bucket, written);
         } else if is_appended {
             if !self.append(bucket, sample) {
                 return self.derived;
@@ -151,12 +179,28 @@ impl<'a> Compactor<'a> {
         }
     }
 
-    fn recompute_closed(&mut self, bucket: Bucket) {
+    fn update_closed(&mut self, bucket: Bucket, written: Written) {
         if self.is_complete(bucket) {
-            self.replace(bucket);
-        } else {
-            self.derived.extend(self.closed_sample(bucket).map(Derived::PutIfAbsent));
+            return self.replace(bucket);
         }
+        let aggregator = self.rule.aggregator;
+        let [added, removed] = [Some(written.sample.value), written.replaced]
+            .map(|value| value.filter(|it| aggregator.counts(*it)));
+        let remaining = self.closed_sample(bucket).map(|sample| sample.value);
+        let amendment = match (aggregator, added, remaining) {
+            (Aggregator::Sum, ..) if added != removed => {
+                Amendment::Add(added.unwrap_or(0.0) - removed.unwrap_or(0.0))
+            }
+            (Aggregator::Count | Aggregator::CountNan | Aggregator::CountAll, ..) => {
+                Amendment::Add(f64::from(added.is_some()) - f64::from(removed.is_some()))
+            }
+            (Aggregator::Min, Some(added), _) => Amendment::AtMost(added),
+            (Aggregator::Max, Some(added), _) => Amendment::AtLeast(added),
+            // Retention drops the oldest samples, so it has left the last one.
+            (Aggregator::Last, _, Some(last)) => Amendment::Set(last),
+            _ => Amendment::Keep,
+        };
+        self.derived.push(Derived::Amend { start: bucket.start, amendment, if_absent: remaining });
     }
 
     fn replace(&mut self, bucket: Bucket) {

@@ -118,7 +118,15 @@ fn store_linked(data: &mut Data<'_>, key: Key<'_>, request: Request) -> Result<u
     let live = Live::of(data, key)?;
     let role = if live.links.source.is_some() { Role::Destination } else { Role::Raw };
     let series = linked::peek(data, key)?;
-    let decision = decide(series, role, request)?;
+    let mut decision = decide(series, role, request)?;
+    // IGNORE drops a repetition of the newest sample even at its defaults. But an import repeats that sample in order
+    // to fill the open bucket of a new rule.
+    if let (Decision::Ignore(_), Request::Add(sample, _)) = (&decision, request)
+        && series.samples.last() == Some(sample)
+        && live.links.rules.iter().any(|rule| rule.open.is_none())
+    {
+        decision = Decision::Store(Written { sample, replaced: Some(sample.value), is_appended: false });
+    }
     if let Decision::Store(written) = decision {
         let change = Change::put(series, written.sample);
         live.drop_dead(data, key)?;

@@ -104,7 +104,7 @@ const MADD: Command = Command {
     summary: "Adds samples to existing time series",
     args: &[Arg::block("ktv", &[KEY, TIMESTAMP, VALUE]).multiple()],
     examples: &["TS.MADD <key> <n>250 1.5 <key>:other <n>250 -2"],
-    work: Some(write_work::add_many),
+    total_work: Some(write_work::add_many),
     run: add::add_many,
     ..Command::DEFAULT
 };

@@ -110,9 +110,9 @@ fn change_for(destination: &Series, derived: Derived) -> Option<Change<'static>>
         Derived::Remove(times) => return Some(Change::Remove { from: *times.start(), to: *times.end() }),
         Derived::Close(sample) | Derived::Put(sample) => sample,
         Derived::PutIfPresent(sample) => destination.samples.get(sample.time).map(|_| sample)?,
-        // Storing the same value again undoes what a Redis follower has recomputed from the remaining samples.
-        Derived::PutIfAbsent(sample) => {
-            Sample { value: destination.samples.get(sample.time).unwrap_or(sample.value), ..sample }
+        Derived::Amend { start, amendment, if_absent } => {
+            let amended = destination.samples.get(start).map(|stored| amendment.apply_to(stored));
+            Sample { time: start, value: amended.or(if_absent)? }
         }
     };
     let last = destination.samples.last();

@@ -45,11 +45,12 @@ pub(crate) fn version(series: &Series) -> u16 {
 
 pub(crate) fn write(series: &Series, owner: Owner<'_>, out: &mut Vec<u8>) {
     let (settings, last) = (series.settings, series.samples.last().unwrap_or(Sample { time: 0, value: 0.0 }));
-    let (source, rules): (_, &[Rule]) = match owner.links {
-        rdb::Links::Kept => (series.source(), series.rules()),
-        rdb::Links::Omitted => (None, &[]),
+    // RESTORE gives a series its new name, so a DUMP need not depend on the old one.
+    let (key, source, rules): (&[u8], _, &[Rule]) = match owner.links {
+        rdb::Links::Kept => (owner.key, series.source(), series.rules()),
+        rdb::Links::Omitted => (b"", None, &[]),
     };
-    write_text(out, owner.key);
+    write_text(out, key);
     write_unsigned(out, settings.retention_ms);
     write_unsigned(out, settings.chunk_bytes.into());
     write_unsigned(out, if settings.encoding == Encoding::Compressed { COMPRESSED } else { UNCOMPRESSED });

@@ -119,15 +119,37 @@ fn an_update_opens_the_newest_bucket_of_a_new_rule() {
 }
 
 #[test]
-fn a_closed_bucket_keeps_its_aggregate_once_retention_has_dead_links_a_sample() {
+fn a_closed_bucket_is_amended_once_retention_has_dropped_a_sample() {
     check_script(
         &mut with_rule("sum"),
         "TS.ALTER raw RETENTION 8
          TS.MADD raw 1 100 raw 7 1 raw 12 2 raw 8 1
-         TS.RANGE out - + => *1 *2 :0 +101
+         TS.RANGE out - + => *1 *2 :0 +102
          TS.DEL raw 10 + => :1
          TS.MADD raw 9 1 raw 13 5
-         TS.RANGE out - + LATEST => *2 *2 :0 +101 *2 :10 +5",
+         TS.RANGE out - + LATEST => *2 *2 :0 +103 *2 :10 +5",
+    );
+}
+
+#[test]
+fn a_late_sample_reaches_a_cut_bucket_for_each_aggregator_that_allows_it() {
+    for (aggregator, value) in
+        [("count", 3), ("min", -5), ("max", 100), ("last", -5), ("first", 100), ("avg", 51)]
+    {
+        let script = format!(
+            "TS.ALTER raw RETENTION 8\nTS.MADD raw 1 100 raw 7 2 raw 12 2 raw 8 -5\nTS.RANGE out - + => *1 *2 :0 +{value}"
+        );
+        check_script(&mut with_rule(aggregator), &script);
+    }
+}
+
+#[test]
+fn repeating_the_newest_sample_fills_the_open_bucket_of_a_new_rule() {
+    check_script(
+        &mut sandbox(),
+        "TS.ADD raw 11 2\nTS.ADD raw 12 3\nTS.CREATE out\nTS.CREATERULE raw out AGGREGATION sum 10
+         TS.ADD raw 12 3 ON_DUPLICATE LAST
+         TS.GET out LATEST => *2 :10 +5",
     );
 }
 
@@ -157,11 +179,11 @@ fn a_loaded_series_assumes_that_retention_has_cut_its_oldest_bucket() {
     let loaded = OwnedValue::from_rdb(&TIME_SERIES, &sandbox.value(b"raw").unwrap().to_rdb());
     sandbox.set_value(b"raw", loaded.ok());
     assert!(sandbox.run_line("TS.DEL raw 7 7").contains("beyond the series retention"));
-    check_script(&mut sandbox, "TS.ADD raw 8 1\nTS.RANGE out - + => *1 *2 :0 +101");
+    check_script(&mut sandbox, "TS.ADD raw 8 1\nTS.RANGE out - + => *1 *2 :0 +102");
 }
 
 #[test]
-fn an_open_bucket_is_amended_if_retention_has_dead_links_a_sample() {
+fn an_open_bucket_is_amended_if_retention_has_dropped_a_sample() {
     for aggregator in ["sum", "avg", "count", "first", "last", "max", "var.s", "twa", "countall"] {
         let [trimmed, whole] = [4, 0].map(|retention| {
             let mut sandbox = with_rule(aggregator);

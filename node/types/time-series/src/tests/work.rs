@@ -22,6 +22,9 @@ fn estimate(sandbox: &Sandbox, line: &str) -> usize {
     let mut positions = Vec::new();
     command.keys.find(args, &mut positions);
     let value = Value(sandbox.value(b"raw").map(OwnedValue::borrowed));
+    if let Some(total_work) = command.total_work {
+        return args.len() + total_work(args, &|_| value);
+    }
     args.len() + positions.iter().map(|_| command.work.unwrap()(args, &value)).sum::<usize>()
 }
 
