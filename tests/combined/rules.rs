@@ -54,6 +54,8 @@ fn rule_reaches_another_lane_from_commands_transactions_and_scripts_and_after_re
     assert_eq!(buckets(port, "output"), ["11", "2", "3", "4", "5", "7"]);
     let refusal = error_of(port, &format!("MIGRATE 127.0.0.1 {port} input 1 1000"));
     assert!(refusal.contains("'input' belongs to a compaction rule"), "{refusal}");
+    run(port, "COPY copy input REPLACE; TS.ADD input 71 1");
+    assert_eq!(buckets(port, "output"), ["11", "2", "3", "4", "5"]);
 }
 
 #[test]

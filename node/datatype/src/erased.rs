@@ -268,6 +268,7 @@ pub trait Operations: Sync {
     fn follow_rename(&self, data: &mut Data<'_>, from: &[u8], to: Key<'_>) -> Outcome;
     fn labels<'a>(&self, value: AnyStored<'a>, each: &mut dyn FnMut(Label<'a>));
     fn changes_labels(&self, op: u8) -> bool;
+    fn remove_links(&self, holder: &mut dyn Holder);
 }
 
 /// Returns the operations of `T`, for its [`Descriptor`].
@@ -379,6 +380,10 @@ impl<T: DataType> Operations for OperationsOf<T> {
 
     fn labels<'a>(&self, value: AnyStored<'a>, each: &mut dyn FnMut(Label<'a>)) {
         T::labels(T::view(value.downcast()), each);
+    }
+
+    fn remove_links(&self, holder: &mut dyn Holder) {
+        T::remove_links(Place::new(holder));
     }
 
     fn changes_labels(&self, op: u8) -> bool {

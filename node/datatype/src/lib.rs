@@ -177,6 +177,9 @@ pub trait DataType: Clone + Debug + Send + Sync + 'static {
     /// moves them together.
     fn links<'a>(_: Self::View<'a>, _each: &mut dyn FnMut(&'a [u8])) {}
 
+    /// Removes the links of a copy that is not stored yet. They would come to life if it ever replaced its original.
+    fn remove_links(_: Place<'_, Self>) {}
+
     /// Updates both ends of the links of the value at `to`, which RENAME has just moved there from the key `from`.
     /// RENAME has checked that [`Data::linked`] succeeds for each link.
     fn follow_rename(_: &mut Data<'_>, _from: &[u8], _to: Key<'_>) -> Outcome {

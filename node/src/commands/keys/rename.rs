@@ -88,7 +88,10 @@ pub(super) fn copy(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     }
     let copied = source.map(|entry| entry.copied(there, to.bytes));
     let writes = copied.is_some();
-    if let Some(copied) = copied {
+    if let Some(mut copied) = copied {
+        if let Some(data_type) = ValueType::of(&copied).descriptor() {
+            data_type.operations.remove_links(&mut copied);
+        }
         ctx.data.set_db(there);
         let old_kind = ctx.data.notify_replaced(to);
         ctx.data.set_protected(to, false);

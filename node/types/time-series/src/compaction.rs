@@ -90,15 +90,19 @@ impl<'a> Compactor<'a> {
         } else if is_open && !self.is_complete(bucket) {
             let (before, after) =
                 (self.visible().non_nan_before(sample.time), self.visible().non_nan_after(sample.time));
-            self.rule
-                .open
-                .iter_mut()
-                .for_each(|open| open.accumulator.amend(before, replaced, sample, after));
+            let is_new = !self.may_be_counted_already(sample);
+            let open = self.rule.open.iter_mut().filter(|_| is_new);
+            open.for_each(|open| open.accumulator.amend(before, replaced, sample, after));
         } else {
             self.reopen(bucket);
         }
         self.refresh_neighbours(bucket, bucket, &(sample.time..=sample.time));
         self.derived
+    }
+
+    /// Like [`Self::after_put`], but leaves a rule alone that has an open bucket.
+    pub(crate) fn after_repetition(self, written: Written, destination_last: Option<u64>) -> Vec<Derived> {
+        if self.rule.open.is_some() { Vec::new() } else { self.after_put(written, destination_last) }
     }
 
     /// `times` ends at or before the sample that was the newest. [`can_remove`] has allowed it.
@@ -188,6 +192,7 @@ impl<'a> Compactor<'a> {
             .map(|value| value.filter(|it| aggregator.counts(*it)));
         let remaining = self.closed_sample(bucket).map(|sample| sample.value);
         let amendment = match (aggregator, added, remaining) {
+            _ if self.may_be_counted_already(written.sample) => Amendment::Keep,
             (Aggregator::Sum, ..) if added != removed => {
                 Amendment::Add(added.unwrap_or(0.0) - removed.unwrap_or(0.0))
             }
@@ -219,6 +224,11 @@ impl<'a> Compactor<'a> {
             accumulator.close(bucket.end, self.visible().non_nan_after(bucket.end - 1));
         }
         OpenBucket { start: bucket.start, accumulator }.sample()
+    }
+
+    /// Returns whether `sample` may repeat one that retention has dropped, as in a backfill after the retention was raised.
+    const fn may_be_counted_already(&self, sample: Sample) -> bool {
+        sample.time < self.source.trimmed_before
     }
 
     fn is_complete(&self, bucket: Bucket) -> bool {

@@ -164,6 +164,10 @@ impl DataType for Series {
         }
     }
 
+    fn remove_links(mut place: Place<'_, Self>) {
+        place.large_mut().into_iter().for_each(|series| series.links = None);
+    }
+
     fn follow_rename(data: &mut Data<'_>, from: &[u8], to: Key<'_>) -> Outcome {
         linked::follow_rename(data, from, to)
     }

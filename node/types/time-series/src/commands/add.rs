@@ -118,14 +118,19 @@ fn store_linked(data: &mut Data<'_>, key: Key<'_>, request: Request) -> Result<u
     let live = Live::of(data, key)?;
     let role = if live.links.source.is_some() { Role::Destination } else { Role::Raw };
     let series = linked::peek(data, key)?;
-    let mut decision = decide(series, role, request)?;
-    // IGNORE drops a repetition of the newest sample even at its defaults. But an import repeats that sample in order
-    // to fill the open bucket of a new rule.
+    let decision = decide(series, role, request)?;
+    // Even `IGNORE 0 0` drops a repetition of the newest sample. But an import repeats that sample in order to fill
+    // the open bucket of a new rule.
     if let (Decision::Ignore(_), Request::Add(sample, _)) = (&decision, request)
         && series.samples.last() == Some(sample)
         && live.links.rules.iter().any(|rule| rule.open.is_none())
     {
-        decision = Decision::Store(Written { sample, replaced: Some(sample.value), is_appended: false });
+        let written = Written { sample, replaced: Some(sample.value), is_appended: false };
+        live.drop_dead(data, key)?;
+        rules::compact(data, key, live.links.rules, |compactor, last| {
+            compactor.after_repetition(written, last)
+        })?;
+        return Ok(sample.time);
     }
     if let Decision::Store(written) = decision {
         let change = Change::put(series, written.sample);

@@ -90,17 +90,17 @@ fn one_sample(series: &Series, time: Time, earlier: Earlier) -> usize {
 }
 
 /// Estimates a command with one sample. Without rules, that is never much work.
-fn single<'a>(value: &Value<'_>, time: impl FnOnce() -> Option<&'a [u8]>) -> usize {
+fn single_sample_command<'a>(value: &Value<'_>, time: impl FnOnce() -> Option<&'a [u8]>) -> usize {
     let series = value.0.and_then(Series::of).filter(|series| !series.rules().is_empty());
     series.map_or(0, |series| one_sample(series, time().map_or(Time::Invalid, Time::of), Earlier::default()))
 }
 
 pub(super) fn add(args: Args<'_>, value: &Value<'_>) -> usize {
-    single(value, || args.get(2))
+    single_sample_command(value, || args.get(2))
 }
 
 pub(super) fn step(args: Args<'_>, value: &Value<'_>) -> usize {
-    single(value, || WriteOptions::new(args, 3).operand("TIMESTAMP").or(Some(b"*")))
+    single_sample_command(value, || WriteOptions::new(args, 3).operand("TIMESTAMP").or(Some(b"*")))
 }
 
 pub(super) fn add_many<'v>(args: Args<'_>, value_of: &dyn Fn(usize) -> Value<'v>) -> usize {

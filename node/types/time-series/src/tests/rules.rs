@@ -144,6 +144,16 @@ fn a_late_sample_reaches_a_cut_bucket_for_each_aggregator_that_allows_it() {
 }
 
 #[test]
+fn a_backfill_of_dropped_samples_is_not_counted_again() {
+    check_script(
+        &mut with_rule("sum"),
+        "TS.ALTER raw RETENTION 2\nTS.MADD raw 1 100 raw 7 1 raw 11 2 raw 18 3
+         TS.ALTER raw RETENTION 0\nTS.MADD raw 1 100 raw 7 1 raw 11 2
+         TS.RANGE out - + LATEST => *2 *2 :0 +101 *2 :10 +5",
+    );
+}
+
+#[test]
 fn repeating_the_newest_sample_fills_the_open_bucket_of_a_new_rule() {
     check_script(
         &mut sandbox(),
