@@ -302,9 +302,6 @@ impl Importer<'_> {
         self.ctx.now = if counts_from_now(spec, args) { self.ctx.core.engine.wall_time() } else { UnixMs(0) };
         self.ctx.out.truncate(0);
         self.note_doubts(spec, args);
-        if matches!(spec.name, "rename" | "renamenx") {
-            self.report_split_rules(args.at(1));
-        }
         if matches!(spec.group, Group::Registered(data_type) if data_type.module().is_some()) {
             self.run_module_command(spec, args);
             return Ok(());

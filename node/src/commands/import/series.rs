@@ -20,7 +20,6 @@ impl Importer<'_> {
     /// Runs a write command of time series.
     pub(super) fn run_series_command(&mut self, spec: &Spec, args: Args<'_>) {
         for key in args.keys() {
-            self.report_split_rules(key.bytes);
             // Valkey's module has the same commands, with other defaults and results.
             if self.ctx.session.replays_valkey {
                 self.result.doubtful_keys.note(key.bytes, "a time series of Valkey");
@@ -83,12 +82,8 @@ impl Importer<'_> {
         self.put_placeholder(self.db, key, reason, None);
     }
 
-    /// Reports the rules of `key` whose other key is in another slot of a sharded cluster. Such a rule has no effect,
-    /// and does not follow a RENAME.
-    pub(super) fn report_split_rules(&mut self, key: &[u8]) {
-        if !self.ctx.core.engine.is_sharded {
-            return;
-        }
+    /// Reports the rules of `key` whose other key is in another slot. Such a rule works only during the replay.
+    fn report_split_rules(&mut self, key: &[u8]) {
         for other in self.linked_keys(key) {
             if self.key(&other).slot != self.key(key).slot {
                 let (first, second) = (key.min(&other), key.max(&other));

@@ -75,10 +75,16 @@ fn a_failed_item_of_madd_affects_only_its_own_series() {
 
 #[test]
 fn a_sharded_node_reports_a_rule_that_spans_slots() {
-    for end in ["TS.ADD s 1 1", "TS.ADD s 1 1; TS.DELETERULE s d", "RENAME d {s}d"] {
+    for end in ["TS.ADD s 1 1", "RENAME d e; RENAME e d"] {
         let filled = load(&TestNode::at_level(Level::NEWEST), &format!("{RULE}; {end}"));
         assert_eq!(filled.unknown.to_string(), "'d' (its compaction rule with 's' spans two slots)", "{end}");
         assert!(filled.keys == 2 && filled.unknown.advice().contains("hash tag"), "{end}");
+    }
+    for end in ["TS.ADD s 1 1; TS.DELETERULE s d", "RENAME d {s}d"] {
+        assert!(
+            load(&TestNode::at_level(Level::NEWEST), &format!("{RULE}; {end}")).unknown.is_empty(),
+            "{end}"
+        );
     }
     let tagged = RULE.replace(" d", " {s}d");
     assert!(load(&TestNode::at_level(Level::NEWEST), &format!("{tagged}; TS.ADD s 1 1")).unknown.is_empty());

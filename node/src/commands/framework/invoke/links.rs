@@ -5,7 +5,7 @@
 //! are locked before the command runs. All slots have the same owner there, so the checks of the declared keys suffice.
 
 use super::locks::{self, LaneSet};
-use crate::commands::framework::Flags;
+use crate::commands::framework::{Flags, level};
 use crate::core::NodeCore;
 use capstan_node_datatype::erased::AnyValue;
 use capstan_node_resp::Error;
@@ -84,7 +84,8 @@ pub(crate) fn find<'k>(
 ) -> Result<Option<Key<'k>>, Error> {
     let lanes = core.lanes();
     let key = Key { bytes: name, slot: lanes.slot_of(data.db(), name), hash: lanes.hash(name) };
-    if core.engine.is_sharded && key.slot != from.slot {
+    // An import holds all lanes, and reports the links that still span slots at its end.
+    if core.engine.is_sharded && key.slot != from.slot && !level::is_import(data) {
         return Ok(None);
     }
     if !data.holds(key.slot) {
