@@ -82,10 +82,10 @@ fn re_added_replica_is_not_in_sync_by_its_old_report() {
 
 #[test]
 fn without_wait_for_holders_a_late_primary_is_wiped_on_return() {
-    DISKS.finds(Rule::HoldersAreAwaited, once(10).chain(1..=BUDGET), &[judge::WIPED_ON_RETURN]);
+    DISKS.finds(Rule::HoldersAreAwaited, once(86).chain(1..=BUDGET), &[judge::WIPED_ON_RETURN]);
 }
 
 #[test]
 fn without_wait_for_holders_repair_gives_up_a_copy_that_nobody_declared_lost() {
-    DISKS.finds(Rule::HoldersAreAwaited, once(65).chain(1..=BUDGET), &[judge::GIVEN_UP_BY_REPAIR]);
+    DISKS.finds(Rule::HoldersAreAwaited, once(29).chain(1..=BUDGET), &[judge::GIVEN_UP_BY_REPAIR]);
 }
