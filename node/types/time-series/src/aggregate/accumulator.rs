@@ -95,10 +95,10 @@ impl Accumulator {
                 if total.is_finite() || self.aggregator == Aggregator::Sum {
                     *sum = total;
                 } else {
-                    self.state = (before..).zip(numbers).fold(self.state, add_to_average);
+                    self.state = add_to_average(self.state, before, numbers);
                 }
             }
-            State::Mean(_) => self.state = (before..).zip(numbers).fold(self.state, add_to_average),
+            State::Mean(_) => self.state = add_to_average(self.state, before, numbers),
             State::First(first) if before == 0 => *first = numbers.next().unwrap_or(*first),
             State::First(_) => {}
             State::Last(last) => *last = numbers.next_back().unwrap_or(*last),
@@ -230,8 +230,12 @@ impl Accumulator {
     }
 }
 
-/// Adds a value, which `count` others precede, to the state of `avg`.
-fn add_to_average(state: State, (count, value): (u64, f64)) -> State {
+/// Adds `values` to the state of `avg`, which has `count` values so far.
+fn add_to_average(state: State, count: u64, values: impl Iterator<Item = f64>) -> State {
+    (count..).zip(values).fold(state, |state, (count, value)| add_one_to_average(state, count, value))
+}
+
+fn add_one_to_average(state: State, count: u64, value: f64) -> State {
     let (before, after) = (count as f64, count as f64 + 1.0);
     match state {
         State::Sum(sum) if (sum + value).is_finite() => State::Sum(sum + value),
