@@ -22,7 +22,7 @@ const PUT: u8 = 154;
 pub(crate) const PUT_ALL: u8 = 155;
 const REMOVE: u8 = 156;
 const LINKS: u8 = 157;
-const OPEN_BUCKETS: u8 = 158;
+const RULE_STATES: u8 = 158;
 const TOUCH: u8 = 159;
 
 /// The size of the longest [`Change::Put`].
@@ -58,8 +58,8 @@ pub(crate) enum Change<'a> {
     },
     /// Replaces the links with the result of [`Links::encoded`].
     Links(&'a [u8]),
-    /// Sets the open bucket of each rule, in order, to what [`crate::rule::OpenBucket::encode`] wrote.
-    OpenBuckets(&'a [u8]),
+    /// Sets the state of each rule, in order, to what [`crate::rule::Rule::encode_state`] wrote.
+    RuleStates(&'a [u8]),
     /// Says that the open bucket of a destination has changed, which its source stores. The destination then counts as
     /// changed for WATCH and for client-side caches, and as used for eviction.
     Touch,
@@ -108,6 +108,14 @@ impl<'a> Change<'a> {
         Self::Put { sample, trim_before, on_follower }
     }
 
+    /// Returns the timestamp before which the change drops all samples.
+    pub(crate) const fn trim_before(self) -> u64 {
+        match self {
+            Self::Alter(Definition { trim_before, .. }) | Self::Put { trim_before, .. } => trim_before,
+            _ => 0,
+        }
+    }
+
     pub(crate) fn encode(self, out: &mut Vec<u8>) -> u8 {
         match self {
             Self::Create(definition) | Self::Alter(definition) => definition.encode(out),
@@ -120,7 +128,7 @@ impl<'a> Change<'a> {
             }
             Self::Remove { from, to } => [from, to].into_iter().for_each(|time| write_number(out, time)),
             Self::Touch => {}
-            Self::PutAll(bytes) | Self::Links(bytes) | Self::OpenBuckets(bytes) => {
+            Self::PutAll(bytes) | Self::Links(bytes) | Self::RuleStates(bytes) => {
                 out.extend_from_slice(bytes)
             }
         }
@@ -131,7 +139,7 @@ impl<'a> Change<'a> {
             Self::PutAll(_) => PUT_ALL,
             Self::Remove { .. } => REMOVE,
             Self::Links(_) => LINKS,
-            Self::OpenBuckets(_) => OPEN_BUCKETS,
+            Self::RuleStates(_) => RULE_STATES,
             Self::Touch => TOUCH,
         }
     }
@@ -150,7 +158,7 @@ impl<'a> Change<'a> {
             PUT_ALL => return Some(Self::PutAll(bytes)),
             LINKS => return Some(Self::Links(bytes)),
             TOUCH => Self::Touch,
-            OPEN_BUCKETS => return Some(Self::OpenBuckets(bytes)),
+            RULE_STATES => return Some(Self::RuleStates(bytes)),
             _ => return None,
         };
         input.rest().is_empty().then_some(change)
@@ -163,7 +171,7 @@ impl<'a> Change<'a> {
             }
             Self::PutAll(bytes) => packed::decode(bytes).is_some(),
             Self::Links(bytes) => Links::decode(bytes).is_some(),
-            Self::Put { .. } | Self::Remove { .. } | Self::OpenBuckets(_) | Self::Touch => true,
+            Self::Put { .. } | Self::Remove { .. } | Self::RuleStates(_) | Self::Touch => true,
         }
     }
 
@@ -197,10 +205,10 @@ impl<'a> Change<'a> {
                 series.set_links(links);
             }
             Self::Touch => {}
-            Self::OpenBuckets(bytes) => {
+            Self::RuleStates(bytes) => {
                 let Some(links) = &mut series.links else { return Done::Nothing };
                 let mut input = Input::new(bytes);
-                _ = links.rules.iter_mut().try_for_each(|rule| rule.decode_open(&mut input));
+                _ = links.rules.iter_mut().try_for_each(|rule| rule.decode_state(&mut input));
             }
         }
         Done::Changed

@@ -150,7 +150,7 @@ impl DataType for Series {
             Change::Alter(_) => Some("ts.alter"),
             Change::Put { .. } => Some("ts.add"),
             Change::Remove { .. } => Some("ts.del"),
-            Change::PutAll(_) | Change::Links(_) | Change::OpenBuckets(_) | Change::Touch => None,
+            Change::PutAll(_) | Change::Links(_) | Change::RuleStates(_) | Change::Touch => None,
         }
     }
 

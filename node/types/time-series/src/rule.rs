@@ -19,7 +19,7 @@ impl OpenBucket {
         self.accumulator.result().map(|value| Sample { time: self.start, value })
     }
 
-    pub(crate) fn encode(open: Option<Self>, out: &mut Vec<u8>) {
+    fn encode(open: Option<Self>, out: &mut Vec<u8>) {
         out.push(open.is_some().into());
         if let Some(open) = open {
             write_number(out, open.start);
@@ -35,21 +35,36 @@ pub(crate) struct Rule {
     pub(crate) grid: Grid,
     /// `None` until the rule has seen a sample.
     pub(crate) open: Option<OpenBucket>,
+    /// The aggregate of the dropped samples in the bucket that retention has reached. The rule counts no dropped sample
+    /// of a later bucket. `None` if nothing is known of dropped samples.
+    pub(crate) dropped: Option<OpenBucket>,
 }
 
 impl Rule {
-    /// Sets the open bucket to what [`OpenBucket::encode`] wrote. Changes nothing if the input is malformed.
-    pub(crate) fn decode_open(&mut self, input: &mut Input<'_>) -> Option<()> {
-        self.open = if read_flag(input)? {
+    pub(crate) const fn new(destination: Box<[u8]>, aggregator: Aggregator, grid: Grid) -> Self {
+        Self { destination, aggregator, grid, open: None, dropped: None }
+    }
+
+    /// Appends the fields that writes to the source change.
+    pub(crate) fn encode_state(&self, out: &mut Vec<u8>) {
+        OpenBucket::encode(self.open, out);
+        OpenBucket::encode(self.dropped, out);
+    }
+
+    /// Reads what [`Self::encode_state`] wrote. Changes nothing if the input is malformed.
+    pub(crate) fn decode_state(&mut self, input: &mut Input<'_>) -> Option<()> {
+        let mut read_bucket = || {
+            if !read_flag(input)? {
+                return Some(None);
+            }
             let start = read_number(input)?;
-            Some(OpenBucket { start, accumulator: Accumulator::decode(self.aggregator, input)? })
-        } else {
-            None
+            Some(Some(OpenBucket { start, accumulator: Accumulator::decode(self.aggregator, input)? }))
         };
+        (self.open, self.dropped) = (read_bucket()?, read_bucket()?);
         Some(())
     }
 
-    /// Appends everything but the open bucket.
+    /// Appends everything but the state.
     pub(crate) fn encode_definition(&self, out: &mut Vec<u8>) {
         write_bytes(out, &self.destination);
         write_number(out, self.aggregator as u64);
@@ -61,8 +76,8 @@ impl Rule {
         let destination = read_bytes(input)?.into();
         let aggregator = Aggregator::from_number(read_number(input)?)?;
         let grid = Grid::new(read_number(input)?, read_number(input)?)?;
-        let mut rule = Self { destination, aggregator, grid, open: None };
-        rule.decode_open(input).map(|()| rule)
+        let mut rule = Self::new(destination, aggregator, grid);
+        rule.decode_state(input).map(|()| rule)
     }
 }
 
@@ -79,7 +94,7 @@ impl Links {
         self.source.iter().for_each(|source| write_bytes(&mut out, source));
         for rule in &self.rules {
             rule.encode_definition(&mut out);
-            OpenBucket::encode(rule.open, &mut out);
+            rule.encode_state(&mut out);
         }
         out
     }

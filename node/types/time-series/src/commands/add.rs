@@ -115,7 +115,7 @@ fn store(
 }
 
 fn store_linked(data: &mut Data<'_>, key: Key<'_>, request: Request) -> Result<u64, Error> {
-    let live = Live::of(data, key)?;
+    let mut live = Live::of(data, key)?;
     let role = if live.links.source.is_some() { Role::Destination } else { Role::Raw };
     let series = linked::peek(data, key)?;
     let decision = decide(series, role, request)?;
@@ -135,7 +135,7 @@ fn store_linked(data: &mut Data<'_>, key: Key<'_>, request: Request) -> Result<u
     if let Decision::Store(written) = decision {
         let change = Change::put(series, written.sample);
         live.drop_dead(data, key)?;
-        linked::apply(data, key, change)?;
+        rules::apply_to_source(data, key, &mut live.links.rules, change)?;
         rules::compact(data, key, live.links.rules, |compactor, last| compactor.after_put(written, last))?;
     }
     Ok(decision.time())

@@ -151,11 +151,10 @@ pub(super) fn alter(ctx: &mut Context<'_>, args: Args<'_>) -> Outcome {
     let labels = labels.unwrap_or_else(|| series.labels.clone());
     let trim_before =
         series.samples.last().map_or(0, |last| series.trim_for(settings.oldest_kept(last.time)));
-    linked::apply(
-        &mut ctx.data,
-        key,
-        Change::Alter(Definition { settings, labels: labels.encoded(), trim_before }),
-    )?;
+    let change = Change::Alter(Definition { settings, labels: labels.encoded(), trim_before });
+    let mut rules = series.rules().to_vec();
+    super::rules::apply_to_source(&mut ctx.data, key, &mut rules, change)?;
+    super::rules::store_states(&mut ctx.data, key, &rules)?;
     ctx.data.notify("ts.alter", key);
     ctx.out.ok();
     Ok(())

@@ -67,6 +67,7 @@ const ALTER: Command = Command {
     args: &[KEY, RETENTION, CHUNK_SIZE, DUPLICATE_POLICY, IGNORE, LABELS],
     examples: &["TS.ALTER <key> RETENTION 1000000000<n> CHUNK_SIZE 128 LABELS room hall sensor <n>"],
     run: definition::alter,
+    work: Some(write_work::alter),
     ..Command::DEFAULT
 };
 

@@ -2,12 +2,12 @@
 
 use crate::aggregate::Grid;
 use crate::change::Change;
-use crate::compaction::{Compactor, Derived};
+use crate::compaction::{Compactor, Derived, remember_dropped};
 use crate::errors::{tsdb, wrong_arity};
 use crate::follower::FollowerPut;
 use crate::linked::{self, Live};
 use crate::range::{parse_aggregation, parse_time};
-use crate::rule::{Links, OpenBucket, Rule};
+use crate::rule::{Links, Rule};
 use crate::samples::Sample;
 use crate::series::Series;
 use capstan_node_datatype::command::{Args, Context, Data, Outcome};
@@ -43,7 +43,7 @@ pub(super) fn create(ctx: &mut Context<'_>, args: Args<'_>) -> Outcome {
     if links.rules.len() >= RULES_MAX {
         return Err(tsdb(format_args!("a series can have at most {RULES_MAX} rules")));
     }
-    links.rules.push(Rule { destination: destination.bytes.into(), aggregator, grid, open: None });
+    links.rules.push(Rule::new(destination.bytes.into(), aggregator, grid));
     linked::store(&mut ctx.data, source, &links)?;
     linked::store(
         &mut ctx.data,
@@ -70,24 +70,39 @@ pub(super) fn delete(ctx: &mut Context<'_>, args: Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// Updates the destinations and the open buckets after a change of the source at `key`, whose links are all live.
+/// Applies `change` to the series at `key`, after `rules` have taken note of the samples that it drops.
+pub(super) fn apply_to_source(
+    data: &mut Data<'_>,
+    key: Key<'_>,
+    rules: &mut [Rule],
+    change: Change<'_>,
+) -> Outcome {
+    let source = linked::peek(data, key)?;
+    rules.iter_mut().for_each(|rule| remember_dropped(source, rule, change.trim_before()));
+    linked::apply(data, key, change)
+}
+
+/// Stores the states of `rules`, which are all those of the series at `key`.
+pub(super) fn store_states(data: &mut Data<'_>, key: Key<'_>, rules: &[Rule]) -> Outcome {
+    let mut states = Vec::new();
+    rules.iter().for_each(|rule| rule.encode_state(&mut states));
+    if states.is_empty() { Ok(()) } else { linked::apply(data, key, Change::RuleStates(&states)) }
+}
+
+/// Updates the destinations and the rules' states after a change of the source at `key`, whose links are all live.
 /// `decide` also gets the newest timestamp of the destination.
 pub(super) fn compact(
     data: &mut Data<'_>,
     key: Key<'_>,
-    rules: Vec<Rule>,
+    mut rules: Vec<Rule>,
     decide: impl Fn(Compactor<'_>, Option<u64>) -> Vec<Derived>,
 ) -> Outcome {
-    let mut open_buckets = Vec::new();
-    for mut rule in rules {
-        let Some((destination, series)) = linked::other_end(data, key, &rule.destination)? else {
-            OpenBucket::encode(rule.open, &mut open_buckets);
-            continue;
-        };
+    for rule in &mut rules {
+        let Some((destination, series)) = linked::other_end(data, key, &rule.destination)? else { continue };
         let last = series.samples.last();
         linked::apply(data, destination, Change::Touch)?;
         let source = linked::peek(data, key)?;
-        for derived in decide(Compactor::new(source, &mut rule), last.map(|last| last.time)) {
+        for derived in decide(Compactor::new(source, rule), last.map(|last| last.time)) {
             let Some((destination, series)) = linked::other_end(data, key, &rule.destination)? else { break };
             let Some(change) = change_for(series, derived) else { continue };
             linked::apply(data, destination, change)?;
@@ -95,13 +110,8 @@ pub(super) fn compact(
                 data.notify("ts.add:dest", destination);
             }
         }
-        OpenBucket::encode(rule.open, &mut open_buckets);
     }
-    if open_buckets.is_empty() {
-        Ok(())
-    } else {
-        linked::apply(data, key, Change::OpenBuckets(&open_buckets))
-    }
+    store_states(data, key, &rules)
 }
 
 fn change_for(destination: &Series, derived: Derived) -> Option<Change<'static>> {

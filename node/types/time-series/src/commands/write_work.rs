@@ -6,6 +6,7 @@ use super::definition::WriteOptions;
 use crate::aggregate::Aggregator;
 use crate::range::{SAMPLES_PER_ELEMENT, Visible, parse_time};
 use crate::rule::Rule;
+use crate::samples::TIME_MAX;
 use crate::series::Series;
 use capstan_node_datatype::command::Args;
 use capstan_node_datatype::command::work::{LARGE, Value};
@@ -71,6 +72,12 @@ pub(super) fn samples_to_recompute(series: &Series, times: &RangeInclusive<u64>)
     series.rules().iter().map(read_by).sum()
 }
 
+/// Returns at most how many samples the rules of `series` read before retention drops those older than `oldest_kept`.
+fn samples_to_remember(series: &Series, oldest_kept: u64) -> usize {
+    let is_dropping = series.samples.first().is_some_and(|first| first.time < oldest_kept);
+    if is_dropping { series.rules().len() * series.samples.count_max(0..=oldest_kept - 1) } else { 0 }
+}
+
 /// Estimates the work of storing one sample.
 fn one_sample(series: &Series, time: Time, earlier: Earlier) -> usize {
     let (rules, last) = (series.rules(), series.samples.last());
@@ -78,13 +85,21 @@ fn one_sample(series: &Series, time: Time, earlier: Earlier) -> usize {
     // An append that follows a NaN completes the time-weighted average of an earlier bucket.
     let may_follow_nan =
         rules.iter().any(is_twa) && (earlier.has_nan || last.is_some_and(|last| last.value.is_nan()));
+    let remembered = match time {
+        Time::Given(time) => samples_to_remember(series, series.settings.oldest_kept(time)),
+        Time::Clock | Time::Invalid => 0,
+    };
     let changed = match time {
         Time::Given(time) if Some(time) <= newest => time,
         Time::Given(_) | Time::Clock if may_follow_nan => last.map_or(0, |last| last.time),
         Time::Clock => newest.unwrap_or(0),
-        Time::Given(_) | Time::Invalid => return rules.len(),
+        Time::Given(_) | Time::Invalid => return rules.len() + remembered / SAMPLES_PER_ELEMENT,
     };
-    let read = samples_to_recompute(series, &(changed..=changed)) + rules.len() * earlier.count;
+    // A backfill computes each bucket as it was before, too.
+    let passes = if changed < series.trimmed_before { 3 } else { 1 };
+    let read = passes * samples_to_recompute(series, &(changed..=changed))
+        + rules.len() * earlier.count
+        + remembered;
     let encoding = if series.samples.reaches_sealed(&(changed..=changed)) { BLOCK_WORK } else { 0 };
     rules.len() + encoding + read / SAMPLES_PER_ELEMENT
 }
@@ -101,6 +116,12 @@ pub(super) fn add(args: Args<'_>, value: &Value<'_>) -> usize {
 
 pub(super) fn step(args: Args<'_>, value: &Value<'_>) -> usize {
     single_sample_command(value, || WriteOptions::new(args, 3).operand("TIMESTAMP").or(Some(b"*")))
+}
+
+/// TS.ALTER may lower the retention, so that each rule reads a bucket.
+pub(super) fn alter(_: Args<'_>, value: &Value<'_>) -> usize {
+    value.0.and_then(Series::of).map_or(0, |series| samples_to_remember(series, TIME_MAX))
+        / SAMPLES_PER_ELEMENT
 }
 
 pub(super) fn add_many<'v>(args: Args<'_>, value_of: &dyn Fn(usize) -> Value<'v>) -> usize {

@@ -1,16 +1,21 @@
 //! Decides what a change of a source means for one rule: its new open bucket, and the changes to its destination.
 //!
-//! An appended sample updates the open bucket's accumulator. Any other change recomputes the buckets that it affects from
-//! the source's samples, but only those that are *complete*, because retention has dropped nothing that they depend on.
-//! An incomplete bucket is amended instead. If it is closed, that is possible only for some aggregators, and it otherwise
-//! keeps its aggregate.
+//! An appended sample updates the open bucket's accumulator. Any other change recomputes the buckets that it affects, if
+//! they are *complete*: retention has dropped nothing that they depend on, or the rule remembers it.
+//!
+//! That leaves two kinds of incomplete buckets: one that was cut before the rule was created or came from Redis, and those
+//! that a backfill reaches after the retention was raised. They are amended instead, as far as the aggregator allows.
+
+mod recount;
+
+pub(crate) use recount::{Recount, remember_dropped};
 
 use crate::aggregate::{Accumulator, Aggregator, Bucket};
 use crate::range::Visible;
 use crate::rule::{OpenBucket, Rule};
-use crate::samples::{Direction, Sample, TIME_MAX};
+use crate::samples::{Sample, TIME_MAX};
 use crate::series::Series;
-use std::ops::{ControlFlow, RangeInclusive};
+use std::ops::RangeInclusive;
 
 /// A change to a destination.
 #[derive(Debug, Clone, PartialEq)]
@@ -37,6 +42,11 @@ pub(crate) enum Amendment {
     AtMost(f64),
     AtLeast(f64),
     Set(f64),
+    /// Applies only to the aggregate `old`, which the stored samples gave, so that no dropped sample has a part in it.
+    Replace {
+        old: f64,
+        new: f64,
+    },
     /// The aggregate is still stored again, which undoes what a Redis follower has recomputed from the remaining samples.
     Keep,
 }
@@ -48,7 +58,8 @@ impl Amendment {
             Self::AtMost(value) => aggregate.min(value),
             Self::AtLeast(value) => aggregate.max(value),
             Self::Set(value) => value,
-            Self::Keep => aggregate,
+            Self::Replace { old, new } if old.to_bits() == aggregate.to_bits() => new,
+            Self::Replace { .. } | Self::Keep => aggregate,
         }
     }
 }
@@ -60,6 +71,12 @@ pub(crate) struct Written {
     pub(crate) replaced: Option<f64>,
     /// Whether the sample is newer than all others.
     pub(crate) is_appended: bool,
+}
+
+impl Written {
+    fn replaced_sample(self) -> Option<Sample> {
+        self.replaced.map(|value| Sample { value, ..self.sample })
+    }
 }
 
 pub(crate) struct Compactor<'a> {
@@ -96,7 +113,9 @@ impl<'a> Compactor<'a> {
         } else {
             self.reopen(bucket);
         }
-        self.refresh_neighbours(bucket, bucket, &(sample.time..=sample.time));
+        for neighbour in self.neighbours(bucket, bucket, &(sample.time..=sample.time)) {
+            self.refresh(neighbour, Some(written));
+        }
         self.derived
     }
 
@@ -108,6 +127,9 @@ impl<'a> Compactor<'a> {
     /// `times` ends at or before the sample that was the newest. [`can_remove`] has allowed it.
     pub(crate) fn after_removal(mut self, times: &RangeInclusive<u64>) -> Vec<Derived> {
         let (first, last) = (self.rule.grid.bucket(*times.start()), self.rule.grid.bucket(*times.end()));
+        if *times.start() < self.source.trimmed_before {
+            self.rule.dropped.take_if(|dropped| dropped.start <= *times.end());
+        }
         let newest = self.newest_bucket();
         let is_closed = |bucket: Bucket| newest.is_some_and(|newest| bucket.start < newest.start);
         let mut emptied = first.start..=*last.times().end();
@@ -124,13 +146,15 @@ impl<'a> Compactor<'a> {
         }
         match newest {
             _ if is_closed(last) => {}
-            Some(newest) if newest.start >= self.source.trimmed_before => {
+            Some(newest) if newest.start >= self.source.trimmed_before || self.is_complete(newest) => {
                 self.derived.push(Derived::Remove(newest.start..=newest.start));
                 self.reopen(newest);
             }
             Some(_) | None => self.rule.open = None,
         }
-        self.refresh_neighbours(first, last, times);
+        for neighbour in self.neighbours(first, last, times) {
+            self.refresh(neighbour, None);
+        }
         self.derived
     }
 
@@ -154,6 +178,14 @@ impl<'a> Compactor<'a> {
                 self.reopen(bucket);
                 return false;
             }
+            // TS.DEL has removed all the samples that retention had left.
+            None if self.rule.dropped.is_some() && self.source.samples.len() == 1 => {
+                if bucket.start < self.source.trimmed_before {
+                    self.derived.push(Derived::Remove(bucket.start..=bucket.start));
+                }
+                self.reopen(bucket);
+                return true;
+            }
             None => starting(None),
         };
         accumulator.add_sample(sample);
@@ -161,26 +193,44 @@ impl<'a> Compactor<'a> {
         follows_nan && !sample.value.is_nan()
     }
 
-    /// Recomputes the time-weighted averages whose lines lead into `times`, outside the buckets `first` to `last`.
-    fn refresh_neighbours(&mut self, first: Bucket, last: Bucket, times: &RangeInclusive<u64>) {
+    /// Returns the buckets outside `first` to `last` whose time-weighted averages have lines that lead into `times`.
+    fn neighbours(&self, first: Bucket, last: Bucket, times: &RangeInclusive<u64>) -> Vec<Bucket> {
         if self.rule.aggregator != Aggregator::Twa {
-            return;
+            return Vec::new();
         }
-        let before = self.visible().non_nan_before(*times.start()).filter(|before| before.time < first.start);
+        let recounts =
+            [Recount::of_stored(self.source, Aggregator::Twa), Recount::with_dropped(self.source, self.rule)];
+        let before =
+            recounts.map(|recount| recount.number_before(*times.start()).filter(|it| it.time < first.start));
         let after = self.visible().non_nan_after(*times.end());
         // An open bucket that has only NaNs also remembers the last number before it.
         let after = after.or(self.source.samples.last()).filter(|after| after.time >= last.end);
-        for neighbour in before.into_iter().chain(after) {
-            let bucket = self.rule.grid.bucket(neighbour.time);
-            if !self.is_complete(bucket) {
-                continue;
-            }
-            if self.rule.open.is_some_and(|open| open.start == bucket.start) {
-                self.reopen(bucket);
-            } else {
-                self.derived.extend(self.closed_sample(bucket).map(Derived::PutIfPresent));
-            }
+        let samples = before.into_iter().chain([after]).flatten();
+        let mut buckets = Vec::from_iter(samples.map(|sample| self.rule.grid.bucket(sample.time)));
+        buckets.dedup();
+        buckets
+    }
+
+    /// Recomputes a neighbour of the changed buckets. `written` is the change, unless that was a removal.
+    fn refresh(&mut self, neighbour: Bucket, written: Option<Written>) {
+        let is_open = self.rule.open.is_some_and(|open| open.start == neighbour.start);
+        match (self.is_complete(neighbour), is_open) {
+            (true, true) => self.reopen(neighbour),
+            (true, false) => self.derived.extend(self.closed_sample(neighbour).map(Derived::PutIfPresent)),
+            (false, true) => {}
+            (false, false) => self.derived.extend(written.map(|written| Derived::Amend {
+                start: neighbour.start,
+                amendment: self.replacement(neighbour, written),
+                if_absent: None,
+            })),
         }
+    }
+
+    /// Returns the amendment for an incomplete bucket whose aggregate may have come from the stored samples alone.
+    fn replacement(&self, bucket: Bucket, written: Written) -> Amendment {
+        let stored = Recount::of_stored(self.source, self.rule.aggregator);
+        let aggregates = stored.before(written).closed(bucket).zip(stored.closed(bucket));
+        aggregates.map_or(Amendment::Keep, |(old, new)| Amendment::Replace { old: old.value, new: new.value })
     }
 
     fn update_closed(&mut self, bucket: Bucket, written: Written) {
@@ -192,7 +242,7 @@ impl<'a> Compactor<'a> {
             .map(|value| value.filter(|it| aggregator.counts(*it)));
         let remaining = self.closed_sample(bucket).map(|sample| sample.value);
         let amendment = match (aggregator, added, remaining) {
-            _ if self.may_be_counted_already(written.sample) => Amendment::Keep,
+            _ if self.may_be_counted_already(written.sample) => self.replacement(bucket, written),
             (Aggregator::Sum, ..) if added != removed => {
                 Amendment::Add(added.unwrap_or(0.0) - removed.unwrap_or(0.0))
             }
@@ -214,16 +264,11 @@ impl<'a> Compactor<'a> {
     }
 
     fn reopen(&mut self, bucket: Bucket) {
-        let accumulator = accumulate(self.source, self.rule.aggregator, bucket);
-        self.rule.open = Some(OpenBucket { start: bucket.start, accumulator });
+        self.rule.open = Some(Recount::of(self.source, self.rule, bucket).open(bucket));
     }
 
     fn closed_sample(&self, bucket: Bucket) -> Option<Sample> {
-        let mut accumulator = accumulate(self.source, self.rule.aggregator, bucket);
-        if self.rule.aggregator == Aggregator::Twa {
-            accumulator.close(bucket.end, self.visible().non_nan_after(bucket.end - 1));
-        }
-        OpenBucket { start: bucket.start, accumulator }.sample()
+        Recount::of(self.source, self.rule, bucket).closed(bucket)
     }
 
     /// Returns whether `sample` may repeat one that retention has dropped, as in a backfill after the retention was raised.
@@ -232,9 +277,7 @@ impl<'a> Compactor<'a> {
     }
 
     fn is_complete(&self, bucket: Bucket) -> bool {
-        let needs_previous = self.rule.aggregator == Aggregator::Twa && self.source.trimmed_before > 0;
-        bucket.start >= self.source.trimmed_before
-            && (!needs_previous || self.visible().non_nan_before(bucket.start).is_some())
+        recount::is_complete(self.source, self.rule, bucket)
     }
 
     fn newest_bucket(&self) -> Option<Bucket> {
@@ -244,18 +287,6 @@ impl<'a> Compactor<'a> {
     fn visible(&self) -> Visible<'a> {
         Visible::all(&self.source.samples)
     }
-}
-
-/// Returns the state of an open bucket that has all the samples of `source` in `bucket`.
-pub(crate) fn accumulate(source: &Series, aggregator: Aggregator, bucket: Bucket) -> Accumulator {
-    let previous =
-        (aggregator == Aggregator::Twa).then(|| Visible::all(&source.samples).non_nan_before(bucket.start));
-    let mut accumulator = Accumulator::starting(aggregator, bucket.start, previous.flatten());
-    source.samples.scan(bucket.times(), Direction::Forward, &mut |run| {
-        accumulator.add(run);
-        ControlFlow::Continue(())
-    });
-    accumulator
 }
 
 /// Returns whether the buckets of `rule` can be recomputed after the samples at `times` are removed from `source`.

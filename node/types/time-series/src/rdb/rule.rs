@@ -3,7 +3,7 @@
 use super::{WITH_NAN, read_number};
 use crate::aggregate::{Accumulator, Aggregator, Area, Bucket, Grid, State};
 use crate::commands::rules::RULES_MAX;
-use crate::compaction::accumulate;
+use crate::compaction::Recount;
 use crate::rule::{OpenBucket, Rule};
 use crate::samples::{Sample, TIME_MAX};
 use crate::series::Series;
@@ -84,7 +84,7 @@ pub(super) fn read(input: &mut Input<'_>, version: u16) -> Result<Rule, FormatEr
         accumulator = Accumulator::starting(aggregator, start, accumulator.newest());
     }
     let open = (start <= TIME_MAX).then_some(OpenBucket { start, accumulator });
-    Ok(Rule { destination, aggregator, grid, open })
+    Ok(Rule { open, ..Rule::new(destination, aggregator, grid) })
 }
 
 /// Where the RDB form has no count, the result does not depend on it, and it is taken to be 1.
@@ -141,7 +141,7 @@ pub(super) fn refine(rules: &mut [Rule], source: &Series) {
         let bucket = rule.grid.bucket(open.start);
         let Some(rest) = budget.checked_sub(source.samples.count_max(bucket.times())) else { continue };
         budget = rest;
-        let exact = accumulate(source, rule.aggregator, bucket);
+        let exact = Recount::of_stored(source, rule.aggregator).open(bucket).accumulator;
         if exact.count == open.accumulator.count {
             open.accumulator = exact;
         }

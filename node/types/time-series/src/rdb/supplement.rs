@@ -1,5 +1,5 @@
 //! The state of a source that Redis' RDB form lacks or rounds: the time before which retention has dropped samples, and
-//! then the links with their exact open buckets.
+//! then the links with the exact states of their rules.
 
 use crate::fields::{read_number, write_number};
 use crate::rule::Links;

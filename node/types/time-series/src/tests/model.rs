@@ -1,6 +1,6 @@
 //! Random writes, after which the series, its destinations and its copies must agree with a simple model.
 
-use super::{check_script, is_close, sandbox};
+use super::{check_script, is_close, sandbox, series};
 use crate::TIME_SERIES;
 use crate::aggregate::Aggregator;
 use capstan_type_testkit::{OwnedChange, OwnedValue, Sandbox};
@@ -76,6 +76,36 @@ fn destinations_equal_the_aggregated_source_after_any_write() {
         let stored =
             stored.map(|(time, value)| (time.parse().unwrap(), value.parse::<f64>().unwrap().to_bits()));
         assert!(stored.eq(model.iter().map(|(time, value)| (*time, value.to_bits()))), "{reply}");
+    });
+}
+
+#[test]
+fn destinations_do_not_depend_on_the_retention_of_their_source() {
+    with_seeds(5, |rng| {
+        let (mut trimmed, mut whole, mut model) = (with_all_rules(), with_all_rules(), BTreeMap::new());
+        let mut retention = rng.random_range(3..30);
+        for _ in 0..120 {
+            if model.is_empty() || rng.random_bool(0.03) {
+                retention = (retention - 2).max(1);
+                check_script(&mut trimmed, &format!("TS.ALTER key RETENTION {retention}"));
+            }
+            let write = random_write(&mut model, rng);
+            let reply = trimmed.run_line(&write);
+            // TS.DEL can bring the retention's edge back before the dropped samples.
+            let is_backfill = write.split(' ').nth(2).unwrap().parse::<u64>().unwrap()
+                < series(&trimmed, "key").trimmed_before;
+            if reply.starts_with('-') {
+                continue;
+            } else if is_backfill {
+                return;
+            }
+            check_script(&mut whole, &write);
+            for name in Aggregator::ALL.map(Aggregator::name) {
+                let query = format!("TS.RANGE {name} - + LATEST");
+                let (found, expected) = (trimmed.run_line(&query), whole.run_line(&query));
+                assert!(is_close(&found, &expected), "{name} after {write}:\n{found}\n{expected}");
+            }
+        }
     });
 }
 

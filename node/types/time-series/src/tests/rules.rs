@@ -132,14 +132,51 @@ fn a_closed_bucket_is_amended_once_retention_has_dropped_a_sample() {
 }
 
 #[test]
-fn a_late_sample_reaches_a_cut_bucket_for_each_aggregator_that_allows_it() {
-    for (aggregator, value) in
-        [("count", 3), ("min", -5), ("max", 100), ("last", -5), ("first", 100), ("avg", 51)]
-    {
+fn a_late_sample_reaches_a_bucket_that_retention_has_cut() {
+    for (aggregator, value) in [("count", 3), ("min", -6), ("range", 106), ("first", 100), ("avg", 32)] {
         let script = format!(
-            "TS.ALTER raw RETENTION 8\nTS.MADD raw 1 100 raw 7 2 raw 12 2 raw 8 -5\nTS.RANGE out - + => *1 *2 :0 +{value}"
+            "TS.ALTER raw RETENTION 8\nTS.MADD raw 1 100 raw 7 2 raw 12 2 raw 8 -6\nTS.RANGE out - + => *1 *2 :0 +{value}"
         );
         check_script(&mut with_rule(aggregator), &script);
+    }
+}
+
+#[test]
+fn a_cut_bucket_opens_again_after_its_remaining_samples_were_deleted() {
+    check_script(
+        &mut with_rule("avg"),
+        "TS.ALTER raw RETENTION 8\nTS.MADD raw 1 100 raw 18 1\nTS.DEL raw 10 19 => :1\nTS.ADD raw 5 2
+         TS.RANGE out - + => *0
+         TS.RANGE out - + LATEST => *1 *2 :0 +51",
+    );
+}
+
+#[test]
+fn a_bucket_that_was_cut_before_its_rule_existed_is_amended() {
+    for (aggregator, value) in
+        [("sum", 95), ("count", 101), ("min", -5), ("max", 100), ("last", -5), ("avg", 100)]
+    {
+        let script = format!(
+            "TS.CREATE raw RETENTION 8\nTS.MADD raw 1 1 raw 7 2 raw 12 2\nTS.ADD out 0 100
+             TS.CREATERULE raw out AGGREGATION {aggregator} 10
+             TS.ADD raw 8 -5\nTS.RANGE out - + => *1 *2 :0 +{value}"
+        );
+        check_script(&mut sandbox(), &script);
+    }
+}
+
+#[test]
+fn a_backfill_fills_the_buckets_that_the_destination_lacks() {
+    for aggregator in ["avg", "count", "first", "var.p", "twa"] {
+        let mut sandbox = with_rule(aggregator);
+        check_script(
+            &mut sandbox,
+            "TS.ALTER raw RETENTION 2\nTS.MADD raw 51 100 raw 68 3\nTS.ALTER raw RETENTION 0
+             TS.MADD raw 4 1 raw 7 8 raw 2 5 raw 12 2 raw 15 9 raw 7 6 raw 23 4 raw 11 0",
+        );
+        let expected = sandbox.run_line(&format!("TS.RANGE raw - + COUNT 2 AGGREGATION {aggregator} 10"));
+        let found = sandbox.run_line("TS.RANGE out 0 19");
+        assert!(is_close(&found, &expected), "{aggregator}: {found}, {expected}");
     }
 }
 
