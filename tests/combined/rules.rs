@@ -4,6 +4,8 @@ use crate::model::{Command, command};
 use crate::site::{Site, send};
 use capstan_proto::slot::Slot;
 use capstan_tests::ports::local;
+use capstan_tests::talk::Talk;
+use capstan_tests::wait::until;
 use capstan_tests::wire::{Value, Wire, tell};
 
 fn words(line: &str) -> Command {
@@ -56,6 +58,23 @@ fn rule_reaches_another_lane_from_commands_transactions_and_scripts_and_after_re
     assert!(refusal.contains("'input' belongs to a compaction rule"), "{refusal}");
     run(port, "COPY copy input REPLACE; TS.ADD input 71 1");
     assert_eq!(buckets(port, "output"), ["11", "2", "3", "4", "5"]);
+}
+
+#[test]
+fn removing_a_source_invalidates_the_cached_open_bucket() {
+    let site = Site::standalone("noeviction", "no");
+    let port = site.primary(0);
+    for (number, removal) in ["DEL raw", "SET raw text"].into_iter().enumerate() {
+        let destination = format!("sums{number}");
+        create_rule(port, "raw", &destination);
+        run(port, "TS.ADD raw 1 1");
+        let mut reader = Talk::to(port);
+        for line in ["HELLO 3", "CLIENT TRACKING ON", &format!("TS.GET {destination} LATEST")] {
+            assert!(!reader.ask(line).starts_with('-'), "{line}");
+        }
+        run(port, removal);
+        assert_eq!(reader.hear(), format!(">2 invalidate *1 {destination}"));
+    }
 }
 
 #[test]
@@ -117,4 +136,22 @@ fn migrate_moves_the_keys_of_a_rule_together_or_not_at_all() {
     run(target, "ASKING; TS.ADD {tag}raw 21 4");
     assert_eq!(values(&run(target, "ASKING; TS.RANGE {tag}sums - +")), ["1", "5"]);
     assert_eq!(values(&run(target, "ASKING; TS.RANGE {tag}counts - +")), ["1", "2"]);
+}
+
+#[test]
+#[ignore = "slow"]
+fn owner_keeps_a_rule_whose_other_key_may_still_arrive_from_another_shard() {
+    let site = Site::cluster("noeviction", "async");
+    let slot = Slot::of_key(b"tag");
+    let shard = site.owners[slot.index()];
+    let [owner, other] = [shard, 1 - shard].map(|shard| site.primary(shard));
+    create_rule(owner, "{tag}raw", "{tag}sums");
+    let owner_id = tell(local(owner), "CLUSTER MYID").expect("the node answers");
+    run(other, &format!("CLUSTER SETSLOT {slot} IMPORTING {owner_id}"));
+    run(owner, "DEL {tag}sums");
+    let mut client = Talk::to(owner);
+    until("the owner sees the open slot", || client.ask("TS.DEL {tag}raw 0 0").starts_with("-TRYAGAIN"));
+    assert!(client.ask("TS.ADD {tag}raw 1 1").starts_with("-TRYAGAIN"));
+    run(other, &format!("CLUSTER SETSLOT {slot} STABLE"));
+    until("the owner drops the dead link", || client.ask("TS.ADD {tag}raw 1 1") == ":1");
 }

@@ -15,7 +15,9 @@ pub enum Error {
     Unsupported(&'static str),
     #[error("Too many {}: the limit is {}", .0.counted, .0.max)]
     Exceeded(Limit),
-    #[error("Timeout limit was reached: narrow the query, or raise TIMEOUT")]
+    #[error(
+        "Timeout limit was reached: narrow the query, or raise TIMEOUT (search-timeout for a query by labels)"
+    )]
     Timeout,
 }
 

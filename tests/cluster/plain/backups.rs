@@ -64,6 +64,26 @@ fn backup_under_flushdb_swapdb_and_move_restores_to_a_point_in_time() {
 
 #[test]
 #[ignore = "slow"]
+fn restore_into_a_cluster_names_a_compaction_rule_that_spans_slots() {
+    let group = PlainGroup::start(2, &[]);
+    let (mut primary, backup) = (Talk::to(group.primary()), group.fleet.path("backup").display().to_string());
+    for line in ["TS.CREATE raw", "TS.CREATE sums", "TS.CREATERULE raw sums AGGREGATION sum 10"] {
+        assert_eq!(primary.ask(line), "+OK");
+    }
+    group.run(&format!("backup create {backup}"));
+
+    let cluster = DevCluster::start(Shape { shards: 1, replicas: 0, meta: 1 }, &[]).expect("it starts");
+    for (flag, expected) in
+        [("--dry-run", "whether the keys of a compaction rule"), ("--yes", "spans two slots")]
+    {
+        let (code, output, error) =
+            cluster.admin.run(&["backup", "restore", &backup, "--keep-settings", flag]);
+        assert!(code == 0 && format!("{output}{error}").contains(expected), "{code}: {output}{error}");
+    }
+}
+
+#[test]
+#[ignore = "slow"]
 fn dump_of_a_replica_has_a_renamed_key_exactly_once() {
     let group = PlainGroup::start(2, &[]);
     let (mut primary, mut replica) = (Talk::to(group.primary()), Talk::to(group.replicas()[0]));

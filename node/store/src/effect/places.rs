@@ -194,6 +194,7 @@ fn put_stored(lane: &mut Lane, location: KeyLocation<'_>, mut entry: StoredEntry
     let old = Footprint::of(&gone);
     lane.unindex_labels(location.slot, &gone);
     nudge_readers(lane, location, &gone);
+    lane.invalidate_linked(&gone);
     recount(lane, location, old, new);
     if old.bytes >= Garbage::BACKGROUND_BYTES_MIN {
         // `recount` has reported only the difference in size as allocated. Report the rest too, because the
@@ -343,6 +344,7 @@ fn remove(lane: &mut Lane, location: KeyLocation<'_>, bucket: usize) -> Option<S
     }
     lane.unindex_labels(location.slot, &entry);
     nudge_readers(lane, location, &entry);
+    lane.invalidate_linked(&entry);
     if entry.kind() == Kind::Registered {
         lane.waiting.all(location.db, location.key).for_each(|waiter| waiter.note_removal());
     }

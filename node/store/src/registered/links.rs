@@ -1,6 +1,8 @@
-//! Finds links between keys of different slots, which a sharded cluster cannot follow.
+//! What the store does with links between keys: it finds those that span slots, which a sharded cluster cannot follow,
+//! and tells tracking clients when a link ends.
 
 use super::Registered;
+use crate::lane::Lane;
 use crate::object::{Collection, Kind, Value};
 use crate::{Lanes, SlotTable, StoredEntry};
 use capstan_base::slot::Slot;
@@ -26,9 +28,20 @@ impl fmt::Display for SplitLink {
 }
 
 fn links_of(stored: &StoredEntry, each: &mut dyn FnMut(&[u8])) {
-    if stored.kind() == Kind::Registered && stored.db() == 0 {
+    if stored.kind() == Kind::Registered {
         let entry = stored.expanded();
         Registered::of(Value::of(&entry)).into_iter().for_each(|value| value.links(&mut |name| each(name)));
+    }
+}
+
+impl Lane {
+    /// Invalidates the keys to which `removed` had links, because replies about them may include some of its data. A
+    /// client that has read such a key is also tracked in this lane.
+    #[inline]
+    pub(crate) fn invalidate_linked(&mut self, removed: &StoredEntry) {
+        if removed.kind() == Kind::Registered && !self.watchers.observers().is_idle() {
+            links_of(removed, &mut |name| self.watchers.tracked.touch(name));
+        }
     }
 }
 
@@ -37,7 +50,7 @@ impl SlotTable {
     #[must_use]
     pub fn split_links(&self, slot: Slot) -> Vec<SplitLink> {
         let mut found = Vec::new();
-        for entry in self.entries() {
+        for entry in self.entries().filter(|entry| entry.db() == 0) {
             links_of(entry, &mut |name| {
                 found.extend(
                     (Slot::of_key(name) != slot)

@@ -67,6 +67,11 @@ async fn restore(folder: &Folder, args: &RestoreArgs, options: &AdminOptions) ->
             check_restorable(folder, &manifest, &view, options).await?;
             StatusLines::new(options.json)
                 .print("not checked: whether the keys and their indexes fit into maxmemory");
+            if manifest.is_of_plain_group() && !shape::has_plain_nodes(&view) {
+                StatusLines::new(options.json).print(
+                    "not checked: whether the keys of a compaction rule have different slots, which ends the rule",
+                );
+            }
         }
         print_summary(
             &manifest,

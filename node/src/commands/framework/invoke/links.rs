@@ -94,9 +94,11 @@ pub(crate) fn find<'k>(
     if data.peek(key).is_some() {
         return Ok(Some(key));
     }
+    // `capstan repair` sends stray keys to the slot's owner, where the slot is not open.
+    let is_open_anywhere = data.lane(key.slot).slot(key.slot).access().is_open()
+        || core.engine.view().topology().marks_of(key.slot).next().is_some();
     // MIGRATE cannot see the keys of a pinned database.
-    let may_have_moved =
-        data.lane(key.slot).slot(key.slot).access().is_open() && lanes.home(data.db()).is_none();
+    let may_have_moved = is_open_anywhere && lanes.home(data.db()).is_none();
     if may_have_moved { Err(Error::Custom(MAY_HAVE_MOVED.into())) } else { Ok(None) }
 }
 

@@ -1,6 +1,7 @@
 //! Runs the commands of a client that has CLIENT TRACKING on, and records which keys it has read.
 
 use super::call::Within;
+use super::links;
 use crate::commands::framework::session::Session;
 use crate::commands::framework::{Args, Ctx, Flags, Outcome, Spec};
 use capstan_node_engine::config::Key;
@@ -22,6 +23,15 @@ pub(super) fn run(ctx: &mut Ctx<'_>, spec: &Spec, args: Args<'_>) -> Outcome {
         let most = ctx.core.config().size(Key::TrackingTableMaxKeys);
         for key in args.keys() {
             ctx.data.lane(key.slot).watchers.tracked.remember(key, tracking.id, most);
+            // The removal of a linked key invalidates this one, but only in its own lane.
+            if links::may_need_lanes(ctx.core, spec.flags) {
+                for name in links::names(&mut ctx.data, key) {
+                    let slot = ctx.core.lanes().slot_of(ctx.data.db(), &name);
+                    if ctx.data.holds(slot) {
+                        ctx.data.lane(slot).watchers.tracked.remember(key, tracking.id, most);
+                    }
+                }
+            }
         }
     }
     // As in Redis, CLIENT subcommands do not consume a preceding CLIENT CACHING.
