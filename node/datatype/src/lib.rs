@@ -177,7 +177,8 @@ pub trait DataType: Clone + Debug + Send + Sync + 'static {
     /// moves them together.
     fn links<'a>(_: Self::View<'a>, _each: &mut dyn FnMut(&'a [u8])) {}
 
-    /// Removes the links of a copy that is not stored yet. They would come to life if it ever replaced its original.
+    /// Removes the links of a copy that is not stored yet. Otherwise, copying it back over the original would revive
+    /// the links with an outdated state.
     fn remove_links(_: Place<'_, Self>) {}
 
     /// Updates both ends of the links of the value at `to`, which RENAME has just moved there from the key `from`.

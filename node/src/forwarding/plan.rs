@@ -196,8 +196,7 @@ impl Planner<'_> {
                 Some(_) | None => {}
             }
             let name = call.command.map_or("", |command| command.spec.name);
-            let ends_watch = name == "exec" && (is_queueing || self.is_refused(&call))
-                || name == "reset" && call.args.len() == 1;
+            let ends_watch = is_queueing && name == "exec" || name == "reset" && call.args.len() == 1;
             if ends_watch && count > 0 {
                 break;
             }
@@ -213,17 +212,10 @@ impl Planner<'_> {
         (count > 0).then_some(Step::Local(count))
     }
 
-    /// Returns whether `dispatch` refuses `call` without running it.
-    fn is_refused(&self, call: &Call<'_>) -> bool {
-        self.route(call).is_none_or(|(command, _)| !self.is_permitted(command, call.args))
-    }
-
-    fn is_permitted(&self, command: Command, args: Args<'_>) -> bool {
-        !login::needs_login(self.core, self.session) && acl_check::may_run(self.session, command, args)
-    }
-
     fn wants_key_counts(&self, command: Command, args: Args<'_>) -> bool {
-        self.is_permitted(command, args) && info::wanted(args.from(1)).contains(&info::Section::Keyspace)
+        !login::needs_login(self.core, self.session)
+            && acl_check::may_run(self.session, command, args)
+            && info::wanted(args.from(1)).contains(&info::Section::Keyspace)
     }
 
     /// Returns whether a command that is not local shares no pipeline with others.

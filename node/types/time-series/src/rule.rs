@@ -6,14 +6,14 @@ use crate::samples::Sample;
 use capstan_node_datatype::memory::allocation_size;
 use capstan_node_datatype::rdb::input::Input;
 
-/// The bucket of the source's newest sample, which the destination does not have yet.
+/// The aggregate of a bucket's first samples, to which later ones can be added.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct OpenBucket {
+pub(crate) struct PartialBucket {
     pub(crate) start: u64,
     pub(crate) accumulator: Accumulator,
 }
 
-impl OpenBucket {
+impl PartialBucket {
     /// Returns the aggregate so far, unless the bucket has no value that the aggregator counts.
     pub(crate) fn sample(&self) -> Option<Sample> {
         self.accumulator.result().map(|value| Sample { time: self.start, value })
@@ -33,11 +33,12 @@ pub(crate) struct Rule {
     pub(crate) destination: Box<[u8]>,
     pub(crate) aggregator: Aggregator,
     pub(crate) grid: Grid,
-    /// `None` until the rule has seen a sample.
-    pub(crate) open: Option<OpenBucket>,
-    /// The aggregate of the dropped samples in the bucket that retention has reached. The rule counts no dropped sample
-    /// of a later bucket. `None` if nothing is known of dropped samples.
-    pub(crate) dropped: Option<OpenBucket>,
+    /// The bucket of the source's newest sample, which the destination does not have yet. `None` until the rule has seen
+    /// a sample.
+    pub(crate) open: Option<PartialBucket>,
+    /// The aggregate of the dropped samples in the bucket that retention has reached. Buckets from this one on can
+    /// be recomputed exactly. `None` if nothing is known of dropped samples.
+    pub(crate) dropped: Option<PartialBucket>,
 }
 
 impl Rule {
@@ -47,8 +48,8 @@ impl Rule {
 
     /// Appends the fields that writes to the source change.
     pub(crate) fn encode_state(&self, out: &mut Vec<u8>) {
-        OpenBucket::encode(self.open, out);
-        OpenBucket::encode(self.dropped, out);
+        PartialBucket::encode(self.open, out);
+        PartialBucket::encode(self.dropped, out);
     }
 
     /// Reads what [`Self::encode_state`] wrote. Changes nothing if the input is malformed.
@@ -58,7 +59,7 @@ impl Rule {
                 return Some(None);
             }
             let start = read_number(input)?;
-            Some(Some(OpenBucket { start, accumulator: Accumulator::decode(self.aggregator, input)? }))
+            Some(Some(PartialBucket { start, accumulator: Accumulator::decode(self.aggregator, input)? }))
         };
         (self.open, self.dropped) = (read_bucket()?, read_bucket()?);
         Some(())

@@ -70,7 +70,8 @@ pub(super) fn delete(ctx: &mut Context<'_>, args: Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// Applies `change` to the series at `key`, after `rules` have taken note of the samples that it drops.
+/// Applies `change` to the series at `key`, after `rules` have taken note of the samples that it drops. The caller
+/// must store their states.
 pub(super) fn apply_to_source(
     data: &mut Data<'_>,
     key: Key<'_>,

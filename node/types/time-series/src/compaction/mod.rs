@@ -12,7 +12,7 @@ pub(crate) use recount::{Recount, remember_dropped};
 
 use crate::aggregate::{Accumulator, Aggregator, Bucket};
 use crate::range::Visible;
-use crate::rule::{OpenBucket, Rule};
+use crate::rule::{PartialBucket, Rule};
 use crate::samples::{Sample, TIME_MAX};
 use crate::series::Series;
 use std::ops::RangeInclusive;
@@ -42,7 +42,7 @@ pub(crate) enum Amendment {
     AtMost(f64),
     AtLeast(f64),
     Set(f64),
-    /// Applies only to the aggregate `old`, which the stored samples gave, so that no dropped sample has a part in it.
+    /// Sets `new` if the aggregate equals `old`, which suggests that it includes no dropped sample.
     Replace {
         old: f64,
         new: f64,
@@ -93,7 +93,7 @@ impl<'a> Compactor<'a> {
 
     /// `destination_last` is the newest timestamp of the destination.
     pub(crate) fn after_put(mut self, written: Written, destination_last: Option<u64>) -> Vec<Derived> {
-        let Written { sample, replaced, is_appended } = written;
+        let Written { sample, is_appended, .. } = written;
         let bucket = self.rule.grid.bucket(sample.time);
         let is_open = self.rule.open.is_some_and(|open| open.start == bucket.start);
         // After TS.DEL, the newest bucket can be one that was closed before retention dropped some of its samples.
@@ -105,11 +105,7 @@ impl<'a> Compactor<'a> {
                 return self.derived;
             }
         } else if is_open && !self.is_complete(bucket) {
-            let (before, after) =
-                (self.visible().non_nan_before(sample.time), self.visible().non_nan_after(sample.time));
-            let is_new = !self.may_be_counted_already(sample);
-            let open = self.rule.open.iter_mut().filter(|_| is_new);
-            open.for_each(|open| open.accumulator.amend(before, replaced, sample, after));
+            self.amend_open(bucket, written);
         } else {
             self.reopen(bucket);
         }
@@ -119,7 +115,7 @@ impl<'a> Compactor<'a> {
         self.derived
     }
 
-    /// Like [`Self::after_put`], but leaves a rule alone that has an open bucket.
+    /// Fills the open bucket of a new rule when the newest sample is repeated.
     pub(crate) fn after_repetition(self, written: Written, destination_last: Option<u64>) -> Vec<Derived> {
         if self.rule.open.is_some() { Vec::new() } else { self.after_put(written, destination_last) }
     }
@@ -150,7 +146,9 @@ impl<'a> Compactor<'a> {
                 self.derived.push(Derived::Remove(newest.start..=newest.start));
                 self.reopen(newest);
             }
-            Some(_) | None => self.rule.open = None,
+            _ if self.source.trimmed_before == 0 => self.rule.open = None,
+            // The emptied bucket stays open, because a rule without an open bucket would ignore the earlier samples.
+            _ => self.rule.open.into_iter().for_each(|open| self.reopen(self.rule.grid.bucket(open.start))),
         }
         for neighbour in self.neighbours(first, last, times) {
             self.refresh(neighbour, None);
@@ -173,24 +171,40 @@ impl<'a> Compactor<'a> {
                 self.derived.extend(open.sample().map(Derived::Close));
                 starting(previous)
             }
-            // Redis can leave a bucket open after TS.DEL has emptied it.
-            Some(_) => {
-                self.reopen(bucket);
-                return false;
-            }
-            // TS.DEL has removed all the samples that retention had left.
-            None if self.rule.dropped.is_some() && self.source.samples.len() == 1 => {
-                if bucket.start < self.source.trimmed_before {
-                    self.derived.push(Derived::Remove(bucket.start..=bucket.start));
-                }
-                self.reopen(bucket);
-                return true;
-            }
+            Some(_) => return self.return_to(bucket),
             None => starting(None),
         };
+        let enters_bucket = self.rule.open.is_some_and(|open| open.start != bucket.start);
+        let is_among_dropped =
+            self.may_be_counted_already(sample) || enters_bucket && bucket.start < self.source.trimmed_before;
+        if is_among_dropped && self.is_complete(bucket) {
+            return self.return_to(bucket);
+        }
         accumulator.add_sample(sample);
-        self.rule.open = Some(OpenBucket { start: bucket.start, accumulator });
+        self.rule.open = Some(PartialBucket { start: bucket.start, accumulator });
         follows_nan && !sample.value.is_nan()
+    }
+
+    /// Opens `bucket` again, which TS.DEL has made the newest. Returns `true`, as [`Self::append`] must then.
+    fn return_to(&mut self, bucket: Bucket) -> bool {
+        self.derived.push(Derived::Remove(bucket.start..=bucket.start));
+        self.reopen(bucket);
+        true
+    }
+
+    /// Takes a late sample or an update into the open bucket, which is incomplete.
+    fn amend_open(&mut self, bucket: Bucket, written: Written) {
+        let (sample, visible) = (written.sample, self.visible());
+        if self.may_be_counted_already(sample) {
+            let stored = Recount::of_stored(self.source, self.rule.aggregator);
+            let aggregate = |open: PartialBucket| open.sample().map(|sample| sample.value.to_bits());
+            if self.rule.open.and_then(aggregate) == aggregate(stored.without(written).open(bucket)) {
+                self.reopen(bucket);
+            }
+        } else if let Some(open) = &mut self.rule.open {
+            let (before, after) = (visible.non_nan_before(sample.time), visible.non_nan_after(sample.time));
+            open.accumulator.amend(before, written.replaced, sample, after);
+        }
     }
 
     /// Returns the buckets outside `first` to `last` whose time-weighted averages have lines that lead into `times`.
@@ -201,7 +215,7 @@ impl<'a> Compactor<'a> {
         let recounts =
             [Recount::of_stored(self.source, Aggregator::Twa), Recount::with_dropped(self.source, self.rule)];
         let before =
-            recounts.map(|recount| recount.number_before(*times.start()).filter(|it| it.time < first.start));
+            recounts.map(|recount| recount.non_nan_before(*times.start()).filter(|it| it.time < first.start));
         let after = self.visible().non_nan_after(*times.end());
         // An open bucket that has only NaNs also remembers the last number before it.
         let after = after.or(self.source.samples.last()).filter(|after| after.time >= last.end);
@@ -229,7 +243,7 @@ impl<'a> Compactor<'a> {
     /// Returns the amendment for an incomplete bucket whose aggregate may have come from the stored samples alone.
     fn replacement(&self, bucket: Bucket, written: Written) -> Amendment {
         let stored = Recount::of_stored(self.source, self.rule.aggregator);
-        let aggregates = stored.before(written).closed(bucket).zip(stored.closed(bucket));
+        let aggregates = stored.without(written).closed(bucket).zip(stored.closed(bucket));
         aggregates.map_or(Amendment::Keep, |(old, new)| Amendment::Replace { old: old.value, new: new.value })
     }
 

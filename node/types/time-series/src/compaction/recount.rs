@@ -3,7 +3,7 @@
 use super::Written;
 use crate::aggregate::{Accumulator, Aggregator, Bucket};
 use crate::range::Visible;
-use crate::rule::{OpenBucket, Rule};
+use crate::rule::{PartialBucket, Rule};
 use crate::samples::{Direction, Sample, Samples, TIME_MAX};
 use crate::series::Series;
 use std::ops::{ControlFlow, RangeInclusive};
@@ -14,7 +14,7 @@ pub(crate) struct Recount<'a> {
     aggregator: Aggregator,
     /// Samples before this timestamp are skipped, because `dropped` stands for them.
     from: u64,
-    dropped: Option<OpenBucket>,
+    dropped: Option<PartialBucket>,
     /// A write that is treated as if it had not happened.
     undone: Option<Written>,
 }
@@ -42,25 +42,25 @@ impl<'a> Recount<'a> {
         }
     }
 
-    pub(super) const fn before(self, written: Written) -> Self {
+    pub(super) const fn without(self, written: Written) -> Self {
         Self { undone: Some(written), ..self }
     }
 
     /// Returns the state that `bucket` has while it is open.
-    pub(crate) fn open(&self, bucket: Bucket) -> OpenBucket {
-        self.up_to(bucket, *bucket.times().end())
+    pub(crate) fn open(&self, bucket: Bucket) -> PartialBucket {
+        self.aggregate_until(bucket, *bucket.times().end())
     }
 
     /// Returns the sample that the destination has once `bucket` is closed.
     pub(super) fn closed(&self, bucket: Bucket) -> Option<Sample> {
         let mut open = self.open(bucket);
         if self.aggregator == Aggregator::Twa {
-            open.accumulator.close(bucket.end, self.number_after(bucket.end - 1));
+            open.accumulator.close(bucket.end, self.non_nan_after(bucket.end - 1));
         }
         open.sample()
     }
 
-    fn up_to(&self, bucket: Bucket, last_time: u64) -> OpenBucket {
+    fn aggregate_until(&self, bucket: Bucket, last_time: u64) -> PartialBucket {
         let dropped = self.dropped.filter(|it| it.start == bucket.start && it.accumulator.count > 0);
         let mut open = dropped.unwrap_or_else(|| self.empty_at(bucket.start));
         let mut times = bucket.start.max(self.from)..=last_time;
@@ -75,9 +75,9 @@ impl<'a> Recount<'a> {
         open
     }
 
-    fn empty_at(&self, start: u64) -> OpenBucket {
-        let previous = (self.aggregator == Aggregator::Twa).then(|| self.number_before(start)).flatten();
-        OpenBucket { start, accumulator: Accumulator::starting(self.aggregator, start, previous) }
+    fn empty_at(&self, start: u64) -> PartialBucket {
+        let previous = (self.aggregator == Aggregator::Twa).then(|| self.non_nan_before(start)).flatten();
+        PartialBucket { start, accumulator: Accumulator::starting(self.aggregator, start, previous) }
     }
 
     fn add_to(&self, accumulator: &mut Accumulator, times: RangeInclusive<u64>) {
@@ -88,16 +88,16 @@ impl<'a> Recount<'a> {
     }
 
     /// Returns the last sample before `time` that is not NaN.
-    pub(super) fn number_before(&self, time: u64) -> Option<Sample> {
-        let stored = self.find_number(time, Visible::non_nan_before).filter(|it| it.time >= self.from);
+    pub(super) fn non_nan_before(&self, time: u64) -> Option<Sample> {
+        let stored = self.find_non_nan(time, Visible::non_nan_before).filter(|it| it.time >= self.from);
         stored.or_else(|| self.dropped?.accumulator.newest().filter(|dropped| dropped.time < time))
     }
 
-    fn number_after(&self, time: u64) -> Option<Sample> {
-        self.find_number(time.max(self.from.saturating_sub(1)), Visible::non_nan_after)
+    fn non_nan_after(&self, time: u64) -> Option<Sample> {
+        self.find_non_nan(time.max(self.from.saturating_sub(1)), Visible::non_nan_after)
     }
 
-    fn find_number(&self, time: u64, find: fn(&Visible<'a>, u64) -> Option<Sample>) -> Option<Sample> {
+    fn find_non_nan(&self, time: u64, find: fn(&Visible<'a>, u64) -> Option<Sample>) -> Option<Sample> {
         let visible = Visible::all(self.samples);
         let found = find(&visible, time)?;
         match self.undone.filter(|undone| undone.sample.time == found.time) {
@@ -115,7 +115,7 @@ pub(super) fn is_complete(source: &Series, rule: &Rule, bucket: Bucket) -> bool 
     let has_previous = || {
         rule.aggregator != Aggregator::Twa
             || source.trimmed_before == 0
-            || Recount::with_dropped(source, rule).number_before(bucket.start).is_some()
+            || Recount::with_dropped(source, rule).non_nan_before(bucket.start).is_some()
     };
     rule.dropped.is_some_and(|dropped| dropped.start <= bucket.start)
         || bucket.start >= source.trimmed_before && has_previous()
@@ -128,13 +128,14 @@ pub(crate) fn remember_dropped(source: &Series, rule: &mut Rule, trim_before: u6
     }
     let (recount, is_twa) = (Recount::with_dropped(source, rule), rule.aggregator == Aggregator::Twa);
     // The area of a time-weighted average still depends on the next number, however many NaNs come first.
-    let last_number = is_twa.then(|| recount.number_before(trim_before)).flatten();
-    let bucket = rule.grid.bucket(last_number.map_or(trim_before - 1, |number| number.time));
+    let last_non_nan = is_twa.then(|| recount.non_nan_before(trim_before)).flatten();
+    let bucket = rule.grid.bucket(last_non_nan.map_or(trim_before - 1, |number| number.time));
     rule.dropped = if is_complete(source, rule, bucket) {
-        Some(recount.up_to(bucket, (trim_before - 1).min(bucket.end - 1)))
+        Some(recount.aggregate_until(bucket, (trim_before - 1).min(bucket.end - 1)))
     } else {
+        // The bucket has lost samples that the rule never saw, so it starts to remember at the next one.
         let start = bucket.end.min(TIME_MAX);
-        let accumulator = Accumulator::starting(rule.aggregator, start, last_number);
-        (!is_twa || last_number.is_some()).then_some(OpenBucket { start, accumulator })
+        let accumulator = Accumulator::starting(rule.aggregator, start, last_non_nan);
+        (!is_twa || last_non_nan.is_some()).then_some(PartialBucket { start, accumulator })
     };
 }

@@ -4,7 +4,7 @@ use super::{WITH_NAN, read_number};
 use crate::aggregate::{Accumulator, Aggregator, Area, Bucket, Grid, State};
 use crate::commands::rules::RULES_MAX;
 use crate::compaction::Recount;
-use crate::rule::{OpenBucket, Rule};
+use crate::rule::{PartialBucket, Rule};
 use crate::samples::{Sample, TIME_MAX};
 use crate::series::Series;
 use capstan_node_datatype::rdb::FormatError;
@@ -83,7 +83,7 @@ pub(super) fn read(input: &mut Input<'_>, version: u16) -> Result<Rule, FormatEr
     if !has_values || accumulator.count == 0 {
         accumulator = Accumulator::starting(aggregator, start, accumulator.newest());
     }
-    let open = (start <= TIME_MAX).then_some(OpenBucket { start, accumulator });
+    let open = (start <= TIME_MAX).then_some(PartialBucket { start, accumulator });
     Ok(Rule { open, ..Rule::new(destination, aggregator, grid) })
 }
 

@@ -10,7 +10,7 @@ type Visitor<'a> = dyn FnMut(Run<'_>) -> ControlFlow<()> + 'a;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Blocks {
     All,
-    /// Skips the blocks that have only NaNs. The scan still passes on the NaNs of other blocks, and loose ones.
+    /// Skips the blocks that have only NaNs. The scan still passes on the NaNs of other blocks, and those outside of blocks.
     WithNonNan,
 }
 

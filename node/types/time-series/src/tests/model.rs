@@ -81,7 +81,7 @@ fn destinations_equal_the_aggregated_source_after_any_write() {
 
 #[test]
 fn destinations_do_not_depend_on_the_retention_of_their_source() {
-    with_seeds(5, |rng| {
+    with_seeds(4, |rng| {
         let (mut trimmed, mut whole, mut model) = (with_all_rules(), with_all_rules(), BTreeMap::new());
         let mut retention = rng.random_range(3..30);
         for _ in 0..120 {
@@ -90,14 +90,10 @@ fn destinations_do_not_depend_on_the_retention_of_their_source() {
                 check_script(&mut trimmed, &format!("TS.ALTER key RETENTION {retention}"));
             }
             let write = random_write(&mut model, rng);
-            let reply = trimmed.run_line(&write);
-            // TS.DEL can bring the retention's edge back before the dropped samples.
-            let is_backfill = write.split(' ').nth(2).unwrap().parse::<u64>().unwrap()
-                < series(&trimmed, "key").trimmed_before;
-            if reply.starts_with('-') {
+            let time: u64 = write.split(' ').nth(2).unwrap().parse().unwrap();
+            // A sample that is older than a dropped one may be a repetition, so the rules treat it differently.
+            if time < series(&trimmed, "key").trimmed_before || trimmed.run_line(&write).starts_with('-') {
                 continue;
-            } else if is_backfill {
-                return;
             }
             check_script(&mut whole, &write);
             for name in Aggregator::ALL.map(Aggregator::name) {

@@ -152,6 +152,35 @@ fn a_cut_bucket_opens_again_after_its_remaining_samples_were_deleted() {
 }
 
 #[test]
+fn writes_after_deleting_the_newest_samples_count_once() {
+    for (writes, expected) in [
+        (
+            "TS.MADD raw 51 1 raw 68 1; TS.ALTER raw RETENTION 0; TS.DEL raw 0 100; TS.MADD raw 5 1 raw 3 10 raw 11 1",
+            ":0 +11",
+        ),
+        (
+            "TS.MADD raw 1 5 raw 2 5 raw 18 1; TS.DEL raw 10 19; TS.ALTER raw RETENTION 0; TS.MADD raw 1 5 raw 2 5",
+            ":0 +10",
+        ),
+        ("TS.MADD raw 11 100 raw 28 1; TS.DEL raw 20 29; TS.MADD raw 8 1 raw 15 2 raw 21 1", ":10 +102"),
+    ] {
+        let mut sandbox = with_rule("sum");
+        check_script(&mut sandbox, &format!("TS.ALTER raw RETENTION 8\n{}", writes.replace("; ", "\n")));
+        let buckets = sandbox.run_line("TS.RANGE out - + LATEST") + " ";
+        assert!(buckets.contains(&format!("{expected} ")), "{writes}: {buckets}");
+    }
+}
+
+#[test]
+fn an_append_to_a_new_rule_ignores_the_samples_that_it_drops() {
+    check_script(
+        &mut sandbox(),
+        "TS.ADD raw 1 100 RETENTION 3\nTS.CREATE out\nTS.CREATERULE raw out AGGREGATION sum 10
+         TS.ADD raw 7 2\nTS.GET out LATEST => *2 :0 +2",
+    );
+}
+
+#[test]
 fn a_bucket_that_was_cut_before_its_rule_existed_is_amended() {
     for (aggregator, value) in
         [("sum", 95), ("count", 101), ("min", -5), ("max", 100), ("last", -5), ("avg", 100)]
