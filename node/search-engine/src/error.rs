@@ -16,7 +16,7 @@ pub enum Error {
     #[error("Too many {}: the limit is {}", .0.counted, .0.max)]
     Exceeded(Limit),
     #[error(
-        "Timeout limit was reached: narrow the query, or raise TIMEOUT (search-timeout for a query by labels)"
+        "Timeout limit was reached: narrow the query, or raise TIMEOUT. For a query by labels, raise search-timeout"
     )]
     Timeout,
 }

@@ -91,6 +91,9 @@ pub(crate) fn plan(
     let now = core.now();
     login::refresh(core, session, now);
     state.may_cache_script_reply = false;
+    if std::mem::take(&mut session.was_exec_refused) {
+        state.watch = None;
+    }
     let (read, end) =
         scratch.read(core, session, input, &dispatch::limits(core, session), CHUNK_COMMANDS_MAX);
     let chunk = scratch.chunk(input.pending());

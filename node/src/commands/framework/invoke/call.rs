@@ -176,7 +176,7 @@ pub(crate) fn refuse(
         core.engine.stats.command(command.id).rejected.fetch_add(1, Ordering::Relaxed);
     }
     if command.is_some_and(|command| command.spec.flags.contains(Flags::EXEC)) {
-        session.multi = None;
+        (session.multi, session.was_exec_refused) = (None, true);
         core.lanes().unwatch(&mut session.watched);
     } else if let Some(multi) = &mut session.multi {
         multi.aborted = true;

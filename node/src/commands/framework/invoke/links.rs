@@ -94,7 +94,7 @@ pub(crate) fn find<'k>(
     if data.peek(key).is_some() {
         return Ok(Some(key));
     }
-    // `capstan repair` sends stray keys to the slot's owner, where the slot is not open.
+    // The missing key may also be on its way from a shard that has the slot open, as during `capstan repair`.
     let is_open_anywhere = data.lane(key.slot).slot(key.slot).access().is_open()
         || core.engine.view().topology().marks_of(key.slot).next().is_some();
     // MIGRATE cannot see the keys of a pinned database.

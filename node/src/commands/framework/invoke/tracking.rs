@@ -23,7 +23,7 @@ pub(super) fn run(ctx: &mut Ctx<'_>, spec: &Spec, args: Args<'_>) -> Outcome {
         let most = ctx.core.config().size(Key::TrackingTableMaxKeys);
         for key in args.keys() {
             ctx.data.lane(key.slot).watchers.tracked.remember(key, tracking.id, most);
-            // The removal of a linked key invalidates this one, but only in its own lane.
+            // Removing a linked key looks for the readers of this one only in the linked key's lane.
             if links::may_need_lanes(ctx.core, spec.flags) {
                 for name in links::names(&mut ctx.data, key) {
                     let slot = ctx.core.lanes().slot_of(ctx.data.db(), &name);
