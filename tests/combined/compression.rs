@@ -208,6 +208,17 @@ fn nearly_full_cluster_keeps_every_key_through_a_full_sync_a_migration_and_a_res
 
 #[test]
 #[ignore = "slow"]
+fn cache_that_does_not_compress_evicts_nothing_for_slots_that_fit_only_when_compressed() {
+    let site = Site::cluster_with("allkeys-lru", "async", &FLAGS);
+    let records = Records::fill(&site, &[70, 15]);
+    assert_eq!(ask(site.primary(1), "CONFIG SET value-compression no"), "+OK");
+    site.run("move-slots 1 2 0-8191 --no-wait");
+    until("the migration names the limit", || site.try_run("migrations").1.contains("maxmemory has room"));
+    records.assert_whole(&site);
+}
+
+#[test]
+#[ignore = "slow"]
 fn standby_takes_a_large_slot_that_fits_only_when_compressed_and_refuses_one_that_does_not() {
     let source = Site::cluster_with("noeviction", "async", &["--maxmemory", "0"]);
     let standby = Site::cluster_with("allkeys-lru", "async", &FLAGS);

@@ -10,6 +10,7 @@ use crate::engine::memory::{Incoming, Staging};
 use crate::engine::offload::Offload;
 use capstan_node_store::Lane;
 use capstan_node_store::slot_set::SlotSet;
+use capstan_proto::level::Level;
 use capstan_proto::migration::Migration;
 use capstan_proto::search_index::Catalog;
 use capstan_proto::slot::Slot;
@@ -21,6 +22,9 @@ const REMOVAL_POLL_INTERVAL: Duration = Duration::from_millis(10);
 const REMOVAL_POLLS_MAX: usize = 6000;
 /// Each attempt that overflows raises the expected size by at least this factor, so that the attempts end.
 const CORRECTION_MIN: f64 = 1.02;
+/// The number of keys of all slots, and at most of one, from which the saving of compression is estimated.
+const SAMPLED_KEYS: usize = 65_536;
+const SAMPLED_KEYS_PER_SLOT_MAX: usize = 2048;
 
 /// Estimates the bytes that this node's search indexes need for the keys in `slots`.
 pub(super) async fn estimate_indexes(engine: &Engine, slots: &SlotSet) -> u64 {
@@ -29,6 +33,25 @@ pub(super) async fn estimate_indexes(engine: &Engine, slots: &SlotSet) -> u64 {
     }
     let (indexes, slots) = (Arc::clone(&engine.indexes), slots.clone());
     Offload::of(&engine.env).run(move || indexes.bytes_in(&slots)).await.unwrap_or(0)
+}
+
+/// Estimates the bytes that compression saves on the keys in `slots`. Returns 0 if a target cannot be told.
+pub(super) async fn estimate_saving(engine: &Engine, slots: &SlotSet) -> u64 {
+    if engine.topology().level < Level::MIGRATED_SAVING || engine.lanes.compression().stats().saved_bytes == 0
+    {
+        return 0;
+    }
+    let sample_len = (SAMPLED_KEYS / slots.slots().count().max(1)).clamp(1, SAMPLED_KEYS_PER_SLOT_MAX);
+    let mut saved_bytes = 0;
+    for slot in slots.slots() {
+        let estimate = |lane: &mut Lane| {
+            let table = lane.slot(slot);
+            let savings = table.entries().take(sample_len).map(|it| it.expanded_bytes() - it.allocated());
+            savings.sum::<usize>() * table.len() / table.len().clamp(1, sample_len)
+        };
+        saved_bytes += with_lane(&engine.lanes, engine.lanes.of(slot), estimate).await as u64;
+    }
+    saved_bytes
 }
 
 #[derive(Debug, thiserror::Error)]

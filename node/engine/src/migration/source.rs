@@ -245,7 +245,8 @@ impl Session<'_> {
         let has_level = self.core.engine.topology().level >= Level::MIGRATED_INDEX_SIZE;
         let index_bytes =
             if has_level { super::room::estimate_indexes(&self.core.engine, &self.slots).await } else { 0 };
-        self.send_message(MigrationMessage::Begin { keys, bytes, index_bytes }).await?;
+        let saved_bytes = super::room::estimate_saving(&self.core.engine, &self.slots).await;
+        self.send_message(MigrationMessage::Begin { keys, bytes, index_bytes, saved_bytes }).await?;
         let mut course = SendProgress {
             log: LogReader::once_logged(&self.core.replication.disk).await,
             export: SlotExport::begin(&self.core.engine, Arc::clone(&self.slots)),

@@ -275,7 +275,9 @@ impl Import<'_> {
                 };
                 match message {
                     MigrationMessage::Refused(refusal) => return Err(TargetError::Refused(refusal)),
-                    MigrationMessage::Begin { keys, bytes, index_bytes } => {
+                    MigrationMessage::Begin { keys, bytes, index_bytes, saved_bytes } => {
+                        let is_compressing = self.core.engine.lanes.compression().is_on();
+                        let bytes = if is_compressing { bytes } else { bytes.saturating_add(saved_bytes) };
                         room.admit(bytes, index_bytes, &mut turn).await?;
                         tracing::info!(
                             migration = self.core.engine.topology().migration_name(self.migration.id),

@@ -24,7 +24,7 @@ pub(super) fn of_this_node(core: &Control) -> v1::NodeCheck {
     let settings = of_node.into_iter().chain(write_safety);
     v1::NodeCheck {
         maxmemory: engine.memory.limit().unwrap_or(0) as u64,
-        counted_bytes: engine.memory.counted() as u64,
+        counted_bytes: engine.memory.counted().saturating_sub(engine.memory.acceptable_excess()) as u64,
         settings: settings.map(|(name, value)| v1::CheckedSetting { name: name.to_owned(), value }).collect(),
         call_failure: String::new(),
     }

@@ -58,15 +58,16 @@ impl MemoryBudget {
 
     /// Tolerates the data that has come from a file or from another node, and some more.
     pub fn tolerate_copied_data(&self) {
-        let granted_bytes = self.tolerance_max();
-        // Without a saving, compression cannot be the cause of an excess.
-        let limit = self.limit().filter(|_| granted_bytes > 0);
+        // The origin may have compressed values for which this node has found no dictionary.
+        let limit = self.limit().filter(|_| self.lanes.compression().is_on());
         let arrived_bytes = limit.map_or(0, |limit| self.excess_over(limit));
-        self.tolerated_bytes.store(arrived_bytes + granted_bytes, Relaxed);
+        self.arrived_excess_bytes.store(usize::MAX, Relaxed);
+        self.tolerated_bytes.store(arrived_bytes + self.tolerance_max(), Relaxed);
     }
 
     /// Like [`Self::tolerate_copied_data`], but tolerates no more of what has arrived since, because a standby can wait.
     pub fn tolerate_followed_data(&self) {
+        self.arrived_excess_bytes.store(usize::MAX, Relaxed);
         let granted_bytes = self.tolerance_max();
         let excess_bytes = self.limit().map_or(0, |limit| self.excess_over(limit));
         let tolerated_bytes =
@@ -85,6 +86,24 @@ impl MemoryBudget {
             (bytes + bytes / EDITING_DIVISOR).saturating_sub(self.usual_threshold(limit))
         };
         self.tolerated_bytes.fetch_min(limit.map_or(0, with_room_for_edits), Relaxed);
+        self.arrived_excess_bytes.fetch_min(limit.map_or(0, |limit| self.excess_over(limit)), Relaxed);
+    }
+
+    /// Takes the room for edits back from a cache that has filled it with keys. Otherwise each restart and each failover
+    /// would let the cache grow by that much.
+    #[inline]
+    pub(super) fn withdraw_room_for_edits(&self) {
+        let arrived_bytes = self.arrived_excess_bytes.load(Relaxed);
+        if arrived_bytes < self.tolerated_bytes.load(Relaxed) {
+            self.tolerated_bytes.fetch_min(arrived_bytes, Relaxed);
+        }
+    }
+
+    /// Returns the part of [`Self::tolerated_excess`] that a worse dictionary usually explains. A node with more has too low
+    /// a limit, so it must not be chosen to serve the data.
+    #[must_use]
+    pub fn acceptable_excess(&self) -> usize {
+        self.tolerated_excess().min(self.limit().unwrap_or(0) / TOLERANCE_DIVISOR)
     }
 
     /// Returns whether data should arrive more slowly, because it cannot be compressed yet and may fill the node.
@@ -115,11 +134,14 @@ impl MemoryBudget {
         stats.saved_bytes.saturating_sub(stats.dictionary_bytes)
     }
 
-    /// Returns the `maxmemory` that the data needs without compression, or `None` if nothing is compressed.
+    /// Returns the `maxmemory` that the data needs without compression, or `None` if compression makes no room for it.
     #[must_use]
     pub fn limit_without_compression(&self) -> Option<usize> {
+        let growth = self.growth_without_compression();
+        if growth == 0 && self.tolerated_excess() == 0 {
+            return None;
+        }
         // The dictionaries are freed only after the last value has been expanded.
-        let growth = Some(self.growth_without_compression()).filter(|bytes| *bytes > 0)?;
         Some(
             self.lanes.memory()
                 + growth

@@ -86,6 +86,8 @@ pub struct MemoryBudget {
     is_eviction_stuck: AtomicBool,
     /// The excess that is tolerated because this node may compress worse than the data's origin (`compressed.rs`).
     tolerated_bytes: AtomicUsize,
+    /// The least excess since all data has arrived, or `usize::MAX` before that.
+    arrived_excess_bytes: AtomicUsize,
 }
 
 impl MemoryBudget {
@@ -100,6 +102,7 @@ impl MemoryBudget {
             stagings: AtomicUsize::new(0),
             is_eviction_stuck: AtomicBool::new(false),
             tolerated_bytes: AtomicUsize::new(0),
+            arrived_excess_bytes: AtomicUsize::new(0),
         };
         budget.follow_compression_setting();
         budget
@@ -209,13 +212,14 @@ impl MemoryBudget {
     #[inline]
     pub fn begin_eviction(&self) {
         self.restored_bytes.store(0, Relaxed);
+        self.withdraw_room_for_edits();
     }
 
-    /// Returns the memory use up to which no key is evicted. Without `maxmemory` it is half of the memory of
+    /// Returns the memory use that the node can sustain without evicting a key. Without `maxmemory` it is half of the memory of
     /// the host or cgroup, which another node may share. Returns `None` if neither limit is known.
     #[must_use]
     pub fn capacity_bytes(&self) -> Option<u64> {
-        let limit = self.limit().map(|limit| (self.usual_threshold(limit) + self.tolerated_excess()) as u64);
+        let limit = self.limit().map(|limit| (self.usual_threshold(limit) + self.acceptable_excess()) as u64);
         limit.or_else(|| Some(self.config.available_memory()? / 2))
     }
 

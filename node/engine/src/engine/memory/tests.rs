@@ -142,3 +142,42 @@ fn migration_cannot_count_on_evicting_protected_keys() {
     let percent = free_percent(&budget, slots(LIMIT * 30 / 100));
     assert!((60..=61).contains(&percent), "{percent}");
 }
+
+/// Returns the budget of a compressing cache into which values that do not compress have arrived.
+fn with_arrived_data(percent: usize) -> Arc<MemoryBudget> {
+    let budget = budget("allkeys-lru");
+    fill(&budget, "own", percent);
+    configure(&budget, "value-compression", "yes");
+    budget.follow_compression_setting();
+    budget.tolerate_copied_data();
+    budget
+}
+
+#[test]
+fn arrived_data_is_tolerated_even_if_nothing_is_compressed_yet() {
+    let budget = with_arrived_data(110);
+    budget.reduce_tolerance();
+    assert!(!budget.is_above_threshold());
+    assert!(budget.limit_without_compression().is_some_and(|needed| needed > LIMIT));
+}
+
+#[test]
+fn a_cache_that_evicts_gives_back_its_room_for_edits() {
+    let budget = with_arrived_data(110);
+    let arrived_bytes = budget.counted();
+    budget.tolerated_bytes.fetch_add(LIMIT / 4, Relaxed);
+    budget.reduce_tolerance();
+    assert!(budget.eviction_threshold() > arrived_bytes + LIMIT / 100);
+    fill(&budget, "own", 112);
+    budget.reduce_tolerance();
+    budget.begin_eviction();
+    assert_eq!(budget.eviction_threshold(), arrived_bytes);
+}
+
+#[test]
+fn a_node_at_twice_its_limit_reports_that_its_data_does_not_fit() {
+    for (percent, fits) in [(110, true), (200, false)] {
+        let budget = with_arrived_data(percent);
+        assert_eq!(budget.capacity_bytes() >= Some(budget.counted() as u64), fits, "{percent}%");
+    }
+}

@@ -93,9 +93,12 @@ pub(crate) enum MigrationMessage {
         keys: u64,
         /// The memory that the keys occupy.
         bytes: u64,
-        /// An estimate of the memory of their search indexes. It is left out if 0, which it must be below feature
-        /// level 10.
+        /// An estimate of the memory of their search indexes. It is 0 below feature level 10, and left out
+        /// if it would be the last field and is 0.
         index_bytes: u64,
+        /// An estimate of the bytes by which compression has reduced `bytes`. It is left out if 0, which it must be below
+        /// feature level 11.
+        saved_bytes: u64,
     },
     /// Effects to apply in order.
     Part {
@@ -149,11 +152,14 @@ impl MigrationMessage {
         match self {
             Self::Request(request) => out.extend_from_slice(&codec::encode(FORMAT, request)?),
             Self::Refused(refusal) => out.extend_from_slice(&codec::encode(FORMAT, refusal)?),
-            Self::Begin { keys, bytes, index_bytes } => {
+            Self::Begin { keys, bytes, index_bytes, saved_bytes } => {
                 out.put_u64_le(*keys);
                 out.put_u64_le(*bytes);
-                if *index_bytes > 0 {
+                if *index_bytes > 0 || *saved_bytes > 0 {
                     out.put_u64_le(*index_bytes);
+                }
+                if *saved_bytes > 0 {
+                    out.put_u64_le(*saved_bytes);
                 }
             }
             Self::Part { keys, effects } => {
@@ -174,10 +180,11 @@ impl MigrationMessage {
         match kind {
             REQUEST => Ok(Self::Request(codec::decode(FORMAT, &body)?)),
             REFUSED => Ok(Self::Refused(codec::decode(FORMAT, &body)?)),
-            BEGIN => exactly(16).or(exactly(24)).map(|()| Self::Begin {
+            BEGIN => exactly(16).or(exactly(24)).or(exactly(32)).map(|()| Self::Begin {
                 keys: body.get_u64_le(),
                 bytes: body.get_u64_le(),
                 index_bytes: body.try_get_u64_le().unwrap_or(0),
+                saved_bytes: body.try_get_u64_le().unwrap_or(0),
             }),
             PART if body.len() < 12 => Err(WireError::Length(kind)),
             PART => {
