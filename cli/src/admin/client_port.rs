@@ -59,11 +59,6 @@ impl NodeError {
     pub(super) fn is_from_plain_node(&self) -> bool {
         matches!(self, Self::Failed { why, .. } if why.contains("cluster support disabled"))
     }
-
-    /// Returns whether the server lacks the command, as after `rename-command`.
-    pub(super) fn is_unknown_command(&self) -> bool {
-        matches!(self, Self::Failed { why, .. } if why.contains("ERR unknown command"))
-    }
 }
 
 /// A reply's values with nested arrays flattened, or the text of an error reply.

@@ -3,8 +3,11 @@
 //!
 //! A false statement can give a shard two primaries. An answer from the node disproves it. Silence proves
 //! nothing, so the operator stays responsible.
+//!
+//! Silence means that no port accepts a TCP connection. It is not derived from the errors of a request, because
+//! a running node can fail one in many ways: in the TLS handshake, at the login, or by being suspended.
 
-use super::client_port::{ClientPort, NodeCredentials, NodeError};
+use super::client_port::{ClientPort, NodeCredentials};
 use super::peer::Peer;
 use super::view::{View, address};
 use crate::args::options::AdminOptions;
@@ -12,6 +15,7 @@ use crate::output::Ended;
 use capstan_meta::monitor::promises;
 use capstan_meta::planner::witnesses::listed;
 use capstan_meta::state::witnesses::{is_covered_by_power_off, served_by};
+use capstan_proto::env::{Net, RealNet};
 use capstan_proto::ids::NodeId;
 use capstan_proto::topology::{Addresses, ShardRow};
 use capstan_proto::witness::Witness;
@@ -20,8 +24,28 @@ use std::time::Duration;
 /// How long to wait for an answer on each port.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Fails if `node` answers on its peer port or its client port, or if a server at its address cannot be told
-/// apart from it.
+/// What runs at the addresses of a node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Presence {
+    /// No port accepts a connection, or a different node has taken over the addresses.
+    Gone,
+    Running,
+    /// This port accepts a connection, but no server has said which node it is.
+    Unidentified(u16),
+}
+
+impl Presence {
+    /// `answers` has the ids that the ports have reported, and `open_port` is a port that accepts connections.
+    fn of(node: NodeId, answers: &[String], open_port: Option<u16>) -> Self {
+        match open_port {
+            _ if answers.contains(&node.to_string()) => Self::Running,
+            Some(port) if answers.is_empty() => Self::Unidentified(port),
+            Some(_) | None => Self::Gone,
+        }
+    }
+}
+
+/// Fails if `node` answers on one of its ports, or if a server at its address cannot be told apart from it.
 pub(super) async fn require_silence(
     options: &AdminOptions,
     credentials: &NodeCredentials,
@@ -30,10 +54,23 @@ pub(super) async fn require_silence(
 ) -> Result<(), Ended> {
     let Some(row) = view.topology.nodes.get(&node) else { return Ok(()) };
     let (port, myid): (_, [&[u8]; 2]) = (ClientPort::of(view, node), [b"CLUSTER", b"MYID"]);
-    let (on_peer_port, client) =
-        tokio::join!(node_at(options, &row.addresses), credentials.ask(&port, &myid, ANSWER_TIMEOUT));
-    let objection = objection(node, on_peer_port, &client);
-    objection.map_or(Ok(()), |why| Err(Ended::refused(format!("refused: {} {why}", port.name))))
+    let (on_peer_port, on_client_port, open) = tokio::join!(
+        id_on_peer_port(options, &row.addresses),
+        credentials.ask(&port, &myid, ANSWER_TIMEOUT),
+        open_port(&row.addresses)
+    );
+    let failure = on_client_port.as_ref().err().map(ToString::to_string).unwrap_or_default();
+    let answers = Vec::from_iter(on_peer_port.into_iter().chain(on_client_port.ok()));
+    let why = match Presence::of(node, &answers, open) {
+        Presence::Gone => return Ok(()),
+        Presence::Running => "is not powered off: it still answers. Stop it first".to_owned(),
+        Presence::Unidentified(open) => format!(
+            "may not be powered off: a server accepts connections on port {open}, but does not say which node it \
+             is ({failure}). Stop that server, or the proxy in front of it. If it is a different node, give this \
+             command the cluster secret, and with TLS a valid certificate"
+        ),
+    };
+    Err(Ended::refused(format!("refused: {} {why}", port.name)))
 }
 
 /// Fails if one of the processes that `shard` lists still answers. A process that has taken over the address,
@@ -65,7 +102,7 @@ pub(super) async fn refuse_needless_loss(
     let (topology, name) = (&view.topology, view.address(node));
     let Some(row) = topology.nodes.get(&node) else { return Ok(()) };
     let (shard, why) = match (served_by(topology, row), view.waiting.get(&node)) {
-        (Some(shard), Some(process)) if node_at(options, &process.addresses).await == Some(node) => {
+        (Some(shard), Some(process)) if may_run_at(options, node, &process.addresses).await => {
             (shard, format!("is not powered off: it has restarted at {}", address(&process.addresses)))
         }
         (Some(_), _) => return Ok(()),
@@ -91,33 +128,27 @@ pub(super) async fn refuse_needless_loss(
     )))
 }
 
-/// Returns the node that answers on the peer port in `addresses`, if any.
-async fn node_at(options: &AdminOptions, addresses: &Addresses) -> Option<NodeId> {
-    Some(tokio::time::timeout(ANSWER_TIMEOUT, Peer::at(options, addresses)).await.ok()?.ok()?.greeting.node)
+/// Returns whether the server at `addresses` is `node`, or cannot be told apart from it.
+async fn may_run_at(options: &AdminOptions, node: NodeId, addresses: &Addresses) -> bool {
+    let (answer, open) = tokio::join!(id_on_peer_port(options, addresses), open_port(addresses));
+    Presence::of(node, answer.as_slice(), open) != Presence::Gone
 }
 
-/// Returns why the statement is not accepted, given the node that has answered on the peer port, if any, and
-/// the client port's reply to CLUSTER MYID.
-fn objection(
-    node: NodeId,
-    on_peer_port: Option<NodeId>,
-    myid: &Result<String, NodeError>,
-) -> Option<&'static str> {
-    if on_peer_port == Some(node) || myid.as_ref().is_ok_and(|id| *id == node.to_string()) {
-        return Some("is not powered off: it still answers. Stop it first");
-    }
-    if on_peer_port.is_none() && myid.as_ref().is_err_and(NodeError::is_from_plain_node) {
-        return Some("may not be powered off: a plain node answers on its client port. Stop it first");
-    }
-    if on_peer_port.is_none() && myid.as_ref().is_err_and(NodeError::is_unknown_command) {
-        return Some(
-            "may not be powered off: a server without the command CLUSTER answers there. Stop it first",
-        );
-    }
-    (on_peer_port.is_none() && matches!(myid, Err(NodeError::Password { .. }))).then_some(
-        "may not be powered off: a server answers there, and needs a password to say which node it is. Stop \
-         it, or set CAPSTAN_REQUIREPASS",
-    )
+/// Returns the id of the node that answers on the peer port in `addresses`, if any.
+async fn id_on_peer_port(options: &AdminOptions, addresses: &Addresses) -> Option<String> {
+    let peer = tokio::time::timeout(ANSWER_TIMEOUT, Peer::at(options, addresses)).await.ok()?.ok()?;
+    Some(peer.greeting.node.to_string())
+}
+
+/// Returns one of the ports in `addresses` that accepts a TCP connection, if any.
+async fn open_port(addresses: &Addresses) -> Option<u16> {
+    let if_open = |port: u16| async move {
+        let to = (port != 0).then(|| address(&Addresses { port, ..addresses.clone() }))?;
+        tokio::time::timeout(ANSWER_TIMEOUT, RealNet.connect_plain(&to)).await.ok()?.ok().map(|_| port)
+    };
+    let (client, tls, peer) =
+        tokio::join!(if_open(addresses.port), if_open(addresses.tls_port), if_open(addresses.peer_port));
+    client.or(tls).or(peer)
 }
 
 #[cfg(test)]
@@ -126,21 +157,26 @@ mod tests {
     use crate::admin::fixtures::{PRIMARY, REPLICA};
 
     #[test]
-    fn statement_is_refused_if_the_node_or_an_unidentified_server_answers() {
-        let refuses = |on_peer_port, myid| objection(PRIMARY, on_peer_port, &myid).is_some();
-        let silent = || Err(NodeError::Failed { at: String::new(), why: String::new() });
-        let locked = || Err(NodeError::Password { at: String::new() });
-        assert!(!refuses(None, silent()));
-        assert!(refuses(Some(PRIMARY), silent()));
-        assert!(refuses(None, Ok(PRIMARY.to_string())));
-        assert!(refuses(None, locked()));
-        assert!(!refuses(Some(REPLICA), locked()), "another node has taken over the address");
-        assert!(!refuses(None, Ok(REPLICA.to_string())));
-        for why in ["ERR This instance has cluster support disabled", "ERR unknown command 'CLUSTER'"] {
-            assert!(
-                refuses(None, Err(NodeError::Failed { at: String::new(), why: why.to_owned() })),
-                "{why}"
-            );
+    fn node_is_gone_only_if_its_ports_are_closed_or_another_node_answers() {
+        let [own, other] = [PRIMARY, REPLICA].map(|node| node.to_string());
+        assert_eq!(Presence::of(PRIMARY, &[], None), Presence::Gone);
+        assert_eq!(Presence::of(PRIMARY, &[], Some(7000)), Presence::Unidentified(7000));
+        assert_eq!(Presence::of(PRIMARY, std::slice::from_ref(&other), Some(7000)), Presence::Gone);
+        assert_eq!(Presence::of(PRIMARY, &[other, own], None), Presence::Running);
+    }
+
+    #[tokio::test]
+    async fn each_port_counts_as_open_although_its_server_says_nothing() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port");
+        let port = listener.local_addr().expect("an address").port();
+        let closed = Addresses { ip: "127.0.0.1".to_owned(), ..Addresses::default() };
+        assert_eq!(open_port(&closed).await, None);
+        for addresses in [
+            Addresses { port, ..closed.clone() },
+            Addresses { tls_port: port, ..closed.clone() },
+            Addresses { peer_port: port, ..closed },
+        ] {
+            assert_eq!(open_port(&addresses).await, Some(port));
         }
     }
 }
