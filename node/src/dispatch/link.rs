@@ -54,8 +54,10 @@ fn apply_control(
     control: Control,
     runner: &Runner<'_>,
 ) {
-    let Some(request) = session.link_request_mut() else { return };
+    let Some(link) = &mut session.link else { return };
+    let request = &mut link.request;
     match control {
+        Control::Origin(origin) => link.origin = Some(origin),
         Control::Begin(caller) => begin(core, session, out, &caller, runner),
         Control::End => end(core, session, out, runner),
         Control::Asking => session.asking = true,
@@ -81,6 +83,7 @@ fn begin(core: &NodeCore, session: &mut Session, out: &mut Reply, caller: &Calle
         reply_bytes: -(out.total_len() as isize),
         ..LinkRequest::default()
     };
+    let has_gateway_left = link.origin.is_none_or(|origin| origin.has_left(&core.engine.view()));
     (session.multi, session.asking, session.written) = (None, false, Position::default());
     session.fieldsets.discard_all();
     (session.db, session.no_touch) = (caller.db, caller.no_touch);
@@ -91,6 +94,10 @@ fn begin(core: &NodeCore, session: &mut Session, out: &mut Reply, caller: &Calle
         core.lanes().unwatch(&mut session.watched);
     }
     session.client.iter().for_each(|client| client.set_forwarded_for(caller.address));
+    if has_gateway_left {
+        (session.db, session.login) = (0, Login::default());
+        return stop(session, Stop::GatewayHasLeft);
+    }
     let may_close = caller.may_wait && !caller.keeps_watch && !caller.on_any_node;
     if may_close && core.clients.is_crowded(core.config().size(Key::Maxclients)) {
         (session.db, session.login) = (0, Login::default());

@@ -227,7 +227,8 @@ impl Shared {
     fn finish_request(&self, marker: &[u8], replies: &mut Vec<Bytes>) -> io::Result<()> {
         let marker = Marker::decode(marker).ok_or_else(|| io::Error::other("a marker is malformed"))?;
         let mut queue = self.queue.lock();
-        queue.is_closed |= matches!(marker.stop, Some(Stop::Retired | Stop::TooManyClients));
+        queue.is_closed |=
+            matches!(marker.stop, Some(Stop::Retired | Stop::TooManyClients | Stop::GatewayHasLeft));
         let sender = queue.waiting.pop_front().ok_or_else(|| io::Error::other("a marker has no request"))?;
         drop(queue);
         self.traffic.waiting_requests.fetch_sub(1, Relaxed);

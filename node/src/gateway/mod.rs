@@ -6,6 +6,7 @@
 
 pub(crate) mod frames;
 pub(crate) mod link;
+pub(crate) mod origin;
 pub(crate) mod pool;
 pub(crate) mod relay;
 pub(crate) mod tracked;
@@ -27,13 +28,40 @@ use tracked::TrackedKeys;
 /// A client may have given up on a command that has waited this long, so the gateway looks whether the client is
 /// still connected (rule `retry-needs-client`).
 pub(crate) const CLIENT_CHECK_AFTER: Duration = Duration::from_millis(500);
+/// For this long after the node's start, commands wait for its registration instead of failing.
+const REGISTRATION_WAIT_MAX: Duration = Duration::from_secs(3);
 /// Maximum bytes of values that the commands of all clients together may have copied from their shards.
 const COPIED_BYTES_MAX: usize = 64 << 20;
 
-/// Returns whether this node is a spare, or has been removed. Such a node gets no messages from the others, so it
-/// serves no gateway clients.
-pub(crate) fn is_outside_cluster(view: &View) -> bool {
-    view.source() == ViewSource::Live && view.shard().is_none()
+/// Why a gateway serves no clients.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum OffReason {
+    /// The node has only its saved cluster state. It may have been removed, and its passwords retired, since.
+    Unregistered,
+    /// The node is a spare, or has been removed. It gets no messages from the other nodes.
+    OutsideCluster,
+}
+
+impl OffReason {
+    pub(crate) fn of(view: &View) -> Option<Self> {
+        match view.source() {
+            ViewSource::Saved => Some(Self::Unregistered),
+            ViewSource::Live if view.shard().is_none() => Some(Self::OutsideCluster),
+            ViewSource::Live | ViewSource::Alone => None,
+        }
+    }
+
+    /// Returns the error reply for a client.
+    pub(crate) const fn reply(self) -> &'static [u8] {
+        match self {
+            Self::Unregistered => {
+                b"-CLUSTERDOWN This node has not reached the meta group, so its gateway is off: connect to the gateway of another node\r\n"
+            }
+            Self::OutsideCluster => {
+                b"-CLUSTERDOWN This node is in no shard, so its gateway is off: connect to the gateway of another node\r\n"
+            }
+        }
+    }
 }
 
 /// The gateway of a node.
@@ -49,6 +77,7 @@ pub(crate) struct Gateway {
     pub(crate) copies: OnceLock<Lanes>,
     /// Added to the ids of gateway clients. It is random, so that the ids of different nodes differ.
     pub(crate) id_base: u64,
+    started_at: BootInstant,
     last_tick: AtomicU64,
     /// When this process last resumed after a suspension.
     resumed_at: AtomicU64,
@@ -93,6 +122,7 @@ impl Gateway {
         // With 19 random bits above the counter's 32, an id stays below 2^53, which clients can keep in a double.
         let id_base = GATEWAY_ID_MIN + (services.engine.env.random.u64() >> 45 << 32);
         Arc::new(Self {
+            started_at: services.engine.now(),
             last_tick: AtomicU64::new(services.engine.now().0),
             links: Pool::new(services),
             counters: Counters::default(),
@@ -107,7 +137,8 @@ impl Gateway {
 
     /// Must be called every [`pool::TICK`].
     pub(crate) fn tick(&self, clients: &Clients, now: BootInstant) {
-        if clients.count_of(ClientKind::Gateway) > 0 && is_outside_cluster(&self.links.services.engine.view())
+        if clients.count_of(ClientKind::Gateway) > 0
+            && OffReason::of(&self.links.services.engine.view()) == Some(OffReason::OutsideCluster)
         {
             // A new client gets time to send a command, whose error tells it the reason.
             let is_old = |client: &&Arc<Client>| now.since(client.since) > CLIENT_CHECK_AFTER;
@@ -119,6 +150,11 @@ impl Gateway {
         }
         self.last_tick.store(now.0, Relaxed);
         self.links.tick();
+    }
+
+    /// Returns whether the node has started so recently that commands wait for its registration.
+    pub(crate) fn is_starting(&self, now: BootInstant) -> bool {
+        now.since(self.started_at) < REGISTRATION_WAIT_MAX
     }
 
     /// Returns whether input that is read now may have waited while this process was suspended.

@@ -7,7 +7,8 @@
 //! a probe. A new epoch is no reason, because a demoted primary still answers, and so reports what it has run.
 
 use super::link::{Link, Pending, PushHandler, Response, Traffic};
-use super::wire::{self, Caller, GREETING};
+use super::origin::Origin;
+use super::wire::{self, Caller, Control, GREETING};
 use capstan_node_engine::config::Key;
 use capstan_node_engine::services::{Services, gateway_link};
 use capstan_node_engine::view::View;
@@ -20,7 +21,7 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
-use tokio::io::AsyncReadExt;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::Semaphore;
 
 /// The interval at which [`Pool::tick`] must be called.
@@ -251,10 +252,14 @@ impl Pool {
             }
         }
         traffic.receptions.fetch_add(1, Relaxed);
-        match line == GREETING {
-            true => Ok(stream),
-            false => Err(io::Error::other(super::frames::error_text(&line).unwrap_or_default())),
+        if line != GREETING {
+            return Err(io::Error::other(super::frames::error_text(&line).unwrap_or_default()));
         }
+        let (origin, mut message) = (Origin::of(&self.services.engine.view()), Vec::new());
+        Control::Origin(origin.ok_or_else(|| io::Error::other("this node has not registered"))?)
+            .encode(&mut message);
+        stream.write_all(&message).await?;
+        Ok(stream)
     }
 
     /// Closes idle links, probes silent nodes, and abandons the links to nodes that are gone. Time is counted in

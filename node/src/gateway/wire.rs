@@ -7,6 +7,7 @@
 //! A control message is the command `@` with one argument, and a marker is a bulk string whose type byte is `@`.
 //! Both hold a format byte and bincode. Another format needs a feature level.
 
+use super::origin::Origin;
 use super::tracked::ScriptKeys;
 use capstan_node_resp::Reply;
 use capstan_node_resp::args::Args;
@@ -43,6 +44,8 @@ pub(crate) enum Control {
     Written(Position),
     /// Restricts the next command on a whole database.
     Scope(Scope),
+    /// Names the gateway. It is the first message of a link.
+    Origin(Origin),
 }
 
 /// The client for which a request runs, and how it may run.
@@ -124,6 +127,8 @@ pub(crate) enum Stop {
     Retired,
     /// The node has too many connections to keep an exclusive link. The gateway closes the link.
     TooManyClients,
+    /// The gateway is no longer a member of a shard. The link runs no more commands.
+    GatewayHasLeft,
 }
 
 impl Stop {
@@ -135,6 +140,9 @@ impl Stop {
                 "the nodes did not agree on the slot's primary"
             }
             Self::TooManyClients => "its primary has too many clients: raise maxclients",
+            Self::GatewayHasLeft => {
+                "this gateway's node has left the cluster: connect to the gateway of another node"
+            }
             Self::WouldWait | Self::ResponseFull | Self::NoScript(_) | Self::Retired => {
                 "its primary deferred the command on every attempt"
             }

@@ -5,6 +5,7 @@
 
 mod commands;
 mod databases;
+mod departures;
 mod failures;
 mod labels;
 mod messages;

@@ -6,21 +6,23 @@
 mod rounds;
 mod tasks;
 
+use super::paused::WhenFull;
 use super::{Connection, End};
 use crate::commands::framework::session::ReplyMode;
 use crate::dispatch::{self, NextStep, RunSummary, Scratch};
 use crate::forwarding::pipeline::Pipeline;
 use crate::forwarding::plan::{self, Step};
-use crate::gateway::is_outside_cluster;
+use crate::gateway::OffReason;
 use capstan_node_engine::engine::outbox::ReplyConditions;
 use capstan_node_engine::engine::output;
 use capstan_node_resp::Reply;
 use capstan_proto::rules::Rule;
 use rounds::LinkUse;
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
-const OUTSIDE_CLUSTER: &[u8] =
-    b"-CLUSTERDOWN This node is in no shard, so its gateway is off: connect to the gateway of another node\r\n";
+/// How often a waiting client looks whether the node has registered.
+const REGISTRATION_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 impl Connection {
     /// Performs the next step of a gateway client. Returns whether all input has been processed.
@@ -36,13 +38,11 @@ impl Connection {
         {
             Box::pin(self.check_still_connected()).await?;
         }
-        self.outbox.begin_turn();
-        if !self.input.pending().is_empty() && is_outside_cluster(&self.core.engine.view()) {
-            let mut out = Reply::over(Vec::new(), self.session.resp);
-            out.raw(OUTSIDE_CLUSTER);
-            self.end_forwarding_turn(out).await?;
-            return Err(End::Closed);
+        let off_reason = OffReason::of(&self.core.engine.view());
+        if let Some(reason) = off_reason.filter(|_| !self.input.pending().is_empty()) {
+            return Box::pin(self.wait_or_refuse(reason)).await.map(|()| false);
         }
+        self.outbox.begin_turn();
         let Self { core, session, forwarding, input, .. } = self;
         let (step, last_command) =
             Scratch::with(|scratch| plan::plan(core, session, forwarding, input, scratch));
@@ -71,6 +71,18 @@ impl Connection {
         self.record_activity(&ran, &NextStep::Drained);
         self.end_forwarding_turn(out).await?;
         if self.session.closing { Err(End::Closed) } else { Ok(is_drained) }
+    }
+
+    /// Waits for the registration of a node that has just started. Otherwise refuses the client for `reason`.
+    async fn wait_or_refuse(&mut self, reason: OffReason) -> Result<(), End> {
+        if reason == OffReason::Unregistered && self.core.gateway.is_starting(self.core.now()) {
+            self.forwarding.was_slow = true;
+            return self
+                .read_during(tokio::time::sleep(REGISTRATION_POLL_INTERVAL), WhenFull::StopReading)
+                .await;
+        }
+        self.send(reason.reply().to_vec(), ReplyConditions::default()).await?;
+        Err(End::Closed)
     }
 
     fn begin_waiting(&mut self, ran: &RunSummary) {

@@ -3,6 +3,7 @@
 use super::Session;
 use crate::clients::ClientKind;
 use crate::core::NodeCore;
+use crate::gateway::origin::Origin;
 use crate::gateway::tracked::ScriptKeys;
 use crate::gateway::wire::{Scope, Stop};
 use capstan_node_store::slot_set::SlotSet;
@@ -13,6 +14,8 @@ use std::time::Duration;
 #[derive(Debug, Default)]
 pub struct LinkState {
     pub(crate) request: LinkRequest,
+    /// The gateway, once it has named itself.
+    pub(crate) origin: Option<Origin>,
     /// Whether the link refuses all further commands, because its input may have been buffered while this node had no
     /// lease. Only the gateway can tell whether the clients that sent those commands are still connected.
     pub(crate) is_retired: bool,
