@@ -1,9 +1,11 @@
 //! Finishes a command whose handler has left its reply for later, or has taken the connection over.
 
 use super::{Connection, End};
+use crate::clients::blocking::Unblock;
 use crate::clients::deferred_reply::{DeferredReply, OnDisconnect};
 use crate::clients::departure;
 use crate::dispatch;
+use crate::gateway::wire::Control;
 use capstan_node_engine::config::Key;
 use capstan_node_engine::engine::outbox::PENDING_BYTES_MAX;
 use capstan_node_engine::engine::output;
@@ -33,16 +35,20 @@ impl Connection {
         let most = self.core.config().size(Key::ClientQueryBufferLimit);
         let outbox = self.outbox.clone();
         let mut answer = poll_fn(|context| outbox.poll_answer(answer.as_mut(), context));
+        let id = self.client_guard.client().id;
         let answer = loop {
             if self.input.pending().len() as u64 > most {
                 break Err(self.exceeded_query_limit());
+            }
+            if self.session.link.is_some() && Control::Cancel.is_at_end_of(self.input.pending()) {
+                self.core.blocking.return_to_gateway(id);
             }
             tokio::select! {
                 biased;
                 answer = &mut answer => break Ok(answer),
                 read = self.read(), if if_left == OnDisconnect::Cancel => {
                     if let Err(end) = async { self.handle_read_ahead(read?).await }.await {
-                        break Err(end);
+                        break if self.was_served_while_closing() { Ok((&mut answer).await) } else { Err(end) };
                     }
                 }
             }
@@ -84,5 +90,12 @@ impl Connection {
             return Ok(());
         }
         self.drain_output_to(PENDING_BYTES_MAX).await
+    }
+
+    /// Ends the wait of a blocked client that the server is closing. Returns whether an element may have been taken
+    /// for the client just before, so that it must get its answer.
+    fn was_served_while_closing(&self) -> bool {
+        let (client, blocking) = (self.client_guard.client(), &self.core.blocking);
+        client.is_killed() && blocking.has(client.id) && !blocking.unblock(client.id, Unblock::Timeout)
     }
 }

@@ -60,6 +60,8 @@ fn apply_control(
         Control::Origin(origin) => link.origin = Some(origin),
         Control::Begin(caller) => begin(core, session, out, &caller, runner),
         Control::End => end(core, session, out, runner),
+        // The connection has obeyed it while the command was blocked.
+        Control::Cancel => {}
         Control::Asking => session.asking = true,
         Control::Multi => {
             if !must_stop(core, session, out, None, runner) {

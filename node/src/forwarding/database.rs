@@ -147,6 +147,10 @@ impl Question for DatabaseCommand {
     /// Fails if the client has left (rule `retry-needs-client`).
     fn check_may_repeat(&self) -> Result<(), Failure> {
         self.core.gateway.counters.retries.fetch_add(1, Relaxed);
+        if self.changes_data() && self.client.as_ref().is_some_and(|client| client.is_killed()) {
+            // The server has closed the connection, and the client must learn whether some shards were flushed.
+            return Err(Failure::Refused(super::closing().to_string()));
+        }
         let has_left = self.client.as_ref().is_some_and(|client| client.peer_state() == PeerState::Closed);
         if has_left { Err(Failure::Stopped) } else { Ok(()) }
     }

@@ -91,6 +91,13 @@ fn timed_out(timeout: Duration, cause: &str) -> Error {
     Error::Custom(text.into())
 }
 
+/// Returns the error for a command that has had no effect, and is not retried because the server closes its connection.
+fn closing() -> Error {
+    Error::Custom(
+        "TRYAGAIN The gateway is closing this connection: send the command again on a new one".into(),
+    )
+}
+
 /// Returns the error for a write that has changed some slots, and has failed in others with `cause`.
 fn partial(cause: &str) -> Error {
     Error::Custom(

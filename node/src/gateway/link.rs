@@ -4,7 +4,7 @@
 //! while its replies are not read. A client has at most one request on a link, which bounds the queue.
 
 use super::frames::Splitter;
-use super::wire::{Marker, SIGIL, Stop};
+use super::wire::{Control, Marker, SIGIL, Stop};
 use bytes::{Bytes, BytesMut};
 use capstan_proto::env::Stream;
 use parking_lot::Mutex;
@@ -125,6 +125,12 @@ impl Link {
             self.0.has_output.notify_one();
         }
         Pending(receiver)
+    }
+
+    /// Asks the node to respond now to the last request, if that is blocked.
+    pub(super) fn cancel(&self) {
+        Control::Cancel.encode(&mut self.0.queue.lock().unsent);
+        self.0.has_output.notify_one();
     }
 
     pub(super) fn is_closed(&self) -> bool {
@@ -298,6 +304,18 @@ mod tests {
         );
         assert_eq!(unwritten.response().await, Response::not_sent(LINK_BROKE));
         assert_eq!(link.send(vec![0; 1]).response().await, Response::not_sent(LINK_BROKE));
+    }
+
+    #[tokio::test]
+    async fn cancelled_request_still_gets_its_reply() {
+        let (link, mut node) = link(1024);
+        let (pending, mut received) = (link.send(b"a".to_vec()), Vec::new());
+        link.cancel();
+        while !Control::Cancel.is_at_end_of(&received) {
+            node.read_buf(&mut received).await.unwrap();
+        }
+        node.write_all(&response_bytes(":1\r\n", None)).await.unwrap();
+        assert_eq!(pending.response().await.replies, [":1\r\n"]);
     }
 
     #[tokio::test]

@@ -94,6 +94,11 @@ impl Borrowed {
         self.link.send(request)
     }
 
+    /// Asks the node to respond now to the blocked request of this exclusive link.
+    pub(crate) fn cancel(&self) {
+        self.link.cancel();
+    }
+
     pub(super) async fn broken(&self) {
         self.link.broken().await;
     }

@@ -46,6 +46,9 @@ pub(crate) enum Control {
     Scope(Scope),
     /// Names the gateway. It is the first message of a link.
     Origin(Origin),
+    /// Follows a request, and ends the wait of its blocked command with [`Stop::Unblocked`], unless the command has
+    /// been served. Closing the link instead would lose an element that is on its way.
+    Cancel,
 }
 
 /// The client for which a request runs, and how it may run.
@@ -115,7 +118,7 @@ pub(crate) enum Stop {
     Ask(NodeId),
     /// The node cannot serve the command now, for this reason.
     Unavailable(String),
-    /// The command was blocked until the node stopped serving its keys.
+    /// The command was blocked, until the node stopped serving its keys or returned the command to the gateway.
     Unblocked,
     /// The command would delay the other clients of a shared link.
     WouldWait,
@@ -164,6 +167,13 @@ fn with_payload(message: &impl Serialize, write: impl FnOnce(&[u8])) {
 impl Control {
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         with_payload(self, |payload| encode_command([&[SIGIL], payload].into_iter(), out));
+    }
+
+    /// Returns whether this is the last message in `input`, which has not been parsed yet.
+    pub(crate) fn is_at_end_of(&self, input: &[u8]) -> bool {
+        let mut message = Vec::new();
+        self.encode(&mut message);
+        input.ends_with(&message)
     }
 
     /// Returns `None` unless `args` is a valid control message.

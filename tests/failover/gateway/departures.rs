@@ -1,9 +1,9 @@
 //! What a gateway does while its own node starts, stops or hangs, and for a client that has left.
 
-use super::{WITH_REPLICAS, connect, expect, expect_error, start};
+use super::{WITH_REPLICAS, await_blocked, connect, expect, expect_error, start};
 use crate::cluster::ClusterAdmin;
 use crate::standby::pair::{GATEWAY_OFFSET, Side};
-use crate::talk::ask;
+use crate::talk::{Talk, ask};
 use capstan_tests::fleet::node_name;
 use capstan_tests::ports::local;
 use capstan_tests::wait::until;
@@ -27,4 +27,44 @@ fn gateway_is_off_until_its_node_has_registered_and_stays_on_without_the_meta_gr
     expect_error(&mut connect(restarted), "SET b stale", &["-CLUSTERDOWN ", "meta group"]);
     assert_eq!(ask(shard.primary, "EXISTS b"), ":0");
     expect(&mut connect(shard.replicas[0]), &[("SET b 1", "+OK")]);
+}
+
+#[test]
+#[ignore = "slow"]
+fn graceful_stop_of_a_gateway_loses_no_popped_element() {
+    const CONSUMERS: u64 = 16;
+    let mut cluster = start(WITH_REPLICAS, &[]);
+    let (primary, node) = (cluster.shard(1).primary, cluster.shard(2).replicas[0]);
+    let consume = move || {
+        let mut client = connect(node);
+        let mut pop = || client.0.tell("BLPOP {b}jobs 0").ok().filter(|reply| reply.starts_with("*2"));
+        std::iter::from_fn(&mut pop).count()
+    };
+    let consumers = Vec::from_iter((0..CONSUMERS).map(|_| std::thread::spawn(consume)));
+    await_blocked(primary, CONSUMERS);
+    let (mut producer, mut pushed) = (Talk::to(primary), 0);
+    std::thread::scope(|scope| {
+        let stopping = scope.spawn(|| stop_gracefully(&mut cluster, node));
+        while !stopping.is_finished() {
+            assert!(producer.ask("RPUSH {b}jobs job").starts_with(':'));
+            pushed += 1;
+        }
+    });
+    let delivered: usize = consumers.into_iter().map(|it| it.join().expect("a consumer ends")).sum();
+    assert_eq!(producer.ask("LLEN {b}jobs"), format!(":{}", pushed - delivered));
+}
+
+#[test]
+#[ignore = "slow"]
+fn graceful_stop_of_a_gateway_sends_the_replies_behind_a_waiting_command() {
+    let mut cluster = start(WITH_REPLICAS, &[]);
+    let (paused, other) = (cluster.shard(1).primary, cluster.shard(2));
+    let mut client = connect(other.replicas[0]);
+    assert_eq!(ask(paused, "CLIENT PAUSE 600000 WRITE"), "+OK");
+    client.0.send(b"INCR b\r\nINCR a\r\n").expect("connected");
+    until("the second command has run", || ask(other.primary, "GET a") == "1");
+    stop_gracefully(&mut cluster, other.replicas[0]);
+    assert!(client.hear().starts_with("-TRYAGAIN "));
+    assert_eq!(client.hear(), ":1");
+    assert_eq!(ask(paused, "CLIENT UNPAUSE"), "+OK");
 }

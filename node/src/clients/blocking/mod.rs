@@ -203,6 +203,15 @@ impl Blocking {
         self.waiting.lock().values().any(|waiter| waiter.reply_slot.lock().sender.is_none())
     }
 
+    /// Ends the wait of a gateway's `link` as a change of role does, so that the gateway decides whether to send the
+    /// command again.
+    pub(crate) fn return_to_gateway(&self, link: u64) {
+        let waiter = self.waiting.lock().get(&link).cloned();
+        if let Some(waiter) = waiter {
+            waiter.dismiss(Err(role_changed()));
+        }
+    }
+
     /// Ends the wait of `client`. Returns whether it was waiting.
     pub fn unblock(&self, client: u64, how: Unblock) -> bool {
         let waiter = self.waiting.lock().get(&client).cloned();

@@ -10,6 +10,7 @@ use super::paused::WhenFull;
 use super::{Connection, End};
 use crate::commands::framework::session::ReplyMode;
 use crate::dispatch::{self, NextStep, RunSummary, Scratch};
+use crate::forwarding::batch::Next;
 use crate::forwarding::pipeline::Pipeline;
 use crate::forwarding::plan::{self, Step};
 use crate::gateway::OffReason;
@@ -106,29 +107,43 @@ impl Connection {
         pipeline: &mut Pipeline,
         mut link_use: LinkUse<'_>,
     ) -> Result<Reply, End> {
-        loop {
-            let next = self.run_round(&mut pipeline.batch, &mut link_use).await?;
-            let mut out = Reply::over(output::borrow(), self.session.resp);
-            pipeline.write_replies(&mut out);
-            if pipeline.partial_writes > 0 {
-                self.core
-                    .gateway
-                    .counters
-                    .partial_writes
-                    .fetch_add(std::mem::take(&mut pipeline.partial_writes), Relaxed);
-            }
-            if next == crate::forwarding::batch::Next::Done {
-                if let Some(db) = pipeline.batch.final_db.filter(|_| pipeline.may_select) {
-                    self.session.db = db;
-                }
-                return Ok(out);
-            }
-            Box::pin(async {
+        let mut next = self.run_round(&mut pipeline.batch, &mut link_use).await?;
+        while next != Next::Done {
+            let is_outcome_known = next != Next::OutcomeUnknown;
+            let out = self.take_replies(pipeline);
+            let next_round = Box::pin(async {
                 self.send(out.into_bytes(), ReplyConditions::default()).await?;
-                self.prepare_round(&mut pipeline.batch, next).await
+                self.prepare_round(&mut pipeline.batch, next).await?;
+                self.run_round(&mut pipeline.batch, &mut link_use).await
             })
-            .await?;
+            .await;
+            next = match next_round {
+                Ok(next) => next,
+                // The server is closing the connection. No request is on its way, except that of a blocked command,
+                // which has no replies behind it.
+                Err(_) if is_outcome_known && self.client_guard.client().is_killed() => {
+                    pipeline.batch.end_early();
+                    self.session.closing = true;
+                    return Ok(self.take_replies(pipeline));
+                }
+                Err(end) => return Err(end),
+            };
         }
+        if let Some(db) = pipeline.batch.final_db.filter(|_| pipeline.may_select) {
+            self.session.db = db;
+        }
+        Ok(self.take_replies(pipeline))
+    }
+
+    /// Returns the replies of the leading commands of `pipeline` that are answered.
+    fn take_replies(&self, pipeline: &mut Pipeline) -> Reply {
+        let mut out = Reply::over(output::borrow(), self.session.resp);
+        pipeline.write_replies(&mut out);
+        if pipeline.partial_writes > 0 {
+            let counters = &self.core.gateway.counters;
+            counters.partial_writes.fetch_add(std::mem::take(&mut pipeline.partial_writes), Relaxed);
+        }
+        out
     }
 
     /// Runs INFO with the key counts of all shards. Client libraries send INFO when they connect, so it does without

@@ -9,6 +9,7 @@ use crate::gateway::link::{Pending, Response};
 use crate::gateway::pool::{Borrowed, Sharing, is_given_up};
 use crate::gateway::wire::{self, Caller};
 use bytes::Bytes;
+use capstan_node_engine::engine::stopping::SHUTDOWN_GRACE;
 use capstan_node_engine::view::View;
 use capstan_node_lua::Sha;
 use capstan_node_resp::Reply;
@@ -20,6 +21,11 @@ use tokio::task::JoinSet;
 
 /// How long the other shards have to supply a script. The client then gets NOSCRIPT, and sends the script itself.
 const SCRIPT_FETCH_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// How long a node has to respond to a blocked command that the gateway has cancelled.
+const CANCEL_TIMEOUT: Duration = Duration::from_secs(3);
+
+const _: () = assert!(CANCEL_TIMEOUT.as_millis() < SHUTDOWN_GRACE.as_millis());
 
 /// The links that a batch uses.
 pub(super) enum LinkUse<'a> {
@@ -86,7 +92,10 @@ impl Connection {
         for (request, link, pending) in exchanges {
             let Some(pending) = pending else { continue };
             let response = match batch.may_block && request.may_wait {
-                true => Box::pin(self.await_blocked(pending)).await?,
+                true => {
+                    let write_link = link.as_ref().filter(|_| batch.has_write(&request));
+                    Box::pin(self.await_blocked(pending, write_link)).await?
+                }
                 false => pending.response().await,
             };
             batch.record(request, response);
@@ -122,13 +131,27 @@ impl Connection {
 
     /// Waits for the response to a command that may block. If the client leaves, the caller drops the link, which
     /// cancels the command.
-    async fn await_blocked(&mut self, pending: Pending) -> Result<Response, End> {
+    ///
+    /// `write_link` is the command's link, if the command takes something. If the server closes the connection, the
+    /// client is still there, and must get what the node may have taken for it already.
+    async fn await_blocked(
+        &mut self,
+        pending: Pending,
+        write_link: Option<&Borrowed>,
+    ) -> Result<Response, End> {
         // Push messages must not wait for the command.
         self.end_forwarding_turn(Reply::default()).await?;
         self.client_guard.client().note_blocked(true);
-        let response = self.read_during(pending.response(), WhenFull::Disconnect).await;
+        let mut response = std::pin::pin!(pending.response());
+        let outcome = self.read_during(response.as_mut(), WhenFull::Disconnect).await;
         self.client_guard.client().note_blocked(false);
-        response
+        match (outcome, write_link) {
+            (Err(end), Some(link)) if self.client_guard.client().is_killed() => {
+                link.cancel();
+                tokio::time::timeout(CANCEL_TIMEOUT, response).await.map_err(|_| end)
+            }
+            (outcome, _) => outcome,
+        }
     }
 
     /// Does what `next` demands before another round.

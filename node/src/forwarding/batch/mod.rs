@@ -224,6 +224,19 @@ impl Batch {
         indexes.into_iter().for_each(|index| self.answer(index, reply.clone()));
     }
 
+    /// Returns whether any part of `request` may change data.
+    pub(crate) fn has_write(&self, request: &Request) -> bool {
+        request.parts.iter().any(|index| !self.parts[*index].kind.is_repeatable)
+    }
+
+    /// Ends the batch between two rounds, because the server closes the connection. If replies wait behind parts that
+    /// have not run, those parts get an error, so that the client learns what has run.
+    pub(crate) fn end_early(&mut self) {
+        if self.held_bytes > 0 {
+            self.answer_all(self.first_unanswered..self.parts.len(), &error_reply(&super::closing()));
+        }
+    }
+
     /// Gives an empty reply to the unanswered parts for the nodes that `is_down` selects.
     pub(crate) fn leave_out(&mut self, is_down: impl Fn(NodeId) -> bool) {
         for index in self.first_unanswered..self.parts.len() {

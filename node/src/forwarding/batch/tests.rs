@@ -194,3 +194,17 @@ fn aborted_transaction_names_the_error_of_its_queued_command() {
     let replies = ["+QUEUED\r\n", "-OOM full\r\n", "-EXECABORT previous errors\r\n"].map(Bytes::from);
     assert_eq!(last_reply(replies.into_iter()), "-EXECABORT Transaction discarded because of: OOM full\r\n");
 }
+
+#[test]
+fn early_end_refuses_the_parts_that_hold_back_a_reply() {
+    let mut batch = batch_of(&[(0, true), (1, true)], Rules::ALL);
+    batch.end_early();
+    assert_eq!(batch.answered_len(), 0, "a client that is owed no reply is only disconnected");
+    let mut requests = batch.requests(|target| Ok(NODES[usize::from(target == Target::Slot(slot(1)))]));
+    batch.record(requests.pop().unwrap(), stopped(&[":1\r\n"], None));
+    batch.record(requests.pop().unwrap(), Response::not_sent("its node has failed"));
+    batch.end_round(at(0));
+    batch.end_early();
+    let replies = batch.take_replies();
+    assert!(replies[0].starts_with(b"-TRYAGAIN ") && replies[1] == ":1\r\n", "{replies:?}");
+}
