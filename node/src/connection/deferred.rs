@@ -4,13 +4,20 @@ use super::{Connection, End};
 use crate::clients::blocking::Unblock;
 use crate::clients::deferred_reply::{DeferredReply, OnDisconnect};
 use crate::clients::departure;
+use crate::core::NodeCore;
 use crate::dispatch;
+use crate::gateway::origin::Origin;
 use crate::gateway::wire::Control;
 use capstan_node_engine::config::Key;
 use capstan_node_engine::engine::outbox::PENDING_BYTES_MAX;
 use capstan_node_engine::engine::output;
 use capstan_node_resp::Reply;
 use std::future::poll_fn;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// How often a blocked link looks whether its gateway has failed.
+const GATEWAY_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 impl Connection {
     /// Waits for the reply of a command that completes later, such as BLPOP, and sends it. If a disconnect
@@ -35,7 +42,8 @@ impl Connection {
         let most = self.core.config().size(Key::ClientQueryBufferLimit);
         let outbox = self.outbox.clone();
         let mut answer = poll_fn(|context| outbox.poll_answer(answer.as_mut(), context));
-        let id = self.client_guard.client().id;
+        let (core, id) = (Arc::clone(&self.core), self.client_guard.client().id);
+        let origin = self.session.link.as_ref().and_then(|link| link.origin);
         let answer = loop {
             if self.input.pending().len() as u64 > most {
                 break Err(self.exceeded_query_limit());
@@ -46,6 +54,7 @@ impl Connection {
             tokio::select! {
                 biased;
                 answer = &mut answer => break Ok(answer),
+                () = Box::pin(until_gateway_fails(&core, origin)) => core.blocking.return_to_gateway(id),
                 read = self.read(), if if_left == OnDisconnect::Cancel => {
                     if let Err(end) = async { self.handle_read_ahead(read?).await }.await {
                         break if self.was_served_while_closing() { Ok((&mut answer).await) } else { Err(end) };
@@ -97,5 +106,18 @@ impl Connection {
     fn was_served_while_closing(&self) -> bool {
         let (client, blocking) = (self.client_guard.client(), &self.core.blocking);
         client.is_killed() && blocking.has(client.id) && !blocking.unblock(client.id, Unblock::Timeout)
+    }
+}
+
+/// Waits until the gateway of a link may be gone, or for ever if the client is no link. The kernel keeps the links of
+/// a frozen gateway open, and their blocked commands would take elements for clients that have long left. A gateway
+/// that is only cut off from the meta group sends the command again.
+async fn until_gateway_fails(core: &NodeCore, origin: Option<Origin>) {
+    let Some(origin) = origin else { return std::future::pending().await };
+    loop {
+        tokio::time::sleep(GATEWAY_CHECK_INTERVAL).await;
+        if origin.may_be_gone(&core.engine.view()) {
+            return;
+        }
     }
 }

@@ -6,6 +6,7 @@
 
 use capstan_node_engine::view::View;
 use capstan_proto::ids::{Incarnation, NodeId, Version};
+use capstan_proto::topology::NodeRow;
 use serde::{Deserialize, Serialize};
 
 /// The process that has opened a link.
@@ -30,6 +31,11 @@ impl Origin {
             && view
                 .node(self.node)
                 .is_none_or(|row| row.shard.is_none() || row.incarnation != self.incarnation)
+    }
+
+    /// Returns whether the process has left, or the meta group no longer hears it.
+    pub(crate) fn may_be_gone(&self, view: &View) -> bool {
+        self.has_left(view) || view.node(self.node).is_some_and(NodeRow::is_failed)
     }
 }
 

@@ -1,7 +1,7 @@
 //! What a gateway does while its own node starts, stops or hangs, and for a client that has left.
 
 use super::{WITH_REPLICAS, await_blocked, connect, expect, expect_error, start};
-use crate::cluster::ClusterAdmin;
+use crate::cluster::{ClusterAdmin, pause, signal};
 use crate::standby::pair::{GATEWAY_OFFSET, Side};
 use crate::talk::{Talk, ask};
 use capstan_tests::fleet::node_name;
@@ -67,4 +67,23 @@ fn graceful_stop_of_a_gateway_sends_the_replies_behind_a_waiting_command() {
     assert!(client.hear().starts_with("-TRYAGAIN "));
     assert_eq!(client.hear(), ":1");
     assert_eq!(ask(paused, "CLIENT UNPAUSE"), "+OK");
+}
+
+#[test]
+#[ignore = "slow"]
+fn frozen_gateway_takes_no_element_and_serves_its_remaining_client_afterwards() {
+    let cluster = start(WITH_REPLICAS, &[]);
+    let (primary, node) = (cluster.shard(1).primary, cluster.shard(2).replicas[0]);
+    let [mut leaving, mut staying] = [node; 2].map(connect);
+    leaving.say("BLPOP {b}jobs 0");
+    staying.say("BLPOP {b}jobs 0");
+    await_blocked(primary, 2);
+    let worker = cluster.worker(node);
+    pause(worker);
+    drop(leaving);
+    await_blocked(primary, 0);
+    expect(&mut Talk::to(primary), &[("RPUSH {b}jobs first second", ":2"), ("LLEN {b}jobs", ":2")]);
+    signal(worker, Signal::CONT);
+    assert_eq!(staying.hear(), "*2 {b}jobs first");
+    assert_eq!(ask(primary, "LLEN {b}jobs"), ":1");
 }
