@@ -228,7 +228,7 @@ impl Connection {
                 return Ok(());
             }
             // There is more input to execute. First wait until the pending output is small enough.
-            self.drain_output_to(PENDING_BYTES_MAX).await?;
+            self.limit_output().await?;
         }
     }
 
@@ -294,6 +294,23 @@ impl Connection {
                     client_guard.client().note_drained(core.now());
                 }
             }
+        }
+    }
+
+    /// Waits until the pending output is small enough for more commands to run.
+    ///
+    /// A client may send a pipeline and close its connection at once. A direct client's pipeline runs in one turn,
+    /// but a gateway client's takes several, so it goes on although its replies can no longer be sent.
+    async fn limit_output(&mut self) -> Result<(), End> {
+        match self.drain_output_to(PENDING_BYTES_MAX).await {
+            Err(End::Failed(error))
+                if self.session.kind == ClientKind::Gateway
+                    && matches!(error.kind(), io::ErrorKind::BrokenPipe | io::ErrorKind::ConnectionReset)
+                    && self.outbox.waiting() <= PENDING_BYTES_MAX =>
+            {
+                Ok(())
+            }
+            drained => drained,
         }
     }
 
@@ -428,7 +445,7 @@ impl Connection {
         if self.outbox.end_turn(&self.core.engine, out, ran.reply_conditions()) {
             return Ok(());
         }
-        self.drain_output_to(PENDING_BYTES_MAX).await
+        self.limit_output().await
     }
 
     /// Sends `bytes` through the outbox, and waits if too much output is pending.
@@ -440,7 +457,7 @@ impl Connection {
         if self.outbox.put(&self.core.engine, bytes, conditions) {
             return Ok(());
         }
-        self.drain_output_to(PENDING_BYTES_MAX).await
+        self.limit_output().await
     }
 }
 

@@ -1,6 +1,6 @@
 //! What a gateway does while its own node starts, stops or hangs, and for a client that has left.
 
-use super::{WITH_REPLICAS, await_blocked, connect, expect, expect_error, start};
+use super::{WITH_REPLICAS, await_blocked, connect, expect, expect_error, start, statistic};
 use crate::cluster::{ClusterAdmin, pause, signal};
 use crate::standby::pair::{GATEWAY_OFFSET, Side};
 use crate::talk::{Talk, ask};
@@ -86,4 +86,23 @@ fn frozen_gateway_takes_no_element_and_serves_its_remaining_client_afterwards() 
     signal(worker, Signal::CONT);
     assert_eq!(staying.hear(), "*2 {b}jobs first");
     assert_eq!(ask(primary, "LLEN {b}jobs"), ":1");
+}
+
+#[test]
+#[ignore = "slow"]
+fn pipeline_runs_to_its_end_although_its_client_has_closed_at_once() {
+    let cluster = start(WITH_REPLICAS, &[]);
+    let node = cluster.shard(2).replicas[0];
+    let mut observer = connect(node);
+    // On a busy machine a step can take so long that the gateway rightly drops the rest of an attempt.
+    until("a whole pipeline has run", || {
+        expect(&mut observer, &[("SET b 0", "+OK")]);
+        let mut client = connect(node);
+        client.0.send("PING\r\nINCR b\r\n".repeat(10).as_bytes()).expect("connected");
+        drop(client);
+        // Connections are accepted in order, so the gateway counts that client by the time that it answers this one.
+        expect(&mut connect(node), &[("PING", "+PONG")]);
+        until("the gateway has closed the connection", || statistic(node, "gateway_clients") == 1);
+        observer.ask("GET b") == "10"
+    });
 }

@@ -97,7 +97,7 @@ impl Connection {
     async fn end_forwarding_turn(&mut self, out: Reply) -> Result<(), End> {
         match self.outbox.end_turn(&self.core.engine, out, ReplyConditions::default()) {
             true => Ok(()),
-            false => Box::pin(self.drain_output_to(super::PENDING_BYTES_MAX)).await,
+            false => Box::pin(self.limit_output()).await,
         }
     }
 
