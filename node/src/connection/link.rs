@@ -20,6 +20,9 @@ use std::sync::Arc;
 use tokio::net::{TcpStream, UnixStream};
 
 const COPY_BUFFER_BYTES: usize = 16 << 10;
+/// The user of a link in CLIENT LIST, as Redis shows a connection that has none. A link runs the commands of many
+/// users, so CLIENT KILL USER must not match it.
+const SHOWN_USER: &str = "(superuser)";
 
 impl LinkAcceptor for NodeCore {
     fn accept(self: Arc<Self>, stream: Stream, from: SocketAddr) -> BoxFuture<'static, io::Result<()>> {
@@ -47,7 +50,9 @@ impl LinkAcceptor for NodeCore {
                     return socket.try_write(b"-it has too many clients: raise maxclients\r\n").map(drop);
                 }
             };
-            guard.client().rename(|names| names.name = "gateway-link".into());
+            guard
+                .client()
+                .rename(|names| (names.name, names.user) = ("gateway-link".into(), SHOWN_USER.into()));
             guard.client().set_push_resp(capstan_node_resp::Resp::Three);
             // The gateway sends nothing before the greeting, so no input has waited yet.
             let connected_in_tenure = self.engine.serving.tenure_count();

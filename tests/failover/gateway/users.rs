@@ -61,3 +61,16 @@ fn user_has_the_rights_of_the_client_port_also_right_after_a_change() {
     assert!(!reply.as_ref().is_ok_and(|text| !text.starts_with('-')), "{reply:?}");
     expect(&mut log_in(connect(node)), &[("GET {b}own", "1")]);
 }
+
+#[test]
+#[ignore = "slow"]
+fn killing_the_clients_of_a_user_leaves_the_links_of_gateways_open() {
+    let cluster = start(WITHOUT_REPLICAS, &[]);
+    let (owner, mut client) = (cluster.ports[0], connect(cluster.ports[1]));
+    client.say("BLPOP {b}jobs 0");
+    super::await_blocked(owner, 1);
+    let mut operator = Talk::to(owner);
+    assert!(operator.ask("CLIENT KILL USER default").starts_with(':'));
+    expect(&mut operator, &[("RPUSH {b}jobs job", ":1")]);
+    assert_eq!(client.hear(), "*2 {b}jobs job");
+}
