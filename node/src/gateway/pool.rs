@@ -4,7 +4,8 @@
 //! may block or take long borrows a link for itself.
 //!
 //! The links to a node are abandoned when the cluster state has given the node up, or when the node does not answer
-//! a probe. A new epoch is no reason, because a demoted primary still answers, and so reports what it has run.
+//! a probe. A new epoch is a reason only if it has replaced a silent primary: a demoted one still answers, and so
+//! reports what it has run.
 
 use super::link::{Link, Pending, PushHandler, Response, Traffic};
 use super::origin::Origin;
@@ -15,6 +16,7 @@ use capstan_node_engine::view::View;
 use capstan_proto::env::{BootInstant, Stream};
 use capstan_proto::ids::NodeId;
 use capstan_proto::level::Level;
+use capstan_proto::topology::NodeRow;
 use parking_lot::{Mutex, RwLock};
 use std::collections::BTreeMap;
 use std::io;
@@ -38,6 +40,8 @@ const DIAL_PAUSE: Duration = Duration::from_millis(10);
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// The links to a silent node are abandoned after `gateway-timeout`, but not before this time.
 const SILENCE_MIN: Duration = Duration::from_secs(3);
+/// The links to a primary that a failover replaces are abandoned if it has sent nothing for this many ticks.
+const DEPOSED_QUIET_TICKS: u32 = 3;
 const GREETING_BYTES_MAX: usize = 256;
 
 /// The kind of link that a request needs.
@@ -78,6 +82,10 @@ struct PeerState {
     receptions: u64,
     /// For how many ticks the node has owed a response and sent nothing.
     silent_ticks: u32,
+    /// For how many ticks the node has sent nothing, whether or not it has owed a response.
+    quiet_ticks: u32,
+    /// Whether the node was a replaced primary at the last tick.
+    was_deposed: bool,
 }
 
 /// A link that a client may use. An exclusive one returns to the pool on drop. If it still has a request, it is
@@ -115,6 +123,13 @@ impl Drop for Borrowed {
 }
 
 impl PeerState {
+    /// Records the node's `row`, and returns whether a failover has just replaced the node while it sent nothing. Its
+    /// successor serves long before the node is marked as failed.
+    fn note_failover(&mut self, row: &NodeRow) -> bool {
+        let was_deposed = std::mem::replace(&mut self.was_deposed, row.reach.deposed);
+        row.reach.deposed && !was_deposed && self.quiet_ticks >= DEPOSED_QUIET_TICKS
+    }
+
     fn take(&mut self, sharing: Sharing) -> Option<Arc<Link>> {
         match sharing {
             Sharing::Shared { home_db } => {
@@ -286,8 +301,11 @@ impl Pool {
             let receptions = traffic.receptions.load(Relaxed);
             let is_silent = receptions == state.receptions && traffic.waiting_requests.load(Relaxed) > 0;
             state.silent_ticks = if is_silent { state.silent_ticks + 1 } else { 0 };
+            state.quiet_ticks =
+                if receptions == state.receptions { state.quiet_ticks.saturating_add(1) } else { 0 };
             (state.ticks, state.receptions) = (ticks, receptions);
-            if is_given_up(&view, *node) || state.silent_ticks >= silent_ticks_max {
+            let is_replaced = view.node(*node).is_some_and(|row| state.note_failover(row));
+            if is_replaced || is_given_up(&view, *node) || state.silent_ticks >= silent_ticks_max {
                 traffic.abandoned.notify_waiters();
             } else if is_silent && state.silent_ticks.is_multiple_of(ticks_in(PROBE_INTERVAL)) {
                 tokio::spawn(Arc::clone(self).probe(*node));
@@ -303,5 +321,20 @@ impl Pool {
         if let Ok(link) = self.borrow(node, PROBES).await {
             link.send(wire::request(Caller::default(), 0, |_| {})).response().await;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use capstan_node_engine::view::samples::node_row;
+
+    #[test]
+    fn failover_abandons_links_once_and_only_those_to_a_quiet_primary() {
+        let (serving, mut deposed) = (node_row(1, None), node_row(1, None));
+        deposed.reach.deposed = true;
+        let mut quiet = PeerState { quiet_ticks: DEPOSED_QUIET_TICKS, ..PeerState::default() };
+        assert_eq!([&serving, &deposed, &deposed].map(|row| quiet.note_failover(row)), [false, true, false]);
+        assert!(!PeerState::default().note_failover(&deposed));
     }
 }
