@@ -6,7 +6,6 @@
 mod rounds;
 mod tasks;
 
-use super::paused::WhenFull;
 use super::{Connection, End};
 use crate::commands::framework::session::ReplyMode;
 use crate::dispatch::{self, NextStep, RunSummary, Scratch};
@@ -77,10 +76,10 @@ impl Connection {
     /// Waits for the registration of a node that has just started. Otherwise refuses the client for `reason`.
     async fn wait_or_refuse(&mut self, reason: OffReason) -> Result<(), End> {
         if reason == OffReason::Unregistered && self.core.gateway.is_starting(self.core.now()) {
+            tokio::time::sleep(REGISTRATION_POLL_INTERVAL).await;
+            // The next step first checks that the client is still connected.
             self.forwarding.was_slow = true;
-            return self
-                .read_during(tokio::time::sleep(REGISTRATION_POLL_INTERVAL), WhenFull::StopReading)
-                .await;
+            return Ok(());
         }
         self.send(reason.reply().to_vec(), ReplyConditions::default()).await?;
         Err(End::Closed)
