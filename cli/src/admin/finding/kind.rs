@@ -206,7 +206,7 @@ kinds! {
     }
     "a-restart-would-change-a-node" {
         InvalidConfiguration = "invalid-configuration", Warning,
-            "A node would not start again with its configuration, secret file, ACL file or certificates.";
+            "A node would not work after a restart with its configuration, secret file, ACL file or certificates.";
         RestartExceedsMaxmemory = "restart-exceeds-maxmemory", Warning,
             "After a restart, a node's keys would not fit into its `maxmemory`.";
         RestartUndoesPassword = "restart-undoes-password", Warning,

@@ -1,6 +1,7 @@
 //! A server's current TLS credentials. They are replaced atomically, and only by a valid set.
 
 use super::authorities::Authorities;
+use super::chain::Purpose;
 use super::client::{Connector, MetaProtocol, server_name};
 use super::errors::{TlsError, UNSUPPORTED_SIGNATURE, explained};
 use super::files::{self, Stamp};
@@ -9,12 +10,14 @@ use super::resumption::Sessions;
 use super::stream::Encrypted;
 use super::trust::{Name, Verifier};
 use super::turns::Turns;
+use super::usable::{OwnChain, check_replacement};
 use super::x509::Certificate;
 use crate::auth::Secret;
 use crate::env::{Clock, RealClock, Secured, Stream, UnixMs};
 use parking_lot::Mutex;
 use rustls::ServerConfig;
 use rustls::crypto::CryptoProvider;
+use rustls::pki_types::UnixTime;
 use rustls::server::{Acceptor, NoServerSessionStorage};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use std::io;
@@ -141,6 +144,24 @@ impl Settings {
         Ok(())
     }
 
+    /// Returns the chains that this server presents. `peers` is its verifier of other servers.
+    fn own_chains(
+        &self,
+        own: &CertifiedKey,
+        as_client: &CertifiedKey,
+        peers: &Arc<Verifier>,
+    ) -> Vec<OwnChain> {
+        let chain = |file: Option<&PathBuf>, identity: &CertifiedKey, purpose| OwnChain {
+            file: file.or(self.cert.as_ref()).cloned().unwrap_or_default(),
+            chain: identity.cert.clone(),
+            purpose,
+            peers: self.for_cluster.then(|| peers.clone()),
+        };
+        let mut chains = vec![chain(None, own, Purpose::Server)];
+        chains.extend(self.for_cluster.then(|| chain(self.client_cert.as_ref(), as_client, Purpose::Client)));
+        chains
+    }
+
     fn stamp(&self) -> Stamp {
         let own = [&self.cert, &self.key, &self.client_cert, &self.client_key];
         Stamp::of(own.into_iter().flatten().chain(&self.authorities))
@@ -157,6 +178,7 @@ struct Loaded {
     for_browsers: Arc<ServerConfig>,
     connector: Connector,
     expires: Option<UnixMs>,
+    own_chains: Vec<OwnChain>,
 }
 
 impl Loaded {
@@ -206,6 +228,7 @@ impl Loaded {
             name => verifier(Name::Fixed(server_name(name)?), true),
         };
         Ok(Self {
+            own_chains: settings.own_chains(&own, &as_client, &of_peers),
             for_clients: Arc::new(for_clients),
             for_guests: Arc::new(for_guests),
             for_metrics: settings.metrics.map(for_auth).transpose()?.map(Arc::new),
@@ -231,15 +254,25 @@ impl Loaded {
     }
 }
 
+/// Where the credentials come from.
+#[derive(Debug)]
+struct Source {
+    settings: Settings,
+    /// A fingerprint of the files at the last try to load them.
+    stamp: Stamp,
+    /// The files as last read, while they are not in use. They are judged again at every check, because a
+    /// certificate becomes valid without a change of its file.
+    waiting: Option<Arc<Loaded>>,
+}
+
 /// A server's reloadable TLS credentials. New connections use the latest ones; open connections are not
 /// affected by a reload.
 #[derive(Debug)]
 pub struct Tls {
     /// Locked only to clone or to replace the pointer.
     loaded: Mutex<Arc<Loaded>>,
-    /// The current settings, and a fingerprint of their files at the last try to load them. Locked while the
-    /// files are read.
-    source: Mutex<(Settings, Stamp)>,
+    /// Locked while the files are read.
+    source: Mutex<Source>,
     /// Why the files could not be loaded after their last change, or empty if they were.
     reload_error: Mutex<String>,
     /// Each kind of port has its own turns, so that a storm of clients delays neither servers nor probes.
@@ -256,7 +289,7 @@ impl Tls {
         let loaded = Mutex::new(Arc::new(Loaded::read_and_check(&settings)?));
         let tls = Arc::new(Self {
             loaded,
-            source: Mutex::new((settings, stamp)),
+            source: Mutex::new(Source { settings, stamp, waiting: None }),
             reload_error: Mutex::default(),
             client_turns: Turns::new(),
             server_turns: Turns::new(),
@@ -276,32 +309,39 @@ impl Tls {
     pub fn replace(&self, settings: Settings) -> Result<(), TlsError> {
         let mut source = self.source.lock();
         let stamp = settings.stamp();
-        let loaded = Arc::new(Loaded::read_and_check(&settings)?);
-        *self.loaded.lock() = loaded;
-        *source = (settings, stamp);
+        self.switch_to(Arc::new(Loaded::read_and_check(&settings)?))?;
+        *source = Source { settings, stamp, waiting: None };
+        Ok(())
+    }
+
+    /// Puts `next` into use, unless that would replace a working certificate with an unusable one.
+    fn switch_to(&self, next: Arc<Loaded>) -> Result<(), TlsError> {
+        let current = self.loaded.lock().clone();
+        check_replacement(&current.own_chains, &next.own_chains, now())?;
+        *self.loaded.lock() = next;
         self.reload_error.lock().clear();
         Ok(())
     }
 
-    fn reload_if_changed(&self) {
+    pub(super) fn reload_if_changed(&self) {
         let mut source = self.source.lock();
-        let stamp = source.0.stamp();
-        if stamp == source.1 {
+        let stamp = source.settings.stamp();
+        let next = match source.waiting.take() {
+            _ if stamp != source.stamp => Loaded::read_and_check(&source.settings).map(Arc::new),
+            Some(waiting) => Ok(waiting),
+            None => return,
+        };
+        source.stamp = stamp;
+        let Err(error) = next.clone().and_then(|next| self.switch_to(next)) else {
+            tracing::info!(target: LOG_TARGET, "reloaded the TLS certificates");
             return;
-        }
-        source.1 = stamp;
-        match Loaded::read_and_check(&source.0) {
-            Ok(loaded) => {
-                *self.loaded.lock() = Arc::new(loaded);
-                self.reload_error.lock().clear();
-                tracing::info!(target: LOG_TARGET, "reloaded the TLS certificates");
-            }
-            Err(error) => {
-                tracing::warn!(target: LOG_TARGET, %error, "the changed TLS files are invalid: keeping the previous ones");
-                let text = error.to_string();
-                *self.reload_error.lock() =
-                    text[..text.floor_char_boundary(REPORTED_ERROR_BYTES_MAX)].to_owned();
-            }
+        };
+        source.waiting = next.ok();
+        let mut text = error.to_string();
+        text.truncate(text.floor_char_boundary(REPORTED_ERROR_BYTES_MAX));
+        if self.reload_error() != text {
+            tracing::warn!(target: LOG_TARGET, %error, "the changed TLS files are invalid: keeping the previous ones");
+            *self.reload_error.lock() = text;
         }
     }
 
@@ -311,9 +351,10 @@ impl Tls {
         self.reload_error.lock().clone()
     }
 
-    /// Checks that [`Self::load`] would accept the files. This blocks on disk I/O.
+    /// Checks that [`Self::load`] would accept the files, and that the other side would accept the certificates.
+    /// This blocks on disk I/O.
     pub fn check(settings: &Settings) -> Result<(), TlsError> {
-        Loaded::read_and_check(settings).map(drop)
+        Loaded::read_and_check(settings)?.own_chains.iter().try_for_each(|chain| chain.check(now()))
     }
 
     /// Returns the earliest expiry time of this server's certificates and the CAs that signed them.
@@ -367,6 +408,10 @@ impl Tls {
         let loaded = self.loaded.lock().clone();
         self.server_turns.drive(accept_guest_or_peer(loaded, stream, secret.clone())).await
     }
+}
+
+fn now() -> UnixTime {
+    UnixTime::since_unix_epoch(Duration::from_millis(RealClock.wall().0))
 }
 
 async fn accept(config: Arc<ServerConfig>, stream: BufReader<Stream>) -> io::Result<Stream> {

@@ -80,7 +80,7 @@ pub(super) fn failure(error: &Error) -> io::Error {
     io::Error::new(io::ErrorKind::PermissionDenied, format!("TLS: {why}"))
 }
 
-fn describe_certificate_error(error: &CertificateError) -> String {
+pub(super) fn describe_certificate_error(error: &CertificateError) -> String {
     match error {
         CertificateError::UnknownIssuer | CertificateError::BadSignature => {
             "is not signed by a trusted CA: check the CA file here, and that the other side sends its whole chain"

@@ -38,6 +38,7 @@ pub use self::MetaProtocol as Spoken;
 mod tests;
 mod trust;
 mod turns;
+mod usable;
 mod x509;
 
 pub use client::{ClientOptions, Connector, MetaProtocol};

@@ -40,6 +40,18 @@ pub(super) struct Verifier {
 }
 
 impl Verifier {
+    /// Judges this side's own chain as another server with the same settings would.
+    pub(super) fn verify_own(
+        &self,
+        leaf: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        purpose: Purpose,
+        now: UnixTime,
+    ) -> Result<(), Error> {
+        let Some(authorities) = &self.authorities else { return Ok(()) };
+        self.check_name(leaf, None, authorities.verify(leaf, intermediates, purpose, now)?)
+    }
+
     fn check_name(
         &self,
         leaf: &CertificateDer<'_>,

@@ -43,7 +43,8 @@ impl Forecast {
         let invalid = self.answers.iter().filter(|(_, answer)| !answer.error.is_empty());
         let invalid = Group::all(view, invalid.map(|(node, answer)| (*node, answer.error.clone())));
         let mut findings = Vec::from_iter(invalid.iter().take(FINDINGS_MAX).map(|group| {
-            let what = format!("{} would not start again: {}", group.listed(usize::MAX), group.value);
+            let what =
+                format!("{} would not work after a restart: {}", group.listed(usize::MAX), group.value);
             Finding::new(Kind::InvalidConfiguration, Subject::Cluster, printable(&what))
                 .advise("correct that file")
         }));

@@ -21,7 +21,9 @@ pub(super) fn not_loaded(view: &View, members: &v1::MembersReply) -> Vec<Finding
         Some((&view.reports.get(&node.id)?.health.certificate_error, Subject::node(view, node.id)))
     });
     let finding = |(error, server): (&String, Subject)| {
-        let what = format!("{server} still uses its previous TLS files, and would not start again: {error}");
+        let what = format!(
+            "{server} still uses its previous TLS files, and would not work after a restart: {error}"
+        );
         Finding::new(Kind::CertificateNotLoaded, server, output::printable(&what))
             .advise("correct the files; the server reloads them without a restart")
     };

@@ -1,0 +1,81 @@
+//! Judges a server's own certificates as the other side of a connection would.
+//!
+//! A reload must not replace a working certificate with one that the other side refuses. If the certificate in
+//! use is refused too, the new one is taken: the judgement may not fit this deployment, and nothing is lost. A
+//! start has no alternative, and takes any certificate.
+//!
+//! Only the servers of a cluster are assumed to trust the same CAs. Clients may trust a CA that is not in this
+//! server's CA file, so without `tls-cluster` the issuer is not judged.
+
+use super::chain::{self, Link, Purpose};
+use super::errors::{TlsError, describe_certificate_error};
+use super::trust::Verifier;
+use super::x509::Certificate;
+use rustls::pki_types::{CertificateDer, UnixTime};
+use rustls::{CertificateError, Error};
+use std::path::PathBuf;
+use std::sync::Arc;
+
+/// A certificate chain that this server presents on one side of its connections.
+#[derive(Debug)]
+pub(super) struct OwnChain {
+    pub(super) file: PathBuf,
+    pub(super) chain: Vec<CertificateDer<'static>>,
+    pub(super) purpose: Purpose,
+    /// The verifier that the other servers are assumed to use, or `None` if only clients see the chain.
+    pub(super) peers: Option<Arc<Verifier>>,
+}
+
+impl OwnChain {
+    /// Fails if the other side would refuse this chain at the time `now`.
+    pub(super) fn check(&self, now: UnixTime) -> Result<(), TlsError> {
+        let Some((leaf, intermediates)) = self.chain.split_first() else { return Ok(()) };
+        let verdict = match &self.peers {
+            Some(verifier) => verifier.verify_own(leaf, intermediates, self.purpose, now),
+            None => check_for_clients(leaf, now).map_err(Error::from),
+        };
+        verdict.map_err(|why| TlsError::file(&self.file, format!("the certificate {}", self.describe(&why))))
+    }
+
+    /// Completes a sentence that starts with "the certificate".
+    fn describe(&self, error: &Error) -> String {
+        let Error::InvalidCertificate(error) = error else { return format!("is invalid: {error}") };
+        match (error, self.purpose) {
+            (CertificateError::UnknownIssuer | CertificateError::BadSignature, _) => {
+                "is not signed by a CA in the CA file, so other servers would refuse it: first add its CA to \
+                 the CA file of every server, or use a certificate from a CA that is listed there"
+                    .into()
+            }
+            (CertificateError::NotValidYet, _) => "is not valid yet: wait, or check the clock".into(),
+            (CertificateError::InvalidPurpose, Purpose::Server) => {
+                "lacks the extended key usage serverAuth: issue it again with that usage".into()
+            }
+            (CertificateError::InvalidPurpose, Purpose::Client) => {
+                "lacks the extended key usage clientAuth, which connections to other servers need: issue it \
+                 again with that usage, or set tls-client-cert-file to a certificate that has it"
+                    .into()
+            }
+            (other, _) => describe_certificate_error(other),
+        }
+    }
+}
+
+/// Checks what every client checks, whichever CAs it trusts: the validity period and the extended key usage.
+fn check_for_clients(leaf: &CertificateDer<'_>, now: UnixTime) -> Result<(), CertificateError> {
+    let Some(leaf) = Certificate::parse(leaf) else { return Ok(()) };
+    leaf.check_validity(now)?;
+    match chain::check(Link::sent(&leaf), &[], Purpose::Server, now) {
+        Err(CertificateError::InvalidPurpose) => Err(CertificateError::InvalidPurpose),
+        Ok(_) | Err(_) => Ok(()),
+    }
+}
+
+/// Fails if a chain of `next` would be refused, while the chain of `current` for the same purpose works.
+pub(super) fn check_replacement(
+    current: &[OwnChain],
+    next: &[OwnChain],
+    now: UnixTime,
+) -> Result<(), TlsError> {
+    let works = |purpose| current.iter().any(|it| it.purpose == purpose && it.check(now).is_ok());
+    next.iter().filter(|it| works(it.purpose)).try_for_each(|it| it.check(now))
+}
