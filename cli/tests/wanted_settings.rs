@@ -125,6 +125,21 @@ fn rolling_restart_stops_at_an_invalid_file_or_a_reverted_password_until_it_is_s
 }
 
 #[test]
+#[ignore = "slow"]
+fn password_change_that_a_stopped_node_prevents_changes_nothing() {
+    let (mut servers, nodes) = empty_cluster(2);
+    done(&servers, &format!("create {} --replicas 1 --yes", nodes.join(" ")));
+    servers.crash_host(&nodes[1]);
+    let password = servers.path("password");
+    std::fs::write(&password, "newest\n").expect("a file");
+    let file = password.display().to_string();
+    let (code, _, err) = servers.verb(&["access", "set-password", "--password-file", &file]);
+    assert!(code == 1 && err.contains("needs every node"), "{err}");
+    let history = done(&servers, "history");
+    assert!(!history.contains("ACL users"), "{history}");
+}
+
+#[test]
 fn advice_with_a_dollar_sign_works_in_a_shell() {
     let (servers, nodes) = empty_cluster(2);
     done(&servers, &format!("create {} --replicas 1 --yes", nodes.join(" ")));

@@ -70,6 +70,16 @@ impl UserLeases {
         behind.map(|node| node.id).collect()
     }
 
+    /// Returns the registered nodes that have sent no heartbeat at or after `since`.
+    fn silent(&self, topology: &Topology, since: BootInstant) -> BTreeSet<NodeId> {
+        let heard_at = |sender| self.last_heartbeat.get(&sender).map(|(at, _)| *at);
+        let silent = topology
+            .nodes
+            .values()
+            .filter(|node| heard_at((node.id, node.incarnation)).is_none_or(|at| at < since));
+        silent.map(|node| node.id).collect()
+    }
+
     /// Returns the nodes that may still apply ACL users older than `version`. `applied` is the time at which
     /// this leader applied `version`.
     fn trusting(
@@ -185,7 +195,22 @@ impl Controller {
         version: Version,
     ) -> Result<Result<(), Rejection>, Status> {
         let behind = |leader: &LeaderState, _| leader.users.behind(self.raft.state().topology(), version);
-        let Some(node) = self.until_none(ALL_NODES_TIMEOUT, behind).await? else { return Ok(Ok(())) };
+        self.require_all(behind).await
+    }
+
+    /// Waits for a new heartbeat of every registered node. Returns a rejection if one stays silent.
+    pub(crate) async fn until_all_are_heard(&self) -> Result<Result<(), Rejection>, Status> {
+        let began = self.env.clock.boot();
+        self.require_all(|leader: &LeaderState, _| leader.users.silent(self.raft.state().topology(), began))
+            .await
+    }
+
+    /// Waits until no node is `awaited`, and otherwise rejects the first change of the default user.
+    async fn require_all(
+        &self,
+        awaited: impl FnMut(&LeaderState, BootInstant) -> BTreeSet<NodeId>,
+    ) -> Result<Result<(), Rejection>, Status> {
+        let Some(node) = self.until_none(ALL_NODES_TIMEOUT, awaited).await? else { return Ok(Ok(())) };
         let text = format!(
             "the default user is unchanged: its first change needs every node, and {} does not confirm. Start that node \
              or remove it from the cluster, and try again",

@@ -14,6 +14,9 @@ use tonic::Status;
 /// Before the first change of the default ACL user, commits an empty change that announces the use of ACL
 /// users, and waits until every node has stored it. A node unaware of them would keep serving its
 /// unrestricted default user when cut off.
+///
+/// The announcement cannot be undone, and makes nodes refuse clients while they are cut off. So it is made only
+/// after every node has shown that it is running.
 pub(super) async fn prepare(
     member: &GroupMember,
     judged: PreparedProposal,
@@ -23,6 +26,9 @@ pub(super) async fn prepare(
     let is_first = stores_first_default_user(member.raft.state().topology(), operation);
     if !is_first {
         return Ok(judged);
+    }
+    if let Err(rejection) = member.controller.until_all_are_heard().await? {
+        return Ok(Err(rejection));
     }
     let announced = member.raft.submit(command(Operation::Users(UserChange::default()))).await;
     match announced.map_err(|error| propose_status(&error))?.outcome {
