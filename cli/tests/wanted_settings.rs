@@ -113,6 +113,8 @@ fn rolling_restart_stops_at_an_invalid_file_or_a_reverted_password_until_it_is_s
             let logins =
                 ["leaked", "fresh", "newest"].map(|it| tell(node, &[&format!("AUTH {it}")]) == "+OK");
             assert_eq!(logins, [false, false, true]);
+            let shown = tell(node, &["AUTH newest", "CONFIG GET requirepass"]);
+            assert!(!shown.contains("leaked") && !shown.contains("fresh"), "{shown}");
         }
     };
     assert_only_newest(&dev);

@@ -90,6 +90,11 @@ static SUBCOMMANDS: &[Spec] = &[
 fn get(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let patterns: Vec<&[u8]> = args.from(2).collect();
     let mut found = ctx.core.config().matching(patterns.into_iter());
+    if ctx.core.acl.table().cluster.password().is_some() {
+        // The cluster's password has replaced this node's, and only its hash is known.
+        let retired = found.iter_mut().filter(|(name, _)| *name == Key::Requirepass.row().name);
+        retired.for_each(|(_, value)| value.clear());
+    }
     if ctx.session.is_behind_gateway() {
         gateway_config::pose_as_standalone(ctx.core.config(), &mut found);
     }
