@@ -29,8 +29,14 @@ const NOT_RESP: &str = "it closed the connection, or does not speak RESP";
 pub(super) enum NodeError {
     #[error("node {at} cannot be queried: {why}")]
     Failed { at: String, why: String },
-    #[error("node {at} requires its client password: set CAPSTAN_REQUIREPASS")]
+    #[error(
+        "node {at} requires a login: set CAPSTAN_REQUIREPASS to the password of the user default, unless that user is off"
+    )]
     Password { at: String },
+    #[error(
+        "node {at} refuses the user default: CAPSTAN_REQUIREPASS is not its password, or that user is off"
+    )]
+    LoginRefused { at: String },
     #[error(
         "key \"{key}\" is on both shards. Clients do not see the copy on {at} (ASKING, then DUMP, shows it); \
          --drop-duplicates deletes such copies"
@@ -49,9 +55,10 @@ pub(super) enum NodeError {
 impl NodeError {
     fn new(at: &str, why: impl ToString) -> Self {
         let (at, why) = (at.to_owned(), why.to_string());
-        match why.starts_with("NOAUTH") || why.starts_with("WRONGPASS") {
-            true => Self::Password { at },
-            false => Self::Failed { at, why },
+        match why.split(' ').next() {
+            Some("NOAUTH") => Self::Password { at },
+            Some("WRONGPASS") => Self::LoginRefused { at },
+            _ => Self::Failed { at, why },
         }
     }
 

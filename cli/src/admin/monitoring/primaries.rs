@@ -55,6 +55,10 @@ impl PrimaryLease {
             (Some("promises"), _) => (LeaseSource::Promises, String::new()),
             (Some("none"), _) => (LeaseSource::None, String::new()),
             (_, Ok(_)) => (LeaseSource::Unknown, format!("node {address} does not report its lease")),
+            (_, Err(why @ (NodeError::Password { .. } | NodeError::LoginRefused { .. }))) => {
+                let remedy = "As another user, send it INFO cluster and read capstan_lease_source";
+                (LeaseSource::Unknown, format!("{why}. {remedy}"))
+            }
             (_, Err(why)) => (LeaseSource::Unknown, why.to_string()),
         };
         let on_promises_ms = field("capstan_on_promises_ms").and_then(|ms| ms.parse().ok()).unwrap_or(0);
@@ -270,5 +274,7 @@ mod tests {
         assert_eq!(full, "shard 2: a:1 is serving under a grant, but refuses clients (OOM)");
         assert_eq!(text(Ok(String::new())), "shard 2: unknown; node a:1 does not report its lease");
         assert!(text(Err(NodeError::Password { at: "a:1".to_owned() })).contains("CAPSTAN_REQUIREPASS"));
+        let refused = text(Err(NodeError::LoginRefused { at: "a:1".to_owned() }));
+        assert!(refused.contains("that user is off") && refused.contains("As another user"), "{refused}");
     }
 }
