@@ -259,7 +259,8 @@ impl<'c> Pending<'c> {
                     Err(
                         trouble @ (NodeError::Duplicates { .. }
                         | NodeError::PinnedKeys { .. }
-                        | NodeError::Password { .. }),
+                        | NodeError::Password { .. }
+                        | NodeError::LoginRefused { .. }),
                     ) => {
                         return Err(stopped(&trouble.to_string()));
                     }
