@@ -39,12 +39,15 @@ pub(super) fn not_primary(core: &NodeCore) -> Vec<Reason> {
     Vec::from_iter(reason)
 }
 
-/// Returns why `/active` fails. It describes the cluster, so replicas pass too.
+/// Returns why `/active` fails. It describes the cluster, so replicas pass too, unless their gateway is off.
 pub(super) fn not_active(core: &NodeCore) -> Vec<Reason> {
     let view = core.engine.view();
     Vec::from_iter(match view.source() {
         ViewSource::Saved => {
             Some(Reason::new("registering", "the node has no state from the meta group yet"))
+        }
+        ViewSource::Live if view.shard().is_none() && core.config().gateway_port().is_some() => {
+            Some(Reason::new("no-shard", "the node is in no shard, so its gateway is off"))
         }
         ViewSource::Alone | ViewSource::Live => view.pair_role().and_then(why_no_writes),
     })
@@ -121,10 +124,20 @@ fn in_cluster(core: &NodeCore) -> Option<Reason> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use capstan_node_engine::config::Config;
+    use capstan_node_engine::config::{Config, load};
     use capstan_node_engine::view::View;
     use capstan_node_engine::view::samples::{cluster, node, paired, pairing, seen_by};
     use capstan_proto::env::{Env, UnixMs};
+
+    #[test]
+    fn spare_is_not_active_if_it_has_a_gateway() {
+        let flags = [("meta", "a:1"), ("dir", "d"), ("gateway-port", "6380")];
+        let flags = flags.into_iter().map(|(name, value)| (name.to_owned(), value.to_owned()));
+        let config = load::load(None, |_| None, flags).expect("valid");
+        let core = NodeCore::new(Env::real(), config);
+        core.engine.install(seen_by(5, cluster()));
+        assert_eq!(Vec::from_iter(not_active(&core).iter().map(|reason| reason.kind)), ["no-shard"]);
+    }
 
     #[test]
     fn only_a_known_cluster_that_takes_writes_is_active() {
