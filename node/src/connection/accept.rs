@@ -188,7 +188,7 @@ fn start(core: &Arc<NodeCore>, stream: Arc<TcpStream>, guard: ClientGuard, conne
 
 /// Enables `TCP_NODELAY`, so that small replies are sent at once, and TCP keepalive, to detect dead client
 /// hosts.
-pub(super) fn prepare(core: &NodeCore, stream: &TcpStream) -> io::Result<()> {
+fn prepare(core: &NodeCore, stream: &TcpStream) -> io::Result<()> {
     stream.set_nodelay(true)?;
     let seconds = core.config().size(Key::TcpKeepalive);
     if seconds > 0 {

@@ -17,9 +17,12 @@ use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::os::fd::AsRawFd;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::net::{TcpStream, UnixStream};
 
 const COPY_BUFFER_BYTES: usize = 16 << 10;
+/// This end of a cut link fails this much earlier than the gateway's end.
+const SILENCE_MARGIN: Duration = Duration::from_secs(2);
 /// The user of a link in CLIENT LIST, as Redis shows a connection that has none. A link runs the commands of many
 /// users, so CLIENT KILL USER must not match it.
 const SHOWN_USER: &str = "(superuser)";
@@ -27,7 +30,11 @@ const SHOWN_USER: &str = "(superuser)";
 impl LinkAcceptor for NodeCore {
     fn accept(self: Arc<Self>, stream: Stream, from: SocketAddr) -> BoxFuture<'static, io::Result<()>> {
         Box::pin(async move {
-            let socket = Arc::new(into_socket(&self, stream)?);
+            // A gateway abandons its links to a silent node. A command that stayed blocked here would take an element
+            // that nobody receives.
+            let silence = self.config().gateway_timeout().saturating_sub(SILENCE_MARGIN);
+            capstan_io::env::fail_after_silence(&stream, silence)?;
+            let socket = Arc::new(into_socket(stream)?);
             // A new socket can buffer one line, once tokio knows that it is writable.
             socket.writable().await?;
             let peer_port = SocketAddr::from((Ipv4Addr::UNSPECIFIED, self.engine.peer_port().unwrap_or(0)));
@@ -63,9 +70,9 @@ impl LinkAcceptor for NodeCore {
     }
 }
 
-fn into_socket(core: &NodeCore, stream: Stream) -> io::Result<TcpStream> {
+fn into_socket(stream: Stream) -> io::Result<TcpStream> {
     let mut stream = match capstan_io::env::into_socket(stream) {
-        Ok(socket) => return accept::prepare(core, &socket).map(|()| socket),
+        Ok(socket) => return socket.set_nodelay(true).map(|()| socket),
         Err(stream) => stream,
     };
     let (socket, mut other_end) = UnixStream::pair()?;

@@ -22,7 +22,7 @@ mod random;
 mod rewrite;
 mod sled_store;
 
-pub use accepted::{into_socket, take_over_sockets};
+pub use accepted::{fail_after_silence, into_socket, take_over_sockets};
 pub use capstan_base::time::{BootInstant, Clock, UnixMs};
 pub use clock::RealClock;
 pub use disk::{DirLock, Disk, Op, Pace, Pair, RealDisk, Store};

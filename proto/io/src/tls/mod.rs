@@ -46,6 +46,7 @@ pub use credentials::{ClientAuth, Settings, Tls};
 pub use errors::TlsError;
 pub use net::{ClusterMode, TlsNet};
 pub use session::Session;
+pub(crate) use stream::Encrypted;
 pub use x509::common_name;
 
 /// The first byte of every TLS connection: the type of a handshake record.

@@ -17,7 +17,7 @@ const READ_BYTES: usize = 33 << 10;
 
 /// A TLS stream. After a write returns `Pending`, the next write must begin with the same bytes, as it does
 /// with `write_all` or a queue.
-pub(super) struct Encrypted {
+pub(crate) struct Encrypted {
     inner: TlsStream<BufReader<Stream>>,
     /// The number of plaintext bytes that have been encrypted, but that `poll_write` has not yet reported as
     /// written.
@@ -31,6 +31,10 @@ impl Encrypted {
 
     pub(super) const fn new(inner: TlsStream<BufReader<Stream>>) -> Self {
         Self { inner, unreported: 0 }
+    }
+
+    pub(crate) fn beneath(&self) -> &BufReader<Stream> {
+        self.inner.get_ref().0
     }
 
     /// Returns the protocol negotiated by ALPN.
