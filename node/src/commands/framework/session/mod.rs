@@ -49,7 +49,7 @@ pub struct Session {
     /// Set by ASKING, for the next command only.
     pub asking: bool,
     /// Set when a refused EXEC ends WATCH, for the gateway, which keeps its clients' watches elsewhere.
-    pub(crate) was_exec_refused: bool,
+    pub was_exec_refused: bool,
     /// The slot that this connection keeps open on this node while a tool such as `redis-cli --cluster fix`
     /// collects its keys.
     pub gathering: Option<Gathering>,
