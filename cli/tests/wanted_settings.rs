@@ -142,14 +142,15 @@ fn password_change_that_a_stopped_node_prevents_changes_nothing() {
 }
 
 #[test]
-fn secret_does_not_stand_in_for_an_empty_token_or_for_a_token_file() {
+fn subcommand_warns_if_it_uses_the_secret_instead_of_a_token() {
     let dev = DevCluster::start(PAIR_OF_NODES, &[]).expect("a cluster");
     let output = dev.admin.command(&["status"]).env("CAPSTAN_TOKEN", "").output().expect("it runs");
     let err = String::from_utf8_lossy(&output.stderr);
-    assert!(!output.status.success() && err.contains("CAPSTAN_TOKEN is empty"), "{err}");
+    assert!(output.status.success() && err.contains("CAPSTAN_TOKEN is empty"), "{err}");
     let [token, backup] = ["token", "backup"].map(|name| dev.dir().join(name).display().to_string());
     expect(&dev, &format!("access create-token ci --role viewer --output {token}"), 0, "");
-    expect(&dev, &format!("backup create {backup} --token-file {token}"), 1, "no --token-file");
+    let (code, _, err) = dev.admin.run(&["backup", "create", &backup, "--token-file", &token]);
+    assert!(code == 0 && err.contains("ignores the admin token"), "{code}: {err}");
 }
 
 #[test]

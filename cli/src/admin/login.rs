@@ -12,7 +12,7 @@ use capstan_proto::rpc::login::{self, TokenTransport};
 use capstan_proto::rpc::transport::{self, BadAddress};
 use std::io::Read;
 use std::os::unix::fs::PermissionsExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use tonic::metadata::AsciiMetadataValue;
 use tonic::service::Interceptor;
 use tonic::transport::Channel;
@@ -21,7 +21,6 @@ use tonic::{Request, Status};
 /// The environment variable that holds the admin token. There is no flag for it, because flags are visible in
 /// the process list.
 const TOKEN_VARIABLE: &str = "CAPSTAN_TOKEN";
-const TOKEN_FILE_VARIABLE: &str = "CAPSTAN_TOKEN_FILE";
 const TOKEN_FILE_BYTES_MAX: u64 = 4096;
 
 /// The credential presented to a meta server.
@@ -64,20 +63,13 @@ impl Login {
     /// Returns the login for a subcommand that uses peer ports, which accept only the cluster secret. The
     /// secret is then used for the meta group too: a token's role might not allow reading the ACL users, and a
     /// backup would lack them.
-    ///
-    /// `--token-file` asks for the token's rights, and is refused. A token in the environment may be meant for
-    /// the other subcommands of a script, so it only causes a warning.
     pub(super) fn for_peer_ports(options: &AdminOptions) -> Result<(Env, Self), Ended> {
         let secret = secret::read_or_dev(options.secret_file.as_deref())?;
-        let inherited = std::env::var_os(TOKEN_FILE_VARIABLE).map(PathBuf::from);
-        let has_flag = options.token_file.is_some() && options.token_file != inherited;
-        if has_flag || (!secret.is_set() && token(options)?.is_some()) {
+        if !secret.is_set() && token(options)?.is_some() {
             return Err(needs_secret());
         }
         if options.token_file.is_some() || std::env::var_os(TOKEN_VARIABLE).is_some() {
-            tracing::warn!(
-                "this subcommand needs the cluster secret, and ignores the admin token in the environment"
-            );
+            tracing::warn!("this subcommand needs the cluster secret, so it ignores the admin token");
         }
         Ok((tls::for_admin(options)?, Self::Secret(secret)))
     }
@@ -126,8 +118,8 @@ impl Login {
 
 pub(super) fn needs_secret() -> Ended {
     Ended::refused(
-        "this subcommand uses the peer ports of data nodes, which need the cluster secret: pass --secret-file, \
-         and no --token-file. No token or certificate opens them",
+        "this subcommand uses the peer ports of data nodes, which need the cluster secret: pass --secret-file. \
+         No token or certificate opens them",
     )
 }
 
@@ -143,11 +135,9 @@ fn token(options: &AdminOptions) -> Result<Option<Token>, Ended> {
             (read(path).map_err(|why| Ended::refused(format!("{source}: {why}")))?, source)
         }
         None => match std::env::var_os(TOKEN_VARIABLE) {
-            // A script that has failed to fetch its token must not get the rights of the secret.
             Some(text) if text.is_empty() => {
-                return Err(Ended::refused(format!(
-                    "{TOKEN_VARIABLE} is empty: put a token into it, or unset it"
-                )));
+                tracing::warn!("{TOKEN_VARIABLE} is empty, so this subcommand logs in without a token");
+                return Ok(None);
             }
             Some(text) => (text.to_string_lossy().into_owned(), TOKEN_VARIABLE.to_owned()),
             None => return Ok(None),
