@@ -82,7 +82,8 @@ pub(crate) fn refusal(line: &[u8]) -> Option<Error> {
     (line != b"+OK").then(|| target_error(line))
 }
 
-fn target_error(line: &[u8]) -> Error {
+/// Returns the error that passes the target's reply `line` on to the client.
+pub(crate) fn target_error(line: &[u8]) -> Error {
     let text = String::from_utf8_lossy(line.strip_prefix(b"-").unwrap_or(line).trim_ascii_end());
     Error::err(format!("Target instance replied with error: {text}"))
 }

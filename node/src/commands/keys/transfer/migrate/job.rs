@@ -4,9 +4,10 @@
 use super::MigrateArgs;
 use super::key::{MigratingKey, Progress};
 use super::linked::{self, LinkedNames};
-use super::part::{Destination, Packed, Part, protecting_commands};
+use super::part::{Destination, Packed, Part};
+use super::protected::{self, Receipt};
 use crate::clients::deferred_reply::Answer;
-use crate::clients::outgoing::{Target, TargetIoError, count_promotable_replicas, refusal};
+use crate::clients::outgoing::{Target, TargetIoError, count_promotable_replicas};
 use crate::commands::framework::invoke::relock::{self, ResumeError};
 use crate::core::NodeCore;
 use capstan_node_engine::engine::outbox::ReplyConditions;
@@ -28,7 +29,6 @@ pub(super) const CHANGED: &str =
     "a key was changed while it was sent: it stays here, and the target may have its old value";
 const NOT_OURS: &str =
     "this node no longer serves the keys and has not removed them: the target may also have them";
-const NOT_PROTECTED: &str = "the target has refused BLESS SET for a protected key, which is now on both servers: run BLESS CLEAR here, and repeat MIGRATE with REPLACE";
 const CONNECT_TIMEOUT: &str = "IOERR error or timeout connecting to the client";
 const CRASHED: &str = "internal error: keys that were sent may also still be on this node";
 
@@ -378,31 +378,7 @@ impl MigrateJob {
             // The target may refuse a key because it has arrived the first time.
             self.exchange(&mut target, &packed, Progress::Sent).await?;
         }
-        if destination == Destination::Server {
-            self.protect_arrived(&mut target, &packed.numbers).await?;
-        }
         Ok(target)
-    }
-
-    /// Protects those of the keys `numbers` at the target that have arrived and are protected here. A key stays here too
-    /// unless that succeeds.
-    async fn protect_arrived(&mut self, target: &mut Target, numbers: &[usize]) -> Result<(), TargetIoError> {
-        let is_due = |key: &MigratingKey| key.is_protected && key.progress == Progress::Arrived;
-        let due =
-            Vec::from_iter(numbers.iter().copied().filter(|number| is_due(&self.migrating_keys[*number])));
-        due.iter().for_each(|number| self.set_progress(*number, Progress::Sent));
-        for number in &due {
-            target.write(&protecting_commands(&self.migrating_keys[*number].key)).await?;
-        }
-        for number in due {
-            target.line().await?;
-            match &target.line().await?[..] {
-                // The key may have expired at the target already.
-                b":0" | b":1" | b"-ERR no such key" => self.set_progress(number, Progress::Arrived),
-                _ => self.fail(Error::err(NOT_PROTECTED)),
-            }
-        }
-        Ok(())
     }
 
     /// Writes `packed`, and reads the replies. A key that the target refuses gets the progress `if_refused`.
@@ -416,10 +392,21 @@ impl MigrateJob {
         for piece in &packed.pieces {
             target.write(piece).await?;
         }
-        for number in &packed.numbers {
-            let refusal = refusal(&target.line().await?);
-            self.set_progress(*number, if refusal.is_some() { if_refused } else { Progress::Arrived });
-            refusal.into_iter().for_each(|refusal| self.fail(refusal));
+        let mut stray_marks = Vec::new();
+        for &number in &packed.numbers {
+            let is_protected = self.migrating_keys[number].is_protected;
+            let receipt = if is_protected && packed.destination == Destination::Server {
+                protected::read_receipt(target).await?
+            } else {
+                Receipt::of_restore(&target.line().await?)
+            };
+            let is_refused = receipt.progress == Progress::OnlyHere;
+            self.set_progress(number, if is_refused { if_refused } else { receipt.progress });
+            stray_marks.extend(receipt.has_stray_mark.then_some(number));
+            receipt.error.into_iter().for_each(|error| self.fail(error));
+        }
+        for number in stray_marks {
+            protected::clear_stray_mark(target, &self.migrating_keys[number].key).await?;
         }
         Ok(())
     }

@@ -27,6 +27,7 @@ mod job;
 mod key;
 mod linked;
 mod part;
+mod protected;
 #[cfg(test)]
 mod tests;
 mod within_cluster;

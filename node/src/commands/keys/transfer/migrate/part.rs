@@ -1,5 +1,6 @@
 //! A part of a MIGRATE: the keys that are sent to the target in one round trip, encoded as RESTORE commands.
 
+use super::protected;
 use capstan_node_resp::{Reply, Resp};
 use capstan_node_store::Entry;
 use capstan_node_store::rdb::payload;
@@ -8,9 +9,9 @@ use capstan_proto::env::UnixMs;
 /// No more keys are added to a `Part` once it has this many bytes. A single value may be larger, but is held
 /// in memory only once.
 const PART_BYTES_MAX: usize = 1 << 20;
-/// Maximum keys in a `Part`. The target's replies are not read while a part is being sent, so they must fit
-/// in the socket buffers.
-const PART_KEYS_MAX: usize = 1024;
+/// No more keys are added to a `Part` once it may need this many commands. The target's replies are not read while a
+/// part is being sent, so they must fit in the socket buffers.
+const PART_COMMANDS_MAX: usize = 1024;
 /// A value of at least this many bytes is sent from its own buffer, without being copied.
 const LARGE_VALUE_BYTES: usize = 64 * 1024;
 
@@ -26,7 +27,7 @@ struct DumpedKey {
 /// Where the keys go.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Destination {
-    /// Any server. A RESTORE states a time to live, and cannot protect its key.
+    /// Any server. A RESTORE states a time to live, and a protected key needs a transaction (`protected.rs`).
     Server,
     /// Another shard of this cluster. A RESTORE has the option ABSTTL, so that the time in transit does not extend a key's
     /// life, and NO-EVICT for a protected key.
@@ -41,18 +42,20 @@ pub(super) struct Part {
     /// The index of each key among the command's keys.
     numbers: Vec<usize>,
     bytes: usize,
+    commands: usize,
 }
 
 /// A `Part` encoded as RESTORE commands.
 pub(super) struct Packed {
     pub(super) pieces: Vec<Vec<u8>>,
-    /// For each expected reply, the index of its key among MIGRATE's keys.
+    /// The index of each key among MIGRATE's keys, in the order of the replies.
     pub(super) numbers: Vec<usize>,
+    pub(super) destination: Destination,
 }
 
 impl Part {
     pub(super) const fn new(read_at: UnixMs) -> Self {
-        Self { read_at, dumped: Vec::new(), numbers: Vec::new(), bytes: 0 }
+        Self { read_at, dumped: Vec::new(), numbers: Vec::new(), bytes: 0, commands: 0 }
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -60,7 +63,7 @@ impl Part {
     }
 
     pub(super) fn is_full(&self) -> bool {
-        self.bytes >= PART_BYTES_MAX || self.numbers.len() >= PART_KEYS_MAX
+        self.bytes >= PART_BYTES_MAX || self.commands >= PART_COMMANDS_MAX
     }
 
     /// Returns whether encoding the part would take too long for a worker thread.
@@ -73,6 +76,7 @@ impl Part {
         self.bytes += key.len() + payload.len();
         self.numbers.push(number);
         let (expires, is_protected) = (entry.expires(), entry.is_protected());
+        self.commands += if is_protected { protected::COMMANDS_PER_KEY } else { 1 };
         self.dumped.push(DumpedKey { key: key.into(), expires, is_protected, payload });
     }
 
@@ -89,6 +93,10 @@ impl Part {
             let ttl = expires.map_or(0, |at| at.0.saturating_sub(origin_ms).max(1));
             payload::seal(&mut payload);
             let protection = (is_protected && destination == Destination::Shard).then_some("NO-EVICT");
+            let is_transaction = is_protected && destination == Destination::Server;
+            if is_transaction {
+                protected::begin_transaction(&mut out);
+            }
             out.array(4 + options.len() + usize::from(protection.is_some()));
             out.bulk(command.as_bytes());
             out.bulk(&key);
@@ -102,19 +110,11 @@ impl Part {
                 out.raw(b"\r\n");
             }
             options.iter().chain(&protection).for_each(|option| out.bulk(option.as_bytes()));
+            if is_transaction {
+                protected::end_transaction(&mut out, &key);
+            }
         }
         pieces.push(out.into_bytes());
-        Packed { pieces, numbers: self.numbers }
+        Packed { pieces, numbers: self.numbers, destination }
     }
-}
-
-/// Returns the commands that protect `key` on another server. They have two replies, of which the first is an error
-/// unless the server is in a cluster.
-pub(super) fn protecting_commands(key: &[u8]) -> Vec<u8> {
-    let mut out = Reply::over(Vec::new(), Resp::Two);
-    for command in [&[&b"ASKING"[..]][..], &[b"BLESS", b"SET", key, b"NO-EVICT"]] {
-        out.array(command.len());
-        command.iter().for_each(|word| out.bulk(word));
-    }
-    out.into_bytes()
 }

@@ -73,13 +73,13 @@ async fn serve(
 
 /// Reads the next command. A payload is replaced by its length.
 async fn command(stream: &mut BufReader<TcpStream>) -> io::Result<Vec<String>> {
-    let mut words = Vec::new();
+    let mut words: Vec<String> = Vec::new();
     for _ in 0..number(stream).await? {
         let mut word = vec![0; number(stream).await? + 2];
         stream.read_exact(&mut word).await?;
         word.truncate(word.len() - 2);
         let len = word.len();
-        words.push(if words.len() == 3 {
+        words.push(if words.len() == 3 && words[0] != "BLESS" {
             format!("<{len}>")
         } else {
             String::from_utf8(word).expect("text")
@@ -168,6 +168,56 @@ async fn keys_rejected_by_the_target_stay_and_the_rest_move() {
     let refused = "-ERR Target instance replied with error: ERR DB index is out of range";
     assert_eq!(answer(&mut node, &format!("{to} b 7 1000")).await, refused);
     assert_eq!(node.run_line("EXISTS b"), ":1\\r\\n");
+}
+
+/// Migrates the protected key `a`, and then the plain key `b`, to a server that gives these replies to MULTI, to the
+/// RESTORE of `a`, to BLESS SET and to EXEC. Returns MIGRATE's reply, whether `a` has stayed, and the commands.
+async fn migrate_protected(replies: [&'static str; 4]) -> (String, bool, Vec<String>) {
+    let peer = Peer::start(move |line| {
+        let commands = ["MULTI", "RESTORE a", "BLESS SET", "EXEC"];
+        let index = commands.iter().position(|command| line.starts_with(command));
+        index.map_or(OK, |index| MockResponse::Reply(replies[index]))
+    })
+    .await;
+    let mut node = TestNode::new();
+    node.run_line("MSET a 1 b 2");
+    node.run_line("BLESS SET a NO-EVICT");
+    let reply = answer(&mut node, &format!("MIGRATE 127.0.0.1 {} '' 0 20000 KEYS a b", peer.port)).await;
+    assert_eq!(node.run_line("EXISTS b"), ":0\\r\\n", "{replies:?}");
+    (reply, node.run_line("EXISTS a") == ":1\\r\\n", peer.take_received())
+}
+
+#[tokio::test]
+async fn protected_key_and_its_mark_are_sent_in_one_transaction() {
+    let (reply, has_stayed, received) =
+        migrate_protected(["+OK", "+QUEUED", "+QUEUED", "*2\r\n+OK\r\n:1"]).await;
+    assert_eq!((&*reply, has_stayed), ("+OK", false));
+    let names = received[2..].iter().filter_map(|line| line.split(' ').next());
+    assert_eq!(Vec::from_iter(names), ["ASKING", "MULTI", "RESTORE", "BLESS", "EXEC", "RESTORE"]);
+}
+
+#[tokio::test]
+async fn protected_key_stays_with_the_targets_error_unless_it_is_protected_there() {
+    for (replies, expected) in [
+        (["+OK", "-OOM full", "-OOM full", "-EXECABORT"], "replied with error: OOM full"),
+        (["+OK", "+QUEUED", "-OOM full", "-EXECABORT"], "replied with error: OOM full"),
+        (["+OK", "+QUEUED", "+QUEUED", "-EXECABORT OOM"], "replied with error: EXECABORT OOM"),
+        (["+OK", "+QUEUED", "-ERR unknown command", "-EXECABORT"], "stays here (ERR unknown command)"),
+        (["+OK", "+QUEUED", "+QUEUED", "*2\r\n+OK\r\n-ERR level"], "stays here (ERR level)"),
+        (["-NOPERM", "+OK", "-ERR no such key", "-ERR no MULTI"], "stays here (ERR no such key)"),
+    ] {
+        let (reply, has_stayed, _) = migrate_protected(replies).await;
+        assert!(has_stayed && reply.contains(expected), "{replies:?}: {reply}");
+    }
+}
+
+#[tokio::test]
+async fn refused_protected_key_leaves_the_mark_of_the_targets_key_as_it_was() {
+    for (exec, is_cleared) in [("*2\r\n-BUSYKEY\r\n:1", true), ("*2\r\n-BUSYKEY\r\n:0", false)] {
+        let (reply, has_stayed, received) = migrate_protected(["+OK", "+QUEUED", "+QUEUED", exec]).await;
+        assert!(has_stayed && reply.ends_with("BUSYKEY"), "{reply}");
+        assert_eq!(received.iter().any(|line| line == "BLESS CLEAR a NO-EVICT"), is_cleared);
+    }
 }
 
 #[tokio::test]
