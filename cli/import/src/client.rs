@@ -18,18 +18,25 @@ const BACKOFF_MAX: Duration = Duration::from_millis(200);
 const GATEWAY_DRAIN_TIME: Duration = Duration::from_secs(1);
 const ASKING: &[u8] = b"*1\r\n$6\r\nASKING\r\n";
 
-/// A command on one key.
+/// One or more commands on one key.
 pub(crate) struct Request {
     db: u8,
     slot: Slot,
     command: Vec<u8>,
+    /// The number of commands in `command`.
+    count: usize,
     /// The node that an ASK redirect has named.
     ask_target: Option<String>,
 }
 
 impl Request {
     pub(crate) fn new(db: u8, key: &[u8], command: Vec<u8>) -> Self {
-        Self { db, slot: Slot::of_key(key), command, ask_target: None }
+        Self { db, slot: Slot::of_key(key), command, count: 1, ask_target: None }
+    }
+
+    /// Creates a request whose `commands` are sent and repeated together. Its reply is [`Reply::of_several`].
+    pub(crate) fn of_several(db: u8, key: &[u8], commands: &[Vec<u8>]) -> Self {
+        Self { count: commands.len(), ..Self::new(db, key, commands.concat()) }
     }
 }
 
@@ -390,13 +397,14 @@ impl Client {
         for ((address, db), indexes) in groups {
             let commands =
                 Vec::with_capacity(indexes.iter().map(|index| requests[*index].command.len()).sum());
-            let mut pipeline = Pipeline { address: address.to_owned(), db, commands, count: indexes.len() };
+            let mut pipeline = Pipeline { address: address.to_owned(), db, commands, count: 0 };
             for request in indexes.iter().map(|index| &requests[*index]) {
                 if request.ask_target.is_some() {
                     pipeline.commands.extend_from_slice(ASKING);
                     pipeline.count += 1;
                 }
                 pipeline.commands.extend_from_slice(&request.command);
+                pipeline.count += request.count;
             }
             pipelines.push(pipeline);
             members.push(indexes);
@@ -406,7 +414,11 @@ impl Client {
             let mut replies = result.map(Vec::into_iter);
             for index in indexes {
                 let skipped = usize::from(requests[index].ask_target.is_some());
+                let count = requests[index].count;
                 results[index] = match &mut replies {
+                    Ok(replies) if count > 1 => {
+                        Ok(Reply::of_several(replies.skip(skipped).take(count).collect()))
+                    }
                     Ok(replies) => Ok(replies.nth(skipped).unwrap_or(Reply::Nil)),
                     Err(error) => Err(error.clone()),
                 };

@@ -70,11 +70,23 @@ impl Reply {
         if let Self::Array(items) = self { items } else { &[] }
     }
 
+    /// Joins the replies to commands that are only repeated together: returns the first transient error, or else all
+    /// replies as an array.
+    pub(crate) fn of_several(replies: Vec<Self>) -> Self {
+        replies.iter().find(|reply| reply.is_transient()).cloned().unwrap_or(Self::Array(replies))
+    }
+
     pub(crate) fn is_transient(&self) -> bool {
         let Self::Error(text) = self else { return false };
+        let text = cause(text);
         TRANSIENT.contains(&text.split(' ').next().unwrap_or_default())
             || TRANSIENT_TEXTS.iter().any(|start| text.starts_with(start))
     }
+}
+
+/// Returns the error for which a server has refused EXEC, or else `error` itself.
+pub(crate) fn cause(error: &str) -> &str {
+    error.strip_prefix("EXECABORT Transaction discarded because of: ").unwrap_or(error)
 }
 
 /// Encodes a command as an array of bulk strings.
@@ -107,6 +119,7 @@ mod tests {
             ("ERR max number of clients + cluster connections reached", true),
             ("ERR BGSAVE failed, replication can't continue", true),
             ("LOADING Redis is loading the dataset in memory", true),
+            ("EXECABORT Transaction discarded because of: READONLY You can't write", true),
             ("BUSYKEY Target key name already exists.", false),
             ("ERR unknown command 'PSYNC'", false),
         ] {

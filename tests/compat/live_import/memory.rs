@@ -56,6 +56,19 @@ fn a_cache_may_evict_if_the_flag_allows_it() {
     assert!(has_evicted(&target));
 }
 
+#[test]
+#[ignore = "slow"]
+fn a_cache_that_may_evict_keeps_every_protected_key() {
+    let source = capstan_node(&[]).expect("a node");
+    let target =
+        capstan_node(&["--maxmemory", "7mb", "--maxmemory-policy", "allkeys-random"]).expect("a node");
+    run(&source, "EVAL \"for i=1,5000 do redis.call('SETRANGE',i,4000,'x') end\" 0");
+    run(&source, "EVAL \"for i=1,5000,10 do redis.call('BLESS','SET',i,'NO-EVICT') end\" 0");
+    Job::new(source.address(), target.address()).import(&["--once", "--allow-eviction"]);
+    assert!(has_evicted(&target));
+    assert_eq!(info_field(&run(&target, "INFO everything"), "blessed_keys"), Some("500"));
+}
+
 /// A Redis source continues its replication stream, which does not bring the evicted keys.
 #[test]
 #[ignore = "needs Redis"]

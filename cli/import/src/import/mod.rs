@@ -30,6 +30,7 @@ mod large;
 mod link;
 mod memory;
 mod pending;
+mod protection;
 mod series;
 mod skipped;
 mod slow_key;

@@ -1,5 +1,6 @@
 //! Writes whole keys to the target, following the conflict rule. Every write is idempotent.
 
+use super::protection::{self, Arrival};
 use super::state::{Run, Runs, State};
 use super::unconfirmed::{Doubt, Unconfirmed};
 use super::usage::WriteCommands;
@@ -8,7 +9,7 @@ use crate::client::{Client, Pipeline, Request, Retries, check_reply};
 use crate::id::Id;
 use crate::resp::{self, Reply};
 use crate::selection::Key;
-use crate::values::{Dump, NO_EVICT};
+use crate::values::Dump;
 use crate::{Error, Result};
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -40,6 +41,12 @@ pub(super) struct Target {
 fn calls(info: &str, command: &str) -> u64 {
     let stats = resp::field(info, &format!("cmdstat_{command}"));
     stats.and_then(|it| it.strip_prefix("calls=")?.split(',').next()?.parse().ok()).unwrap_or_default()
+}
+
+fn restore_command(key: &Key, dump: &Dump) -> Vec<u8> {
+    // For RESTORE, 0 means no expiry, and a time in the past deletes the key.
+    let expires = dump.expires.map_or(0, |at| at.max(1)).to_string();
+    resp::encode::<&[u8]>(&[b"RESTORE", &key.name, expires.as_bytes(), &dump.payload, b"REPLACE", b"ABSTTL"])
 }
 
 impl Target {
@@ -78,11 +85,10 @@ impl Target {
         let new: Vec<Id> =
             items.iter().map(|(key, _)| Id::of_key(key)).filter(|id| !self.state.owns(*id)).collect();
         self.state.claim(&new).await?;
-        let requests = items.iter().map(|(key, dump)| self.request(key, dump.as_ref())).collect();
-        let replies = self.client.run(requests).await?;
+        let (replies, unprotected) = self.send(&items).await?;
         let may_replace = self.shared.options.conflict == Conflict::Replace;
         let (mut released, mut stale, mut failure) = (Vec::new(), Vec::new(), None);
-        let (mut written, mut deleted, mut protected, mut evictable) = (0, 0, Vec::new(), Vec::new());
+        let (mut written, mut deleted, mut evictable) = (0, 0, Vec::new());
         for ((key, dump), reply) in items.iter().zip(replies) {
             match (reply, dump) {
                 (Reply::Error(why), _) => {
@@ -96,9 +102,8 @@ impl Target {
                     failure = failure.or(outcome.err());
                 }
                 (_, Some(dump)) => {
-                    if dump.is_protected {
-                        protected.push(key);
-                    } else if self.may_have_outdated_marks
+                    if !dump.is_protected
+                        && self.may_have_outdated_marks
                         && dump.is_mark_known
                         && (may_replace || !new.contains(&Id::of_key(key)))
                     {
@@ -117,9 +122,8 @@ impl Target {
             check_reply(reply, "UNLINK", "the target")?;
         }
         self.state.release(&released).await?;
-        self.protect(&protected).await?;
-        // An error means that the key has expired, or that the target lacks or forbids BLESS.
-        self.client.run(self.bless_requests(b"CLEAR", &evictable)).await?;
+        unprotected.iter().try_for_each(|problem| self.report_unprotected(problem))?;
+        self.clear_marks(&evictable).await?;
         if !self.unconfirmed.is_empty() {
             for (key, _) in items.iter().filter(|(key, _)| self.state.owns(Id::of_key(key))) {
                 self.unconfirmed.remove(key);
@@ -133,56 +137,79 @@ impl Target {
         failure.map_or(Ok(()), Err)
     }
 
-    fn bless_requests(&self, subcommand: &[u8], keys: &[&Key]) -> Vec<Request> {
-        let request = |key: &&Key| {
-            let command = resp::encode::<&[u8]>(&[b"BLESS", subcommand, &key.name, NO_EVICT]);
-            Request::new(self.shared.options.selection.target_db(key.db), &key.name, command)
+    /// Sends `items` to the target. Returns the reply to each RESTORE or UNLINK, and a message for each key that was
+    /// written without its protection.
+    async fn send(&mut self, items: &[(Key, Option<Dump>)]) -> Result<(Vec<Reply>, Vec<String>)> {
+        let request = |(key, dump): &(Key, Option<Dump>)| match dump {
+            Some(dump) if dump.is_protected => {
+                protection::request(self.db_of(key), &key.name, restore_command(key, dump))
+            }
+            _ => self.request(key, dump.as_ref()),
         };
-        keys.iter().map(request).collect()
+        let requests = items.iter().map(request).collect();
+        let mut replies = self.client.run(requests).await?;
+        let (mut stray_marks, mut repeated, mut unmarked) = (Vec::new(), Vec::new(), Vec::new());
+        for ((key, dump), reply) in items.iter().zip(&mut replies) {
+            let Some(dump) = dump.as_ref().filter(|dump| dump.is_protected) else { continue };
+            self.may_have_outdated_marks = true;
+            match Arrival::of(reply) {
+                Arrival::Complete => {}
+                Arrival::Refused { why, has_stray_mark } => {
+                    stray_marks.extend(has_stray_mark.then_some(key));
+                    *reply = Reply::Error(why);
+                }
+                Arrival::Unprotected { why } => {
+                    repeated.push(self.request(key, Some(dump)));
+                    unmarked.push((
+                        reply,
+                        format!("the target cannot protect the key {key} from eviction: {why}"),
+                    ));
+                }
+            }
+        }
+        self.clear_marks(&stray_marks).await?;
+        let mut problems = Vec::new();
+        for ((reply, problem), restored) in unmarked.into_iter().zip(self.client.run(repeated).await?) {
+            problems.extend((!matches!(restored, Reply::Error(_))).then_some(problem));
+            *reply = restored;
+        }
+        Ok((replies, problems))
     }
 
-    /// Protects `keys` from eviction. Their payloads do not have the mark, and RESTORE leaves it as it is.
-    async fn protect(&mut self, keys: &[&Key]) -> Result<()> {
-        self.may_have_outdated_marks |= !keys.is_empty();
-        let (selection, requests) = (&self.shared.options.selection, self.bless_requests(b"SET", keys));
-        for (key, reply) in keys.iter().zip(self.client.run(requests).await?) {
-            let Reply::Error(why) = reply else { continue };
-            // The key may have expired already.
-            if self.client.exist(std::iter::once((selection.target_db(key.db), &*key.name))).await? == [false]
-            {
-                continue;
-            }
-            let problem = format!("the target cannot protect the key {key} from eviction: {why}");
-            if !self.shared.options.skips_unsupported {
-                return Err(Error::Refused(format!(
-                    "{problem}; --skip-unsupported copies it without protection"
-                )));
-            }
-            self.unprotected += 1;
-            if self.unprotected <= NAMED_MAX {
-                self.shared.notice(format!("warning: {problem}"));
-            }
+    /// Lets the target evict `keys`. RESTORE leaves the mark of a key as it is.
+    async fn clear_marks(&mut self, keys: &[&Key]) -> Result<()> {
+        let request = |key: &&Key| {
+            Request::new(self.db_of(key), &key.name, protection::bless_command(b"CLEAR", &key.name))
+        };
+        let requests = keys.iter().map(request).collect();
+        // An error reply means that the key has expired, or that the target lacks or forbids BLESS.
+        self.client.run(requests).await.map(drop)
+    }
+
+    /// Handles a key that the target cannot protect. Fails unless `--skip-unsupported` is set.
+    fn report_unprotected(&mut self, problem: &str) -> Result<()> {
+        if !self.shared.options.skips_unsupported {
+            return Err(Error::Refused(format!(
+                "{problem}; --skip-unsupported copies it without protection"
+            )));
+        }
+        self.unprotected += 1;
+        if self.unprotected <= NAMED_MAX {
+            self.shared.notice(format!("warning: {problem}"));
         }
         Ok(())
     }
 
+    fn db_of(&self, key: &Key) -> u8 {
+        self.shared.options.selection.target_db(key.db)
+    }
+
     fn request(&self, key: &Key, dump: Option<&Dump>) -> Request {
         let command = match dump {
-            // For RESTORE, 0 means no expiry, and a time in the past deletes the key.
-            Some(Dump { payload, expires, .. }) => {
-                let expires = expires.map_or(0, |at| at.max(1)).to_string();
-                resp::encode::<&[u8]>(&[
-                    b"RESTORE",
-                    &key.name,
-                    expires.as_bytes(),
-                    payload,
-                    b"REPLACE",
-                    b"ABSTTL",
-                ])
-            }
+            Some(dump) => restore_command(key, dump),
             None => resp::encode::<&[u8]>(&[b"UNLINK", &key.name]),
         };
-        Request::new(self.shared.options.selection.target_db(key.db), &key.name, command)
+        Request::new(self.db_of(key), &key.name, command)
     }
 
     /// Checks whether the keys that the import has not written exist at the target, and applies
