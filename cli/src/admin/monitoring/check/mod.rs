@@ -217,7 +217,9 @@ fn shard_warning(view: &View, shard: &ShardRow) -> Option<Finding> {
             "a failover of shard {number} may evict keys or refuse writes: the keys exceed the maxmemory of its replica {at}"
         );
         let found = Finding::new(Kind::SmallReplica, Subject::node(view, small), what);
-        return Some(found.advise("give that node the primary's value-compression and a higher maxmemory, or replace the node"));
+        return Some(found.advise(
+            "give that node the primary's value-compression and a higher maxmemory, or replace the node",
+        ));
     }
     let what = format!("shard {number} has no replica: its data is lost if its node fails");
     let found = Finding::new(Kind::NoReplica, Subject::Shard(number), what);
