@@ -30,11 +30,11 @@ pub(super) enum NodeError {
     #[error("node {at} cannot be queried: {why}")]
     Failed { at: String, why: String },
     #[error(
-        "node {at} requires a login: set CAPSTAN_REQUIREPASS to the password of the user default, unless that user is off"
+        "node {at} requires a login: set CAPSTAN_REQUIREPASS to the password of the user default; this cannot work while that user is off"
     )]
     Password { at: String },
     #[error(
-        "node {at} refuses the user default: CAPSTAN_REQUIREPASS is not its password, or that user is off"
+        "node {at} refuses the login: if you have set CAPSTAN_REQUIREPASS, it is not the password of the user default, or that user is off"
     )]
     LoginRefused { at: String },
     #[error(

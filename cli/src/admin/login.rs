@@ -68,7 +68,7 @@ impl Login {
         if !secret.is_set() && token(options)?.is_some() {
             return Err(needs_secret());
         }
-        if options.token_file.is_some() || std::env::var_os(TOKEN_VARIABLE).is_some() {
+        if options.token_file.is_some() || std::env::var_os(TOKEN_VARIABLE).is_some_and(|it| !it.is_empty()) {
             tracing::warn!("this subcommand needs the cluster secret, so it ignores the admin token");
         }
         Ok((tls::for_admin(options)?, Self::Secret(secret)))
@@ -136,7 +136,9 @@ fn token(options: &AdminOptions) -> Result<Option<Token>, Ended> {
         }
         None => match std::env::var_os(TOKEN_VARIABLE) {
             Some(text) if text.is_empty() => {
-                tracing::warn!("{TOKEN_VARIABLE} is empty, so this subcommand logs in without a token");
+                tracing::warn!(
+                    "{TOKEN_VARIABLE} is empty, so this subcommand falls back to the cluster secret or a certificate"
+                );
                 return Ok(None);
             }
             Some(text) => (text.to_string_lossy().into_owned(), TOKEN_VARIABLE.to_owned()),

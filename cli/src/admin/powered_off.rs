@@ -10,6 +10,7 @@
 use super::client_port::{ClientPort, NodeCredentials};
 use super::peer::Peer;
 use super::view::{View, address};
+use crate::args::maintenance::Proxied;
 use crate::args::options::AdminOptions;
 use crate::output::Ended;
 use capstan_meta::monitor::promises;
@@ -49,6 +50,7 @@ impl Presence {
 pub(super) async fn require_silence(
     options: &AdminOptions,
     credentials: &NodeCredentials,
+    proxied: Proxied,
     view: &View,
     node: NodeId,
 ) -> Result<(), Ended> {
@@ -61,13 +63,13 @@ pub(super) async fn require_silence(
     );
     let failure = on_client_port.as_ref().err().map(ToString::to_string).unwrap_or_default();
     let answers = Vec::from_iter(on_peer_port.into_iter().chain(on_client_port.ok()));
-    let why = match Presence::of(node, &answers, open) {
+    let why = match Presence::of(node, &answers, open.filter(|_| !proxied.behind_proxy)) {
         Presence::Gone => return Ok(()),
         Presence::Running => "is not powered off: it still answers. Stop it first".to_owned(),
         Presence::Unidentified(open) => format!(
             "may not be powered off: a server accepts connections on port {open}, but does not say which node it \
-             is ({failure}). Stop that server, or the proxy in front of it. If it is a different node, give this \
-             command the cluster secret, and with TLS a valid certificate"
+             is (on the client port: {failure}). Stop that server. If it is a different node, give this command the \
+             cluster secret, and with TLS a valid certificate. If it is only a proxy, add --behind-proxy"
         ),
     };
     Err(Ended::refused(format!("refused: {} {why}", port.name)))
@@ -78,6 +80,7 @@ pub(super) async fn require_silence(
 pub(super) async fn require_listed_silence(
     options: &AdminOptions,
     credentials: &NodeCredentials,
+    proxied: Proxied,
     view: &View,
     shard: &ShardRow,
 ) -> Result<(), Ended> {
@@ -85,7 +88,7 @@ pub(super) async fn require_listed_silence(
         let row = view.topology.nodes.get(&process.node).filter(|row| row.incarnation == process.incarnation);
         let successor = view.waiting.get(&process.node).map(|successor| address(&successor.addresses));
         if row.is_some_and(|row| successor != Some(address(&row.addresses))) {
-            require_silence(options, credentials, view, process.node).await?;
+            require_silence(options, credentials, proxied, view, process.node).await?;
         }
     }
     Ok(())

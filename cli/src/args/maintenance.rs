@@ -174,6 +174,13 @@ pub(crate) enum SettingsCommand {
     },
 }
 
+#[derive(Args, Clone, Copy)]
+pub(crate) struct Proxied {
+    /// A proxy accepts connections at the address of a stopped node, so only an answer of the node itself shows that it runs
+    #[arg(long)]
+    pub(crate) behind_proxy: bool,
+}
+
 #[derive(Args)]
 pub(crate) struct LostArgs {
     /// Node: address, id or id prefix
@@ -182,6 +189,8 @@ pub(crate) struct LostArgs {
     /// If the host is only cut off, its shard can get two primaries
     #[arg(long)]
     pub(crate) powered_off: bool,
+    #[command(flatten)]
+    pub(crate) proxied: Proxied,
     #[command(flatten)]
     pub(crate) password: Password,
     #[command(flatten)]
@@ -194,6 +203,8 @@ pub(crate) struct LostArgs {
 pub(crate) struct ConfirmStoppedArgs {
     /// Shard: number, id or id prefix
     pub(crate) shard: String,
+    #[command(flatten)]
+    pub(crate) proxied: Proxied,
     #[command(flatten)]
     pub(crate) password: Password,
     #[command(flatten)]

@@ -126,6 +126,8 @@ pub(crate) struct AdoptArgs {
     #[arg(long)]
     pub(crate) powered_off: bool,
     #[command(flatten)]
+    pub(crate) proxied: super::maintenance::Proxied,
+    #[command(flatten)]
     pub(crate) password: Password,
     #[command(flatten)]
     pub(crate) steps: ConfirmOptions,

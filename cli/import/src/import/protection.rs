@@ -47,7 +47,7 @@ impl Arrival {
         };
         match (restore, bless) {
             (Reply::Error(why), _) => refused(why, bless),
-            // A full target is no reason to give up the mark.
+            // On OOM, the write fails instead of copying the key without protection.
             (_, Reply::Error(why)) if resp::cause(why).starts_with("OOM") => refused(why, bless),
             (_, Reply::Error(why)) => Self::Unprotected { why: why.clone() },
             _ => Self::Complete,

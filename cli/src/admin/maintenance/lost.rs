@@ -41,7 +41,7 @@ pub(super) async fn run(args: LostArgs) -> Result<Ended, Ended> {
     if args.powered_off {
         let credentials = NodeCredentials::with_password(&client, args.password.requirepass);
         powered_off::refuse_needless_loss(&args.request.options, &view, node).await?;
-        powered_off::require_silence(&args.request.options, &credentials, &view, node).await?;
+        powered_off::require_silence(&args.request.options, &credentials, args.proxied, &view, node).await?;
     }
     let shard = view.topology.nodes.get(&node).and_then(|row| view.topology.shards.get(&row.shard?));
     let warning = shard.and_then(|shard| side::warning_of_loss(&view, shard, |other| other != node));
@@ -69,7 +69,8 @@ pub(super) async fn confirm_stopped(args: ConfirmStoppedArgs) -> Result<Ended, E
     let said = format!("the old processes of shard {} ({nodes}) count as stopped", shard.number);
     let credentials = NodeCredentials::with_password(&client, args.password.requirepass);
     let silence =
-        powered_off::require_listed_silence(&args.request.options, &credentials, &view, shard).await;
+        powered_off::require_listed_silence(&args.request.options, &credentials, args.proxied, &view, shard)
+            .await;
     if silence.is_err() && view.holds_lease(shard.primary) {
         let why = "its primary holds a lease, and it still answers";
         return Err(Ended::refused(format!("refused: shard {} needs no statement: {why}", shard.number)));

@@ -69,6 +69,10 @@ fn excess(core: &NodeCore, next: &Config) -> Option<v1::MemoryExcess> {
 /// Makes the checks with which a start reads further files. Blocking.
 fn validate(core: &NodeCore, next: &Config) -> Result<(), String> {
     crate::server::check_settings(next)?;
-    next.tls_settings(&[]).as_ref().map(Tls::check).transpose().map_err(|why| why.to_string())?;
+    let checked = next.tls_settings(&[]).map(|settings| match core.engine.env.net.tls() {
+        Some(tls) => tls.check_replacement(&settings),
+        None => Tls::check(&settings),
+    });
+    checked.transpose().map_err(|why| why.to_string())?;
     core.acl.read_configured(next).map(drop)
 }

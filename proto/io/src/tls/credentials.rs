@@ -351,10 +351,15 @@ impl Tls {
         self.reload_error.lock().clone()
     }
 
-    /// Checks that [`Self::load`] would accept the files, and that the other side would accept the certificates.
-    /// This blocks on disk I/O.
+    /// Checks that [`Self::load`] would accept the files. This blocks on disk I/O.
     pub fn check(settings: &Settings) -> Result<(), TlsError> {
-        Loaded::read_and_check(settings)?.own_chains.iter().try_for_each(|chain| chain.check(now()))
+        Loaded::read_and_check(settings).map(drop)
+    }
+
+    /// Checks that [`Self::replace`] would accept the files. This blocks on disk I/O.
+    pub fn check_replacement(&self, settings: &Settings) -> Result<(), TlsError> {
+        let (current, next) = (self.loaded.lock().clone(), Loaded::read_and_check(settings)?);
+        check_replacement(&current.own_chains, &next.own_chains, now())
     }
 
     /// Returns the earliest expiry time of this server's certificates and the CAs that signed them.

@@ -1,11 +1,11 @@
 //! Judges a server's own certificates as the other side of a connection would.
 //!
 //! A reload must not replace a working certificate with one that the other side refuses. If the certificate in
-//! use is refused too, the new one is taken: the judgement may not fit this deployment, and nothing is lost. A
-//! start has no alternative, and takes any certificate.
+//! use is refused too, the new one is taken: this check may be wrong for the deployment, and no working
+//! certificate is replaced. A start has no alternative, and takes any certificate.
 //!
 //! Only the servers of a cluster are assumed to trust the same CAs. Clients may trust a CA that is not in this
-//! server's CA file, so without `tls-cluster` the issuer is not judged.
+//! server's CA file, so without `tls-cluster` or `tls-replication` the issuer is not judged.
 
 use super::chain::{self, Link, Purpose};
 use super::errors::{TlsError, describe_certificate_error};
@@ -70,12 +70,17 @@ fn check_for_clients(leaf: &CertificateDer<'_>, now: UnixTime) -> Result<(), Cer
     }
 }
 
-/// Fails if a chain of `next` would be refused, while the chain of `current` for the same purpose works.
+/// Fails if a chain of `next` would be refused, and replaces a working chain of `current`. An unchanged chain is not
+/// judged, so that the removal of a CA always takes effect.
 pub(super) fn check_replacement(
     current: &[OwnChain],
     next: &[OwnChain],
     now: UnixTime,
 ) -> Result<(), TlsError> {
-    let works = |purpose| current.iter().any(|it| it.purpose == purpose && it.check(now).is_ok());
-    next.iter().filter(|it| works(it.purpose)).try_for_each(|it| it.check(now))
+    let replaces_working = |new: &&OwnChain| {
+        current
+            .iter()
+            .any(|old| old.purpose == new.purpose && old.chain != new.chain && old.check(now).is_ok())
+    };
+    next.iter().filter(replaces_working).try_for_each(|new| new.check(now))
 }

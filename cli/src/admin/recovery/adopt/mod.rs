@@ -116,7 +116,7 @@ async fn require_powered_off(client: &Client, args: &AdoptArgs, survey: &Survey)
     }
     let credentials = NodeCredentials::with_password(client, args.password.requirepass.clone());
     for node in left_out {
-        powered_off::require_silence(&args.options, &credentials, view, node).await?;
+        powered_off::require_silence(&args.options, &credentials, args.proxied, view, node).await?;
     }
     Ok(())
 }

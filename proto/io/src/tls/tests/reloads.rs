@@ -26,12 +26,18 @@ fn certificate_that_peers_would_refuse_starts_but_replaces_no_working_one() {
         pki.issue_with("next", signer, extensions, P256, flags);
         let next = for_cluster(&pki, "next", "ca.crt");
         assert_refused(replace(&working, next.clone()), reason);
-        assert_refused(Tls::check(&next).map_err(|error| error.to_string()), reason);
+        assert_refused(working.check_replacement(&next).map_err(|error| error.to_string()), reason);
         let broken = Tls::load(next.clone()).expect("a start takes it");
         assert_eq!(replace(&broken, next), Ok(()));
     }
-    let named = Settings { peer_name: "capstan.internal".into(), ..for_cluster(&pki, "server", "ca.crt") };
+    pki.issue("next", "ca", LEAF);
+    let named = Settings { peer_name: "capstan.internal".into(), ..for_cluster(&pki, "next", "ca.crt") };
     assert_refused(replace(&working, named), "is not valid for the name capstan.internal");
+    assert_eq!(
+        replace(&working, for_cluster(&pki, "server", "other.crt")),
+        Ok(()),
+        "a CA can always be removed"
+    );
 }
 
 #[test]
