@@ -424,11 +424,7 @@ impl Planner<'_> {
                 gateway.invalidate_for_writer(engine, key.bytes, tracking.id);
             } else if tracking.tracks_reads() && spec.flags.intersects(Flags::READONLY.union(Flags::SCRIPT)) {
                 gateway.track(engine, key.bytes, tracking.id);
-                gateway.tracked.add_slot(key.slot);
             }
-        }
-        if self.state.may_cache_script_reply && args.key_count() == 0 {
-            gateway.tracked.add_slot(default_slot(self.core, self.session));
         }
     }
 

@@ -15,7 +15,6 @@ use super::wire::{self, Caller, Marker};
 use crate::pubsub::relayed::Change;
 use crate::pubsub::{Kind, PubSub};
 use capstan_node_engine::engine::{Engine, awake};
-use capstan_node_store::observe::Audience;
 use capstan_proto::ids::NodeId;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -94,19 +93,8 @@ impl Relay {
                 unreported_since = None;
             } else if now.since(*unreported_since.get_or_insert(now)) >= pool::TICK {
                 unreported_since = Some(now);
-                self.invalidate_unreported();
+                self.gateway.invalidate_all(self.engine());
             }
-        }
-    }
-
-    /// Invalidates the caches that may have keys of a primary without a relay link. A client in broadcasting mode may
-    /// have any key.
-    fn invalidate_unreported(&self) {
-        let view = self.engine().view_snapshot();
-        if self.gateway.tracked.has_unreported_slot(&view, |node| self.pubsub.relayed.has_reached(node, 0)) {
-            self.gateway.invalidate_all(self.engine());
-        } else {
-            self.gateway.trackers.invalidate_all(self.engine(), Audience::Broadcast);
         }
     }
 

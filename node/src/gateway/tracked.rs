@@ -8,40 +8,15 @@
 use super::Gateway;
 use capstan_node_engine::config::Key;
 use capstan_node_engine::engine::Engine;
-use capstan_node_engine::view::View;
 use capstan_node_store::observe::{Audience, TrackerId};
-use capstan_proto::ids::NodeId;
-use capstan_proto::slot::Slot;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// What the clients of the gateway may have cached since all caches were last invalidated.
+/// The readers of each key, in ascending order.
 #[derive(Debug, Default)]
-pub(crate) struct TrackedKeys {
-    /// The readers of each key, in ascending order.
-    readers: Mutex<BTreeMap<Box<[u8]>, Vec<TrackerId>>>,
-    /// The slots that were read. A slot is added after its key, and cleared before it, so none is missing.
-    slots: Mutex<BTreeSet<Slot>>,
-}
-
-impl TrackedKeys {
-    /// Records that a client is about to read from `slot`. Call this after [`Gateway::track`].
-    pub(crate) fn add_slot(&self, slot: Slot) {
-        self.slots.lock().insert(slot);
-    }
-
-    /// Returns whether a slot that was read may be served by a primary for which `reports_changes` is false.
-    pub(super) fn has_unreported_slot(&self, view: &View, reports_changes: impl Fn(NodeId) -> bool) -> bool {
-        let topology = view.topology();
-        let reporting = view.shards().into_iter().filter(|shard| reports_changes(shard.primary));
-        let reporting = BTreeSet::from_iter(reporting.map(|shard| shard.id));
-        let slots = self.slots.lock();
-        topology.open.keys().any(|(slot, shard)| slots.contains(slot) && !reporting.contains(shard))
-            || slots.iter().any(|slot| topology.owner(*slot).is_none_or(|owner| !reporting.contains(&owner)))
-    }
-}
+pub(crate) struct TrackedKeys(Mutex<BTreeMap<Box<[u8]>, Vec<TrackerId>>>);
 
 /// The keys that the scripts of one request have used.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -75,7 +50,7 @@ impl ScriptKeys {
 impl Gateway {
     /// Records that `reader` is about to read `key`. At `tracking-table-max-keys`, invalidates another key.
     pub(crate) fn track(&self, engine: &Arc<Engine>, key: &[u8], reader: TrackerId) {
-        let mut table = self.tracked.readers.lock();
+        let mut table = self.tracked.0.lock();
         if let Some(readers) = table.get_mut(key) {
             if readers.len() == readers.capacity() {
                 readers.retain(|reader| self.trackers.has(*reader));
@@ -99,7 +74,7 @@ impl Gateway {
     pub(crate) fn invalidate_for_writer(&self, engine: &Arc<Engine>, key: &[u8], writer: TrackerId) {
         let remove =
             |readers: &mut Vec<TrackerId>| readers.binary_search(&writer).map(|at| readers.remove(at)).ok();
-        let removed = self.tracked.readers.lock().get_mut(key).and_then(remove);
+        let removed = self.tracked.0.lock().get_mut(key).and_then(remove);
         self.trackers.invalidate(engine, key, removed.as_slice(), None);
     }
 
@@ -118,7 +93,7 @@ impl Gateway {
         for (key, was_written) in &used.keys {
             let is_tracked = self
                 .tracked
-                .readers
+                .0
                 .lock()
                 .get(&key[..])
                 .is_some_and(|readers| readers.binary_search(&client).is_ok());
@@ -135,39 +110,22 @@ impl Gateway {
     /// Invalidates the `keys` that a primary has reported as changed, in ascending order.
     pub(super) fn invalidate(&self, engine: &Arc<Engine>, keys: &[&[u8]]) {
         for key in keys {
-            let readers = self.tracked.readers.lock().remove(*key);
+            let readers = self.tracked.0.lock().remove(*key);
             self.trackers.invalidate(engine, key, &readers.unwrap_or_default(), None);
         }
         self.trackers.broadcast(engine, &Vec::from_iter(keys.iter().map(|key| (*key, None))));
     }
 
     pub(super) fn has_tracked_keys(&self) -> bool {
-        !self.tracked.readers.lock().is_empty()
+        !self.tracked.0.lock().is_empty()
     }
 
     /// Invalidates the caches of all clients.
     pub(super) fn invalidate_all(&self, engine: &Arc<Engine>) {
-        self.tracked.slots.lock().clear();
-        let table = std::mem::take(&mut *self.tracked.readers.lock());
+        let table = std::mem::take(&mut *self.tracked.0.lock());
         self.trackers.invalidate_all(engine, Audience::Everybody);
         if !table.is_empty() {
             tokio::task::spawn_blocking(move || drop(table));
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use capstan_node_engine::view::samples::{cluster, node, seen_by, slot};
-
-    #[test]
-    fn unreachable_primary_concerns_caches_only_after_a_read_of_its_slots() {
-        let (tracked, view) = (TrackedKeys::default(), seen_by(1, cluster()));
-        let is_concerned = || tracked.has_unreported_slot(&view, |primary| primary != node(2));
-        tracked.add_slot(slot(200));
-        assert!(!is_concerned());
-        tracked.add_slot(slot(9000));
-        assert!(is_concerned());
     }
 }
