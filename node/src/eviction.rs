@@ -125,6 +125,9 @@ fn evict(
             break progress;
         }
     };
+    if matches!(progress, Progress::Done | Progress::More) {
+        core.engine.memory.withdraw_room_for_edits();
+    }
     let (state, used) = (&core.eviction, core.engine.memory.counted());
     // Returns the lower of `used` and the value in `noted`, where 0 means unset. So the recorded level only
     // falls until it is reset, and writers cannot push it up.

@@ -40,8 +40,8 @@ const DIAL_PAUSE: Duration = Duration::from_millis(10);
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// The links to a silent node are abandoned after `gateway-timeout`, but not before this time.
 const SILENCE_MIN: Duration = Duration::from_secs(3);
-/// The links to a primary that a failover replaces are abandoned if it has sent nothing for this many ticks.
-const DEPOSED_QUIET_TICKS: u32 = 3;
+/// A primary that a failover replaces is probed. Its links are abandoned if it then sends nothing for this many ticks.
+const DEPOSED_QUIET_TICKS: u32 = 5;
 const GREETING_BYTES_MAX: usize = 256;
 
 /// The kind of link that a request needs.
@@ -84,8 +84,8 @@ struct PeerState {
     silent_ticks: u32,
     /// For how many ticks the node has sent nothing, whether or not it has owed a response.
     quiet_ticks: u32,
-    /// Whether the node was a replaced primary at the last tick.
-    was_deposed: bool,
+    /// For how many ticks the node has been a replaced primary.
+    deposed_ticks: u32,
 }
 
 /// A link that a client may use. An exclusive one returns to the pool on drop. If it still has a request, it is
@@ -123,11 +123,11 @@ impl Drop for Borrowed {
 }
 
 impl PeerState {
-    /// Records the node's `row`, and returns whether a failover has just replaced the node while it sent nothing. Its
-    /// successor serves long before the node is marked as failed.
+    /// Records the node's `row`, and returns whether the node has sent nothing since a failover replaced it. Its successor
+    /// serves long before the node is marked as failed.
     fn note_failover(&mut self, row: &NodeRow) -> bool {
-        let was_deposed = std::mem::replace(&mut self.was_deposed, row.reach.deposed);
-        row.reach.deposed && !was_deposed && self.quiet_ticks >= DEPOSED_QUIET_TICKS
+        self.deposed_ticks = if row.reach.deposed { self.deposed_ticks.saturating_add(1) } else { 0 };
+        self.deposed_ticks == DEPOSED_QUIET_TICKS + 1 && self.quiet_ticks >= DEPOSED_QUIET_TICKS
     }
 
     fn take(&mut self, sharing: Sharing) -> Option<Arc<Link>> {
@@ -307,7 +307,9 @@ impl Pool {
             let is_replaced = view.node(*node).is_some_and(|row| state.note_failover(row));
             if is_replaced || is_given_up(&view, *node) || state.silent_ticks >= silent_ticks_max {
                 traffic.abandoned.notify_waiters();
-            } else if is_silent && state.silent_ticks.is_multiple_of(ticks_in(PROBE_INTERVAL)) {
+            } else if state.deposed_ticks == 1
+                || is_silent && state.silent_ticks.is_multiple_of(ticks_in(PROBE_INTERVAL))
+            {
                 tokio::spawn(Arc::clone(self).probe(*node));
             }
             Arc::strong_count(peer) > 1 || traffic.open_links.load(Relaxed) > 0
@@ -333,8 +335,10 @@ mod tests {
     fn failover_abandons_links_once_and_only_those_to_a_quiet_primary() {
         let (serving, mut deposed) = (node_row(1, None), node_row(1, None));
         deposed.reach.deposed = true;
-        let mut quiet = PeerState { quiet_ticks: DEPOSED_QUIET_TICKS, ..PeerState::default() };
-        assert_eq!([&serving, &deposed, &deposed].map(|row| quiet.note_failover(row)), [false, true, false]);
-        assert!(!PeerState::default().note_failover(&deposed));
+        for (quiet_ticks, expected) in [(DEPOSED_QUIET_TICKS, vec![DEPOSED_QUIET_TICKS]), (1, vec![])] {
+            let mut state = PeerState { quiet_ticks, ..PeerState::default() };
+            assert!(!state.note_failover(&serving));
+            assert_eq!(Vec::from_iter((0..20).filter(|_| state.note_failover(&deposed))), expected);
+        }
     }
 }

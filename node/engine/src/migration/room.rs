@@ -35,7 +35,7 @@ pub(super) async fn estimate_indexes(engine: &Engine, slots: &SlotSet) -> u64 {
     Offload::of(&engine.env).run(move || indexes.bytes_in(&slots)).await.unwrap_or(0)
 }
 
-/// Estimates the bytes that compression saves on the keys in `slots`. Returns 0 if a target cannot be told.
+/// Estimates the bytes that compression saves on the keys in `slots`. Returns 0 below the level that announces it.
 pub(super) async fn estimate_saving(engine: &Engine, slots: &SlotSet) -> u64 {
     if engine.topology().level < Level::MIGRATED_SAVING || engine.lanes.compression().stats().saved_bytes == 0
     {

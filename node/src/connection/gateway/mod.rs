@@ -21,6 +21,9 @@ use rounds::LinkUse;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+/// A node applies the live cluster state only after it has loaded its data.
+const STILL_LOADING: &[u8] =
+    b"-LOADING This node is loading its data, so its gateway is off: connect to the gateway of another node\r\n";
 /// How often a waiting client looks whether the node has registered.
 const REGISTRATION_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -81,7 +84,8 @@ impl Connection {
             self.forwarding.was_slow = true;
             return Ok(());
         }
-        self.send(reason.reply().to_vec(), ReplyConditions::default()).await?;
+        let reply = if self.core.disk.is_open() { reason.reply() } else { STILL_LOADING };
+        self.send(reply.to_vec(), ReplyConditions::default()).await?;
         Err(End::Closed)
     }
 
@@ -118,8 +122,8 @@ impl Connection {
             .await;
             next = match next_round {
                 Ok(next) => next,
-                // The server is closing the connection. No request is on its way, except that of a blocked command,
-                // which has no replies behind it.
+                // The server is closing the connection. Only a blocked command can still be in flight, and no
+                // reply waits behind it.
                 Err(_) if is_outcome_known && self.client_guard.client().is_killed() => {
                     pipeline.batch.end_early();
                     self.session.closing = true;

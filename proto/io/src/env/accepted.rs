@@ -15,6 +15,8 @@ use tokio::io::{AsyncRead, AsyncWrite, BufReader, ReadBuf};
 use tokio::net::TcpStream;
 
 const IDLE_BEFORE_PROBES: Duration = Duration::from_secs(2);
+/// A lost packet or two must not close a connection.
+const PROBES_MIN: u64 = 3;
 /// With this many keepalive probes, a connection fails before the other end of [`super::Net::connect_watched`] does.
 const PROBES_MAX: u64 = 10;
 
@@ -38,7 +40,7 @@ pub fn into_socket(mut stream: super::Stream) -> Result<TcpStream, super::Stream
 /// the connection. Does nothing if the connection has no socket.
 pub fn fail_after_silence(stream: &super::Stream, silence: Duration) -> io::Result<()> {
     let Some(socket) = socket_beneath(stream) else { return Ok(()) };
-    let probes = silence.saturating_sub(IDLE_BEFORE_PROBES).as_secs().clamp(1, PROBES_MAX);
+    let probes = silence.saturating_sub(IDLE_BEFORE_PROBES).as_secs().clamp(PROBES_MIN, PROBES_MAX);
     sockopt::set_tcp_keepidle(socket, IDLE_BEFORE_PROBES)?;
     sockopt::set_tcp_keepintvl(socket, Duration::from_secs(1))?;
     sockopt::set_tcp_keepcnt(socket, probes as u32)?;

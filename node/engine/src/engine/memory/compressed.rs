@@ -61,13 +61,13 @@ impl MemoryBudget {
         // The origin may have compressed values for which this node has found no dictionary.
         let limit = self.limit().filter(|_| self.lanes.compression().is_on());
         let arrived_bytes = limit.map_or(0, |limit| self.excess_over(limit));
-        self.arrived_excess_bytes.store(usize::MAX, Relaxed);
+        self.least_excess_bytes.store(usize::MAX, Relaxed);
         self.tolerated_bytes.store(arrived_bytes + self.tolerance_max(), Relaxed);
     }
 
     /// Like [`Self::tolerate_copied_data`], but tolerates no more of what has arrived since, because a standby can wait.
     pub fn tolerate_followed_data(&self) {
-        self.arrived_excess_bytes.store(usize::MAX, Relaxed);
+        self.least_excess_bytes.store(usize::MAX, Relaxed);
         let granted_bytes = self.tolerance_max();
         let excess_bytes = self.limit().map_or(0, |limit| self.excess_over(limit));
         let tolerated_bytes =
@@ -86,14 +86,14 @@ impl MemoryBudget {
             (bytes + bytes / EDITING_DIVISOR).saturating_sub(self.usual_threshold(limit))
         };
         self.tolerated_bytes.fetch_min(limit.map_or(0, with_room_for_edits), Relaxed);
-        self.arrived_excess_bytes.fetch_min(limit.map_or(0, |limit| self.excess_over(limit)), Relaxed);
+        self.least_excess_bytes.fetch_min(limit.map_or(0, |limit| self.excess_over(limit)), Relaxed);
     }
 
     /// Takes the room for edits back from a cache that has filled it with keys. Otherwise each restart and each failover
     /// would let the cache grow by that much.
     #[inline]
-    pub(super) fn withdraw_room_for_edits(&self) {
-        let arrived_bytes = self.arrived_excess_bytes.load(Relaxed);
+    pub fn withdraw_room_for_edits(&self) {
+        let arrived_bytes = self.least_excess_bytes.load(Relaxed);
         if arrived_bytes < self.tolerated_bytes.load(Relaxed) {
             self.tolerated_bytes.fetch_min(arrived_bytes, Relaxed);
         }

@@ -87,7 +87,7 @@ pub struct MemoryBudget {
     /// The excess that is tolerated because this node may compress worse than the data's origin (`compressed.rs`).
     tolerated_bytes: AtomicUsize,
     /// The least excess since all data has arrived, or `usize::MAX` before that.
-    arrived_excess_bytes: AtomicUsize,
+    least_excess_bytes: AtomicUsize,
 }
 
 impl MemoryBudget {
@@ -102,7 +102,7 @@ impl MemoryBudget {
             stagings: AtomicUsize::new(0),
             is_eviction_stuck: AtomicBool::new(false),
             tolerated_bytes: AtomicUsize::new(0),
-            arrived_excess_bytes: AtomicUsize::new(0),
+            least_excess_bytes: AtomicUsize::new(0),
         };
         budget.follow_compression_setting();
         budget
@@ -212,7 +212,6 @@ impl MemoryBudget {
     #[inline]
     pub fn begin_eviction(&self) {
         self.restored_bytes.store(0, Relaxed);
-        self.withdraw_room_for_edits();
     }
 
     /// Returns the memory use that the node can sustain without evicting a key. Without `maxmemory` it is half of the memory of

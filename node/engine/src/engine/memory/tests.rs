@@ -170,7 +170,7 @@ fn a_cache_that_evicts_gives_back_its_room_for_edits() {
     assert!(budget.eviction_threshold() > arrived_bytes + LIMIT / 100);
     fill(&budget, "own", 112);
     budget.reduce_tolerance();
-    budget.begin_eviction();
+    budget.withdraw_room_for_edits();
     assert_eq!(budget.eviction_threshold(), arrived_bytes);
 }
 

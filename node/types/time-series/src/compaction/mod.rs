@@ -185,7 +185,7 @@ impl<'a> Compactor<'a> {
         follows_nan && !sample.value.is_nan()
     }
 
-    /// Opens `bucket` again, which TS.DEL has made the newest. Returns `true`, as [`Self::append`] must then.
+    /// Opens `bucket` again, which TS.DEL has made the newest. Returns `true`, because its neighbours need recomputing.
     fn return_to(&mut self, bucket: Bucket) -> bool {
         self.derived.push(Derived::Remove(bucket.start..=bucket.start));
         self.reopen(bucket);
