@@ -84,6 +84,20 @@ fn rules_follow_renames_and_deletions_and_survive_a_kill() {
 }
 
 #[test]
+fn a_destination_gets_its_last_samples_if_its_source_is_deleted_during_the_first_copy() {
+    let (source, target, job) = prepare(&format!("{RULES}; {SAMPLES}"));
+    run(&target, "CLIENT PAUSE 60000 WRITE");
+    let mut import = job.start(&[]);
+    until("the snapshot has been sent", || run(&source, "INFO replication").contains("state=online"));
+    run(&source, "TS.ADD s 900 1; DEL s");
+    run(&target, "CLIENT UNPAUSE");
+    import.event("in_sync", "");
+    await_same(&source, &target, &["sum", "avg"]);
+    import.0.signal(Signal::INT);
+    import.exits_with(130);
+}
+
+#[test]
 fn an_open_bucket_that_outlives_its_samples_is_exact_from_a_snapshot_and_reported_after_a_scan() {
     let (_source, _target, job) = prepare(OUTLIVED);
     job.import(&["--once"]);

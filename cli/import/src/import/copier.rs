@@ -163,7 +163,8 @@ impl Copier {
             self.copy(&foreign, false).await?;
             self.shared.progress.lock().read += batch.read;
         }
-        reader.await.map_err(|why| Error::Refused(format!("cannot read the source's snapshot: {why}")))?
+        reader.await.map_err(|why| Error::Refused(format!("cannot read the source's snapshot: {why}")))??;
+        self.note_loaded_rules().await
     }
 
     /// Copies the current values of `keys`, and deletes the keys that the source no longer has.

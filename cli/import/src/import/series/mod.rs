@@ -113,16 +113,28 @@ impl Copier {
         let mut walk = Walk::of_type(self.shared.options.selection.reversed(), TYPE_NAME);
         while let Some(mut keys) = self.next_at_target(&mut walk).await? {
             keys.retain(|key| self.target.owns(key));
-            for keys in keys.chunks(BATCH_KEYS) {
-                let at_target = self.at_target(keys);
-                for (key, info) in keys.iter().zip(series::infos(&mut self.target.client, &at_target).await?)
-                {
-                    self.set_destinations(key, &info.unwrap_or_default().rules);
-                }
-            }
+            self.read_destinations_at_target(&keys).await?;
             self.series.unchecked.extend(keys);
         }
         self.series.knows_earlier_rules = true;
+        Ok(())
+    }
+
+    /// Finds the rules that a snapshot has brought. The source may have ended one since, after it has changed the
+    /// destination.
+    pub(super) async fn note_loaded_rules(&mut self) -> Result<()> {
+        let mut keys = Vec::from_iter(self.series.unchecked.iter().cloned());
+        keys.retain(|key| self.target.owns(key) && !self.series.destinations.contains_key(key));
+        self.read_destinations_at_target(&keys).await
+    }
+
+    async fn read_destinations_at_target(&mut self, keys: &[Key]) -> Result<()> {
+        for keys in keys.chunks(BATCH_KEYS) {
+            let at_target = self.at_target(keys);
+            for (key, info) in keys.iter().zip(series::infos(&mut self.target.client, &at_target).await?) {
+                self.set_destinations(key, &info.unwrap_or_default().rules);
+            }
+        }
         Ok(())
     }
 
@@ -130,7 +142,11 @@ impl Copier {
     pub(super) async fn update_series(&mut self, work: SeriesWork) -> Result<Vec<Key>> {
         // Rules come first, so that a new one gets the samples that have followed it.
         let mut read = self.restore_rules(&work.new_destinations).await?;
-        let mut failed = HashSet::new();
+        // A new rule that has ended already may have changed its destination after that was copied.
+        let mut failed = work.new_destinations;
+        if !failed.is_empty() {
+            self.series.destinations.values().flatten().for_each(|key| _ = failed.remove(key));
+        }
         read.extend(work.expiries.iter().cloned());
         self.copy_expiries(work.expiries, &mut failed).await?;
         read.extend(self.copy_samples(work.touched, &mut failed).await?);
