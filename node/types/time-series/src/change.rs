@@ -194,6 +194,10 @@ impl<'a> Change<'a> {
                 return Done::Added;
             }
             Self::Remove { from, to } => {
+                // The range's buckets go too, so its dropped samples no longer count anywhere.
+                if (from..=to.saturating_add(1)).contains(&series.trimmed_before) {
+                    series.trimmed_before = from;
+                }
                 return if from <= to && series.samples.remove(from..=to) > 0 {
                     Done::Removed
                 } else {

@@ -123,8 +123,8 @@ impl<'a> Compactor<'a> {
     /// `times` ends at or before the sample that was the newest. [`can_remove`] has allowed it.
     pub(crate) fn after_removal(mut self, times: &RangeInclusive<u64>) -> Vec<Derived> {
         let (first, last) = (self.rule.grid.bucket(*times.start()), self.rule.grid.bucket(*times.end()));
-        if *times.start() < self.source.trimmed_before {
-            self.rule.dropped.take_if(|dropped| dropped.start <= *times.end());
+        if *times.start() <= self.source.trimmed_before {
+            self.rule.dropped.take_if(|dropped| times.contains(&dropped.start));
         }
         let newest = self.newest_bucket();
         let is_closed = |bucket: Bucket| newest.is_some_and(|newest| bucket.start < newest.start);

@@ -172,6 +172,15 @@ fn writes_after_deleting_the_newest_samples_count_once() {
 }
 
 #[test]
+fn a_late_sample_counts_after_a_cut_bucket_was_deleted_and_written_again() {
+    check_script(
+        &mut with_rule("avg"),
+        "TS.ALTER raw RETENTION 8\nTS.MADD raw 51 1 raw 68 1\nTS.ALTER raw RETENTION 0\nTS.DEL raw 0 100
+         TS.MADD raw 55 2 raw 61 1 raw 57 4\nTS.RANGE out - + => *1 *2 :50 +3",
+    );
+}
+
+#[test]
 fn an_append_to_a_new_rule_ignores_the_samples_that_it_drops() {
     check_script(
         &mut sandbox(),
