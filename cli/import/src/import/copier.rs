@@ -76,6 +76,7 @@ impl Copier {
             self.load(primary, path).await?;
             state::discard(path);
         }
+        self.note_loaded_rules().await?;
         if !work.rescan.is_empty() {
             self.rescan(&work.rescan).await?;
         }
@@ -163,8 +164,7 @@ impl Copier {
             self.copy(&foreign, false).await?;
             self.shared.progress.lock().read += batch.read;
         }
-        reader.await.map_err(|why| Error::Refused(format!("cannot read the source's snapshot: {why}")))??;
-        self.note_loaded_rules().await
+        reader.await.map_err(|why| Error::Refused(format!("cannot read the source's snapshot: {why}")))?
     }
 
     /// Copies the current values of `keys`, and deletes the keys that the source no longer has.
@@ -229,6 +229,7 @@ impl Copier {
                     self.shared.progress.lock().read += keys.len() as u64;
                     keys.retain(|key| slots.contains(&Slot::of_key(&key.name)));
                     self.copy(&keys, false).await?;
+                    self.note_scanned_rules(&keys).await?;
                 }
                 Page::Restart => self.shared.progress.lock().read = 0,
                 Page::End => return Ok(()),

@@ -124,15 +124,41 @@ impl Copier {
     /// destination.
     pub(super) async fn note_loaded_rules(&mut self) -> Result<()> {
         let mut keys = Vec::from_iter(self.series.unchecked.iter().cloned());
-        keys.retain(|key| self.target.owns(key) && !self.series.destinations.contains_key(key));
+        keys.retain(|key| self.target.owns(key));
         self.read_destinations_at_target(&keys).await
+    }
+
+    /// Finds the sources of those of `keys` that a scan has just copied as series. A rule may end before the scan does.
+    pub(super) async fn note_scanned_rules(&mut self, keys: &[Key]) -> Result<()> {
+        let copied = Vec::from_iter(keys.iter().filter(|key| self.series.unlinked.contains(*key)).cloned());
+        for keys in copied.chunks(BATCH_KEYS) {
+            for (key, info) in keys.iter().zip(series::infos(&mut self.source, keys).await?) {
+                if let Some(name) = info.and_then(|info| info.source) {
+                    self.add_destination(&Key::new(key.db, &name), key);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn add_destination(&mut self, source: &Key, destination: &Key) {
+        let keys = [source, destination];
+        if keys.iter().all(|key| self.shared.options.selection.has(key.db, &key.name)) {
+            keys.iter().for_each(|key| self.shared.backlog.lock().note_series(key));
+            let known = self.series.destinations.entry(source.clone()).or_default();
+            if !known.contains(destination) {
+                known.push(destination.clone());
+            }
+        }
     }
 
     async fn read_destinations_at_target(&mut self, keys: &[Key]) -> Result<()> {
         for keys in keys.chunks(BATCH_KEYS) {
             let at_target = self.at_target(keys);
             for (key, info) in keys.iter().zip(series::infos(&mut self.target.client, &at_target).await?) {
-                self.set_destinations(key, &info.unwrap_or_default().rules);
+                for rule in info.unwrap_or_default().rules {
+                    self.add_destination(key, &Key::new(key.db, &rule.destination));
+                }
             }
         }
         Ok(())
