@@ -7,7 +7,7 @@
 //! Silence means that no port accepts a TCP connection. It is not derived from the errors of a request, because
 //! a running node can fail one in many ways: in the TLS handshake, at the login, or by being suspended.
 
-use super::client_port::{ClientPort, NodeCredentials};
+use super::client_port::{ClientPort, NodeCredentials, NodeError};
 use super::peer::Peer;
 use super::view::{View, address};
 use crate::args::maintenance::Proxied;
@@ -61,9 +61,12 @@ pub(super) async fn require_silence(
         credentials.ask(&port, &myid, ANSWER_TIMEOUT),
         open_port(&row.addresses)
     );
+    // A proxy without a server behind it cannot ask for a login.
+    let asks_for_login =
+        matches!(on_client_port, Err(NodeError::Password { .. } | NodeError::LoginRefused { .. }));
     let failure = on_client_port.as_ref().err().map(ToString::to_string).unwrap_or_default();
     let answers = Vec::from_iter(on_peer_port.into_iter().chain(on_client_port.ok()));
-    let why = match Presence::of(node, &answers, open.filter(|_| !proxied.behind_proxy)) {
+    let why = match Presence::of(node, &answers, open.filter(|_| !proxied.behind_proxy || asks_for_login)) {
         Presence::Gone => return Ok(()),
         Presence::Running => "is not powered off: it still answers. Stop it first".to_owned(),
         Presence::Unidentified(open) => format!(

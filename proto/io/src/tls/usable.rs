@@ -29,12 +29,21 @@ pub(super) struct OwnChain {
 impl OwnChain {
     /// Fails if the other side would refuse this chain at the time `now`.
     pub(super) fn check(&self, now: UnixTime) -> Result<(), TlsError> {
+        let verdict = self.verify(now);
+        verdict.map_err(|why| TlsError::file(&self.file, format!("the certificate {}", self.describe(&why))))
+    }
+
+    fn lacks_issuer(&self, now: UnixTime) -> bool {
+        use CertificateError::{BadSignature, UnknownIssuer};
+        matches!(self.verify(now), Err(Error::InvalidCertificate(UnknownIssuer | BadSignature)))
+    }
+
+    fn verify(&self, now: UnixTime) -> Result<(), Error> {
         let Some((leaf, intermediates)) = self.chain.split_first() else { return Ok(()) };
-        let verdict = match &self.peers {
+        match &self.peers {
             Some(verifier) => verifier.verify_own(leaf, intermediates, self.purpose, now),
             None => check_for_clients(leaf, now).map_err(Error::from),
-        };
-        verdict.map_err(|why| TlsError::file(&self.file, format!("the certificate {}", self.describe(&why))))
+        }
     }
 
     /// Completes a sentence that starts with "the certificate".
@@ -70,17 +79,16 @@ fn check_for_clients(leaf: &CertificateDer<'_>, now: UnixTime) -> Result<(), Cer
     }
 }
 
-/// Fails if a chain of `next` would be refused, and replaces a working chain of `current`. An unchanged chain is not
-/// judged, so that the removal of a CA always takes effect.
+/// Fails if a chain of `next` would be refused, while the chain of `current` for the same purpose works. The issuer of an
+/// unchanged chain is not judged, because a CA must be removable at once.
 pub(super) fn check_replacement(
     current: &[OwnChain],
     next: &[OwnChain],
     now: UnixTime,
 ) -> Result<(), TlsError> {
     let replaces_working = |new: &&OwnChain| {
-        current
-            .iter()
-            .any(|old| old.purpose == new.purpose && old.chain != new.chain && old.check(now).is_ok())
+        let is_working = |old: &&OwnChain| old.purpose == new.purpose && old.check(now).is_ok();
+        current.iter().find(is_working).is_some_and(|old| old.chain != new.chain || !new.lacks_issuer(now))
     };
     next.iter().filter(replaces_working).try_for_each(|new| new.check(now))
 }

@@ -30,8 +30,7 @@ fn certificate_that_peers_would_refuse_starts_but_replaces_no_working_one() {
         let broken = Tls::load(next.clone()).expect("a start takes it");
         assert_eq!(replace(&broken, next), Ok(()));
     }
-    pki.issue("next", "ca", LEAF);
-    let named = Settings { peer_name: "capstan.internal".into(), ..for_cluster(&pki, "next", "ca.crt") };
+    let named = Settings { peer_name: "capstan.internal".into(), ..for_cluster(&pki, "server", "ca.crt") };
     assert_refused(replace(&working, named), "is not valid for the name capstan.internal");
     assert_eq!(
         replace(&working, for_cluster(&pki, "server", "other.crt")),
