@@ -94,7 +94,8 @@ fn pipeline_runs_to_its_end_although_its_client_has_closed_at_once() {
     let cluster = start(WITH_REPLICAS, &[]);
     let node = cluster.shard(2).replicas[0];
     let mut observer = connect(node);
-    // On a busy machine a step can take so long that the gateway rightly drops the rest of an attempt.
+    // After a slow command, the gateway discards the remaining commands of a client that has disconnected. That can
+    // happen on a busy host, so the test sends the pipeline again.
     until("a whole pipeline has run", || {
         expect(&mut observer, &[("SET b 0", "+OK")]);
         let mut client = connect(node);
