@@ -34,6 +34,8 @@ pub struct Sandbox {
     pub unix_ms: u64,
     /// Whether commands run as in a transaction, where they cannot block.
     pub is_in_transaction: bool,
+    /// The result of [`Node::is_replaying`].
+    pub is_replaying: bool,
     blocked: Option<Blocked>,
     /// The reply to a client that was blocked, until a test takes it.
     late_reply: Option<Vec<u8>>,
@@ -96,6 +98,7 @@ impl Sandbox {
             memory_bytes_max: 256 << 20,
             unix_ms: 1_700_000_000_000,
             is_in_transaction: false,
+            is_replaying: false,
             blocked: None,
             late_reply: None,
             rng: SmallRng::seed_from_u64(seed),
@@ -268,6 +271,7 @@ impl Sandbox {
             memory_bytes_max: self.memory_bytes_max,
             unix_ms: self.unix_ms,
             is_in_transaction: self.is_in_transaction,
+            is_replaying: self.is_replaying,
             wait: None,
         };
         (command.run)(&mut Context { out, data: Data(&mut self.keys), node: &mut node }, args)?;
@@ -288,6 +292,7 @@ struct SandboxNode<'a> {
     memory_bytes_max: usize,
     unix_ms: u64,
     is_in_transaction: bool,
+    is_replaying: bool,
     wait: Option<Wait>,
 }
 
@@ -306,6 +311,10 @@ impl Node for SandboxNode<'_> {
 
     fn unix_ms(&self) -> u64 {
         self.unix_ms
+    }
+
+    fn is_replaying(&self) -> bool {
+        self.is_replaying
     }
 
     fn level(&self) -> Level {

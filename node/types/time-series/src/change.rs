@@ -185,6 +185,7 @@ impl<'a> Change<'a> {
             // Even an unchanged sample is logged, because it makes a Redis follower recompute its buckets too.
             Self::Put { sample, trim_before, .. } => {
                 let replaced = series.samples.put(sample);
+                series.trimmed_before = series.trimmed_before.min(sample.time);
                 series.trim(trim_before);
                 return if replaced.is_some() { Done::Changed } else { Done::Added };
             }

@@ -142,8 +142,8 @@ impl Accumulator {
     }
 
     /// Takes a late sample or an update into account without the bucket's other samples. `old` is the replaced value, and
-    /// `before` and `after` are the nearest numbers that the series still has. A replaced minimum or maximum stays in
-    /// effect, because the next one is unknown.
+    /// `before` and `after` are the nearest numbers that the series still has. The caller rules out the cases that depend
+    /// on other samples, such as a replaced minimum.
     pub(crate) fn amend(
         &mut self,
         before: Option<Sample>,

@@ -47,8 +47,7 @@ impl Area {
         }
     }
 
-    /// Corrects the area after the sample between `before` and `after` has changed from `old` to `new`. Without
-    /// `before`, the line that leads to the sample is unknown, and stays as it was.
+    /// Corrects the area after the sample between `before` and `after` has changed from `old` to `new`.
     pub(super) fn amend(
         &mut self,
         before: Option<Sample>,
@@ -56,9 +55,6 @@ impl Area {
         new: Sample,
         after: Option<Sample>,
     ) {
-        if before.is_none() && old.is_none() && after.is_some() {
-            return;
-        }
         let along = |middle: Option<Sample>| {
             let points = [before, middle, after].into_iter().flatten();
             points.clone().zip(points.skip(1)).map(|(left, right)| self.under(left, right)).sum::<f64>()

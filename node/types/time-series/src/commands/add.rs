@@ -87,13 +87,13 @@ fn decide(series: &Series, role: Role, request: Request) -> Result<Decision, Err
 
 /// Carries out `request`, and returns the timestamp to reply with. With `options`, creates the series if it is missing.
 fn store(
-    data: &mut Data<'_>,
+    ctx: &mut Context<'_>,
     key: Key<'_>,
     request: Request,
     options: Option<WriteOptions<'_>>,
 ) -> Result<u64, Error> {
     // A series without links needs only this one lookup.
-    let stored = data.edit::<Series, _>(key, IfMissing::Create, |edit| {
+    let stored = ctx.data.edit::<Series, _>(key, IfMissing::Create, |edit| {
         let series = match edit.view().flatten() {
             Some(series) => series,
             None => {
@@ -111,10 +111,10 @@ fn store(
         }
         Ok(Some(decision.time()))
     })?;
-    stored.map_or_else(|| store_linked(data, key, request), Ok)
+    stored.map_or_else(|| store_linked(&mut ctx.data, ctx.node, key, request), Ok)
 }
 
-fn store_linked(data: &mut Data<'_>, key: Key<'_>, request: Request) -> Result<u64, Error> {
+fn store_linked(data: &mut Data<'_>, node: &dyn Node, key: Key<'_>, request: Request) -> Result<u64, Error> {
     let mut live = Live::of(data, key)?;
     let role = if live.links.source.is_some() { Role::Destination } else { Role::Raw };
     let series = linked::peek(data, key)?;
@@ -126,17 +126,21 @@ fn store_linked(data: &mut Data<'_>, key: Key<'_>, request: Request) -> Result<u
         && live.links.rules.iter().any(|rule| rule.open.is_none())
     {
         let written = Written { sample, replaced: Some(sample.value), is_appended: false };
+        let plans = rules::plan(data, node, key, &mut live.links.rules, written)?;
         live.drop_dead(data, key)?;
-        rules::compact(data, key, live.links.rules, |compactor, last| {
-            compactor.after_repetition(written, last)
+        rules::compact(data, key, live.links.rules, |compactor, index| {
+            compactor.after_repetition(written, plans[index])
         })?;
         return Ok(sample.time);
     }
     if let Decision::Store(written) = decision {
         let change = Change::put(series, written.sample);
+        let plans = rules::plan(data, node, key, &mut live.links.rules, written)?;
         live.drop_dead(data, key)?;
         rules::apply_to_source(data, key, &mut live.links.rules, change)?;
-        rules::compact(data, key, live.links.rules, |compactor, last| compactor.after_put(written, last))?;
+        rules::compact(data, key, live.links.rules, |compactor, index| {
+            compactor.after_put(written, plans[index])
+        })?;
     }
     Ok(decision.time())
 }
@@ -182,7 +186,7 @@ fn as_not_a_series(error: Error) -> Error {
 pub(super) fn add(ctx: &mut Context<'_>, args: Args<'_>) -> Outcome {
     let (key, options) = (args.key(0), WriteOptions::new(args, 4));
     let request = Request::Add(parse_sample(args, 2, ctx.node)?, options.policy("ON_DUPLICATE")?);
-    let time = store(&mut ctx.data, key, request, Some(options)).map_err(as_not_a_series)?;
+    let time = store(ctx, key, request, Some(options)).map_err(as_not_a_series)?;
     ctx.data.notify("ts.add", key);
     reply::unsigned(ctx.out, time);
     Ok(())
@@ -201,7 +205,7 @@ pub(super) fn add_many(ctx: &mut Context<'_>, args: Args<'_>) -> Outcome {
     ctx.out.array(args.key_count());
     for (index, key) in args.keys().enumerate() {
         let sample = parse_sample(args, 3 * index + 2, ctx.node);
-        match sample.and_then(|sample| store(&mut ctx.data, key, Request::Add(sample, None), None)) {
+        match sample.and_then(|sample| store(ctx, key, Request::Add(sample, None), None)) {
             Ok(time) => {
                 ctx.data.notify("ts.add", key);
                 reply::unsigned(ctx.out, time);
@@ -225,7 +229,7 @@ fn step(ctx: &mut Context<'_>, args: Args<'_>, sign: f64, event: &'static str) -
     let amount = parse_float(args.at(2)).ok_or_else(|| tsdb("invalid increase/decrease value"))?;
     let time = parse_timestamp(options.operand("TIMESTAMP").unwrap_or(b"*"), ctx.node)?;
     let request = Request::Increment(Sample { time, value: sign * amount });
-    let time = store(&mut ctx.data, key, request, Some(options)).map_err(with_err_code)?;
+    let time = store(ctx, key, request, Some(options)).map_err(with_err_code)?;
     ctx.data.notify(event, key);
     reply::unsigned(ctx.out, time);
     Ok(())

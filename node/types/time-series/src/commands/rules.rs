@@ -2,15 +2,17 @@
 
 use crate::aggregate::Grid;
 use crate::change::Change;
-use crate::compaction::{Compactor, Derived, remember_dropped};
+use crate::compaction::{
+    Closed, Compactor, Derived, Plan, Planner, Written, forget_dropped, remember_dropped,
+};
 use crate::errors::{tsdb, wrong_arity};
 use crate::follower::FollowerPut;
 use crate::linked::{self, Live};
 use crate::range::{parse_aggregation, parse_time};
 use crate::rule::{Links, Rule};
-use crate::samples::Sample;
 use crate::series::Series;
-use capstan_node_datatype::command::{Args, Context, Data, Outcome};
+use capstan_node_datatype::command::{Args, Context, Data, Node, Outcome};
+use capstan_node_datatype::resp::Error;
 use capstan_node_datatype::resp::key::Key;
 
 /// The maximum number of rules that commands may give one source.
@@ -70,6 +72,34 @@ pub(super) fn delete(ctx: &mut Context<'_>, args: Args<'_>) -> Outcome {
     Ok(())
 }
 
+/// Returns how each of `rules` counts `written`, before that is stored in the series at `key`. Fails if one cannot count
+/// it exactly. The caller must store their states.
+pub(super) fn plan(
+    data: &mut Data<'_>,
+    node: &dyn Node,
+    key: Key<'_>,
+    rules: &mut [Rule],
+    written: Written,
+) -> Result<Vec<Plan>, Error> {
+    let mut plans = Vec::with_capacity(rules.len());
+    for rule in rules {
+        if Planner::new(linked::peek(data, key)?, rule, written).can_count() {
+            plans.push(Plan::Count);
+            continue;
+        }
+        let destination = linked::other_end(data, key, &rule.destination)?;
+        let closed = destination.map(|(_, series)| Closed::of(&series.samples, rule, written));
+        let plan = Planner::new(linked::peek(data, key)?, rule, written).plan(closed.unwrap_or_default());
+        // Another server has accepted a replayed sample. Redis has then computed the bucket from the remaining samples.
+        let plan = if node.is_replaying() { plan.unwrap_or(Plan::Restart) } else { plan? };
+        if matches!(plan, Plan::Restart) {
+            forget_dropped(rule, written.sample.time);
+        }
+        plans.push(plan);
+    }
+    Ok(plans)
+}
+
 /// Applies `change` to the series at `key`, after `rules` have taken note of the samples that it drops. The caller
 /// must store their states.
 pub(super) fn apply_to_source(
@@ -91,19 +121,18 @@ pub(super) fn store_states(data: &mut Data<'_>, key: Key<'_>, rules: &[Rule]) ->
 }
 
 /// Updates the destinations and the rules' states after a change of the source at `key`, whose links are all live.
-/// `decide` also gets the newest timestamp of the destination.
+/// `decide` also gets the index of the rule.
 pub(super) fn compact(
     data: &mut Data<'_>,
     key: Key<'_>,
     mut rules: Vec<Rule>,
-    decide: impl Fn(Compactor<'_>, Option<u64>) -> Vec<Derived>,
+    decide: impl Fn(Compactor<'_>, usize) -> Vec<Derived>,
 ) -> Outcome {
-    for rule in &mut rules {
-        let Some((destination, series)) = linked::other_end(data, key, &rule.destination)? else { continue };
-        let last = series.samples.last();
+    for (index, rule) in rules.iter_mut().enumerate() {
+        let Some((destination, _)) = linked::other_end(data, key, &rule.destination)? else { continue };
         linked::apply(data, destination, Change::Touch)?;
         let source = linked::peek(data, key)?;
-        for derived in decide(Compactor::new(source, rule), last.map(|last| last.time)) {
+        for derived in decide(Compactor::new(source, rule), index) {
             let Some((destination, series)) = linked::other_end(data, key, &rule.destination)? else { break };
             let Some(change) = change_for(series, derived) else { continue };
             linked::apply(data, destination, change)?;
@@ -121,10 +150,6 @@ fn change_for(destination: &Series, derived: Derived) -> Option<Change<'static>>
         Derived::Remove(times) => return Some(Change::Remove { from: *times.start(), to: *times.end() }),
         Derived::Close(sample) | Derived::Put(sample) => sample,
         Derived::PutIfPresent(sample) => destination.samples.get(sample.time).map(|_| sample)?,
-        Derived::Amend { start, amendment, if_absent } => {
-            let amended = destination.samples.get(start).map(|stored| amendment.apply_to(stored));
-            Sample { time: start, value: amended.or(if_absent)? }
-        }
     };
     let last = destination.samples.last();
     if sample.time < last.map_or(0, |last| destination.settings.oldest_kept(last.time)) {

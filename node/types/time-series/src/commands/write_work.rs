@@ -95,11 +95,7 @@ fn one_sample(series: &Series, time: Time, earlier: Earlier) -> usize {
         Time::Clock => newest.unwrap_or(0),
         Time::Given(_) | Time::Invalid => return rules.len() + remembered / SAMPLES_PER_ELEMENT,
     };
-    // A backfill computes a bucket for an empty destination, and then without and with the new sample.
-    let passes = if changed < series.trimmed_before { 3 } else { 1 };
-    let read = passes * samples_to_recompute(series, &(changed..=changed))
-        + rules.len() * earlier.count
-        + remembered;
+    let read = samples_to_recompute(series, &(changed..=changed)) + rules.len() * earlier.count + remembered;
     let encoding = if series.samples.reaches_sealed(&(changed..=changed)) { BLOCK_WORK } else { 0 };
     rules.len() + encoding + read / SAMPLES_PER_ELEMENT
 }

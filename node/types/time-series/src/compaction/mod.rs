@@ -3,12 +3,14 @@
 //! An appended sample updates the open bucket's accumulator. Any other change recomputes the buckets that it affects, if
 //! they are *complete*: retention has dropped nothing that they depend on, or the rule remembers it.
 //!
-//! That leaves two kinds of incomplete buckets: one that was cut before the rule was created or came from Redis, and those
-//! that a backfill reaches after the retention was raised. They are amended instead, as far as the aggregator allows.
+//! A bucket is incomplete if it has lost samples before the rule was created or came from Redis, or if a write is older than
+//! dropped samples. `plan` finds an exact way to count such a write, or else the write is refused.
 
+mod plan;
 mod recount;
 
-pub(crate) use recount::{Recount, remember_dropped};
+pub(crate) use plan::{Closed, Plan, Planner};
+pub(crate) use recount::{Recount, forget_dropped, remember_dropped};
 
 use crate::aggregate::{Accumulator, Aggregator, Bucket};
 use crate::range::Visible;
@@ -26,57 +28,16 @@ pub(crate) enum Derived {
     Put(Sample),
     /// Stores the sample only if the destination has one at its timestamp.
     PutIfPresent(Sample),
-    /// Corrects the aggregate of an incomplete bucket. If the destination has none, stores `if_absent`.
-    Amend {
-        start: u64,
-        amendment: Amendment,
-        if_absent: Option<f64>,
-    },
     Remove(RangeInclusive<u64>),
 }
 
-/// What a late sample or an update does to an aggregate that cannot be recomputed.
-#[derive(Debug, Clone, Copy, PartialEq)]
-pub(crate) enum Amendment {
-    Add(f64),
-    AtMost(f64),
-    AtLeast(f64),
-    Set(f64),
-    /// Sets `new` if the aggregate equals `old`, which suggests that it includes no dropped sample.
-    Replace {
-        old: f64,
-        new: f64,
-    },
-    /// The aggregate is still stored again, which undoes what a Redis follower has recomputed from the remaining samples.
-    Keep,
-}
-
-impl Amendment {
-    pub(crate) fn apply_to(self, aggregate: f64) -> f64 {
-        match self {
-            Self::Add(difference) => aggregate + difference,
-            Self::AtMost(value) => aggregate.min(value),
-            Self::AtLeast(value) => aggregate.max(value),
-            Self::Set(value) => value,
-            Self::Replace { old, new } if old.to_bits() == aggregate.to_bits() => new,
-            Self::Replace { .. } | Self::Keep => aggregate,
-        }
-    }
-}
-
-/// A sample that was stored in a source.
+/// A sample that a command stores in a source.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Written {
     pub(crate) sample: Sample,
     pub(crate) replaced: Option<f64>,
     /// Whether the sample is newer than all others.
     pub(crate) is_appended: bool,
-}
-
-impl Written {
-    fn replaced_sample(self) -> Option<Sample> {
-        self.replaced.map(|value| Sample { value, ..self.sample })
-    }
 }
 
 pub(crate) struct Compactor<'a> {
@@ -91,33 +52,30 @@ impl<'a> Compactor<'a> {
         Self { source, rule, derived: Vec::new() }
     }
 
-    /// `destination_last` is the newest timestamp of the destination.
-    pub(crate) fn after_put(mut self, written: Written, destination_last: Option<u64>) -> Vec<Derived> {
-        let Written { sample, is_appended, .. } = written;
-        let bucket = self.rule.grid.bucket(sample.time);
+    pub(crate) fn after_put(mut self, written: Written, plan: Plan) -> Vec<Derived> {
+        let (sample, bucket) = (written.sample, self.rule.grid.bucket(written.sample.time));
         let is_open = self.rule.open.is_some_and(|open| open.start == bucket.start);
-        // After TS.DEL, the newest bucket can be one that was closed before retention dropped some of its samples.
-        let stays_closed = !is_open && destination_last >= Some(bucket.start) && !self.is_complete(bucket);
-        if stays_closed || Some(bucket) != self.newest_bucket() {
-            self.update_closed(bucket, written);
-        } else if is_appended {
-            if !self.append(bucket, sample) {
-                return self.derived;
+        match plan {
+            Plan::AmendOpen(accumulator) => {
+                self.rule.open = Some(PartialBucket { start: bucket.start, accumulator });
             }
-        } else if is_open && !self.is_complete(bucket) {
-            self.amend_open(bucket, written);
-        } else {
-            self.reopen(bucket);
+            Plan::AmendClosed(value) => self.derived.push(Derived::Put(Sample { time: bucket.start, value })),
+            _ if Some(bucket) != self.newest_bucket() => self.replace(bucket),
+            Plan::Restart if is_open => self.reopen(bucket),
+            _ if !written.is_appended => self.reopen(bucket),
+            _ => {
+                if !self.append(bucket, sample) {
+                    return self.derived;
+                }
+            }
         }
-        for neighbour in self.neighbours(bucket, bucket, &(sample.time..=sample.time)) {
-            self.refresh(neighbour, Some(written));
-        }
+        self.refresh_neighbours(bucket, bucket, &(sample.time..=sample.time));
         self.derived
     }
 
     /// Fills the open bucket of a new rule when the newest sample is repeated.
-    pub(crate) fn after_repetition(self, written: Written, destination_last: Option<u64>) -> Vec<Derived> {
-        if self.rule.open.is_some() { Vec::new() } else { self.after_put(written, destination_last) }
+    pub(crate) fn after_repetition(self, written: Written, plan: Plan) -> Vec<Derived> {
+        if self.rule.open.is_some() { Vec::new() } else { self.after_put(written, plan) }
     }
 
     /// `times` ends at or before the sample that was the newest. [`can_remove`] has allowed it.
@@ -150,9 +108,7 @@ impl<'a> Compactor<'a> {
             // The emptied bucket stays open, because a rule without an open bucket would ignore the earlier samples.
             _ => self.rule.open.into_iter().for_each(|open| self.reopen(self.rule.grid.bucket(open.start))),
         }
-        for neighbour in self.neighbours(first, last, times) {
-            self.refresh(neighbour, None);
-        }
+        self.refresh_neighbours(first, last, times);
         self.derived
     }
 
@@ -175,9 +131,7 @@ impl<'a> Compactor<'a> {
             None => starting(None),
         };
         let enters_bucket = self.rule.open.is_some_and(|open| open.start != bucket.start);
-        let is_among_dropped =
-            self.may_be_counted_already(sample) || enters_bucket && bucket.start < self.source.trimmed_before;
-        if is_among_dropped && self.is_complete(bucket) {
+        if enters_bucket && bucket.start < self.source.trimmed_before && self.is_complete(bucket) {
             return self.return_to(bucket);
         }
         accumulator.add_sample(sample);
@@ -192,84 +146,31 @@ impl<'a> Compactor<'a> {
         true
     }
 
-    /// Takes a late sample or an update into the open bucket, which is incomplete.
-    fn amend_open(&mut self, bucket: Bucket, written: Written) {
-        let (sample, visible) = (written.sample, self.visible());
-        if self.may_be_counted_already(sample) {
-            let stored = Recount::of_stored(self.source, self.rule.aggregator);
-            let aggregate = |open: PartialBucket| open.sample().map(|sample| sample.value.to_bits());
-            if self.rule.open.and_then(aggregate) == aggregate(stored.without(written).open(bucket)) {
-                self.reopen(bucket);
-            }
-        } else if let Some(open) = &mut self.rule.open {
-            let (before, after) = (visible.non_nan_before(sample.time), visible.non_nan_after(sample.time));
-            open.accumulator.amend(before, written.replaced, sample, after);
-        }
-    }
-
     /// Returns the buckets outside `first` to `last` whose time-weighted averages have lines that lead into `times`.
     fn neighbours(&self, first: Bucket, last: Bucket, times: &RangeInclusive<u64>) -> Vec<Bucket> {
         if self.rule.aggregator != Aggregator::Twa {
             return Vec::new();
         }
-        let recounts =
-            [Recount::of_stored(self.source, Aggregator::Twa), Recount::with_dropped(self.source, self.rule)];
-        let before =
-            recounts.map(|recount| recount.non_nan_before(*times.start()).filter(|it| it.time < first.start));
+        let before = Recount::with_dropped(self.source, self.rule).non_nan_before(*times.start());
+        let before = before.filter(|before| before.time < first.start);
         let after = self.visible().non_nan_after(*times.end());
         // An open bucket that has only NaNs also remembers the last number before it.
         let after = after.or(self.source.samples.last()).filter(|after| after.time >= last.end);
-        let samples = before.into_iter().chain([after]).flatten();
-        let mut buckets = Vec::from_iter(samples.map(|sample| self.rule.grid.bucket(sample.time)));
-        buckets.dedup();
-        buckets
+        before.into_iter().chain(after).map(|sample| self.rule.grid.bucket(sample.time)).collect()
     }
 
-    /// Recomputes a neighbour of the changed buckets. `written` is the change, unless that was a removal.
-    fn refresh(&mut self, neighbour: Bucket, written: Option<Written>) {
-        let is_open = self.rule.open.is_some_and(|open| open.start == neighbour.start);
-        match (self.is_complete(neighbour), is_open) {
-            (true, true) => self.reopen(neighbour),
-            (true, false) => self.derived.extend(self.closed_sample(neighbour).map(Derived::PutIfPresent)),
-            (false, true) => {}
-            (false, false) => self.derived.extend(written.map(|written| Derived::Amend {
-                start: neighbour.start,
-                amendment: self.replacement(neighbour, written),
-                if_absent: None,
-            })),
-        }
-    }
-
-    /// Returns the amendment for an incomplete bucket whose aggregate may have come from the stored samples alone.
-    fn replacement(&self, bucket: Bucket, written: Written) -> Amendment {
-        let stored = Recount::of_stored(self.source, self.rule.aggregator);
-        let aggregates = stored.without(written).closed(bucket).zip(stored.closed(bucket));
-        aggregates.map_or(Amendment::Keep, |(old, new)| Amendment::Replace { old: old.value, new: new.value })
-    }
-
-    fn update_closed(&mut self, bucket: Bucket, written: Written) {
-        if self.is_complete(bucket) {
-            return self.replace(bucket);
-        }
-        let aggregator = self.rule.aggregator;
-        let [added, removed] = [Some(written.sample.value), written.replaced]
-            .map(|value| value.filter(|it| aggregator.counts(*it)));
-        let remaining = self.closed_sample(bucket).map(|sample| sample.value);
-        let amendment = match (aggregator, added, remaining) {
-            _ if self.may_be_counted_already(written.sample) => self.replacement(bucket, written),
-            (Aggregator::Sum, ..) if added != removed => {
-                Amendment::Add(added.unwrap_or(0.0) - removed.unwrap_or(0.0))
+    /// Recomputes those of [`Self::neighbours`] that are complete.
+    fn refresh_neighbours(&mut self, first: Bucket, last: Bucket, times: &RangeInclusive<u64>) {
+        for neighbour in self.neighbours(first, last, times) {
+            if !self.is_complete(neighbour) {
+                continue;
             }
-            (Aggregator::Count | Aggregator::CountNan | Aggregator::CountAll, ..) => {
-                Amendment::Add(f64::from(added.is_some()) - f64::from(removed.is_some()))
+            if self.rule.open.is_some_and(|open| open.start == neighbour.start) {
+                self.reopen(neighbour);
+            } else {
+                self.derived.extend(self.closed_sample(neighbour).map(Derived::PutIfPresent));
             }
-            (Aggregator::Min, Some(added), _) => Amendment::AtMost(added),
-            (Aggregator::Max, Some(added), _) => Amendment::AtLeast(added),
-            // Retention drops the oldest samples, so it has left the last one.
-            (Aggregator::Last, _, Some(last)) => Amendment::Set(last),
-            _ => Amendment::Keep,
-        };
-        self.derived.push(Derived::Amend { start: bucket.start, amendment, if_absent: remaining });
+        }
     }
 
     fn replace(&mut self, bucket: Bucket) {
@@ -283,11 +184,6 @@ impl<'a> Compactor<'a> {
 
     fn closed_sample(&self, bucket: Bucket) -> Option<Sample> {
         Recount::of(self.source, self.rule, bucket).closed(bucket)
-    }
-
-    /// Returns whether `sample` may repeat one that retention has dropped, as in a backfill after the retention was raised.
-    const fn may_be_counted_already(&self, sample: Sample) -> bool {
-        sample.time < self.source.trimmed_before
     }
 
     fn is_complete(&self, bucket: Bucket) -> bool {

@@ -1,22 +1,17 @@
 //! Computes a rule's buckets again, from the source's samples and from what the rule remembers of the dropped ones.
 
-use super::Written;
 use crate::aggregate::{Accumulator, Aggregator, Bucket};
 use crate::range::Visible;
 use crate::rule::{PartialBucket, Rule};
 use crate::samples::{Direction, Sample, Samples, TIME_MAX};
 use crate::series::Series;
-use std::ops::{ControlFlow, RangeInclusive};
+use std::ops::ControlFlow;
 
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Recount<'a> {
     samples: &'a Samples,
     aggregator: Aggregator,
-    /// Samples before this timestamp are skipped, because `dropped` stands for them.
-    from: u64,
     dropped: Option<PartialBucket>,
-    /// A write that is treated as if it had not happened.
-    undone: Option<Written>,
 }
 
 impl<'a> Recount<'a> {
@@ -31,19 +26,11 @@ impl<'a> Recount<'a> {
 
     /// Uses only the samples that `source` has.
     pub(crate) const fn of_stored(source: &'a Series, aggregator: Aggregator) -> Self {
-        Self { samples: &source.samples, aggregator, from: 0, dropped: None, undone: None }
+        Self { samples: &source.samples, aggregator, dropped: None }
     }
 
     pub(super) const fn with_dropped(source: &'a Series, rule: &Rule) -> Self {
-        Self {
-            from: source.trimmed_before,
-            dropped: rule.dropped,
-            ..Self::of_stored(source, rule.aggregator)
-        }
-    }
-
-    pub(super) const fn without(self, written: Written) -> Self {
-        Self { undone: Some(written), ..self }
+        Self { dropped: rule.dropped, ..Self::of_stored(source, rule.aggregator) }
     }
 
     /// Returns the state that `bucket` has while it is open.
@@ -55,7 +42,7 @@ impl<'a> Recount<'a> {
     pub(super) fn closed(&self, bucket: Bucket) -> Option<Sample> {
         let mut open = self.open(bucket);
         if self.aggregator == Aggregator::Twa {
-            open.accumulator.close(bucket.end, self.non_nan_after(bucket.end - 1));
+            open.accumulator.close(bucket.end, Visible::all(self.samples).non_nan_after(bucket.end - 1));
         }
         open.sample()
     }
@@ -63,15 +50,10 @@ impl<'a> Recount<'a> {
     fn aggregate_until(&self, bucket: Bucket, last_time: u64) -> PartialBucket {
         let dropped = self.dropped.filter(|it| it.start == bucket.start && it.accumulator.count > 0);
         let mut open = dropped.unwrap_or_else(|| self.empty_at(bucket.start));
-        let mut times = bucket.start.max(self.from)..=last_time;
-        if let Some(undone) = self.undone.filter(|undone| times.contains(&undone.sample.time)) {
-            if let Some(earlier) = undone.sample.time.checked_sub(1) {
-                self.add_to(&mut open.accumulator, *times.start()..=earlier);
-            }
-            undone.replaced_sample().into_iter().for_each(|old| open.accumulator.add_sample(old));
-            times = undone.sample.time + 1..=last_time;
-        }
-        self.add_to(&mut open.accumulator, times);
+        self.samples.scan(bucket.start..=last_time, Direction::Forward, &mut |run| {
+            open.accumulator.add(run);
+            ControlFlow::Continue(())
+        });
         open
     }
 
@@ -80,33 +62,10 @@ impl<'a> Recount<'a> {
         PartialBucket { start, accumulator: Accumulator::starting(self.aggregator, start, previous) }
     }
 
-    fn add_to(&self, accumulator: &mut Accumulator, times: RangeInclusive<u64>) {
-        self.samples.scan(times, Direction::Forward, &mut |run| {
-            accumulator.add(run);
-            ControlFlow::Continue(())
-        });
-    }
-
     /// Returns the last sample before `time` that is not NaN.
     pub(super) fn non_nan_before(&self, time: u64) -> Option<Sample> {
-        let stored = self.find_non_nan(time, Visible::non_nan_before).filter(|it| it.time >= self.from);
+        let stored = Visible::all(self.samples).non_nan_before(time);
         stored.or_else(|| self.dropped?.accumulator.newest().filter(|dropped| dropped.time < time))
-    }
-
-    fn non_nan_after(&self, time: u64) -> Option<Sample> {
-        self.find_non_nan(time.max(self.from.saturating_sub(1)), Visible::non_nan_after)
-    }
-
-    fn find_non_nan(&self, time: u64, find: fn(&Visible<'a>, u64) -> Option<Sample>) -> Option<Sample> {
-        let visible = Visible::all(self.samples);
-        let found = find(&visible, time)?;
-        match self.undone.filter(|undone| undone.sample.time == found.time) {
-            Some(undone) => undone
-                .replaced_sample()
-                .filter(|old| !old.value.is_nan())
-                .or_else(|| find(&visible, found.time)),
-            None => Some(found),
-        }
     }
 }
 
@@ -119,6 +78,17 @@ pub(super) fn is_complete(source: &Series, rule: &Rule, bucket: Bucket) -> bool 
     };
     rule.dropped.is_some_and(|dropped| dropped.start <= bucket.start)
         || bucket.start >= source.trimmed_before && has_previous()
+}
+
+/// Makes the buckets of `rule` count as complete, from the one that contains `time` on.
+pub(crate) fn forget_dropped(rule: &mut Rule, time: u64) {
+    let start = rule.grid.bucket(time).start;
+    if rule.dropped.is_some_and(|dropped| dropped.start < start) {
+        return;
+    }
+    let previous = rule.dropped.and_then(|dropped| dropped.accumulator.newest());
+    let accumulator = Accumulator::starting(rule.aggregator, start, previous.filter(|it| it.time < start));
+    rule.dropped = Some(PartialBucket { start, accumulator });
 }
 
 /// Updates [`Rule::dropped`], before retention drops the samples of `source` that are older than `trim_before`.

@@ -36,9 +36,25 @@ fn random_write(model: &mut BTreeMap<u64, f64>, rng: &mut SmallRng) -> String {
 }
 
 fn with_all_rules() -> Sandbox {
+    with_rules(&Aggregator::ALL.map(Aggregator::name))
+}
+
+/// Replaces `key` with what its RDB form holds, which lacks the dropped samples that its rules remember.
+fn reload(sandbox: &mut Sandbox) {
+    let loaded = OwnedValue::from_rdb(&TIME_SERIES, &sandbox.value(b"key").unwrap().to_rdb());
+    sandbox.set_value(b"key", loaded.ok());
+}
+
+/// Returns whether a reader of the RDB form can tell from the retention up to which time samples were dropped.
+fn retention_shows_dropped_samples(sandbox: &Sandbox) -> bool {
+    let source = series(sandbox, "key");
+    source.samples.last().is_some_and(|last| source.settings.oldest_kept(last.time) >= source.trimmed_before)
+}
+
+fn with_rules(aggregators: &[&str]) -> Sandbox {
     let mut sandbox = sandbox();
     check_script(&mut sandbox, "TS.CREATE key");
-    for name in Aggregator::ALL.map(Aggregator::name) {
+    for name in aggregators {
         check_script(
             &mut sandbox,
             &format!("TS.CREATE {name}\nTS.CREATERULE key {name} AGGREGATION {name} 10 3"),
@@ -67,8 +83,7 @@ fn destinations_equal_the_aggregated_source_after_any_write() {
                 assert!(found.ends_with(&newest), "{name} after {write}: {newest}");
             }
             if rng.random_bool(0.2) {
-                let loaded = OwnedValue::from_rdb(&TIME_SERIES, &sandbox.value(b"key").unwrap().to_rdb());
-                sandbox.set_value(b"key", loaded.ok());
+                reload(&mut sandbox);
             }
         }
         let reply = sandbox.run_line("TS.RANGE key - +");
@@ -80,23 +95,35 @@ fn destinations_equal_the_aggregated_source_after_any_write() {
 }
 
 #[test]
-fn destinations_do_not_depend_on_the_retention_of_their_source() {
+fn accepted_writes_give_the_same_buckets_as_without_retention() {
     with_seeds(4, |rng| {
-        let (mut trimmed, mut whole, mut model) = (with_all_rules(), with_all_rules(), BTreeMap::new());
-        let mut retention = rng.random_range(3..30);
-        for _ in 0..120 {
-            if model.is_empty() || rng.random_bool(0.03) {
-                retention = (retention - 2).max(1);
-                check_script(&mut trimmed, &format!("TS.ALTER key RETENTION {retention}"));
-            }
-            let write = random_write(&mut model, rng);
-            let time: u64 = write.split(' ').nth(2).unwrap().parse().unwrap();
-            // A sample that is older than a dropped one may be a repetition, so the rules treat it differently.
-            if time < series(&trimmed, "key").trimmed_before || trimmed.run_line(&write).starts_with('-') {
-                continue;
-            }
-            check_script(&mut whole, &write);
-            for name in Aggregator::ALL.map(Aggregator::name) {
+        for name in Aggregator::ALL.map(Aggregator::name) {
+            let [mut trimmed, mut whole] = [(); 2].map(|()| with_rules(&[name]));
+            let mut model = BTreeMap::new();
+            for _ in 0..120 {
+                if model.is_empty() || rng.random_bool(0.05) {
+                    check_script(
+                        &mut trimmed,
+                        &format!("TS.ALTER key RETENTION {}", rng.random_range(1..40)),
+                    );
+                }
+                // After a reload, a time-weighted average misses the changes of its neighbours, as it does in Redis.
+                if rng.random_bool(0.05) && name != "twa" && retention_shows_dropped_samples(&trimmed) {
+                    reload(&mut trimmed);
+                }
+                let write = random_write(&mut model, rng);
+                let time = write.split(' ').nth(2).unwrap().parse().unwrap();
+                let [is_stored, was_stored] =
+                    [&trimmed, &whole].map(|sandbox| series(sandbox, "key").samples.get(time).is_some());
+                // Only `whole` would keep a number that a NaN repeats.
+                if write.contains("NaN") && was_stored && !is_stored {
+                    continue;
+                }
+                let reply = trimmed.run_line(&write);
+                if reply.starts_with('-') || reply == ":0" && write.starts_with("TS.DEL") {
+                    continue;
+                }
+                check_script(&mut whole, &write);
                 let query = format!("TS.RANGE {name} - + LATEST");
                 let (found, expected) = (trimmed.run_line(&query), whole.run_line(&query));
                 assert!(is_close(&found, &expected), "{name} after {write}:\n{found}\n{expected}");

@@ -158,10 +158,6 @@ fn writes_after_deleting_the_newest_samples_count_once() {
             "TS.MADD raw 51 1 raw 68 1; TS.ALTER raw RETENTION 0; TS.DEL raw 0 100; TS.MADD raw 5 1 raw 3 10 raw 11 1",
             ":0 +11",
         ),
-        (
-            "TS.MADD raw 1 5 raw 2 5 raw 18 1; TS.DEL raw 10 19; TS.ALTER raw RETENTION 0; TS.MADD raw 1 5 raw 2 5",
-            ":0 +10",
-        ),
         ("TS.MADD raw 11 100 raw 28 1; TS.DEL raw 20 29; TS.MADD raw 8 1 raw 15 2 raw 21 1", ":10 +102"),
     ] {
         let mut sandbox = with_rule("sum");
@@ -189,43 +185,70 @@ fn an_append_to_a_new_rule_ignores_the_samples_that_it_drops() {
     );
 }
 
+/// Returns a sandbox whose rule does not know the sample that retention has dropped from the closed bucket 0.
+fn with_incomplete_bucket(aggregator: &str) -> Sandbox {
+    let mut sandbox = sandbox();
+    let script = format!(
+        "TS.CREATE raw RETENTION 8\nTS.MADD raw 1 1 raw 7 2 raw 12 2\nTS.ADD out 0 100
+         TS.CREATERULE raw out AGGREGATION {aggregator} 10"
+    );
+    check_script(&mut sandbox, &script);
+    sandbox
+}
+
 #[test]
 fn a_bucket_that_was_cut_before_its_rule_existed_is_amended() {
-    for (aggregator, value) in
-        [("sum", 95), ("count", 101), ("min", -5), ("max", 100), ("last", -5), ("avg", 100)]
-    {
-        let script = format!(
-            "TS.CREATE raw RETENTION 8\nTS.MADD raw 1 1 raw 7 2 raw 12 2\nTS.ADD out 0 100
-             TS.CREATERULE raw out AGGREGATION {aggregator} 10
-             TS.ADD raw 8 -5\nTS.RANGE out - + => *1 *2 :0 +{value}"
-        );
-        check_script(&mut sandbox(), &script);
+    for (aggregator, value) in [("sum", 95), ("count", 101), ("min", -5), ("max", 100), ("last", -5)] {
+        let script = format!("TS.ADD raw 8 -5\nTS.RANGE out - + => *1 *2 :0 +{value}");
+        check_script(&mut with_incomplete_bucket(aggregator), &script);
     }
 }
 
 #[test]
-fn a_backfill_fills_the_buckets_that_the_destination_lacks() {
+fn a_sample_that_cannot_be_counted_is_refused_until_its_bucket_is_deleted() {
+    let mut sandbox = with_incomplete_bucket("avg");
+    assert!(sandbox.run_line("TS.ADD raw 8 4").contains("its buckets from 0 to 0 may include"));
+    assert!(sandbox.log().is_empty());
+    check_script(&mut sandbox, "TS.DEL out 0 0\nTS.MADD raw 8 4 raw 9 9\nTS.RANGE out - + => *1 *2 :0 +5");
+}
+
+#[test]
+fn a_replayed_sample_that_cannot_be_counted_recomputes_its_bucket_as_in_redis() {
+    let mut sandbox = with_incomplete_bucket("avg");
+    sandbox.is_replaying = true;
+    check_script(&mut sandbox, "TS.ADD raw 8 4\nTS.RANGE out - + => *1 *2 :0 +3");
+}
+
+#[test]
+fn a_backfill_recomputes_the_buckets_that_were_deleted_for_it() {
     for aggregator in ["avg", "count", "first", "var.p", "twa"] {
         let mut sandbox = with_rule(aggregator);
         check_script(
             &mut sandbox,
-            "TS.ALTER raw RETENTION 2\nTS.MADD raw 51 100 raw 68 3\nTS.ALTER raw RETENTION 0
-             TS.MADD raw 4 1 raw 7 8 raw 2 5 raw 12 2 raw 15 9 raw 7 6 raw 23 4 raw 11 0",
+            "TS.ALTER raw RETENTION 2\nTS.MADD raw 21 7 raw 51 100 raw 68 3\nTS.ALTER raw RETENTION 0",
         );
-        let expected = sandbox.run_line(&format!("TS.RANGE raw - + COUNT 2 AGGREGATION {aggregator} 10"));
-        let found = sandbox.run_line("TS.RANGE out 0 19");
+        assert!(sandbox.run_line("TS.ADD raw 4 1").contains("its buckets from 20 to 50 may include"));
+        check_script(
+            &mut sandbox,
+            "TS.DEL out 20 50\nTS.MADD raw 23 4 raw 4 1 raw 7 8 raw 2 5 raw 12 2 raw 15 9 raw 7 6 raw 51 100",
+        );
+        let expected = sandbox.run_line(&format!("TS.RANGE raw - + AGGREGATION {aggregator} 10"));
+        let found = sandbox.run_line("TS.RANGE out - + LATEST");
         assert!(is_close(&found, &expected), "{aggregator}: {found}, {expected}");
     }
 }
 
 #[test]
-fn a_backfill_of_dropped_samples_is_not_counted_again() {
+fn a_backfill_of_dropped_samples_is_refused() {
+    let mut sandbox = with_rule("sum");
     check_script(
-        &mut with_rule("sum"),
-        "TS.ALTER raw RETENTION 2\nTS.MADD raw 1 100 raw 7 1 raw 11 2 raw 18 3
-         TS.ALTER raw RETENTION 0\nTS.MADD raw 1 100 raw 7 1 raw 11 2
-         TS.RANGE out - + LATEST => *2 *2 :0 +101 *2 :10 +5",
+        &mut sandbox,
+        "TS.ALTER raw RETENTION 2\nTS.MADD raw 1 100 raw 7 1 raw 11 2 raw 18 3\nTS.ALTER raw RETENTION 0",
     );
+    for time in [1, 2, 7, 11] {
+        assert!(sandbox.run_line(&format!("TS.ADD raw {time} 1")).contains("cannot count this sample"));
+    }
+    check_script(&mut sandbox, "TS.RANGE out - + LATEST => *2 *2 :0 +101 *2 :10 +5");
 }
 
 #[test]
