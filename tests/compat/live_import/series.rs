@@ -98,6 +98,21 @@ fn a_destination_gets_its_last_samples_if_its_source_is_deleted_during_the_first
 }
 
 #[test]
+fn a_renamed_destination_gets_its_last_samples_if_its_source_is_deleted_during_its_copy() {
+    let (source, target, job) = prepare(&format!("{RULES}; {SAMPLES}"));
+    let mut import = job.start(&[]);
+    import.event("in_sync", "");
+    run(&target, "CLIENT PAUSE 60000 WRITE");
+    run(&source, "CONFIG RESETSTAT; RENAME sum total");
+    until("the new name has been read", || run(&source, "INFO commandstats").contains("cmdstat_dump:"));
+    run(&source, "TS.ADD s 900 1; DEL s");
+    run(&target, "CLIENT UNPAUSE");
+    await_same(&source, &target, &["total", "avg"]);
+    import.0.signal(Signal::INT);
+    import.exits_with(130);
+}
+
+#[test]
 fn an_open_bucket_that_outlives_its_samples_is_exact_from_a_snapshot_and_reported_after_a_scan() {
     let (_source, _target, job) = prepare(OUTLIVED);
     job.import(&["--once"]);

@@ -95,6 +95,7 @@ impl Copier {
                 self.target.client.recover(&mut retries, error).await?;
             }
         }
+        self.note_renamed_destinations(&work.changed).await?;
         let replayable: HashSet<Key> = work.replays.iter().map(|replay| replay.key.clone()).collect();
         self.replay(std::mem::take(&mut work.replays), &mut work.changed).await;
         self.anchors.retain(|key, _| !work.changed.contains(key));
@@ -221,6 +222,7 @@ impl Copier {
 
     async fn rescan(&mut self, slots: &BTreeSet<Slot>) -> Result<()> {
         self.shared.progress.lock().phase = Phase::Copying;
+        self.series.knows_scanned_rules = false;
         let mut walk = Walk::new(self.shared.options.selection.clone());
         self.shared.progress.lock().read = 0;
         loop {

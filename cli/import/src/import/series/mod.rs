@@ -25,7 +25,7 @@ use crate::resp::Reply;
 use crate::selection::Key;
 use crate::series::{self, BATCH_KEYS, TYPE_NAME};
 use crate::values::Dump;
-use crate::walk::Walk;
+use crate::walk::{Page, Walk};
 use crate::{Error, Result};
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
@@ -58,6 +58,8 @@ pub(super) struct Series {
     pub(super) has_rules: bool,
     /// Whether this run knows the rules that earlier runs have written to the target.
     knows_earlier_rules: bool,
+    /// Whether the current scan has read all rules of the source.
+    pub(super) knows_scanned_rules: bool,
     /// Whether this run sends commands on series, which the target counts like the writes of clients.
     pub(super) sends_commands: bool,
 }
@@ -128,10 +130,37 @@ impl Copier {
         self.read_destinations_at_target(&keys).await
     }
 
-    /// Finds the sources of those of `keys` that a scan has just copied as series. A rule may end before the scan does.
+    /// Finds all rules of the source, if a scan has met its first series among `keys`, and copies those series again.
+    /// A destination that is copied before its rule is known would miss its last buckets if the rule ended in between.
     pub(super) async fn note_scanned_rules(&mut self, keys: &[Key]) -> Result<()> {
         let copied = Vec::from_iter(keys.iter().filter(|key| self.series.unlinked.contains(*key)).cloned());
-        for keys in copied.chunks(BATCH_KEYS) {
+        if copied.is_empty() || self.series.knows_scanned_rules {
+            return Ok(());
+        }
+        let mut walk = Walk::of_type(self.shared.options.selection.clone(), TYPE_NAME);
+        loop {
+            match walk.next(&mut self.source).await? {
+                Page::Keys(series) => self.read_sources(&series).await?,
+                Page::Restart => {}
+                Page::End => break,
+            }
+        }
+        self.series.knows_scanned_rules = true;
+        self.copy(&copied, false).await
+    }
+
+    /// Finds the new names of destinations among the `changed` keys, which must not have been copied yet.
+    pub(super) async fn note_renamed_destinations(&mut self, changed: &HashSet<Key>) -> Result<()> {
+        if changed.is_empty() || !self.series.destinations.values().flatten().any(|key| changed.contains(key))
+        {
+            return Ok(());
+        }
+        self.read_sources(&Vec::from_iter(changed.iter().cloned())).await
+    }
+
+    /// Records the rules of which `keys` are destinations at the source.
+    async fn read_sources(&mut self, keys: &[Key]) -> Result<()> {
+        for keys in keys.chunks(BATCH_KEYS) {
             for (key, info) in keys.iter().zip(series::infos(&mut self.source, keys).await?) {
                 if let Some(name) = info.and_then(|info| info.source) {
                     self.add_destination(&Key::new(key.db, &name), key);
