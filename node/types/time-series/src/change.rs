@@ -185,7 +185,6 @@ impl<'a> Change<'a> {
             // Even an unchanged sample is logged, because it makes a Redis follower recompute its buckets too.
             Self::Put { sample, trim_before, .. } => {
                 let replaced = series.samples.put(sample);
-                series.trimmed_before = series.trimmed_before.min(sample.time);
                 series.trim(trim_before);
                 return if replaced.is_some() { Done::Changed } else { Done::Added };
             }
@@ -195,15 +194,16 @@ impl<'a> Change<'a> {
                 return Done::Added;
             }
             Self::Remove { from, to } => {
-                // The range's buckets go too, so its dropped samples no longer count anywhere.
-                if (from..=to.saturating_add(1)).contains(&series.trimmed_before) {
+                // Rules delete their buckets in the range, so they no longer count the samples that were dropped from it.
+                let reaches_dropped = from < series.trimmed_before && series.trimmed_before - 1 <= to;
+                if reaches_dropped {
                     series.trimmed_before = from;
                 }
-                return if from <= to && series.samples.remove(from..=to) > 0 {
-                    Done::Removed
-                } else {
-                    Done::Nothing
-                };
+                if from <= to && series.samples.remove(from..=to) > 0 {
+                    return Done::Removed;
+                } else if !reaches_dropped {
+                    return Done::Nothing;
+                }
             }
             Self::Links(bytes) => {
                 let Some(links) = Links::decode(bytes) else { return Done::Nothing };

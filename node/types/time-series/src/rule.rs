@@ -39,17 +39,20 @@ pub(crate) struct Rule {
     /// The aggregate of the dropped samples in the bucket that retention has reached. Buckets from this one on can
     /// be recomputed exactly. `None` if nothing is known of dropped samples.
     pub(crate) dropped: Option<PartialBucket>,
+    /// The timestamp before which the samples of `dropped` lie, if it has any.
+    pub(crate) dropped_before: u64,
 }
 
 impl Rule {
     pub(crate) const fn new(destination: Box<[u8]>, aggregator: Aggregator, grid: Grid) -> Self {
-        Self { destination, aggregator, grid, open: None, dropped: None }
+        Self { destination, aggregator, grid, open: None, dropped: None, dropped_before: 0 }
     }
 
     /// Appends the fields that writes to the source change.
     pub(crate) fn encode_state(&self, out: &mut Vec<u8>) {
         PartialBucket::encode(self.open, out);
         PartialBucket::encode(self.dropped, out);
+        write_number(out, self.dropped_before);
     }
 
     /// Reads what [`Self::encode_state`] wrote. Changes nothing if the input is malformed.
@@ -61,7 +64,8 @@ impl Rule {
             let start = read_number(input)?;
             Some(Some(PartialBucket { start, accumulator: Accumulator::decode(self.aggregator, input)? }))
         };
-        (self.open, self.dropped) = (read_bucket()?, read_bucket()?);
+        (self.open, self.dropped, self.dropped_before) =
+            (read_bucket()?, read_bucket()?, read_number(input)?);
         Some(())
     }
 

@@ -12,7 +12,7 @@ pub(crate) struct Series {
     pub(crate) settings: Settings,
     pub(crate) labels: Labels,
     pub(crate) samples: Samples,
-    /// No stored sample is older than this timestamp, and the buckets of rules count no dropped sample from it on.
+    /// Retention may have dropped samples before this timestamp. Rules count no dropped sample from it on.
     pub(crate) trimmed_before: u64,
     /// `None` rather than empty.
     pub(crate) links: Option<Box<Links>>,

@@ -126,7 +126,7 @@ fn store_linked(data: &mut Data<'_>, node: &dyn Node, key: Key<'_>, request: Req
         && live.links.rules.iter().any(|rule| rule.open.is_none())
     {
         let written = Written { sample, replaced: Some(sample.value), is_appended: false };
-        let plans = rules::plan(data, node, key, &mut live.links.rules, written)?;
+        let plans = rules::prepare(data, node, key, &mut live.links.rules, written)?;
         live.drop_dead(data, key)?;
         rules::compact(data, key, live.links.rules, |compactor, index| {
             compactor.after_repetition(written, plans[index])
@@ -135,7 +135,7 @@ fn store_linked(data: &mut Data<'_>, node: &dyn Node, key: Key<'_>, request: Req
     }
     if let Decision::Store(written) = decision {
         let change = Change::put(series, written.sample);
-        let plans = rules::plan(data, node, key, &mut live.links.rules, written)?;
+        let plans = rules::prepare(data, node, key, &mut live.links.rules, written)?;
         live.drop_dead(data, key)?;
         rules::apply_to_source(data, key, &mut live.links.rules, change)?;
         rules::compact(data, key, live.links.rules, |compactor, index| {

@@ -2,9 +2,7 @@
 
 use crate::aggregate::Grid;
 use crate::change::Change;
-use crate::compaction::{
-    Closed, Compactor, Derived, Plan, Planner, Written, forget_dropped, remember_dropped,
-};
+use crate::compaction::{ClosedBuckets, Compactor, Derived, Plan, Planner, Written, remember_dropped};
 use crate::errors::{tsdb, wrong_arity};
 use crate::follower::FollowerPut;
 use crate::linked::{self, Live};
@@ -72,9 +70,9 @@ pub(super) fn delete(ctx: &mut Context<'_>, args: Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// Returns how each of `rules` counts `written`, before that is stored in the series at `key`. Fails if one cannot count
-/// it exactly. The caller must store their states.
-pub(super) fn plan(
+/// Prepares `rules` for `written`, before that is stored in the series at `key`, and returns their plans. Fails if a rule
+/// cannot count the sample. The caller must store their states.
+pub(super) fn prepare(
     data: &mut Data<'_>,
     node: &dyn Node,
     key: Key<'_>,
@@ -83,18 +81,18 @@ pub(super) fn plan(
 ) -> Result<Vec<Plan>, Error> {
     let mut plans = Vec::with_capacity(rules.len());
     for rule in rules {
-        if Planner::new(linked::peek(data, key)?, rule, written).can_count() {
-            plans.push(Plan::Count);
+        if Planner::new(linked::peek(data, key)?, rule, written).is_ordinary() {
+            plans.push(Plan::Ordinary);
             continue;
         }
         let destination = linked::other_end(data, key, &rule.destination)?;
-        let closed = destination.map(|(_, series)| Closed::of(&series.samples, rule, written));
-        let plan = Planner::new(linked::peek(data, key)?, rule, written).plan(closed.unwrap_or_default());
-        // Another server has accepted a replayed sample. Redis has then computed the bucket from the remaining samples.
-        let plan = if node.is_replaying() { plan.unwrap_or(Plan::Restart) } else { plan? };
-        if matches!(plan, Plan::Restart) {
-            forget_dropped(rule, written.sample.time);
-        }
+        let closed = destination.map(|(_, series)| ClosedBuckets::of(&series.samples, rule, written));
+        let planner = Planner::new(linked::peek(data, key)?, rule, written);
+        let plan = match planner.plan(closed.unwrap_or_default()) {
+            Err(_) if node.is_replaying() => planner.plan_replayed(),
+            plan => plan?,
+        };
+        plan.prepare(rule, written.sample.time);
         plans.push(plan);
     }
     Ok(plans)

@@ -3,14 +3,14 @@
 //! An appended sample updates the open bucket's accumulator. Any other change recomputes the buckets that it affects, if
 //! they are *complete*: retention has dropped nothing that they depend on, or the rule remembers it.
 //!
-//! A bucket is incomplete if it has lost samples before the rule was created or came from Redis, or if a write is older than
-//! dropped samples. `plan` finds an exact way to count such a write, or else the write is refused.
+//! A bucket is incomplete if it had lost samples before the rule was created or came from Redis, or if it is older than the
+//! one that retention has reached. `plan` finds a way to count a write to such a bucket, or refuses the write.
 
 mod plan;
 mod recount;
 
-pub(crate) use plan::{Closed, Plan, Planner};
-pub(crate) use recount::{Recount, forget_dropped, remember_dropped};
+pub(crate) use plan::{ClosedBuckets, Plan, Planner};
+pub(crate) use recount::{Recount, remember_dropped};
 
 use crate::aggregate::{Accumulator, Aggregator, Bucket};
 use crate::range::Visible;
@@ -61,7 +61,7 @@ impl<'a> Compactor<'a> {
             }
             Plan::AmendClosed(value) => self.derived.push(Derived::Put(Sample { time: bucket.start, value })),
             _ if Some(bucket) != self.newest_bucket() => self.replace(bucket),
-            Plan::Restart if is_open => self.reopen(bucket),
+            Plan::ForgetDropped | Plan::Overwrite if is_open => self.reopen(bucket),
             _ if !written.is_appended => self.reopen(bucket),
             _ => {
                 if !self.append(bucket, sample) {
@@ -81,8 +81,10 @@ impl<'a> Compactor<'a> {
     /// `times` ends at or before the sample that was the newest. [`can_remove`] has allowed it.
     pub(crate) fn after_removal(mut self, times: &RangeInclusive<u64>) -> Vec<Derived> {
         let (first, last) = (self.rule.grid.bucket(*times.start()), self.rule.grid.bucket(*times.end()));
-        if *times.start() <= self.source.trimmed_before {
-            self.rule.dropped.take_if(|dropped| times.contains(&dropped.start));
+        if *times.start() <= self.source.trimmed_before
+            && self.rule.dropped.is_some_and(|dropped| times.contains(&dropped.start))
+        {
+            recount::forget_dropped(self.rule, first.start);
         }
         let newest = self.newest_bucket();
         let is_closed = |bucket: Bucket| newest.is_some_and(|newest| bucket.start < newest.start);
@@ -206,6 +208,7 @@ pub(crate) fn can_remove(source: &Series, rule: &Rule, times: &RangeInclusive<u6
     let is_covered = |bucket: Bucket| {
         times.contains(&bucket.start) && times.contains(&(bucket.end - 1).min(TIME_MAX).min(last_time))
     };
+    let end_of_dropped = recount::end_of_dropped(source, rule);
     first.start >= source.settings.oldest_kept(last_time)
-        && [first, last].into_iter().all(|bucket| bucket.start >= source.trimmed_before || is_covered(bucket))
+        && [first, last].into_iter().all(|bucket| bucket.start >= end_of_dropped || is_covered(bucket))
 }

@@ -1,7 +1,7 @@
-//! Decides, before a sample is stored, whether a rule can count it exactly, and how.
+//! Decides, before a sample is stored, whether and how a rule can count it.
 
 use super::Written;
-use super::recount::is_complete;
+use super::recount::{end_of_dropped, forget_dropped, is_complete};
 use crate::aggregate::{Accumulator, Aggregator, Bucket, State};
 use crate::errors::tsdb;
 use crate::range::Visible;
@@ -11,59 +11,51 @@ use crate::series::Series;
 use capstan_node_datatype::resp::Error;
 use std::ops::ControlFlow;
 
+/// The maximum number of bytes of a destination's name that an error repeats.
+const NAME_BYTES_MAX: usize = 128;
+
 /// How a rule counts a sample.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Plan {
     /// The sample extends the open bucket, or its bucket is complete.
-    Count,
-    /// The rule forgets the dropped samples, which makes the bucket complete.
-    Restart,
+    Ordinary,
+    /// From the sample's bucket on, no aggregate includes a dropped sample. So those buckets count as complete from now on.
+    ForgetDropped,
     /// The open bucket is incomplete, and gets this state.
     AmendOpen(Accumulator),
     /// A closed bucket is incomplete, and gets this aggregate.
     AmendClosed(f64),
+    /// An incomplete bucket is computed from its remaining samples, as in Redis. Only a replay does that.
+    Overwrite,
 }
 
-/// The starts of the first and the last bucket whose dropped samples keep a rule from counting a sample exactly.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Obstacle {
-    first: u64,
-    last: u64,
-}
-
-impl Obstacle {
-    const fn at(start: u64) -> Self {
-        Self { first: start, last: start }
+impl Plan {
+    /// Makes the changes to `rule` that must precede the write at `time`.
+    pub(crate) fn prepare(self, rule: &mut Rule, time: u64) {
+        if matches!(self, Self::ForgetDropped) {
+            forget_dropped(rule, time);
+        }
     }
 }
 
-impl From<Obstacle> for Error {
-    fn from(Obstacle { first, last }: Obstacle) -> Self {
-        tsdb(format_args!(
-            "a compaction rule cannot count this sample, because its buckets from {first} to {last} may include samples \
-             that retention has dropped. To store it, delete the rule, or delete those buckets from the destination \
-             once they are closed"
-        ))
-    }
-}
-
-/// What a destination holds around the bucket of a written sample.
+/// What a destination holds from the bucket of a written sample on.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Closed {
+pub(crate) struct ClosedBuckets {
+    /// The aggregate of the sample's bucket.
     aggregate: Option<f64>,
-    /// The start of the destination's first bucket that is not older than that bucket.
-    next_start: Option<u64>,
+    /// The start of the first of these buckets, which can be the sample's own.
+    first_start: Option<u64>,
 }
 
-impl Closed {
-    pub(crate) fn of(destination: &Samples, rule: &Rule, written: Written) -> Self {
+impl ClosedBuckets {
+    pub(crate) fn of(samples: &Samples, rule: &Rule, written: Written) -> Self {
         let (start, mut next) = (rule.grid.bucket(written.sample.time).start, None);
-        destination.scan(start..=TIME_MAX, Direction::Forward, &mut |run| {
+        samples.scan(start..=TIME_MAX, Direction::Forward, &mut |run| {
             next = run.samples().next();
             next.map_or(ControlFlow::Continue(()), |_| ControlFlow::Break(()))
         });
         let aggregate = next.filter(|next| next.time == start).map(|next| next.value);
-        Self { aggregate, next_start: next.map(|next| next.time) }
+        Self { aggregate, first_start: next.map(|next| next.time) }
     }
 }
 
@@ -79,42 +71,51 @@ impl<'a> Planner<'a> {
         Self { source, rule, written }
     }
 
-    /// Returns whether the plan is [`Plan::Count`], whatever the destination holds.
-    pub(crate) fn can_count(&self) -> bool {
-        !self.is_backfill()
+    /// Returns whether the plan is [`Plan::Ordinary`].
+    pub(crate) fn is_ordinary(&self) -> bool {
+        !self.may_repeat_dropped()
             && (self.written.is_appended && self.open_bucket().is_some()
                 || is_complete(self.source, self.rule, self.bucket()))
     }
 
-    /// Fails if the result would depend on dropped samples.
-    pub(crate) fn plan(&self, closed: Closed) -> Result<Plan, Obstacle> {
+    /// Plans a write that is not ordinary. Fails if the result would depend on dropped samples.
+    pub(crate) fn plan(&self, closed: ClosedBuckets) -> Result<Plan, Error> {
         let start = self.bucket().start;
-        if self.can_count() {
-            Ok(Plan::Count)
-        } else if self.is_backfill() {
-            // The sample may repeat a dropped one. Storing it also makes all later buckets count as complete.
-            let with_dropped = start..self.counted_dropped_before();
+        if self.may_repeat_dropped() {
+            let end = end_of_dropped(self.source, self.rule);
             let open_start = self.rule.open.and_then(|open| open.sample()).map(|open| open.time);
-            let counted = closed.next_start.into_iter().chain(open_start);
-            match counted.filter(|start| with_dropped.contains(start)).min() {
-                Some(first) => {
-                    Err(Obstacle { first, last: self.rule.grid.bucket(with_dropped.end - 1).start })
-                }
-                None => Ok(Plan::Restart),
-            }
-        } else if let Some(open) = self.open_bucket().filter(|open| open.accumulator.count > 0) {
-            self.amend_open(open.accumulator).map(Plan::AmendOpen).ok_or(Obstacle::at(start))
-        } else if let Some(aggregate) = closed.aggregate {
-            self.amend_closed(aggregate).ok_or(Obstacle::at(start))
-        } else {
-            Ok(Plan::Restart)
+            let aggregated = closed.first_start.into_iter().chain(open_start);
+            return match aggregated.filter(|time| (start..end).contains(time)).min() {
+                Some(first) => Err(self.refusal(first, end - 1)),
+                None => Ok(Plan::ForgetDropped),
+            };
         }
+        let starts_rule = self.rule.open.is_none() && self.written.is_appended;
+        let plan = match (self.open_bucket().filter(|open| open.accumulator.count > 0), closed.aggregate) {
+            (Some(open), _) => self.amend_open(open.accumulator).map(Plan::AmendOpen),
+            (None, Some(aggregate)) if !starts_rule => self.amend_closed(aggregate).map(Plan::AmendClosed),
+            (None, _) => Some(Plan::ForgetDropped),
+        };
+        plan.ok_or_else(|| self.refusal(start, self.bucket().end - 1))
     }
 
-    /// Returns the time before which the rule's buckets may include dropped samples.
-    fn counted_dropped_before(&self) -> u64 {
-        let without_dropped = self.rule.dropped.filter(|dropped| dropped.accumulator.count == 0);
-        self.source.trimmed_before.min(without_dropped.map_or(u64::MAX, |dropped| dropped.start))
+    /// Returns the plan for a write that [`Self::plan`] refuses, but that another server has accepted.
+    pub(crate) fn plan_replayed(&self) -> Plan {
+        if is_complete(self.source, self.rule, self.bucket()) { Plan::ForgetDropped } else { Plan::Overwrite }
+    }
+
+    /// Returns the error for a write that depends on the samples that were dropped between the times `from` and `to`.
+    fn refusal(&self, from: u64, to: u64) -> Error {
+        let name = self.rule.destination[..self.rule.destination.len().min(NAME_BYTES_MAX)].escape_ascii();
+        let remedy = if self.rule.open.is_some_and(|open| open.start <= to && open.accumulator.count > 0) {
+            "delete the rule"
+        } else {
+            "remove that range from the destination with TS.DEL, or delete the rule"
+        };
+        tsdb(format_args!(
+            "the compaction rule for '{name}' cannot count this sample, because its buckets between {from} and {to} may \
+             include samples that retention has dropped. To store it, {remedy}"
+        ))
     }
 
     fn amend_open(&self, mut accumulator: Accumulator) -> Option<Accumulator> {
@@ -123,13 +124,17 @@ impl<'a> Planner<'a> {
         }
         let (Written { sample, replaced, .. }, visible) = (self.written, Visible::all(&self.source.samples));
         let (before, after) = (visible.non_nan_before(sample.time), visible.non_nan_after(sample.time));
+        // Any sample but the newest may be older than the rule, and then the accumulator does not have its value.
+        let is_newest = self.source.samples.last().is_some_and(|newest| newest.time == sample.time);
         let is_exact = match accumulator.state {
+            _ if self.replaced_value().is_some() && !is_newest => false,
             State::Extremes { min, max } => {
-                let aggregator = accumulator.aggregator;
-                (aggregator == Aggregator::Max || !self.may_raise(min))
-                    && (aggregator == Aggregator::Min || !self.may_lower(max))
+                let loses_min = replaced == Some(min) && sample.value > min;
+                let loses_max = replaced == Some(max) && sample.value < max;
+                (!loses_min || accumulator.aggregator == Aggregator::Max)
+                    && (!loses_max || accumulator.aggregator == Aggregator::Min)
             }
-            // Any other first value is that of a dropped sample.
+            // If the first value is not that of the oldest stored sample, it is that of a dropped one, and stays.
             State::First(first) => {
                 before.is_some() || replaced != Some(first) && after.is_none_or(|after| after.value != first)
             }
@@ -140,54 +145,43 @@ impl<'a> Planner<'a> {
         is_exact.then_some(accumulator)
     }
 
-    fn amend_closed(&self, aggregate: f64) -> Option<Plan> {
-        let (sample, [added, removed]) = (self.written.sample, self.counted_values());
-        Some(Plan::AmendClosed(match self.rule.aggregator {
-            _ if self.changes_nothing() => aggregate,
-            Aggregator::Sum => aggregate + (added.unwrap_or(0.0) - removed.unwrap_or(0.0)),
-            // The bucket loses its only NaN, so it has counted no dropped sample.
-            Aggregator::CountNan if added.is_none() && aggregate == 1.0 => return Some(Plan::Restart),
-            Aggregator::Count | Aggregator::CountNan | Aggregator::CountAll => {
-                aggregate + f64::from(added.is_some()) - f64::from(removed.is_some())
-            }
-            Aggregator::Min if !self.may_raise(aggregate) => aggregate.min(sample.value),
-            Aggregator::Max if !self.may_lower(aggregate) => aggregate.max(sample.value),
-            // Retention drops the oldest samples, so none that is later than this one.
+    fn amend_closed(&self, aggregate: f64) -> Option<f64> {
+        let sample = self.written.sample;
+        match self.rule.aggregator {
+            _ if self.changes_nothing() => Some(aggregate),
+            // The samples that follow this one are all stored.
             Aggregator::Last => {
                 let after = Visible::all(&self.source.samples).non_nan_after(sample.time);
-                if after.is_some_and(|after| after.time < self.bucket().end) {
-                    aggregate
-                } else {
-                    sample.value
-                }
+                let is_last = after.is_none_or(|after| after.time >= self.bucket().end);
+                Some(if is_last { sample.value } else { aggregate })
             }
-            _ => return None,
-        }))
-    }
-
-    /// Returns whether the write replaces the `minimum` with a greater value. The next smallest may have been dropped.
-    fn may_raise(&self, minimum: f64) -> bool {
-        self.written.replaced == Some(minimum) && self.written.sample.value > minimum
-    }
-
-    fn may_lower(&self, maximum: f64) -> bool {
-        self.written.replaced == Some(maximum) && self.written.sample.value < maximum
+            // The replaced sample may be older than the rule, and then the aggregate does not have its value.
+            _ if self.replaced_value().is_some() => None,
+            Aggregator::Sum => Some(aggregate + sample.value),
+            Aggregator::Count | Aggregator::CountNan | Aggregator::CountAll => Some(aggregate + 1.0),
+            Aggregator::Min => Some(aggregate.min(sample.value)),
+            Aggregator::Max => Some(aggregate.max(sample.value)),
+            _ => None,
+        }
     }
 
     fn changes_nothing(&self) -> bool {
-        let [added, removed] = self.counted_values();
-        added.map(f64::to_bits) == removed.map(f64::to_bits)
+        let aggregator = self.rule.aggregator;
+        let added = Some(self.written.sample.value).filter(|value| aggregator.counts(*value));
+        let only_counts = matches!(Accumulator::new(aggregator).state, State::Count);
+        match (self.replaced_value(), added) {
+            (Some(old), Some(new)) => only_counts || old.to_bits() == new.to_bits(),
+            (old, new) => old.is_none() && new.is_none(),
+        }
     }
 
-    /// Returns the new value and the replaced one, as far as the aggregator counts them.
-    fn counted_values(&self) -> [Option<f64>; 2] {
-        [Some(self.written.sample.value), self.written.replaced]
-            .map(|value| value.filter(|value| self.rule.aggregator.counts(*value)))
+    /// Returns the value that the write replaces, if the aggregator counts it.
+    fn replaced_value(&self) -> Option<f64> {
+        self.written.replaced.filter(|value| self.rule.aggregator.counts(*value))
     }
 
-    /// Returns whether the sample is older than one that retention may have dropped.
-    const fn is_backfill(&self) -> bool {
-        self.written.sample.time < self.source.trimmed_before
+    fn may_repeat_dropped(&self) -> bool {
+        self.written.sample.time < end_of_dropped(self.source, self.rule)
     }
 
     /// Returns the open bucket, if the sample belongs to it.

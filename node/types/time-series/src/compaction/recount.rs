@@ -80,8 +80,17 @@ pub(super) fn is_complete(source: &Series, rule: &Rule, bucket: Bucket) -> bool 
         || bucket.start >= source.trimmed_before && has_previous()
 }
 
+/// Returns the timestamp before which `rule` may have counted samples that retention has dropped from `source`.
+pub(super) fn end_of_dropped(source: &Series, rule: &Rule) -> u64 {
+    let end_of = |dropped: PartialBucket| match dropped.accumulator.count {
+        0 => dropped.start,
+        _ => rule.dropped_before,
+    };
+    rule.dropped.map_or(u64::MAX, end_of).min(source.trimmed_before)
+}
+
 /// Makes the buckets of `rule` count as complete, from the one that contains `time` on.
-pub(crate) fn forget_dropped(rule: &mut Rule, time: u64) {
+pub(super) fn forget_dropped(rule: &mut Rule, time: u64) {
     let start = rule.grid.bucket(time).start;
     if rule.dropped.is_some_and(|dropped| dropped.start < start) {
         return;
@@ -93,7 +102,7 @@ pub(crate) fn forget_dropped(rule: &mut Rule, time: u64) {
 
 /// Updates [`Rule::dropped`], before retention drops the samples of `source` that are older than `trim_before`.
 pub(crate) fn remember_dropped(source: &Series, rule: &mut Rule, trim_before: u64) {
-    if trim_before <= source.trimmed_before {
+    if trim_before == 0 {
         return;
     }
     let (recount, is_twa) = (Recount::with_dropped(source, rule), rule.aggregator == Aggregator::Twa);
@@ -101,7 +110,10 @@ pub(crate) fn remember_dropped(source: &Series, rule: &mut Rule, trim_before: u6
     let last_non_nan = is_twa.then(|| recount.non_nan_before(trim_before)).flatten();
     let bucket = rule.grid.bucket(last_non_nan.map_or(trim_before - 1, |number| number.time));
     rule.dropped = if is_complete(source, rule, bucket) {
-        Some(recount.aggregate_until(bucket, (trim_before - 1).min(bucket.end - 1)))
+        rule.dropped_before = trim_before.min(bucket.end);
+        Some(recount.aggregate_until(bucket, rule.dropped_before - 1))
+    } else if trim_before <= source.trimmed_before {
+        rule.dropped
     } else {
         // The bucket has lost samples that the rule never saw, so it starts to remember at the next one.
         let start = bucket.end.min(TIME_MAX);

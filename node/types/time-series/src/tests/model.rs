@@ -51,6 +51,20 @@ fn retention_shows_dropped_samples(sandbox: &Sandbox) -> bool {
     source.samples.last().is_some_and(|last| source.settings.oldest_kept(last.time) >= source.trimmed_before)
 }
 
+/// Deletes the closed buckets of the destination `name` that have no stored sample left, and in `whole` also their samples.
+/// Then writes a sample that is older than the dropped ones.
+fn backfill(name: &str, trimmed: &mut Sandbox, whole: &mut Sandbox) {
+    let source = series(trimmed, "key");
+    let (Some(oldest), Some(rule)) = (source.samples.first(), source.rules().first()) else { return };
+    let Some(end) = rule.grid.bucket(oldest.time).start.checked_sub(1) else { return };
+    check_script(trimmed, &format!("TS.DEL {name} 0 {end}\nTS.ALTER key RETENTION 0"));
+    check_script(whole, &format!("TS.DEL key 0 {end}"));
+    let backfill = "TS.ADD key 0 1 ON_DUPLICATE LAST";
+    if !trimmed.run_line(backfill).starts_with('-') {
+        check_script(whole, backfill);
+    }
+}
+
 fn with_rules(aggregators: &[&str]) -> Sandbox {
     let mut sandbox = sandbox();
     check_script(&mut sandbox, "TS.CREATE key");
@@ -111,12 +125,22 @@ fn accepted_writes_give_the_same_buckets_as_without_retention() {
                 if rng.random_bool(0.05) && name != "twa" && retention_shows_dropped_samples(&trimmed) {
                     reload(&mut trimmed);
                 }
+                if rng.random_bool(0.03) && name != "twa" {
+                    backfill(name, &mut trimmed, &mut whole);
+                }
                 let write = random_write(&mut model, rng);
                 let time = write.split(' ').nth(2).unwrap().parse().unwrap();
                 let [is_stored, was_stored] =
                     [&trimmed, &whole].map(|sandbox| series(sandbox, "key").samples.get(time).is_some());
                 // Only `whole` would keep a number that a NaN repeats.
                 if write.contains("NaN") && was_stored && !is_stored {
+                    continue;
+                }
+                // The bucket before a deleted one would need its last sample, which the rule does not remember.
+                if name == "twa"
+                    && write.starts_with("TS.DEL")
+                    && time < series(&trimmed, "key").trimmed_before
+                {
                     continue;
                 }
                 let reply = trimmed.run_line(&write);

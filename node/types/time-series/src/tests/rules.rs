@@ -158,7 +158,7 @@ fn writes_after_deleting_the_newest_samples_count_once() {
             "TS.MADD raw 51 1 raw 68 1; TS.ALTER raw RETENTION 0; TS.DEL raw 0 100; TS.MADD raw 5 1 raw 3 10 raw 11 1",
             ":0 +11",
         ),
-        ("TS.MADD raw 11 100 raw 28 1; TS.DEL raw 20 29; TS.MADD raw 8 1 raw 15 2 raw 21 1", ":10 +102"),
+        ("TS.MADD raw 11 100 raw 28 1; TS.DEL raw 20 29; TS.MADD raw 15 2 raw 21 1", ":10 +102"),
     ] {
         let mut sandbox = with_rule("sum");
         check_script(&mut sandbox, &format!("TS.ALTER raw RETENTION 8\n{}", writes.replace("; ", "\n")));
@@ -207,7 +207,7 @@ fn a_bucket_that_was_cut_before_its_rule_existed_is_amended() {
 #[test]
 fn a_sample_that_cannot_be_counted_is_refused_until_its_bucket_is_deleted() {
     let mut sandbox = with_incomplete_bucket("avg");
-    assert!(sandbox.run_line("TS.ADD raw 8 4").contains("its buckets from 0 to 0 may include"));
+    assert!(sandbox.run_line("TS.ADD raw 8 4").contains("its buckets between 0 and 9 may include"));
     assert!(sandbox.log().is_empty());
     check_script(&mut sandbox, "TS.DEL out 0 0\nTS.MADD raw 8 4 raw 9 9\nTS.RANGE out - + => *1 *2 :0 +5");
 }
@@ -227,7 +227,7 @@ fn a_backfill_recomputes_the_buckets_that_were_deleted_for_it() {
             &mut sandbox,
             "TS.ALTER raw RETENTION 2\nTS.MADD raw 21 7 raw 51 100 raw 68 3\nTS.ALTER raw RETENTION 0",
         );
-        assert!(sandbox.run_line("TS.ADD raw 4 1").contains("its buckets from 20 to 50 may include"));
+        assert!(sandbox.run_line("TS.ADD raw 4 1").contains("its buckets between 20 and 51 may include"));
         check_script(
             &mut sandbox,
             "TS.DEL out 20 50\nTS.MADD raw 23 4 raw 4 1 raw 7 8 raw 2 5 raw 12 2 raw 15 9 raw 7 6 raw 51 100",
@@ -236,6 +236,46 @@ fn a_backfill_recomputes_the_buckets_that_were_deleted_for_it() {
         let found = sandbox.run_line("TS.RANGE out - + LATEST");
         assert!(is_close(&found, &expected), "{aggregator}: {found}, {expected}");
     }
+}
+
+#[test]
+fn a_new_rule_accepts_appended_samples_for_a_bucket_that_its_destination_has() {
+    check_script(
+        &mut sandbox(),
+        "TS.CREATE raw RETENTION 2\nTS.MADD raw 1 1 raw 5 2\nTS.ADD out 0 100
+         TS.CREATERULE raw out AGGREGATION avg 10
+         TS.MADD raw 6 3 raw 7 5 raw 11 0\nTS.RANGE out - + => *1 *2 :0 +4",
+    );
+}
+
+#[test]
+fn a_backfill_without_the_rule_leaves_later_buckets_incomplete() {
+    check_script(
+        &mut with_rule("sum"),
+        "TS.ALTER raw RETENTION 5\nTS.MADD raw 11 1 raw 18 2 raw 20 0\nTS.ALTER raw RETENTION 0
+         TS.DELETERULE raw out\nTS.ADD raw 5 9\nTS.CREATERULE raw out AGGREGATION sum 10
+         TS.ADD raw 19 4\nTS.RANGE out - + => *1 *2 :10 +7",
+    );
+}
+
+#[test]
+fn a_rule_counts_samples_after_timestamps_in_the_future_were_deleted() {
+    check_script(
+        &mut sandbox(),
+        "TS.CREATE raw RETENTION 10\nTS.MADD raw 1000000 1 raw 1000020 1\nTS.DEL raw 1000020 1000020
+         TS.CREATE out\nTS.CREATERULE raw out AGGREGATION sum 100
+         TS.MADD raw 100 1 raw 105 1 raw 120 1 raw 121 1 raw 115 1 raw 200 1 raw 250 1 raw 251 1 raw 300 1
+         TS.RANGE out - + => *2 *2 :100 +5 *2 :200 +3",
+    );
+}
+
+#[test]
+fn a_backfilled_sample_can_be_deleted() {
+    check_script(
+        &mut with_rule("sum"),
+        "TS.ALTER raw RETENTION 5\nTS.MADD raw 11 1 raw 20 0\nTS.ALTER raw RETENTION 0\nTS.DEL out 10 11
+         TS.MADD raw 5 9 raw 7 1\nTS.DEL raw 5 5 => :1\nTS.RANGE out - + => *1 *2 :0 +1",
+    );
 }
 
 #[test]
