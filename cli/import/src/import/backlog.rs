@@ -58,6 +58,8 @@ pub(super) struct Work {
     pub(super) functions: bool,
     pub(super) replays: Vec<Replay>,
     pub(super) changed: HashSet<Key>,
+    /// Those of `changed` that took part in RENAME or MOVE.
+    pub(super) renamed: HashSet<Key>,
     pub(super) series: SeriesWork,
     /// A replica has taken over at the source, and may lack writes that were read from its predecessor.
     pub(super) has_failed_over: bool,
@@ -130,6 +132,7 @@ impl Backlog {
             && matches!(
                 change,
                 Change::Keys(_)
+                    | Change::Renamed(_)
                     | Change::Replayable(_)
                     | Change::Samples(_)
                     | Change::NewRule(_)
@@ -178,6 +181,14 @@ impl Backlog {
             (Change::Keys(keys), _) => {
                 let selected = keys.into_iter().filter(|(db, name)| selection.has(*db, name));
                 selected.for_each(|(db, name)| self.mark(Key::new(db, name)));
+            }
+            (Change::Renamed(names), _) => {
+                for (db, name) in names.into_iter().filter(|(db, name)| selection.has(*db, name)) {
+                    self.mark(Key::new(db, name));
+                    if self.work.renamed.insert(Key::new(db, name)) {
+                        self.work.bytes += name.len() + ITEM_BYTES;
+                    }
+                }
             }
             (Change::Flush, _) => (self.work.sweep, self.work.indexes) = (true, true),
             (Change::Indexes, _) => {

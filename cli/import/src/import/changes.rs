@@ -21,6 +21,8 @@ const KEYWORD_BYTES_MAX: usize = 32;
 pub(super) enum Change<'a> {
     /// These keys, each with its database.
     Keys(Vec<(u8, &'a [u8])>),
+    /// The old and the new name of a key, each with its database.
+    Renamed(Vec<(u8, &'a [u8])>),
     /// One key, changed by a command that can be replayed at the target: it has the same result on any server
     /// with the same value.
     Replayable(&'a [u8]),
@@ -91,11 +93,12 @@ pub(super) fn of<'a>(words: &[&'a [u8]], db: u8) -> Change<'a> {
         | b"PHSET" | b"PHMSET" | b"PHDEL" | b"PHPATHDEL" => keys(0, 1, 1),
         b"BITROAROP" | b"BLESS" | b"HIMPORT" => keys(1, 1, 1),
         b"MSET" | b"MSETNX" => keys(0, 2, usize::MAX),
-        b"RENAME" | b"RENAMENX" | b"SMOVE" | b"LMOVE" | b"RPOPLPUSH" | b"LMOVEM" | b"BLMOVEM" | b"ZMOVE"
-        | b"BZMOVE" | b"ZMOVEMEMBER" => keys(0, 1, 2),
+        b"RENAME" | b"RENAMENX" => Change::Renamed(args.iter().take(2).map(|key| (db, *key)).collect()),
+        b"SMOVE" | b"LMOVE" | b"RPOPLPUSH" | b"LMOVEM" | b"BLMOVEM" | b"ZMOVE" | b"BZMOVE"
+        | b"ZMOVEMEMBER" => keys(0, 1, 2),
         b"MOVE" => {
             let dbs = [Some(db), args.get(1).and_then(|text| number(text))];
-            Change::Keys(dbs.into_iter().filter_map(|db| db.zip(args.first().copied())).collect())
+            Change::Renamed(dbs.into_iter().filter_map(|db| db.zip(args.first().copied())).collect())
         }
         b"COPY" => {
             let named = (2..args.len()).rfind(|at| is(*at, "DB"));
@@ -196,8 +199,6 @@ mod tests {
             ("set a b", &[(1, "a")][..]),
             ("MSET a 1 b 2", &[(1, "a"), (1, "b")]),
             ("LMOVE a b LEFT RIGHT", &[(1, "a"), (1, "b")]),
-            ("MOVE a 3", &[(1, "a"), (3, "a")]),
-            ("MOVE a 3 REPLACE", &[(1, "a"), (3, "a")]),
             ("LMOVEM a b LEFT RIGHT EXACTLY 2 OBO", &[(1, "a"), (1, "b")]),
             ("ZMOVEMEMBER a b m", &[(1, "a"), (1, "b")]),
             ("BITCONVERT a", &[(1, "a")]),
@@ -227,6 +228,10 @@ mod tests {
         ] {
             let keys = keys.iter().map(|(db, key)| (*db, key.as_bytes())).collect();
             assert_eq!(change(line), Change::Keys(keys), "{line}");
+        }
+        assert_eq!(change("RENAME a b"), Change::Renamed(vec![(1, &b"a"[..]), (1, b"b")]));
+        for line in ["MOVE a 3", "MOVE a 3 REPLACE"] {
+            assert_eq!(change(line), Change::Renamed(vec![(1, &b"a"[..]), (3, b"a")]));
         }
         assert_eq!(change("XGROUP CREATE s g 0"), Change::Replayable(b"s"));
         assert_eq!(change("XTRIM s MAXLEN = 5 DELREF"), Change::Replayable(b"s"));

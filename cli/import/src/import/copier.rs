@@ -95,7 +95,7 @@ impl Copier {
                 self.target.client.recover(&mut retries, error).await?;
             }
         }
-        self.note_renamed_destinations(&work.changed).await?;
+        self.read_rules_of_renamed(work.renamed).await?;
         let replayable: HashSet<Key> = work.replays.iter().map(|replay| replay.key.clone()).collect();
         self.replay(std::mem::take(&mut work.replays), &mut work.changed).await;
         self.anchors.retain(|key, _| !work.changed.contains(key));
@@ -222,7 +222,7 @@ impl Copier {
 
     async fn rescan(&mut self, slots: &BTreeSet<Slot>) -> Result<()> {
         self.shared.progress.lock().phase = Phase::Copying;
-        self.series.knows_scanned_rules = false;
+        let mut has_met_series = false;
         let mut walk = Walk::new(self.shared.options.selection.clone());
         self.shared.progress.lock().read = 0;
         loop {
@@ -231,7 +231,12 @@ impl Copier {
                     self.shared.progress.lock().read += keys.len() as u64;
                     keys.retain(|key| slots.contains(&Slot::of_key(&key.name)));
                     self.copy(&keys, false).await?;
-                    self.note_scanned_rules(&keys).await?;
+                    if !has_met_series && self.series.was_any_dumped(&keys) {
+                        has_met_series = true;
+                        self.scan_rules(slots).await?;
+                        // This page was copied before its rules were known.
+                        self.copy(&keys, false).await?;
+                    }
                 }
                 Page::Restart => self.shared.progress.lock().read = 0,
                 Page::End => return Ok(()),

@@ -152,6 +152,7 @@ impl Follower {
         self.save_before_replays().await?;
         self.copier.recall_rules().await?;
         let series = std::mem::take(&mut work.series);
+        self.copier.series.has_rules |= !series.new_destinations.is_empty();
         self.copier.series.add_destinations(&series, &mut work.changed);
         let mut keys = self.copier.apply(work).await?;
         if self.copier.series.is_due(&series) {

@@ -27,6 +27,7 @@ use crate::series::{self, BATCH_KEYS, TYPE_NAME};
 use crate::values::Dump;
 use crate::walk::{Page, Walk};
 use crate::{Error, Result};
+use capstan_proto::slot::Slot;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
 /// What the replication streams say about series in one round.
@@ -58,8 +59,6 @@ pub(super) struct Series {
     pub(super) has_rules: bool,
     /// Whether this run knows the rules that earlier runs have written to the target.
     knows_earlier_rules: bool,
-    /// Whether the current scan has read all rules of the source.
-    pub(super) knows_scanned_rules: bool,
     /// Whether this run sends commands on series, which the target counts like the writes of clients.
     pub(super) sends_commands: bool,
 }
@@ -79,6 +78,11 @@ impl Series {
                 self.unlinked.insert(key.clone());
             }
         }
+    }
+
+    /// Returns whether this round has copied or deleted one of `keys` that is a series, or was one.
+    pub(super) fn was_any_dumped(&self, keys: &[Key]) -> bool {
+        keys.iter().any(|key| self.unlinked.contains(key))
     }
 
     /// Records that `items`, which are from a snapshot, are written to the target.
@@ -130,47 +134,49 @@ impl Copier {
         self.read_destinations_at_target(&keys).await
     }
 
-    /// Finds all rules of the source, if a scan has met its first series among `keys`, and copies those series again.
-    /// A destination that is copied before its rule is known would miss its last buckets if the rule ended in between.
-    pub(super) async fn note_scanned_rules(&mut self, keys: &[Key]) -> Result<()> {
-        let copied = Vec::from_iter(keys.iter().filter(|key| self.series.unlinked.contains(*key)).cloned());
-        if copied.is_empty() || self.series.knows_scanned_rules {
-            return Ok(());
-        }
+    /// Scans the source server for the rules of the series in `slots`.
+    pub(super) async fn scan_rules(&mut self, slots: &BTreeSet<Slot>) -> Result<()> {
         let mut walk = Walk::of_type(self.shared.options.selection.clone(), TYPE_NAME);
         loop {
             match walk.next(&mut self.source).await? {
-                Page::Keys(series) => self.read_sources(&series).await?,
+                Page::Keys(mut keys) => {
+                    keys.retain(|key| slots.contains(&Slot::of_key(&key.name)));
+                    self.read_rules_of(&keys).await?;
+                }
                 Page::Restart => {}
-                Page::End => break,
+                Page::End => return Ok(()),
             }
         }
-        self.series.knows_scanned_rules = true;
-        self.copy(&copied, false).await
     }
 
-    /// Finds the new names of destinations among the `changed` keys, which must not have been copied yet.
-    pub(super) async fn note_renamed_destinations(&mut self, changed: &HashSet<Key>) -> Result<()> {
-        if changed.is_empty() || !self.series.destinations.values().flatten().any(|key| changed.contains(key))
-        {
+    /// Finds the rules of the `renamed` keys.
+    pub(super) async fn read_rules_of_renamed(&mut self, renamed: HashSet<Key>) -> Result<()> {
+        if self.series.destinations.is_empty() && !self.series.has_rules {
             return Ok(());
         }
-        self.read_sources(&Vec::from_iter(changed.iter().cloned())).await
+        self.read_rules_of(&Vec::from_iter(renamed)).await
     }
 
-    /// Records the rules of which `keys` are destinations at the source.
-    async fn read_sources(&mut self, keys: &[Key]) -> Result<()> {
+    /// Records the source server's rules in which `keys` take part. Call it before those are copied: if a rule
+    /// ends afterwards, only a known destination is copied again, with its last buckets.
+    async fn read_rules_of(&mut self, keys: &[Key]) -> Result<()> {
         for keys in keys.chunks(BATCH_KEYS) {
             for (key, info) in keys.iter().zip(series::infos(&mut self.source, keys).await?) {
-                if let Some(name) = info.and_then(|info| info.source) {
-                    self.add_destination(&Key::new(key.db, &name), key);
+                let (info, named) = (info.unwrap_or_default(), |name: &[u8]| Key::new(key.db, name));
+                let as_destination = info.source.map(|source| [named(&source), key.clone()]);
+                let as_source = info.rules.iter().map(|rule| [key.clone(), named(&rule.destination)]);
+                for [source, destination] in as_source.chain(as_destination) {
+                    self.record_rule(&source, &destination);
+                    if self.series.destinations.contains_key(&source) {
+                        self.series.unchecked.insert(source);
+                    }
                 }
             }
         }
         Ok(())
     }
 
-    fn add_destination(&mut self, source: &Key, destination: &Key) {
+    fn record_rule(&mut self, source: &Key, destination: &Key) {
         let keys = [source, destination];
         if keys.iter().all(|key| self.shared.options.selection.has(key.db, &key.name)) {
             keys.iter().for_each(|key| self.shared.backlog.lock().note_series(key));
@@ -186,7 +192,7 @@ impl Copier {
             let at_target = self.at_target(keys);
             for (key, info) in keys.iter().zip(series::infos(&mut self.target.client, &at_target).await?) {
                 for rule in info.unwrap_or_default().rules {
-                    self.add_destination(key, &Key::new(key.db, &rule.destination));
+                    self.record_rule(key, &Key::new(key.db, &rule.destination));
                 }
             }
         }
