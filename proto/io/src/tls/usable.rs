@@ -1,7 +1,7 @@
 //! Judges a server's own certificates as the other side of a connection would.
 //!
-//! A reload must not replace a working certificate with one that the other side refuses. If the certificate in
-//! use is refused too, the new one is taken: this check may be wrong for the deployment, and no working
+//! A reload must not replace a working certificate with one that the other side refuses. If that side refuses
+//! the certificate in use too, the new one is taken: this check may be wrong for the deployment, and no working
 //! certificate is replaced. A start has no alternative, and takes any certificate.
 //!
 //! Only the servers of a cluster are assumed to trust the same CAs. Clients may trust a CA that is not in this
@@ -33,6 +33,21 @@ impl OwnChain {
         verdict.map_err(|why| TlsError::file(&self.file, format!("the certificate {}", self.describe(&why))))
     }
 
+    /// Returns the chain as only clients judge it.
+    fn without_peers(&self) -> Self {
+        Self { file: self.file.clone(), chain: self.chain.clone(), purpose: self.purpose, peers: None }
+    }
+
+    /// Returns whether `next` is this chain, except for intermediate CAs that came from the CA file.
+    fn is_same_chain(&self, next: &Self) -> bool {
+        let mut completed = next.chain.clone();
+        if let Some(authorities) = self.peers.as_ref().and_then(|peers| peers.authorities.as_ref()) {
+            authorities.complete(&mut completed);
+        }
+        completed == self.chain
+    }
+
+    /// Returns whether the chain is refused because no CA in the CA file has signed it.
     fn lacks_issuer(&self, now: UnixTime) -> bool {
         use CertificateError::{BadSignature, UnknownIssuer};
         matches!(self.verify(now), Err(Error::InvalidCertificate(UnknownIssuer | BadSignature)))
@@ -79,16 +94,20 @@ fn check_for_clients(leaf: &CertificateDer<'_>, now: UnixTime) -> Result<(), Cer
     }
 }
 
-/// Fails if a chain of `next` would be refused, while the chain of `current` for the same purpose works. The issuer of an
-/// unchanged chain is not judged, because a CA must be removable at once.
+/// Fails if a chain of `next` would be refused by those who accept the chain of `current` for the same purpose. The issuer
+/// of an unchanged chain is not judged, because a CA must be removable at once.
 pub(super) fn check_replacement(
     current: &[OwnChain],
     next: &[OwnChain],
     now: UnixTime,
 ) -> Result<(), TlsError> {
-    let replaces_working = |new: &&OwnChain| {
-        let is_working = |old: &&OwnChain| old.purpose == new.purpose && old.check(now).is_ok();
-        current.iter().find(is_working).is_some_and(|old| old.chain != new.chain || !new.lacks_issuer(now))
-    };
-    next.iter().filter(replaces_working).try_for_each(|new| new.check(now))
+    for new in next {
+        let Some(old) = current.iter().find(|old| old.purpose == new.purpose) else { continue };
+        if old.check(now).is_ok() && !(old.is_same_chain(new) && new.lacks_issuer(now)) {
+            new.check(now)?;
+        } else if old.purpose == Purpose::Server && old.without_peers().check(now).is_ok() {
+            new.without_peers().check(now)?;
+        }
+    }
+    Ok(())
 }

@@ -37,6 +37,20 @@ fn certificate_that_peers_would_refuse_starts_but_replaces_no_working_one() {
         Ok(()),
         "a CA can always be removed"
     );
+    pki.issue_with("next", "other", LEAF, P256, "-days -1");
+    assert_refused(replace(&working, for_cluster(&pki, "next", "other.crt")), "the certificate has expired");
+}
+
+#[test]
+#[ignore = "needs openssl"]
+fn intermediate_ca_can_be_removed_from_the_ca_file() {
+    let pki = Pki::new();
+    pki.issue("middle", "ca", CA);
+    pki.issue("leaf", "middle", LEAF);
+    let mut settings = for_cluster(&pki, "leaf", "ca.crt");
+    let without_middle = settings.clone();
+    settings.authorities.extend(for_cluster(&pki, "leaf", "middle.crt").authorities);
+    assert_eq!(replace(&Tls::load(settings).expect("valid files"), without_middle), Ok(()));
 }
 
 #[test]
