@@ -52,6 +52,11 @@ fn print(report: &Report) {
     if report.same_server {
         output::line("warning: both addresses lead to the same server or cluster");
     }
+    if report.protection_unchecked {
+        output::line(
+            "not compared: protection from eviction, because one side forbids BLESS GET. Allow +bless|get",
+        );
+    }
     let verdict = match (report.different, report.changing) {
         (0, 0) => "no difference".to_owned(),
         (different, 0) => counted(different, "difference"),

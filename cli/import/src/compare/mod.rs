@@ -73,6 +73,8 @@ pub struct Report {
     /// Whether the source and the target share a primary and select the same keys, so that a match proves
     /// nothing.
     pub same_server: bool,
+    /// Whether one side forbids BLESS GET, so that protection from eviction was not compared.
+    pub protection_unchecked: bool,
     /// `None` unless `Options::compares_indexes` is set.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub indexes: Option<IndexReport>,
@@ -181,6 +183,7 @@ impl Comparison<'_> {
             let pairs = fetch_pairs(sides, left.as_slice().iter().map(|it| &it.key), selection).await?;
             let time = unix_ms();
             let ignores_marks = [here.marks, there.marks].contains(&Marks::Forbidden);
+            self.report.protection_unchecked |= ignores_marks;
             let are_series =
                 |pair: &[Option<Dump>; 2]| pair.iter().all(|it| it.as_ref().is_some_and(is_series));
             let series = pairs.iter().zip(left.as_slice()).filter(|(pair, _)| are_series(pair));
