@@ -102,13 +102,14 @@ pub(super) async fn require_listed_silence(
 /// cover.
 pub(super) async fn refuse_needless_loss(
     options: &AdminOptions,
+    proxied: Proxied,
     view: &View,
     node: NodeId,
 ) -> Result<(), Ended> {
     let (topology, name) = (&view.topology, view.address(node));
     let Some(row) = topology.nodes.get(&node) else { return Ok(()) };
     let (shard, why) = match (served_by(topology, row), view.waiting.get(&node)) {
-        (Some(shard), Some(process)) if may_run_at(options, node, &process.addresses).await => {
+        (Some(shard), Some(process)) if may_run_at(options, proxied, node, &process.addresses).await => {
             (shard, format!("is not powered off: it has restarted at {}", address(&process.addresses)))
         }
         (Some(_), _) => return Ok(()),
@@ -135,9 +136,9 @@ pub(super) async fn refuse_needless_loss(
 }
 
 /// Returns whether the server at `addresses` is `node`, or cannot be told apart from it.
-async fn may_run_at(options: &AdminOptions, node: NodeId, addresses: &Addresses) -> bool {
+async fn may_run_at(options: &AdminOptions, proxied: Proxied, node: NodeId, addresses: &Addresses) -> bool {
     let (answer, open) = tokio::join!(id_on_peer_port(options, addresses), open_port(addresses));
-    Presence::of(node, answer.as_slice(), open) != Presence::Gone
+    Presence::of(node, answer.as_slice(), open.filter(|_| !proxied.behind_proxy)) != Presence::Gone
 }
 
 /// Returns the id of the node that answers on the peer port in `addresses`, if any.

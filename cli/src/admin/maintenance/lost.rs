@@ -40,7 +40,7 @@ pub(super) async fn run(args: LostArgs) -> Result<Ended, Ended> {
     let said = format!("{} is declared lost", view.address(node));
     if args.powered_off {
         let credentials = NodeCredentials::with_password(&client, args.password.requirepass);
-        powered_off::refuse_needless_loss(&args.request.options, &view, node).await?;
+        powered_off::refuse_needless_loss(&args.request.options, args.proxied, &view, node).await?;
         powered_off::require_silence(&args.request.options, &credentials, args.proxied, &view, node).await?;
     }
     let shard = view.topology.nodes.get(&node).and_then(|row| view.topology.shards.get(&row.shard?));
