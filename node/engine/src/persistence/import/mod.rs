@@ -151,6 +151,13 @@ pub(crate) fn read(
     let mut all = Source::all(dump.clone());
     let outdated = take_outdated_snapshots(&mut all, &dump, own);
     check_snapshot_name(&all, &dump)?;
+    if own == WalContents::Off {
+        // Redis leaves its append-only files behind when it is switched to dumps.
+        let named = Source::Dump(dump.clone());
+        if all.contains(&named) {
+            all.sort_by_cached_key(|source| source.is_outdated_by(&named));
+        }
+    }
     let ours = all.last().filter(|source| !source.is_foreign());
     let stamp = ours.map(|dump| Stamp::new(&aux_field(dump.path(), dump::LOG_FIELD).unwrap_or_default()));
     let age = stamp.as_ref().map(|stamp| match (stamp.age(core), end) {

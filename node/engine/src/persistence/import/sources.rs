@@ -11,6 +11,7 @@ use capstan_proto::ids::NodeId;
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, Read};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 /// The names of the append-only directory of Redis 7, and of the single file of earlier versions.
@@ -88,6 +89,17 @@ impl Source {
             .is_ok_and(|files| files.first().is_some_and(|base| aux_field(base, "valkey-ver").is_some()))
     }
 
+    /// Returns whether this is append-only data whose last change is older than the other server's `dump`.
+    pub(super) fn is_outdated_by(&self, dump: &Self) -> bool {
+        let (Self::AppendOnly(_), Self::Dump(dump), Ok(files)) = (self, dump, self.files()) else {
+            return false;
+        };
+        let changed_at = files.iter().filter_map(|path| Some(path.metadata().ok()?.mtime())).max();
+        // Some tools give copies a fixed time, which is then older than the dump at the beginning of the data.
+        let is_plausible = changed_at >= files.first().and_then(|base| saved_at(base));
+        is_plausible && changed_at.is_some() && changed_at < saved_at(dump)
+    }
+
     /// Returns the entries of the data directory that make up this source.
     pub(super) fn entries(&self) -> Vec<PathBuf> {
         Snapshot::of(self.path()).map_or_else(|| vec![self.path().to_owned()], |it| it.existing_files())
@@ -157,6 +169,11 @@ fn open(path: &Path) -> io::Result<File> {
 /// Returns the value of the auxiliary field `name` of a dump.
 pub(super) fn aux_field(dump: &Path, name: &str) -> Option<Vec<u8>> {
     file::aux_field(&read_prefix(dump, AUX_FIELDS_BYTES).ok()?, name)
+}
+
+/// Returns the Unix time, in seconds, at which Redis began to write `dump`.
+fn saved_at(dump: &Path) -> Option<i64> {
+    str::from_utf8(&aux_field(dump, "ctime")?).ok()?.parse().ok()
 }
 
 /// Like `aux_field`, but reads enough of the dump to cover its last auxiliary field, which may be long.
