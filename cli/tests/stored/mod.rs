@@ -2,6 +2,7 @@
 //! directory with each other or with the CLI.
 
 mod adopted;
+mod blocked;
 mod burst;
 mod earlier;
 mod earlier_pair;

@@ -126,4 +126,8 @@ impl Frontend for NodeCore {
     fn has_clients(&self) -> bool {
         self.clients.count() > 0
     }
+
+    fn serve_blocked_clients(&self) {
+        crate::clients::blocking::serve_all(&self.engine, &self.blocking);
+    }
 }

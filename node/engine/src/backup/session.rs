@@ -101,6 +101,11 @@ impl Session<'_> {
             Request::Put(present) => {
                 let restoring = begun(self.restoring.take())?.put(core, present).await?;
                 reply = self.restoring.insert(restoring).progress(core);
+                if reply.done
+                    && let Some(frontend) = core.disk.frontend.upgrade()
+                {
+                    frontend.serve_blocked_clients();
+                }
             }
             Request::Sync(position) => {
                 let synced =

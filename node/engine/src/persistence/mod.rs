@@ -75,6 +75,8 @@ pub trait Frontend: Send + Sync {
     fn import(&self, source: &import::sources::Source) -> Result<(), import::ImportError>;
     /// Whether a client is connected.
     fn has_clients(&self) -> bool;
+    /// Serves the blocked clients from keys that no command has written. Does not wait for that.
+    fn serve_blocked_clients(&self);
 }
 
 #[cfg(test)]

@@ -103,7 +103,7 @@ pub struct Persistence {
     /// The data, the log and the view.
     pub engine: Arc<Engine>,
     pub(super) me: Weak<Self>,
-    pub(super) frontend: Weak<dyn Frontend>,
+    pub(crate) frontend: Weak<dyn Frontend>,
     /// Asks the replicas to fsync immediately.
     pub(super) urge_replicas: fn(&Engine),
     /// The state of RDB dumps.

@@ -77,6 +77,9 @@ impl Services {
             ) -> Result<(), crate::persistence::import::ImportError> {
                 match *self {}
             }
+            fn serve_blocked_clients(&self) {
+                match *self {}
+            }
             fn has_clients(&self) -> bool {
                 match *self {}
             }

@@ -16,7 +16,7 @@ pub mod last_read;
 pub mod readers;
 mod serving;
 
-pub use serving::serve;
+pub use serving::{serve, serve_all};
 
 use self::counts::EndConditions;
 use super::deferred_reply::{Answer, DeferredReply, OnDisconnect};

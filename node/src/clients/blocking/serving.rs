@@ -1,6 +1,6 @@
 //! Serves blocked clients from the keys that a command has just filled.
 
-use super::{Waiter, readers};
+use super::{Blocking, Waiter, readers};
 use crate::clients::deferred_reply::Answer;
 use capstan_node_engine::engine::Engine;
 use capstan_node_engine::engine::offload::Offload;
@@ -12,6 +12,7 @@ use capstan_node_store::object::{Collection, Kind, List, Value};
 use capstan_node_store::waiting::Ready;
 use capstan_node_store::{Access, Data, Locked, StoredEntry, Written};
 use capstan_proto::slot::Slot;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
@@ -40,6 +41,21 @@ pub fn serve(engine: &Arc<Engine>, tenure: Tenure, mut data: Data<'_>) -> Writte
         engine.spawn(serve_across(Arc::clone(engine), ready, target));
     }
     written
+}
+
+/// Starts a task that tries to serve every blocked client, after a restore has replaced the keys.
+pub fn serve_all(engine: &Arc<Engine>, blocking: &Blocking) {
+    let mut keys = BTreeSet::new();
+    for waiter in blocking.waiting.lock().values() {
+        keys.extend(waiter.keys.iter().map(|key| (waiter.db, key.slot, key.key.clone())));
+    }
+    let task_engine = Arc::clone(engine);
+    engine.spawn(async move {
+        for (db, slot, bytes) in keys {
+            let ready = Ready { db, slot, hash: task_engine.lanes.hash(&bytes), bytes };
+            serve_across(Arc::clone(&task_engine), ready, slot).await;
+        }
+    });
 }
 
 /// An answer to send once the lanes are released.
@@ -80,8 +96,8 @@ fn serve_key(data: &mut Data<'_>, ready: &Ready, served: &mut Vec<PendingAnswer>
     }
 }
 
-/// Serves a BLMOVE whose destination is in another lane, which a cluster does not allow. The command that
-/// filled the source has ended, so this write needs its own check of role and lease.
+/// Serves the clients of `ready` with the lane of `target` locked too, as a BLMOVE needs outside a cluster. Whatever
+/// filled the key has ended, so this write needs its own check of role and lease.
 async fn serve_across(engine: Arc<Engine>, ready: Ready, target: Slot) {
     let (ready, offload) = (Arc::new(ready), Offload::of(&engine.env));
     loop {
