@@ -171,3 +171,35 @@ fn compare_says_when_both_sides_are_one_server() {
     assert_eq!(job.compare(&[], 0)["same_server"], true);
     assert_eq!(job.compare(&["--db", "0", "--target-db", "1"], 0)["same_server"], false);
 }
+
+#[test]
+#[ignore = "needs Redis"]
+fn an_older_copy_of_the_state_directory_is_noticed_at_a_key_that_it_cannot_delete() {
+    let [source, target] = [(); 2].map(|()| redis(&[]));
+    let job = Job::new(source.address(), target.address());
+    run(&source, "SET first 1");
+    job.import(&["--once", "--state", "current"]);
+    crate::starts::copy(&job.dir.path().join("current"), &job.dir.path().join("older"));
+    run(&source, "SET second 1");
+    job.import(&["--once", "--state", "current"]);
+    run(&source, "DEL second");
+    let output = job.start(&["--once", "--state", "older"]).exits_with(0);
+    assert!(output.contains("does not list it as imported"), "{output}");
+}
+
+#[test]
+fn functions_that_have_changed_their_libraries_arrive() {
+    let [source, target] = [(); 2].map(|()| capstan_tests::process::capstan_node(&[]).expect("a node"));
+    let job = Job::new(source.address(), target.address());
+    let load = |library: &str, function: &str| {
+        let code = format!("redis.register_function('{function}', function() return '{library}' end)");
+        run(&source, &format!(r##"FUNCTION LOAD "#!lua name={library}\n{code}""##));
+    };
+    for (with_f, with_g) in [("a", "b"), ("b", "a"), ("c", "a")] {
+        run(&source, "FUNCTION FLUSH");
+        load(with_f, "f");
+        load(with_g, "g");
+        job.import(&["--once"]);
+        assert_eq!([run(&target, "FCALL f 0"), run(&target, "FCALL g 0")], [with_f, with_g]);
+    }
+}

@@ -43,7 +43,17 @@ pub(super) async fn copy(shared: &Shared, source: &mut Client, target: &mut Targ
     }
     for node in target.client.layout.serving() {
         let (present, label) = (libraries(&mut target.client, &node).await?, target.client.label(&node));
-        for (name, code) in wanted.iter().filter(|(name, code)| present.get(*name) != Some(code)) {
+        let changed = Vec::from_iter(wanted.iter().filter(|(name, code)| present.get(*name) != Some(code)));
+        // Deletions come first, because a function may have moved to another library, and its name must be free.
+        for (name, code) in &present {
+            let is_outdated = wanted.get(name).is_none_or(|new| new != code && changed.len() > 1);
+            if is_outdated && target.state.owns(Id::of_library(name)) {
+                let command = resp::encode::<&[u8]>(&[b"FUNCTION", b"DELETE", name]);
+                check_reply(target.client.call(&node, 0, &command).await?, "FUNCTION DELETE", &label)?;
+                deleted.extend((!wanted.contains_key(name)).then(|| name.clone()));
+            }
+        }
+        for (name, code) in changed {
             let (id, what) = (Id::of_library(name), format!("the function library {}", name.escape_ascii()));
             if present.contains_key(name)
                 && !target.state.owns(id)
@@ -55,13 +65,6 @@ pub(super) async fn copy(shared: &Shared, source: &mut Client, target: &mut Targ
             target.state.claim(&[id]).await?;
             let command = resp::encode::<&[u8]>(&[b"FUNCTION", b"LOAD", b"REPLACE", code]);
             check_reply(target.client.call(&node, 0, &command).await?, &what, &label)?;
-        }
-        for name in present.keys().filter(|name| !wanted.contains_key(*name)) {
-            if target.state.owns(Id::of_library(name)) {
-                let command = resp::encode::<&[u8]>(&[b"FUNCTION", b"DELETE", name]);
-                check_reply(target.client.call(&node, 0, &command).await?, "FUNCTION DELETE", &label)?;
-                deleted.insert(name.clone());
-            }
         }
     }
     shared.progress.lock().libraries = wanted.len() as u64;

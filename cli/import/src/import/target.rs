@@ -32,6 +32,8 @@ pub(super) struct Target {
     unsupported: u64,
     /// How often the target has refused the mark of BLESS in this run.
     unprotected: u64,
+    /// How many keys `warn_of_unlisted` has found.
+    unlisted: u64,
     /// Whether a key that the import overwrites may be protected at the target, although it is not at the source.
     pub(super) may_have_outdated_marks: bool,
     write_commands: WriteCommands,
@@ -67,6 +69,7 @@ impl Target {
             left_out: HashSet::new(),
             unsupported: 0,
             unprotected: 0,
+            unlisted: 0,
             may_have_outdated_marks: false,
             write_commands,
         })
@@ -80,7 +83,8 @@ impl Target {
     /// different values.
     pub(super) async fn write(&mut self, mut items: Vec<(Key, Option<Dump>)>) -> Result<()> {
         items.iter().filter(|(_, dump)| dump.is_none()).for_each(|(key, _)| self.state.skipped.remove(key));
-        items.retain(|(key, dump)| dump.is_some() || self.owns(key));
+        let unlisted = Vec::from_iter(items.extract_if(.., |(key, dump)| dump.is_none() && !self.owns(key)));
+        self.warn_of_unlisted(&unlisted).await?;
         self.resolve_conflicts(&mut items).await?;
         let new: Vec<Id> =
             items.iter().map(|(key, _)| Id::of_key(key)).filter(|id| !self.state.owns(*id)).collect();
@@ -135,6 +139,28 @@ impl Target {
         progress.written += written;
         progress.deleted += deleted;
         failure.map_or(Ok(()), Err)
+    }
+
+    /// Warns of those `deleted` keys that the target has, although the state directory does not list them. That happens
+    /// if the directory was put back from an older copy.
+    async fn warn_of_unlisted(&mut self, deleted: &[(Key, Option<Dump>)]) -> Result<()> {
+        let options = &self.shared.options;
+        if !self.shared.has_resumed || options.conflict == Conflict::Keep || self.unlisted >= NAMED_MAX {
+            return Ok(());
+        }
+        let names = deleted.iter().map(|(key, _)| (options.selection.target_db(key.db), &*key.name));
+        let exist = self.client.exist(names).await?;
+        for ((key, _), _) in deleted.iter().zip(exist).filter(|(_, exists)| *exists) {
+            self.unlisted += 1;
+            if self.unlisted <= NAMED_MAX {
+                self.shared.notice(format!(
+                    "warning: the source no longer has the key {key}, but the target keeps it, because the state \
+                     directory does not list it as imported. If that directory is an older copy, run FLUSHALL on the \
+                     target, and import again"
+                ));
+            }
+        }
+        Ok(())
     }
 
     /// Sends `items` to the target. Returns the reply to each RESTORE or UNLINK, and a message for each key that was
