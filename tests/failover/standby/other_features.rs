@@ -312,3 +312,19 @@ fn source_that_cannot_call_its_standby_is_still_fenced() {
     pair.standby.run("standby promote --force --yes");
     pair.source.wait_for_role("fenced");
 }
+
+#[test]
+#[ignore = "slow"]
+fn standby_that_has_stopped_following_says_so_in_follow_and_in_its_backups() {
+    let pair = followed(Links::Direct, &[]);
+    let (source, standby) = (pair.source.ports[0], pair.standby.ports[0]);
+    run_all(standby, ["CONFIG SET maxmemory 8mb"]);
+    run_all(source, [format!("SET large {}", "v".repeat(12 << 20))]);
+    until("the standby is full", || {
+        pair.standby.links().iter().any(|link| link["trouble"].to_string().contains("maxmemory"))
+    });
+    let (code, output) = pair.standby.attempt(&format!("standby follow {} --wait 1", local(source)));
+    assert_eq!(code, 3, "{output}");
+    let backup = pair.standby.fleet.path("backup");
+    assert_contains(&pair.standby.run(&format!("backup create {}", backup.display())), "from a standby");
+}

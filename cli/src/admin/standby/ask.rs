@@ -5,6 +5,7 @@ use super::report::{Answers, Report};
 use crate::admin::client::{Inspector, NoAnswer};
 use crate::admin::view::View;
 use crate::output::{Ended, printable};
+use capstan_proto::env::UnixMs;
 use capstan_proto::ids::NodeId;
 use capstan_proto::lineage::Descent;
 use capstan_proto::pairing::Pairing;
@@ -107,6 +108,11 @@ pub(super) async fn answers(inspector: &Inspector, nodes: Vec<NodeId>) -> Answer
 pub(super) async fn report(inspector: &Inspector, view: &View) -> Report {
     let nodes = if view.topology.pairing.is_some() { primaries(view) } else { Vec::new() };
     Report::of(view, &answers(inspector, nodes).await)
+}
+
+/// Returns the time before which this standby has every write of its source, if that is known.
+pub(in crate::admin) async fn complete_before(inspector: &Inspector, view: &View) -> Option<UnixMs> {
+    report(inspector, view).await.complete_before_ms.map(UnixMs)
 }
 
 /// Makes a primary call the cluster at `address`, or the paired one if that is empty. Without a `request`, the

@@ -18,6 +18,8 @@ pub(super) mod side;
 mod stop;
 mod switchover;
 
+pub(super) use ask::complete_before;
+
 use super::client::{Client, connect};
 use super::view::View;
 use super::{change, stale};

@@ -6,13 +6,13 @@
 
 use super::draft::Draft;
 use super::folder::Folder;
-use super::manifest::{Data, Manifest};
+use super::manifest::{Data, Manifest, Standby};
 use super::record;
 use super::summary::print_summary;
 use crate::admin::client::{Client, connect_with_secret};
 use crate::admin::health::unfinished_restore;
 use crate::admin::peer::{self, Peer, Reply, Request, call_all};
-use crate::admin::standby::side::require_copy;
+use crate::admin::standby::{complete_before, side::require_copy};
 use crate::admin::unexplained::Unexplained;
 use crate::admin::view::View;
 use crate::args::options::AdminOptions;
@@ -57,7 +57,7 @@ impl Taken {
     }
 }
 
-/// Takes a backup into `folder`. If it has the keys, records its time in the cluster state.
+/// Takes a backup into `folder`. If it has the keys, records in the cluster state how new they are.
 pub(super) async fn write(
     folder: &Folder,
     contents: Contents,
@@ -68,7 +68,9 @@ pub(super) async fn write(
     let mut client = connect_with_secret(options).await.map_err(failed)?;
     let taken = take(&mut client, contents, options, &mut draft).await.map_err(failed)?;
     draft.finish(&taken.manifest).await?;
-    if let Some(time) = taken.manifest.keys().and_then(|_| crate::time::parse(&taken.manifest.taken)) {
+    if let Some(time) =
+        taken.manifest.keys().and(taken.manifest.complete_before()).and_then(crate::time::parse)
+    {
         record::backup(&mut client, time).await;
     }
     Ok(taken)
@@ -93,7 +95,7 @@ async fn take(
         if tries == 1 {
             warn_if_incomplete(&view, options);
         }
-        let ended = match copy(options, &view, draft).await {
+        let ended = match copy(client, options, &view, draft).await {
             Err(ended) if tries < TRIES_MAX && !draft.has_given_up() => ended,
             taken => return taken,
         };
@@ -126,7 +128,12 @@ fn warn_if_incomplete(view: &View, options: &AdminOptions) {
 }
 
 /// Makes one attempt at a backup, from the primary of each shard that has slots.
-async fn copy(options: &AdminOptions, view: &View, draft: &mut Draft) -> Result<Taken, Ended> {
+async fn copy(
+    client: &mut Client,
+    options: &AdminOptions,
+    view: &View,
+    draft: &mut Draft,
+) -> Result<Taken, Ended> {
     let mut peers = peer::primaries(options, view).await?;
     let mut manifest = Manifest::of(view, RealClock.wall());
     let shards: Vec<_> = manifest.shards.iter_mut().filter(|shard| !shard.slots.is_empty()).collect();
@@ -141,6 +148,10 @@ async fn copy(options: &AdminOptions, view: &View, draft: &mut Draft) -> Result<
     copy_until_caught_up(&mut peers, draft, &mut meter).await?;
     // An upload shares this thread and the network, and would lengthen the pause.
     draft.settle().await?;
+    if view.topology.pairing.as_ref().is_some_and(|pairing| !pairing.role.is_source()) {
+        let complete = complete_before(&client.inspector().await?, view).await;
+        manifest.standby = Some(Standby { complete: complete.map(|time| output::time(time.0)) });
+    }
     let (cut, longest) = cut(&mut peers).await?;
     manifest.taken = output::time(RealClock.wall().0);
     let mut data = copy_until_caught_up(&mut peers, draft, &mut meter).await?;

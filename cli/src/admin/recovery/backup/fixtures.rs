@@ -40,6 +40,7 @@ pub(super) async fn backup_with(
         }],
         until: None,
         lacks_unexplained_keys: false,
+        standby: None,
     };
     change(&mut manifest);
     draft.finish(&manifest).await.expect("the backup is finished");

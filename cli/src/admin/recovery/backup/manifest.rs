@@ -39,6 +39,15 @@ pub(crate) struct Manifest {
     /// Set if a primary held keys in slots of other shards, which the backup lacks.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) lacks_unexplained_keys: bool,
+    /// Set if the cluster was a standby or fenced, so that the backup may lack writes of the other cluster.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) standby: Option<Standby>,
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(super) struct Standby {
+    /// Every write that the source has acknowledged before this time is included. `None` if no such time is known.
+    pub(super) complete: Option<String>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -120,6 +129,16 @@ impl Manifest {
             shards: view.shards().into_iter().map(shard).collect(),
             until: None,
             lacks_unexplained_keys: Unexplained::all(view).next().is_some(),
+            standby: None,
+        }
+    }
+
+    /// Returns the time before which the backup has every acknowledged write, if that is known.
+    pub(super) fn complete_before(&self) -> Option<&str> {
+        match (&self.standby, &self.until) {
+            (Some(standby), _) => standby.complete.as_deref(),
+            (None, Some(until)) => Some(&until.complete),
+            (None, None) => Some(&self.taken),
         }
     }
 
@@ -182,6 +201,15 @@ impl Manifest {
     }
 
     pub(super) fn contents(&self) -> String {
+        let size = self.size();
+        match self.standby.as_ref().map(|standby| &standby.complete) {
+            None => size,
+            Some(Some(time)) => format!("{size}, from a standby with its source's writes before {time}"),
+            Some(None) => format!("{size}, from a standby that may lack any of its source's writes"),
+        }
+    }
+
+    fn size(&self) -> String {
         let shards = output::counted(self.shards.len() as u64, "shard");
         match self.keys() {
             Some(keys) => {
@@ -204,6 +232,16 @@ impl Manifest {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn backup_of_a_standby_is_only_as_new_as_its_copy() {
+        let mut manifest = Manifest::of(&crate::admin::fixtures::well(), UnixMs(0));
+        assert_eq!(manifest.complete_before(), Some(manifest.taken.as_str()));
+        manifest.standby = Some(Standby { complete: Some("noon".to_owned()) });
+        let read = Manifest::read(&manifest.write(0).unwrap()).unwrap();
+        assert_eq!(read.complete_before(), Some("noon"));
+        assert!(read.contents().ends_with("its source's writes before noon"));
+    }
 
     #[test]
     fn backup_has_version_3_only_if_it_has_pinned_keys() {

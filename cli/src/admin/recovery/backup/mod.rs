@@ -27,6 +27,7 @@ mod summary;
 mod unfinished;
 mod until;
 mod users;
+mod wanted;
 
 use crate::args::options::AdminOptions;
 use crate::args::recovery::{BackupArgs, BackupCommand, BackupCreateArgs};

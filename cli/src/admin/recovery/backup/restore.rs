@@ -11,7 +11,7 @@ use super::safety::Safety;
 use super::search_indexes::IndexChanges;
 use super::stored::{self, Reader};
 use super::summary::{check, print_summary};
-use super::{index_builds, libraries, replicas, search_indexes, shape, unfinished, until, users};
+use super::{index_builds, libraries, replicas, search_indexes, shape, unfinished, until, users, wanted};
 use crate::admin::client::{Client, connect_with_secret};
 use crate::admin::peer::{self, ExistingKeys, Peer, Request, call_all, owners, slots_of};
 use crate::admin::standby::side::require_writable;
@@ -128,9 +128,12 @@ fn describe_keys(manifest: &Manifest, keys: u64, replaced: Option<u64>) -> impl 
         replaced.map(|count| format!("all existing keys will be deleted: {}", output::counted(count, "key")));
     let restored =
         format!("the cluster gets the {} of the backup of {}", output::counted(keys, "key"), manifest.taken);
-    let until =
-        manifest.until.iter().map(|it| format!("including every write acknowledged before {}", it.complete));
-    deleted.into_iter().chain([restored]).chain(until)
+    let until = manifest.complete_before().filter(|_| manifest.until.is_some() || manifest.standby.is_some());
+    let until = until.map(|time| format!("including every write acknowledged before {time}"));
+    let lag = manifest.standby.as_ref().map(|_| {
+        "the backup may lack later writes that only the other cluster of the pair has acknowledged".to_owned()
+    });
+    deleted.into_iter().chain([restored]).chain(until).chain(lag)
 }
 
 /// Verifies the backup, and fails if it uses a database that the cluster does not have.
@@ -229,6 +232,9 @@ fn plan(manifest: &Manifest, view: &View, args: &RestoreArgs) -> Result<(Vec<Ver
             descriptions.push(format!("{name} = {value}"));
             requests.push(Verb::SetSetting(v1::Setting { name, value }));
         }
+    }
+    if !args.keep_settings {
+        descriptions.extend(wanted::missing(&manifest.state().unwrap_or_default(), &view.topology));
     }
     let policy = if args.replace { Policy::Replace } else { Policy::Append };
     // Do not restore function libraries with `--until`. The backup that it builds has the libraries of the

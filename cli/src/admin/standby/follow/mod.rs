@@ -25,6 +25,8 @@ use std::time::Duration;
 const LEVEL_POLLS_MAX: usize = 50;
 /// How often the primaries are asked for their trouble during the first copy.
 const TROUBLE_INTERVAL: Duration = Duration::from_secs(3);
+/// How long a standby that has a copy already gets to open its links again.
+const LINKS_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The result of the checks of both clusters.
 struct Checked {
@@ -89,7 +91,7 @@ pub(super) async fn run(mut client: Client, flags: &FollowArgs, args: &StandbyAr
     let view = wait_for_copy(&mut client, &inspector, Duration::from_secs(flags.wait), json).await?;
     if start == Start::Continue {
         // The copy may be old, because a link has ended since.
-        ask::report(&inspector, &view).await.problems().iter().for_each(|problem| lines.print(problem));
+        wait_for_links(&inspector, &view, Duration::from_secs(flags.wait).min(LINKS_TIMEOUT)).await?;
     }
     let said = match start {
         Start::AcceptLoss => {
@@ -164,6 +166,27 @@ async fn accept(inspector: &Inspector, view: &View, address: &str) -> Result<Pee
     match is_accepted {
         true => Ok(source),
         false => Err(Ended::refused(format!("the source has not accepted this standby: {}", source.failure))),
+    }
+}
+
+/// Waits until nothing keeps the standby from following. Fails with the reasons after `limit`.
+async fn wait_for_links(inspector: &Inspector, view: &View, limit: Duration) -> Result<(), Ended> {
+    let clock = Env::real().clock;
+    let deadline = clock.boot().after(limit);
+    loop {
+        let report = ask::report(inspector, view).await;
+        if let Some(stop) = report.stop {
+            return Err(Ended::refused(stop.with_advice()));
+        }
+        let problems = report.problems();
+        if problems.is_empty() {
+            return Ok(());
+        }
+        if clock.boot() >= deadline {
+            let message = format!("the standby has a copy, but does not follow yet: {}", problems.join("; "));
+            return Err(Ended::Failure { code: Code::Unknown, message });
+        }
+        tokio::time::sleep(view.poll_delay(POLL_INTERVAL)).await;
     }
 }
 

@@ -15,7 +15,7 @@ mod timeline;
 
 use super::draft::Draft;
 use super::folder::Folder;
-use super::manifest::{Data, Manifest, Shard, Tally, Until};
+use super::manifest::{Data, Manifest, Shard, Standby, Tally, Until};
 use super::stored::{self, Reader};
 use crate::admin::peer::{LogRecord, Peer, Request, each_record};
 use crate::admin::view::View;
@@ -147,7 +147,10 @@ impl<'a> BackupBuilder<'a> {
             logs.iter().filter(|log| log.timeline.covers_target()).map(|log| log.timeline.complete).min();
         let until =
             Until { from: self.base.taken.clone(), complete: output::time(complete.unwrap_or_default().0) };
-        let mut manifest = Manifest { until: Some(until), ..Manifest::of(self.view, self.until) };
+        let standby = self
+            .may_have_followed()
+            .then(|| Standby { complete: self.base.complete_before().map(str::to_owned) });
+        let mut manifest = Manifest { until: Some(until), standby, ..Manifest::of(self.view, self.until) };
         manifest.shards.iter_mut().zip(shares).for_each(|(shard, slots)| shard.slots = slots);
         let sources = Vec::from_iter(
             manifest.shards.iter_mut().zip(&logs).filter(|(shard, _)| !shard.slots.is_empty()),
@@ -227,6 +230,17 @@ impl<'a> BackupBuilder<'a> {
             ));
         }
         Ok(EpochStarts(reply.epochs))
+    }
+
+    /// Returns whether the cluster may have been a standby between the base backup and the time to restore. Its WAL does
+    /// not say how far it was behind its source.
+    fn may_have_followed(&self) -> bool {
+        let (base, present) = (self.base.state().unwrap_or_default(), self.view.topology.pairing.as_deref());
+        match (base.pairing.as_deref(), present) {
+            (Some(base), _) if !base.role.is_source() => true,
+            (Some(base), Some(present)) => base.generation != present.generation || !present.role.is_source(),
+            (_, present) => present.is_some_and(|present| !present.role.is_source()),
+        }
     }
 
     fn taken(&self) -> UnixMs {
