@@ -228,6 +228,12 @@ impl<'a> AnyChange<'a> {
         self.data_type.operations.wakes_readers(self)
     }
 
+    /// See [`DataType::begins_derived_changes`].
+    #[must_use]
+    pub fn begins_derived_changes(self) -> bool {
+        self.data_type.operations.begins_derived_changes(self)
+    }
+
     /// See [`DataType::event`].
     #[must_use]
     pub fn event(self) -> Option<&'static str> {
@@ -264,6 +270,7 @@ pub trait Operations: Sync {
     fn commands(&self, change: AnyChange<'_>, key: &[u8], send: SendCommand<'_>) -> Result<(), NoCommand>;
     fn event(&self, change: AnyChange<'_>) -> Option<&'static str>;
     fn wakes_readers(&self, change: AnyChange<'_>) -> bool;
+    fn begins_derived_changes(&self, change: AnyChange<'_>) -> bool;
     fn links<'a>(&self, value: AnyStored<'a>, each: &mut dyn FnMut(&'a [u8]));
     fn follow_rename(&self, data: &mut Data<'_>, from: &[u8], to: Key<'_>) -> Outcome;
     fn labels<'a>(&self, value: AnyStored<'a>, each: &mut dyn FnMut(Label<'a>));
@@ -368,6 +375,10 @@ impl<T: DataType> Operations for OperationsOf<T> {
 
     fn wakes_readers(&self, change: AnyChange<'_>) -> bool {
         T::decode(change.op, change.bytes).is_some_and(T::wakes_readers)
+    }
+
+    fn begins_derived_changes(&self, change: AnyChange<'_>) -> bool {
+        T::decode(change.op, change.bytes).is_some_and(T::begins_derived_changes)
     }
 
     fn links<'a>(&self, value: AnyStored<'a>, each: &mut dyn FnMut(&'a [u8])) {

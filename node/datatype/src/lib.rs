@@ -170,6 +170,12 @@ pub trait DataType: Clone + Debug + Send + Sync + 'static {
         false
     }
 
+    /// Returns whether `change` says that the key's next changes follow from a change of a linked key. A Redis replica
+    /// derives such changes by itself, so it must get them after that change, in order to correct its own results.
+    fn begins_derived_changes(_: Self::Change<'_>) -> bool {
+        false
+    }
+
     /// Calls `each` with the names of the keys to which the value has a link. They are in the value's database.
     ///
     /// A link counts only while the value at its other end has a link back, so deleting, replacing or evicting a key

@@ -152,3 +152,27 @@ fn follower_that_cannot_load_its_file_is_told_why_when_it_reconnects() {
     run(&mut writer, "CONFIG SET follower-modules yes");
     assert!(answer().starts_with("+FULLRESYNC "));
 }
+
+#[test]
+fn follower_gets_a_sample_before_the_bucket_that_it_changes() {
+    let node = capstan_node(&["--follower-modules", "yes"]).expect("the node starts");
+    let mut writer = node.connect().expect("the node listens");
+    // The keys of some of these rules are in lanes of either order.
+    let rules = Vec::from_iter((0..16).map(|number| [format!("raw{number}"), format!("sums{number}")]));
+    for [source, destination] in &rules {
+        run(&mut writer, &format!("TS.ADD {source} 15 1"));
+        run(&mut writer, &format!("TS.CREATE {destination}"));
+        run(&mut writer, &format!("TS.CREATERULE {source} {destination} AGGREGATION sum 10"));
+    }
+    let (mut feed, _) = full_sync(&node);
+    for [source, destination] in &rules {
+        run(&mut writer, &format!("TS.ADD {source} 5 1"));
+        let mut changed_keys = Vec::new();
+        while changed_keys.len() < 2 {
+            let command = feed.value().expect("a command");
+            let words = Vec::from_iter(command.items().expect("an array").iter().filter_map(Value::text));
+            changed_keys.extend((words[0] == "TS.ADD").then(|| words[1].clone()));
+        }
+        assert_eq!(changed_keys, [source.as_str(), destination.as_str()]);
+    }
+}

@@ -12,6 +12,7 @@
 //! stays proportional to that of the effect.
 
 mod collections;
+mod deferred;
 mod output;
 mod streams;
 
@@ -23,6 +24,7 @@ use crate::registered::Registered;
 use crate::{Change, Effect, Entry, NodeWide};
 use capstan_node_datatype::Descriptor;
 use capstan_node_datatype::erased::AnyChange;
+use deferred::Deferred;
 use output::{Output, decimal};
 
 /// An effect that cannot be sent to the replica, which then needs a full sync.
@@ -76,6 +78,7 @@ pub struct CommandWriter {
     /// A stream or a value of a registered type that the last effects have begun to store as a whole. It is
     /// sent by RESTORE, which alone keeps all its details.
     rebuilding: Option<Entry>,
+    deferred: Deferred,
 }
 
 impl CommandWriter {
@@ -85,7 +88,14 @@ impl CommandWriter {
         let mut out = Output::default();
         out.knows_all_commands = follower == Follower::CapstanImport;
         let placeholder = format!("capstan-{:016x}{:016x}", random[0], random[1]);
-        Self { out, follower, placeholder, hasher: Hasher::seeded(random[0]), rebuilding: None }
+        Self {
+            out,
+            follower,
+            placeholder,
+            hasher: Hasher::seeded(random[0]),
+            rebuilding: None,
+            deferred: Deferred::default(),
+        }
     }
 
     /// Returns the size of the current batch's commands that have not been taken yet.
@@ -106,6 +116,16 @@ impl CommandWriter {
         }
         self.finish_rebuilding();
         self.out.select(effect.db);
+        if let Change::Key(KeyChange::Rename { to }) = effect.change {
+            self.deferred.release(effect.db, to, &mut self.out);
+        }
+        match effect.change {
+            Change::Registered(change) if change.begins_derived_changes() => {
+                self.deferred.begin(effect.db, effect.key)
+            }
+            Change::Registered(_) => {}
+            _ => self.deferred.release(effect.db, effect.key, &mut self.out),
+        }
         self.change(effect.db, effect.key, effect.change)
     }
 
@@ -118,17 +138,20 @@ impl CommandWriter {
             Change::List(change) => collections::list(out, key, change, placeholder),
             Change::Set(change) => collections::set(out, key, change),
             Change::Zset(change) => collections::zset(out, key, change),
-            Change::Registered(change) => return self.registered(key, change),
+            Change::Registered(change) => return self.registered(db, key, change),
             Change::Stream(change) => streams::write(out, key, change, placeholder),
         }
         Ok(())
     }
 
-    fn registered(&mut self, key: &[u8], change: AnyChange<'_>) -> Result<(), Untranslatable> {
+    fn registered(&mut self, db: u8, key: &[u8], change: AnyChange<'_>) -> Result<(), Untranslatable> {
         let (out, data_type) = (&mut self.out, change.data_type);
         self.follower.check_module(data_type)?;
-        let mut send = |words: &[&[u8]]| {
-            if data_type.module().is_some() { out.command(words) } else { out.newer_command(words) }
+        let mut deferred = self.deferred.commands_of(db, key);
+        let mut send = |words: &[&[u8]]| match &mut deferred {
+            Some(commands) => commands.push(words.iter().map(|word| word.to_vec()).collect()),
+            None if data_type.module().is_some() => out.command(words),
+            None => out.newer_command(words),
         };
         match change.commands(key, &mut send) {
             Ok(()) => {}
@@ -196,6 +219,7 @@ impl CommandWriter {
     /// Adds the command for `change` to the current batch.
     pub fn node_wide(&mut self, change: NodeWide) {
         self.finish_rebuilding();
+        self.deferred.release_all(&mut self.out);
         match change {
             NodeWide::FlushAll => self.out.command(&[b"FLUSHALL", b"ASYNC"]),
             NodeWide::FlushDb(db) => {
@@ -216,6 +240,7 @@ impl CommandWriter {
     /// Appends the current batch to `stream`, as a transaction if it has several commands.
     pub fn end_batch(&mut self, stream: &mut Vec<u8>) {
         self.finish_rebuilding();
+        self.deferred.release_all(&mut self.out);
         self.out.end_batch(stream);
     }
 }

@@ -158,6 +158,10 @@ impl DataType for Series {
         matches!(change, Change::Put { .. } | Change::PutAll(_))
     }
 
+    fn begins_derived_changes(change: Change<'_>) -> bool {
+        matches!(change, Change::Touch)
+    }
+
     fn links<'a>(series: Self::View<'a>, each: &mut dyn FnMut(&'a [u8])) {
         if let Some(links) = series.and_then(|series| series.links.as_deref()) {
             links.names().for_each(each);
