@@ -353,3 +353,11 @@ fn a_dump_is_loaded_instead_of_append_only_files_that_redis_has_stopped_writing(
     let node = capstan_node_in(redis.dir(), &[]).expect("it starts");
     assert_eq!(ask(node.address(), "GET a; EXISTS gone"), "$3\r\nnew;:0");
 }
+
+#[test]
+fn append_only_files_without_their_directory_stop_the_start() {
+    let dir = tempfile::tempdir().expect("a directory");
+    std::fs::write(dir.path().join("appendonly.aof.manifest"), "").expect("a file");
+    let refusal = capstan_node_in(dir.path(), &[]).map(drop).expect_err("it does not start").to_string();
+    assert!(refusal.contains("subdirectory named appendonlydir"), "{refusal}");
+}

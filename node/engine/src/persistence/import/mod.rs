@@ -53,6 +53,11 @@ pub enum ImportError {
     /// There are both files of another server and a Capstan dump, and it is unknown which is newer.
     #[error("both {0} and {1} may be the data: take one of the two away")]
     Either(PathBuf, PathBuf),
+    /// The files of Redis' append-only directory were copied without that directory.
+    #[error(
+        "{0} and the files that it lists are read only in a subdirectory named appendonlydir: move them there, or take them away"
+    )]
+    LooseManifest(PathBuf),
     /// `dbfilename` names no file, and the directory has a snapshot of Dragonfly under another name.
     #[error(
         "{0} does not exist, but the snapshot {1} does: drop --dbfilename to load the newest snapshot, name this one with it, or take its files away to start without its data"
@@ -151,6 +156,11 @@ pub(crate) fn read(
     let mut all = Source::all(dump.clone());
     let outdated = take_outdated_snapshots(&mut all, &dump, own);
     check_snapshot_name(&all, &dump)?;
+    let has_other_data = matches!(own, WalContents::Empty | WalContents::Keys)
+        || all.iter().any(|source| !matches!(source, Source::Dump(_)));
+    if !has_other_data && let Some(manifest) = dump.parent().and_then(sources::loose_manifest) {
+        return Err(ImportError::LooseManifest(manifest));
+    }
     if own == WalContents::Off {
         // Redis leaves its append-only files behind when it is switched to dumps.
         let named = Source::Dump(dump.clone());

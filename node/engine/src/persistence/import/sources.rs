@@ -94,10 +94,11 @@ impl Source {
         let (Self::AppendOnly(_), Self::Dump(dump), Ok(files)) = (self, dump, self.files()) else {
             return false;
         };
-        let changed_at = files.iter().filter_map(|path| Some(path.metadata().ok()?.mtime())).max();
-        // Some tools give copies a fixed time, which is then older than the dump at the beginning of the data.
-        let is_plausible = changed_at >= files.first().and_then(|base| saved_at(base));
-        is_plausible && changed_at.is_some() && changed_at < saved_at(dump)
+        let changed_at = |path: &PathBuf| Some(path.metadata().ok()?.mtime());
+        let Some(saved_at) = saved_at(dump) else { return false };
+        // Some tools give all copies a fixed time. The dump then seems to have changed before it was saved.
+        changed_at(dump) >= Some(saved_at)
+            && files.iter().all(|path| changed_at(path).is_some_and(|time| time < saved_at))
     }
 
     /// Returns the entries of the data directory that make up this source.
@@ -189,6 +190,11 @@ pub(super) fn read_prefix(path: &Path, bytes_max: u64) -> io::Result<Vec<u8>> {
 /// Returns the sorted names of all entries of `dir`.
 pub(crate) fn names(dir: &Path) -> io::Result<BTreeSet<String>> {
     std::fs::read_dir(dir)?.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect()
+}
+
+/// Returns the manifest of append-only files that lie directly in `dir`, if there is one.
+pub(super) fn loose_manifest(dir: &Path) -> Option<PathBuf> {
+    names(dir).ok()?.into_iter().find(|name| name.ends_with(".aof.manifest")).map(|name| dir.join(name))
 }
 
 /// Returns the files of an append-only directory in load order.
