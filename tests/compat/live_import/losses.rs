@@ -189,7 +189,7 @@ fn an_older_copy_of_the_state_directory_is_noticed_at_a_key_that_it_cannot_delet
 
 #[test]
 fn functions_that_have_changed_their_libraries_arrive() {
-    let [source, target] = [(); 2].map(|()| capstan_tests::process::capstan_node(&[]).expect("a node"));
+    let [source, target] = [(); 2].map(|()| capstan_node(&[]).expect("a node"));
     let job = Job::new(source.address(), target.address());
     let load = |library: &str, function: &str| {
         let code = format!("redis.register_function('{function}', function() return '{library}' end)");
@@ -202,4 +202,32 @@ fn functions_that_have_changed_their_libraries_arrive() {
         job.import(&["--once"]);
         assert_eq!([run(&target, "FCALL f 0"), run(&target, "FCALL g 0")], [with_f, with_g]);
     }
+}
+
+#[test]
+fn a_deleted_key_that_returns_when_the_target_loses_writes_is_deleted_again() {
+    let [source, target] = [(); 2].map(|()| capstan_node(&[]).expect("a node"));
+    let job = Job::new(source.address(), target.address());
+    run(&source, "MSET kept 1 deleted 1");
+    job.import(&["--once"]);
+    run(&source, "DEL deleted");
+    job.import(&["--once"]);
+    // A flush makes the import distrust the target, as a restart does.
+    run(&target, "FLUSHALL; MSET kept 1 deleted 1");
+    job.import(&["--once", "--allow-target-writes"]);
+    job.compare(&[], 0);
+}
+
+#[test]
+#[ignore = "needs Redis"]
+fn an_import_that_is_repeated_after_a_cutover_copies_all_keys_again() {
+    let (source, target) = (redis(&[]), capstan_node(&[]).expect("a node"));
+    let job = Job::new(source.address(), target.address());
+    run(&source, "MSET changed 1 deleted 1");
+    job.import(&[&CUTOVER[..], &["--state", "state"]].concat());
+    run(&target, "SET changed 2; DEL deleted");
+    run(&source, "CLIENT UNPAUSE");
+    std::fs::remove_file(job.dir.path().join("state/finished")).expect("the cutover is recorded");
+    job.import(&["--once", "--state", "state", "--allow-target-writes"]);
+    job.compare(&[], 0);
 }

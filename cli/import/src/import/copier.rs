@@ -231,7 +231,7 @@ impl Copier {
                     self.shared.progress.lock().read += keys.len() as u64;
                     keys.retain(|key| slots.contains(&Slot::of_key(&key.name)));
                     self.copy(&keys, false).await?;
-                    if !has_met_series && self.series.was_any_dumped(&keys) {
+                    if !has_met_series && self.series.has_dumped_series_among(&keys) {
                         has_met_series = true;
                         self.scan_rules(slots).await?;
                         // This page was copied before its rules were known.

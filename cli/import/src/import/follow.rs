@@ -9,7 +9,6 @@ use super::copier::Copier;
 use super::state::Checkpoint;
 use super::{Cutover, Event, Phase, Until, head, unconfirmed};
 use crate::client::Retries;
-use crate::layout::Layout;
 use crate::selection::Key;
 use crate::{Error, Result, now, resp};
 use capstan_proto::env::BootInstant;
@@ -32,8 +31,8 @@ const UNCONFIRMED_MAX: usize = 1_000_000;
 /// when one takes less than `QUICK_ROUND`.
 const APPROACH_ROUNDS: usize = 20;
 const QUICK_ROUND: Duration = Duration::from_millis(20);
-const UNPAUSE_WARNING: &str = "warning: the import has sent CLIENT UNPAUSE, which also ends the pause of an earlier \
-                               cutover from this source";
+const FORGOTTEN_WARNING: &str = "warning: the import has deleted more keys than it remembers, and the target may have \
+                                 brought some back; run `capstan compare` before you switch";
 
 pub(super) struct Follower {
     pub(super) copier: Copier,
@@ -206,6 +205,9 @@ impl Follower {
         if has_lost {
             let notice = "a primary of the target was restarted, replaced or flushed, and may have lost writes; copying all keys again";
             self.copier.shared.notice(notice.into());
+            if !self.copier.target.state.reclaim_released().await? {
+                self.copier.shared.notice(FORGOTTEN_WARNING.into());
+            }
             self.is_all_unconfirmed = true;
             // Stop expecting the replayed commands in the target's write counts: a lost primary will never
             // report them.
@@ -384,30 +386,6 @@ impl Follower {
             Err(Error::Unavailable(_)) => return Ok(None),
             other => other?,
         }
-        if !(self.drain(cutover, &layout).await? && is_in_time()) {
-            return Ok(None);
-        }
-        let held = match self.pause(cutover.hold).await {
-            Ok(()) if is_in_time() => Ok(true),
-            // The first CLIENT PAUSE may have expired before this second one began, and let a write through.
-            Ok(()) => self.drain(cutover, &layout).await,
-            Err(Error::Unavailable(_)) => Ok(false),
-            Err(error) => Err(error),
-        };
-        let held = match held {
-            Ok(true) => self.copier.target.state.finish().await.map(|()| true),
-            failed => failed,
-        };
-        if held != Ok(true) {
-            self.unpause().await?;
-            self.copier.shared.notice(UNPAUSE_WARNING.into());
-        }
-        Ok(held?.then(|| now().since(began)))
-    }
-
-    /// Copies the last writes of the paused source. Returns whether the target has them all, and the source still has
-    /// the primaries of `layout`.
-    async fn drain(&mut self, cutover: Cutover, layout: &Layout) -> Result<bool> {
         let is_complete = self.round(cutover.max_pause).await?;
         if is_complete {
             self.copy_pending_streams(self.pending_streams.clone().unwrap_or_default()).await?;
@@ -415,7 +393,31 @@ impl Follower {
         let is_drained =
             is_complete && !self.copier.target.runs_with_retry(&self.checkpoint.target_runs).await?.1;
         self.copier.check_memory().await?;
-        Ok(is_drained && self.copier.source.layout.primaries == layout.primaries)
+        let same_primaries = self.copier.source.layout.primaries == layout.primaries;
+        if !(is_drained && same_primaries && is_in_time()) {
+            return Ok(None);
+        }
+        let held = match self.pause(cutover.hold).await {
+            // Check the time again: had the first CLIENT PAUSE expired before this second one began, a write
+            // could have slipped through.
+            Ok(()) if is_in_time() => self.copier.target.state.finish().await.map(|()| true),
+            Ok(()) | Err(Error::Unavailable(_)) => Ok(false),
+            Err(error) => Err(error),
+        };
+        if held != Ok(true) {
+            self.unpause().await?;
+        }
+        let paused = held?.then(|| now().since(began));
+        if paused.is_some() {
+            // Clients will now change the target, so an operator who repeats the import needs a new snapshot.
+            self.checkpoint.positions.clear();
+            if let Err(error) = self.end().await {
+                self.copier
+                    .shared
+                    .notice(format!("warning: {error}. Empty the target before you import again"));
+            }
+        }
+        Ok(paused)
     }
 
     async fn pause(&mut self, time: Duration) -> Result<()> {

@@ -43,17 +43,16 @@ pub(super) async fn copy(shared: &Shared, source: &mut Client, target: &mut Targ
     }
     for node in target.client.layout.serving() {
         let (present, label) = (libraries(&mut target.client, &node).await?, target.client.label(&node));
-        let changed = Vec::from_iter(wanted.iter().filter(|(name, code)| present.get(*name) != Some(code)));
         // Deletions come first, because a function may have moved to another library, and its name must be free.
-        for (name, code) in &present {
-            let is_outdated = wanted.get(name).is_none_or(|new| new != code && changed.len() > 1);
-            if is_outdated && target.state.owns(Id::of_library(name)) {
-                let command = resp::encode::<&[u8]>(&[b"FUNCTION", b"DELETE", name]);
-                check_reply(target.client.call(&node, 0, &command).await?, "FUNCTION DELETE", &label)?;
-                deleted.extend((!wanted.contains_key(name)).then(|| name.clone()));
+        for name in present.keys().filter(|name| !wanted.contains_key(*name)) {
+            if target.state.owns(Id::of_library(name)) {
+                delete(&mut target.client, &node, name).await?;
+                deleted.insert(name.clone());
             }
         }
-        for (name, code) in changed {
+        let mut changed =
+            Vec::from_iter(wanted.iter().filter(|(name, code)| present.get(*name) != Some(code)));
+        while let Some((name, code)) = changed.pop() {
             let (id, what) = (Id::of_library(name), format!("the function library {}", name.escape_ascii()));
             if present.contains_key(name)
                 && !target.state.owns(id)
@@ -64,9 +63,27 @@ pub(super) async fn copy(shared: &Shared, source: &mut Client, target: &mut Targ
             }
             target.state.claim(&[id]).await?;
             let command = resp::encode::<&[u8]>(&[b"FUNCTION", b"LOAD", b"REPLACE", code]);
-            check_reply(target.client.call(&node, 0, &command).await?, &what, &label)?;
+            let mut reply = target.client.call(&node, 0, &command).await?;
+            if matches!(&reply, Reply::Error(why) if why.contains("already exists")) {
+                // The function is still in a library that waits for its new code.
+                for (waiting, _) in changed.iter().filter(|(name, _)| present.contains_key(*name)) {
+                    if target.state.owns(Id::of_library(waiting)) {
+                        delete(&mut target.client, &node, waiting).await?;
+                    }
+                }
+                reply = target.client.call(&node, 0, &command).await?;
+            }
+            check_reply(reply, &what, &label)?;
         }
     }
     shared.progress.lock().libraries = wanted.len() as u64;
     target.state.release(&Vec::from_iter(deleted.iter().map(|name| Id::of_library(name)))).await
+}
+
+/// Deletes the library `name` on `node`, if it is still there.
+async fn delete(client: &mut Client, node: &str, name: &[u8]) -> Result<()> {
+    match client.call(node, 0, &resp::encode::<&[u8]>(&[b"FUNCTION", b"DELETE", name])).await? {
+        Reply::Error(why) if why.contains("Library not found") => Ok(()),
+        reply => check_reply(reply, "FUNCTION DELETE", &client.label(node)).map(drop),
+    }
 }

@@ -14,7 +14,7 @@ use crate::id::Id;
 use crate::{Error, Result, Selection};
 use capstan_proto::env::{Random, RealRandom};
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet, VecDeque};
 use std::hash::Hash;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
@@ -31,7 +31,9 @@ const CLAIM: u8 = b'+';
 const RELEASE: u8 = b'-';
 /// The file `owned` is compacted when it has this many more records than twice the number of keys that it
 /// lists.
-const SLACK_RECORDS: usize = 1 << 20;
+const SLACK_RECORDS: usize = 2 * RELEASED_MAX;
+/// Maximum number of deleted keys that the import remembers.
+const RELEASED_MAX: usize = 1 << 20;
 
 /// The saved progress of an import, from which it resumes: the content of `state.json`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -91,6 +93,8 @@ pub(super) type Runs = BTreeMap<String, Run>;
 pub(super) struct State {
     dir: PathBuf,
     owned: HashSet<Id>,
+    /// What the import has deleted most recently, oldest first. A target that loses writes may have it again.
+    released: VecDeque<Id>,
     /// The key hashes from a file `owned` of format 1, until `upgrade.rs` has converted it. `claim` must not
     /// be called before that.
     old_hashes: Option<Arc<HashSet<u64>>>,
@@ -153,10 +157,10 @@ fn records<'a>(kind: u8, ids: impl IntoIterator<Item = &'a Id>) -> Vec<u8> {
     ids.into_iter().flat_map(|id| std::iter::once(kind).chain(id.0)).collect()
 }
 
-/// Replaces the file `owned` with one claim for each of `ids`.
-async fn rewrite(path: &Path, ids: &HashSet<Id>) -> Result<tokio::fs::File> {
-    let mut content = records(CLAIM, ids);
-    content.splice(..0, HEADER.iter().copied());
+/// Replaces the file `owned` with one record for each of `released` and `owned`.
+async fn rewrite(path: &Path, released: &VecDeque<Id>, owned: &HashSet<Id>) -> Result<tokio::fs::File> {
+    let mut content = records(CLAIM, owned);
+    content.splice(..0, HEADER.iter().copied().chain(records(RELEASE, released)));
     replace(path, &content).await
 }
 
@@ -176,6 +180,24 @@ fn claimed<const N: usize, T: Eq + Hash>(records: &[u8], id: fn([u8; N]) -> T) -
         };
     }
     Some(ids)
+}
+
+/// Returns the ids of the last releases among the `records` of the file `owned`, oldest first.
+fn last_released(records: &[u8]) -> VecDeque<Id> {
+    let written = records.as_chunks::<{ size_of::<Id>() + 1 }>().0.iter().take_while(|record| record[0] != 0);
+    let releases = written.filter(|record| record[0] == RELEASE);
+    let mut released = VecDeque::new();
+    remember(&mut released, releases.filter_map(|record| record.last_chunk().copied().map(Id)));
+    released
+}
+
+fn remember(released: &mut VecDeque<Id>, ids: impl Iterator<Item = Id>) {
+    for id in ids {
+        if released.len() == RELEASED_MAX {
+            released.pop_front();
+        }
+        released.push_back(id);
+    }
 }
 
 /// Creates and locks the directory, and deletes the snapshots of an earlier run. Blocking.
@@ -230,19 +252,20 @@ impl State {
             Some(records) => (claimed(records, Id), Some(HashSet::new())),
             None => (Some(HashSet::new()), claimed(&bytes, u64::from_le_bytes)),
         };
+        let released = bytes.strip_prefix(HEADER).map(last_released).unwrap_or_default();
         drop(bytes);
         let (owned, old_hashes) = owned.zip(old_hashes).ok_or_else(|| damaged(&path))?;
         let old_hashes = (!old_hashes.is_empty()).then(|| Arc::new(old_hashes));
         let journal = match old_hashes {
             // Opened for reading, so that no record of the new format can be appended.
             Some(_) => tokio::fs::File::open(&path).await.map_err(|why| failed("read", &path, &why))?,
-            None => rewrite(&path, &owned).await?,
+            None => rewrite(&path, &released, &owned).await?,
         };
         let path = dir.join(skipped::FILE);
         let skipped =
             Skipped::decode(&read(&path).await?.unwrap_or_default()).ok_or_else(|| damaged(&path))?;
         let (dir, records) = (dir.to_owned(), owned.len());
-        Ok((Self { dir, owned, old_hashes, skipped, journal, records, _lock: lock }, checkpoint))
+        Ok((Self { dir, owned, released, old_hashes, skipped, journal, records, _lock: lock }, checkpoint))
     }
 
     /// Returns the hashes of the imported keys if the state directory has format 1 and has not been converted
@@ -253,7 +276,7 @@ impl State {
 
     /// Completes the conversion from format 1: replaces the recorded hashes with the ids in `owned`.
     pub(super) async fn replace_old_hashes(&mut self, owned: HashSet<Id>) -> Result<()> {
-        self.journal = rewrite(&self.dir.join("owned"), &owned).await?;
+        self.journal = rewrite(&self.dir.join("owned"), &self.released, &owned).await?;
         (self.records, self.owned, self.old_hashes) = (owned.len(), owned, None);
         Ok(())
     }
@@ -298,7 +321,15 @@ impl State {
     /// Records that the import no longer owns `ids`. Call this after the keys are deleted.
     pub(super) async fn release(&mut self, ids: &[Id]) -> Result<()> {
         ids.iter().for_each(|id| _ = self.owned.remove(id));
+        remember(&mut self.released, ids.iter().copied());
         self.append(RELEASE, ids).await
+    }
+
+    /// Takes back what the import has deleted, so that it deletes that again if the target has lost the deletion. Returns
+    /// whether the import has remembered all of it.
+    pub(super) async fn reclaim_released(&mut self) -> Result<bool> {
+        let released = Vec::from(std::mem::take(&mut self.released));
+        self.claim(&released).await.map(|()| released.len() < RELEASED_MAX)
     }
 
     async fn append(&mut self, kind: u8, ids: &[Id]) -> Result<()> {
@@ -315,7 +346,7 @@ impl State {
     pub(super) async fn save(&mut self, checkpoint: &Checkpoint) -> Result<()> {
         let path = self.dir.join("owned");
         if self.records > 2 * self.owned.len() + SLACK_RECORDS {
-            self.journal = rewrite(&path, &self.owned).await?;
+            self.journal = rewrite(&path, &self.released, &self.owned).await?;
             self.records = self.owned.len();
         }
         self.journal.sync_data().await.map_err(|why| failed("write", &path, &why))?;

@@ -155,8 +155,8 @@ impl Target {
             if self.unlisted <= NAMED_MAX {
                 self.shared.notice(format!(
                     "warning: the source no longer has the key {key}, but the target keeps it, because the state \
-                     directory does not list it as imported. If that directory is an older copy, run FLUSHALL on the \
-                     target, and import again"
+                     directory does not list it as imported. If that directory is an older copy, `capstan compare` \
+                     lists the keys to delete"
                 ));
             }
         }

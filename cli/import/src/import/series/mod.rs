@@ -81,7 +81,7 @@ impl Series {
     }
 
     /// Returns whether this round has copied or deleted one of `keys` that is a series, or was one.
-    pub(super) fn was_any_dumped(&self, keys: &[Key]) -> bool {
+    pub(super) fn has_dumped_series_among(&self, keys: &[Key]) -> bool {
         keys.iter().any(|key| self.unlinked.contains(key))
     }
 
