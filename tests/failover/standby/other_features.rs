@@ -326,5 +326,5 @@ fn standby_that_has_stopped_following_says_so_in_follow_and_in_its_backups() {
     let (code, output) = pair.standby.attempt(&format!("standby follow {} --wait 1", local(source)));
     assert_eq!(code, 3, "{output}");
     let backup = pair.standby.fleet.path("backup");
-    assert_contains(&pair.standby.run(&format!("backup create {}", backup.display())), "from a standby");
+    assert_contains(&pair.standby.run(&format!("backup create {}", backup.display())), "of a paired cluster");
 }

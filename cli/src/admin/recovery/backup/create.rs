@@ -68,10 +68,13 @@ pub(super) async fn write(
     let mut client = connect_with_secret(options).await.map_err(failed)?;
     let taken = take(&mut client, contents, options, &mut draft).await.map_err(failed)?;
     draft.finish(&taken.manifest).await?;
-    if let Some(time) =
-        taken.manifest.keys().and(taken.manifest.complete_before()).and_then(crate::time::parse)
-    {
-        record::backup(&mut client, time).await;
+    match taken.manifest.complete_before().and_then(crate::time::parse) {
+        _ if contents == Contents::Topology => {}
+        Some(time) => record::backup(&mut client, time).await,
+        None => logging::error(
+            "warning: `capstan check` will not count this backup, because it is unknown which writes of the other \
+             cluster it has: see `capstan standby`",
+        ),
     }
     Ok(taken)
 }

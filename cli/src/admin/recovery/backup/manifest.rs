@@ -39,7 +39,7 @@ pub(crate) struct Manifest {
     /// Set if a primary held keys in slots of other shards, which the backup lacks.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) lacks_unexplained_keys: bool,
-    /// Set if the cluster was a standby or fenced, so that the backup may lack writes of the other cluster.
+    /// Set if the cluster may have been a standby or fenced, so that the backup may lack writes of the other cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) standby: Option<Standby>,
 }
@@ -137,6 +137,8 @@ impl Manifest {
     pub(super) fn complete_before(&self) -> Option<&str> {
         match (&self.standby, &self.until) {
             (Some(standby), _) => standby.complete.as_deref(),
+            // Release 0.6 did not record how far a standby was behind.
+            (None, None) if self.is_of_follower() => None,
             (None, Some(until)) => Some(&until.complete),
             (None, None) => Some(&self.taken),
         }
@@ -179,6 +181,12 @@ impl Manifest {
         parse_version(&self.version)
     }
 
+    /// Returns whether the cluster was a standby or fenced.
+    pub(super) fn is_of_follower(&self) -> bool {
+        self.state()
+            .is_some_and(|state| state.pairing.as_ref().is_some_and(|pairing| !pairing.role.is_source()))
+    }
+
     pub(super) fn is_of_plain_group(&self) -> bool {
         self.state().is_some_and(|state| state.is_plain())
     }
@@ -204,8 +212,8 @@ impl Manifest {
         let size = self.size();
         match self.standby.as_ref().map(|standby| &standby.complete) {
             None => size,
-            Some(Some(time)) => format!("{size}, from a standby with its source's writes before {time}"),
-            Some(None) => format!("{size}, from a standby that may lack any of its source's writes"),
+            Some(Some(time)) => format!("{size}, of a paired cluster, complete only before {time}"),
+            Some(None) => format!("{size}, of a paired cluster, may lack writes of the other one"),
         }
     }
 
@@ -240,7 +248,7 @@ mod tests {
         manifest.standby = Some(Standby { complete: Some("noon".to_owned()) });
         let read = Manifest::read(&manifest.write(0).unwrap()).unwrap();
         assert_eq!(read.complete_before(), Some("noon"));
-        assert!(read.contents().ends_with("its source's writes before noon"));
+        assert!(read.contents().ends_with("complete only before noon"));
     }
 
     #[test]

@@ -91,7 +91,7 @@ pub(super) async fn run(mut client: Client, flags: &FollowArgs, args: &StandbyAr
     let view = wait_for_copy(&mut client, &inspector, Duration::from_secs(flags.wait), json).await?;
     if start == Start::Continue {
         // The copy may be old, because a link has ended since.
-        wait_for_links(&inspector, &view, Duration::from_secs(flags.wait).min(LINKS_TIMEOUT)).await?;
+        wait_for_links(&mut client, &inspector, Duration::from_secs(flags.wait).min(LINKS_TIMEOUT)).await?;
     }
     let said = match start {
         Start::AcceptLoss => {
@@ -170,15 +170,18 @@ async fn accept(inspector: &Inspector, view: &View, address: &str) -> Result<Pee
 }
 
 /// Waits until nothing keeps the standby from following. Fails with the reasons after `limit`.
-async fn wait_for_links(inspector: &Inspector, view: &View, limit: Duration) -> Result<(), Ended> {
+async fn wait_for_links(client: &mut Client, inspector: &Inspector, limit: Duration) -> Result<(), Ended> {
     let clock = Env::real().clock;
     let deadline = clock.boot().after(limit);
     loop {
-        let report = ask::report(inspector, view).await;
+        let view = View::fetch(client).await?;
+        let report = ask::report(inspector, &view).await;
         if let Some(stop) = report.stop {
             return Err(Ended::refused(stop.with_advice()));
         }
-        let problems = report.problems();
+        let mut problems = report.problems();
+        let unlinked = report.primaries_without_link.iter();
+        problems.extend(unlinked.map(|node| format!("node {} has opened no link", view.address(*node))));
         if problems.is_empty() {
             return Ok(());
         }

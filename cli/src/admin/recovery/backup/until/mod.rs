@@ -237,9 +237,12 @@ impl<'a> BackupBuilder<'a> {
     fn may_have_followed(&self) -> bool {
         let (base, present) = (self.base.state().unwrap_or_default(), self.view.topology.pairing.as_deref());
         match (base.pairing.as_deref(), present) {
-            (Some(base), _) if !base.role.is_source() => true,
-            (Some(base), Some(present)) => base.generation != present.generation || !present.role.is_source(),
-            (_, present) => present.is_some_and(|present| !present.role.is_source()),
+            (None, None) => false,
+            (Some(_), None) => true,
+            (None, Some(present)) => !present.role.is_source() || present.generation.number > 1,
+            (Some(base), Some(present)) => {
+                base.generation != present.generation || !base.role.is_source() || !present.role.is_source()
+            }
         }
     }
 
