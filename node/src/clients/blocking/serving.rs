@@ -96,7 +96,7 @@ fn serve_key(data: &mut Data<'_>, ready: &Ready, served: &mut Vec<PendingAnswer>
     }
 }
 
-/// Serves the clients of `ready` with the lane of `target` locked too, as a BLMOVE needs outside a cluster. Whatever
+/// Serves the clients of `ready` with the lanes of its slot and of `target` locked, which differ only for a BLMOVE. Whatever
 /// filled the key has ended, so this write needs its own check of role and lease.
 async fn serve_across(engine: Arc<Engine>, ready: Ready, target: Slot) {
     let (ready, offload) = (Arc::new(ready), Offload::of(&engine.env));
