@@ -170,7 +170,7 @@ pub trait DataType: Clone + Debug + Send + Sync + 'static {
         false
     }
 
-    /// Returns whether `change` says that the key's next changes follow from a change of a linked key. A Redis replica
+    /// Returns whether `change` says that the key's next changes follow from that of a key in another slot. A Redis replica
     /// derives such changes by itself, so it must get them after that change, in order to correct its own results.
     fn begins_derived_changes(_: Self::Change<'_>) -> bool {
         false

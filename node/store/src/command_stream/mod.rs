@@ -98,13 +98,13 @@ impl CommandWriter {
         }
     }
 
-    /// Returns the size of the current batch's commands that have not been taken yet.
+    /// Returns the size of the current batch's commands that have not been taken yet, without the deferred ones.
     #[must_use]
     pub const fn pending_bytes(&self) -> usize {
         self.out.pending_bytes()
     }
 
-    /// Appends the current batch's commands so far to `stream`. The replica runs them when the batch ends.
+    /// Appends the current batch's commands so far to `stream`, except the deferred ones. The replica runs them when the batch ends.
     pub fn flush_partial_batch(&mut self, stream: &mut Vec<u8>) {
         self.out.flush_partial_batch(stream);
     }
@@ -123,7 +123,14 @@ impl CommandWriter {
             Change::Registered(change) if change.begins_derived_changes() => {
                 self.deferred.begin(effect.db, effect.key)
             }
-            Change::Registered(_) => {}
+            Change::Registered(_)
+            | Change::Key(
+                KeyChange::Expire { .. }
+                | KeyChange::Protect { .. }
+                | KeyChange::Version(_)
+                | KeyChange::Bookmark(_)
+                | KeyChange::Marker { .. },
+            ) => {}
             _ => self.deferred.release(effect.db, effect.key, &mut self.out),
         }
         self.change(effect.db, effect.key, effect.change)

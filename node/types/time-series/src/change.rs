@@ -62,7 +62,10 @@ pub(crate) enum Change<'a> {
     RuleStates(&'a [u8]),
     /// Says that the open bucket of a destination has changed, which its source stores. The destination then counts as
     /// changed for WATCH and for client-side caches, and as used for eviction.
-    Touch,
+    Touch {
+        /// Whether the source is in another slot, so that a batch may list this change before that of the source.
+        is_in_other_slot: bool,
+    },
 }
 
 impl<'a> Definition<'a> {
@@ -127,7 +130,7 @@ impl<'a> Change<'a> {
                 write_number(out, trim_before);
             }
             Self::Remove { from, to } => [from, to].into_iter().for_each(|time| write_number(out, time)),
-            Self::Touch => {}
+            Self::Touch { is_in_other_slot } => out.push(is_in_other_slot.into()),
             Self::PutAll(bytes) | Self::Links(bytes) | Self::RuleStates(bytes) => {
                 out.extend_from_slice(bytes)
             }
@@ -140,7 +143,7 @@ impl<'a> Change<'a> {
             Self::Remove { .. } => REMOVE,
             Self::Links(_) => LINKS,
             Self::RuleStates(_) => RULE_STATES,
-            Self::Touch => TOUCH,
+            Self::Touch { .. } => TOUCH,
         }
     }
 
@@ -157,7 +160,7 @@ impl<'a> Change<'a> {
             REMOVE => Self::Remove { from: read_number(input)?, to: read_number(input)? },
             PUT_ALL => return Some(Self::PutAll(bytes)),
             LINKS => return Some(Self::Links(bytes)),
-            TOUCH => Self::Touch,
+            TOUCH => Self::Touch { is_in_other_slot: read_flag(input)? },
             RULE_STATES => return Some(Self::RuleStates(bytes)),
             _ => return None,
         };
@@ -171,7 +174,7 @@ impl<'a> Change<'a> {
             }
             Self::PutAll(bytes) => packed::decode(bytes).is_some(),
             Self::Links(bytes) => Links::decode(bytes).is_some(),
-            Self::Put { .. } | Self::Remove { .. } | Self::RuleStates(_) | Self::Touch => true,
+            Self::Put { .. } | Self::Remove { .. } | Self::RuleStates(_) | Self::Touch { .. } => true,
         }
     }
 
@@ -209,7 +212,7 @@ impl<'a> Change<'a> {
                 let Some(links) = Links::decode(bytes) else { return Done::Nothing };
                 series.set_links(links);
             }
-            Self::Touch => {}
+            Self::Touch { .. } => {}
             Self::RuleStates(bytes) => {
                 let Some(links) = &mut series.links else { return Done::Nothing };
                 let mut input = Input::new(bytes);

@@ -150,7 +150,7 @@ impl DataType for Series {
             Change::Alter(_) => Some("ts.alter"),
             Change::Put { .. } => Some("ts.add"),
             Change::Remove { .. } => Some("ts.del"),
-            Change::PutAll(_) | Change::Links(_) | Change::RuleStates(_) | Change::Touch => None,
+            Change::PutAll(_) | Change::Links(_) | Change::RuleStates(_) | Change::Touch { .. } => None,
         }
     }
 
@@ -159,7 +159,7 @@ impl DataType for Series {
     }
 
     fn begins_derived_changes(change: Change<'_>) -> bool {
-        matches!(change, Change::Touch)
+        matches!(change, Change::Touch { is_in_other_slot: true })
     }
 
     fn links<'a>(series: Self::View<'a>, each: &mut dyn FnMut(&'a [u8])) {

@@ -38,7 +38,7 @@ impl FollowerPut {
 
 pub(crate) fn commands(change: Change<'_>, key: &[u8], send: SendCommand<'_>) -> Result<(), NoCommand> {
     // Redis looks for an option's keyword in every argument, including the key.
-    if is_keyword(key) && !matches!(change, Change::RuleStates(_) | Change::Touch) {
+    if is_keyword(key) && !matches!(change, Change::RuleStates(_) | Change::Touch { .. }) {
         return Err(NoCommand);
     }
     match change {
@@ -64,7 +64,7 @@ pub(crate) fn commands(change: Change<'_>, key: &[u8], send: SendCommand<'_>) ->
             send(&[b"TS.DEL", key, from.to_string().as_bytes(), to.to_string().as_bytes()])
         }
         Change::PutAll(_) | Change::Links(_) => return Err(NoCommand),
-        Change::RuleStates(_) | Change::Touch => {}
+        Change::RuleStates(_) | Change::Touch { .. } => {}
     }
     Ok(())
 }

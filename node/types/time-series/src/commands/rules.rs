@@ -128,7 +128,7 @@ pub(super) fn compact(
 ) -> Outcome {
     for (index, rule) in rules.iter_mut().enumerate() {
         let Some((destination, _)) = linked::other_end(data, key, &rule.destination)? else { continue };
-        linked::apply(data, destination, Change::Touch)?;
+        linked::apply(data, destination, Change::Touch { is_in_other_slot: destination.slot != key.slot })?;
         let source = linked::peek(data, key)?;
         for derived in decide(Compactor::new(source, rule), index) {
             let Some((destination, series)) = linked::other_end(data, key, &rule.destination)? else { break };
