@@ -31,8 +31,8 @@ const UNCONFIRMED_MAX: usize = 1_000_000;
 /// when one takes less than `QUICK_ROUND`.
 const APPROACH_ROUNDS: usize = 20;
 const QUICK_ROUND: Duration = Duration::from_millis(20);
-const FORGOTTEN_WARNING: &str = "warning: the import has deleted more keys than it remembers, and the target may have \
-                                 brought some back; run `capstan compare` before you switch";
+const UNPAUSE_WARNING: &str = "warning: the import has sent CLIENT UNPAUSE. If another import has cut over from this \
+                               source, its pause has ended too";
 
 pub(super) struct Follower {
     pub(super) copier: Copier,
@@ -205,9 +205,7 @@ impl Follower {
         if has_lost {
             let notice = "a primary of the target was restarted, replaced or flushed, and may have lost writes; copying all keys again";
             self.copier.shared.notice(notice.into());
-            if !self.copier.target.state.reclaim_released().await? {
-                self.copier.shared.notice(FORGOTTEN_WARNING.into());
-            }
+            self.copier.reclaim_revived().await?;
             self.is_all_unconfirmed = true;
             // Stop expecting the replayed commands in the target's write counts: a lost primary will never
             // report them.
@@ -406,6 +404,7 @@ impl Follower {
         };
         if held != Ok(true) {
             self.unpause().await?;
+            self.copier.shared.notice(UNPAUSE_WARNING.into());
         }
         let paused = held?.then(|| now().since(began));
         if paused.is_some() {

@@ -67,7 +67,9 @@ pub(super) async fn copy(shared: &Shared, source: &mut Client, target: &mut Targ
             if matches!(&reply, Reply::Error(why) if why.contains("already exists")) {
                 // The function is still in a library that waits for its new code.
                 for (waiting, _) in changed.iter().filter(|(name, _)| present.contains_key(*name)) {
-                    if target.state.owns(Id::of_library(waiting)) {
+                    if target.state.owns(Id::of_library(waiting))
+                        || shared.options.conflict == Conflict::Replace
+                    {
                         delete(&mut target.client, &node, waiting).await?;
                     }
                 }

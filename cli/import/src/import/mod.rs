@@ -353,8 +353,9 @@ impl Import {
                 .source
                 .retry(async |source| source.ask_primaries(&["INFO", "replication"]).await)
                 .await?;
-            is_same_source =
-                infos.iter().any(|info| saved.positions.keys().any(|id| info.text().contains(id)));
+            // A cutover clears the positions. A source without ids is listed by its address, which proves nothing here.
+            let ids = || saved.positions.keys().chain(saved.source_ids.iter().filter(|id| !id.contains(':')));
+            is_same_source = infos.iter().any(|info| ids().any(|id| info.text().contains(id)));
         }
         let is_same_target = saved.target == target.address
             || saved.target_runs.keys().any(|node| self.target.direct().layout.nodes.contains(node));

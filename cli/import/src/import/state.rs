@@ -325,11 +325,13 @@ impl State {
         self.append(RELEASE, ids).await
     }
 
-    /// Takes back what the import has deleted, so that it deletes that again if the target has lost the deletion. Returns
-    /// whether the import has remembered all of it.
-    pub(super) async fn reclaim_released(&mut self) -> Result<bool> {
-        let released = Vec::from(std::mem::take(&mut self.released));
-        self.claim(&released).await.map(|()| released.len() < RELEASED_MAX)
+    /// Returns what the import has released most recently: at most [`RELEASED_MAX`] ids.
+    pub(super) fn released(&self) -> HashSet<Id> {
+        self.released.iter().copied().collect()
+    }
+
+    pub(super) fn has_forgotten_releases(&self) -> bool {
+        self.released.len() == RELEASED_MAX
     }
 
     async fn append(&mut self, kind: u8, ids: &[Id]) -> Result<()> {

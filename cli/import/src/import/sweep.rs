@@ -4,6 +4,7 @@
 use super::Phase;
 use super::copier::Copier;
 use crate::client::Retries;
+use crate::id::Id;
 use crate::selection::Key;
 use crate::walk::Walk;
 use crate::{Error, Result, resp};
@@ -12,6 +13,8 @@ use std::collections::BTreeMap;
 
 /// How many skipped keys are looked up in one pipeline.
 const SKIPPED_BATCH: usize = 1024;
+const FORGOTTEN_WARNING: &str = "warning: the import has deleted more keys than it remembers, and the target may have \
+                                 brought some back; run `capstan compare` before you switch";
 
 /// Returns the replication ids and run id in a server's `info`, by which it is recognized after a failover or
 /// a restart. A restart without a snapshot changes all of them.
@@ -50,6 +53,27 @@ impl Copier {
                 self.check_source().await?;
                 self.write(gone).await?;
             }
+        }
+        Ok(())
+    }
+
+    /// Takes back the keys that the import has deleted, and that the target has again because it has lost writes. The
+    /// next copy of all keys then replaces or deletes them.
+    pub(super) async fn reclaim_revived(&mut self) -> Result<()> {
+        let (released, mut has_unknown_keys) = (self.target.state.released(), false);
+        if released.is_empty() {
+            return Ok(());
+        }
+        let mut walk = Walk::new(self.shared.options.selection.reversed());
+        while let Some(mut keys) = self.next_at_target(&mut walk).await? {
+            // A key that the target has refused was released too, but any value that it has now is not the import's.
+            keys.retain(|key| !self.target.owns(key) && !self.target.state.skipped.keys().contains(key));
+            let revived = Vec::from_iter(keys.iter().map(Id::of_key).filter(|id| released.contains(id)));
+            has_unknown_keys |= revived.len() < keys.len();
+            self.target.state.claim(&revived).await?;
+        }
+        if has_unknown_keys && self.target.state.has_forgotten_releases() {
+            self.shared.notice(FORGOTTEN_WARNING.into());
         }
         Ok(())
     }
