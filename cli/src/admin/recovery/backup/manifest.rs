@@ -137,8 +137,6 @@ impl Manifest {
     pub(super) fn complete_before(&self) -> Option<&str> {
         match (&self.standby, &self.until) {
             (Some(standby), _) => standby.complete.as_deref(),
-            // Release 0.6 did not record how far a standby was behind.
-            (None, None) if self.is_of_follower() => None,
             (None, Some(until)) => Some(&until.complete),
             (None, None) => Some(&self.taken),
         }
@@ -165,8 +163,12 @@ impl Manifest {
         if sum != format!("{:08x}", crc32c::crc32c(body.as_bytes())) {
             return Err("it is damaged: its checksum does not match".to_owned());
         }
-        let read: Self = serde_json::from_str(body).map_err(|why| why.to_string())?;
+        let mut read: Self = serde_json::from_str(body).map_err(|why| why.to_string())?;
         let are_slots = read.slots().all(|run| run.first <= run.last && run.last.number() < SLOTS);
+        // Release 0.6 did not record how far a standby was behind.
+        if read.keys().is_some() && read.is_of_follower() {
+            read.standby.get_or_insert_default();
+        }
         are_slots.then_some(read).ok_or_else(|| "it names slots that do not exist".to_owned())
     }
 
@@ -182,7 +184,7 @@ impl Manifest {
     }
 
     /// Returns whether the cluster was a standby or fenced.
-    pub(super) fn is_of_follower(&self) -> bool {
+    fn is_of_follower(&self) -> bool {
         self.state()
             .is_some_and(|state| state.pairing.as_ref().is_some_and(|pairing| !pairing.role.is_source()))
     }

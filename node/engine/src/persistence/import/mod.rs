@@ -156,10 +156,14 @@ pub(crate) fn read(
     let mut all = Source::all(dump.clone());
     let outdated = take_outdated_snapshots(&mut all, &dump, own);
     check_snapshot_name(&all, &dump)?;
-    let has_other_data = matches!(own, WalContents::Empty | WalContents::Keys)
-        || all.iter().any(|source| !matches!(source, Source::Dump(_)));
-    if !has_other_data && let Some(manifest) = dump.parent().and_then(sources::loose_manifest) {
-        return Err(ImportError::LooseManifest(manifest));
+    if own != WalContents::Keys
+        && let Some(manifest) = dump.parent().and_then(sources::loose_manifest)
+    {
+        let refusal = ImportError::LooseManifest(manifest);
+        if own != WalContents::Empty && all.iter().all(|source| matches!(source, Source::Dump(_))) {
+            return Err(refusal);
+        }
+        tracing::warn!("{refusal}");
     }
     if own == WalContents::Off {
         // Redis leaves its append-only files behind when it is switched to dumps.
