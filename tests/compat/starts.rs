@@ -346,9 +346,10 @@ fn a_node_with_a_log_migrates_to_a_redis_that_never_syncs() {
 fn a_dump_is_loaded_instead_of_append_only_files_that_redis_has_stopped_writing() {
     let redis = redis_server(&needs::program("redis-server"), &LOGGED).expect("a Redis");
     ask(redis.address(), "SET a old; SET gone 1; CONFIG SET appendonly no; SET a new; DEL gone");
-    let second = || ask(redis.address(), "TIME").lines().nth(2).map(str::to_owned);
-    let stopped_at = second();
-    assert!(wait_until(LIMIT, || second() != stopped_at));
+    let second = || ask(redis.address(), "TIME").lines().nth(2)?.parse::<u64>().ok();
+    let stopped_at = second().expect("a time");
+    // The times of files lag a little behind TIME.
+    assert!(wait_until(LIMIT, || second() > Some(stopped_at + 1)));
     ask(redis.address(), "SAVE");
     let node = capstan_node_in(redis.dir(), &[]).expect("it starts");
     assert_eq!(ask(node.address(), "GET a; EXISTS gone"), "$3\r\nnew;:0");

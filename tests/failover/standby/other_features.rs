@@ -321,6 +321,7 @@ fn standby_that_has_stopped_following_says_so_in_follow_and_in_its_backups() {
     run_all(standby, ["CONFIG SET maxmemory 8mb"]);
     run_all(source, [format!("SET large {}", "v".repeat(12 << 20))]);
     until("the standby is full", || {
+        run_all(source, ["INCR counter"]);
         pair.standby.links().iter().any(|link| link["trouble"].to_string().contains("maxmemory"))
     });
     let (code, output) = pair.standby.attempt(&format!("standby follow {} --wait 1", local(source)));
