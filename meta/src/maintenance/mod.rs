@@ -75,16 +75,23 @@ impl Census<'_> {
             }
             LevelSupport::Supported | LevelSupport::Gone => None,
         };
-        self.standings(level).into_iter().filter_map(behind).chain(self.standby_behind(level)).collect()
+        let mut nodes = Vec::from_iter(self.standings(level).into_iter().filter_map(behind));
+        // Nodes of an older release do not report the standby's level, so their silence says nothing about it.
+        let silent_standby = nodes
+            .is_empty()
+            .then(|| "the standby (not heard from: `capstan standby detach` gives it up)".to_owned());
+        nodes.extend(self.standby_behind(level, silent_standby));
+        nodes
     }
 
-    fn standby_behind(&self, level: Level) -> Option<String> {
+    /// Describes the standby if it lacks `level`. Returns `if_silent` if no node reports its level.
+    fn standby_behind(&self, level: Level, if_silent: Option<String>) -> Option<String> {
         self.topology.pairing.as_ref().filter(|pairing| pairing.role.is_source())?;
         let heard =
             self.reports.iter().filter_map(|report| report.last.as_ref()?.health.as_ref()?.peer_level);
         match heard.max().map(Level) {
             Some(theirs) => (theirs < level).then(|| format!("the standby (has level {theirs})")),
-            None => Some("the standby (not heard from: `capstan standby detach` gives it up)".to_owned()),
+            None => if_silent,
         }
     }
 
