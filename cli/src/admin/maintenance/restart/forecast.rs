@@ -22,6 +22,8 @@ pub(in crate::admin) struct Forecast {
     answers: Vec<(NodeId, v1::RestartAnswer)>,
     /// Whether a node that knows the question has not answered it.
     pub(super) is_incomplete: bool,
+    /// The number of nodes that have not answered.
+    unchecked: usize,
 }
 
 impl Forecast {
@@ -32,10 +34,21 @@ impl Forecast {
                 && view.reports.get(node).is_some_and(|it| it.heartbeat_age_ms < PRECAUTION_AFTER_MS)
         });
         let answers = inspector.ask_each(nodes, v1::RestartQuestion {}).await;
-        let is_incomplete = view.topology.level >= Level::RESTART_FORECAST
-            && answers.iter().any(|(_, answer)| answer.is_err());
+        let unchecked = answers.iter().filter(|(_, answer)| answer.is_err()).count();
+        let is_incomplete = view.topology.level >= Level::RESTART_FORECAST && unchecked > 0;
         let answers = answers.into_iter().filter_map(|(node, answer)| Some((node, answer.ok()?))).collect();
-        Self { answers, is_incomplete }
+        Self { answers, is_incomplete, unchecked }
+    }
+
+    /// Returns a warning if some nodes may run a release that cannot tell what a restart would change.
+    pub(super) fn warning_of_old_nodes(&self) -> Option<String> {
+        (self.unchecked > 0 && !self.is_incomplete).then(|| {
+            format!(
+                "warning: {} could not be checked, which needs release 0.7.0. A restart undoes each CONFIG SET that was \
+                 not saved, also of requirepass and maxmemory, so send CONFIG REWRITE first",
+                output::counted(self.unchecked as u64, "data node")
+            )
+        })
     }
 
     /// Returns the findings that forbid a restart.

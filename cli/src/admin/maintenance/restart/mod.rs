@@ -81,6 +81,9 @@ pub(super) async fn run(args: RestartArgs) -> Result<Ended, Ended> {
     let forecast = Forecast::ask(&client.inspector_of(&members), &view, nodes).await;
     require_no_hazard(&forecast, &view)
         .map_err(|why| Ended::refused(format!("nothing was restarted: {why}")))?;
+    if let Some(warning) = forecast.warning_of_old_nodes() {
+        StatusLines::new(args.options.json).print(&warning);
+    }
     for change in forecast.changes(&view) {
         StatusLines::new(args.options.json).print(&change.what);
     }
