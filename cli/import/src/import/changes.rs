@@ -210,7 +210,6 @@ mod tests {
             ("COPY a db", &[(1, "db")]),
             ("COPY a b REPLACE db 4", &[(4, "b")]),
             ("SORT a STORE b", &[(1, "a"), (1, "STORE"), (1, "b")]),
-            ("MOVE", &[]),
             ("RESTORE a 0 ", &[(1, "a")]),
             ("ARMSET a 0 x 1 y", &[(1, "a")]),
             ("JSON.SET a $.b 1", &[(1, "a")]),
@@ -229,6 +228,7 @@ mod tests {
             let keys = keys.iter().map(|(db, key)| (*db, key.as_bytes())).collect();
             assert_eq!(change(line), Change::Keys(keys), "{line}");
         }
+        assert_eq!(change("MOVE"), Change::Renamed(Vec::new()));
         assert_eq!(change("RENAME a b"), Change::Renamed(vec![(1, &b"a"[..]), (1, b"b")]));
         for line in ["MOVE a 3", "MOVE a 3 REPLACE"] {
             assert_eq!(change(line), Change::Renamed(vec![(1, &b"a"[..]), (3, b"a")]));
