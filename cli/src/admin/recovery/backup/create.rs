@@ -57,7 +57,8 @@ impl Taken {
     }
 }
 
-/// Takes a backup into `folder`. If it has the keys, records in the cluster state how new they are.
+/// Writes a backup to `folder`. For a backup with keys, stores the time of the last backup in the cluster state. On a
+/// standby, that is the time before which the backup has every write of the source.
 pub(super) async fn write(
     folder: &Folder,
     contents: Contents,
