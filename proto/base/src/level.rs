@@ -302,6 +302,8 @@ impl Level {
     pub const SET_MEMBER_EXPIRY: Self = Self::ELEVENTH;
     /// Keys that BLESS protects from eviction.
     pub const PROTECTED_KEYS: Self = Self::ELEVENTH;
+    /// Nodes compress values. No format depends on it, but an earlier release would lack the room for them.
+    pub const VALUE_COMPRESSION: Self = Self::ELEVENTH;
     /// The source of a migration announces how much compression saves on its keys.
     pub const MIGRATED_SAVING: Self = Self::ELEVENTH;
     /// Time series, and the messages with which nodes select them by their labels.

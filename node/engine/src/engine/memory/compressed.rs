@@ -6,6 +6,7 @@
 
 use super::MemoryBudget;
 use crate::config::Key;
+use capstan_proto::level::Level;
 use std::sync::atomic::Ordering::Relaxed;
 
 /// The excess that is granted in advance is at most `maxmemory` divided by this number, and at most what compression saves.
@@ -23,7 +24,12 @@ impl MemoryBudget {
         self.lanes
             .compression()
             .set_capacity(self.capacity_bytes().map_or(usize::MAX, |bytes| bytes as usize));
-        self.lanes.compression().set_on(self.config.number(Key::ValueCompression) != 0);
+        // The first level is also that of a new cluster, and of a node that has not learned its cluster's level yet.
+        let may_be_rolled_back =
+            (Level::SECOND..Level::VALUE_COMPRESSION).contains(&self.lanes.open_batch().level());
+        self.lanes
+            .compression()
+            .set_on(self.config.number(Key::ValueCompression) != 0 && !may_be_rolled_back);
     }
 
     /// Returns the bytes by which the data may exceed `limit` because of compression.

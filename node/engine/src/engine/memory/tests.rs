@@ -3,6 +3,7 @@
 use super::*;
 use capstan_node_store::shadow::Shadow;
 use capstan_node_store::{Access, Change, Effect};
+use capstan_proto::level::Level;
 use capstan_proto::slot::Slot;
 
 const LIMIT: usize = 8 << 20;
@@ -151,6 +152,17 @@ fn with_arrived_data(percent: usize) -> Arc<MemoryBudget> {
     budget.follow_compression_setting();
     budget.tolerate_copied_data();
     budget
+}
+
+#[test]
+fn compression_waits_until_the_upgrade_cannot_be_rolled_back() {
+    let budget = budget("noeviction");
+    configure(&budget, "value-compression", "yes");
+    for (level, is_on) in [(Level::FIRST, true), (Level::TENTH, false), (Level::VALUE_COMPRESSION, true)] {
+        budget.lanes.open_batch().raise_level(level);
+        budget.follow_compression_setting();
+        assert_eq!(budget.lanes.compression().is_on(), is_on, "level {level}");
+    }
 }
 
 #[test]
