@@ -1,7 +1,7 @@
 //! `capstan standby switchover`: checks both clusters, commits the beginning of a switchover, and waits for
 //! its outcome. The nodes carry it out, so it does not depend on this process.
 
-mod decide;
+pub(super) mod decide;
 
 use super::{POLL_INTERVAL, UNPAIRED, ask, commit, finish};
 use crate::admin::client::{AskError, Client};
