@@ -36,7 +36,7 @@ use crate::output::{self, Ended};
 use create::Contents;
 use folder::{Folder, error_at};
 use serde_json::json;
-use summary::{check, print_summary};
+use summary::{Depth, check, print_summary};
 
 pub(super) async fn run(BackupArgs { command, options }: BackupArgs) -> Result<Ended, Ended> {
     match command {
@@ -80,7 +80,7 @@ async fn list(folder: &Folder, json: bool) -> Result<(), Ended> {
 
 async fn verify(folder: &Folder, json: bool) -> Result<(), Ended> {
     let manifest = stored::manifest(folder).await?;
-    check(folder, &manifest, json).await?;
+    check(folder, &manifest, Depth::Databases, json).await?;
     print_summary(&manifest, "is intact", json!({}), json);
     Ok(())
 }

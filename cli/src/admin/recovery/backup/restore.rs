@@ -10,7 +10,7 @@ use super::manifest::Manifest;
 use super::safety::Safety;
 use super::search_indexes::IndexChanges;
 use super::stored::{self, Reader};
-use super::summary::{check, print_summary};
+use super::summary::{Depth, Needs, check, print_summary};
 use super::{index_builds, libraries, replicas, search_indexes, shape, unfinished, until, users, wanted};
 use crate::admin::client::{Client, connect_with_secret};
 use crate::admin::peer::{self, ExistingKeys, Peer, Request, call_all, owners, slots_of};
@@ -87,7 +87,7 @@ async fn restore(folder: &Folder, args: &RestoreArgs, options: &AdminOptions) ->
     } else {
         "settings and layout were applied, but no key was changed"
     };
-    if keys.is_some() && !requests.is_empty() {
+    if keys.is_some() && (!requests.is_empty() || is_of_higher_level(&manifest, &view)) {
         check_restorable(folder, &manifest, &view, options).await?;
     }
     for verb in requests {
@@ -136,26 +136,36 @@ fn describe_keys(manifest: &Manifest, keys: u64, replaced: Option<u64>) -> impl 
     deleted.into_iter().chain([restored]).chain(until).chain(lag)
 }
 
-/// Verifies the backup, and fails if it uses a database that the cluster does not have.
+/// Returns whether the backup may have values that the cluster cannot store until it has been upgraded.
+fn is_of_higher_level(manifest: &Manifest, view: &View) -> bool {
+    let is_new_cluster = view.topology.level == Level::FIRST && view.awaits_newest_level();
+    !is_new_cluster && manifest.state().is_some_and(|state| state.level > view.topology.level)
+}
+
+/// Verifies the backup, and fails if it uses a database or a feature level that the cluster does not have.
 async fn check_restorable(
     folder: &Folder,
     manifest: &Manifest,
     view: &View,
     options: &AdminOptions,
 ) -> Result<(), Ended> {
-    let highest_db = check(folder, manifest, options.json).await?;
+    let depth = if is_of_higher_level(manifest, view) { Depth::Levels } else { Depth::Databases };
+    let Needs { highest_db, level } = check(folder, manifest, depth, options.json).await?;
+    let other_kind = |advice| format!("uses database {highest_db} {advice}");
     let obstacle = match (manifest.is_of_plain_group(), shape::has_plain_nodes(view)) {
-        _ if highest_db == 0 => return Ok(()),
-        (true, false) => {
-            "of a plain group, from which a cluster takes only database 0: restore it into a plain group"
+        (true, false) if highest_db > 0 => other_kind(
+            "of a plain group, from which a cluster takes only database 0: restore it into a plain group",
+        ),
+        (false, true) if highest_db > 0 => {
+            other_kind("of a sharded cluster, which a plain group cannot take: restore it into a cluster")
         }
-        (false, true) => "of a sharded cluster, which a plain group cannot take: restore it into a cluster",
-        (false, false) if view.topology.level < Level::PINNED_DATABASES && !view.awaits_newest_level() => {
-            "of a sharded cluster, which needs a higher feature level: finish the upgrade of the cluster first"
-        }
-        (true, true) | (false, false) => return Ok(()),
+        _ if level > view.topology.level => format!(
+            "needs feature level {level}, but the cluster is at level {}: upgrade the cluster first",
+            view.topology.level
+        ),
+        _ => return Ok(()),
     };
-    Err(Ended::refused(format!("nothing was changed: the backup uses database {highest_db} {obstacle}")))
+    Err(Ended::refused(format!("nothing was changed: the backup {obstacle}")))
 }
 
 impl IndexChanges {

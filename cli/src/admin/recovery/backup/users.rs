@@ -31,8 +31,16 @@ pub(super) fn plan(
         descriptions
             .push(format!("the backup's ACL users {names} are not restored, because of --keep-settings"));
     } else if is_first || args.replace {
+        let replaced = edits.iter().map(|edit| &edit.name).filter(|name| present.get(name).is_some());
+        let replaced = Vec::from_iter(replaced.map(|name| name.escape_debug().to_string())).join(", ");
         requests.push(Verb::Users((&UserChange { edits, is_first, password: None }).into()));
         descriptions.push(format!("the cluster gets the ACL users {names}"));
+        if !replaced.is_empty() {
+            descriptions.push(format!(
+                "warning: the ACL users {replaced} get back the passwords and rights that they had in the backup, \
+                 also as the users of a standby's links; --keep-settings keeps the present ones"
+            ));
+        }
     } else {
         descriptions.push(format!("the cluster keeps its ACL users: --replace would restore {names}"));
     }
