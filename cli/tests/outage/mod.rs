@@ -82,6 +82,25 @@ fn primary_that_vanishes_with_its_witness_is_lost_only_if_it_is_powered_off() {
 
 #[test]
 #[ignore = "slow"]
+fn open_port_of_a_lost_primary_is_accepted_only_as_a_proxy() {
+    let (mut servers, primary, replica) = witnessed_shard(1);
+    let stated = ["lost", &primary, "--powered-off", "--behind-proxy"];
+    let (code, _, err) = servers.verb(&stated);
+    assert!(code == 1 && err.contains("it still answers"), "{err}");
+
+    servers.lose_host(&replica);
+    servers.lose_host(&primary);
+    let _proxy = std::net::TcpListener::bind(&primary).expect("the primary's port is free");
+    servers.wait("the open port is reported", |all| {
+        let (code, _, err) = all.verb(&stated[..3]);
+        assert_eq!(code, 1, "{err}");
+        err.contains("add --behind-proxy")
+    });
+    servers.wait("the statement is accepted", |all| all.verb(&stated).0 == 0);
+}
+
+#[test]
+#[ignore = "slow"]
 fn adoption_leaves_out_a_primary_and_its_witness_only_if_they_are_powered_off() {
     let (mut servers, primary, replica) = witnessed_shard(1);
     let spare = servers.node("127.0.0.1");
