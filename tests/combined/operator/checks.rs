@@ -93,9 +93,24 @@ fn compare_keys(port: u16, shard: &Shard, model: &Model) -> io::Result<()> {
     for database in PINNED_DATABASES {
         compare_pinned_keys(port, shard, model, database)?;
     }
+    compare_first_database(port, entries_of(shard, model, 0))
+}
+
+/// Checks that the standalone server at `port` has exactly the model's database 0, with the same protected keys.
+pub(super) fn compare_copy(port: u16, model: &Model) -> io::Result<()> {
+    let entries = Vec::from_iter(model.iter().filter(|(key, _)| key.database == 0));
+    compare_first_database(port, entries.clone())?;
+    let mut wire = Wire::connect(local(port))?;
+    entries.into_iter().try_for_each(|(key, entry)| {
+        let flags = wire.call(&["BLESS", "GET", &key.name])?;
+        let is_protected = flags.items().is_some_and(|flags| !flags.is_empty());
+        require(is_protected == entry.is_protected, || format!("{} has the flags {flags:?}", key.name))
+    })
+}
+
+fn compare_first_database(port: u16, entries: Vec<(&Key, &Entry)>) -> io::Result<()> {
     let mut wire = Wire::connect(local(port))?;
     wire.call(&["READONLY"])?;
-    let entries = entries_of(shard, model, 0);
     let expected = BTreeSet::from_iter(entries.iter().map(|(key, _)| key.name.clone()));
     let listed = wire.call(&command(&["KEYS", "*"]))?;
     let found = BTreeSet::from_iter(listed.items().unwrap_or_default().iter().filter_map(Value::text));

@@ -8,6 +8,7 @@ use crate::operator::run::Run;
 use capstan_tests::talk::ask;
 use capstan_tests::wait::{LIMIT, try_until, until};
 use rand::RngExt;
+use rustix::process::Signal;
 use std::io;
 
 /// A backup, and the keys that it must have.
@@ -36,8 +37,7 @@ impl Backup {
 
     /// Returns a time to which this backup can be restored, and which the restore says covers all writes so far.
     pub(super) fn await_restorable_time(&self, cluster: &Cluster) -> String {
-        let clock =
-            cluster.json(&format!("backup create {} --topology-only", cluster.new_path("clock").display()));
+        let now = present_time(cluster);
         let attempt = || {
             // The refusal of a time in the future names the latest possible time.
             let refusal = cluster.try_json(&self.until_line(cluster, "2999-01-01T00:00:00Z")).err();
@@ -46,7 +46,7 @@ impl Backup {
                 refusal.rsplit_once("--until").ok_or_else(|| io::Error::other(refusal.clone()))?.1.trim();
             let plan = cluster.try_json(&format!("{} --dry-run", self.until_line(cluster, time)));
             let complete = plan.map_err(io::Error::other)?["backup"]["until"]["complete"].clone();
-            match complete.as_str() > clock["backup"]["taken"].as_str() {
+            match complete.as_str() > Some(now.as_str()) {
                 true => Ok(time.to_owned()),
                 false => Err(io::Error::other(format!("it is complete only before {complete}"))),
             }
@@ -64,6 +64,13 @@ impl Backup {
         run.keys.assert_all_served("after `backup restore --until`");
         outcome
     }
+}
+
+/// Returns the time in the form that backups record, which sorts as text.
+fn present_time(cluster: &Cluster) -> String {
+    let report =
+        cluster.json(&format!("backup create {} --topology-only", cluster.new_path("clock").display()));
+    report["backup"]["taken"].as_str().expect("a time").to_owned()
 }
 
 fn assert_reports_keys(outcome: &Outcome, model: &Model) {
@@ -123,4 +130,28 @@ pub(super) fn restore_until(run: &mut Run) {
     run.churn();
     let outcome = backup.restore_until(run, &time, &model);
     assert!(outcome.is_success(), "{}", outcome.text);
+}
+
+/// Backs up a standby that has missed writes, and cannot reach its source. The backup must not claim those writes.
+pub(super) fn of_a_lagging_standby(run: &mut Run) {
+    let ports = run.standby().running_nodes();
+    ports.iter().for_each(|port| run.both_clusters().1.stop_node(*port, Signal::INT));
+    let (stopped_at, copied_keys) = (present_time(&run.cluster), run.keys.model.len());
+    run.churn();
+    run.await_replicas();
+    let _frozen =
+        Vec::from_iter(run.cluster.running_nodes().into_iter().map(|port| run.cluster.freeze(port)));
+    ports.iter().for_each(|port| run.both_clusters().1.start_node(*port));
+    let standby = run.standby();
+    let attempt = || {
+        let line = format!("backup create {}", standby.new_path("backup").display());
+        standby.try_json(&line).map_err(io::Error::other)
+    };
+    let report = try_until(LIMIT, "no backup of the standby", attempt).expect("the standby has a copy");
+    let claim = &report["backup"]["standby"];
+    assert_eq!(report["keys"], copied_keys);
+    assert!(
+        claim.is_object() && claim["complete"].as_str() <= Some(stopped_at.as_str()),
+        "{stopped_at}: {claim}"
+    );
 }

@@ -2,8 +2,10 @@
 
 mod backups;
 mod failovers;
+mod imports;
 mod open_slots;
 mod pairs;
+mod queues;
 mod restarts;
 mod rollbacks;
 mod scaling;
@@ -46,6 +48,9 @@ pub(super) const STEPS: &[Step] = steps![
     settings::interrupted_change,
     backups::interrupted_restore,
     backups::restore_until,
+    imports::target_loses_writes,
+    queues::gateway_stops,
+    queues::rolling_restart,
     restarts::all_killed,
     restarts::interrupted_rolling_restart,
     restarts::from_final_dumps,
@@ -76,7 +81,10 @@ pub(super) fn pair_steps(setup: Setup) -> Vec<&'static Step> {
     let (has_room, moves_slots) = (!setup.is_nearly_full, !setup.is_nearly_full && !setup.is_plain);
     let tables: [(bool, &'static [Step]); 6] = [
         (true, ANY_PAIR_STEPS),
-        (setup.has_wal, steps![failovers::forced_with_loss, restarts::all_killed,]),
+        (
+            setup.has_wal,
+            steps![failovers::forced_with_loss, restarts::all_killed, backups::of_a_lagging_standby,],
+        ),
         (has_room, steps![backups::interrupted_restore,]),
         (has_room && setup.has_wal, steps![rollbacks::whole_cluster,]),
         (moves_slots && setup.has_wal, steps![pairs::source_scales_in_unseen,]),
