@@ -2,7 +2,6 @@
 
 use super::concerns::Concerns;
 use super::report::Report;
-use super::switchover::decide::{Obstacle, check_links};
 use super::{UNPAIRED, ask, commit, print_nothing_to_do, side};
 use crate::admin::client::Client;
 use crate::admin::prompt;
@@ -42,7 +41,7 @@ pub(super) async fn run(mut client: Client, flags: &PromoteArgs, args: &StandbyA
     let mut lines = StatusLines::new(json);
     lines.print(&format!("the promotion loses {}", loss(&report)));
     if is_source_reachable && own.role == PairRole::Standby && report.stop.is_none() {
-        lines.print(&reachable_source_warning(&report));
+        lines.print("warning: the source is reachable, so `capstan standby switchover` would lose nothing");
     }
     let Concerns { refusals, warnings } = ask::own_concerns(&inspector, &view, SOURCE_TIMEOUT).await;
     refusals.iter().chain(&warnings).for_each(|concern| lines.warn(concern));
@@ -98,14 +97,6 @@ fn check(own: &Pairing, flags: &PromoteArgs) -> Result<(), String> {
     }
 }
 
-fn reachable_source_warning(report: &Report) -> String {
-    let condition = match check_links(report) {
-        Ok(()) => String::new(),
-        Err(Obstacle::Lasting(why) | Obstacle::Passing(why)) => format!(". But it cannot begin yet: {why}"),
-    };
-    format!("warning: the source is reachable, and `capstan standby switchover` loses nothing{condition}")
-}
-
 fn loss(report: &Report) -> String {
     if report.side.role == Some(PairRole::Fenced) {
         return "every write that the other cluster has accepted since its own promotion".to_owned();
@@ -116,15 +107,7 @@ fn loss(report: &Report) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::admin::standby::fixtures::{following, own, paired, range, report};
-
-    #[test]
-    fn warning_says_when_a_switchover_cannot_begin() {
-        let (view, mut answer) = (paired(PairRole::Standby), following(1));
-        assert!(reachable_source_warning(&report(&view, answer.clone())).ends_with("loses nothing"));
-        answer.links[0].is_up = false;
-        assert!(reachable_source_warning(&report(&view, answer)).contains("cannot begin yet"));
-    }
+    use crate::admin::standby::fixtures::{own, paired, range};
 
     #[test]
     fn each_kind_of_loss_needs_its_own_consent() {

@@ -40,13 +40,9 @@ impl Forecast {
         Self { answers, is_incomplete, unchecked }
     }
 
-    /// Returns whether some nodes may run a release that cannot tell what a restart would change.
-    pub(super) const fn has_old_nodes(&self) -> bool {
-        self.unchecked > 0 && !self.is_incomplete
-    }
-
+    /// Returns a warning if some nodes may run a release that cannot tell what a restart would change.
     pub(super) fn warning_of_old_nodes(&self) -> Option<String> {
-        self.has_old_nodes().then(|| {
+        (self.unchecked > 0 && !self.is_incomplete).then(|| {
             format!(
                 "warning: {} could not be checked, which needs release 0.7.0. A restart undoes each CONFIG SET that was \
                  not saved, also of requirepass and maxmemory, so send CONFIG REWRITE first",

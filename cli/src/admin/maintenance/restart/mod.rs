@@ -2,7 +2,7 @@
 //! its path. [`order`] picks the next process. This module requests each restart and waits for it.
 
 pub(in crate::admin) mod forecast;
-mod old_nodes;
+mod mixed_shards;
 mod order;
 
 use crate::admin::change::{self, author};
@@ -20,7 +20,6 @@ use capstan_proto::rpc::v1;
 use capstan_proto::rpc::v1::renew_request::Process;
 use capstan_proto::rpc::v1::verb::Verb;
 use forecast::Forecast;
-use old_nodes::{OldNode, Safeguards};
 use order::RestartStep;
 use serde::Serialize;
 use std::collections::BTreeMap;
@@ -113,7 +112,6 @@ pub(super) async fn run(args: RestartArgs) -> Result<Ended, Ended> {
         wait: Duration::from_secs(args.wait),
         progress: StatusLines::new(args.options.json),
         current: None,
-        old_node: None,
         done: Vec::new(),
     };
     let resume_hint = format!("resume with `capstan rolling-restart --since {}`", output::time(since.0));
@@ -143,8 +141,6 @@ struct Restart {
     wait: Duration,
     progress: StatusLines,
     current: Option<CurrentStep>,
-    /// The node that the current step restarts, if it could not say what its restart would change.
-    old_node: Option<OldNode>,
     done: Vec<Restarted>,
 }
 
@@ -189,17 +185,14 @@ impl Restart {
                 // could report an uptime longer than `elapsed`, and be restarted again.
                 let now = self.clock.boot();
                 let elapsed = now.since(self.begun) + self.prior_elapsed;
+                mixed_shards::check_passwords(&view)?;
                 let turn = match order::next(&view, &members, elapsed) {
                     // A restarting process is briefly missing, so wait instead of failing.
                     Err(why) if self.current.is_some() => RestartStep::Wait(why),
                     turn => turn?,
                 };
-                if self.current.take_if(|current| current.has_crashed(&view, elapsed)).is_some() {
-                    self.old_node = None;
-                }
-                if self.check_old_node(&view, &members).await?
-                    && self.current.as_ref().is_some_and(|current| current.is_over(&turn, &view))
-                {
+                self.current.take_if(|current| current.has_crashed(&view, elapsed));
+                if self.current.as_ref().is_some_and(|current| current.is_over(&turn, &view)) {
                     last_progress = now;
                     builds = IndexBuilds::default();
                     self.end_of_turn(&view, &members, now);
@@ -242,23 +235,6 @@ impl Restart {
         Ok(reply.not_now.is_empty())
     }
 
-    /// Checks the settings of `old_node` as soon as it has restarted. Returns `false` while that check is pending.
-    async fn check_old_node(&mut self, view: &View, members: &v1::MembersReply) -> Result<bool, String> {
-        let (Some(node), Some(current)) = (self.old_node, &self.current) else { return Ok(true) };
-        let Some(row) = view.topology.nodes.get(&node.id) else {
-            self.old_node = None;
-            return Ok(true);
-        };
-        if Some(row.incarnation) == current.incarnation {
-            return Ok(false);
-        }
-        let Some(restarted) = Safeguards::ask(&self.client.inspector_of(members), node.id).await else {
-            return Ok(false);
-        };
-        self.old_node = None;
-        node.check(&current.name, restarted).map(|()| true)
-    }
-
     fn end_of_turn(&mut self, view: &View, members: &v1::MembersReply, now: BootInstant) {
         let Some(restarted) = self.current.take().and_then(|current| current.into_report(view, members, now))
         else {
@@ -287,10 +263,12 @@ impl Restart {
                     .print(&format!("waiting for {} to check its configuration", view.address(*node)));
                 return Ok(());
             }
-            self.old_node = match forecast.has_old_nodes() {
-                true => OldNode::ask(&mut self.client, members, *node).await,
-                false => None,
-            };
+        }
+        if let (RestartStep::HandOver(id), None) = (&turn, &self.current)
+            && let Some(shard) = view.topology.shards.get(id)
+        {
+            mixed_shards::check_room(view, shard)?;
+            mixed_shards::check_settings(&self.client.inspector_of(members), view, shard).await?;
         }
         let current = self.current.get_or_insert_with(|| CurrentStep::new(turn, view, members, now));
         if current.requested_at.is_some_and(|told| now.since(told) < RESEND_INTERVAL) {

@@ -3,6 +3,7 @@
 
 use crate::admin::finding::{Finding, Kind, Subject};
 use crate::admin::view::View;
+use capstan_proto::level::Level;
 use std::collections::BTreeMap;
 
 /// Maximum number of distinct passwords in the finding, and of nodes listed for each.
@@ -36,5 +37,8 @@ pub(super) fn differing(view: &View) -> Option<Finding> {
         Subject::Setting("requirepass".to_owned()),
         format!("some nodes refuse a client's password, because requirepass differs between nodes: {groups}"),
     );
-    Some(finding.advise("`capstan access set-password` gives all nodes one password"))
+    Some(finding.advise(match view.topology.level >= Level::PASSWORD_CHANGES || view.awaits_newest_level() {
+        true => "`capstan access set-password` gives all nodes one password",
+        false => "send each node CONFIG SET requirepass and CONFIG REWRITE",
+    }))
 }

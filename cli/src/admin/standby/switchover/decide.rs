@@ -18,7 +18,7 @@ const _: () = assert!((LAG_MS_MAX as u128) < SWITCHOVER_TIMEOUT.as_millis());
 
 /// The reason that a switchover may not begin.
 #[derive(Debug, PartialEq, Eq)]
-pub(in crate::admin::standby) enum Obstacle {
+pub(super) enum Obstacle {
     /// The obstacle needs an operator or much time, so the checks are not repeated.
     Lasting(String),
     /// The obstacle may be gone in a moment, as after a failover, so the checks are repeated.
@@ -85,7 +85,7 @@ pub(super) fn check_source(view: &View, own: &Pairing, source: &Peer) -> Result<
 }
 
 /// Checks that every slot is followed closely.
-pub(in crate::admin::standby) fn check_links(report: &Report) -> Result<(), Obstacle> {
+pub(super) fn check_links(report: &Report) -> Result<(), Obstacle> {
     let down = report.links.iter().filter(|link| !link.is_up).find_map(Link::problem);
     let trouble = || report.trouble.first().map(Trouble::sentence);
     let unfollowed = || {
