@@ -14,6 +14,8 @@ use std::time::Duration;
 const CAPACITY_TOLERANCE_DIVISOR: u64 = 50;
 /// A full cache exceeds its `maxmemory` by less than its used memory divided by this number.
 const EXCESS_DIVISOR: u64 = 5;
+/// A primary is no full cache while more than its limit divided by this number is free.
+const ROOM_DIVISOR: u64 = 16;
 /// The keys that a shard is to get must fit with this margin, in percent.
 const MIGRATION_MARGIN_PERCENT: u64 = 10;
 
@@ -56,6 +58,12 @@ impl Memory {
             Some((used_bytes, limit_bytes)) if without_excess(used_bytes) > limit_bytes => {
                 self.used_bytes.min(limit_bytes)
             }
+            // The primary has evicted nothing, so any excess here would cost keys.
+            Some((used_bytes @ 1.., limit_bytes))
+                if used_bytes < limit_bytes - limit_bytes / ROOM_DIVISOR =>
+            {
+                self.used_bytes
+            }
             // The same keys may take more than the primary's limit here, as when only the primary compresses them.
             Some((_, limit_bytes)) => self.used_bytes.min(limit_bytes).max(without_excess(self.used_bytes)),
             None => without_excess(self.used_bytes),
@@ -66,7 +74,12 @@ impl Memory {
 
 /// Returns whether the member `node` would evict keys that the primary of `shard` keeps.
 pub(super) fn would_evict(view: &View<'_>, shard: &ShardRow, node: NodeId) -> bool {
+    let has_restarted =
+        view.topology.nodes.get(&shard.primary).is_some_and(|row| row.incarnation != shard.incarnation);
+    // What a restarted primary has loaded so far says nothing about the shard's keys.
+    let without_keys = |memory: Memory| Memory { used_bytes: 0, ..memory };
     let primary = view.heartbeats.get(&shard.primary).map(|heartbeat| heartbeat.memory);
+    let primary = if has_restarted { primary.map(without_keys) } else { primary };
     view.current_heartbeat(node).is_some_and(|heartbeat| heartbeat.memory.is_too_small_to_succeed(primary))
 }
 
@@ -139,6 +152,8 @@ mod tests {
             (memory(3000, None), Some(LARGE), false),
             (memory(1100, Some(995)), Some(memory(1100, Some(1000))), false),
             (memory(1100, Some(1000)), None, false),
+            (memory(1100, Some(1000)), Some(memory(0, Some(1000))), false),
+            (memory(1100, Some(1000)), Some(memory(300, Some(1000))), true),
         ] {
             assert_eq!(replica.is_too_small_to_succeed(primary), expected, "{replica:?} {primary:?}");
         }
