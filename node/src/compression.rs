@@ -37,7 +37,11 @@ pub(crate) async fn run(core: Arc<NodeCore>) {
             let Some(()) = Offload::of(&engine.env).run(training).await else { return };
         }
         let (began, was_converting) = (core.now(), converter.is_converting());
+        let bytes_before = engine.lanes.memory();
         let progress = work(engine, &mut converter);
+        if was_converting {
+            engine.memory.note_conversion(bytes_before.saturating_sub(engine.lanes.memory()));
+        }
         review_tolerance(&core);
         if was_converting && !converter.is_converting() {
             Heap::collect_own_pages();

@@ -164,7 +164,7 @@ pub(crate) fn follow_settings(engine: &Engine) {
         false => Measure::Recency,
     };
     engine.lanes.usage().set(engine.now().since(engine.started()), measure);
-    engine.memory.follow_compression_setting();
+    engine.memory.follow_compression_setting(engine.topology().level);
     engine.lanes.settle_memory(config.size(Key::Maxmemory));
 }
 

@@ -72,7 +72,7 @@ pub async fn start(core: &Arc<Persistence>) -> Result<(), DiskError> {
 
 /// Like [`start`], but uses the `replacement`, if any, instead of the stored keys.
 pub async fn start_with(core: &Arc<Persistence>, replacement: Option<Replacement>) -> Result<(), DiskError> {
-    core.engine.memory.follow_compression_setting();
+    core.engine.memory.follow_compression_setting(core.engine.topology().level);
     if let Some(dir) = WalDir::of(&core.engine.env, &core.engine.config) {
         let (of, at) = (Arc::clone(core), dir.clone());
         let opened = Offload::of(&core.engine.env)

@@ -19,14 +19,13 @@ const UNCOMPRESSED_BYTES_MAX: usize = 64 << 20;
 const EXPANSION_MARGIN_BYTES: usize = 256 << 10;
 
 impl MemoryBudget {
-    /// Passes `value-compression` and the node's capacity on to the store.
-    pub fn follow_compression_setting(&self) {
+    /// Passes `value-compression` and the node's capacity on to the store. `level` is the cluster's, as far as it is known.
+    pub fn follow_compression_setting(&self, level: Level) {
         self.lanes
             .compression()
             .set_capacity(self.capacity_bytes().map_or(usize::MAX, |bytes| bytes as usize));
-        // The first level is also that of a new cluster, and of a node that has not learned its cluster's level yet.
-        let may_be_rolled_back =
-            (Level::SECOND..Level::VALUE_COMPRESSION).contains(&self.lanes.open_batch().level());
+        // The first level is also that of a new cluster, and of a node that has never seen its cluster.
+        let may_be_rolled_back = (Level::SECOND..Level::VALUE_COMPRESSION).contains(&level);
         self.lanes
             .compression()
             .set_on(self.config.number(Key::ValueCompression) != 0 && !may_be_rolled_back);
@@ -93,6 +92,12 @@ impl MemoryBudget {
         };
         self.tolerated_bytes.fetch_min(limit.map_or(0, with_room_for_edits), Relaxed);
         self.least_excess_bytes.fetch_min(limit.map_or(0, |limit| self.excess_over(limit)), Relaxed);
+    }
+
+    /// Records that a better dictionary has saved `bytes`. Writers may take them at once, so the excess need not fall.
+    pub fn note_conversion(&self, bytes: usize) {
+        let _ =
+            self.least_excess_bytes.try_update(Relaxed, Relaxed, |least| Some(least.saturating_sub(bytes)));
     }
 
     /// Takes the room for edits back from a cache that has filled it with keys. Otherwise each restart and each failover

@@ -23,6 +23,7 @@ use crate::config::{Config, Key};
 use capstan_node_store::accounts::Account;
 use capstan_node_store::eviction::Scope;
 use capstan_node_store::{Lane, Lanes};
+use capstan_proto::level::Level;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use std::sync::atomic::{AtomicBool, AtomicUsize};
@@ -104,7 +105,7 @@ impl MemoryBudget {
             tolerated_bytes: AtomicUsize::new(0),
             least_excess_bytes: AtomicUsize::new(0),
         };
-        budget.follow_compression_setting();
+        budget.follow_compression_setting(Level::FIRST);
         budget
     }
 

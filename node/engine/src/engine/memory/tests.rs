@@ -3,7 +3,6 @@
 use super::*;
 use capstan_node_store::shadow::Shadow;
 use capstan_node_store::{Access, Change, Effect};
-use capstan_proto::level::Level;
 use capstan_proto::slot::Slot;
 
 const LIMIT: usize = 8 << 20;
@@ -149,7 +148,7 @@ fn with_arrived_data(percent: usize) -> Arc<MemoryBudget> {
     let budget = budget("allkeys-lru");
     fill(&budget, "own", percent);
     configure(&budget, "value-compression", "yes");
-    budget.follow_compression_setting();
+    budget.follow_compression_setting(Level::NEWEST);
     budget.tolerate_copied_data();
     budget
 }
@@ -159,8 +158,7 @@ fn compression_waits_until_the_upgrade_cannot_be_rolled_back() {
     let budget = budget("noeviction");
     configure(&budget, "value-compression", "yes");
     for (level, is_on) in [(Level::FIRST, true), (Level::TENTH, false), (Level::VALUE_COMPRESSION, true)] {
-        budget.lanes.open_batch().raise_level(level);
-        budget.follow_compression_setting();
+        budget.follow_compression_setting(level);
         assert_eq!(budget.lanes.compression().is_on(), is_on, "level {level}");
     }
 }
@@ -171,6 +169,16 @@ fn arrived_data_is_tolerated_even_if_nothing_is_compressed_yet() {
     budget.reduce_tolerance();
     assert!(!budget.is_above_threshold());
     assert!(budget.limit_without_compression().is_some_and(|needed| needed > LIMIT));
+}
+
+#[test]
+fn cache_that_evicts_does_not_keep_the_room_that_a_conversion_has_made() {
+    let budget = with_arrived_data(150);
+    budget.reduce_tolerance();
+    budget.note_conversion(LIMIT / 4);
+    assert!(!budget.is_above_threshold());
+    budget.withdraw_room_for_edits();
+    assert!(budget.is_above_threshold());
 }
 
 #[test]
