@@ -42,6 +42,8 @@ pub(super) enum NodeError {
          --drop-duplicates deletes such copies"
     )]
     Duplicates { at: String, key: String },
+    #[error("node {at} has no room for more keys. Raise its maxmemory, or pass --allow-eviction")]
+    Full { at: String },
     #[error(
         "node {at} has keys of database {db}, which MIGRATE cannot move. To serve them, give it slot {home}: send it \
          MULTI, CLUSTER DELSLOTS {home}, CLUSTER ADDSLOTS {home} and EXEC. That fails if the slot's owner has keys in \

@@ -5,11 +5,9 @@
 
 use super::user::PasswordHash;
 use capstan_proto::env::BootInstant;
+use capstan_proto::users::TICKET_LIFETIME;
 use std::collections::VecDeque;
-use std::time::Duration;
 
-/// How long a ticket can be used to log in. A connection that has logged in stays logged in.
-const LIFETIME: Duration = Duration::from_secs(300);
 /// The number of tickets that are kept. A further one replaces the oldest.
 const TICKETS_MAX: usize = 256;
 
@@ -20,11 +18,12 @@ pub(crate) struct Tickets(VecDeque<(PasswordHash, BootInstant)>);
 impl Tickets {
     pub(crate) fn issue(&mut self, password: &[u8], now: BootInstant) {
         self.0.drain(..(self.0.len() + 1).saturating_sub(TICKETS_MAX));
-        self.0.push_back((PasswordHash::of(password), now.after(LIFETIME)));
+        self.0.push_back((PasswordHash::of(password), now.after(TICKET_LIFETIME)));
     }
 
-    pub(crate) fn accepts(&self, password: PasswordHash, now: BootInstant) -> bool {
-        self.0.iter().any(|(hash, until)| *hash == password && now < *until)
+    /// Returns the end of the ticket with this `password`, if it is still valid.
+    pub(crate) fn valid_until(&self, password: PasswordHash, now: BootInstant) -> Option<BootInstant> {
+        self.0.iter().find(|(hash, until)| *hash == password && now < *until).map(|(_, until)| *until)
     }
 }
 
@@ -36,9 +35,10 @@ mod tests {
     fn ticket_ends_with_its_lifetime_or_when_too_many_follow() {
         let (mut tickets, now, first) = (Tickets::default(), BootInstant(1), PasswordHash::of(b"first"));
         tickets.issue(b"first", now);
-        assert!(tickets.accepts(first, now) && !tickets.accepts(PasswordHash::of(b"other"), now));
-        assert!(!tickets.accepts(first, now.after(LIFETIME)));
+        assert_eq!(tickets.valid_until(first, now), Some(now.after(TICKET_LIFETIME)));
+        assert_eq!(tickets.valid_until(PasswordHash::of(b"other"), now), None);
+        assert_eq!(tickets.valid_until(first, now.after(TICKET_LIFETIME)), None);
         (0..TICKETS_MAX).for_each(|_| tickets.issue(b"other", now));
-        assert!(!tickets.accepts(first, now));
+        assert_eq!(tickets.valid_until(first, now), None);
     }
 }

@@ -174,13 +174,16 @@ impl User {
         user
     }
 
-    /// Returns a user that may do everything, and has no password.
+    /// Returns a user without a password that may move keys. It can leave nothing behind that outlasts its ticket, such as
+    /// another user, a function or a subscription.
     pub(super) fn ticket_holder(reader: &RuleParser<'_>) -> Self {
-        Self {
-            name: capstan_proto::users::TICKET_USER.to_owned(),
-            nopass: false,
-            ..Self::initial_default(reader)
+        let mut user =
+            Self { name: capstan_proto::users::TICKET_USER.to_owned(), ..Self::initial_default(reader) };
+        for rule in ["resetpass", "-@admin", "-@scripting", "-@pubsub"] {
+            let applied = user.apply(reader, rule.as_bytes());
+            debug_assert!(applied.is_ok(), "{rule}");
         }
+        user
     }
 
     /// Builds a user by parsing its rules from the cluster state.

@@ -21,6 +21,8 @@ use std::sync::Arc;
 pub const DEFAULT_USER: &str = "default";
 /// The name with which a ticket logs in. It is no ACL user, even if one has this name.
 pub const TICKET_USER: &str = "capstan-ticket";
+/// How long a ticket is valid, also on a connection that has logged in with it. It outlasts a revoked token by this time.
+pub const TICKET_LIFETIME: std::time::Duration = std::time::Duration::from_secs(30);
 /// The maximum total size of all ACL users, as measured by [`Users::bytes`].
 pub const BYTES_MAX: usize = 1 << 20;
 /// The maximum length of a user name, in bytes.
@@ -195,6 +197,11 @@ impl Users {
     #[must_use]
     pub const fn password(&self) -> Option<PasswordDigest> {
         self.password
+    }
+
+    /// Takes the clients' password from `other`.
+    pub const fn copy_password_of(&mut self, other: &Self) {
+        self.password = other.password;
     }
 
     /// Forgets the clients' password.

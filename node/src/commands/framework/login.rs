@@ -39,6 +39,8 @@ pub struct Login {
     /// The credential of a login made while this node's ACL users may have been outdated. It is checked again
     /// once the meta leader has confirmed them.
     unconfirmed: Option<Credential>,
+    /// The end of the ticket with which the client has logged in, if it has used one.
+    ticket_until: Option<BootInstant>,
 }
 
 /// The credential with which a client logged in.
@@ -49,14 +51,14 @@ enum Credential {
     /// A certificate that names the user.
     Certificate,
     /// A ticket that an owner has got through the meta group.
-    Ticket,
+    Ticket { until: BootInstant },
 }
 
 impl Credential {
     fn is_valid_for(self, user: &User) -> bool {
         match self {
             Self::Password(password) => user.accepts(password),
-            Self::Certificate | Self::Ticket => user.is_on(),
+            Self::Certificate | Self::Ticket { .. } => user.is_on(),
         }
     }
 }
@@ -96,6 +98,9 @@ fn renew(core: &NodeCore, session: &mut Session, now: BootInstant) {
         session.closing = session.link.is_none();
         Arc::new(User::new(login.name(), &core.acl.reader()))
     });
+    if login.ticket_until.is_some_and(|until| until <= now) {
+        return reset_to_default_user(core, session);
+    }
     if trust == Trust::Confirmed
         && let Some(credential) = login.unconfirmed.take()
         && (table.cluster.stage() == Stage::InUse || table.cluster.password().is_some())
@@ -105,7 +110,8 @@ fn renew(core: &NodeCore, session: &mut Session, now: BootInstant) {
     }
     let may_run = matches!(trust, Trust::Confirmed | Trust::Assumed);
     login.is_checked = !may_run || !user.is_unrestricted();
-    login.seen = if may_run && login.unconfirmed.is_none() { generation } else { UNSEEN };
+    let is_settled = may_run && login.unconfirmed.is_none() && login.ticket_until.is_none();
+    login.seen = if is_settled { generation } else { UNSEEN };
     (login.user, login.trust) = (Some(user), trust);
 }
 
@@ -166,7 +172,8 @@ fn switch_user(
     now: BootInstant,
 ) {
     let unconfirmed = (session.authenticated && trust != Trust::Confirmed).then_some(credential);
-    session.login = Login { user: Some(Arc::clone(user)), unconfirmed, ..Login::default() };
+    let ticket_until = if let Credential::Ticket { until } = credential { Some(until) } else { None };
+    session.login = Login { user: Some(Arc::clone(user)), unconfirmed, ticket_until, ..Login::default() };
     if let Some(client) = &session.client {
         client.rename(|names| {
             names.user.clone_from(&user.name);
@@ -208,9 +215,10 @@ pub(crate) fn log_in(ctx: &mut Ctx<'_>, args: Args<'_>, name: &[u8], password: &
         switch_user(core, ctx.session, user, trust, Credential::Password(hash), now);
         return Ok(true);
     }
-    if name == TICKET_USER.as_bytes() && hash.is_some_and(|hash| core.acl.tickets.lock().accepts(hash, now)) {
+    let ticket = hash.filter(|_| name == TICKET_USER.as_bytes());
+    if let Some(until) = ticket.and_then(|hash| core.acl.tickets.lock().valid_until(hash, now)) {
         ctx.session.authenticated = true;
-        switch_user(core, ctx.session, &table.ticket_holder, trust, Credential::Ticket, now);
+        switch_user(core, ctx.session, &table.ticket_holder, trust, Credential::Ticket { until }, now);
         return Ok(true);
     }
     let error = match trust {

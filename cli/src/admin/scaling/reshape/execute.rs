@@ -4,6 +4,7 @@
 //! A step that is refused or rolled back has changed nothing, and is retried with backoff. A failover or an
 //! election during a plan therefore only delays it.
 
+use super::keys::Eviction;
 use super::plan::Plan;
 use super::show::PlanReport;
 use super::step::{Next, Step, is_same_primary};
@@ -248,7 +249,8 @@ impl<'c> Pending<'c> {
                 Err(trouble) => trouble.to_string(),
             },
             Next::Send { slot, from, to, duplicates } => {
-                match primaries.send(view, *slot, [*from, *to], *duplicates).await {
+                let eviction = if args.allow_eviction { Eviction::Allowed } else { Eviction::Forbidden };
+                match primaries.send(view, *slot, [*from, *to], *duplicates, eviction).await {
                     Ok(()) => {
                         if is_same_primary(view, &View::fetch(client).await?, *from) {
                             return Ok(StepPoll::Done);
@@ -259,6 +261,7 @@ impl<'c> Pending<'c> {
                     Err(
                         trouble @ (NodeError::Duplicates { .. }
                         | NodeError::PinnedKeys { .. }
+                        | NodeError::Full { .. }
                         | NodeError::Password { .. }
                         | NodeError::LoginRefused { .. }),
                     ) => {

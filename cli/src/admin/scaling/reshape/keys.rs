@@ -1,16 +1,21 @@
 //! What only data nodes can do for a change of the layout: measure the contents of slots, and move keys with
 //! MIGRATE.
 
+use super::expansion::Memory;
 use super::plan::Loads;
 use super::step::Duplicates;
-use crate::admin::client_port::{MIGRATE_TIMEOUT_MS, NodeConnection, NodeCredentials, NodeError, number};
+use crate::admin::client_port::{
+    LoginWords, MIGRATE_TIMEOUT_MS, NodeConnection, NodeCredentials, NodeError, number,
+};
 use crate::admin::view::View;
 use crate::args::scaling::Measure;
+use capstan_proto::env::{BootInstant, Clock, RealClock};
 use capstan_proto::ids::{NodeId, ShardId, Version};
 use capstan_proto::level::Level;
 use capstan_proto::rpc::v1;
 use capstan_proto::slot::Slot;
 use capstan_proto::topology::ShardRow;
+use capstan_proto::users::TICKET_LIFETIME;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -20,6 +25,23 @@ const BATCH: usize = 100;
 /// tries take ten seconds.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 const SLOT_STATS_TRIES_MAX: u32 = 100;
+
+/// Whether the keys that a node gets may evict its own.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Eviction {
+    Allowed,
+    Forbidden,
+}
+
+/// The logins for sending keys from one node to another.
+struct Route {
+    source: NodeConnection,
+    target_login: LoginWords,
+    /// A connection to the target, if its room must be checked before each batch.
+    target: Option<NodeConnection>,
+    opened_at: BootInstant,
+}
+
 impl NodeCredentials {
     /// Queries the size of each slot from its owner. A measured load comes from [`super::load`] instead.
     pub(super) async fn loads(&self, view: &View, by: Measure) -> Result<Loads, NodeError> {
@@ -108,6 +130,19 @@ impl NodeCredentials {
         }
     }
 
+    async fn open_route(
+        &self,
+        view: &View,
+        [from, to]: [NodeId; 2],
+        eviction: Eviction,
+    ) -> Result<Route, NodeError> {
+        let (opened_at, mut source) = (RealClock.boot(), self.dial(view, from).await?);
+        let may_expand =
+            eviction == Eviction::Forbidden && Memory::of(&mut source).await?.has_compressed_values();
+        let target = if may_expand { Some(self.dial(view, to).await?) } else { None };
+        Ok(Route { source, target_login: self.login(to).await, target, opened_at })
+    }
+
     /// Migrates all keys of an open slot from node `from` to node `to`. Fails if pinned keys stay behind.
     pub(super) async fn send(
         &self,
@@ -115,32 +150,39 @@ impl NodeCredentials {
         slot: Slot,
         [from, to]: [NodeId; 2],
         duplicates: Duplicates,
+        eviction: Eviction,
     ) -> Result<(), NodeError> {
-        let mut connection = self.dial(view, from).await?;
-        let mut login = self.login(to).await;
-        let to = view.topology.nodes.get(&to).ok_or_else(|| connection.failed("the other node is gone"))?;
+        let mut route = self.open_route(view, [from, to], eviction).await?;
+        let to = view.topology.nodes.get(&to).ok_or_else(|| route.source.failed("the other node is gone"))?;
         let is_tls = view.topology.nodes.get(&from).is_some_and(|from| from.addresses.tls_port != 0);
         let (port, limit) = (to.addresses.port_for(is_tls).to_string(), MIGRATE_TIMEOUT_MS.to_string());
         let mut migrate = vec!["MIGRATE", to.machine(), &port, "", "0", &limit];
         migrate.extend((duplicates == Duplicates::Replace).then_some("REPLACE"));
         let home = slot;
-        let (slot, mut batch, mut may_renew_login) = (slot.to_string(), BATCH, false);
+        let (slot, mut batch) = (slot.to_string(), BATCH);
         loop {
-            let most = batch.to_string();
+            if RealClock.boot().since(route.opened_at) > TICKET_LIFETIME / 3 {
+                route = self.open_route(view, [from, to.id], eviction).await?;
+            }
+            let Route { source: connection, target_login: login, target, .. } = &mut route;
+            let room = match target {
+                Some(target) => Memory::of(target).await?.room_in_values(),
+                None => usize::MAX,
+            };
+            let most = room.clamp(1, batch).to_string();
             let keys =
                 connection.call(&[b"CLUSTER", b"GETKEYSINSLOT", slot.as_bytes(), most.as_bytes()]).await?;
             let Some(first) = keys.first() else { return connection.check_no_pinned_keys(view, home).await };
+            if room == 0 {
+                return Err(NodeError::Full { at: view.address(to.id) });
+            }
             let auth = [None, Some("AUTH"), Some("AUTH2")].get(login.len()).copied().flatten();
             let words =
                 migrate.iter().copied().chain(auth).chain(login.iter().map(String::as_str)).chain(["KEYS"]);
             let words = words.map(str::as_bytes).chain(keys.iter().map(Vec::as_slice));
             connection.enqueue(&words.collect::<Vec<_>>());
             match connection.read_reply().await? {
-                Ok(_) => may_renew_login = true,
-                // A large slot can outlast a ticket.
-                Err(why) if why.contains("WRONGPASS") && std::mem::take(&mut may_renew_login) => {
-                    login = self.login(to.id).await;
-                }
+                Ok(_) => {}
                 Err(why) if !why.contains("BUSYKEY") => return Err(connection.failed(why)),
                 // BUSYKEY does not name the key, so continue one key at a time.
                 Err(_) if keys.len() > 1 => batch = 1,
@@ -157,7 +199,7 @@ impl NodeCredentials {
                 }
                 Err(_) => {
                     return Err(NodeError::Duplicates {
-                        at: connection.at,
+                        at: connection.at.clone(),
                         key: first.escape_ascii().to_string(),
                     });
                 }

@@ -9,6 +9,7 @@ mod balance;
 mod declared;
 mod dragonfly;
 mod execute;
+mod expansion;
 mod keys;
 mod load;
 mod node_settings;
