@@ -19,6 +19,8 @@ const BATCH_KEYS_MAX: usize = 1024;
 
 /// The flag of BLESS that protects a key from eviction.
 pub(crate) const NO_EVICT: &[u8] = b"NO-EVICT";
+/// The RDB types of hashes and sets with expiring elements.
+pub(crate) const EXPIRING_COLLECTIONS: [u8; 6] = [22, 23, 24, 25, 34, 35];
 
 /// A value as RESTORE takes it.
 #[derive(Debug, Clone, PartialEq, Eq)]

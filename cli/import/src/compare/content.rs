@@ -2,7 +2,7 @@
 //! wrote them.
 
 use super::members;
-use crate::values::Dump;
+use crate::values::{Dump, EXPIRING_COLLECTIONS};
 use capstan_node_store::hash::Hasher;
 use capstan_node_store::object::stream::{Id, Stream};
 use capstan_node_store::object::{Value, ValueType, hash};
@@ -98,7 +98,7 @@ pub(super) fn difference(
     now: u64,
     tolerance: u64,
 ) -> Option<Kind> {
-    let expires_now = |dump: &Dump| dump.expires.is_some_and(|at| at <= now.saturating_add(tolerance));
+    let expires_now = |dump: &Dump| end_of(dump).is_some_and(|at| at <= now.saturating_add(tolerance));
     let (source, target) = match (source, target) {
         (None, None) => return None,
         (Some(only), None) => return (!expires_now(only)).then_some(Kind::Missing),
@@ -133,6 +133,21 @@ pub(super) fn difference(
         _ => false,
     };
     if is_equal { of_key } else { Some(Kind::Value) }
+}
+
+/// Returns the time at which the key expires, or its last field or member does.
+fn end_of(dump: &Dump) -> Option<u64> {
+    let of_elements = || {
+        let hasher = Hasher::seeded(0);
+        let entry = payload::read(&dump.payload, TargetKey { db: 0, key: b"", hasher: &hasher }).ok()?;
+        match Value::of(&entry) {
+            Value::Hash(hash) => hash.fields().try_fold(0, |last, field| Some(field.deadline?.0.max(last))),
+            Value::Set(_) => members::last_deadline(&entry, &hasher),
+            _ => None,
+        }
+    };
+    let has_expiring_elements = dump.payload.first().is_some_and(|form| EXPIRING_COLLECTIONS.contains(form));
+    dump.expires.into_iter().chain(has_expiring_elements.then(of_elements).flatten()).min()
 }
 
 /// Returns how the first mismatching field of `a` differs in `b`. A field that `b` lacks is ignored if it

@@ -49,6 +49,14 @@ fn deadlines(payload: &[u8], hasher: &Hasher) -> Option<Deadlines> {
     Some(found)
 }
 
+/// Returns the time at which the last member of `set` expires, or `None` if one of them never does.
+pub(super) fn last_deadline(set: &Entry, hasher: &Hasher) -> Option<u64> {
+    let (Value::Set(members), deadlines) = (Value::of(set), deadlines(&payload::write(set), hasher)?) else {
+        return None;
+    };
+    members.iter().try_fold(0, |last, member| Some(last.max(*deadlines.get(&member[..])?)))
+}
+
 /// Returns how two sets differ. A member that one lacks is ignored if it expires by `now + tolerance`, because DUMP
 /// output can include expired members.
 pub(super) fn difference(sets: [&Entry; 2], hasher: &Hasher, now: u64, tolerance: u64) -> Option<Kind> {
@@ -92,6 +100,15 @@ mod tests {
         for set in [small, table(100)] {
             assert_eq!(deadlines(&set.payload, &Hasher::seeded(1)), Some([(b"a".to_vec(), 100)].into()));
         }
+    }
+
+    #[test]
+    fn set_whose_last_member_has_expired_is_not_missing() {
+        let set = dump(&[&[EXPIRING_TABLE][..], &100_u64.to_le_bytes(), b"\x01\x01\x01a"].concat());
+        assert_eq!(
+            [99, 100].map(|now| content::difference(Some(&set), None, now, 0)),
+            [Some(Kind::Missing), None]
+        );
     }
 
     #[test]

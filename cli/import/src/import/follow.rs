@@ -211,6 +211,7 @@ impl Follower {
             // report them.
             self.copier.usage.replays = 0;
             let copied = self.copy(Work::full_copy()).await;
+            self.copier.target.maybe_revived = HashSet::new();
             self.end_if_in_use(copied).await?;
         }
         self.copier.check_memory().await?;

@@ -38,14 +38,16 @@ pub(super) async fn copy(shared: &Shared, source: &mut Client, target: &mut Targ
     for node in source.layout.serving() {
         wanted.append(&mut libraries(source, &node).await?);
     }
-    if wanted.is_empty() && !shared.has_resumed && shared.progress.lock().libraries == 0 {
+    let may_have_libraries =
+        shared.has_resumed || shared.progress.lock().libraries > 0 || !target.maybe_revived.is_empty();
+    if wanted.is_empty() && !may_have_libraries {
         return Ok(());
     }
     for node in target.client.layout.serving() {
         let (present, label) = (libraries(&mut target.client, &node).await?, target.client.label(&node));
         // Deletions come first, because a function may have moved to another library, and its name must be free.
         for name in present.keys().filter(|name| !wanted.contains_key(*name)) {
-            if target.state.owns(Id::of_library(name)) {
+            if target.owns_definition(Id::of_library(name)) {
                 delete(&mut target.client, &node, name).await?;
                 deleted.insert(name.clone());
             }
@@ -55,7 +57,7 @@ pub(super) async fn copy(shared: &Shared, source: &mut Client, target: &mut Targ
         while let Some((name, code)) = changed.pop() {
             let (id, what) = (Id::of_library(name), format!("the function library {}", name.escape_ascii()));
             if present.contains_key(name)
-                && !target.state.owns(id)
+                && !target.owns_definition(id)
                 && shared.options.conflict != Conflict::Replace
             {
                 target.conflict(id, &what)?;

@@ -10,7 +10,7 @@ use super::copier::Copier;
 use crate::client::{Pipeline, Request};
 use crate::resp::{self, Reply};
 use crate::selection::Key;
-use crate::values::Dump;
+use crate::values::{Dump, EXPIRING_COLLECTIONS};
 use crate::{Result, now, unix_ms};
 use capstan_proto::slot::Slot;
 use std::collections::HashSet;
@@ -22,9 +22,6 @@ const LARGE_KEYS_MAX: usize = 100_000;
 /// Commands are not replayed on a key that expires within this time, because the key might already have
 /// expired at the target.
 const EXPIRY_MARGIN_MS: u64 = 600_000;
-/// The RDB types of hashes and sets with expiring elements. Commands on them are never replayed, because an element
-/// might already have expired at the target.
-const EXPIRING_COLLECTIONS: [u8; 6] = [22, 23, 24, 25, 34, 35];
 
 /// The point at which a large key was copied: the target has its value as of `offset` in the replication
 /// stream `stream`, plus the commands replayed since.
@@ -34,6 +31,8 @@ pub(super) struct Anchor {
     expires: Option<u64>,
 }
 
+/// Commands on a collection with expiring elements are never replayed, because an element might already have expired at
+/// the target.
 fn is_worth_replaying(dump: &Dump) -> bool {
     dump.payload.len() >= LARGE_BYTES && !EXPIRING_COLLECTIONS.contains(&dump.payload[0])
 }
@@ -70,19 +69,16 @@ impl Copier {
             }
             anchor.is_some_and(|anchor| replay.offset > anchor.offset)
         });
-        let selection = &self.shared.options.selection;
         let (requests, keys): (Vec<Request>, Vec<Key>) = replays
             .into_iter()
             .filter(|replay| !changed.contains(&replay.key))
-            .map(|Replay { key, command, .. }| {
-                (Request::new(selection.target_db(key.db), &key.name, command), key)
-            })
+            .map(|Replay { key, command, .. }| (self.partial_write(&self.key_at_target(&key), command), key))
             .unzip();
         self.usage.replays += requests.len() as u64;
         let mut replayed = 0;
         for (result, key) in self.target.client.run_once(&requests).await.into_iter().zip(keys) {
             match result {
-                Ok(reply) if !has_error(&reply) => replayed += 1,
+                Ok(reply) if !has_error(&reply) && self.was_present(&reply) => replayed += 1,
                 Ok(_) | Err(_) => _ = changed.insert(key),
             }
         }

@@ -22,6 +22,7 @@
 mod backlog;
 mod changes;
 mod copier;
+mod evicted;
 mod follow;
 mod functions;
 mod gateways;

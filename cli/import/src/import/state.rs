@@ -287,7 +287,7 @@ impl State {
         keys.ok_or_else(|| failed("read", &path, &"a line is malformed; correct it or remove it"))
     }
 
-    /// Replaces the file that lists the keys that release 0.2.0 may have imported, or deletes it if there are
+    /// Replaces the file that lists the keys that the import may have written, or deletes it if there are
     /// none.
     pub(super) async fn store_unconfirmed(&self, keys: &Unconfirmed, selection: &Selection) -> Result<()> {
         let path = self.dir.join(unconfirmed::FILE);

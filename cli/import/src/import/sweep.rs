@@ -1,8 +1,8 @@
 //! Deletes the imported keys that the source no longer has, unless the source has lost them or is another
 //! server.
 
-use super::Phase;
 use super::copier::Copier;
+use super::{Phase, unconfirmed};
 use crate::client::Retries;
 use crate::id::Id;
 use crate::selection::Key;
@@ -15,6 +15,9 @@ use std::collections::BTreeMap;
 const SKIPPED_BATCH: usize = 1024;
 const FORGOTTEN_WARNING: &str = "warning: the import has deleted more keys than it remembers, and the target may have \
                                  brought some back; run `capstan compare` before you switch";
+
+const SHARED_TARGET_WARNING: &str = "warning: others write to the target too, so the import does not delete again what \
+                                     the target may have brought back; check its function libraries and search indexes";
 
 /// Returns the replication ids and run id in a server's `info`, by which it is recognized after a failover or
 /// a restart. A restart without a snapshot changes all of them.
@@ -58,23 +61,31 @@ impl Copier {
     }
 
     /// Takes back the keys that the import has deleted, and that the target has again because it has lost writes. The
-    /// next copy of all keys then replaces or deletes them.
+    /// next full copy then replaces or deletes them, and likewise function libraries and search indexes.
+    ///
+    /// If others write to the target too, such a key may be theirs. It is then only listed as unconfirmed.
     pub(super) async fn reclaim_revived(&mut self) -> Result<()> {
-        let (released, mut has_unknown_keys) = (self.target.state.released(), false);
+        let released = self.target.state.released();
         if released.is_empty() {
             return Ok(());
         }
+        let (mut revived, mut has_unknown_keys) = (Vec::new(), false);
         let mut walk = Walk::new(self.shared.options.selection.reversed());
         while let Some(mut keys) = self.next_at_target(&mut walk).await? {
             // A key that the target has refused was released too, but any value that it has now is not the import's.
             keys.retain(|key| !self.target.owns(key) && !self.target.state.skipped.keys().contains(key));
-            let revived = Vec::from_iter(keys.iter().map(Id::of_key).filter(|id| released.contains(id)));
-            has_unknown_keys |= revived.len() < keys.len();
-            self.target.state.claim(&revived).await?;
+            revived.extend(keys.extract_if(.., |key| released.contains(&Id::of_key(key))));
+            has_unknown_keys |= !keys.is_empty();
         }
         if has_unknown_keys && self.target.state.has_forgotten_releases() {
             self.shared.notice(FORGOTTEN_WARNING.into());
         }
+        if has_unknown_keys || self.shared.options.allows_target_writes {
+            self.shared.notice(SHARED_TARGET_WARNING.into());
+            return unconfirmed::add_missing(&self.shared, &mut self.target, revived).await;
+        }
+        self.target.state.claim(&Vec::from_iter(revived.iter().map(Id::of_key))).await?;
+        self.target.maybe_revived = released;
         Ok(())
     }
 

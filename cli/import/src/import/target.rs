@@ -23,7 +23,7 @@ const FLUSHES: [&str; 5] = ["flushall", "flushdb", "sflush", "swapdb", "function
 pub(super) struct Target {
     pub(super) client: Client,
     pub(super) state: State,
-    /// Keys that release 0.2.0 may have imported. That is unproven, so the import does not delete them.
+    /// Keys that the import may have written. That is unproven, so the import does not delete them.
     pub(super) unconfirmed: Unconfirmed,
     shared: Arc<Shared>,
     /// Keys and libraries that this run has left out, so that each is counted or named once.
@@ -36,6 +36,8 @@ pub(super) struct Target {
     unlisted: u64,
     /// Whether a key that the import overwrites may be protected at the target, although it is not at the source.
     pub(super) may_have_outdated_marks: bool,
+    /// What the import has deleted, and the target may have again. Empty except during the copy that follows a loss.
+    pub(super) maybe_revived: HashSet<Id>,
     write_commands: WriteCommands,
 }
 
@@ -71,12 +73,18 @@ impl Target {
             unprotected: 0,
             unlisted: 0,
             may_have_outdated_marks: false,
+            maybe_revived: HashSet::new(),
             write_commands,
         })
     }
 
     pub(super) fn owns(&self, key: &Key) -> bool {
         self.state.owns(Id::of_key(key))
+    }
+
+    /// Returns whether the target's function library or search index with this `id` is the import's.
+    pub(super) fn owns_definition(&self, id: Id) -> bool {
+        self.state.owns(id) || self.maybe_revived.contains(&id)
     }
 
     /// Writes each key's value, or deletes the key if its value is `None`. A key must not appear twice with
@@ -258,7 +266,7 @@ impl Target {
         for (key, _) in new.into_iter().zip(exist).filter(|(_, exists)| *exists) {
             if self.shared.options.conflict == Conflict::Stop && self.unconfirmed.contains_key(key) {
                 return Err(Error::Refused(format!(
-                    "the target already has the key {key}, and the state directory of release 0.2.0 does not prove that this \
+                    "the target already has the key {key}, and the state directory does not prove that this \
                      import wrote it. If it did, delete the key at the target with UNLINK and run the import \
                      again. Otherwise use --on-conflict keep. --on-conflict replace overwrites every such key"
                 )));

@@ -1,5 +1,7 @@
-//! Keys of the target that release 0.2.0 may have imported. Its state directory (format 1) records only
-//! hashes that can collide, so a match is no proof.
+//! Keys of the target that the import may or may not have written.
+//!
+//! The state directory of release 0.2.0 (format 1) records only hashes that can collide, so a match is no proof. And if
+//! a shared target has a deleted key again after it may have lost writes, another writer may have created that key.
 //!
 //! The import never deletes these keys. They stay in the file `unconfirmed`, and each run reports them, until
 //! they are gone from the target or the import has written them. A cutover is refused while the list has keys
@@ -18,7 +20,7 @@ pub(super) const FILE: &str = "unconfirmed";
 const NAMED_MAX: usize = 1000;
 const EXISTS_BATCH_KEYS: usize = 1024;
 
-/// Why it is uncertain whether release 0.2.0 imported a key of the target.
+/// Why it is uncertain whether the import has written a key of the target.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Doubt {
     /// The source lacks the key, and nothing suggests that another client wrote it. The import overwrites the
@@ -32,7 +34,7 @@ pub(super) enum Doubt {
     Ambiguous,
 }
 
-/// The keys of the target that release 0.2.0 may have imported, each with the reason for the doubt. Database
+/// The keys of the target that the import may have written, each with the reason for the doubt. Database
 /// numbers are those of the source.
 pub(super) type Unconfirmed = BTreeMap<Key, Doubt>;
 
@@ -94,7 +96,19 @@ pub(super) fn decode(bytes: &[u8], selection: &Selection) -> Option<Unconfirmed>
     std::str::from_utf8(bytes).ok()?.lines().filter(|line| !line.is_empty()).map(entry).collect()
 }
 
-/// Updates the list of keys that release 0.2.0 may have imported: removes those that the import has since
+/// Lists `keys`, which the source has deleted, and which the import or another writer has put into the target.
+pub(super) async fn add_missing(shared: &Shared, target: &mut Target, keys: Vec<Key>) -> Result<()> {
+    if keys.is_empty() {
+        return Ok(());
+    }
+    let selection = &shared.options.selection;
+    let mut listed = target.state.load_unconfirmed(selection).await?;
+    listed.extend(keys.into_iter().map(|key| (key, Doubt::Missing)));
+    target.state.store_unconfirmed(&listed, selection).await?;
+    review(shared, target).await
+}
+
+/// Updates the list of keys that the import may have written: removes those that the import has since
 /// written or that the target no longer has, and reports the others.
 pub(super) async fn review(shared: &Shared, target: &mut Target) -> Result<()> {
     let selection = &shared.options.selection;
@@ -120,8 +134,8 @@ pub(super) async fn check_cutover(shared: &Shared, target: &mut Target) -> Resul
     match target.unconfirmed.values().filter(|doubt| **doubt != Doubt::Ambiguous).count() {
         0 => Ok(()),
         count => Err(Error::Refused(format!(
-            "the cutover is refused, and the source was not paused: the target has keys that release 0.2.0 probably \
-             imported and that the source no longer has ({count} in all). They are the `gone` and `missing` lines of {}. \
+            "the cutover is refused, and the source was not paused: the target has keys that the import may have \
+             written and that the source no longer has ({count} in all). They are the `gone` and `missing` lines of {}. \
              Delete them at the target with UNLINK, or remove the lines of those that should stay, and run the import again",
             shared.options.state.join(FILE).display()
         ))),
@@ -151,8 +165,8 @@ fn report(shared: &Shared, keys: &Unconfirmed) {
     }
     if !groups.is_empty() {
         shared.notice(format!(
-            "warning: release 0.2.0 began this import, and recorded its keys by hashes that can collide, so the import \
-             does not delete the keys above. Delete the imported ones at the target with UNLINK, before clients switch to it. \
+            "warning: the import cannot prove that it has written the keys above, so it \
+             does not delete them. Delete the imported ones at the target with UNLINK, before clients switch to it. \
              {} lists all of them; remove the lines of the keys that should stay",
             shared.options.state.join(FILE).display()
         ));

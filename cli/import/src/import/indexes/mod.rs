@@ -203,7 +203,7 @@ impl Copier {
         let present = self.index_at_target(name).await?;
         let alteration = match &present {
             Some(present) if wanted.difference(present).is_none() => return Ok(()),
-            Some(present) if !self.target.state.owns(present.id()) => {
+            Some(present) if !self.target.owns_definition(present.id()) => {
                 return refusal("the target has a different index of this name, and keeps it");
             }
             Some(present) => wanted.alter_command(present),
@@ -298,7 +298,7 @@ impl Copier {
         match self.index_at_target(name).await {
             // The index of another application may be unreadable.
             Err(Error::Refused(_)) => Ok(None),
-            index => Ok(index?.filter(|it| self.target.state.owns(it.id()))),
+            index => Ok(index?.filter(|it| self.target.owns_definition(it.id()))),
         }
     }
 

@@ -230,7 +230,7 @@ impl Copier {
     }
 
     /// Returns `key` with the number that its database has at the target.
-    fn key_at_target(&self, key: &Key) -> Key {
+    pub(super) fn key_at_target(&self, key: &Key) -> Key {
         Key::new(self.shared.options.selection.target_db(key.db), &key.name)
     }
 

@@ -5,8 +5,9 @@
 
 use super::touched::{Times, Touched};
 use crate::Result;
-use crate::client::{Client, Request};
+use crate::client::Client;
 use crate::import::copier::Copier;
+use crate::resp::{self, Reply};
 use crate::selection::Key;
 use crate::series::{self, BATCH_KEYS, OpenBucket, Sample, request};
 use std::collections::{HashMap, HashSet, VecDeque};
@@ -46,13 +47,16 @@ enum Edit {
 }
 
 impl Edit {
-    fn request(&self, key: &Key) -> Request {
+    fn command(&self, key: &Key) -> Vec<u8> {
         let (name, arguments, options): (_, _, &[&[u8]]) = match self {
             Self::Add(sample) => ("TS.ADD", sample.arguments(), &[]),
             Self::Replace(sample) => ("TS.ADD", sample.arguments(), &[b"ON_DUPLICATE", b"LAST"]),
             Self::Delete(times) => ("TS.DEL", [times.start(), times.end()].map(i64::to_string), &[]),
         };
-        request(name, key, &[&arguments.each_ref().map(String::as_bytes)[..], options].concat())
+        resp::encode(
+            &[&[name.as_bytes(), &key.name], &arguments.each_ref().map(String::as_bytes)[..], options]
+                .concat(),
+        )
     }
 }
 
@@ -194,7 +198,7 @@ impl Copier {
             read(&mut self.target.client, "TS.RANGE", &at_target, PAGE_SAMPLES)
         )?;
         let (mut remaining, mut writes) = (Vec::<Window>::new(), Vec::new());
-        let (mut edited, mut expected) = (Vec::new(), Vec::new());
+        let (mut edited, mut expected, mut written_keys) = (Vec::new(), Vec::new(), Vec::new());
         for ((window, wanted), present) in windows.into_iter().zip(wanted).zip(present) {
             if remaining.last().is_some_and(|earlier| earlier.key == window.key) {
                 remaining.push(window);
@@ -215,13 +219,23 @@ impl Copier {
             }
             if wanted != present {
                 let key = self.key_at_target(&window.key);
-                writes.extend(edits(&wanted, &present).iter().map(|edit| edit.request(&key)));
+                writes.extend(
+                    edits(&wanted, &present).iter().map(|edit| self.partial_write(&key, edit.command(&key))),
+                );
+                written_keys.resize(writes.len(), window.key.clone());
                 edited.push(Window { key, times: from..=end });
                 expected.push((window.key, wanted));
             }
         }
-        let succeeded = self.send_writes(&writes).await.iter().filter(|error| error.is_none()).count();
-        self.shared.progress.lock().replayed += succeeded as u64;
+        self.usage.replays += writes.len() as u64;
+        for (result, key) in self.target.client.run_once(&writes).await.into_iter().zip(written_keys) {
+            match result {
+                // Reading the samples back shows what a failed command has left.
+                Ok(Reply::Error(_)) | Err(_) if !self.shared.options.allows_eviction => {}
+                Ok(reply) if self.was_present(&reply) => self.shared.progress.lock().replayed += 1,
+                Ok(_) | Err(_) => _ = failed.insert(key),
+            }
+        }
         let results = read(&mut self.target.client, "TS.RANGE", &edited, PAGE_SAMPLES + 1).await?;
         for ((key, wanted), result) in expected.into_iter().zip(results) {
             if result != Some(wanted) {
