@@ -23,12 +23,20 @@ pub(super) struct Survey {
     pub(super) reports: BTreeMap<NodeId, AdoptionReport>,
     /// The addresses at which they responded.
     reached_at: BTreeMap<NodeId, Addresses>,
+    /// The version of the newest cluster state that a node has sent. `newest` may be a later one from a backup.
+    received: Version,
 }
 
 impl Survey {
     pub(super) fn new(group: GroupId, topology: Topology) -> Self {
         let newest = View { topology, ..View::default() };
-        Self { group, newest, reports: BTreeMap::new(), reached_at: BTreeMap::new() }
+        Self {
+            group,
+            newest,
+            reports: BTreeMap::new(),
+            reached_at: BTreeMap::new(),
+            received: Version::default(),
+        }
     }
 
     pub(super) async fn take(args: &AdoptArgs, group: GroupId, known: Topology) -> Result<Self, Ended> {
@@ -78,7 +86,8 @@ impl Survey {
         expected: Option<NodeId>,
     ) -> Result<NodeId, Ended> {
         let (mut peer, newest) = (reach(options, at, expected).await?, &self.newest.topology);
-        let reply = peer.call(&Request::Account(newest.version)).await?;
+        let known = if self.is_restored() { newest.version } else { self.received };
+        let reply = peer.call(&Request::Account(known)).await?;
         let name = peer.name.clone();
         let refused = |why| Ended::refused(format!("{name} {why}"));
         let (account, news) = AdoptionReport::read(&reply).ok_or_else(|| refused("runs another release"))?;
@@ -100,11 +109,22 @@ impl Survey {
             )));
         }
         if let Some(news) = news {
-            self.newest.topology = news;
+            self.receive(news);
         }
         self.reports.insert(peer.greeting.node, account);
         self.reached_at.insert(peer.greeting.node, at.clone());
         Ok(peer.greeting.node)
+    }
+
+    /// Takes a node's cluster `state` if it is the newest. Otherwise takes only the clients' password, which no backup has.
+    fn receive(&mut self, state: Topology) {
+        self.received = state.version;
+        let newest = &mut self.newest.topology;
+        if state.version > newest.version {
+            *newest = state;
+        } else if state.group == newest.group && state.users.password().is_some() {
+            newest.users.copy_password_of(&state.users);
+        }
     }
 
     pub(super) fn is_restored(&self) -> bool {
