@@ -51,6 +51,14 @@ pub struct Facts {
     pub is_data_lost: bool,
 }
 
+impl Kind {
+    /// Returns whether the cluster gives up its own data for a copy of its source.
+    #[must_use]
+    pub const fn replaces_data_with_source(self) -> bool {
+        matches!(self, Self::FollowingBegun | Self::SourceLossAccepted)
+    }
+}
+
 impl From<Kind> for Facts {
     fn from(kind: Kind) -> Self {
         Self { kind, ..Self::default() }

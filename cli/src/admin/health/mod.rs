@@ -29,6 +29,8 @@ use capstan_proto::shell;
 use capstan_proto::slot::SlotRange;
 use capstan_proto::topology::{NodeRow, ShardRow};
 
+/// The value of the marker of an unfinished restore if the time of its backup is unknown.
+pub(super) const UNKNOWN_BACKUP_TIME_MS: u64 = 1;
 const LOADING_ADVICE: &str = "wait; the node's log shows its progress";
 const DISK_ADVICE: &str = "free space or repair the disk; the node resumes by itself";
 const STALLED_DISK_ADVICE: &str = "check the disk, and what else uses it";
@@ -431,9 +433,12 @@ fn why_no_lease(view: &View, shard: &ShardRow) -> String {
 /// Returns a finding if a restore has begun to replace keys and has not finished.
 pub(super) fn unfinished_restore(view: &View) -> Option<Finding> {
     let taken_ms = Some(view.topology.setting_number(UNFINISHED_RESTORE)).filter(|taken_ms| *taken_ms > 0)?;
+    let backup = match taken_ms {
+        UNKNOWN_BACKUP_TIME_MS => "a backup".to_owned(),
+        _ => format!("the backup of {}", output::time(taken_ms)),
+    };
     let what = format!(
-        "some slots may hold restored keys, and others what they held before: the restore of the backup of {} has not finished",
-        output::time(taken_ms)
+        "some slots may hold restored keys, and others what they held before: the restore of {backup} has not finished"
     );
     Some(Finding::new(Kind::UnfinishedRestore, Subject::Cluster, what).advise(
         "unless it still runs, `capstan backup restore DIR --replace` completes it, and `capstan backup accept-partial` keeps the data as it is",

@@ -115,6 +115,15 @@ pub(in crate::admin) async fn complete_before(inspector: &Inspector, view: &View
     report(inspector, view).await.complete_before_ms.map(UnixMs)
 }
 
+/// Returns whether a restore at this standby's source had not finished when its primaries last heard from there.
+pub(in crate::admin) async fn is_source_restoring(inspector: &Inspector, view: &View) -> bool {
+    answers(inspector, primaries(view))
+        .await
+        .values()
+        .flatten()
+        .any(|answer| answer.peer_has_unfinished_restore)
+}
+
 /// Makes a primary call the cluster at `address`, or the paired one if that is empty. Without a `request`, the
 /// clusters only exchange their summaries. The inner error says why the call has failed, and the outer one
 /// that the user may not make calls.

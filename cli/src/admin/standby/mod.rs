@@ -17,8 +17,9 @@ mod report;
 pub(super) mod side;
 mod stop;
 mod switchover;
+mod unfinished;
 
-pub(super) use ask::complete_before;
+pub(super) use ask::{complete_before, is_source_restoring};
 
 use super::client::{Client, connect};
 use super::view::View;

@@ -41,7 +41,7 @@ pub(super) async fn run(mut client: Client, flags: &PromoteArgs, args: &StandbyA
     let mut lines = StatusLines::new(json);
     lines.print(&format!("the promotion loses {}", loss(&report)));
     if is_source_reachable && own.role == PairRole::Standby && report.stop.is_none() {
-        lines.print("warning: the source is reachable, so `capstan standby switchover` would lose nothing");
+        lines.print("warning: the source is reachable. A switchover loses nothing: see whether `capstan standby switchover --dry-run` allows one");
     }
     let Concerns { refusals, warnings } = ask::own_concerns(&inspector, &view, SOURCE_TIMEOUT).await;
     refusals.iter().chain(&warnings).for_each(|concern| lines.warn(concern));
@@ -53,6 +53,7 @@ pub(super) async fn run(mut client: Client, flags: &PromoteArgs, args: &StandbyA
         report = ask::report(&inspector, &view).await;
     }
     if !steps.dry_run {
+        super::unfinished::inherit(&mut client, &view, SOURCE_TIMEOUT).await?;
         commit(&mut client, Some(own.generation), Change::Promote(true)).await?;
     }
     let generation = own.generation.number.saturating_add(1);

@@ -12,7 +12,7 @@ use super::summary::print_summary;
 use crate::admin::client::{Client, connect_with_secret};
 use crate::admin::health::unfinished_restore;
 use crate::admin::peer::{self, Peer, Reply, Request, call_all};
-use crate::admin::standby::{complete_before, side::require_copy};
+use crate::admin::standby::{complete_before, is_source_restoring, side::require_copy};
 use crate::admin::unexplained::Unexplained;
 use crate::admin::view::View;
 use crate::args::options::AdminOptions;
@@ -69,6 +69,11 @@ pub(super) async fn write(
     let mut client = connect_with_secret(options).await.map_err(failed)?;
     let taken = take(&mut client, contents, options, &mut draft).await.map_err(failed)?;
     draft.finish(&taken.manifest).await?;
+    if taken.manifest.standby.as_ref().is_some_and(|standby| standby.has_unfinished_restore) {
+        logging::error(
+            "warning: this backup holds a mixture, because a restore at the source has not finished",
+        );
+    }
     match taken.manifest.complete_before().and_then(crate::time::parse) {
         _ if contents == Contents::Topology => {}
         Some(time) => record::backup(&mut client, time).await,
@@ -153,8 +158,10 @@ async fn copy(
     // An upload shares this thread and the network, and would lengthen the pause.
     draft.settle().await?;
     if view.topology.pairing.as_ref().is_some_and(|pairing| !pairing.role.is_source()) {
-        let complete = complete_before(&client.inspector().await?, view).await;
-        manifest.standby = Some(Standby { complete: complete.map(|time| output::time(time.0)) });
+        let inspector = client.inspector().await?;
+        let complete = complete_before(&inspector, view).await.map(|time| output::time(time.0));
+        let has_unfinished_restore = is_source_restoring(&inspector, view).await;
+        manifest.standby = Some(Standby { complete, has_unfinished_restore });
     }
     let (cut, longest) = cut(&mut peers).await?;
     manifest.taken = output::time(RealClock.wall().0);

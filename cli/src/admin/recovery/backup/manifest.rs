@@ -48,6 +48,9 @@ pub(crate) struct Manifest {
 pub(super) struct Standby {
     /// Every write that the source has acknowledged before this time is included. `None` if no such time is known.
     pub(super) complete: Option<String>,
+    /// Set if a restore at the source had not finished.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) has_unfinished_restore: bool,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -247,7 +250,7 @@ mod tests {
     fn backup_of_a_standby_is_only_as_new_as_its_copy() {
         let mut manifest = Manifest::of(&crate::admin::fixtures::well(), UnixMs(0));
         assert_eq!(manifest.complete_before(), Some(manifest.taken.as_str()));
-        manifest.standby = Some(Standby { complete: Some("noon".to_owned()) });
+        manifest.standby = Some(Standby { complete: Some("noon".to_owned()), ..Standby::default() });
         let read = Manifest::read(&manifest.write(0).unwrap()).unwrap();
         assert_eq!(read.complete_before(), Some("noon"));
         assert!(read.contents().ends_with("complete only before noon"));

@@ -29,6 +29,7 @@ use capstan_proto::library::Policy;
 use capstan_proto::rpc::v1;
 use capstan_proto::rpc::v1::verb::Verb;
 use capstan_proto::search_index::{self, Catalog};
+use capstan_proto::settings::ClusterSetting;
 use capstan_proto::slot::{SLOTS, SlotRange};
 use serde_json::json;
 use std::time::Duration;
@@ -198,7 +199,9 @@ async fn restore_keys(
     let began = RealClock.boot();
     let Source { folder, manifest, keys, mut indexes } = source;
     let sent = send(client, folder, manifest, &indexes.catalog, args, options).await;
-    let unchanged = |ended: Ended| Ended::refused(format!("{changed}: {}", ended.why()));
+    let unchanged = |ended: Ended| {
+        Ended::refused(format!("{changed}: {}", ended.why().trim_start_matches("nothing was changed: ")))
+    };
     let mut peers = sent.map_err(unchanged)?;
     unfinished::begin(client, manifest).await.map_err(unchanged)?;
     let placed = async {
@@ -239,6 +242,7 @@ fn plan(manifest: &Manifest, view: &View, args: &RestoreArgs) -> Result<(Vec<Ver
     let (mut requests, mut descriptions) = (Vec::new(), Vec::new());
     for (name, value) in manifest.settings.clone() {
         if !args.keep_settings && view.topology.settings.get(&name) != Some(&value) {
+            check_setting_level(&name, manifest, view)?;
             descriptions.push(format!("{name} = {value}"));
             requests.push(Verb::SetSetting(v1::Setting { name, value }));
         }
@@ -279,6 +283,18 @@ fn plan(manifest: &Manifest, view: &View, args: &RestoreArgs) -> Result<(Vec<Ver
         descriptions.push(format!("the backup's shard {} is formed of {}", shard.number, nodes.join(" ")));
     }
     Ok((requests, descriptions))
+}
+
+/// Fails if the cluster would refuse the backup's setting `name`, after it has taken others.
+fn check_setting_level(name: &str, manifest: &Manifest, view: &View) -> Result<(), Ended> {
+    let needed = ClusterSetting::find(name).map_or(Level::FIRST, ClusterSetting::since);
+    if needed <= view.topology.level || !is_of_higher_level(manifest, view) {
+        return Ok(());
+    }
+    Err(Ended::refused(format!(
+        "nothing was changed: the backup's setting {name} needs feature level {needed}: upgrade the cluster first, or \
+         pass --keep-settings"
+    )))
 }
 
 /// Returns the number of existing keys. Fails if there are any and `--replace` was not given.

@@ -7,8 +7,9 @@
 use super::manifest::Manifest;
 use crate::admin::change::{self, Change};
 use crate::admin::client::{Client, connect};
-use crate::admin::health::unfinished_restore;
+use crate::admin::health::{UNKNOWN_BACKUP_TIME_MS, unfinished_restore};
 use crate::admin::prompt;
+use crate::admin::standby::side::require_writable;
 use crate::admin::view::View;
 use crate::args::options::{AdminOptions, ConfirmOptions};
 use crate::output::{self, Ended};
@@ -25,11 +26,13 @@ fn request(taken_ms: u64) -> Verb {
 }
 
 /// Records in the cluster state that a restore is about to replace keys. Does nothing if the cluster's
-/// feature level is too low to store that.
+/// feature level is too low to store that. Fails if the cluster has become a standby meanwhile.
 pub(super) async fn begin(client: &mut Client, manifest: &Manifest) -> Result<(), Ended> {
-    if View::fetch(client).await?.topology.level >= Level::UNFINISHED_MARKS {
+    let view = View::fetch(client).await?;
+    require_writable(&view)?;
+    if view.topology.level >= Level::UNFINISHED_MARKS {
         let taken_ms = time::parse(&manifest.taken).map_or(0, |taken| taken.0);
-        change::ask(client, None, request(taken_ms.max(1))).await?;
+        change::ask(client, None, request(taken_ms.max(UNKNOWN_BACKUP_TIME_MS))).await?;
     }
     Ok(())
 }

@@ -236,13 +236,13 @@ pub(super) fn consequences(view: &View, start: Start) -> Vec<String> {
             "the source was rolled back, and this standby may have the only copy of the writes that it has lost. To \
              keep them in use, make the standby the source with `capstan standby promote --force` instead"
                 .to_owned(),
-            "the standby's keys will be set aside on its nodes' disks (see `capstan aside`), and its keys, functions, \
+            "the standby's keys will be set aside on its nodes' disks unless `set-aside` is off, and its keys, functions, \
              search indexes and ACL users will be replaced with the source's; a slot answers LOADING until it is copied"
                 .to_owned(),
         ],
         Start::Rejoin => vec![
-            "this cluster's keys will be set aside on its nodes' disks (see `capstan aside`), because it may have \
-             writes that the new source lacks"
+            "this cluster's keys will be set aside on its nodes' disks unless `set-aside` is off, because it may have \
+             writes that the new source lacks (see `capstan aside`)"
                 .to_owned(),
             "everything will be copied from the new source, including its functions, search indexes and ACL \
              users; a slot answers LOADING until it is copied"

@@ -44,6 +44,21 @@ impl Checked {
     }
 }
 
+/// Names the primaries that will erase their keys instead of setting them aside.
+async fn warn_of_erasure(inspector: &Inspector, view: &View, lines: &mut StatusLines) {
+    const SETTING: &str = "set-aside";
+    let question = v1::SettingsQuestion { names: vec![SETTING.to_owned()] };
+    for (node, answer) in inspector.ask_each(ask::primaries(view), question).await {
+        if answer.is_ok_and(|answer| answer.settings.iter().any(|it| it.name == SETTING && it.value == "no"))
+        {
+            let address = view.address(node);
+            lines.warn(&format!(
+                "{SETTING} is off on {address}, so its keys will be erased: take a backup first"
+            ));
+        }
+    }
+}
+
 pub(super) async fn run(mut client: Client, flags: &FollowArgs, args: &StandbyArgs) -> Result<Ended, Ended> {
     let (steps, json, address) = (args.confirm_options(), args.options.json, flags.source.as_str());
     let mut checked = check(&mut client, address).await?;
@@ -51,6 +66,9 @@ pub(super) async fn run(mut client: Client, flags: &FollowArgs, args: &StandbyAr
         (StatusLines::new(json), decide::consequences(&checked.view, checked.start));
     lines.print(checked.start.sentence());
     checked.unchecked.iter().chain(&consequences).for_each(|line| lines.print(line));
+    if matches!(checked.start, Start::Rejoin | Start::AcceptRollback) {
+        warn_of_erasure(&client.inspector().await?, &checked.view, &mut lines).await;
+    }
     let said = format!("this cluster follows {address}, and refuses writes");
     if steps.dry_run {
         let parts = Vec::from_iter([said].into_iter().chain(consequences.into_iter().filter(|_| json)));

@@ -1,7 +1,7 @@
 //! `capstan standby switchover`: checks both clusters, commits the beginning of a switchover, and waits for
 //! its outcome. The nodes carry it out, so it does not depend on this process.
 
-pub(super) mod decide;
+mod decide;
 
 use super::{POLL_INTERVAL, UNPAIRED, ask, commit, finish};
 use crate::admin::client::{AskError, Client};
@@ -149,6 +149,9 @@ async fn await_outcome(
     loop {
         let (doubt, pause) = match View::fetch(client).await {
             Err(error) => (error.to_string(), POLL_INTERVAL),
+            Ok(view) if view.topology.group != before.topology.group && view.topology.shards.is_empty() => {
+                ("a new meta group has not adopted the nodes yet".to_owned(), RETRY_INTERVAL)
+            }
             Ok(view) => match decide::progress(from, view.topology.pairing.as_deref()) {
                 Progress::Done => return Ok(view),
                 Progress::Running => ("it is still running".to_owned(), view.poll_delay(POLL_INTERVAL)),

@@ -143,10 +143,13 @@ async fn latest_loss(options: &AdminOptions) -> Result<Option<Version>, Ended> {
         .find_map(|event| event.version?.try_into().ok()))
 }
 
-/// Returns whether an event promoted an empty node, or took the slots from a shard whose nodes were all dead.
+/// Returns whether an event promoted an empty node, took the slots from a shard whose nodes were all dead, or gave up
+/// this cluster's data for that of a source.
 fn is_data_lost(event: &v1::HistoryEvent) -> bool {
     let facts = Facts::of(event);
-    facts.is_data_lost || matches!(facts.loss, Some(Loss::All { .. }))
+    facts.is_data_lost
+        || facts.kind.replaces_data_with_source()
+        || matches!(facts.loss, Some(Loss::All { .. }))
 }
 
 /// Returns why the new backup with this `manifest` cannot replace older ones, if that is so.
@@ -154,6 +157,7 @@ fn reason_to_keep_all(manifest: &Manifest, series: &Series) -> Option<&'static s
     if !series.owns(manifest) {
         return Some("the new one is not a backup of the same cluster's keys");
     }
-    let is_mixed = manifest.state().is_some_and(|state| state.setting_number(UNFINISHED_RESTORE) > 0);
+    let is_mixed = manifest.state().is_some_and(|state| state.setting_number(UNFINISHED_RESTORE) > 0)
+        || manifest.standby.as_ref().is_some_and(|standby| standby.has_unfinished_restore);
     is_mixed.then_some("a restore has not finished, and may need one of them")
 }

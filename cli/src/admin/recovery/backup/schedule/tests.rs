@@ -167,6 +167,18 @@ fn empty_promotion_and_slots_of_a_dead_shard_are_losses_of_data() {
     }
 }
 
+#[test]
+fn standby_loses_data_when_it_accepts_a_loss_or_rejoins() {
+    use capstan_proto::event::{Facts, Kind};
+    for (kind, is_lost) in
+        [(Kind::SourceLossAccepted, true), (Kind::FollowingBegun, true), (Kind::StandbyCopied, false)]
+    {
+        let event =
+            v1::HistoryEvent { facts: Some((&Facts::from(kind)).into()), ..v1::HistoryEvent::default() };
+        assert_eq!(is_data_lost(&event), is_lost, "{kind:?}");
+    }
+}
+
 #[tokio::test]
 async fn run_removes_no_backup_that_began_after_its_own() {
     in_both(async |series| {

@@ -17,6 +17,7 @@ use super::draft::Draft;
 use super::folder::Folder;
 use super::manifest::{Data, Manifest, Shard, Standby, Tally, Until};
 use super::stored::{self, Reader};
+use crate::admin::client::connect_with_secret;
 use crate::admin::peer::{LogRecord, Peer, Request, each_record};
 use crate::admin::view::View;
 use crate::args::location::BackupLocation;
@@ -25,8 +26,10 @@ use crate::output::{self, Ended};
 use crate::progress::{Meter, StatusLines};
 use capstan_node::store::Databases;
 use capstan_proto::env::{Clock, RealClock, UnixMs};
+use capstan_proto::event::Facts;
 use capstan_proto::level::Level;
 use capstan_proto::lineage::Ancestry;
+use capstan_proto::rpc::v1;
 use capstan_proto::rules::{Rule, Rules};
 use capstan_proto::settings::LOG_RETENTION;
 use capstan_proto::slot::{SLOTS, Slot, SlotRange};
@@ -147,9 +150,13 @@ impl<'a> BackupBuilder<'a> {
             logs.iter().filter(|log| log.timeline.covers_target()).map(|log| log.timeline.complete).min();
         let until =
             Until { from: self.base.taken.clone(), complete: output::time(complete.unwrap_or_default().0) };
-        let standby = self
-            .may_have_followed()
-            .then(|| Standby { complete: self.base.complete_before().map(str::to_owned) });
+        let standby = match self.has_replaced_data().await? {
+            true => Some(Standby::default()),
+            false => self.may_have_followed().then(|| Standby {
+                complete: self.base.complete_before().map(str::to_owned),
+                ..Standby::default()
+            }),
+        };
         let mut manifest = Manifest { until: Some(until), standby, ..Manifest::of(self.view, self.until) };
         manifest.shards.iter_mut().zip(shares).for_each(|(shard, slots)| shard.slots = slots);
         let sources = Vec::from_iter(
@@ -230,6 +237,18 @@ impl<'a> BackupBuilder<'a> {
             ));
         }
         Ok(EpochStarts(reply.epochs))
+    }
+
+    /// Returns whether the cluster has given up its data for a copy of a source, between the base backup and the time to
+    /// restore. Even writes that the backup has may then be missing.
+    async fn has_replaced_data(&self) -> Result<bool, Ended> {
+        let request = v1::HistoryRequest { linearizable: true, ..v1::HistoryRequest::default() };
+        let events = connect_with_secret(self.options).await?.history(request).await?.events;
+        let is_between = |event: &&v1::HistoryEvent| {
+            event.version.and_then(|version| version.try_into().ok()) > self.base.state_version()
+                && event.time_ms <= self.until.0.saturating_add(SKEW_MAX_MS)
+        };
+        Ok(events.iter().filter(is_between).any(|event| Facts::of(event).kind.replaces_data_with_source()))
     }
 
     /// Returns whether the cluster may have been a standby between the base backup and the time to restore. Its WAL does
