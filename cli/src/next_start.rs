@@ -39,7 +39,7 @@ impl Loader {
                 std::env::var(name).ok()
             }
         };
-        let config = self.config(kept.chain(flags).collect(), variable)?;
+        let config = self.config(with_tls_only(kept.chain(flags).collect()), variable)?;
         Ok(Some(MachineStart { config, option_changes }))
     }
 
@@ -67,6 +67,17 @@ impl Loader {
             },
         ))
     }
+}
+
+/// Turns the port without TLS off if `tls-port` has the same number, as `capstan machine` does.
+fn with_tls_only(mut flags: Settings) -> Settings {
+    let last =
+        |key: Key| flags.iter().rfind(|(name, _)| name == key.row().name).map(|(_, value)| value.clone());
+    if last(Key::TlsPort).is_some() && last(Key::TlsPort) == last(Key::Port) {
+        flags.retain(|(name, _)| name != Key::Port.row().name);
+        flags.push((Key::Port.row().name.to_owned(), "0".to_owned()));
+    }
+    flags
 }
 
 /// Fails if the directory is missing in which a start creates `path`, the value of `option`.

@@ -292,6 +292,7 @@ impl<'a> Stream<'a> {
                 .and_then(|tls| tls.expires())
                 .map_or(0, |at| at.0),
             certificate_error: core.engine.env.net.tls().map(|tls| tls.reload_error()).unwrap_or_default(),
+            has_foreign_certificate: has_foreign_certificate(incarnation),
             ..v1::Health::default()
         }
     }
@@ -394,6 +395,15 @@ fn password_tag(incarnation: &IncarnationContext) -> u32 {
     }
     let password = incarnation.core.engine.config.text(Key::Requirepass);
     if password.is_empty() { 0 } else { incarnation.secret.tag_of(password.as_bytes()) }
+}
+
+/// Returns whether clients that check names would refuse the node's certificate at the addresses that it announces.
+fn has_foreign_certificate(incarnation: &IncarnationContext) -> bool {
+    let (engine, topology) = (&incarnation.core.engine, incarnation.core.engine.topology());
+    let (Some(tls), Some(row)) = (engine.env.net.tls(), topology.nodes.get(&incarnation.node)) else {
+        return false;
+    };
+    row.addresses.tls_port != 0 && tls.is_for_other_hosts(&[&row.addresses.ip, &row.addresses.hostname])
 }
 
 /// Returns a heartbeat with only its status fields set: log position, disk, handover, migrations and so on.

@@ -3,6 +3,8 @@
 
 use crate::admin::change::{self, Change};
 use crate::admin::client::Client;
+use crate::admin::view::View;
+use crate::logging;
 use crate::output::Ended;
 use capstan_proto::rpc::v1::verb::Verb;
 use capstan_proto::users::{PasswordDigest, UserChange};
@@ -21,9 +23,20 @@ pub(super) async fn read(file: Option<PathBuf>) -> Result<PasswordDigest, Ended>
 }
 
 pub(super) async fn set(client: &mut Client, password: PasswordDigest, json: bool) -> Result<Ended, Ended> {
+    // Without the cluster state, the change fails with a better message.
+    if View::fetch(client).await.is_ok_and(|view| is_default_user_off(&view)) {
+        logging::error(
+            "warning: the ACL user `default` is off, so the password logs nobody in until `ACL SETUSER default on`",
+        );
+    }
     let verb = Verb::Users((&UserChange { password: Some(password), ..UserChange::default() }).into());
     change::propose(client, Change { verb, request_id: None, description: DESCRIPTION.to_owned(), json })
         .await
+}
+
+fn is_default_user_off(view: &View) -> bool {
+    let stored = view.topology.users.get("default");
+    stored.is_some_and(|user| !user.rules.0.split(|byte| *byte == b'\n').any(|rule| rule == b"on"))
 }
 
 /// Blocking.

@@ -4,7 +4,7 @@
 use crate::acl::Trust;
 use crate::core::NodeCore;
 use capstan_io::metrics::Reason;
-use capstan_node_engine::config::Mode;
+use capstan_node_engine::config::{Key, Mode};
 use capstan_node_engine::view::ViewSource;
 use capstan_node_engine::view::role::Role;
 use capstan_proto::copy_state::CopyState;
@@ -21,7 +21,7 @@ pub(super) fn reasons(core: &NodeCore) -> Vec<Reason> {
             Reason::new("users-unconfirmed", "the meta group has not confirmed the node's ACL users")
         })
     };
-    [stopping, disk, loading(core).or_else(|| in_cluster(core)).or_else(users)]
+    [stopping, disk, expired_certificate(core), loading(core).or_else(|| in_cluster(core)).or_else(users)]
         .into_iter()
         .flatten()
         .collect()
@@ -62,6 +62,13 @@ fn why_no_writes(role: PairRole) -> Option<Reason> {
         PairRole::Fenced => "the other cluster was promoted by force: see `capstan standby`",
     };
     Some(Reason::new(role.name(), text))
+}
+
+/// Returns a reason if the node has only a TLS port, on which no handshake can succeed.
+fn expired_certificate(core: &NodeCore) -> Option<Reason> {
+    let has_expired = core.engine.env.net.tls()?.expires()? < core.engine.wall_time();
+    (has_expired && core.config().number(Key::Port) == 0 && core.config().tls_port().is_some())
+        .then(|| Reason::new("certificate-expired", "the TLS certificate, or its CA, has expired"))
 }
 
 fn loading(core: &NodeCore) -> Option<Reason> {

@@ -24,6 +24,7 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 use std::pin::Pin;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
@@ -239,6 +240,10 @@ impl Loaded {
         })
     }
 
+    fn check_own_chains(&self) -> Result<(), TlsError> {
+        self.own_chains.iter().try_for_each(|chain| chain.check(now()))
+    }
+
     /// Reads the files, and logs expired certificates and world-readable keys.
     fn read_and_check(settings: &Settings) -> Result<Self, TlsError> {
         let loaded = Self::read(settings)?;
@@ -275,6 +280,8 @@ pub struct Tls {
     source: Mutex<Source>,
     /// Why the files could not be loaded after their last change, or empty if they were.
     reload_error: Mutex<String>,
+    /// Whether the own certificates have passed the check at some time, which shows that the check suits this deployment.
+    has_been_accepted: AtomicBool,
     /// Each kind of port has its own turns, so that a storm of clients delays neither servers nor probes.
     pub(super) client_turns: Turns,
     server_turns: Turns,
@@ -286,9 +293,10 @@ impl Tls {
     /// Reads the files and starts a thread that reloads them whenever they change. This blocks on disk I/O.
     pub fn load(settings: Settings) -> Result<Arc<Self>, TlsError> {
         let stamp = settings.stamp();
-        let loaded = Mutex::new(Arc::new(Loaded::read_and_check(&settings)?));
+        let loaded = Loaded::read_and_check(&settings)?;
         let tls = Arc::new(Self {
-            loaded,
+            has_been_accepted: loaded.check_own_chains().is_ok().into(),
+            loaded: Mutex::new(Arc::new(loaded)),
             source: Mutex::new(Source { settings, stamp, waiting: None }),
             reload_error: Mutex::default(),
             client_turns: Turns::new(),
@@ -318,9 +326,30 @@ impl Tls {
     fn switch_to(&self, next: Arc<Loaded>) -> Result<(), TlsError> {
         let current = self.loaded.lock().clone();
         check_replacement(&current.own_chains, &next.own_chains, now())?;
+        // The CA of an unchanged certificate may have been removed.
+        let refusal = self.check_still_accepted(&next).err();
+        self.has_been_accepted.fetch_or(next.check_own_chains().is_ok(), Relaxed);
         *self.loaded.lock() = next;
-        self.reload_error.lock().clear();
+        match refusal {
+            Some(error) => self.report(&error, "others will refuse the TLS certificate in use"),
+            None => self.reload_error.lock().clear(),
+        }
         Ok(())
+    }
+
+    /// Fails if the other side would refuse `next`, although it has accepted this server's certificates before.
+    fn check_still_accepted(&self, next: &Loaded) -> Result<(), TlsError> {
+        if self.has_been_accepted.load(Relaxed) { next.check_own_chains() } else { Ok(()) }
+    }
+
+    /// Keeps `error` for [`Self::reload_error`], and logs it with `message` unless it is known.
+    fn report(&self, error: &TlsError, message: &str) {
+        let mut text = error.to_string();
+        text.truncate(text.floor_char_boundary(REPORTED_ERROR_BYTES_MAX));
+        if self.reload_error() != text {
+            tracing::warn!(target: LOG_TARGET, %error, "{message}");
+            *self.reload_error.lock() = text;
+        }
     }
 
     pub(super) fn reload_if_changed(&self) {
@@ -337,15 +366,11 @@ impl Tls {
             return;
         };
         source.waiting = next.ok();
-        let mut text = error.to_string();
-        text.truncate(text.floor_char_boundary(REPORTED_ERROR_BYTES_MAX));
-        if self.reload_error() != text {
-            tracing::warn!(target: LOG_TARGET, %error, "the changed TLS files are invalid: keeping the previous ones");
-            *self.reload_error.lock() = text;
-        }
+        self.report(&error, "the changed TLS files are invalid: keeping the previous ones");
     }
 
-    /// Returns why the files could not be loaded after their last change, or an empty text if they were.
+    /// Returns why the last change of the files was not loaded, or has made the certificate in use unacceptable. Otherwise
+    /// returns an empty text.
     #[must_use]
     pub fn reload_error(&self) -> String {
         self.reload_error.lock().clone()
@@ -356,10 +381,18 @@ impl Tls {
         Loaded::read_and_check(settings).map(drop)
     }
 
-    /// Checks that [`Self::replace`] would accept the files. This blocks on disk I/O.
+    /// Checks that [`Self::replace`] would accept the files, and that others would accept their certificates. This blocks on disk I/O.
     pub fn check_replacement(&self, settings: &Settings) -> Result<(), TlsError> {
         let (current, next) = (self.loaded.lock().clone(), Loaded::read_and_check(settings)?);
-        check_replacement(&current.own_chains, &next.own_chains, now())
+        check_replacement(&current.own_chains, &next.own_chains, now())?;
+        self.check_still_accepted(&next)
+    }
+
+    /// Returns whether this server's certificate has alternative names, and none of them is among `hosts`.
+    #[must_use]
+    pub fn is_for_other_hosts(&self, hosts: &[&str]) -> bool {
+        let loaded = self.loaded.lock().clone();
+        loaded.own_chains.first().is_some_and(|chain| chain.is_for_other_hosts(hosts))
     }
 
     /// Returns the earliest expiry time of this server's certificates and the CAs that signed them.

@@ -78,7 +78,7 @@ impl Verifier {
     }
 }
 
-fn check_alternative_name(leaf: &CertificateDer<'_>, name: &ServerName<'_>) -> Result<(), Error> {
+pub(super) fn check_alternative_name(leaf: &CertificateDer<'_>, name: &ServerName<'_>) -> Result<(), Error> {
     rustls::client::verify_server_name(&ParsedCertificate::try_from(&adapted(leaf))?, name)
 }
 

@@ -9,9 +9,9 @@
 
 use super::chain::{self, Link, Purpose};
 use super::errors::{TlsError, describe_certificate_error};
-use super::trust::Verifier;
+use super::trust::{Verifier, check_alternative_name};
 use super::x509::Certificate;
-use rustls::pki_types::{CertificateDer, UnixTime};
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{CertificateError, Error};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -31,6 +31,15 @@ impl OwnChain {
     pub(super) fn check(&self, now: UnixTime) -> Result<(), TlsError> {
         let verdict = self.verify(now);
         verdict.map_err(|why| TlsError::file(&self.file, format!("the certificate {}", self.describe(&why))))
+    }
+
+    /// Returns whether the certificate has alternative names, and none of them is among `hosts`.
+    pub(super) fn is_for_other_hosts(&self, hosts: &[&str]) -> bool {
+        let Some(leaf) = self.chain.first() else { return false };
+        let mut names = hosts.iter().filter_map(|host| ServerName::try_from(*host).ok()).peekable();
+        names.peek().is_some()
+            && Certificate::parse(leaf).is_some_and(|leaf| leaf.names_a_host())
+            && names.all(|name| check_alternative_name(leaf, &name).is_err())
     }
 
     /// Returns the chain as only clients judge it.

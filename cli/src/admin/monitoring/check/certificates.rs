@@ -5,6 +5,7 @@ use crate::admin::view::View;
 use crate::output;
 use capstan_proto::env::UnixMs;
 use capstan_proto::rpc::v1;
+use capstan_proto::topology::NodeRow;
 use std::collections::BTreeMap;
 
 /// How long before its expiry a certificate is reported.
@@ -22,7 +23,7 @@ pub(super) fn not_loaded(view: &View, members: &v1::MembersReply) -> Vec<Finding
     });
     let finding = |(error, server): (&String, Subject)| {
         let what = format!(
-            "{server} still uses its previous TLS files, and would not work after a restart: {error}"
+            "{server} still uses its previous TLS certificate, and would not work after a restart: {error}"
         );
         Finding::new(Kind::CertificateNotLoaded, server, output::printable(&what))
             .advise("correct the files; the server reloads them without a restart")
@@ -30,8 +31,40 @@ pub(super) fn not_loaded(view: &View, members: &v1::MembersReply) -> Vec<Finding
     metas.chain(nodes).filter(|(error, _)| !error.is_empty()).take(LISTED_SERVERS_MAX).map(finding).collect()
 }
 
+/// Returns a finding for each of the first nodes whose certificate is not valid for the address that they announce.
+pub(super) fn for_other_hosts(view: &View) -> impl Iterator<Item = Finding> {
+    let is_foreign = |row: &&NodeRow| {
+        !row.dead && view.reports.get(&row.id).is_some_and(|it| it.health.has_foreign_certificate)
+    };
+    view.topology.nodes.values().filter(is_foreign).take(LISTED_SERVERS_MAX).map(|row| {
+        let node = Subject::node(view, row.id);
+        let what = format!("clients that check names refuse {node}: its TLS certificate is not valid for its address");
+        Finding::new(Kind::CertificateForOtherHost, node, what)
+            .advise("issue a certificate with that address, or announce a name that it has with cluster-announce-hostname")
+    })
+}
+
+/// Returns a finding for each of the first nodes without a TLS port, if other nodes take only TLS.
+pub(super) fn without_tls_port(view: &View) -> impl Iterator<Item = Finding> {
+    let running = || view.topology.nodes.values().filter(|row| !row.dead);
+    let is_tls_only =
+        running().any(|row| row.addresses.tls_port != 0 && row.addresses.tls_port == row.addresses.port);
+    running().filter(move |row| is_tls_only && row.addresses.tls_port == 0).take(LISTED_SERVERS_MAX).map(
+        |row| {
+            let node = Subject::node(view, row.id);
+            let what = format!("{node} serves clients without TLS, although other nodes take only TLS");
+            Finding::new(Kind::NoTlsPort, node, what)
+                .advise("restart it with the same `tls-port` and `port` as the others")
+        },
+    )
+}
+
 /// Returns `(errors, warnings)` for expired and expiring certificates, with one finding per expiry time.
-pub(super) fn findings(view: &View, members: &v1::MembersReply, now: UnixMs) -> (Vec<Finding>, Vec<Finding>) {
+pub(in crate::admin::monitoring) fn findings(
+    view: &View,
+    members: &v1::MembersReply,
+    now: UnixMs,
+) -> (Vec<Finding>, Vec<Finding>) {
     let metas = members
         .members
         .iter()

@@ -5,7 +5,7 @@
 
 mod aside;
 pub(in crate::admin) mod backups;
-mod certificates;
+pub(super) mod certificates;
 pub(in crate::admin) mod differences;
 pub(in crate::admin) mod gateway;
 mod migrations;
@@ -165,7 +165,10 @@ fn warnings(view: &View, members: &v1::MembersReply) -> Vec<Finding> {
     findings.extend(settings::conflicts(view));
     findings.extend(wanted::findings(view));
     findings.extend(migrations::stalled(view));
-    findings.extend(certificates::not_loaded(view, members));
+    findings.extend(
+        certificates::not_loaded(view, members).into_iter().chain(certificates::for_other_hosts(view)),
+    );
+    findings.extend(certificates::without_tls_port(view));
     findings.extend(passwords::differing(view));
     findings
 }

@@ -286,7 +286,8 @@ const DEGRADED: &str = "degraded";
 const ASKING: &str = "asking";
 
 fn build_report(view: &View, members: &v1::MembersReply, now: UnixMs) -> StatusReport {
-    let (service, problems) = health::assess(view, members);
+    let (service, mut problems) = health::assess(view, members);
+    problems.extend(super::check::certificates::findings(view, members, now).0);
     let unassigned_slots = view.unassigned_slots();
     let all = usize::from(SLOTS);
     let readable = service.count_slots(|shard| shard.lease.is_held() && !shard.refuses_all_commands());

@@ -82,4 +82,7 @@ fn ca_changes_in_three_steps_and_an_early_certificate_waits_for_its_ca() {
     assert!(error_after("server.crt", &["next.crt"]).contains("first add its CA"));
     assert_eq!(error_after("trusted.crt", &["ca.crt", "new.crt"]), "");
     assert_eq!(error_after("trusted.crt", &["new.crt"]), "");
+    assert!(error_after("trusted.crt", &["ca.crt"]).contains("not signed by a CA"), "its own CA is gone");
+    assert!(tls.check_replacement(&for_cluster(&pki, "server", "trusted.crt")).is_err());
+    assert_eq!(error_after("trusted.crt", &["new.crt"]), "");
 }
