@@ -165,6 +165,14 @@ pub(crate) fn read(
         }
         tracing::warn!("{refusal}");
     }
+    for path in
+        dump.parent().filter(|_| own != WalContents::Keys).into_iter().flat_map(sources::renamed_append_only)
+    {
+        tracing::warn!(
+            "{} is not read, and may be newer than the dump: to load it, rename a directory to appendonlydir, or a file to appendonly.aof",
+            path.display()
+        );
+    }
     if own == WalContents::Off {
         // Redis leaves its append-only files behind when it is switched to dumps.
         let named = Source::Dump(dump.clone());

@@ -197,6 +197,17 @@ pub(super) fn loose_manifest(dir: &Path) -> Option<PathBuf> {
     names(dir).ok()?.into_iter().find(|name| name.ends_with(".aof.manifest")).map(|name| dir.join(name))
 }
 
+/// Returns the append-only files and directories in `dir` to which Redis' configuration has given other names.
+pub(super) fn renamed_append_only(dir: &Path) -> Vec<PathBuf> {
+    let is_append_only = |name: &String| match dir.join(name) {
+        path if path.is_dir() => loose_manifest(&path).is_some(),
+        _ => name.ends_with(".aof") && loose_manifest(dir).is_none(),
+    };
+    let names = names(dir).unwrap_or_default().into_iter();
+    let others = names.filter(|name| !APPEND_ONLY_NAMES.iter().any(|usual| name.starts_with(usual)));
+    others.filter(is_append_only).map(|name| dir.join(name)).collect()
+}
+
 /// Returns the files of an append-only directory in load order.
 fn manifest_files(dir: &Path) -> Result<Vec<PathBuf>, ImportError> {
     let mut all = names(dir).map_err(error_in(dir))?;
