@@ -6,7 +6,7 @@
 //! overloaded does not count against a client.
 
 use super::{Client, ClientKind};
-use capstan_node_engine::config::{LimitVerdict, OutputLimits};
+use capstan_node_engine::config::{Limit, LimitVerdict, OutputLimits};
 use capstan_node_engine::engine::awake::AwakeClock;
 use capstan_proto::env::BootInstant;
 use std::sync::atomic::Ordering::Relaxed;
@@ -22,6 +22,12 @@ pub(crate) enum Reason {
     Idle,
     /// The client exceeded `client-output-buffer-limit`.
     Output,
+}
+
+/// Returns `own`, the limit of the client's class, unless `client` is a link. A link carries the output of many clients,
+/// whose gateway applies their limits. So only a stalled gateway should exceed its limit, which is that of a replica.
+pub(crate) fn output_limit(client: &Client, limits: &OutputLimits, own: Limit) -> Limit {
+    if client.kind == ClientKind::Link && own != Limit::default() { limits.replica } else { own }
 }
 
 /// Returns why `client` must be disconnected now, or `None` if it may stay. An `idle_max` of zero means no
@@ -42,8 +48,11 @@ pub(crate) fn judge(
     // Apply the pub/sub limit also to a client whose unsent output is mostly pushes, such as invalidations or
     // MONITOR output.
     let is_pushed_to = client.is_subscriber() || 2 * client.unsent_pushes() as u64 > waiting;
-    let limit = if is_pushed_to { limits.pubsub } else { limits.normal };
-    match limit.check(waiting, since.map(|since| clock.discount(since)), clock.now()) {
+    match output_limit(client, limits, if is_pushed_to { limits.pubsub } else { limits.normal }).check(
+        waiting,
+        since.map(|since| clock.discount(since)),
+        clock.now(),
+    ) {
         LimitVerdict::Disconnect => return Some(Reason::Output),
         LimitVerdict::AboveSoftLimit(now) => client.above_since.store(since.unwrap_or(now).0, Relaxed),
         LimitVerdict::WithinLimits => client.above_since.store(u64::MAX, Relaxed),

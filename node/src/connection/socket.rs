@@ -2,6 +2,7 @@
 
 use super::End;
 use crate::clients::Client;
+use crate::clients::sweep::output_limit;
 use crate::core::NodeCore;
 use capstan_io::tls;
 use capstan_node_engine::config::LimitVerdict;
@@ -21,7 +22,8 @@ pub(super) async fn wait_for_socket(
     outbox: &Outbox,
 ) -> Result<(), End> {
     let (limits, waiting) = (core.config().output_limits(), outbox.waiting());
-    let limit = if client.is_subscriber() { limits.pubsub } else { limits.normal };
+    let limit =
+        output_limit(client, &limits, if client.is_subscriber() { limits.pubsub } else { limits.normal });
     let now = core.now();
     // A feed buffers one piece at a time, which may be a large value.
     if !client.has_feed() && limit.check(waiting as u64, None, now) == LimitVerdict::Disconnect {

@@ -129,7 +129,8 @@ fn end(core: &NodeCore, session: &mut Session, out: &mut Reply, runner: &Runner<
     session.multi = None;
     if let Some(request) = session.link_request_mut() {
         let (covered, script_keys) = (request.covered.take(), request.script_keys.take());
-        Marker { stop: request.stop.take(), written, db, covered, script_keys }.encode(out);
+        let version = request.on_any_node.then(|| core.engine.view().topology().version);
+        Marker { stop: request.stop.take(), written, db, covered, script_keys, version }.encode(out);
     }
 }
 

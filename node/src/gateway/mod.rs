@@ -71,6 +71,7 @@ pub(crate) struct Gateway {
     /// The clients of the gateway port that use client-side caching.
     pub(crate) trackers: Arc<Trackers>,
     pub(crate) tracked: TrackedKeys,
+    staleness: parking_lot::Mutex<relay::Staleness>,
     /// One permit for each byte that commands on several slots may copy.
     pub(crate) copy_budget: Semaphore,
     /// The keyspace in which those commands run on their copies.
@@ -130,6 +131,7 @@ impl Gateway {
             tracked: TrackedKeys::default(),
             copy_budget: Semaphore::new(COPIED_BYTES_MAX),
             copies: OnceLock::new(),
+            staleness: parking_lot::Mutex::default(),
             id_base,
             resumed_at: AtomicU64::new(0),
         })

@@ -15,7 +15,8 @@ use super::wire::{self, Caller, Marker};
 use crate::pubsub::relayed::Change;
 use crate::pubsub::{Kind, PubSub};
 use capstan_node_engine::engine::{Engine, awake};
-use capstan_proto::ids::NodeId;
+use capstan_proto::env::BootInstant;
+use capstan_proto::ids::{NodeId, Version};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,6 +27,24 @@ const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long the reply to a subscription waits until all primaries know of it.
 const CONFIRMATION_WAIT_MAX: Duration = Duration::from_secs(1);
+
+/// A node that still lacks a cluster state this long after another node had it is cut off from the meta group.
+const STATE_DELAY_MAX: Duration = Duration::from_secs(2);
+
+/// The oldest cluster state that another node has and this node lacks, and when that was noticed. That state may have
+/// primaries of which the relay knows nothing.
+#[derive(Default)]
+pub(crate) struct Staleness(Option<(Version, BootInstant)>);
+
+impl Staleness {
+    fn hear(&mut self, own: Version, other: Version, now: BootInstant) {
+        self.0 = self.0.filter(|(lacked, _)| *lacked > own).or((other > own).then_some((other, now)));
+    }
+
+    fn is_stale(&self, own: Version, now: BootInstant) -> bool {
+        self.0.is_some_and(|(lacked, since)| lacked > own && now.since(since) >= STATE_DELAY_MAX)
+    }
+}
 
 /// The relay of a gateway.
 #[derive(Clone)]
@@ -66,7 +85,7 @@ impl Relay {
     pub(crate) async fn run(self) {
         let (mut tasks, mut followed) = (JoinSet::new(), BTreeMap::<NodeId, AbortHandle>::new());
         let mut changes = self.pubsub.relayed.watch_changes();
-        // While some primary has no relay link: the time at which that began, or all caches were last invalidated.
+        // While some primary may have no relay link: the time at which that began, or all caches were last invalidated.
         let mut unreported_since = None;
         loop {
             let view = self.engine().view_snapshot();
@@ -89,7 +108,9 @@ impl Relay {
                 // No client is told, but the table of tracked keys is freed.
                 unreported_since = None;
                 self.gateway.invalidate_all(self.engine());
-            } else if self.have_primaries_reached(0) {
+            } else if self.have_primaries_reached(0)
+                && !self.gateway.staleness.lock().is_stale(view.topology().version, now)
+            {
                 unreported_since = None;
             } else if now.since(*unreported_since.get_or_insert(now)) >= pool::TICK {
                 unreported_since = Some(now);
@@ -135,11 +156,18 @@ impl Relay {
             });
             let response = awake::timeout(RESPONSE_TIMEOUT, link.send(request).response()).await;
             let response = response.map_err(|_| "the node did not answer")?;
-            if !matches!(response.ending, Ending::Marker(Marker { stop: None, .. }))
-                || response.replies.iter().any(|reply| frames::is_error(reply))
-            {
+            let is_refused = response.replies.iter().any(|reply| frames::is_error(reply));
+            let (Ending::Marker(Marker { stop: None, version: state_version, .. }), false) =
+                (response.ending, is_refused)
+            else {
                 return Err("the node did not take the subscriptions");
-            }
+            };
+            let own_version = self.engine().topology().version;
+            self.gateway.staleness.lock().hear(
+                own_version,
+                state_version.unwrap_or_default(),
+                self.engine().now(),
+            );
             let is_primary = self.engine().topology().led_by(link.node).is_some();
             if has_trackers && !is_tracking && is_primary && self.gateway.has_tracked_keys() {
                 // Clients have cached keys whose changes this node did not report.
@@ -174,5 +202,20 @@ impl Relay {
             _ => return,
         };
         self.pubsub.deliver_relayed(kind, frames::string(subject).unwrap_or_default(), push);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn state_is_stale_only_if_one_version_stays_missing() {
+        let (version, start) = (|index| Version { generation: 0, index }, BootInstant(0));
+        let (mut staleness, later) = (Staleness::default(), start.after(STATE_DELAY_MAX));
+        staleness.hear(version(1), version(2), start);
+        assert!(!staleness.is_stale(version(1), start) && staleness.is_stale(version(1), later));
+        staleness.hear(version(2), version(3), later);
+        assert!(!staleness.is_stale(version(2), later));
     }
 }

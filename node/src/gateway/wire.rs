@@ -13,7 +13,7 @@ use capstan_node_resp::Reply;
 use capstan_node_resp::args::Args;
 use capstan_node_store::slot_set::SlotSet;
 use capstan_proto::codec;
-use capstan_proto::ids::{NodeId, Position, ShardId};
+use capstan_proto::ids::{NodeId, Position, ShardId, Version};
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -107,6 +107,8 @@ pub(crate) struct Marker {
     /// The slots of the [`Scope`] that the reply covers.
     pub(crate) covered: Option<SlotSet>,
     pub(crate) script_keys: Option<Box<ScriptKeys>>,
+    /// The version of the node's cluster state, if the request was for any node.
+    pub(crate) version: Option<Version>,
 }
 
 /// Why a command has not run, and has had no effect.

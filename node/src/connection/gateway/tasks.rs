@@ -215,6 +215,11 @@ impl Connection {
             let kind = PartKind { may_wait: false, ..PartKind::query(Target::Shard(*shard)) };
             batch.add(kind, |out| wire::encode_command([&b"INFO"[..], b"keyspace"].into_iter(), out));
         }
+        if let Some(range) = view.topology().pairing.as_ref().and_then(|pairing| pairing.uncopied.first())
+            && let Err(error) = view.check_standby_read(Some(range.first), false)
+        {
+            return Ok(Err(error_reply(&error)));
+        }
         let replies = if view.runs().is_empty() {
             vec![error_reply(&Error::ClusterDown)]
         } else if is_explicit {
