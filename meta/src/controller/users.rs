@@ -212,8 +212,8 @@ impl Controller {
     ) -> Result<Result<(), Rejection>, Status> {
         let Some(node) = self.until_none(ALL_NODES_TIMEOUT, awaited).await? else { return Ok(Ok(())) };
         let text = format!(
-            "the default user is unchanged: its first change needs every node, and {} does not confirm. Start that node \
-             or remove it from the cluster, and try again",
+            "the default user is unchanged: its first change needs every node, and {} does not confirm. Start that node, \
+             or give it up with `capstan lost` and `capstan remove-node`, and try again",
             self.raft.state().topology().node_name(node)
         );
         Ok(Err(Rejection::InWords { code: "NODESILENT".to_owned(), redis: Some(text.clone()), text }))

@@ -14,7 +14,7 @@ use std::time::Duration;
 const CAPACITY_TOLERANCE_DIVISOR: u64 = 50;
 /// A full cache exceeds its `maxmemory` by less than its used memory divided by this number.
 const EXCESS_DIVISOR: u64 = 5;
-/// A primary is no full cache while more than its limit divided by this number is free.
+/// A primary is not evicting if its free memory exceeds its limit divided by this number.
 const ROOM_DIVISOR: u64 = 16;
 /// The keys that a shard is to get must fit with this margin, in percent.
 const MIGRATION_MARGIN_PERCENT: u64 = 10;

@@ -1,14 +1,16 @@
-//! The Admin service's extra step before the default ACL user is first changed: it tells every node that ACL
-//! users are in use.
+//! The Admin service's extra steps for the default ACL user. Before its first change, every node is told that ACL users
+//! are in use. And a node that has missed a change of that user cannot propose anything.
 
 use super::admin::PreparedProposal;
 use super::propose_status;
 use crate::controller::FailoverCommands;
 use crate::host::GroupMember;
-use crate::state::{Command, Operation, Outcome};
+use crate::state::{Command, Operation, Outcome, Rejection, State};
+use capstan_proto::lineage::StateId;
 use capstan_proto::pairing::PairRole;
+use capstan_proto::rpc::v1;
 use capstan_proto::topology::{Row, Topology};
-use capstan_proto::users::{DEFAULT_USER, UserChange, UserRow};
+use capstan_proto::users::{DEFAULT_USER, OUTDATED, UserChange, UserRow};
 use tonic::Status;
 
 /// Before the first change of the default ACL user, commits an empty change that announces the use of ACL
@@ -37,6 +39,26 @@ pub(super) async fn prepare(
         }
         Outcome::Rejected(rejection) => Ok(Err(rejection)),
     }
+}
+
+/// Rejects the proposal of a node whose cluster state has other passwords of the default user than `state`. A node that was
+/// removed while it was cut off still admits clients with the old password.
+pub(super) fn check_passwords_of_proposer(
+    state: &State,
+    obeys: Option<&v1::Obeyed>,
+) -> Result<(), Rejection> {
+    let passwords =
+        |topology: &Topology| (topology.users.password(), topology.users.get(DEFAULT_USER).cloned());
+    let present = passwords(state.topology());
+    let seen = obeys.and_then(|obeys| StateId::try_from(obeys.seen?).ok());
+    let Some(seen) = seen.filter(|seen| seen.version < state.version() && present != (None, None)) else {
+        return Ok(());
+    };
+    if state.topology_at(seen.version).is_ok_and(|past| passwords(&past) == present) {
+        return Ok(());
+    }
+    let text = "the node has missed a change of the default user: try again".to_owned();
+    Err(Rejection::InWords { code: OUTDATED.to_owned(), redis: None, text })
 }
 
 /// Returns whether `operation` is the first to store the clients' password or the default ACL user, directly or from a

@@ -12,6 +12,7 @@ use bytes::BytesMut;
 use capstan_node_engine::engine::awake;
 use capstan_node_engine::engine::flush;
 use capstan_node_engine::services::pubsub_link::Subscribers;
+use capstan_node_engine::view::ViewSource;
 use capstan_proto::env::{BootInstant, BoxFuture, Clock, Stream};
 use capstan_proto::ids::{NodeId, Position};
 use parking_lot::Mutex;
@@ -222,10 +223,19 @@ impl<'p> RegisteredLink<'p> {
         }
     }
 
+    /// A node that was removed while it was cut off may admit clients with passwords that have been changed since.
+    fn is_from_removed_node(&self) -> bool {
+        let view = self.pubsub.core.engine.view();
+        view.source() == ViewSource::Live && view.node(self.from).is_none()
+    }
+
     async fn listen(&self, mut read: ReadHalf<Stream>, mut records: Records) -> io::Result<!> {
         let (gate, clock) = (&self.pubsub.gate, &*self.pubsub.core.engine.env.clock);
         let mut awaited = None;
         loop {
+            if self.is_from_removed_node() {
+                return Err(io::Error::other("the peer is not a node of the cluster"));
+            }
             let mut deliveries = 0;
             while let Some(record) = records.pop()? {
                 if self.incoming.waiting.is_full() {

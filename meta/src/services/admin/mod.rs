@@ -300,6 +300,10 @@ impl v1::admin_server::Admin for AdminService {
         if let Some(known) = cached_reply(member, &verb, &id).await? {
             return Ok(Response::new(known));
         }
+        let checked = users::check_passwords_of_proposer(&raft.state(), obeys.as_ref());
+        if let Err(rejection) = checked {
+            return Ok(Response::new(reply(&Outcome::Rejected(rejection), false, raft.state().version())));
+        }
         // A forwarded CLUSTER subcommand is answered only after it has taken effect, as in Redis.
         let asked = match &verb.verb {
             Some(v1::verb::Verb::Asked(asked)) => Some(read_asked(asked.clone()).map_err(invalid_argument)?),

@@ -55,6 +55,12 @@ enum Credential {
 }
 
 impl Credential {
+    /// Returns whether the cluster's users refuse this credential for `user`. A node's own `requirepass` ends no login.
+    fn is_refused_by(self, table: &Table, user: &User) -> bool {
+        (table.cluster.stage() == Stage::InUse || table.cluster.password().is_some())
+            && !self.is_valid_for(user)
+    }
+
     fn is_valid_for(self, user: &User) -> bool {
         match self {
             Self::Password(password) => user.accepts(password),
@@ -73,6 +79,26 @@ impl Login {
     /// Returns what another node needs to find the same user.
     pub(crate) fn user_id(&self) -> UserId {
         UserId { name: self.name().to_owned(), serial: self.user.as_ref().map_or(0, |user| user.serial) }
+    }
+}
+
+/// The login of a client whose command waits, and may be carried out with newer ACL users.
+pub(crate) struct WaitingLogin {
+    user: Option<Arc<User>>,
+    unconfirmed: Option<Credential>,
+}
+
+impl WaitingLogin {
+    pub(crate) fn of(login: &Login) -> Self {
+        Self { user: login.user.clone(), unconfirmed: login.unconfirmed }
+    }
+
+    /// Returns whether the client would still be logged in under `table`.
+    pub(crate) fn is_valid_in(&self, table: &Table) -> bool {
+        let user = self.user.as_ref().map_or(Some(&table.default), |old| table.successor_of(old));
+        user.is_some_and(|user| {
+            self.unconfirmed.is_none_or(|credential| !credential.is_refused_by(table, user))
+        })
     }
 }
 
@@ -103,8 +129,7 @@ fn renew(core: &NodeCore, session: &mut Session, now: BootInstant) {
     }
     if trust == Trust::Confirmed
         && let Some(credential) = login.unconfirmed.take()
-        && (table.cluster.stage() == Stage::InUse || table.cluster.password().is_some())
-        && !credential.is_valid_for(&user)
+        && credential.is_refused_by(&table, &user)
     {
         return reset_to_default_user(core, session);
     }

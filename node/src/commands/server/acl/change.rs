@@ -10,7 +10,7 @@ use crate::acl::table::{Table, UserMap};
 use crate::acl::user::{User, check_name};
 use crate::acl::{Acl, file};
 use crate::clients::deferred_reply::{Answer, DeferredReply, OnDisconnect};
-use crate::commands::framework::login::refresh;
+use crate::commands::framework::login::{WaitingLogin, refresh};
 use crate::commands::{Args, Ctx, Outcome};
 use crate::control::admin::{AdminError, MetaRequest};
 use crate::core::NodeCore;
@@ -127,19 +127,27 @@ fn change(ctx: &mut Ctx<'_>, request: UserRequest) -> Outcome {
         return Err(refused("the ACL users of a cluster cannot be changed inside a transaction"));
     }
     let core = core.me.upgrade().ok_or_else(|| refused("this node is stopping"))?;
-    let answer = async move { Answer::without_data(commit(core, Arc::new(request)).await.map(Some)) };
+    let login = WaitingLogin::of(&ctx.session.login);
+    let answer = async move { Answer::without_data(commit(core, login, Arc::new(request)).await.map(Some)) };
     ctx.session.later = Some(DeferredReply::new(OnDisconnect::Continue, answer));
     Ok(())
 }
 
 /// Commits a change of ACL users through the meta group. Returns the reply once no node checks commands
 /// against the old ACL users any more.
-async fn commit(core: Arc<NodeCore>, request: Arc<UserRequest>) -> Result<Vec<u8>, Error> {
+async fn commit(
+    core: Arc<NodeCore>,
+    login: WaitingLogin,
+    request: Arc<UserRequest>,
+) -> Result<Vec<u8>, Error> {
     let began = core.now();
     loop {
         let (acl, request) = (Arc::clone(&core.acl), Arc::clone(&request));
+        let table = Arc::clone(&acl.table());
+        if !login.is_valid_in(&table) {
+            return Err(refused("ACL failed: your user or its password has changed meanwhile: log in again"));
+        }
         let computed = tokio::task::spawn_blocking(move || {
-            let table = acl.table();
             let (users, reply) = request.apply(&acl, &table)?;
             table.change_to(&users, &acl.catalog).map(|change| (change, reply)).map_err(refused)
         });
