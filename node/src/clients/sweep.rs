@@ -24,10 +24,9 @@ pub(crate) enum Reason {
     Output,
 }
 
-/// Returns `own`, the limit of the client's class, unless `client` is a link. A link carries the output of many clients,
-/// whose gateway applies their limits. So only a stalled gateway should exceed its limit, which is that of a replica.
-pub(crate) fn output_limit(client: &Client, limits: &OutputLimits, own: Limit) -> Limit {
-    if client.kind == ClientKind::Link && own != Limit::default() { limits.replica } else { own }
+/// Returns the limit of `client`, whose class has `of_class`.
+pub(crate) fn output_limit(client: &Client, limits: &OutputLimits, of_class: Limit) -> Limit {
+    if client.kind == ClientKind::Link { limits.for_link(of_class) } else { of_class }
 }
 
 /// Returns why `client` must be disconnected now, or `None` if it may stay. An `idle_max` of zero means no

@@ -111,6 +111,9 @@ pub async fn serve(
     }
     let outbox =
         client_guard.client().outbox().cloned().unwrap_or_else(|| Arc::new(Outbox::new(stream.clone())));
+    if kind == ClientKind::Link {
+        outbox.mark_as_link();
+    }
     if let Some(tls) = outbox.tls() {
         crate::commands::framework::login::log_in_by_certificate(&core, &mut session, tls);
     }

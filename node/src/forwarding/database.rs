@@ -27,7 +27,8 @@ pub(crate) struct DatabaseCommand {
     core: Arc<NodeCore>,
     client: Option<Arc<Client>>,
     caller: Caller,
-    spec: &'static Spec,
+    name: &'static str,
+    is_flush: bool,
     encoded: Vec<u8>,
     slots: SlotSet,
     /// The positions of the flushes that have run.
@@ -60,16 +61,34 @@ impl DatabaseCommand {
             core: Arc::clone(core),
             client: session.client.clone(),
             caller: Caller { db: 0, ..caller_of(session) },
-            spec,
+            name: spec.name,
+            is_flush: spec.flags.contains(Flags::WRITE),
             encoded,
             slots: if spec.name == "scan" { SlotSet::from_iter([slot_of_cursor()]) } else { SlotSet::all() },
             written: Arc::default(),
         }
     }
 
+    /// Returns a DBSIZE that the gateway sends for itself.
+    pub(crate) fn key_count(core: &Arc<NodeCore>, session: &Session) -> Self {
+        let (name, mut encoded) = ("dbsize", Vec::new());
+        wire::encode_command([name.as_bytes()].into_iter(), &mut encoded);
+        let (core, client, caller) = (Arc::clone(core), session.client.clone(), Caller::default());
+        Self {
+            core,
+            client,
+            caller,
+            name,
+            is_flush: false,
+            encoded,
+            slots: SlotSet::all(),
+            written: Arc::default(),
+        }
+    }
+
     /// Asks the shards, and writes the reply into `out`.
     pub(crate) async fn run(self, mut out: Reply) -> Gathered {
-        let (core, spec, written) = (Arc::clone(&self.core), self.spec, Arc::clone(&self.written));
+        let (core, name, written) = (Arc::clone(&self.core), self.name, Arc::clone(&self.written));
         let (timeout, slots) = (core.config().gateway_timeout(), self.slots.clone());
         let (mut replies, mut bytes) = (Vec::new(), 0);
         let collect = |answer: ShardReply| {
@@ -93,7 +112,7 @@ impl DatabaseCommand {
             Err(Failure::Refused(text)) => Some(Error::Custom(text.into())),
         };
         match error {
-            None => write_merged(spec.name, &replies, core.engine.env.random.u64(), &mut out),
+            None => write_merged(name, &replies, core.engine.env.random.u64(), &mut out),
             Some(error) if written.is_empty() => out.error(&error),
             Some(error) => {
                 counters.partial_writes.fetch_add(1, Relaxed);
@@ -141,7 +160,7 @@ impl Question for DatabaseCommand {
     }
 
     fn changes_data(&self) -> bool {
-        self.spec.flags.contains(Flags::WRITE)
+        self.is_flush
     }
 
     /// Fails if the client has left (rule `retry-needs-client`).
@@ -199,21 +218,29 @@ fn write_merged(name: &str, replies: &[ShardReply], random: u64, out: &mut Reply
 }
 
 /// Returns the lines of INFO's section Keyspace that sum up those in the `replies` of all primaries.
-pub(crate) fn sum_keyspaces(replies: &[Bytes]) -> String {
+///
+/// While slots move, two replies may count the same keys, or none may. `first_database_keys` then has the exact number for
+/// database 0. A pinned database is counted by the primary that has more of its keys.
+pub(crate) fn sum_keyspaces(replies: &[Bytes], first_database_keys: Option<u128>) -> String {
     let mut totals = std::collections::BTreeMap::<u8, [u128; 3]>::new();
     for text in replies.iter().filter_map(|reply| std::str::from_utf8(frames::string(reply)?).ok()) {
         for (db, fields) in text.lines().filter_map(|line| line.strip_prefix("db")?.split_once(':')) {
             let mut numbers =
                 fields.split(',').filter_map(|field| field.split_once('=')?.1.parse::<u128>().ok());
             let [keys, expiring, average_ttl] = std::array::from_fn(|_| numbers.next().unwrap_or(0));
-            let total = totals.entry(db.parse().unwrap_or_default()).or_default();
-            *total = [total[0] + keys, total[1] + expiring, total[2] + expiring * average_ttl];
+            let (db, counts) = (db.parse().unwrap_or_default(), [keys, expiring, expiring * average_ttl]);
+            let total = totals.entry(db).or_default();
+            *total =
+                if db == 0 { std::array::from_fn(|at| total[at] + counts[at]) } else { counts.max(*total) };
         }
     }
+    if let Some(keys) = first_database_keys {
+        totals.entry(0).or_default()[0] = keys;
+    }
     let line = |(db, [keys, expiring, ttl_sum]): (u8, [u128; 3])| {
-        format!("db{db}:keys={keys},expires={expiring},avg_ttl={}\r\n", ttl_sum / expiring.max(1))
+        format!("db{db}:keys={keys},expires={},avg_ttl={}\r\n", expiring.min(keys), ttl_sum / expiring.max(1))
     };
-    totals.into_iter().map(line).collect()
+    totals.into_iter().filter(|(_, [keys, ..])| *keys > 0).map(line).collect()
 }
 
 #[cfg(test)]
@@ -248,11 +275,18 @@ mod tests {
     }
 
     #[test]
+    fn keys_that_two_shards_report_count_once() {
+        let text = b"db0:keys=4,expires=4,avg_ttl=1\r\ndb2:keys=3,expires=0,avg_ttl=0\r\n";
+        let info = crate::forwarding::encoded(Resp::Two, |out| out.bulk(text));
+        assert_eq!(sum_keyspaces(&[info.clone(), info], Some(4)).as_bytes(), text);
+    }
+
+    #[test]
     fn average_ttl_is_weighted_by_the_expiring_keys() {
         let info = |text: &str| crate::forwarding::encoded(Resp::Two, |out| out.bulk(text.as_bytes()));
         let first =
             info("# Keyspace\r\ndb0:keys=4,expires=3,avg_ttl=10\r\ndb2:keys=1,expires=0,avg_ttl=0\r\n");
-        let sum = sum_keyspaces(&[first, info("# Keyspace\r\ndb0:keys=2,expires=1,avg_ttl=50\r\n")]);
+        let sum = sum_keyspaces(&[first, info("# Keyspace\r\ndb0:keys=2,expires=1,avg_ttl=50\r\n")], None);
         assert_eq!(sum, "db0:keys=6,expires=4,avg_ttl=20\r\ndb2:keys=1,expires=0,avg_ttl=0\r\n");
     }
 }

@@ -64,6 +64,13 @@ pub struct OutputLimits {
 }
 
 impl OutputLimits {
+    /// Returns the limit of a gateway's link, where a client would have `of_client`. A link carries the output of many
+    /// clients, whose gateway applies their limits. So only a stalled gateway should exceed it.
+    #[must_use]
+    pub fn for_link(&self, of_client: Limit) -> Limit {
+        if of_client == Limit::default() { of_client } else { self.replica }
+    }
+
     /// Returns these limits, updated for the classes that `text` names (`normal 0 0 0 pubsub 32mb 8mb 60`).
     pub fn changed(mut self, text: &str) -> Result<Self, &'static str> {
         let words: Vec<&str> = text.split_ascii_whitespace().collect();

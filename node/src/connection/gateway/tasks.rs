@@ -233,9 +233,20 @@ impl Connection {
                 Err(_) => vec![error_reply(&Error::ClusterDown)],
             }
         };
-        Ok(match replies.iter().find(|reply| frames::is_error(reply)) {
-            Some(error) => Err(error.clone()),
-            None => Ok(database::sum_keyspaces(&replies)),
+        if let Some(error) = replies.iter().find(|reply| frames::is_error(reply)) {
+            return Ok(Err(error.clone()));
+        }
+        let (before, now) = (view.topology(), self.core.engine.topology_snapshot());
+        if before.version == now.version && now.migrations.is_empty() && now.open.is_empty() {
+            return Ok(Ok(database::sum_keyspaces(&replies, None)));
+        }
+        let limit = if is_explicit { self.core.config().gateway_timeout() } else { OPTIONAL_COUNTS_TIMEOUT };
+        let counting = DatabaseCommand::key_count(&self.core, &self.session).run(Reply::default());
+        let reply = tokio::time::timeout(limit, counting).await.ok().and_then(|gathered| gathered.reply);
+        let reply = reply.unwrap_or_else(|| error_reply(&Error::ClusterDown));
+        Ok(match frames::number(&reply).filter(|_| !frames::is_error(&reply)) {
+            Some(keys) => Ok(database::sum_keyspaces(&replies, Some(keys.unsigned_abs().into()))),
+            None => Err(reply),
         })
     }
 }

@@ -6,6 +6,7 @@
 //! read, a push does not wait for the log.
 
 use super::{Inner, Outbox, OutboxError, ReplyConditions};
+use crate::config::OutputLimits;
 use crate::engine::{Engine, flush, output};
 use capstan_node_resp::{Reply, Resp};
 use parking_lot::Mutex;
@@ -40,6 +41,8 @@ pub(super) struct Pushes {
     last_round: usize,
     resp: Resp,
     is_subscriber: bool,
+    /// Whether the connection is a gateway's link, which carries the pushes of many clients.
+    is_link: bool,
     /// Whether a worker thread or the `FanOut` task is due to write this outbox.
     is_scheduled: bool,
     is_closed: bool,
@@ -96,8 +99,11 @@ impl Outbox {
             return !inner.pushes.is_closed;
         }
         let backlog = inner.pushes.unsent + inner.pushes.set_aside.len() + bytes.len();
+        let limit = |limits: OutputLimits| {
+            if inner.pushes.is_link { limits.for_link(limits.pubsub) } else { limits.pubsub }
+        };
         if backlog >= WRITE_THRESHOLD_BYTES
-            && (1..=backlog as u64).contains(&core.config.output_limits().pubsub.hard)
+            && (1..=backlog as u64).contains(&limit(core.config.output_limits()).hard)
         {
             inner.end(OutboxError::Overflow);
             return false;
@@ -299,6 +305,11 @@ impl Outbox {
         let mut inner = self.inner.lock();
         inner.pushes.resp = resp;
         self.take(&mut inner)
+    }
+
+    /// Gives this connection the output limit of a gateway's link.
+    pub fn mark_as_link(&self) {
+        self.inner.lock().pushes.is_link = true;
     }
 
     /// Records whether the client has any subscription.
