@@ -292,7 +292,7 @@ impl<'a> Stream<'a> {
                 .and_then(|tls| tls.expires())
                 .map_or(0, |at| at.0),
             certificate_error: core.engine.env.net.tls().map(|tls| tls.reload_error()).unwrap_or_default(),
-            has_foreign_certificate: has_foreign_certificate(incarnation),
+            is_certificate_for_other_host: is_certificate_for_other_host(incarnation),
             ..v1::Health::default()
         }
     }
@@ -398,7 +398,7 @@ fn password_tag(incarnation: &IncarnationContext) -> u32 {
 }
 
 /// Returns whether clients that check names would refuse the node's certificate at the addresses that it announces.
-fn has_foreign_certificate(incarnation: &IncarnationContext) -> bool {
+fn is_certificate_for_other_host(incarnation: &IncarnationContext) -> bool {
     let (engine, topology) = (&incarnation.core.engine, incarnation.core.engine.topology());
     let (Some(tls), Some(row)) = (engine.env.net.tls(), topology.nodes.get(&incarnation.node)) else {
         return false;

@@ -21,8 +21,8 @@ use std::sync::Arc;
 pub const DEFAULT_USER: &str = "default";
 /// The name with which a ticket logs in. It is no ACL user, even if one has this name.
 pub const TICKET_USER: &str = "capstan-ticket";
-/// How long a ticket is valid, also on a connection that has logged in with it. It outlasts a revoked token by this time.
-pub const TICKET_LIFETIME: std::time::Duration = std::time::Duration::from_secs(30);
+/// How long a ticket is valid, also on a connection that has logged in with it. A revoked token can keep access for this long.
+pub const TICKET_LIFETIME: std::time::Duration = std::time::Duration::from_secs(90);
 /// The maximum total size of all ACL users, as measured by [`Users::bytes`].
 pub const BYTES_MAX: usize = 1 << 20;
 /// The maximum length of a user name, in bytes.

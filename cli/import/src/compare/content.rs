@@ -98,7 +98,7 @@ pub(super) fn difference(
     now: u64,
     tolerance: u64,
 ) -> Option<Kind> {
-    let expires_now = |dump: &Dump| end_of(dump).is_some_and(|at| at <= now.saturating_add(tolerance));
+    let expires_now = |dump: &Dump| disappears_at(dump).is_some_and(|at| at <= now.saturating_add(tolerance));
     let (source, target) = match (source, target) {
         (None, None) => return None,
         (Some(only), None) => return (!expires_now(only)).then_some(Kind::Missing),
@@ -136,7 +136,7 @@ pub(super) fn difference(
 }
 
 /// Returns the time at which the key expires, or its last field or member does.
-fn end_of(dump: &Dump) -> Option<u64> {
+fn disappears_at(dump: &Dump) -> Option<u64> {
     let of_elements = || {
         let hasher = Hasher::seeded(0);
         let entry = payload::read(&dump.payload, TargetKey { db: 0, key: b"", hasher: &hasher }).ok()?;

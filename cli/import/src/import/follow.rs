@@ -321,17 +321,16 @@ impl Follower {
     pub(super) async fn approach(&mut self) -> Result<()> {
         self.complete().await?;
         if self.pending_streams.is_none() {
-            if let Err(error) = unconfirmed::check_cutover(&self.copier.shared, &mut self.copier.target).await
-            {
-                self.end().await?;
-                return Err(error);
-            }
             let found = self.copier.find_pending_streams().await;
             let (all, small) = self.warn_if_refused(found).await?.unwrap_or_default();
             self.pending_streams = Some(small);
             self.copy_pending_streams(all).await?;
             self.complete().await?;
             self.copier.warn_of_open_buckets().await?;
+        }
+        if let Err(error) = unconfirmed::check_cutover(&self.copier.shared, &mut self.copier.target).await {
+            self.end().await?;
+            return Err(error);
         }
         // A Capstan source does not replicate changes of its search indexes.
         self.copier.shared.backlog.lock().work.indexes = true;

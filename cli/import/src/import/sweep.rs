@@ -80,7 +80,7 @@ impl Copier {
         if has_unknown_keys && self.target.state.has_forgotten_releases() {
             self.shared.notice(FORGOTTEN_WARNING.into());
         }
-        if has_unknown_keys || self.shared.options.allows_target_writes {
+        if has_unknown_keys || self.usage.has_seen_writes {
             self.shared.notice(SHARED_TARGET_WARNING.into());
             return unconfirmed::add_missing(&self.shared, &mut self.target, revived).await;
         }

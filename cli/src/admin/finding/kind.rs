@@ -172,7 +172,7 @@ kinds! {
             "A server cannot load its changed TLS files, or they no longer trust its certificate.";
         CertificateForOtherHost = "certificate-for-other-host", Warning,
             "A node's TLS certificate is not valid for the address that the node announces.";
-        NoTlsPort = "no-tls-port", Warning, "A node has no TLS port, although other nodes have no other.";
+        NoTlsPort = "no-tls-port", Warning, "A node has no TLS port, although other nodes accept only TLS.";
         CertificateExpired = "certificate-expired", Error,
             "A server's TLS certificate, or its CA, has expired.";
         CertificateExpires = "certificate-expires", Warning,

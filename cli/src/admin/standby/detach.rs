@@ -31,7 +31,7 @@ pub(super) async fn run(mut client: Client, args: &StandbyArgs) -> Result<Ended,
     }
     lines.print(&consequence(own));
     prompt::confirm(steps, "End the pairing?").await?;
-    super::unfinished::inherit(&mut client, &view, CHECK_TIMEOUT).await?;
+    super::unfinished::inherit_restore_marker(&mut client, &view, CHECK_TIMEOUT).await?;
     // A standby would refuse the call: no other cluster can make it writable.
     let untold = if own.role.is_source() {
         Some("the standby was not told, and stays read-only until you detach or promote it".to_owned())

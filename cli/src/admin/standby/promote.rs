@@ -53,7 +53,7 @@ pub(super) async fn run(mut client: Client, flags: &PromoteArgs, args: &StandbyA
         report = ask::report(&inspector, &view).await;
     }
     if !steps.dry_run {
-        super::unfinished::inherit(&mut client, &view, SOURCE_TIMEOUT).await?;
+        super::unfinished::inherit_restore_marker(&mut client, &view, SOURCE_TIMEOUT).await?;
         commit(&mut client, Some(own.generation), Change::Promote(true)).await?;
     }
     let generation = own.generation.number.saturating_add(1);

@@ -12,7 +12,11 @@ use capstan_proto::settings::UNFINISHED_RESTORE;
 use std::time::Duration;
 
 /// Marks this cluster's data as partly restored if that of its source is. Nodes have `limit` to answer.
-pub(super) async fn inherit(client: &mut Client, view: &View, limit: Duration) -> Result<(), Ended> {
+pub(super) async fn inherit_restore_marker(
+    client: &mut Client,
+    view: &View,
+    limit: Duration,
+) -> Result<(), Ended> {
     if view.topology.pairing.as_ref().is_none_or(|own| own.role != PairRole::Standby) {
         return Ok(());
     }

@@ -190,9 +190,12 @@ impl Target {
     /// Makes the target fsync everything that was sent, if it is a Capstan node with a WAL. Other targets are
     /// skipped, because on Redis the WAITAOF would wait for the next periodic fsync.
     pub(crate) async fn sync(&mut self) -> Result<(), Error> {
-        if memchr::memmem::find(&self.ask_for_text(&[b"INFO", b"persistence"]).await?, WAL_INFO_FIELD)
-            .is_none()
-        {
+        let may_have_wal = match self.ask(&[b"INFO", b"persistence"]).await? {
+            Value::Bulk(text) => memchr::memmem::find(&text, WAL_INFO_FIELD).is_some(),
+            // The login has ended since the keys were written.
+            other => other.error().is_some_and(|why| why.starts_with("NOAUTH")),
+        };
+        if !may_have_wal {
             return Ok(());
         }
         let reply = self.ask(&[b"WAITAOF", b"1", b"0", b"0"]).await?;

@@ -93,7 +93,7 @@ pub(super) async fn change(
         return Ok(answer);
     }
     answer.wanted = core.config().wanted_value(row.key).filter(|wanted| *wanted != answer.after);
-    if answer.wanted.is_some() && answer.overridden_by.is_empty() && !asked.reads_wanted {
+    if answer.wanted.is_some() && answer.overridden_by.is_empty() && !asked.understands_wanted_values {
         answer.overridden_by = format!("{} in the cluster state (use capstan 0.7.0 or later)", row.name);
     }
     let Some(path) = core.config().file() else {

@@ -1,12 +1,11 @@
 //! A server's current TLS credentials. They are replaced atomically, and only by a valid set.
 
-use super::authorities::Authorities;
-use super::chain::Purpose;
 use super::client::{Connector, MetaProtocol, server_name};
-use super::errors::{TlsError, UNSUPPORTED_SIGNATURE, explained};
-use super::files::{self, Stamp};
+use super::errors::{TlsError, explained};
+use super::files::Stamp;
 use super::protocols;
 use super::resumption::Sessions;
+use super::settings::{ClientAuth, Settings};
 use super::stream::Encrypted;
 use super::trust::{Name, Verifier};
 use super::turns::Turns;
@@ -16,13 +15,11 @@ use crate::auth::Secret;
 use crate::env::{Clock, RealClock, Secured, Stream, UnixMs};
 use parking_lot::Mutex;
 use rustls::ServerConfig;
-use rustls::crypto::CryptoProvider;
 use rustls::pki_types::UnixTime;
 use rustls::server::{Acceptor, NoServerSessionStorage};
-use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::sign::SingleCertAndKey;
 use std::io;
 use std::os::unix::fs::MetadataExt;
-use std::path::PathBuf;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Weak};
@@ -32,142 +29,12 @@ use tokio::io::{AsyncBufRead, AsyncBufReadExt, BufReader};
 use tokio_rustls::{LazyConfigAcceptor, StartHandshake};
 
 /// The module's path in release 0.2.0, which operators' log filters may name.
-const LOG_TARGET: &str = "capstan_proto::tls::credentials";
+pub(super) const LOG_TARGET: &str = "capstan_proto::tls::credentials";
 
 /// How often the files are checked for changes.
 const RELOAD_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// A heartbeat has room for this much of an error.
 const REPORTED_ERROR_BYTES_MAX: usize = 400;
-
-/// Whether a client must present a certificate.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum ClientAuth {
-    #[default]
-    Required,
-    /// A certificate is optional, but must be valid if presented.
-    Optional,
-    /// No certificate is requested.
-    No,
-}
-
-impl ClientAuth {
-    /// Returns the client authentication for a value of `metrics-tls`, or `None` for plain text.
-    #[must_use]
-    pub fn of_metrics(word: &str) -> Option<Self> {
-        match word {
-            "yes" => Some(Self::No),
-            "mutual" => Some(Self::Required),
-            _ => None,
-        }
-    }
-}
-
-/// The `tls-*` settings of a server.
-#[derive(Debug, Clone, Default)]
-pub struct Settings {
-    /// `tls-cert-file`.
-    pub cert: Option<PathBuf>,
-    /// `tls-key-file`.
-    pub key: Option<PathBuf>,
-    /// `tls-client-cert-file`: presented to other servers instead of `cert`.
-    pub client_cert: Option<PathBuf>,
-    /// `tls-client-key-file`.
-    pub client_key: Option<PathBuf>,
-    /// `tls-ca-cert-file` and `tls-ca-cert-dir`.
-    pub authorities: Vec<PathBuf>,
-    /// `tls-auth-clients`.
-    pub client_auth: ClientAuth,
-    /// `metrics-tls`.
-    pub metrics: Option<ClientAuth>,
-    /// Whether the credentials are also used between servers, which requires a CA.
-    pub for_cluster: bool,
-    /// `tls-peer-name`: the name that other servers' certificates must be valid for. If empty, any name is
-    /// accepted.
-    pub peer_name: String,
-    /// `tls-protocols`.
-    pub protocols: String,
-    /// `tls-ciphers`.
-    pub ciphers: String,
-    /// `tls-ciphersuites`.
-    pub ciphersuites: String,
-    /// `tls-prefer-server-ciphers`.
-    pub prefer_server_ciphers: bool,
-    /// The size of the cache of resumable client sessions, and their lifetime. `None` disables resumption.
-    pub sessions: Option<(usize, Duration)>,
-}
-
-impl Settings {
-    /// Loads the certificates for incoming connections and for outgoing connections to other servers, in that
-    /// order.
-    fn identities(&self, provider: &CryptoProvider) -> Result<(CertifiedKey, CertifiedKey), TlsError> {
-        let (Some(cert), Some(key)) = (&self.cert, &self.key) else {
-            return Err(TlsError::settings("TLS needs both tls-cert-file and tls-key-file"));
-        };
-        let own = files::identity(cert, key, provider)?;
-        match (&self.client_cert, &self.client_key) {
-            (Some(cert), Some(key)) => Ok((own, files::identity(cert, key, provider)?)),
-            (None, None) => Ok((own.clone(), own)),
-            _ => Err(TlsError::settings("set both tls-client-cert-file and tls-client-key-file, or neither")),
-        }
-    }
-
-    fn trusted(&self) -> Result<Authorities, TlsError> {
-        let listed: Result<Vec<_>, _> = self.authorities.iter().map(|it| files::authorities(it)).collect();
-        let mut listed = listed?.concat();
-        let checks_clients = self.client_auth != ClientAuth::No || self.metrics == Some(ClientAuth::Required);
-        if listed.is_empty() && (self.for_cluster || checks_clients) {
-            let why = "tls-ca-cert-file or tls-ca-cert-dir is needed to check the other side's certificate \
-                       (for tls-cluster, tls-auth-clients and metrics-tls mutual)";
-            return Err(TlsError::settings(why));
-        }
-        // Without a CA only this server's own certificate is trusted.
-        if let Some(own) = self.cert.as_ref().filter(|_| listed.is_empty()) {
-            listed.extend(files::authorities(own)?.into_iter().take(1));
-        }
-        Ok(Authorities::new(listed))
-    }
-
-    /// Checks whether a trusted CA has signed this server's own certificate with an unsupported algorithm.
-    /// The CA most likely signs the certificates of other servers and clients in the same way, so they would
-    /// be locked out. This is an error if those certificates are required, and otherwise a warning.
-    fn check_signatures(
-        &self,
-        file: Option<&PathBuf>,
-        identity: &CertifiedKey,
-        authorities: &Authorities,
-    ) -> Result<(), TlsError> {
-        let Some(file) = file.filter(|_| authorities.cannot_verify(&identity.cert)) else { return Ok(()) };
-        let error = TlsError::file(file, format!("the certificate {UNSUPPORTED_SIGNATURE}"));
-        if self.for_cluster || self.client_auth == ClientAuth::Required {
-            return Err(error);
-        }
-        tracing::warn!(target: LOG_TARGET, %error, "client certificates with the same kind of signature will be refused");
-        Ok(())
-    }
-
-    /// Returns the chains that this server presents. `peers` is its verifier of other servers.
-    fn own_chains(
-        &self,
-        own: &CertifiedKey,
-        as_client: &CertifiedKey,
-        peers: &Arc<Verifier>,
-    ) -> Vec<OwnChain> {
-        let chain = |file: Option<&PathBuf>, identity: &CertifiedKey, purpose| OwnChain {
-            file: file.or(self.cert.as_ref()).cloned().unwrap_or_default(),
-            chain: identity.cert.clone(),
-            purpose,
-            peers: self.for_cluster.then(|| peers.clone()),
-        };
-        let mut chains = vec![chain(None, own, Purpose::Server)];
-        chains.extend(self.for_cluster.then(|| chain(self.client_cert.as_ref(), as_client, Purpose::Client)));
-        chains
-    }
-
-    fn stamp(&self) -> Stamp {
-        let own = [&self.cert, &self.key, &self.client_cert, &self.client_key];
-        Stamp::of(own.into_iter().flatten().chain(&self.authorities))
-    }
-}
 
 /// The TLS configurations built from one reading of the files.
 #[derive(Debug)]
@@ -265,7 +132,7 @@ struct Source {
     settings: Settings,
     /// A fingerprint of the files at the last try to load them.
     stamp: Stamp,
-    /// The files as last read, while they are not in use. They are judged again at every check, because a
+    /// The files as last read, while they are invalid. They are judged again at every check, because a
     /// certificate becomes valid without a change of its file.
     waiting: Option<Arc<Loaded>>,
 }
@@ -280,8 +147,9 @@ pub struct Tls {
     source: Mutex<Source>,
     /// Why the files could not be loaded after their last change, or empty if they were.
     reload_error: Mutex<String>,
-    /// Whether the own certificates have passed the check at some time, which shows that the check suits this deployment.
-    has_been_accepted: AtomicBool,
+    /// Whether this server's certificates have ever passed its own check. If not, the other servers probably trust a CA that
+    /// this one lacks, and a failed check means nothing.
+    own_chains_were_valid: AtomicBool,
     /// Each kind of port has its own turns, so that a storm of clients delays neither servers nor probes.
     pub(super) client_turns: Turns,
     server_turns: Turns,
@@ -295,7 +163,7 @@ impl Tls {
         let stamp = settings.stamp();
         let loaded = Loaded::read_and_check(&settings)?;
         let tls = Arc::new(Self {
-            has_been_accepted: loaded.check_own_chains().is_ok().into(),
+            own_chains_were_valid: loaded.check_own_chains().is_ok().into(),
             loaded: Mutex::new(Arc::new(loaded)),
             source: Mutex::new(Source { settings, stamp, waiting: None }),
             reload_error: Mutex::default(),
@@ -317,8 +185,9 @@ impl Tls {
     pub fn replace(&self, settings: Settings) -> Result<(), TlsError> {
         let mut source = self.source.lock();
         let stamp = settings.stamp();
-        self.switch_to(Arc::new(Loaded::read_and_check(&settings)?))?;
-        *source = Source { settings, stamp, waiting: None };
+        let next = Arc::new(Loaded::read_and_check(&settings)?);
+        self.switch_to(next.clone())?;
+        *source = Source { settings, stamp, waiting: (!self.reload_error().is_empty()).then_some(next) };
         Ok(())
     }
 
@@ -327,8 +196,8 @@ impl Tls {
         let current = self.loaded.lock().clone();
         check_replacement(&current.own_chains, &next.own_chains, now())?;
         // The CA of an unchanged certificate may have been removed.
-        let refusal = self.check_still_accepted(&next).err();
-        self.has_been_accepted.fetch_or(next.check_own_chains().is_ok(), Relaxed);
+        let refusal = self.check_still_valid(&next).err();
+        self.own_chains_were_valid.fetch_or(next.check_own_chains().is_ok(), Relaxed);
         *self.loaded.lock() = next;
         match refusal {
             Some(error) => self.report(&error, "others will refuse the TLS certificate in use"),
@@ -337,9 +206,9 @@ impl Tls {
         Ok(())
     }
 
-    /// Fails if the other side would refuse `next`, although it has accepted this server's certificates before.
-    fn check_still_accepted(&self, next: &Loaded) -> Result<(), TlsError> {
-        if self.has_been_accepted.load(Relaxed) { next.check_own_chains() } else { Ok(()) }
+    /// Fails if the other side would refuse `next`, as far as this server can tell.
+    fn check_still_valid(&self, next: &Loaded) -> Result<(), TlsError> {
+        if self.own_chains_were_valid.load(Relaxed) { next.check_own_chains() } else { Ok(()) }
     }
 
     /// Keeps `error` for [`Self::reload_error`], and logs it with `message` unless it is known.
@@ -362,7 +231,10 @@ impl Tls {
         };
         source.stamp = stamp;
         let Err(error) = next.clone().and_then(|next| self.switch_to(next)) else {
-            tracing::info!(target: LOG_TARGET, "reloaded the TLS certificates");
+            match self.reload_error().is_empty() {
+                true => tracing::info!(target: LOG_TARGET, "reloaded the TLS certificates"),
+                false => source.waiting = next.ok(),
+            }
             return;
         };
         source.waiting = next.ok();
@@ -385,7 +257,7 @@ impl Tls {
     pub fn check_replacement(&self, settings: &Settings) -> Result<(), TlsError> {
         let (current, next) = (self.loaded.lock().clone(), Loaded::read_and_check(settings)?);
         check_replacement(&current.own_chains, &next.own_chains, now())?;
-        self.check_still_accepted(&next)
+        self.check_still_valid(&next)
     }
 
     /// Returns whether this server's certificate has alternative names, and none of them is among `hosts`.

@@ -28,6 +28,7 @@ mod net;
 mod protocols;
 mod resumption;
 mod session;
+mod settings;
 mod signatures;
 mod stream;
 /// The former name of [`MetaProtocol`].
@@ -42,10 +43,11 @@ mod usable;
 mod x509;
 
 pub use client::{ClientOptions, Connector, MetaProtocol};
-pub use credentials::{ClientAuth, Settings, Tls};
+pub use credentials::Tls;
 pub use errors::TlsError;
 pub use net::{ClusterMode, TlsNet};
 pub use session::Session;
+pub use settings::{ClientAuth, Settings};
 pub(crate) use stream::Encrypted;
 pub use x509::common_name;
 

@@ -3,11 +3,13 @@
 //! A node of an earlier release cannot say what a restart would change, and no node knows how much memory another release
 //! needs. But replicas restart first, so a rolling restart that stops here has evicted no keys.
 
-use crate::admin::client::Inspector;
+use super::order;
+use crate::admin::client::{Inspector, NoAnswer};
 use crate::admin::view::View;
 use capstan_proto::ids::NodeId;
 use capstan_proto::rpc::v1;
 use capstan_proto::topology::{NodeRow, ShardRow};
+use std::time::Duration;
 
 const WAL_ON: (&str, &str) = ("appendonly", "yes");
 const NO_EVICTION: (&str, &str) = ("maxmemory-policy", "noeviction");
@@ -51,9 +53,11 @@ impl<'v> MixedPair<'v> {
     }
 }
 
-/// Fails if a replica has lost the password that its primary has.
-pub(super) fn check_passwords(view: &View) -> Result<(), String> {
-    MixedPair::all(view).try_for_each(|pair| pair.check_password(view))
+/// Fails if a replica has lost its primary's password in this rolling restart, which began `elapsed` ago.
+pub(super) fn check_passwords(view: &View, elapsed: Duration) -> Result<(), String> {
+    MixedPair::all(view)
+        .filter(|pair| !order::needs_restart(view, pair.replica, elapsed))
+        .try_for_each(|pair| pair.check_password(view))
 }
 
 /// Fails if a failover of `shard` could promote a replica into which its keys do not fit. The meta leader may run an
@@ -65,25 +69,27 @@ pub(super) fn check_room(view: &View, shard: &ShardRow) -> Result<(), String> {
     })
 }
 
-/// Fails if a replica of `shard` has lost a setting that keeps its primary's data. Nodes before release 0.6.0 do not tell.
+/// Fails if a replica of `shard` has lost a setting that keeps its primary's data. Returns `false` if an answer was lost,
+/// so that the check must be repeated. Nodes before release 0.6.0 do not report their settings, and pass.
 pub(super) async fn check_settings(
     inspector: &Inspector,
     view: &View,
     shard: &ShardRow,
-) -> Result<(), String> {
+) -> Result<bool, String> {
     let settings_of = |node| inspector.ask(node, v1::SettingsQuestion::default());
     for pair in MixedPair::all(view).filter(|pair| pair.shard.id == shard.id) {
-        if let (Ok(primary), Ok(replica)) =
-            tokio::join!(settings_of(shard.primary), settings_of(pair.replica.id))
-            && let Some((name, value)) = lost_safeguard(&primary, &replica)
-        {
-            return Err(pair.refusal(
-                view,
-                &format!("lacks its `{name} {value}`. Give both the same value {SAVE_ADVICE}"),
-            ));
+        match tokio::join!(settings_of(shard.primary), settings_of(pair.replica.id)) {
+            (Ok(primary), Ok(replica)) if let Some((name, value)) = lost_safeguard(&primary, &replica) => {
+                let difference = format!(
+                    "lacks the primary's setting `{name} {value}`. Give both the same value {SAVE_ADVICE}"
+                );
+                return Err(pair.refusal(view, &difference));
+            }
+            (Err(NoAnswer::Lost(_)), _) | (_, Err(NoAnswer::Lost(_))) => return Ok(false),
+            _ => {}
         }
     }
-    Ok(())
+    Ok(true)
 }
 
 fn lost_safeguard(
@@ -120,9 +126,11 @@ mod tests {
     #[test]
     fn upgraded_replica_must_keep_its_primarys_password() {
         let check = |software, tags: (u32, u32)| {
-            check_passwords(&with_health(software, |primary, replica| {
+            let view = with_health(software, |primary, replica| {
                 (primary.password_tag, replica.password_tag) = (Some(tags.0), Some(tags.1));
-            }))
+                replica.lives_ms = 1;
+            });
+            check_passwords(&view, Duration::from_secs(60))
         };
         assert!(check("0.7.0", (5, 0)).is_err_and(|why| why.contains("lets anyone in")));
         assert!(check("0.7.0", (5, 6)).is_err_and(|why| why.contains("another password")));
@@ -133,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn replica_must_keep_the_wal_and_a_policy_that_matters() {
+    fn replica_must_keep_the_wal_and_with_a_limit_also_noeviction() {
         let answer = |settings: &[(&str, &str)], memory_max_bytes| {
             let value = |(name, value): &(&str, &str)| v1::NodeSettingValue {
                 name: (*name).into(),

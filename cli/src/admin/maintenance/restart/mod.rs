@@ -185,7 +185,7 @@ impl Restart {
                 // could report an uptime longer than `elapsed`, and be restarted again.
                 let now = self.clock.boot();
                 let elapsed = now.since(self.begun) + self.prior_elapsed;
-                mixed_shards::check_passwords(&view)?;
+                mixed_shards::check_passwords(&view, elapsed)?;
                 let turn = match order::next(&view, &members, elapsed) {
                     // A restarting process is briefly missing, so wait instead of failing.
                     Err(why) if self.current.is_some() => RestartStep::Wait(why),
@@ -268,7 +268,13 @@ impl Restart {
             && let Some(shard) = view.topology.shards.get(id)
         {
             mixed_shards::check_room(view, shard)?;
-            mixed_shards::check_settings(&self.client.inspector_of(members), view, shard).await?;
+            if !mixed_shards::check_settings(&self.client.inspector_of(members), view, shard).await? {
+                self.progress.print(&format!(
+                    "waiting for the nodes of shard {} to report their settings",
+                    shard.number
+                ));
+                return Ok(());
+            }
         }
         let current = self.current.get_or_insert_with(|| CurrentStep::new(turn, view, members, now));
         if current.requested_at.is_some_and(|told| now.since(told) < RESEND_INTERVAL) {

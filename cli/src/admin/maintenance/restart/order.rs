@@ -108,7 +108,7 @@ fn is_old(uptime_ms: u64, elapsed: Duration) -> bool {
     uptime_ms == 0 || Duration::from_millis(uptime_ms) > elapsed
 }
 
-fn needs_restart(view: &View, node: &NodeRow, elapsed: Duration) -> bool {
+pub(super) fn needs_restart(view: &View, node: &NodeRow, elapsed: Duration) -> bool {
     let of_this_incarnation = |report: &&Report| !node.dead && report.incarnation == Some(node.incarnation);
     let report = view.reports.get(&node.id).filter(of_this_incarnation);
     report.is_some_and(|report| {

@@ -97,7 +97,7 @@ pub(super) async fn run(
         name: row.name.to_owned(),
         value: value.unwrap_or_default().to_owned(),
         to_own_value: value.is_none(),
-        reads_wanted: true,
+        understands_wanted_values: true,
         ..Default::default()
     };
     let (inspector, total) = (client.inspector().await?, nodes.len());

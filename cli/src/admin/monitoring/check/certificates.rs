@@ -22,9 +22,7 @@ pub(super) fn not_loaded(view: &View, members: &v1::MembersReply) -> Vec<Finding
         Some((&view.reports.get(&node.id)?.health.certificate_error, Subject::node(view, node.id)))
     });
     let finding = |(error, server): (&String, Subject)| {
-        let what = format!(
-            "{server} still uses its previous TLS certificate, and would not work after a restart: {error}"
-        );
+        let what = format!("{server} has invalid TLS files, and would not work after a restart: {error}");
         Finding::new(Kind::CertificateNotLoaded, server, output::printable(&what))
             .advise("correct the files; the server reloads them without a restart")
     };
@@ -34,7 +32,7 @@ pub(super) fn not_loaded(view: &View, members: &v1::MembersReply) -> Vec<Finding
 /// Returns a finding for each of the first nodes whose certificate is not valid for the address that they announce.
 pub(super) fn for_other_hosts(view: &View) -> impl Iterator<Item = Finding> {
     let is_foreign = |row: &&NodeRow| {
-        !row.dead && view.reports.get(&row.id).is_some_and(|it| it.health.has_foreign_certificate)
+        !row.dead && view.reports.get(&row.id).is_some_and(|it| it.health.is_certificate_for_other_host)
     };
     view.topology.nodes.values().filter(is_foreign).take(LISTED_SERVERS_MAX).map(|row| {
         let node = Subject::node(view, row.id);

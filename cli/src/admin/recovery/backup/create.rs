@@ -71,7 +71,7 @@ pub(super) async fn write(
     draft.finish(&taken.manifest).await?;
     if taken.manifest.standby.as_ref().is_some_and(|standby| standby.has_unfinished_restore) {
         logging::error(
-            "warning: this backup holds a mixture, because a restore at the source has not finished",
+            "warning: this backup mixes restored and earlier keys, because a restore at the source has not finished",
         );
     }
     match taken.manifest.complete_before().and_then(crate::time::parse) {

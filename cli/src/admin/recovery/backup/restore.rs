@@ -152,13 +152,13 @@ async fn check_restorable(
 ) -> Result<(), Ended> {
     let depth = if is_of_higher_level(manifest, view) { Depth::Levels } else { Depth::Databases };
     let Needs { highest_db, level } = check(folder, manifest, depth, options.json).await?;
-    let other_kind = |advice| format!("uses database {highest_db} {advice}");
+    let uses_database = |advice| format!("uses database {highest_db} {advice}");
     let obstacle = match (manifest.is_of_plain_group(), shape::has_plain_nodes(view)) {
-        (true, false) if highest_db > 0 => other_kind(
+        (true, false) if highest_db > 0 => uses_database(
             "of a plain group, from which a cluster takes only database 0: restore it into a plain group",
         ),
         (false, true) if highest_db > 0 => {
-            other_kind("of a sharded cluster, which a plain group cannot take: restore it into a cluster")
+            uses_database("of a sharded cluster, which a plain group cannot take: restore it into a cluster")
         }
         _ if level > view.topology.level => format!(
             "needs feature level {level}, but the cluster is at level {}: upgrade the cluster first",

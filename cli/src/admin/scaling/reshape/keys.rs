@@ -25,6 +25,10 @@ const BATCH: usize = 100;
 /// tries take ten seconds.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 const SLOT_STATS_TRIES_MAX: u32 = 100;
+/// How often a move of keys gets new tickets, so that each MIGRATE has its whole timeout.
+const LOGIN_RENEWAL_INTERVAL: Duration = Duration::from_secs(20);
+const _: () =
+    assert!(LOGIN_RENEWAL_INTERVAL.as_secs() + MIGRATE_TIMEOUT_MS / 1000 < TICKET_LIFETIME.as_secs());
 
 /// Whether the keys that a node gets may evict its own.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -161,8 +165,11 @@ impl NodeCredentials {
         let home = slot;
         let (slot, mut batch) = (slot.to_string(), BATCH);
         loop {
-            if RealClock.boot().since(route.opened_at) > TICKET_LIFETIME / 3 {
-                route = self.open_route(view, [from, to.id], eviction).await?;
+            if RealClock.boot().since(route.opened_at) > LOGIN_RENEWAL_INTERVAL {
+                // The first login has worked, so a refused one only means that no ticket was available.
+                let renewed = self.open_route(view, [from, to.id], eviction).await;
+                route = renewed
+                    .map_err(|why| route.source.failed(format!("the login cannot be renewed: {why}")))?;
             }
             let Route { source: connection, target_login: login, target, .. } = &mut route;
             let room = match target {

@@ -25,7 +25,7 @@ fn prediction(name: &str, value: Option<String>) -> v1::SettingChangeQuestion {
         to_own_value: value.is_none(),
         value: value.unwrap_or_default(),
         is_planned: true,
-        reads_wanted: true,
+        understands_wanted_values: true,
         ..Default::default()
     }
 }

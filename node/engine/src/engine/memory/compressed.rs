@@ -25,7 +25,7 @@ impl MemoryBudget {
             .compression()
             .set_capacity(self.capacity_bytes().map_or(usize::MAX, |bytes| bytes as usize));
         // The first level is also that of a new cluster, and of a node that has never seen its cluster.
-        let may_be_rolled_back = (Level::SECOND..Level::VALUE_COMPRESSION).contains(&level);
+        let may_be_rolled_back = level > Level::FIRST && level < Level::VALUE_COMPRESSION;
         self.lanes
             .compression()
             .set_on(self.config.number(Key::ValueCompression) != 0 && !may_be_rolled_back);
@@ -94,7 +94,8 @@ impl MemoryBudget {
         self.least_excess_bytes.fetch_min(limit.map_or(0, |limit| self.excess_over(limit)), Relaxed);
     }
 
-    /// Records that a better dictionary has saved `bytes`. Writers may take them at once, so the excess need not fall.
+    /// Lowers the excess that an evicting cache keeps by the `bytes` that a better dictionary has saved. Measuring the excess
+    /// would miss that saving, because writers fill the room at once.
     pub fn note_conversion(&self, bytes: usize) {
         let _ =
             self.least_excess_bytes.try_update(Relaxed, Relaxed, |least| Some(least.saturating_sub(bytes)));
