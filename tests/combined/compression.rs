@@ -219,6 +219,49 @@ fn cache_that_does_not_compress_evicts_nothing_for_slots_that_fit_only_when_comp
 
 #[test]
 #[ignore = "slow"]
+fn repair_evicts_nothing_for_keys_that_fit_only_when_compressed() {
+    const KEYS: usize = 8000;
+    let site = Site::cluster_with("allkeys-lru", "async", &FLAGS);
+    let (source, target, slot) = (site.primary(0), site.primary(1), Slot::of_key(b"b").number());
+    let write = |number| command(&["SET", &format!("{{b}}{number}"), &record(0, number)]);
+    send(source, 0, &Vec::from_iter((0..KEYS).map(write)));
+    until("all values are compressed", || info(source, "compressed_values") == KEYS);
+    assert_eq!(ask(target, "CONFIG SET value-compression no"), "+OK");
+    for (port, state, other) in [(target, "IMPORTING", source), (source, "MIGRATING", target)] {
+        assert_eq!(
+            ask(port, &format!("CLUSTER SETSLOT {slot} {state} {}", ask(other, "CLUSTER MYID"))),
+            "+OK"
+        );
+    }
+    assert_eq!(ask(source, &format!("MIGRATE 127.0.0.1 {target} {{b}}0 0 60000")), "+OK");
+    let (code, _, errors) = site.try_run("repair --yes");
+    assert!(code != 0 && errors.contains("has no room for more keys"), "{errors}");
+    site.assert_no_evictions();
+    assert_eq!(ask(target, "CONFIG SET maxmemory 0"), "+OK");
+    site.run("repair --yes");
+    assert_eq!(ask(target, "DBSIZE"), format!(":{KEYS}"));
+}
+
+#[test]
+#[ignore = "slow"]
+fn planned_failover_passes_over_a_replica_that_is_slightly_too_small() {
+    let site = Site::cluster_with("allkeys-lru", "async", &FLAGS);
+    let [primary, replica] = site.shards[0][..] else { panic!("a shard has two nodes") };
+    assert_eq!(ask(replica, "CONFIG SET value-compression no"), "+OK");
+    let mut numbers = 0..;
+    until("the replica exceeds its limit by a tenth", || {
+        let write = |number| command(&["SET", &format!("{{b}}{number}"), &record(0, number)]);
+        send(primary, 0, &Vec::from_iter(numbers.by_ref().take(KEYS_PER_ROUND / 2).map(write)));
+        until("the replica has all keys", || ask(replica, "DBSIZE") == ask(primary, "DBSIZE"));
+        counted_bytes(replica) > MAXMEMORY_BYTES / 10 * 11
+    });
+    until("check reports the replica", || site.try_run("check --json").1.contains("small-replica"));
+    assert_ne!(site.try_run("failover 1").0, 0);
+    site.assert_no_evictions();
+}
+
+#[test]
+#[ignore = "slow"]
 fn standby_takes_a_large_slot_that_fits_only_when_compressed_and_refuses_one_that_does_not() {
     let source = Site::cluster_with("noeviction", "async", &["--maxmemory", "0"]);
     let standby = Site::cluster_with("allkeys-lru", "async", &FLAGS);

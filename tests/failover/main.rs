@@ -77,6 +77,7 @@ mod pauses;
 mod planned;
 mod pubsub;
 mod redis;
+mod removed;
 mod reshard;
 mod restarts;
 mod returns;

@@ -53,7 +53,7 @@ pub(crate) struct Wired {
     /// removed.
     devices: BTreeMap<String, Device>,
     /// The processes: `meta-ID`, and each data node's supervisor as `node-PORT`.
-    fleet: Fleet,
+    pub(crate) fleet: Fleet,
     links: Links,
     disks: Disks,
     /// The flags that every data node gets.

@@ -103,3 +103,20 @@ fn adopted_node_ignores_the_old_group_and_an_absent_one_follows_later() {
         run(all, "history").to_string().contains("supervisor saw")
     });
 }
+
+#[test]
+#[ignore = "slow"]
+fn adoption_from_a_backup_keeps_the_clients_password() {
+    let (mut old, fresh, temp_dir) = (started(1), started(0), tempfile::tempdir().expect("a directory"));
+    let (node, dir) = (addresses(&old).remove(0), temp_dir.path().display());
+    run(&old, &format!("create --yes --replicas 0 {node}"));
+    let password = old.path("password");
+    std::fs::write(&password, "secret\n").expect("a file");
+    until_succeeds(&old, &format!("access set-password --password-file {}", password.display()));
+    run(&old, &format!("backup create {dir} --topology-only"));
+    old.stop_meta(old.meta_port(1));
+    until_succeeds(&fresh, &format!("adopt --backup {dir} --yes"));
+    until_succeeds(&fresh, "status --check");
+    assert!(old.tell(&node, "GET key").starts_with("-NOAUTH"));
+    assert_eq!(old.tell(&node, "AUTH secret"), "+OK");
+}

@@ -3,9 +3,10 @@
 
 use super::{ALLOW, CUTOVER, Job, ask, redis, run};
 use capstan_tests::dev::{DevCluster, Shape};
-use capstan_tests::process::{capstan_node, pause};
+use capstan_tests::process::{Server, capstan_node, pause};
 use capstan_tests::source::await_reply;
 use capstan_tests::wait::until;
+use capstan_tests::wire::tell;
 use rustix::process::Signal;
 
 #[test]
@@ -204,18 +205,45 @@ fn functions_that_have_changed_their_libraries_arrive() {
     }
 }
 
+/// Restarts a node from its last dump.
+fn lose_unsaved_writes(node: &mut Server) {
+    assert!(tell(node.address(), "SHUTDOWN NOSAVE").is_err(), "the node closes the connection");
+    node.start_again().expect("the node starts");
+    until("the node has loaded", || tell(node.address(), "DBSIZE").is_ok_and(|it| it.starts_with(':')));
+}
+
 #[test]
-fn a_deleted_key_that_returns_when_the_target_loses_writes_is_deleted_again() {
-    let [source, target] = [(); 2].map(|()| capstan_node(&[]).expect("a node"));
+fn what_was_deleted_and_returns_when_the_target_loses_writes_is_deleted_again() {
+    let [source, mut target] = [(); 2].map(|()| capstan_node(&[]).expect("a node"));
     let job = Job::new(source.address(), target.address());
-    run(&source, "MSET kept 1 deleted 1");
+    run(&source, "MSET kept 1 deleted 1; FT.CREATE dropped SCHEMA text TEXT");
+    run(&source, r##"FUNCTION LOAD "#!lua name=a\nredis.register_function('f', function() end)""##);
     job.import(&["--once"]);
-    run(&source, "DEL deleted");
+    run(&target, "SAVE");
+    run(&source, "DEL deleted; FUNCTION FLUSH; FT.DROPINDEX dropped");
     job.import(&["--once"]);
-    // A flush makes the import distrust the target, as a restart does.
-    run(&target, "FLUSHALL; MSET kept 1 deleted 1");
+    lose_unsaved_writes(&mut target);
+    assert_eq!(run(&target, "EXISTS deleted"), run(&source, "EXISTS kept"));
     job.import(&["--once", "--allow-target-writes"]);
     job.compare(&[], 0);
+    for line in ["FUNCTION LIST", "FT._LIST"] {
+        assert_eq!(run(&target, line), run(&source, line), "{line}");
+    }
+}
+
+#[test]
+fn key_of_another_writer_stays_although_the_import_has_deleted_one_of_that_name() {
+    let [source, mut target] = [(); 2].map(|()| capstan_node(&[]).expect("a node"));
+    let job = Job::new(source.address(), target.address());
+    run(&source, "MSET kept 1 cart old");
+    job.import(&["--once"]);
+    run(&source, "DEL cart");
+    job.import(&["--once"]);
+    run(&target, "MSET cart new other 1; SAVE");
+    lose_unsaved_writes(&mut target);
+    let mut import = job.start(&[&CUTOVER[..], &["--allow-target-writes"]].concat());
+    assert!(import.exits_with(1).contains("the cutover is refused"));
+    assert_eq!(run(&target, "GET cart"), "new");
 }
 
 #[test]

@@ -86,3 +86,26 @@ fn an_eviction_ends_the_import_and_the_next_run_copies_all_keys_again() {
     job.import(&CUTOVER);
     job.compare(&[], 0);
 }
+
+#[test]
+#[ignore = "needs Redis"]
+fn large_key_that_the_target_has_evicted_returns_whole() {
+    let source = super::redis(&[]);
+    let target = capstan_node(&["--maxmemory-policy", "allkeys-lru"]).expect("a node");
+    run(&source, "EVAL \"for i=1,5000 do redis.call('RPUSH','list',redis.sha1hex(i)) end\" 0");
+    let job = Job::new(source.address(), target.address());
+    let mut import = job.start(&["--allow-eviction"]);
+    import.event("in_sync", "");
+    let push = || {
+        let length = run(&source, "RPUSH list more");
+        until("the target has the whole list", || run(&target, "LLEN list") == length);
+    };
+    until("the import replays commands", || {
+        push();
+        run(&target, "INFO commandstats").contains("cmdstat_rpush")
+    });
+    run(&target, "CONFIG SET maxmemory 1");
+    until("the target evicts", || has_evicted(&target));
+    run(&target, "CONFIG SET maxmemory 0");
+    push();
+}

@@ -155,3 +155,27 @@ pub(super) fn of_a_lagging_standby(run: &mut Run) {
         "{stopped_at}: {claim}"
     );
 }
+
+/// Backs up the source, which then loses its role and rejoins. A restore to a later time must not claim the writes of that
+/// backup, which the rejoin may have replaced. Nor may a schedule remove the backup.
+pub(super) fn across_a_rejoin(run: &mut Run) {
+    let destination = run.cluster.new_path("schedule").display().to_string();
+    let line = format!("backup schedule {destination} --once --every 1h --keep 1");
+    let directory = run.cluster.json(&line)["dir"].as_str().expect("a directory").to_owned();
+    let backup = Backup { directory, model: run.keys.model.clone() };
+    super::pairs::promotion_and_rejoin(run);
+    run.await_standby();
+    super::pairs::switchover(run);
+    run.cluster.insist(&line);
+    assert!(std::path::Path::new(&backup.directory).exists(), "the schedule has removed the backup");
+    let dry_run = format!("{} --dry-run", backup.until_line(&run.cluster, &present_time(&run.cluster)));
+    until("a later instant is in the WALs", || {
+        run.churn();
+        let Ok(plan) = run.cluster.try_json(&dry_run) else { return false };
+        assert!(
+            plan["backup"]["standby"].is_object() && plan["backup"]["standby"]["complete"].is_null(),
+            "{plan}"
+        );
+        true
+    });
+}

@@ -86,7 +86,7 @@ pub(super) fn pair_steps(setup: Setup) -> Vec<&'static Step> {
             steps![failovers::forced_with_loss, restarts::all_killed, backups::of_a_lagging_standby,],
         ),
         (has_room, steps![backups::interrupted_restore,]),
-        (has_room && setup.has_wal, steps![rollbacks::whole_cluster,]),
+        (has_room && setup.has_wal, steps![rollbacks::whole_cluster, backups::across_a_rejoin,]),
         (moves_slots && setup.has_wal, steps![pairs::source_scales_in_unseen,]),
         (
             moves_slots,
