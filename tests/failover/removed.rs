@@ -38,6 +38,7 @@ fn removed_node_neither_publishes_nor_changes_anything_for_a_client_without_the_
 
     let mut owner = Talk::to(shard.primary);
     assert_eq!([owner.ask("AUTH secret"), owner.ask("ACL USERS")], ["+OK", "*1 default"]);
+    assert!(!owner.ask("CONFIG GET hold-limit").ends_with(" 777"));
     owner.ask("PUBLISH news after");
     assert_eq!(subscriber.hear(), "*3 message news after");
 }

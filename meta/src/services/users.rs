@@ -1,5 +1,5 @@
 //! The Admin service's extra steps for the default ACL user. Before its first change, every node is told that ACL users
-//! are in use. And a node that has missed a change of that user cannot propose anything.
+//! are in use. And a node that has missed that announcement cannot propose anything.
 
 use super::admin::PreparedProposal;
 use super::propose_status;
@@ -10,7 +10,7 @@ use capstan_proto::lineage::StateId;
 use capstan_proto::pairing::PairRole;
 use capstan_proto::rpc::v1;
 use capstan_proto::topology::{Row, Topology};
-use capstan_proto::users::{DEFAULT_USER, OUTDATED, UserChange, UserRow};
+use capstan_proto::users::{Conflict, DEFAULT_USER, OUTDATED, Stage, UserChange, UserRow};
 use tonic::Status;
 
 /// Before the first change of the default ACL user, commits an empty change that announces the use of ACL
@@ -41,30 +41,32 @@ pub(super) async fn prepare(
     }
 }
 
-/// Rejects the proposal of a node whose cluster state has other passwords of the default user than `state`. A node that was
-/// removed while it was cut off still admits clients with the old password.
-pub(super) fn check_passwords_of_proposer(
+/// Rejects the proposal of a node that does not know that the default user has been changed. A node that was removed while
+/// it was cut off has missed the announcement, and still admits clients with its own password.
+pub(super) fn check_proposer_knows_of_users(
     state: &State,
     obeys: Option<&v1::Obeyed>,
 ) -> Result<(), Rejection> {
-    let passwords =
-        |topology: &Topology| (topology.users.password(), topology.users.get(DEFAULT_USER).cloned());
-    let present = passwords(state.topology());
     let seen = obeys.and_then(|obeys| StateId::try_from(obeys.seen?).ok());
-    let Some(seen) = seen.filter(|seen| seen.version < state.version() && present != (None, None)) else {
+    let Some(seen) = seen.filter(|seen| seen.version < state.version() && has_default_user(state.topology()))
+    else {
         return Ok(());
     };
-    if state.topology_at(seen.version).is_ok_and(|past| passwords(&past) == present) {
+    if state.topology_at(seen.version).is_ok_and(|past| past.users.stage() != Stage::Unused) {
         return Ok(());
     }
-    let text = "the node has missed a change of the default user: try again".to_owned();
-    Err(Rejection::InWords { code: OUTDATED.to_owned(), redis: None, text })
+    Err(Rejection::InWords { code: OUTDATED.to_owned(), redis: None, text: Conflict::Outdated.to_string() })
+}
+
+/// Returns whether the cluster state has the clients' password or the default ACL user.
+fn has_default_user(topology: &Topology) -> bool {
+    topology.users.get(DEFAULT_USER).is_some() || topology.users.password().is_some()
 }
 
 /// Returns whether `operation` is the first to store the clients' password or the default ACL user, directly or from a
 /// standby's source.
 fn stores_first_default_user(topology: &Topology, operation: &Operation) -> bool {
-    if topology.users.get(DEFAULT_USER).is_some() || topology.users.password().is_some() {
+    if has_default_user(topology) {
         return false;
     }
     if let Operation::Pairing(request) = operation {

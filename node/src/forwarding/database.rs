@@ -219,8 +219,8 @@ fn write_merged(name: &str, replies: &[ShardReply], random: u64, out: &mut Reply
 
 /// Returns the lines of INFO's section Keyspace that sum up those in the `replies` of all primaries.
 ///
-/// While slots move, two replies may count the same keys, or none may. `first_database_keys` then has the exact number for
-/// database 0. A pinned database is counted by the primary that has more of its keys.
+/// While slots move, a key may be in two replies, or in none. `first_database_keys` then has the exact number for
+/// database 0. For a pinned database, the highest count of any primary is taken.
 pub(crate) fn sum_keyspaces(replies: &[Bytes], first_database_keys: Option<u128>) -> String {
     let mut totals = std::collections::BTreeMap::<u8, [u128; 3]>::new();
     for text in replies.iter().filter_map(|reply| std::str::from_utf8(frames::string(reply)?).ok()) {

@@ -12,9 +12,9 @@ use bytes::BytesMut;
 use capstan_node_engine::engine::awake;
 use capstan_node_engine::engine::flush;
 use capstan_node_engine::services::pubsub_link::Subscribers;
-use capstan_node_engine::view::ViewSource;
 use capstan_proto::env::{BootInstant, BoxFuture, Clock, Stream};
 use capstan_proto::ids::{NodeId, Position};
+use capstan_proto::users::Stage;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::io;
@@ -27,6 +27,9 @@ use tokio::sync::Notify;
 /// A publishing node may rely on its list of this node's subscriptions for `LEASE`. This node counts that
 /// time longer by this margin, because the other's clock may be slower.
 const LEASE_MARGIN: Duration = Duration::from_millis(50);
+/// How long the messages of an unknown node wait for a cluster state that lists it.
+const MEMBERSHIP_WAIT_MAX: Duration = Duration::from_secs(2);
+const MEMBERSHIP_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// A publishing node is disconnected when this many bytes of subscription changes are waiting to be sent to
 /// it. It gets the whole list when it reconnects.
 const UNWRITTEN_BYTES_MAX: usize = 16 << 20;
@@ -223,18 +226,30 @@ impl<'p> RegisteredLink<'p> {
         }
     }
 
-    /// A node that was removed while it was cut off may admit clients with passwords that have been changed since.
-    fn is_from_removed_node(&self) -> bool {
-        let view = self.pubsub.core.engine.view();
-        view.source() == ViewSource::Live && view.node(self.from).is_none()
+    /// Returns whether the cluster has passwords, and this node does not know the sender.
+    fn is_from_stranger(&self) -> bool {
+        let topology = self.pubsub.core.engine.topology();
+        topology.users.stage() != Stage::Unused && !topology.nodes.contains_key(&self.from)
+    }
+
+    /// Fails unless the sender becomes known soon, as a node does that has just joined. A node that was removed while it
+    /// was cut off may admit clients without the present password.
+    async fn await_membership(&self) -> io::Result<()> {
+        let known = async {
+            while self.is_from_stranger() {
+                tokio::time::sleep(MEMBERSHIP_POLL_INTERVAL).await;
+            }
+        };
+        let waited = tokio::time::timeout(MEMBERSHIP_WAIT_MAX, known).await;
+        waited.map_err(|_| io::Error::other("the peer is not a node of the cluster"))
     }
 
     async fn listen(&self, mut read: ReadHalf<Stream>, mut records: Records) -> io::Result<!> {
         let (gate, clock) = (&self.pubsub.gate, &*self.pubsub.core.engine.env.clock);
         let mut awaited = None;
         loop {
-            if self.is_from_removed_node() {
-                return Err(io::Error::other("the peer is not a node of the cluster"));
+            if self.is_from_stranger() {
+                self.await_membership().await?;
             }
             let mut deliveries = 0;
             while let Some(record) = records.pop()? {

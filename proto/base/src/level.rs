@@ -255,6 +255,8 @@ impl Level {
     ///
     /// Rule: an operator's migration pauses autopilot if it empties a shard that autopilot would refill.
     pub const AUTOPILOT_BALANCE: Self = Self::TENTH;
+    /// Data nodes report their own settings to administrators.
+    pub const SETTINGS_REPORTS: Self = Self::TENTH;
     /// Standby clusters: pairings and bookmarks.
     pub const STANDBY: Self = Self::TENTH;
 

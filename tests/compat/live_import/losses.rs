@@ -213,22 +213,24 @@ fn lose_unsaved_writes(node: &mut Server) {
 }
 
 #[test]
-fn what_was_deleted_and_returns_when_the_target_loses_writes_is_deleted_again() {
-    let [source, mut target] = [(); 2].map(|()| capstan_node(&[]).expect("a node"));
+#[ignore = "needs Redis"]
+fn deleted_key_and_library_that_the_target_brings_back_are_deleted_again() {
+    let (source, mut target) = (redis(&[]), capstan_node(&[]).expect("a node"));
     let job = Job::new(source.address(), target.address());
-    run(&source, "MSET kept 1 deleted 1; FT.CREATE dropped SCHEMA text TEXT");
+    run(&source, "MSET kept 1 deleted 1");
     run(&source, r##"FUNCTION LOAD "#!lua name=a\nredis.register_function('f', function() end)""##);
-    job.import(&["--once"]);
+    let mut import = job.start(&[]);
+    import.event("in_sync", "");
     run(&target, "SAVE");
-    run(&source, "DEL deleted; FUNCTION FLUSH; FT.DROPINDEX dropped");
-    job.import(&["--once"]);
+    run(&source, "DEL deleted; FUNCTION FLUSH");
+    let await_copy = |target: &Server| {
+        until("the target is like the source", || {
+            ["KEYS *", "FUNCTION LIST"].iter().all(|line| run(target, line) == run(&source, line))
+        });
+    };
+    await_copy(&target);
     lose_unsaved_writes(&mut target);
-    assert_eq!(run(&target, "EXISTS deleted"), run(&source, "EXISTS kept"));
-    job.import(&["--once", "--allow-target-writes"]);
-    job.compare(&[], 0);
-    for line in ["FUNCTION LIST", "FT._LIST"] {
-        assert_eq!(run(&target, line), run(&source, line), "{line}");
-    }
+    await_copy(&target);
 }
 
 #[test]
@@ -239,7 +241,7 @@ fn key_of_another_writer_stays_although_the_import_has_deleted_one_of_that_name(
     job.import(&["--once"]);
     run(&source, "DEL cart");
     job.import(&["--once"]);
-    run(&target, "MSET cart new other 1; SAVE");
+    run(&target, "SET cart new; SAVE");
     lose_unsaved_writes(&mut target);
     let mut import = job.start(&[&CUTOVER[..], &["--allow-target-writes"]].concat());
     assert!(import.exits_with(1).contains("the cutover is refused"));

@@ -5,6 +5,7 @@ use super::{
     set_everywhere, start,
 };
 use crate::talk::{Talk, ask, key_in};
+use capstan_proto::slot::Slot;
 use capstan_tests::wait::until;
 use capstan_tests::wire::Value;
 use rustix::process::Signal;
@@ -133,4 +134,19 @@ fn whole_database_commands_fail_while_a_shard_is_down() {
     cluster.wait_until_ready();
     retry_patiently(&cluster);
     assert_has_exactly(&mut client, &keys);
+}
+
+#[test]
+#[ignore = "slow"]
+fn info_counts_a_key_once_that_both_shards_of_an_open_slot_have() {
+    let cluster = start(WITHOUT_REPLICAS, &[]);
+    let (mut source, mut target) = (Talk::to(cluster.ports[0]), Talk::to(cluster.ports[1]));
+    let (source_id, target_id, slot) =
+        (source.ask("CLUSTER MYID"), target.ask("CLUSTER MYID"), Slot::of_key(b"b"));
+    expect(&mut source, &[("SET b 1", "+OK")]);
+    expect(&mut target, &[(&format!("CLUSTER SETSLOT {slot} IMPORTING {source_id}"), "+OK")]);
+    expect(&mut source, &[(&format!("CLUSTER SETSLOT {slot} MIGRATING {target_id}"), "+OK")]);
+    expect(&mut target, &[("ASKING", "+OK"), ("SET b 1", "+OK")]);
+    let info = connect(cluster.ports[0]).ask("INFO keyspace");
+    assert!(info.contains("db0:keys=1,"), "{info}");
 }

@@ -1,6 +1,6 @@
 //! Messages for a gateway's clients: pub/sub, keyspace events, shard channels and invalidations.
 
-use super::{TAGS, WITH_REPLICAS, connect, expect, fail_over, move_slot, start};
+use super::{TAGS, WITH_REPLICAS, WITHOUT_REPLICAS, connect, expect, fail_over, move_slot, start};
 use crate::cluster::ClusterAdmin;
 use crate::talk::Talk;
 use capstan_proto::slot::Slot;
@@ -159,4 +159,17 @@ fn script_leaves_no_key_in_the_cache_whose_change_would_go_unreported() {
     assert_eq!(pushes_for("GET {t}cached"), [""; 0]);
     let write = "EVAL return(redis.call('SET',ARGV[1],1)) 1 {t}declared {t}cached";
     assert_eq!(pushes_for(write)[0], ">2 invalidate *1 {t}cached");
+}
+
+#[test]
+#[ignore = "slow"]
+fn message_above_the_output_limit_reaches_a_subscriber_whose_own_limit_allows_it() {
+    let cluster = start(WITHOUT_REPLICAS, &[]);
+    let (owner, mut subscriber) = (cluster.ports[0], connect(cluster.ports[1]));
+    let limit = Talk::to(owner).0.call(&["CONFIG", "SET", "client-output-buffer-limit", "pubsub 100kb 0 0"]);
+    assert!(limit.is_ok_and(|reply| reply.is_ok()));
+    expect(&mut subscriber, &[("SSUBSCRIBE b", "*3 ssubscribe b :1")]);
+    let message = "x".repeat(1 << 20);
+    assert_eq!(Talk::to(owner).ask(&format!("SPUBLISH b {message}")), ":1");
+    assert!(subscriber.hear().ends_with(&message));
 }

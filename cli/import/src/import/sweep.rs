@@ -16,7 +16,7 @@ const SKIPPED_BATCH: usize = 1024;
 const FORGOTTEN_WARNING: &str = "warning: the import has deleted more keys than it remembers, and the target may have \
                                  brought some back; run `capstan compare` before you switch";
 
-const SHARED_TARGET_WARNING: &str = "warning: others write to the target too, so the import does not delete again what \
+const SHARED_TARGET_WARNING: &str = "warning: others may write to the target too, so the import does not delete again what \
                                      the target may have brought back; check its function libraries and search indexes";
 
 /// Returns the replication ids and run id in a server's `info`, by which it is recognized after a failover or
@@ -63,7 +63,7 @@ impl Copier {
     /// Takes back the keys that the import has deleted, and that the target has again because it has lost writes. The
     /// next full copy then replaces or deletes them, and likewise function libraries and search indexes.
     ///
-    /// If others write to the target too, such a key may be theirs. It is then only listed as unconfirmed.
+    /// If others may write to the target too, such a key may be theirs. It is then only listed as unconfirmed.
     pub(super) async fn reclaim_revived(&mut self) -> Result<()> {
         let released = self.target.state.released();
         if released.is_empty() {
@@ -80,7 +80,7 @@ impl Copier {
         if has_unknown_keys && self.target.state.has_forgotten_releases() {
             self.shared.notice(FORGOTTEN_WARNING.into());
         }
-        if has_unknown_keys || self.usage.has_seen_writes {
+        if has_unknown_keys || self.shared.options.allows_target_writes {
             self.shared.notice(SHARED_TARGET_WARNING.into());
             return unconfirmed::add_missing(&self.shared, &mut self.target, revived).await;
         }

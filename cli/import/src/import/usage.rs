@@ -71,9 +71,6 @@ pub(super) struct Usage {
     pub(super) may_replay: bool,
     /// Whether clients may have written to the target since it first caught up.
     is_in_use: bool,
-    /// Whether such writes were counted, and not merely assumed.
-    #[serde(default)]
-    pub(super) has_seen_writes: bool,
 }
 
 impl Usage {
@@ -83,9 +80,7 @@ impl Usage {
             before.get(node).filter(|old| old.id == run.id).map(|old| run.writes.saturating_sub(old.writes))
         });
         let writes = grown.fold(0, u64::saturating_add);
-        let has_foreign_writes = self.was_complete && writes > self.replays;
-        self.is_in_use |= has_foreign_writes;
-        self.has_seen_writes |= has_foreign_writes;
+        self.is_in_use |= self.was_complete && writes > self.replays;
         self.replays = self.replays.saturating_sub(writes);
     }
 
@@ -99,7 +94,7 @@ impl Usage {
         let is_in_use = self.is_in_use || self.was_complete && has_lost;
         *self = match target_keys {
             0 => Self::default(),
-            _ => Self { is_in_use, replays: 0, may_replay: false, ..*self },
+            _ => Self { was_complete: self.was_complete, is_in_use, ..Self::default() },
         };
     }
 
@@ -121,8 +116,7 @@ mod tests {
     use super::super::state::Run;
     use super::*;
 
-    const COMPLETE: Usage =
-        Usage { was_complete: true, replays: 0, may_replay: false, is_in_use: false, has_seen_writes: false };
+    const COMPLETE: Usage = Usage { was_complete: true, replays: 0, may_replay: false, is_in_use: false };
 
     fn runs(id: &str, writes: u64) -> Runs {
         Runs::from([("node".into(), Run { id: id.into(), flushes: Vec::new(), epoch: 1, slots: 1, writes })])

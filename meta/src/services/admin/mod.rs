@@ -300,7 +300,7 @@ impl v1::admin_server::Admin for AdminService {
         if let Some(known) = cached_reply(member, &verb, &id).await? {
             return Ok(Response::new(known));
         }
-        let checked = users::check_passwords_of_proposer(&raft.state(), obeys.as_ref());
+        let checked = users::check_proposer_knows_of_users(&raft.state(), obeys.as_ref());
         if let Err(rejection) = checked {
             return Ok(Response::new(reply(&Outcome::Rejected(rejection), false, raft.state().version())));
         }

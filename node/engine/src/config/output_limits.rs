@@ -64,11 +64,11 @@ pub struct OutputLimits {
 }
 
 impl OutputLimits {
-    /// Returns the limit of a gateway's link, where a client would have `of_client`. A link carries the output of many
-    /// clients, whose gateway applies their limits. So only a stalled gateway should exceed it.
+    /// Returns the limit of a gateway's link whose class has the limit `of_class`: none if the class has none, and otherwise
+    /// that of a replica. A link carries the output of many clients, and their gateway applies their limits.
     #[must_use]
-    pub fn for_link(&self, of_client: Limit) -> Limit {
-        if of_client == Limit::default() { of_client } else { self.replica }
+    pub fn for_link(&self, of_class: Limit) -> Limit {
+        if of_class == Limit::default() { of_class } else { self.replica }
     }
 
     /// Returns these limits, updated for the classes that `text` names (`normal 0 0 0 pubsub 32mb 8mb 60`).

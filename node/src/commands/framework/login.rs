@@ -55,7 +55,8 @@ enum Credential {
 }
 
 impl Credential {
-    /// Returns whether the cluster's users refuse this credential for `user`. A node's own `requirepass` ends no login.
+    /// Returns whether the cluster's users refuse this credential for `user`. Changing a node's own `requirepass` does
+    /// not log clients out.
     fn is_refused_by(self, table: &Table, user: &User) -> bool {
         (table.cluster.stage() == Stage::InUse || table.cluster.password().is_some())
             && !self.is_valid_for(user)
@@ -125,7 +126,10 @@ fn renew(core: &NodeCore, session: &mut Session, now: BootInstant) {
         Arc::new(User::new(login.name(), &core.acl.reader()))
     });
     if login.ticket_until.is_some_and(|until| until <= now) {
-        return reset_to_default_user(core, session);
+        // The client gets NOAUTH even if the default user has no password, so that a MIGRATE learns that it has failed.
+        reset_to_default_user(core, session);
+        session.authenticated = false;
+        return;
     }
     if trust == Trust::Confirmed
         && let Some(credential) = login.unconfirmed.take()

@@ -156,8 +156,8 @@ pub(super) fn of_a_lagging_standby(run: &mut Run) {
     );
 }
 
-/// Backs up the source, which then loses its role and rejoins. A restore to a later time must not claim the writes of that
-/// backup, which the rejoin may have replaced. Nor may a schedule remove the backup.
+/// Backs up the source, which then loses its role and rejoins. A restore to a later time must not claim to be complete,
+/// because the rejoin has replaced the data. And a schedule must keep that backup.
 pub(super) fn across_a_rejoin(run: &mut Run) {
     let destination = run.cluster.new_path("schedule").display().to_string();
     let line = format!("backup schedule {destination} --once --every 1h --keep 1");

@@ -7,6 +7,7 @@ use super::order;
 use crate::admin::client::{Inspector, NoAnswer};
 use crate::admin::view::View;
 use capstan_proto::ids::NodeId;
+use capstan_proto::level::Level;
 use capstan_proto::rpc::v1;
 use capstan_proto::topology::{NodeRow, ShardRow};
 use std::time::Duration;
@@ -15,6 +16,13 @@ const WAL_ON: (&str, &str) = ("appendonly", "yes");
 const NO_EVICTION: (&str, &str) = ("maxmemory-policy", "noeviction");
 const SAVE_ADVICE: &str =
     "with CONFIG SET, and save it with CONFIG REWRITE or in the flag or variable that gives it";
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Comparison {
+    Passed,
+    /// It must be repeated.
+    Unanswered,
+}
 
 /// A running replica whose primary runs another release.
 struct MixedPair<'v> {
@@ -69,13 +77,13 @@ pub(super) fn check_room(view: &View, shard: &ShardRow) -> Result<(), String> {
     })
 }
 
-/// Fails if a replica of `shard` has lost a setting that keeps its primary's data. Returns `false` if an answer was lost,
-/// so that the check must be repeated. Nodes before release 0.6.0 do not report their settings, and pass.
+/// Fails if a replica of `shard` has lost a setting that keeps its primary's data. Below the level at which all nodes report
+/// their settings, a node that does not answer passes.
 pub(super) async fn check_settings(
     inspector: &Inspector,
     view: &View,
     shard: &ShardRow,
-) -> Result<bool, String> {
+) -> Result<Comparison, String> {
     let settings_of = |node| inspector.ask(node, v1::SettingsQuestion::default());
     for pair in MixedPair::all(view).filter(|pair| pair.shard.id == shard.id) {
         match tokio::join!(settings_of(shard.primary), settings_of(pair.replica.id)) {
@@ -85,11 +93,12 @@ pub(super) async fn check_settings(
                 );
                 return Err(pair.refusal(view, &difference));
             }
-            (Err(NoAnswer::Lost(_)), _) | (_, Err(NoAnswer::Lost(_))) => return Ok(false),
+            (Ok(_), Ok(_)) | (Err(NoAnswer::Denied(_)), _) => {}
+            _ if view.topology.level >= Level::SETTINGS_REPORTS => return Ok(Comparison::Unanswered),
             _ => {}
         }
     }
-    Ok(true)
+    Ok(Comparison::Passed)
 }
 
 fn lost_safeguard(

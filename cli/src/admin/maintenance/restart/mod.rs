@@ -268,7 +268,9 @@ impl Restart {
             && let Some(shard) = view.topology.shards.get(id)
         {
             mixed_shards::check_room(view, shard)?;
-            if !mixed_shards::check_settings(&self.client.inspector_of(members), view, shard).await? {
+            let comparison =
+                mixed_shards::check_settings(&self.client.inspector_of(members), view, shard).await?;
+            if comparison == mixed_shards::Comparison::Unanswered {
                 self.progress.print(&format!(
                     "waiting for the nodes of shard {} to report their settings",
                     shard.number

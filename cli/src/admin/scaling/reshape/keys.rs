@@ -166,7 +166,7 @@ impl NodeCredentials {
         let (slot, mut batch) = (slot.to_string(), BATCH);
         loop {
             if RealClock.boot().since(route.opened_at) > LOGIN_RENEWAL_INTERVAL {
-                // The first login has worked, so a refused one only means that no ticket was available.
+                // A refused login would end the repair. But the first one has worked, so the step is worth repeating.
                 let renewed = self.open_route(view, [from, to.id], eviction).await;
                 route = renewed
                     .map_err(|why| route.source.failed(format!("the login cannot be renewed: {why}")))?;
