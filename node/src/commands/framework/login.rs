@@ -126,10 +126,7 @@ fn renew(core: &NodeCore, session: &mut Session, now: BootInstant) {
         Arc::new(User::new(login.name(), &core.acl.reader()))
     });
     if login.ticket_until.is_some_and(|until| until <= now) {
-        // The client gets NOAUTH even if the default user has no password, so that a MIGRATE learns that it has failed.
-        reset_to_default_user(core, session);
-        session.authenticated = false;
-        return;
+        return reset_to_default_user(core, session);
     }
     if trust == Trust::Confirmed
         && let Some(credential) = login.unconfirmed.take()
