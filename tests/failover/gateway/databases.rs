@@ -149,4 +149,7 @@ fn info_counts_a_key_once_that_both_shards_of_an_open_slot_have() {
     expect(&mut target, &[("ASKING", "+OK"), ("SET b 1", "+OK")]);
     let info = connect(cluster.ports[0]).ask("INFO keyspace");
     assert!(info.contains("db0:keys=1,"), "{info}");
+    let mut client = connect(cluster.ports[0]);
+    expect(&mut client, &[("MULTI", "+OK"), ("INFO keyspace", "+QUEUED")]);
+    assert!(client.ask("EXEC").contains("cannot count the keys"));
 }

@@ -177,6 +177,7 @@ fn state(row: &NodeEntry) -> (Health, String) {
         NodeEntry { role: "primary", lease_left_ms: 1.., .. } => (Health::Good, "serving"),
         NodeEntry { may_be_serving: true, .. } => (Health::Unknown, "may be serving"),
         NodeEntry { role: "primary", .. } => (Health::Bad, "no lease"),
+        NodeEntry { shard: Some(_), heartbeat_age_ms: None, .. } => (Health::Unknown, "no heartbeat"),
         NodeEntry { shard: Some(_), .. } => (Health::Good, "in sync"),
         NodeEntry { shard: None, .. } => (Health::Good, "unassigned"),
     };

@@ -85,7 +85,7 @@ fn excess(view: &View, id: NodeId, node: &v1::NodeCheck, is_source_full: bool) -
     let tolerated_bytes = if is_source_full { margin(node) } else { 0 };
     (node.maxmemory > 0 && node.counted_bytes > node.maxmemory.saturating_add(tolerated_bytes)).then(|| {
         format!(
-            "node {} holds {}, and its maxmemory is {}, so it would evict keys or refuse writes as a source. Raise \
+            "node {} holds at least {}, and its maxmemory is {}, so it would evict keys or refuse writes as a source. Raise \
              maxmemory, or add shards",
             view.address(id),
             output::bytes(node.counted_bytes),

@@ -107,6 +107,11 @@ fn show_info(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     // A client of the gateway gets the key counts of the whole cluster, or none.
     let has_all_keys = |request: &LinkRequest| request.is_internal || !ctx.core.engine.is_sharded;
     if ctx.session.is_behind_gateway() && !ctx.session.link_request().is_some_and(has_all_keys) {
+        if sections == [info::Section::Keyspace] && ctx.session.keyspace.is_none() {
+            return Err(Error::err(
+                "a gateway cannot count the keys of all shards within a transaction or script",
+            ));
+        }
         sections.retain(|section| *section != info::Section::Keyspace);
     }
     let mut text = text::print(&facts, &sections);
