@@ -186,6 +186,8 @@ fn nearly_full_cluster_keeps_every_key_through_a_full_sync_a_migration_and_a_res
     std::fs::remove_dir_all(site.node_directory(replica).join("data")).expect("it has a WAL");
     site.start_node(replica);
     site.await_health();
+    // The replica's first dictionary can be much worse than the one that it trains after the full sync.
+    until("the replica's keys fit", || !site.try_run("check --json").1.contains("small-replica"));
     site.run("failover 1");
     site.await_health();
     assert_eq!(site.primary(0), replica);
