@@ -178,6 +178,48 @@ fn turning_compression_off_is_refused_until_the_data_fits() {
 
 #[test]
 #[ignore = "slow"]
+fn writers_do_not_take_the_room_that_expanding_the_values_needs() {
+    for policy in ["allkeys-lru", "noeviction"] {
+        let site = Site::standalone_with(policy, "no", &FLAGS);
+        let (port, limit) = (site.primary(0), 8 * MAXMEMORY_BYTES);
+        Records::fill(&site, &[80]);
+        let write_large = |number| encode(&["SETRANGE", &format!("large:{number}"), "999999", "x"]);
+        let writes = Vec::from_iter((0..limit / 1_000_000).map(write_large));
+        // In one pipeline, the writes fill the node while most values are still compressed.
+        let mut wire = Wire::connect(local(port)).expect("the node listens");
+        let turn_off = encode(&["CONFIG", "SET", "value-compression", "no", "maxmemory", &limit.to_string()]);
+        wire.send(&[turn_off, writes.concat()].concat()).expect("sent");
+        assert!(wire.value().expect("a reply").is_ok());
+        for _ in &writes {
+            wire.value().expect("a reply");
+        }
+        until("the values are expanded", || info(port, "compression_dictionaries") == 0);
+        until("the expanded values fit", || counted_bytes(port) < limit + MAXMEMORY_BYTES / 4);
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn bulk_load_is_refused_near_the_limit() {
+    let site = Site::standalone_with("noeviction", "no", &FLAGS);
+    let port = site.primary(0);
+    let mut wire = Wire::connect(local(port)).expect("the node listens");
+    // The nature keeps changing, so that new dictionaries interrupt the first conversion.
+    let write =
+        |number: usize| encode(&["SET", &format!("key:{number}"), &record(number as u64 / 700, number)]);
+    let (mut numbers, mut is_refused) = (0.., false);
+    while !is_refused {
+        wire.send(&Vec::from_iter(numbers.by_ref().take(KEYS_PER_ROUND).map(write)).concat()).expect("sent");
+        for _ in 0..KEYS_PER_ROUND {
+            is_refused |=
+                wire.value().expect("a reply").error().is_some_and(|error| error.starts_with("OOM"));
+        }
+    }
+    until("the excess is small enough for a restore", || counted_bytes(port) < MAXMEMORY_BYTES / 4 * 5);
+}
+
+#[test]
+#[ignore = "slow"]
 fn nearly_full_cluster_keeps_every_key_through_a_full_sync_a_migration_and_a_restore() {
     let mut site = Site::cluster_with("allkeys-lru", "async", &FLAGS);
     let records = Records::fill(&site, &[90, 45]);

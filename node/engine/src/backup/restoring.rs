@@ -303,7 +303,7 @@ fn excess_warning(core: &Backups) -> Option<String> {
     let untolerated_bytes = bytes.saturating_sub(memory.tolerance(limit));
     let consequence = match crate::config::memory::policy(&core.engine.config) {
         Some(_) if untolerated_bytes > memory.usual_threshold(limit) => "the next write evicts keys",
-        None if untolerated_bytes > limit => "writes that need memory are refused",
+        None if untolerated_bytes > memory.usable(limit) => "writes that need memory are refused",
         Some(_) | None => return None,
     };
     Some(format!(

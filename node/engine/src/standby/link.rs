@@ -248,7 +248,7 @@ impl Link {
         let memory = &self.follower.core.engine.memory;
         let limit = memory.limit()?;
         let excess_bytes = memory.excess_max() + memory.tolerance(limit);
-        Some((limit, self.overfull_bytes.unwrap_or(limit).max(limit).saturating_add(excess_bytes)))
+        Some((limit, self.overfull_bytes.unwrap_or(0).max(memory.usable(limit)).saturating_add(excess_bytes)))
     }
 
     /// Fails if this node cannot store more effects.

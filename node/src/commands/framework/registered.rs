@@ -215,7 +215,7 @@ impl Node for NodeServices<'_> {
 fn room(core: &NodeCore, value_bytes: usize) -> usize {
     let memory = &core.engine.memory;
     let Some(limit) = memory.limit() else { return usize::MAX };
-    let free = limit.saturating_add(memory.tolerance(limit)).saturating_sub(memory.counted());
+    let free = memory.usable(limit).saturating_add(memory.tolerance(limit)).saturating_sub(memory.counted());
     match policy(core.config()).map(|policy| policy.scope) {
         None => free,
         Some(Scope::Volatile) => free.max(limit / VOLATILE_SHARE_DIVISOR),

@@ -41,7 +41,7 @@ impl Lane {
             }
             return if was_compressed { len } else { 0 };
         }
-        let compressed = {
+        let (compressed, saved_bytes) = {
             let entry = stored.expanded();
             let Some(value) = compressible_value(&entry) else { return 0 };
             let compressed = self.compression.shared.compress(&entry, value);
@@ -65,11 +65,14 @@ impl Lane {
                     return len;
                 }
             }
-            compressed
+            (compressed, stored.allocated().saturating_sub(new_bytes))
         };
         match compressed {
             Some(compressed) => self.change_form(slot, bucket, compressed),
             None => self.expand_compressed(slot, bucket),
+        }
+        if !was_compressed {
+            self.compression.shared.note_first_saving(saved_bytes);
         }
         len
     }
@@ -111,6 +114,8 @@ struct Walk {
     cursor: SlotCursor,
     /// The number of lanes that the walk has yet to finish.
     lanes_left: usize,
+    /// Like `lanes_left`, but a better dictionary does not reset it. At 0, every entry has met some dictionary.
+    first_lanes_left: usize,
     steps: usize,
     /// Whether the setting or the dictionary has changed, so that the walk replaces most entries.
     has_new_goal: bool,
@@ -123,6 +128,7 @@ impl Walk {
         while budget_bytes > 0 {
             let Some((slot, _)) = lane.slot_at(self.slot) else {
                 (self.lane, self.slot, self.lanes_left) = ((self.lane + 1) % lanes, 0, self.lanes_left - 1);
+                self.first_lanes_left = self.first_lanes_left.saturating_sub(1);
                 return;
             };
             let progress =
@@ -156,16 +162,20 @@ impl Converter {
                 self.walk.as_ref().map(|walk| (walk.lane, walk.slot, walk.cursor)).unwrap_or_default();
             let (goal, lanes_left) =
                 (Goal::of(compression), lanes.count() + usize::from(self.walk.is_some()));
-            self.walk = Some(Walk { goal, lane, slot, cursor, lanes_left, steps: 0, has_new_goal });
+            let compressing_walk =
+                self.walk.as_ref().filter(|walk| walk.goal.is_on && walk.goal.newest.is_some());
+            let first_lanes_left = compressing_walk.map_or(lanes_left, |walk| walk.first_lanes_left);
+            self.walk =
+                Some(Walk { goal, lane, slot, cursor, lanes_left, first_lanes_left, steps: 0, has_new_goal });
         }
         let Some(walk) = self.walk.as_mut().filter(|walk| walk.goal.is_on || has_room) else {
             compression.reset_conversion_bytes();
             return self.compress_edited(lanes);
         };
+        if walk.first_lanes_left == 0 && walk.goal.newest.is_some() {
+            compression.awaits_first_conversion.store(false, Relaxed);
+        }
         if walk.lanes_left == 0 {
-            if walk.goal.newest.is_some() {
-                compression.awaits_first_conversion.store(false, Relaxed);
-            }
             if walk.goal.choose_retiring(compression) {
                 compression.conversion_bytes.fetch_add(walk.goal.retirement_bytes(), Relaxed);
                 walk.lanes_left = lanes.count();

@@ -62,6 +62,8 @@ pub struct Compression {
     is_sample_full: AtomicBool,
     /// Set while the first dictionary is trained, and until the stored keys are converted to it.
     awaits_first_conversion: AtomicBool,
+    /// See [`Self::first_saving_bytes`].
+    first_saving_bytes: AtomicUsize,
     /// Held while a dictionary is trained.
     last_training: Mutex<Option<Training>>,
     /// Whether the setting has been turned off, and the sample and the compressor are still there.
@@ -130,6 +132,7 @@ impl Compression {
             sampling_interval: AtomicUsize::new(1),
             is_sample_full: AtomicBool::new(false),
             awaits_first_conversion: AtomicBool::new(false),
+            first_saving_bytes: AtomicUsize::new(0),
             last_training: Mutex::default(),
             must_forget_training: AtomicBool::new(false),
             needs_compaction: AtomicBool::new(false),
@@ -187,6 +190,30 @@ impl Compression {
         self.awaits_first_conversion.load(Relaxed)
     }
 
+    /// Returns the bytes that the first conversion is still expected to save, or `usize::MAX` until its dictionary is trained.
+    #[inline]
+    #[must_use]
+    pub fn first_saving_bytes(&self) -> usize {
+        if self.awaits_first_conversion() { self.first_saving_bytes.load(Relaxed) } else { 0 }
+    }
+
+    /// Estimates [`Self::first_saving_bytes`] from the `ratio` of the first dictionary. The sample may compress worse than
+    /// the other values, so the estimate covers at least the excess that the node has already admitted.
+    fn expect_first_saving(&self, ratio: f64) {
+        let stored_bytes = self.memory.total();
+        let excess_bytes = stored_bytes.saturating_sub(self.capacity_bytes.load(Relaxed));
+        let estimated_bytes = (stored_bytes as f64 * (1.0 - ratio)) as usize;
+        self.first_saving_bytes.store(estimated_bytes.max(excess_bytes), Relaxed);
+    }
+
+    /// Records that compressing an expanded entry has saved `bytes`.
+    fn note_first_saving(&self, bytes: usize) {
+        if self.awaits_first_conversion() {
+            let _ =
+                self.first_saving_bytes.try_update(Relaxed, Relaxed, |left| Some(left.saturating_sub(bytes)));
+        }
+    }
+
     /// Returns whether new values are not compressed only because the first dictionary is being trained.
     #[inline]
     #[must_use]
@@ -222,6 +249,7 @@ impl Compression {
         sample.add(value);
         if sample.is_full() && !self.is_sample_full.swap(true, Relaxed) {
             if self.last_training.try_lock().is_some_and(|last| last.is_none()) {
+                self.first_saving_bytes.store(usize::MAX, Relaxed);
                 self.awaits_first_conversion.store(true, Relaxed);
             }
             self.work_available.notify_one();
@@ -278,6 +306,9 @@ impl Compression {
             let mut training = Training { ratio, stored_bytes, attempts_left, is_inconclusive: has_changed };
             let content = self.compressor.read().as_ref().map(|compressor| compressor.content.clone());
             if let Some(candidate) = Candidate::find(&sample, content, current_ratio.unwrap_or(1.0)) {
+                if current_ratio.is_none() {
+                    self.expect_first_saving(candidate.ratio);
+                }
                 if self.adopt(candidate.compressor) {
                     training.ratio = candidate.ratio;
                     if candidate.has_new_content {

@@ -122,6 +122,35 @@ fn stored_keys_shrink_when_turned_on_and_return_to_their_size_when_turned_off() 
 }
 
 #[test]
+fn allowance_for_uncompressed_values_shrinks_as_they_are_compressed() {
+    let lanes = lanes(true);
+    fill(&lanes, 0);
+    let (compression, plain_bytes) = (lanes.compression(), memory(&lanes));
+    assert_eq!(compression.first_saving_bytes(), usize::MAX);
+    compression.train(TrainingReason::Routine);
+    let (expected_bytes, mut converter) = (compression.first_saving_bytes(), Converter::default());
+    assert!((plain_bytes / 2..plain_bytes).contains(&expected_bytes), "{expected_bytes} of {plain_bytes}");
+    while compression.stats().compressed_values < RECORDS as usize / 2 {
+        assert_eq!(converter.step(&lanes, false), Progress::More);
+    }
+    assert_eq!(compression.first_saving_bytes(), expected_bytes - compression.stats().saved_bytes);
+}
+
+#[test]
+fn allowance_for_uncompressed_values_ends_although_the_walk_keeps_restarting() {
+    let lanes = lanes(true);
+    fill(&lanes, 0);
+    lanes.compression().train(TrainingReason::Routine);
+    let mut converter = Converter::default();
+    for _ in 0..1000 {
+        lanes.compression().request_conversion();
+        assert_eq!(converter.step(&lanes, false), Progress::More);
+    }
+    assert_eq!(lanes.compression().stats().compressed_values, RECORDS as usize);
+    assert_eq!(lanes.compression().first_saving_bytes(), 0);
+}
+
+#[test]
 fn new_dictionary_is_allowed_for_until_the_keys_are_converted() {
     let lanes = lanes(true);
     fill(&lanes, 0);

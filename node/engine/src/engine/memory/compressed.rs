@@ -13,33 +13,49 @@ use std::sync::atomic::Ordering::Relaxed;
 const TOLERANCE_DIVISOR: usize = 4;
 /// Data that has arrived keeps room for this fraction of its size, because edited values are expanded for a while.
 const EDITING_DIVISOR: usize = 64;
-/// Until the first dictionary has been applied, the node also tolerates half of `maxmemory`, up to this many bytes.
+/// The node also tolerates what its first dictionary has yet to save, up to half of `maxmemory` and this many bytes.
 const UNCOMPRESSED_BYTES_MAX: usize = 64 << 20;
-/// Expanding values stops this many bytes below the eviction threshold, which is more than one step adds.
+/// Expanding values without a reservation stops this many bytes below `maxmemory`, which is more than one step adds.
 const EXPANSION_MARGIN_BYTES: usize = 256 << 10;
 
 impl MemoryBudget {
     /// Passes `value-compression` and the node's capacity on to the store. `level` is the cluster's, as far as it is known.
     pub fn follow_compression_setting(&self, level: Level) {
-        self.lanes
-            .compression()
-            .set_capacity(self.capacity_bytes().map_or(usize::MAX, |bytes| bytes as usize));
+        let threshold = self.limit().map(|limit| self.usual_threshold(limit));
+        let capacity_bytes = threshold.or_else(|| self.capacity_bytes().map(|bytes| bytes as usize));
+        self.lanes.compression().set_capacity(capacity_bytes.unwrap_or(usize::MAX));
         // The first level is also that of a new cluster, and of a node that has never seen its cluster.
         let may_be_rolled_back = level > Level::FIRST && level < Level::VALUE_COMPRESSION;
-        self.lanes
-            .compression()
-            .set_on(self.config.number(Key::ValueCompression) != 0 && !may_be_rolled_back);
+        let is_wanted = self.config.number(Key::ValueCompression) != 0;
+        self.lanes.compression().set_on(is_wanted && !may_be_rolled_back);
+        self.is_expanding.store(!is_wanted && self.lanes.compression().stats().dictionaries > 0, Relaxed);
+    }
+
+    /// Returns the size at which the data will fill `limit` once its values are expanded and the dictionaries are freed.
+    /// If writers took that room, the keys would no longer fit after a restart, or into a replica that has expanded them.
+    /// Unless compression has just been turned off, that is `limit` itself.
+    #[inline]
+    #[must_use]
+    pub fn usable(&self, limit: usize) -> usize {
+        if !self.is_expanding() {
+            return limit;
+        }
+        let stats = self.lanes.compression().stats();
+        limit.saturating_add(stats.dictionary_bytes).saturating_sub(stats.saved_bytes)
+    }
+
+    #[inline]
+    fn is_expanding(&self) -> bool {
+        // The flag follows the setting with a delay.
+        self.is_expanding.load(Relaxed) && self.config.number(Key::ValueCompression) == 0
     }
 
     /// Returns the bytes by which the data may exceed `limit` because of compression.
     #[inline]
     #[must_use]
     pub fn tolerance(&self, limit: usize) -> usize {
-        let uncompressed = if self.lanes.compression().awaits_first_conversion() {
-            UNCOMPRESSED_BYTES_MAX.min(limit / 2)
-        } else {
-            0
-        };
+        let uncompressed =
+            self.lanes.compression().first_saving_bytes().min(UNCOMPRESSED_BYTES_MAX.min(limit / 2));
         self.tolerated_bytes.load(Relaxed) + uncompressed + self.lanes.compression().conversion_bytes()
     }
 
@@ -129,8 +145,12 @@ impl MemoryBudget {
     /// Returns whether a few values can be expanded without an eviction or a refused write.
     #[must_use]
     pub fn has_room_to_expand(&self) -> bool {
-        self.limit()
-            .is_none_or(|limit| self.lanes.memory() + EXPANSION_MARGIN_BYTES <= self.usual_threshold(limit))
+        self.limit().is_none_or(|limit| {
+            let bytes = self.lanes.memory();
+            // Values whose room is reserved can be expanded on a full node too.
+            bytes + EXPANSION_MARGIN_BYTES + self.startup_bytes() <= limit
+                || self.is_expanding() && bytes <= self.usable(limit).saturating_add(self.excess_max())
+        })
     }
 
     /// Returns the share of its uncompressed size that the data takes.

@@ -7,6 +7,7 @@
 //! | The staged slots of a migration | yes | [`MemoryBudget::room_for`], then [`Staging`] or eviction |
 //! | The search indexes of those slots | yes | the same as their keys |
 //! | The dictionaries of compression | yes | their number |
+//! | The growth of values that are still to be expanded | yes | [`MemoryBudget::usable`] |
 //! | The shadow of a restore | no | [`MemoryBudget::room_for`] |
 //! | The shadow of a full sync | no | the primary's own limit |
 //! | Slots that wait for their release, and deleted values that wait to be freed | no | having counted before |
@@ -89,6 +90,8 @@ pub struct MemoryBudget {
     tolerated_bytes: AtomicUsize,
     /// The least excess since all data has arrived, or `usize::MAX` before that.
     least_excess_bytes: AtomicUsize,
+    /// Whether `value-compression` has been turned off, and some values are still compressed.
+    is_expanding: AtomicBool,
 }
 
 impl MemoryBudget {
@@ -104,6 +107,7 @@ impl MemoryBudget {
             is_eviction_stuck: AtomicBool::new(false),
             tolerated_bytes: AtomicUsize::new(0),
             least_excess_bytes: AtomicUsize::new(0),
+            is_expanding: AtomicBool::new(false),
         };
         budget.follow_compression_setting(Level::FIRST);
         budget
@@ -141,7 +145,8 @@ impl MemoryBudget {
     #[inline]
     #[must_use]
     pub fn is_full(&self) -> bool {
-        self.limit().is_some_and(|limit| self.counted() > limit.saturating_add(self.tolerance(limit)))
+        self.limit()
+            .is_some_and(|limit| self.counted() > self.usable(limit).saturating_add(self.tolerance(limit)))
     }
 
     /// Returns whether commands that may need memory get OOM: the node is full, and eviction is off or stuck.
@@ -171,7 +176,7 @@ impl MemoryBudget {
         let Some(limit) = self.limit() else { return usize::MAX };
         let threshold = match self.placing_bytes.load(Acquire) {
             0 if self.stagings.load(Relaxed) == 0 => self.usual_threshold(limit),
-            backup_bytes => limit.max(backup_bytes).saturating_add(self.excess_max()),
+            backup_bytes => self.usable(limit).max(backup_bytes).saturating_add(self.excess_max()),
         };
         threshold.saturating_add(self.tolerance(limit))
     }
@@ -179,7 +184,7 @@ impl MemoryBudget {
     /// Returns the eviction threshold in bytes for a `maxmemory` of `limit`, when no restore is in progress.
     #[inline]
     pub(crate) fn usual_threshold(&self, limit: usize) -> usize {
-        limit.saturating_sub(self.startup_bytes())
+        self.usable(limit).saturating_sub(self.startup_bytes())
     }
 
     /// Returns the bytes by which writes may exceed the limit while eviction is delayed.
@@ -236,7 +241,9 @@ impl MemoryBudget {
             Incoming::Slots { staged_protected_bytes, .. } if self.evicts_any_key() => {
                 (limit, self.lanes.protected_bytes().saturating_sub(staged_protected_bytes))
             }
-            Incoming::Slots { staged_bytes, .. } => (limit, self.lanes.memory().saturating_sub(staged_bytes)),
+            Incoming::Slots { staged_bytes, .. } => {
+                (self.usable(limit), self.lanes.memory().saturating_sub(staged_bytes))
+            }
             Incoming::SlotsWithoutEviction { staged_bytes } => {
                 (self.usual_threshold(limit), self.lanes.memory().saturating_sub(staged_bytes))
             }
@@ -247,7 +254,7 @@ impl MemoryBudget {
                     .excess_max()
                     .max(self.tolerance_max())
                     .saturating_add(largest_write_bytes.min(limit));
-                (limit.saturating_add(excess), self.counted())
+                (self.usable(limit).saturating_add(excess), self.counted())
             }
         };
         Some(Headroom { free_bytes: total.saturating_sub(kept_bytes), kept_bytes })
@@ -285,7 +292,8 @@ impl Staging<'_> {
         let budget = self.0;
         budget.limit().is_some_and(|limit| {
             let evicts = policy(&budget.config).is_some();
-            budget.counted() + more_bytes > if evicts { budget.usual_threshold(limit) } else { limit }
+            budget.counted() + more_bytes
+                > if evicts { budget.usual_threshold(limit) } else { budget.usable(limit) }
         })
     }
 }
