@@ -18,6 +18,7 @@ use capstan_proto::env::{BootInstant, Stream};
 use capstan_proto::ids::NodeId;
 use capstan_proto::level::Level;
 use capstan_proto::topology::{NodeRow, Topology};
+use capstan_proto::users::TICKET_USER;
 use capstan_resp_client::{Decoder, Limits, Value};
 use capstan_resp_connection::{self as wire, Connection, LoginReply};
 use parking_lot::Mutex;
@@ -110,6 +111,7 @@ pub(crate) struct Target {
     received_at_reuse: Option<u64>,
     /// The id of the target, if this node is in a sharded cluster and the target has one.
     pub(crate) node: Option<NodeId>,
+    is_ticket_login: bool,
 }
 
 impl Target {
@@ -163,7 +165,10 @@ impl Target {
         within(step_timeout, Step::Reading, login).await??;
         let db = to.db.to_string();
         within(step_timeout, Step::Writing, connection.writer.command(&[b"SELECT", db.as_bytes()])).await?;
-        let mut target = Self { connection, step_timeout, received_at_reuse: None, node: None };
+        let is_ticket_login =
+            matches!(to.login.as_deref(), Some([user, _]) if **user == *TICKET_USER.as_bytes());
+        let mut target =
+            Self { connection, step_timeout, received_at_reuse: None, node: None, is_ticket_login };
         if let Some(refusal) = refusal(&target.line().await?) {
             return Err(refusal);
         }
@@ -187,13 +192,18 @@ impl Target {
         within(self.step_timeout, Step::Reading, self.connection.reader.reply()).await
     }
 
+    /// Returns whether the reply `error` means that the login has ended. A ticket allows every command that MIGRATE sends,
+    /// and the connection then belongs to the user `default`.
+    fn has_logged_out(&self, error: &str) -> bool {
+        error.starts_with("NOAUTH") || self.is_ticket_login && error.starts_with("NOPERM")
+    }
+
     /// Makes the target fsync everything that was sent, if it is a Capstan node with a WAL. Other targets are
     /// skipped, because on Redis the WAITAOF would wait for the next periodic fsync.
     pub(crate) async fn sync(&mut self) -> Result<(), Error> {
         let may_have_wal = match self.ask(&[b"INFO", b"persistence"]).await? {
             Value::Bulk(text) => memchr::memmem::find(&text, WAL_INFO_FIELD).is_some(),
-            // The login has ended since the keys were written.
-            other => other.error().is_some_and(|why| why.starts_with("NOAUTH")),
+            other => other.error().is_some_and(|why| self.has_logged_out(&why)),
         };
         if !may_have_wal {
             return Ok(());

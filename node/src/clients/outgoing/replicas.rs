@@ -29,7 +29,8 @@ impl Target {
             let reply = self.ask(&[b"WAIT", wanted.to_string().as_bytes(), step_ms.as_bytes()]).await?;
             let text = reply.text().unwrap_or_else(|| "neither a number nor a text".to_owned());
             let has_standby = has_standby(&engine.topology());
-            let is_wait_refused = text.starts_with("NOPERM") || text.starts_with("ERR unknown command");
+            let is_wait_refused = text.starts_with("NOPERM") && !self.has_logged_out(&text)
+                || text.starts_with("ERR unknown command");
             let why = match reply.integer().and_then(|count| usize::try_from(count).ok()) {
                 Some(count) if count >= wanted => return Ok(()),
                 Some(_) if engine.now() < deadline => continue,

@@ -1,5 +1,6 @@
 //! Tests MIGRATE against mock servers that accept keys, reject them, disconnect or stop responding.
 
+use crate::clients::outgoing::{Address, Target};
 use crate::commands::framework::invoke::call::Within;
 use crate::commands::framework::session::Session;
 use crate::commands::test_harness::TestNode;
@@ -9,9 +10,11 @@ use crate::dispatch::{NextStep, RunSummary, Scratch, run};
 use capstan_node_resp::{Reply, Resp};
 use capstan_node_store::{Change, Effect};
 use capstan_proto::slot::Slot;
+use capstan_proto::users::TICKET_USER;
 use parking_lot::Mutex;
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 
@@ -168,6 +171,26 @@ async fn keys_rejected_by_the_target_stay_and_the_rest_move() {
     let refused = "-ERR Target instance replied with error: ERR DB index is out of range";
     assert_eq!(answer(&mut node, &format!("{to} b 7 1000")).await, refused);
     assert_eq!(node.run_line("EXISTS b"), ":1\\r\\n");
+}
+
+#[tokio::test]
+async fn ended_ticket_is_not_taken_for_a_target_without_a_wal() {
+    let peer = Peer::start(|line| match line {
+        _ if line.starts_with("INFO") || line.starts_with("WAITAOF") => {
+            MockResponse::Reply("-NOPERM no permissions")
+        }
+        _ => OK,
+    })
+    .await;
+    let node = TestNode::new();
+    let NodeCore { engine, targets, clients, .. } = &*node.core;
+    for (user, is_synced) in [(TICKET_USER, false), ("restricted", true)] {
+        let login = Some(vec![user.as_bytes().into(), b"secret"[..].into()]);
+        let to = Address { host: "127.0.0.1".to_owned(), port: peer.port, db: 0, login };
+        let mut target =
+            Target::connect(engine, targets, clients, &to, Duration::from_secs(60)).await.expect("connected");
+        assert_eq!(target.sync().await.is_ok(), is_synced, "{user}");
+    }
 }
 
 /// Migrates the protected key `a`, and then the plain key `b`, to a server that gives these replies to MULTI, to the
