@@ -1,8 +1,8 @@
 //! Commands on the whole of database 0. Their answer is complete, or it is an error.
 
 use super::{
-    WITHOUT_REPLICAS, connect, connect_to_database, expect, expect_error, expect_pipelined, retry_patiently,
-    set_everywhere, start,
+    WITHOUT_REPLICAS, await_blocked, connect, connect_to_database, expect, expect_error, expect_pipelined,
+    retry_patiently, set_everywhere, start,
 };
 use crate::talk::{Talk, ask, key_in};
 use capstan_proto::slot::Slot;
@@ -114,6 +114,26 @@ fn keys_of_an_open_slot_are_served_and_counted_once() {
     expect(&mut client, &[("FLUSHDB", "+OK")]);
     assert_has_exactly(&mut client, &[]);
     assert_eq!([source, target].map(|node| ask(node, "CLUSTER COUNTKEYSINSLOT 7")), [":0"; 2]);
+}
+
+#[test]
+#[ignore = "slow"]
+fn commands_that_blocked_before_a_slot_opened_get_the_elements_at_its_target() {
+    let cluster = start(WITHOUT_REPLICAS, &[]);
+    let (source, target) = (cluster.ports[0], cluster.ports[1]);
+    let [list, stream] = ["list", "stream"].map(|name| key_in(7) + name);
+    let [mut consumer, mut reader] = [target; 2].map(connect);
+    consumer.say(&format!("BLPOP {list} 0"));
+    reader.say(&format!("XREAD BLOCK 0 STREAMS {stream} 0"));
+    await_blocked(source, 2);
+    for (node, state, other) in [(target, "IMPORTING", source), (source, "MIGRATING", target)] {
+        let line = format!("CLUSTER SETSLOT 7 {state} {}", ask(other, "CLUSTER MYID"));
+        until("the slot is open", || ask(node, &line) == "+OK");
+    }
+    let (push, add) = (format!("RPUSH {list} job"), format!("XADD {stream} 1-1 field entry"));
+    expect(&mut connect(source), &[(&push, ":1"), (&add, "1-1")]);
+    assert_eq!(consumer.hear(), format!("*2 {list} job"));
+    assert!(reader.hear().ends_with("field entry"));
 }
 
 #[test]

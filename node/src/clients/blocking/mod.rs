@@ -246,9 +246,7 @@ pub fn release_all(core: &Engine, blocking: &Blocking, why: ReleaseReason) {
     for waiter in waiting {
         let error = match why {
             ReleaseReason::RoleChanged => Some(role_changed()),
-            ReleaseReason::SlotsLeft => {
-                waiter.keys.iter().find_map(|key| redirect(core, key.slot, &waiter.client))
-            }
+            ReleaseReason::SlotsLeft => waiter.keys.iter().find_map(|key| redirect(core, key.slot, &waiter)),
         };
         if let Some(error) = error {
             waiter.dismiss(Err(error));
@@ -258,8 +256,15 @@ pub fn release_all(core: &Engine, blocking: &Blocking, why: ReleaseReason) {
 
 /// Returns the error that redirects a client for `slot`, or `None` if the client can keep waiting on this
 /// node.
-fn redirect(core: &Engine, slot: Slot, client: &Recipient) -> Option<Error> {
-    let access = core.lanes.lock(core.lanes.of(slot)).slot(slot).access();
+fn redirect(core: &Engine, slot: Slot, waiter: &Waiter) -> Option<Error> {
+    let (client, access) = (&waiter.client, core.lanes.lock(core.lanes.of(slot)).slot(slot).access());
+    if access == Access::Migrating && follows_open_slot(core, waiter) {
+        if !matches!(waiter.wanted.kind, Kind::Stream | Kind::Registered) {
+            return Some(role_changed());
+        }
+        // A reader redirects itself if its keys are missing.
+        waiter.nudged.notify_one();
+    }
     // The client keeps waiting if the slot is served here, even as an open slot, or is paused: a paused slot
     // still belongs to this node, and may stay here. The clients of a cluster that has become a standby are
     // disconnected (`departure.rs`).
@@ -275,6 +280,16 @@ fn redirect(core: &Engine, slot: Slot, client: &Recipient) -> Option<Error> {
         route::decide(view.for_redirects(), slot, access, Intent::Write, ReadPreference::PrimariesOnly)
             .err()?;
     Some(refusal.error(&view, slot, &client.own_ip))
+}
+
+/// Returns whether a gateway must send the command of `waiter` again when its slot opens, because new keys are then
+/// created at the slot's target. That target refuses a command with several keys, which is worse than waiting for the slot
+/// to close, unless the command could time out meanwhile and so report no element.
+fn follows_open_slot(core: &Engine, waiter: &Waiter) -> bool {
+    let has_one_key = waiter.keys.len() == 1 && waiter.wanted.target.is_none();
+    waiter.client.kind == super::ClientKind::Link
+        && core.lanes.home(waiter.db).is_none()
+        && (has_one_key || waiter.terms.has_timeout)
 }
 
 /// Blocks a client on `keys`, whose lanes must be locked. Must not be called inside a transaction.
