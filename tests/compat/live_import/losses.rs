@@ -186,6 +186,10 @@ fn an_older_copy_of_the_state_directory_is_noticed_at_a_key_that_it_cannot_delet
     run(&source, "DEL second");
     let output = job.start(&["--once", "--state", "older"]).exits_with(0);
     assert!(output.contains("does not list it as imported"), "{output}");
+    let cutover = [&CUTOVER[..], &["--state", "older"]].concat();
+    assert!(job.start(&cutover).exits_with(1).contains("the cutover is refused"));
+    run(&target, "UNLINK second");
+    job.import(&cutover);
 }
 
 #[test]

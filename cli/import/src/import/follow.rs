@@ -328,10 +328,7 @@ impl Follower {
             self.complete().await?;
             self.copier.warn_of_open_buckets().await?;
         }
-        if let Err(error) = unconfirmed::check_cutover(&self.copier.shared, &mut self.copier.target).await {
-            self.end().await?;
-            return Err(error);
-        }
+        self.end_if_target_has_deleted_keys().await?;
         // A Capstan source does not replicate changes of its search indexes.
         self.copier.shared.backlog.lock().work.indexes = true;
         for _ in 0..APPROACH_ROUNDS {
@@ -341,6 +338,14 @@ impl Follower {
             }
         }
         Ok(())
+    }
+
+    async fn end_if_target_has_deleted_keys(&mut self) -> Result<()> {
+        let outcome = unconfirmed::check_cutover(&self.copier.shared, &mut self.copier.target).await;
+        if outcome.is_err() {
+            self.end().await?;
+        }
+        outcome
     }
 
     /// Copies stream keys again to update the delivery counts of their pending entries. This is separate from
@@ -392,6 +397,9 @@ impl Follower {
             is_complete && !self.copier.target.runs_with_retry(&self.checkpoint.target_runs).await?.1;
         self.copier.check_memory().await?;
         let same_primaries = self.copier.source.layout.primaries == layout.primaries;
+        if unconfirmed::count_deleted(&self.copier.target.unconfirmed) > 0 {
+            self.end_if_target_has_deleted_keys().await?;
+        }
         if !(is_drained && same_primaries && is_in_time()) {
             return Ok(None);
         }

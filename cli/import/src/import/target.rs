@@ -17,6 +17,8 @@ use std::sync::Arc;
 /// Maximum number of keys that are named in a notice, counted separately for conflicts where the target's key
 /// stays and for unsupported values.
 const NAMED_MAX: u64 = 10;
+/// A run fails when it has found more deleted keys than this that the state directory does not list.
+const UNLISTED_MAX: u64 = 10_000;
 /// Commands that remove imported keys or libraries at the target without naming them.
 const FLUSHES: [&str; 5] = ["flushall", "flushdb", "sflush", "swapdb", "function|flush"];
 
@@ -32,7 +34,7 @@ pub(super) struct Target {
     unsupported: u64,
     /// How often the target has refused the mark of BLESS in this run.
     unprotected: u64,
-    /// How many keys `warn_of_unlisted` has found.
+    /// How many keys `note_unlisted` has found.
     unlisted: u64,
     /// Whether a key that the import overwrites may be protected at the target, although it is not at the source.
     pub(super) may_have_outdated_marks: bool,
@@ -92,7 +94,7 @@ impl Target {
     pub(super) async fn write(&mut self, mut items: Vec<(Key, Option<Dump>)>) -> Result<()> {
         items.iter().filter(|(_, dump)| dump.is_none()).for_each(|(key, _)| self.state.skipped.remove(key));
         let unlisted = Vec::from_iter(items.extract_if(.., |(key, dump)| dump.is_none() && !self.owns(key)));
-        self.warn_of_unlisted(&unlisted).await?;
+        self.note_unlisted(&unlisted).await?;
         self.resolve_conflicts(&mut items).await?;
         let new: Vec<Id> =
             items.iter().map(|(key, _)| Id::of_key(key)).filter(|id| !self.state.owns(*id)).collect();
@@ -149,16 +151,21 @@ impl Target {
         failure.map_or(Ok(()), Err)
     }
 
-    /// Warns of those `deleted` keys that the target has, although the state directory does not list them. That happens
-    /// if the directory was put back from an older copy.
-    async fn warn_of_unlisted(&mut self, deleted: &[(Key, Option<Dump>)]) -> Result<()> {
+    /// Lists those `deleted` keys as unconfirmed that the target has, although the state directory does not list them as
+    /// imported. That happens if the directory was put back from an older copy.
+    async fn note_unlisted(&mut self, deleted: &[(Key, Option<Dump>)]) -> Result<()> {
         let options = &self.shared.options;
-        if !self.shared.has_resumed || options.conflict == Conflict::Keep || self.unlisted >= NAMED_MAX {
+        if !self.shared.has_resumed || options.conflict == Conflict::Keep {
             return Ok(());
         }
         let names = deleted.iter().map(|(key, _)| (options.selection.target_db(key.db), &*key.name));
         let exist = self.client.exist(names).await?;
+        let mut found = Vec::new();
         for ((key, _), _) in deleted.iter().zip(exist).filter(|(_, exists)| *exists) {
+            if self.unconfirmed.get(key).is_some_and(|doubt| *doubt != Doubt::Ambiguous) {
+                continue;
+            }
+            found.push((key.clone(), Doubt::Missing));
             self.unlisted += 1;
             if self.unlisted <= NAMED_MAX {
                 self.shared.notice(format!(
@@ -167,6 +174,17 @@ impl Target {
                      lists the keys to delete"
                 ));
             }
+        }
+        if self.unlisted > UNLISTED_MAX {
+            return Err(Error::Refused(format!(
+                "the target has over {UNLISTED_MAX} keys that the source has deleted, and that the state directory does not \
+                 list as imported. If that directory is an older copy, use the current one, or import into an empty target"
+            )));
+        }
+        if !found.is_empty() {
+            self.unconfirmed = self.state.load_unconfirmed(&options.selection).await?;
+            self.unconfirmed.extend(found);
+            self.state.store_unconfirmed(&self.unconfirmed, &options.selection).await?;
         }
         Ok(())
     }

@@ -2,6 +2,7 @@
 //!
 //! The state directory of release 0.2.0 (format 1) records only hashes that can collide, so a match is no proof. And if
 //! a shared target has a deleted key again after it may have lost writes, another writer may have created that key.
+//! An older copy of the state directory lacks the keys that were imported after it was made.
 //!
 //! The import never deletes these keys. They stay in the file `unconfirmed`, and each run reports them, until
 //! they are gone from the target or the import has written them. A cutover is refused while the list has keys
@@ -127,14 +128,19 @@ pub(super) async fn review(shared: &Shared, target: &mut Target) -> Result<()> {
     Ok(())
 }
 
+/// Counts those `keys` that the source no longer has.
+pub(super) fn count_deleted(keys: &Unconfirmed) -> usize {
+    keys.values().filter(|doubt| **doubt != Doubt::Ambiguous).count()
+}
+
 /// Fails while the target has keys that were probably deleted at the source. A cutover would bring them back
 /// for the clients.
 pub(super) async fn check_cutover(shared: &Shared, target: &mut Target) -> Result<()> {
     review(shared, target).await?;
-    match target.unconfirmed.values().filter(|doubt| **doubt != Doubt::Ambiguous).count() {
+    match count_deleted(&target.unconfirmed) {
         0 => Ok(()),
         count => Err(Error::Refused(format!(
-            "the cutover is refused, and the source was not paused: the target has keys that the import may have \
+            "the cutover is refused, and writers go on at the source: the target has keys that the import may have \
              written and that the source no longer has ({count} in all). They are the `gone` and `missing` lines of {}. \
              Delete them at the target with UNLINK, or remove the lines of those that should stay, and run the import again",
             shared.options.state.join(FILE).display()
