@@ -12,6 +12,7 @@ use bytes::BytesMut;
 use capstan_node_engine::engine::awake;
 use capstan_node_engine::engine::flush;
 use capstan_node_engine::services::pubsub_link::Subscribers;
+use capstan_node_engine::view::ViewSource;
 use capstan_proto::env::{BootInstant, BoxFuture, Clock, Stream};
 use capstan_proto::ids::{NodeId, Position};
 use capstan_proto::users::Stage;
@@ -226,10 +227,13 @@ impl<'p> RegisteredLink<'p> {
         }
     }
 
-    /// Returns whether the cluster has passwords, and this node does not know the sender.
+    /// Returns whether this node does not know the sender. A saved cluster state may merely be outdated, so it counts only
+    /// if it has passwords.
     fn is_from_stranger(&self) -> bool {
-        let topology = self.pubsub.core.engine.topology();
-        topology.users.stage() != Stage::Unused && !topology.nodes.contains_key(&self.from)
+        let view = self.pubsub.core.engine.view();
+        let topology = view.topology();
+        (view.source() == ViewSource::Live || topology.users.stage() != Stage::Unused)
+            && !topology.nodes.contains_key(&self.from)
     }
 
     /// Fails unless the sender becomes known soon, as a node does that has just joined. A node that was removed while it
