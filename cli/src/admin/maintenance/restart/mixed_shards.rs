@@ -78,7 +78,7 @@ pub(super) fn check_room(view: &View, shard: &ShardRow) -> Result<(), String> {
 }
 
 /// Fails if a replica of `shard` has lost a setting that keeps its primary's data. Below the level at which all nodes report
-/// their settings, a node that does not answer passes.
+/// their settings, a node that cannot be asked passes.
 pub(super) async fn check_settings(
     inspector: &Inspector,
     view: &View,
@@ -94,6 +94,7 @@ pub(super) async fn check_settings(
                 return Err(pair.refusal(view, &difference));
             }
             (Ok(_), Ok(_)) | (Err(NoAnswer::Denied(_)), _) => {}
+            (Err(NoAnswer::Lost(_)), _) | (_, Err(NoAnswer::Lost(_))) => return Ok(Comparison::Unanswered),
             _ if view.topology.level >= Level::SETTINGS_REPORTS => return Ok(Comparison::Unanswered),
             _ => {}
         }
