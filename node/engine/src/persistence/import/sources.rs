@@ -204,7 +204,12 @@ pub(super) fn renamed_append_only(dir: &Path) -> Vec<PathBuf> {
         _ => name.ends_with(".aof") && loose_manifest(dir).is_none(),
     };
     let names = names(dir).unwrap_or_default().into_iter();
-    let others = names.filter(|name| !APPEND_ONLY_NAMES.iter().any(|usual| name.starts_with(usual)));
+    // A further suffix marks a copy that was set aside.
+    let is_usual = |name: &String| {
+        let mut suffixes = APPEND_ONLY_NAMES.iter().filter_map(|usual| name.strip_prefix(usual));
+        suffixes.any(|suffix| suffix.is_empty() || suffix.starts_with('.'))
+    };
+    let others = names.filter(|name| !is_usual(name));
     others.filter(is_append_only).map(|name| dir.join(name)).collect()
 }
 
