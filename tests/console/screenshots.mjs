@@ -62,7 +62,7 @@ const [subject, output] = process.argv.slice(2);
 const [cluster, browser] = [await clusterOf(subject), await launch()];
 try {
   if (subject === "manual") {
-    const page = await open(browser, cluster.url, { viewport: { width: 1200, height: 1620 } });
+    const page = await open(browser, cluster.url, { viewport: { width: 1200, height: 1286 } });
     await page.getByText("all is well").waitFor();
     await page.screenshot({ path: output });
   } else {
