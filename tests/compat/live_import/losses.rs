@@ -238,6 +238,42 @@ fn deleted_key_and_library_that_the_target_brings_back_are_deleted_again() {
 }
 
 #[test]
+#[ignore = "needs Redis"]
+fn revived_key_or_library_is_no_conflict_when_the_source_creates_it_again() {
+    let load = |library: &str, function: &str| {
+        let code = format!("redis.register_function('{function}', function() end)");
+        format!(r##"FUNCTION LOAD "#!lua name={library}\n{code}""##)
+    };
+    for [create_old, delete, create_new] in [
+        ["SET again old", "DEL again", "SET again new"],
+        [&load("a", "f"), "FUNCTION DELETE a", &load("a", "g")],
+        [&load("a", "f"), "FUNCTION DELETE a", &load("b", "f")],
+    ] {
+        let (source, mut target) = (redis(&[]), capstan_node(&[]).expect("a node"));
+        let await_copy = |target: &Server| {
+            until("the target is like the source", || {
+                let lines = ["GET again", "FUNCTION LIST"];
+                lines.iter().all(|line| run(target, line) == run(&source, line))
+            });
+        };
+        let job = Job::new(source.address(), target.address());
+        run(&source, create_old);
+        let mut import = job.start(&[]);
+        import.event("in_sync", "");
+        run(&target, "SAVE");
+        run(&source, delete);
+        await_copy(&target);
+        // The import gets the new value before its periodic check notices the restart.
+        pause(import.0.pid());
+        lose_unsaved_writes(&mut target);
+        run(&source, create_new);
+        import.0.signal(Signal::CONT);
+        import.event("notice", "copying all keys again");
+        await_copy(&target);
+    }
+}
+
+#[test]
 fn key_of_another_writer_stays_although_the_import_has_deleted_one_of_that_name() {
     let [source, mut target] = [(); 2].map(|()| capstan_node(&[]).expect("a node"));
     let job = Job::new(source.address(), target.address());

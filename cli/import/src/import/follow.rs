@@ -202,6 +202,7 @@ impl Follower {
     async fn check_target(&mut self) -> Result<bool> {
         let has_lost = self.check_usage().await?;
         let runs = self.copier.checked.1.clone();
+        self.copier.target.watch_for_loss_since(&runs);
         if has_lost {
             let notice = "a primary of the target was restarted, replaced or flushed, and may have lost writes; copying all keys again";
             self.copier.shared.notice(notice.into());

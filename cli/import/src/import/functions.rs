@@ -45,6 +45,12 @@ pub(super) async fn copy(shared: &Shared, source: &mut Client, target: &mut Targ
     }
     for node in target.client.layout.serving() {
         let (present, label) = (libraries(&mut target.client, &node).await?, target.client.label(&node));
+        let foreign =
+            present.keys().map(|name| Id::of_library(name)).filter(|id| !target.owns_definition(*id));
+        // A revived library could clash with any other, through the name of a function.
+        if !target.defer_revived(foreign.collect()).await?.is_empty() {
+            continue;
+        }
         // Deletions come first, because a function may have moved to another library, and its name must be free.
         for name in present.keys().filter(|name| !wanted.contains_key(*name)) {
             if target.owns_definition(Id::of_library(name)) {
@@ -69,7 +75,7 @@ pub(super) async fn copy(shared: &Shared, source: &mut Client, target: &mut Targ
             if matches!(&reply, Reply::Error(why) if why.contains("already exists")) {
                 // The function is still in a library that waits for its new code.
                 for (waiting, _) in changed.iter().filter(|(name, _)| present.contains_key(*name)) {
-                    if target.state.owns(Id::of_library(waiting))
+                    if target.owns_definition(Id::of_library(waiting))
                         || shared.options.conflict == Conflict::Replace
                     {
                         delete(&mut target.client, &node, waiting).await?;

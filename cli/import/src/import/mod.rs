@@ -410,6 +410,7 @@ impl Import {
         if !has_lost {
             checkpoint.target_runs.clone_from(&runs);
         }
+        target.watch_for_loss_since(&checkpoint.target_runs);
         target.state.save(&checkpoint).await?;
         checkpoint.usage.check(&shared.options)?;
         let (fetcher, anchors) = (Fetcher::new(&mut source).await?, HashMap::new());

@@ -330,6 +330,14 @@ impl State {
         self.released.iter().copied().collect()
     }
 
+    /// Returns those `ids` that are in [`Self::released`].
+    pub(super) fn released_among(&self, ids: &HashSet<Id>) -> HashSet<Id> {
+        if ids.is_empty() {
+            return HashSet::new();
+        }
+        self.released.iter().filter(|id| ids.contains(id)).copied().collect()
+    }
+
     pub(super) fn has_forgotten_releases(&self) -> bool {
         self.released.len() == RELEASED_MAX
     }

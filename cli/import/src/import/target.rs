@@ -40,6 +40,10 @@ pub(super) struct Target {
     pub(super) may_have_outdated_marks: bool,
     /// What the import has deleted, and the target may have again. Empty except during the copy that follows a loss.
     pub(super) maybe_revived: HashSet<Id>,
+    /// The primaries as of [`Self::watch_for_loss_since`].
+    watched_runs: Runs,
+    /// Whether [`Self::defer_revived`] has left something to the copy that follows a loss.
+    pub(super) has_deferred: bool,
     write_commands: WriteCommands,
 }
 
@@ -76,6 +80,8 @@ impl Target {
             unlisted: 0,
             may_have_outdated_marks: false,
             maybe_revived: HashSet::new(),
+            watched_runs: Runs::new(),
+            has_deferred: false,
             write_commands,
         })
     }
@@ -154,14 +160,18 @@ impl Target {
     /// Lists those `deleted` keys as unconfirmed that the target has, although the state directory does not list them as
     /// imported. That happens if the directory was put back from an older copy.
     async fn note_unlisted(&mut self, deleted: &[(Key, Option<Dump>)]) -> Result<()> {
-        let options = &self.shared.options;
-        if !self.shared.has_resumed || options.conflict == Conflict::Keep {
+        let shared = self.shared.clone();
+        let options = &shared.options;
+        if !shared.has_resumed || options.conflict == Conflict::Keep {
             return Ok(());
         }
         let names = deleted.iter().map(|(key, _)| (options.selection.target_db(key.db), &*key.name));
         let exist = self.client.exist(names).await?;
+        let present =
+            Vec::from_iter(deleted.iter().zip(exist).filter_map(|((key, _), exists)| exists.then_some(key)));
+        let deferred = self.defer_revived(present.iter().map(|key| Id::of_key(key)).collect()).await?;
         let mut found = Vec::new();
-        for ((key, _), _) in deleted.iter().zip(exist).filter(|(_, exists)| *exists) {
+        for key in present.into_iter().filter(|key| !deferred.contains(&Id::of_key(key))) {
             if self.unconfirmed.get(key).is_some_and(|doubt| *doubt != Doubt::Ambiguous) {
                 continue;
             }
@@ -280,8 +290,11 @@ impl Target {
             .client
             .exist(new.iter().map(|key| (options.selection.target_db(key.db), &*key.name)))
             .await?;
-        let mut kept = HashSet::new();
-        for (key, _) in new.into_iter().zip(exist).filter(|(_, exists)| *exists) {
+        let present =
+            Vec::from_iter(new.into_iter().zip(exist).filter_map(|(key, exists)| exists.then_some(key)));
+        let kept = HashSet::from_iter(present.iter().map(|key| Id::of_key(key)));
+        let deferred = self.defer_revived(kept.clone()).await?;
+        for key in present.into_iter().filter(|key| !deferred.contains(&Id::of_key(key))) {
             if self.shared.options.conflict == Conflict::Stop && self.unconfirmed.contains_key(key) {
                 return Err(Error::Refused(format!(
                     "the target already has the key {key}, and the state directory does not prove that this \
@@ -290,12 +303,29 @@ impl Target {
                 )));
             }
             self.conflict(Id::of_key(key), &format!("the key {key}"))?;
-            kept.insert(Id::of_key(key));
         }
         if !kept.is_empty() {
             items.retain(|(key, _)| !kept.contains(&Id::of_key(key)));
         }
         Ok(())
+    }
+
+    /// Returns those `present` keys or libraries that the import has deleted, if the target has since lost writes and may have
+    /// brought them back. The caller must leave them alone: the next check then copies everything again.
+    ///
+    /// Call this after the target has shown them, so that the loss cannot come in between.
+    pub(super) async fn defer_revived(&mut self, present: HashSet<Id>) -> Result<HashSet<Id>> {
+        let released = self.state.released_among(&present);
+        if !released.is_empty() && !self.has_deferred {
+            self.has_deferred = self.runs_with_retry(&self.watched_runs.clone()).await?.1;
+        }
+        Ok(if self.has_deferred { released } else { HashSet::new() })
+    }
+
+    /// Records that every loss before the sample `runs` has been repaired, or will be by a copy that begins now.
+    pub(super) fn watch_for_loss_since(&mut self, runs: &Runs) {
+        self.watched_runs.clone_from(runs);
+        self.has_deferred = false;
     }
 
     /// Handles a key or library that the target already has and that the import did not write. Fails with
@@ -352,7 +382,8 @@ impl Target {
 
     /// Returns each primary's current [`Run`] (run id, epoch, slot count and command counts), and whether
     /// writes may have been lost: a primary in `known` has restarted, been flushed, failed over or stopped
-    /// serving. A gateway whose nodes are out of reach has no known primaries.
+    /// serving, or [`Self::defer_revived`] has seen such a loss. A gateway whose nodes are out of reach has no known
+    /// primaries.
     pub(super) async fn runs(&mut self, known: &Runs) -> Result<(Runs, bool)> {
         let client = self.client.direct();
         client.refresh().await?;
@@ -373,6 +404,6 @@ impl Target {
             runs.insert(node, Run { id, flushes, epoch, slots, writes: self.write_commands.calls(&info) });
         }
         let has_lost = known.iter().any(|(node, old)| !runs.get(node).is_some_and(|run| run.continues(old)));
-        Ok((runs, has_lost))
+        Ok((runs, has_lost || self.has_deferred))
     }
 }

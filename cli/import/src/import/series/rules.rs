@@ -195,6 +195,9 @@ impl Copier {
             self.series.has_rules = true;
             self.series.left_out.remove(destination);
             return Ok(true);
+        } else if self.target.has_deferred {
+            // The copy that follows the target's loss decides.
+            return Ok(false);
         } else if self.source.exist(keys.iter().map(|key| (key.db, &*key.name))).await? == [true; 2] {
             Obstacle::NotCopied
         } else {
